@@ -70,7 +70,7 @@ func Await(t testing.TB, check func() error) {
 	}
 }
 
-// Dir returns a directory whose path is short enough for sockets.
+// Dir creates a temporary directory. Its path is short, because the length of a Unix socket's path is limited.
 func Dir(t testing.TB) string {
 	dir, err := os.MkdirTemp("", "k")
 	OK(t, err)
@@ -81,7 +81,7 @@ func Dir(t testing.TB) string {
 // Database is the location of an SQLite or Postgres database that can hold kine's table. Either File or URL is set.
 type Database struct{ File, URL string }
 
-// File returns an SQLite file that does not exist yet.
+// File returns the location of an SQLite database whose file does not exist yet.
 func File(t testing.TB) Database { return Database{File: filepath.Join(Dir(t), "state.db")} }
 
 // Each runs a test on an empty database of each kind. It marks t as parallel.

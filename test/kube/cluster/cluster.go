@@ -55,7 +55,7 @@ type Options struct {
 	CompactionInterval time.Duration
 	// Flags are added to kube-apiserver's command line. They override the other options.
 	Flags []string
-	// Rate is how many requests a second each controller and the scheduler may send; 0 is their default.
+	// Rate limits the requests per second of each controller and of the scheduler; 0 keeps their defaults.
 	Rate int
 	// Detached lets the processes outlive their parent.
 	Detached bool

@@ -41,7 +41,7 @@ type server interface {
 	Tail(lines int) string
 }
 
-// harness is a control plane on one storage server or several, with clients.
+// harness holds a control plane, its storage servers (one or more), and Kubernetes clients.
 type harness struct {
 	storage    []server
 	access     Options // holds the TLS files for the storage servers

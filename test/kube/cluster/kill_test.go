@@ -89,7 +89,7 @@ func killUnderLoad(t *testing.T, h *harness, w *load, victim server, replicas in
 	})
 }
 
-// informer watches the config maps of a namespace from now on.
+// informer starts an informer for the config maps of a namespace, and returns a lister that reads the informer's cache.
 func informer(t *testing.T, h *harness, namespace string) listers.ConfigMapNamespaceLister {
 	t.Helper()
 	factory := informers.NewSharedInformerFactoryWithOptions(h.kube, 0, informers.WithNamespace(namespace))
@@ -107,7 +107,7 @@ func informer(t *testing.T, h *harness, namespace string) listers.ConfigMapNames
 	return configMaps.Lister().ConfigMaps(namespace)
 }
 
-// load creates config maps and remembers those that were acknowledged.
+// load is a write workload. It creates config maps and records which writes were acknowledged.
 type load struct {
 	client    kubernetes.Interface
 	namespace string

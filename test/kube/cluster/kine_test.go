@@ -33,7 +33,7 @@ func kineSQLite(file string) string {
 	return "sqlite://" + file + "?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate"
 }
 
-// startKine starts the real kine. The database is the value of --endpoint.
+// startKine starts the real kine, and passes the database argument as --endpoint.
 func startKine(t *testing.T, h *harness, database string) *kine {
 	t.Helper()
 	ports, err := process.FreePorts(1)
@@ -102,8 +102,8 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	if err := os.Symlink(keelson, link); err != nil {
 		t.Fatal(err)
 	}
-	// Turn off the watch cache for config maps, so that watches reach the storage server. The test watches from a revision before
-	// kube-apiserver's restart, and the cache would not have those events.
+	// Turn off the watch cache for config maps, so that the storage server serves the watches. The test starts a watch at a revision
+	// from before kube-apiserver's restart, and the cache would not have such old events.
 	api := Options{Flags: []string{"--watch-cache-sizes=configmaps#0", "--etcd-compaction-interval=0"}}
 	stop := func() {
 		t.Helper()

@@ -32,7 +32,7 @@ import (
 // probeTimeout equals the timeout in kubeadm's manifests.
 const probeTimeout = 15 * time.Second
 
-// host simulates a control plane node with a loopback address, a directory and a storage server.
+// host simulates a control plane node. Each host has its own loopback address, directory and storage server.
 // kubeadm's own code writes the manifests and sends the requests. The test acts as the kubelet and starts the manifest's command.
 type host struct {
 	config  *kubeadmapi.InitConfiguration
@@ -42,7 +42,7 @@ type host struct {
 	process *process.Process
 }
 
-// newHosts creates nodes with the certificates of `kubeadm init phase certs etcd-…`, all signed by one CA.
+// newHosts creates one host per name. Each gets the certificates that `kubeadm init phase certs etcd-…` would create, signed by one CA.
 func newHosts(t *testing.T, dir string, names ...string) []*host {
 	t.Helper()
 	binary, err := storage.Binary()

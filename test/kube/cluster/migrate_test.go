@@ -114,8 +114,8 @@ func (h *harness) objects(t *testing.T, namespace string) string {
 	return h.kubectl(t, "", "--namespace="+namespace, "get", "deployments,replicasets,pods,configmaps,secrets,serviceaccounts", "--output=yaml")
 }
 
-// resume starts the control plane on the migrated data, and checks that the namespace matches the given YAML.
-// Resource versions are compared only if that YAML has any. Afterwards the deployment is scaled.
+// resume starts the control plane on the migrated data, and checks that the namespace's objects match the given YAML.
+// It compares resource versions only if that YAML contains them. Then it scales the deployment and waits for the pods.
 func (h *harness) resume(t *testing.T, namespace, objects string, replicas int) {
 	t.Helper()
 	h.startAPI(t, Options{})

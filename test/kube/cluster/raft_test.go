@@ -9,7 +9,7 @@ import (
 	"k8s.io/kubernetes/cmd/kubeadm/app/constants"
 )
 
-// tlsOptions returns kube-apiserver's TLS files for this storage server.
+// tlsOptions returns the TLS files that kube-apiserver needs to connect to this host's storage server.
 func (h *host) tlsOptions() Options {
 	return Options{
 		StorageCA:   h.pki(constants.EtcdCACertName),

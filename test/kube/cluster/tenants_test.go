@@ -27,7 +27,7 @@ const (
 	tenantRetention = 5 * time.Second
 	tenantObjects   = 20
 	tenantValue     = 48 << 10
-	// tenantWrites is how many values each tenant writes. Together, the two tenants write twice the quota.
+	// tenantWrites is how many values each tenant writes. The total size of both tenants' values is twice the quota.
 	tenantWrites = tenantQuota / tenantValue
 	// tenantPause slows each tenant's writes to one MB a second, so that the quota does not fill up between two compactions.
 	tenantPause = 50 * time.Millisecond
@@ -185,8 +185,8 @@ func testTenantObjects(t *testing.T, h *harness) {
 	})
 }
 
-// testTenantQuota makes the tenants write twice the quota in total. Every write must succeed, because the server's compactions free
-// space in the meantime.
+// testTenantQuota makes the tenants write data whose total size is twice the quota.
+// Every write must succeed, because the server frees space by compacting during the test.
 func testTenantQuota(t *testing.T, root *clientv3.Client, tenants ...*harness) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -254,7 +254,7 @@ func overwrite(ctx context.Context, h *harness) error {
 	return nil
 }
 
-// testBorder checks that a client can neither read nor write under a prefix.
+// testBorder checks that client c can neither read nor write the keys under prefix, which belongs to another tenant.
 func testBorder(t *testing.T, c *clientv3.Client, prefix string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)

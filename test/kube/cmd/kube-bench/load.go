@@ -22,12 +22,12 @@ const (
 	namespace = "default"
 	// deploymentSize is the number of pods in a deployment.
 	deploymentSize = 100
-	// rate is how many requests a second each controller and the scheduler may send. With their lower default limits, a run would take
-	// many minutes longer.
+	// rate limits the requests per second of each controller and of the scheduler.
+	// Their default limits are lower, and would make a run take many minutes longer.
 	rate = 500
-	// waitTimeout limits the wait for running pods.
+	// waitTimeout is how long to wait until all pods are running.
 	waitTimeout = 20 * time.Minute
-	// writeTimeout limits one write attempt while the server starts.
+	// writeTimeout is the timeout of each attempt to write to a server that is still starting.
 	writeTimeout = 100 * time.Millisecond
 	// writeAgain is the pause between attempts.
 	writeAgain = 2 * time.Millisecond

@@ -31,7 +31,7 @@ type options struct {
 	compact time.Duration // compaction interval; 0: kube-apiserver's default
 }
 
-// figures are the results by name. test/bench prefixes each name with the load's name.
+// figures are the results by name. test/bench adds the name of the workload as a prefix.
 type figures map[string]float64
 
 func main() {

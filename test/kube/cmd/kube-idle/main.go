@@ -43,7 +43,7 @@ type result struct {
 	peak  int64
 }
 
-// figures is the format that `make bench` reads: one value per round, by measure and server.
+// figures is the format that `make bench` reads. It is keyed by metric name and then by server name. Each slice has one value per round.
 type figures map[string]map[string][]float64
 
 func run(ctx context.Context, output string, rounds int, idle time.Duration, servers []string) error {
