@@ -20,7 +20,7 @@ var ErrNotInstalled = errors.New("not installed; make postgres installs it, or s
 // minVersion is the oldest major version of PostgreSQL that is accepted.
 const minVersion = 15
 
-// binEnv is the environment variable that names the directory of PostgreSQL's programs. Setting it turns off the search.
+// binEnv is the environment variable that names the directory of PostgreSQL's programs. If it is set, no other directory is searched.
 const binEnv = "KEELSON_PG_BINDIR"
 
 // installation holds the location of the PostgreSQL programs and the user that runs them.

@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// Pause simulates a hanging machine. Pause suspends all of the server's processes and waits until they have stopped.
+// Pause simulates a hanging machine. It sends SIGSTOP to all of the server's processes and waits until they are suspended.
 // Connections stay open and the kernel accepts new ones, but nothing is answered.
 func (s *Server) Pause() error {
 	if !s.proc.running() {
 		return fmt.Errorf("pg: pause: %w", errExited)
 	}
-	s.proc.signal(syscall.SIGSTOP) // stop the postmaster first, so that it starts no new process
+	s.proc.signal(syscall.SIGSTOP) // suspend the postmaster first, so that it starts no new process
 	deadline := time.Now().Add(waitTimeout)
 	for {
 		s.signalAll(syscall.SIGSTOP)
@@ -59,8 +59,8 @@ func (s *Server) TerminateBackends(ctx context.Context) (int, error) {
 	return strconv.Atoi(n)
 }
 
-// Set changes a setting permanently, and waits until new connections use it. Existing connections use it
-// from their next statement. Some settings take effect only after a restart, and Set does not restart the server.
+// Set changes a setting permanently, and waits until new connections use the new value. Existing connections use the new value
+// starting with their next statement. Some settings take effect only after a restart, and Set does not restart the server.
 func (s *Server) Set(ctx context.Context, name, value string) error {
 	const loaded = "SELECT pg_conf_load_time()"
 	before, err := s.Query(ctx, loaded)

@@ -27,7 +27,7 @@ const (
 	writers  = 15
 	putPause = 10 * time.Millisecond
 	keysEach = 100
-	warmPuts = 6000 // puts before a test begins: enough for two truncations of the Raft log
+	warmPuts = 6000 // the number of puts before a test begins: enough for two truncations of the Raft log
 )
 
 // busy is a server under constant write load.

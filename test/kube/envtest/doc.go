@@ -4,6 +4,6 @@
 //
 //	TEST_ASSET_ETCD=/path/to/keelson KEELSON_DATASTORE=memory: go test ./...
 //
-// The test sets both variables, and needs keelson and kube-apiserver in .build/bin. The benchmark runs the same controller
-// through cmd/envtest-bench.
+// The test sets both variables, and needs keelson and kube-apiserver in .build/bin. test/bench runs the same controller
+// through the command envtest-bench.
 package envtest

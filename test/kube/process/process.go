@@ -103,7 +103,7 @@ func (p *Process) Stop(ctx context.Context) error {
 	}
 }
 
-// AwaitLog waits until the process has printed text. It returns an error if the process or ctx ends first.
+// AwaitLog waits until the process's output contains the given text. It returns an error if the process exits or ctx ends first.
 func (p *Process) AwaitLog(ctx context.Context, text string) error {
 	return p.Await(ctx, fmt.Sprintf("%q in the log", text), func(context.Context) error {
 		output, err := p.Output()

@@ -45,7 +45,7 @@ func Postgres(ctx context.Context) (Datastore, error) {
 	return Datastore{database.url, fmt.Sprintf("test_%d", database.names)}, nil
 }
 
-// startPostgres runs the program of test/pg. That program stops when its stdin is closed, which happens when this process exits.
+// startPostgres runs the command test/pg/cmd/pg. That command stops when its stdin is closed, which happens when this process exits.
 func startPostgres(ctx context.Context) error {
 	dir, err := BinDir()
 	if err != nil {

@@ -56,7 +56,7 @@ func (r *replaceableTransformer) TransformToStorage(ctx context.Context, data []
 	return r.get().TransformToStorage(ctx, data, of)
 }
 
-// corruption returns the error that the store treats as a corrupt object.
+// corruption returns the error that tells the store that an object is corrupt.
 func corruption(t *testing.T) error {
 	t.Helper()
 	failing := &replaceableTransformer{}

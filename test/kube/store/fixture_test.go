@@ -244,7 +244,7 @@ func (f *fixture) checkStored(ctx context.Context, t *testing.T, key string) {
 	}
 }
 
-// checkCalls checks how many objects a list has read, and in how many requests. The page size doubles with each request, up to maxPage.
+// checkCalls checks how many objects a list call read and how many requests it sent. Each request doubles the page size, up to maxPage.
 func (f *fixture) checkCalls(t *testing.T, pageSize, objects uint64) {
 	t.Helper()
 	if got := f.transformer.get().(*storagetesting.PrefixTransformer).GetReadsAndReset(); got != objects {

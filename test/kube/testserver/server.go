@@ -45,7 +45,7 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	return connect(t, s, cfg)
 }
 
-// flags converts the settings that upstream's tests use to command-line flags.
+// flags converts cfg to command-line flags. It handles only the settings that upstream's tests use.
 func flags(cfg *embed.Config) []string {
 	var f []string
 	if cfg.WatchProgressNotifyInterval != 0 {

@@ -2,5 +2,5 @@
 // These tests normally embed etcd. Here, test/kube/testserver starts the server under test instead.
 //
 // Unlike test/kube/store, which calls only exported test functions, this package also runs the internal tests. They cover the paged
-// and streamed reads at the start of a watch, compaction by two servers, and the keys used for metrics.
+// and streamed reads at the start of a watch, compaction by two API servers, and the keys used for metrics.
 package upstream
