@@ -43,7 +43,7 @@ type watching struct {
 	from         int64 // the first revision wanted
 	next         int   // index in simulation.changes of the first event not received
 	upTo         int64 // everything up to this revision has been received
-	past         bool  // started in the past
+	past         bool  // the start revision was already published when the watcher was created
 	refused      bool  // started below the compact revision
 	compact      int64 // the compact revision at creation
 	prevScrubbed bool  // an event could not be encoded, because its previous value was scrubbed
@@ -92,7 +92,7 @@ func (c *client) requestProgress() {
 	c.progressPending = c.progressPending || c.watching() && !c.ahead()
 }
 
-// ahead reports whether a watcher starts in the future.
+// ahead reports whether any of the client's watchers starts at a future revision.
 func (c *client) ahead() bool {
 	for _, w := range c.served {
 		if w.Start > c.sim.hub.rev.Load() {
@@ -171,7 +171,7 @@ func (c *client) watch() {
 	}
 }
 
-// cancel cancels a random id, which may not exist.
+// cancel sends a cancel request for a random watcher id. The watcher might not exist.
 func (c *client) cancel() {
 	id := c.sim.Int64N(8)
 	err := c.stream.Cancel(id)
@@ -213,7 +213,7 @@ func (c *client) read() bool {
 		c.close()
 	}
 	// Stop expecting a progress response once one has arrived, or when no watcher is left. Also stop if a watcher starts at a future
-	// revision: such a watcher may delay the response, even if the progress request came before the watcher.
+	// revision: such a watcher may delay the response, even if the watcher was created after the progress request.
 	if progresses(responses) || !c.watching() || c.ahead() {
 		c.progressPending = false
 	}
@@ -283,7 +283,7 @@ func sameAnswer(a, b *Response) bool {
 	return a.ID == b.ID && a.Created == b.Created && a.Canceled == b.Canceled && a.Reason == b.Reason && len(a.Events)+len(b.Events) == 0
 }
 
-// receiveCompacted checks a cancellation by compaction. The watcher must have been too far behind to resume.
+// receiveCompacted checks a response that cancels a watcher because of a compaction. The watcher must have been too far behind to resume.
 func (c *client) receiveCompacted(r *Response) {
 	w := c.known[r.ID]
 	switch {

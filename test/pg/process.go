@@ -22,7 +22,7 @@ const waitTimeout = time.Minute
 // pollInterval is the time between two checks of a condition.
 const pollInterval = 10 * time.Millisecond
 
-// tailBytes is how much of a log is shown.
+// tailBytes is the maximum number of bytes that tail returns from the end of a log file.
 const tailBytes = 4096
 
 // process is one run of a server program.

@@ -45,7 +45,7 @@ type proxied struct {
 	mu      sync.Mutex
 	asked   int      // number of answers that the client has requested, including the answer to its startup message
 	cutting *trigger // the scheduled cut, or nil
-	dropAt  int      // the number of the answer at which the scheduled cut happens
+	dropAt  int      // sequence number of the answer that the scheduled cut drops; the first answer is 1
 }
 
 // message is one message of the Postgres protocol.
@@ -111,7 +111,7 @@ func (c *proxied) serve() {
 	work.Wait()
 }
 
-// forward copies one direction of the connection, until reading or writing fails. The callback reads and queues the messages.
+// forward relays messages in one direction, until reading or writing fails. The callback reads and queues the messages.
 // While Proxy.BlackHole is in effect, forward delays both the data and the closing of the connection.
 func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	queue := make(chan message, queueLength)
@@ -129,7 +129,7 @@ func (c *proxied) forward(to net.Conn, read func(queue chan<- message) error) {
 	reading.Wait()
 }
 
-// write sends each queued message, but not before the time in message.due. Messages that need no more delay are combined into one write.
+// write sends each queued message, but not before the time in message.due. Messages that are already due are sent in one batch.
 func (c *proxied) write(to net.Conn, queue <-chan message) error {
 	w := bufio.NewWriter(to)
 	for m := range queue {
@@ -213,7 +213,7 @@ func (c *proxied) readGreeting(r *bufio.Reader, queue chan<- message) error {
 	}
 }
 
-// executed returns the text of the statement that m executes, or nil. It also stores the text of prepared statements.
+// executed returns the text of the statement that m executes, or nil. If m prepares a statement, its text is saved in c.statements.
 func (c *proxied) executed(m message) []byte {
 	switch m.kind {
 	case msgQuery:

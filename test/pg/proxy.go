@@ -74,7 +74,7 @@ func StartProxy(target Target) (*Proxy, error) {
 // Address returns the host and port that the proxy listens on.
 func (p *Proxy) Address() string { return ports.At(p.port) }
 
-// URL returns the target's URL with the proxy's address.
+// URL returns the target's URL, with the host and port replaced by those of the proxy.
 func (p *Proxy) URL(database string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -103,7 +103,7 @@ func (p *Proxy) Refuse() {
 	}
 }
 
-// Cut resets both sides of all connections.
+// Cut closes all connections with a TCP reset, on both the client side and the server side.
 func (p *Proxy) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -209,7 +209,7 @@ func (p *Proxy) accept(l net.Listener) {
 	}
 }
 
-// dial connects to the target. While BlackHole is in effect, it waits first.
+// dial connects to the target. If BlackHole is in effect, dial first waits for Heal.
 func (p *Proxy) dial(ctx context.Context) (net.Conn, error) {
 	if err := p.awaitGate(ctx); err != nil {
 		return nil, err

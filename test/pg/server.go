@@ -212,7 +212,7 @@ func (s *Server) socketDir() string {
 	return s.dir
 }
 
-// Running reports whether the server is running or paused.
+// Running reports whether the server's process is alive. A paused server counts as running.
 func (s *Server) Running() bool { return s.proc.running() }
 
 // Restart stops the server if needed, starts it on the same data and port, and waits until the server accepts connections.
@@ -262,13 +262,13 @@ func (s *Server) Kill() error {
 		if time.Now().After(deadline) {
 			return errors.New("pg: killed processes do not end")
 		}
-		// Poll, because only a parent can wait for a process. The postmaster is dead, so its children now belong to init.
+		// Poll, because only a process's parent can call wait(2) on it. The postmaster is dead, so its children now belong to init.
 		time.Sleep(pollInterval / 10)
 	}
 	return nil
 }
 
-// signalAll signals all processes of the server and returns their number.
+// signalAll sends sig to all processes of the server and returns how many it found.
 func (s *Server) signalAll(sig syscall.Signal) int {
 	pids := workingIn(s.data())
 	for _, pid := range pids {

@@ -11,8 +11,8 @@ import (
 // Standby starts a read-only replica and waits until it streams from s. To make the replica synchronous, add its Name to the setting
 // synchronous_standby_names of s.
 //
-// The replica inherits all settings except synchronous_standby_names. Without that setting, its commits do not wait for a standby after
-// a promotion.
+// The replica inherits all settings except synchronous_standby_names. That setting is cleared, so that commits do not wait for a standby
+// once the replica has been promoted.
 func (s *Server) Standby(ctx context.Context) (*Server, error) {
 	standby, err := newServer(s.workspace, s.opts)
 	if err != nil {

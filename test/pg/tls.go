@@ -29,7 +29,7 @@ type TLSFiles struct {
 	serverCert, serverKey string
 }
 
-// TLSFiles returns the files for clients. All servers of a process share them.
+// TLSFiles returns the files for clients. All servers that this Go process starts share these files.
 func (s *Server) TLSFiles() TLSFiles { return s.workspace.tls }
 
 // TLSURL returns a URL that connects as TLSUser with a client certificate, and verifies the server. Options.TLS must be set.
@@ -40,7 +40,7 @@ func (s *Server) TLSURL(database string) string {
 	})
 }
 
-// TLSPasswordURL is like TLSURL, but as Superuser with the password and without a client certificate.
+// TLSPasswordURL is like TLSURL, but the client logs in as Superuser with the password, and sends no certificate.
 func (s *Server) TLSPasswordURL(database string) string {
 	return clientURL(s.Address(), url.UserPassword(Superuser, s.Password()), database, url.Values{
 		"sslmode": {"verify-full"}, "sslrootcert": {s.workspace.tls.CA},
@@ -56,7 +56,7 @@ func (s *Server) RenewTLS(ctx context.Context) (TLSFiles, error) {
 	return files, errors.Join(s.Set(ctx, "ssl_ca_file", files.CA), s.Set(ctx, "ssl_cert_file", files.serverCert), s.Set(ctx, "ssl_key_file", files.serverKey))
 }
 
-// makeTLS writes a CA, and keys and certificates for server and client, into the named subdirectory.
+// makeTLS creates a CA and issues a server certificate and a client certificate. It writes the PEM files into the named subdirectory.
 func (w *workspace) makeTLS(name string) (TLSFiles, error) {
 	dir := filepath.Join(w.dir, name)
 	if err := os.Mkdir(dir, 0o700); err != nil {

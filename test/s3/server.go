@@ -51,7 +51,7 @@ type Server struct {
 	exited  chan struct{}
 }
 
-// Start starts a server without a bucket, and returns when it answers.
+// Start starts a server and waits until it answers requests. Start creates no buckets.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	port, err := ports.Free()
 	if err != nil {
@@ -177,7 +177,7 @@ func Environ() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey}
 }
 
-// Pause suspends the server until Resume, and waits until the server has stopped. Connections are accepted but not answered.
+// Pause sends SIGSTOP and waits until the server is suspended. Until Resume is called, connections are accepted but not answered.
 func (s *Server) Pause() error {
 	if err := s.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		return err

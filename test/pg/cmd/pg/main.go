@@ -1,5 +1,5 @@
 // Command pg starts an empty PostgreSQL server and prints its URL. The server is stopped on a signal or when stdin closes.
-// The command is for tests in modules that do not share this module's dependencies.
+// Tests in other Go modules can run this command instead of importing package pg, and so avoid this module's dependencies.
 package main
 
 import (
