@@ -80,8 +80,8 @@ func TestImageRoot(t *testing.T) {
 	}
 }
 
-// checkReadable checks that every user can read the image's files, enter its directories and run its programs. This must not depend
-// on who built the image.
+// checkReadable checks that every user can read the image's files, enter its directories and run its programs. The permissions must not
+// depend on the user or the umask that built the image.
 func checkReadable(t *testing.T, root string) {
 	t.Helper()
 	err := filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {

@@ -37,7 +37,7 @@ func TestCluster(t *testing.T) {
 // TestE2E runs etcd's tests/e2e.
 func TestE2E(t *testing.T) { runUpstream(t, readE2E(t), filepath.Join(copyUpstream(t), "e2e")) }
 
-// runUpstream runs the chosen tests against the server under test. dir is their package in a copy of etcd's module.
+// runUpstream runs the chosen tests against the server under test. dir is the tests' package directory in a copy of etcd's module.
 func runUpstream(t *testing.T, chosen lists, dir string) {
 	t.Helper()
 	binary := buildTests(t, dir)
@@ -166,7 +166,7 @@ type results struct {
 	log     string
 }
 
-// runTests runs etcd's tests in their own directory, where they find their fixtures.
+// runTests runs etcd's tests with dir as the working directory, because they use relative paths to their fixtures.
 func runTests(t *testing.T, binary, dir, pattern string) *results {
 	t.Helper()
 	log := filepath.Join(t.ArtifactDir(), filepath.Base(dir)+".log")

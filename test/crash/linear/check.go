@@ -37,8 +37,8 @@ type Verdict struct {
 	Page []byte
 }
 
-// Check checks that the history is linearizable. The events must include every change since the first revision, and must be
-// recorded until after the last request. The error is ErrIllegal, ErrUndecided, or a report that the events are inconsistent.
+// Check checks that the history is linearizable. The events must cover every change, from the first revision until after the
+// last request. Check returns ErrIllegal, ErrUndecided, or another error if the events are inconsistent.
 func Check(ops []*history.Op, events []*mvccpb.Event, timeout time.Duration) (*Verdict, error) {
 	shown, err := history.NewModel(events)
 	if err != nil {
@@ -143,8 +143,8 @@ func (j *judge) couldMake(op *history.Op, unclaimed []int64) []int64 {
 // around is how many requests Verdict.Page shows before and after the failure.
 const around = 150
 
-// explain finds the longest valid order of requests and sets v.Page.
-// The returned error describes the requests that cannot come next.
+// explain finds the longest linearizable sequence of requests and sets v.Page.
+// The returned error describes the requests that cannot follow that sequence.
 func (j *judge) explain(calls []porcupine.Operation, v *Verdict) error {
 	_, info := porcupine.CheckOperationsVerbose(j.model(initial()), calls, explainTimeout)
 	var longest []int

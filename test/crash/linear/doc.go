@@ -7,10 +7,10 @@
 //
 // An unanswered request may have taken effect at any time after its call, or never:
 //
-//   - A write may have created any revision whose events match the write. That revision must not belong to an answered request.
+//   - A write may have created any revision whose events match the write. Revisions created by answered requests are excluded.
 //     If no revision matches, the write had no effect. This is certain, because a watcher has recorded every event.
 //   - A lease grant, revocation or compaction can take effect without an event. The model marks such a request as possibly done,
-//     until a later answer shows whether it took effect. The check stays exact, because nothing else depends on these requests.
+//     until a later answer shows whether it took effect. This loses no precision, because nothing else depends on these requests.
 //   - A read is ignored.
 //
 // Like etcd, a server fills in the header of a lease or compaction response after executing the request.

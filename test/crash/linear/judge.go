@@ -52,7 +52,7 @@ func (j *judge) step(s *state, c *call) *state {
 		return j.announce(s, c.op.Request)
 	case shownLater:
 		if s.rev == j.shown.Last() {
-			return s // other requests explain all revisions, so this request had no effect
+			return s // all revisions were created by other requests, so this request had no effect
 		}
 		if !slices.Contains(c.makes, s.rev+1) {
 			return nil

@@ -64,7 +64,7 @@ func (s *state) change(seed maphash.Seed, o history.Outcome) *state {
 	return &next
 }
 
-// withLease returns s with the lease set to l. A nil l removes the lease.
+// withLease returns a state that equals s, except that leases[id] is *l. If l is nil, that lease is removed.
 func (s *state) withLease(seed maphash.Seed, id int64, l *lease) *state {
 	old, was := s.leases[id]
 	if l == nil && !was || l != nil && was && old == *l {
@@ -158,7 +158,7 @@ func (s *state) canRead(revs []int64) bool {
 	return !slices.ContainsFunc(revs, func(rev int64) bool { return rev != 0 && (rev < s.compacted || rev > s.rev) })
 }
 
-// requirements returns the leases and the past revisions that a request needs in this state.
+// requirements returns the leases that must exist and the revisions that must be readable for the request to succeed in s.
 func (s *state) requirements(request any) (leases, revs []int64) {
 	switch r := request.(type) {
 	case *pb.TxnRequest:

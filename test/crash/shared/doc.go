@@ -1,12 +1,12 @@
 // Package shared injects faults into servers that share a store, and into the store itself. Then it checks all responses.
 //
 // The servers are Keelson processes on one Postgres database, each connected through its own proxy. A run against an etcd cluster
-// validates the tests themselves. Some clients keep their server until a request gets no answer. Others switch on every request.
+// validates the tests themselves. Some clients switch servers after every request, others only when a request gets no answer.
 //
 // Each round injects one fault: kill -9, a paused process, a database outage, or connections that break or hang. Then the test checks:
 //
-//   - Every request ended in time.
-//   - Every server serves again soon after the fault, and none exited unexpectedly.
+//   - Every request finishes within its timeout.
+//   - Every server recovers soon after the fault, and none exits unexpectedly.
 //   - Every watcher sees all its events. Each server has three watchers: one resumes broken streams, one also reconnects at random,
 //     and one watches a subset of the keys. Another watcher switches between servers.
 //

@@ -35,7 +35,7 @@ const (
 	recoveryTimeout = 20 * time.Second
 	// catchUpTimeout is the longest time that the watchers may take to see all events.
 	catchUpTimeout = 30 * time.Second
-	// compactBehind is the number of revisions by which compactions stay behind the slowest watcher.
+	// compactBehind is the safety margin, in revisions, between the compact revision and the slowest watcher.
 	compactBehind = 20
 )
 
@@ -55,7 +55,7 @@ type drill struct {
 	wrap     func(grpc.ClientConnInterface) grpc.ClientConnInterface
 	verdict  *linear.Verdict
 	watching sync.WaitGroup
-	ctx      context.Context // stops the watchers
+	ctx      context.Context // the watchers run until it is cancelled
 	stop     context.CancelFunc
 
 	mu        sync.Mutex

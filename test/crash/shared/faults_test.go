@@ -110,7 +110,7 @@ func (d *drill) killAndRestart(ctx context.Context, i int, after time.Duration) 
 	return nil
 }
 
-// cutAtCommit cuts connections just before a COMMIT reaches the database, or just before the COMMIT's answer returns.
+// cutAtCommit cuts connections just before a COMMIT reaches the database, or just before the database's response reaches Keelson.
 func (d *drill) cutAtCommit() error {
 	for end := time.Now().Add(d.randomMillis(1000, 2500)); time.Now().Before(end); time.Sleep(d.randomMillis(20, 150)) {
 		for _, p := range d.proxies {

@@ -44,7 +44,7 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// TestEtcdCluster validates the checks on etcd. `make test-shared` skips this test, which sometimes fails:
+// TestEtcdCluster validates the checkers by running them against etcd. `make test-shared` skips this test, because it sometimes fails:
 // after a watcher switches servers, etcd can send a progress notification ahead of a pending event.
 func TestEtcdCluster(t *testing.T) {
 	faults := serverFaults()
@@ -85,7 +85,7 @@ func (c stale) Invoke(ctx context.Context, method string, request, response any,
 	return c.ClientConnInterface.Invoke(ctx, method, request, response, opts...)
 }
 
-// TestSingleServer validates the checks on a single server.
+// TestSingleServer validates the checkers by running them against a single server.
 func TestSingleServer(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) { run(t, alone(t, name), theSeed(), serverFaults()) })
@@ -107,7 +107,7 @@ func run(t *testing.T, deployed *deployment, seed uint64, faults []fault) {
 
 func theSeed() uint64 { return cmp.Or(*seed, uint64(time.Now().UnixNano())) }
 
-// record runs one round per fault, and then the final checks.
+// record runs one round per fault. Then it runs the final checks.
 func (d *drill) record(faults []fault) {
 	d.t.Helper()
 	defer d.stop()

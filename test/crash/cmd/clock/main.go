@@ -1,11 +1,11 @@
 // Command clock writes a build overlay that lets tests shift a program's wall clock. The overlay patches the "time" package.
-// This is necessary because Go reads the time without the C library, so the call cannot be intercepted from outside.
+// The patch is needed because Go reads the clock without the C library, so a tool like libfaketime cannot intercept the call.
 //
 //	go run ./cmd/clock DIR
 //	go build -overlay DIR/overlay.json ...
 //
 // The built program polls the file $CLOCK_FILE for an offset in seconds. After each change it logs the new time to
-// standard error. The monotonic clock is unaffected, as on a machine whose clock is set.
+// standard error. The monotonic clock is unaffected, just as when an administrator changes the system time.
 package main
 
 import (
