@@ -37,7 +37,7 @@ func TestVersions(t *testing.T) {
 }
 
 // TestVersionsFirstStartKilled kills the server during its first start after an upgrade.
-// It repeats this many times, and each kill comes one millisecond later than the one before.
+// The test runs many rounds. Each round kills the server one millisecond later in its start than the previous round did.
 func TestVersionsFirstStartKilled(t *testing.T) {
 	s, original := newServer(t, t.TempDir()), t.TempDir()
 	newer := s.binary
@@ -60,7 +60,7 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 }
 
 // TestVersionsWithWALDir upgrades a single server, downgrades it, and upgrades it again. Each start gets a new, empty --wal-dir,
-// except that the start after the downgrade omits the flag.
+// except for the downgrade, where the older version starts without the flag.
 func TestVersionsWithWALDir(t *testing.T) {
 	s := newServer(t, t.TempDir())
 	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {

@@ -65,7 +65,7 @@ func TestLeaseJudge(t *testing.T) {
 	}
 }
 
-// sameHash and sameMembers detect differences between members.
+// TestComparisons checks that sameHash and sameMembers detect differences between members.
 func TestComparisons(t *testing.T) {
 	h := &pb.HashKVResponse{Hash: 1, CompactRevision: 2, HashRevision: 3}
 	if err := sameHash(h, &pb.HashKVResponse{Hash: 1, CompactRevision: 2, HashRevision: 3}); err != nil {

@@ -58,8 +58,8 @@ func TestClocks(t *testing.T) {
 	}
 	d.step("the leader hands over, and all clocks differ", func() error {
 		for n := range d.members {
-			// drill.setClock waits until the member logs the new time, which a member does only when its shift changes.
-			// So the new shift must not be 0, because some members may still have that initial value.
+			// drill.setClock waits until the member logs the new time. A member logs it only when its clock offset changes.
+			// Some members may still have the initial offset of 0, so the new offset must not be 0.
 			if err := d.setClock(n, (2*n-1)*24*hour); err != nil {
 				return err
 			}
@@ -124,7 +124,7 @@ func (d *drill) awaitExpiry(leases ...shortLease) error {
 	return nil
 }
 
-// setClock shifts a running member's wall clock by some seconds, and waits until the member logs the shifted time.
+// setClock sets the offset of a running member's wall clock, in seconds, and waits until the member logs the shifted time.
 func (d *drill) setClock(n, by int) error {
 	m := d.members[n]
 	off := time.Duration(by) * time.Second

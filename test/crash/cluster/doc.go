@@ -1,7 +1,7 @@
 // Package cluster injects faults into a cluster under load, and checks all responses.
 //
 // A server can be any program with etcd's flags and API. A run against etcd (-server etcd) validates the tests themselves.
-// Each member has its own network namespace on a shared bridge, so a test can drop its packets in either direction.
+// Each member has its own network namespace on a shared bridge, so a test can drop a member's packets in either direction.
 // The test process also runs in its own namespaces. So it leaves no server, network or mount behind, even if it is killed.
 //
 // Each test run is called a drill. Its clients (the load) send each request to exactly one member. Meanwhile the drill
@@ -17,5 +17,5 @@
 // [goesBack] checks that a running member's revision never decreases.
 //
 // [TestClocks] needs servers built with a patched "time" package (see test/crash/cmd/clock). Go reads the time without the C library,
-// so one process's wall clock cannot be changed from outside.
+// so a preloaded library such as libfaketime cannot change the wall clock of a single server.
 package cluster

@@ -139,7 +139,7 @@ func (d *drill) dial(n int) *link {
 // conn returns a connection to member n for requests that the test sends directly. It works even while link.closed blocks the load.
 func (d *drill) conn(n int) *grpc.ClientConn { return d.links[n].ClientConn }
 
-// admit sets whether the load's clients may send requests to the given members.
+// admit sets whether the clients that generate load may send requests to the given members.
 func (d *drill) admit(open bool, members ...int) {
 	for _, n := range members {
 		for i := n; i < len(d.links); i += len(d.members) {
@@ -163,7 +163,7 @@ func (d *drill) form(n int) {
 	d.startCluster(n)
 }
 
-// startCluster starts the first n members and lets the load's clients use them. It also starts the watchers and the lease renewals.
+// startCluster starts the first n members and allows client load on them. It also starts the watchers and the lease renewals.
 func (d *drill) startCluster(n int) {
 	d.t.Helper()
 	var all []int
@@ -196,7 +196,7 @@ func (d *drill) follow(name string, maxAge time.Duration, members ...int) {
 	d.watching.Go(func() {
 		for d.ctx.Err() == nil {
 			ctx, cancel := context.WithCancel(d.ctx)
-			if maxAge > 0 { // cancel by a timer, because gRPC would pass a context's deadline to the server
+			if maxAge > 0 { // use a timer, not a context deadline, because gRPC would send the deadline to the server
 				time.AfterFunc(time.Duration(rng.Int64N(int64(maxAge))), cancel)
 			}
 			n := members[rng.IntN(len(members))]

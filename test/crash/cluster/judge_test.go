@@ -141,7 +141,7 @@ func first(all []string) string {
 	return all[0]
 }
 
-// checkCounts logs the number of answers. It returns an error if there are too few, or if a request did not end in time.
+// checkCounts logs the request counts. It returns an error if too few requests succeeded, or if a request did not end in time.
 func (d *drill) checkCounts() error {
 	var ok, unknown, refused int
 	var errs []error

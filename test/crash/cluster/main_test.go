@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// reexec runs this binary again in new namespaces. When the new process exits, the kernel kills all processes that it started.
+// reexec runs this binary again in new namespaces. When the new process exits, the kernel kills all of its descendants.
 func reexec() int {
 	scratch, err := os.MkdirTemp("", "cluster-")
 	if err != nil {
