@@ -34,8 +34,8 @@ import (
 //  1. If the next revision is compacted, Hub.pick cancels the watcher.
 //  2. If that revision is older than the ring, Hub.catchUp reads the log without holding Hub.mu.
 //     One read serves all such watchers.
-//  3. Once the ring has all missing events, Hub.sync queues them and puts the watcher into the tree. Hub.mu is held for
-//     both actions, so the watcher cannot miss a commit.
+//  3. Once the ring has all events that the watcher still needs, Hub.sync queues them and puts the watcher into the tree.
+//     Hub.mu is held for both actions, so the watcher cannot miss a commit.
 //
 // A progress response promises that all events up to its revision were sent. So Stream.Next builds the response after draining
 // the stream, under Hub.mu, and only for synced watchers.
@@ -90,8 +90,7 @@ type Hub struct {
 	streams        map[*Stream]struct{}
 	broken         error // set by Break, never cleared
 	stats          Stats
-	// Hub.pause maintains these two counters. The first counts the events scanned since Hub.pause last released Hub.mu. The second
-	// counts how often Hub.pause has released the lock.
+	// scanned counts the events scanned since Hub.pause last released Hub.mu; pauses counts those releases.
 	scanned, pauses int
 }
 
@@ -245,8 +244,8 @@ func (h *Hub) Reloaded(ix *mvcc.Index) {
 	h.wake()
 }
 
-// Break fails all current and future streams with err. It is called when the log has lost or replaced entries. Events that were already
-// sent may then be wrong.
+// Break fails all current and future streams with err. It is called when log entries turn out to be lost or replaced.
+// In that case, events that were already sent may be wrong.
 func (h *Hub) Break(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -380,7 +379,7 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	return nil
 }
 
-// deliver queues the matching events for each watcher of the group. It returns the watchers that have room for more.
+// deliver queues the matching events for each watcher of the group. It returns the watchers whose streams still have room.
 func (h *Hub) deliver(group []*watcher, events []*Event) (rest []*watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -424,7 +423,7 @@ func (h *Hub) dropCompacted(group []*watcher, compact int64) (rest []*watcher) {
 	return rest
 }
 
-// breakStreams fails the streams of a group after the log could not be read. Their clients then resume the watches.
+// breakStreams fails the streams of the given watchers after a failed read of the log. The clients then resume their watches.
 func (h *Hub) breakStreams(group []*watcher, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -156,8 +156,8 @@ func scrubbedPrevKV(t *testing.T, store *scriptedStore, h *Hub) (*Stream, []Resp
 	return s, got
 }
 
-// If events cannot be sent, the client must not get a progress response that includes their revision. The watcher is cancelled first,
-// and a new progress response follows.
+// If events cannot be sent, the client must not get a progress response at or above their revision.
+// The watcher is cancelled first, and a new progress response follows.
 func TestNoProgressPastUnsentEvents(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s, got := scrubbedPrevKV(t, store, h)

@@ -109,7 +109,7 @@ func checkComplete(t *testing.T, mu *sync.Mutex, all *[]*mvcc.Event, got []*mvcc
 	}
 }
 
-// TestSimulation checks the package's guarantees, prev_kv and cancellation by compaction under random interleavings.
+// TestSimulation checks the guarantees in doc.go under random interleavings. It also checks prev_kv and cancellation by compaction.
 func TestSimulation(t *testing.T) {
 	coverage := make(map[string]int)
 	for seed := range uint64(300) {

@@ -46,7 +46,7 @@ func (s *Stream) answer(r *Response) {
 	s.signal()
 }
 
-// hasRoom reports whether the stream accepts more events. If the stream is full, the next drain wakes the hub.
+// hasRoom reports whether the stream accepts more events. If the stream is full, hasRoom arranges for the next drain to wake Hub.Run.
 func (s *Stream) hasRoom() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -110,7 +110,7 @@ func (s *simulation) run() {
 	}
 }
 
-// step runs a random action, if any steps remain. A nested call acts only one time in three, and at most three actions are nested.
+// step runs a random action, if any steps remain. A nested call runs one with probability 1/3. Actions nest at most three deep.
 func (s *simulation) step() {
 	if s.depth == 3 || s.steps <= 0 || s.depth > 0 && s.IntN(3) > 0 {
 		return
@@ -295,7 +295,7 @@ func (s *simulation) overhaul() {
 	s.scrub()
 }
 
-// reload simulates commits and scrubs by another server, and then reloads the log. Readers see the new index before watchers do.
+// reload lets another server commit and scrub, then rebuilds the index from the log. Readers see the new index before watchers do.
 func (s *simulation) reload() {
 	s.publishLast()
 	before := s.ix.Rev

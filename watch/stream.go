@@ -17,7 +17,7 @@ var (
 	ErrClosed      = errors.New("watch: stream closed")
 )
 
-// NoID is the watch id of a response that is about no watcher, or about all watchers.
+// NoID is the watch id of a response that belongs to no single watcher: a refused watch request, or progress for the whole stream.
 const NoID = -1
 
 // Request describes a watcher.
@@ -57,7 +57,7 @@ type watcher struct {
 	stream *Stream
 
 	// Guarded by Hub.mu.
-	next  int64    // events below this revision are not queued (W1 in doc.go); a lagging watcher resumes here
+	next  int64    // events below this revision are skipped (W1 in doc.go); a lagging watcher resumes here
 	batch []*Event // matching events of the commit being published
 	until int64    // the last revision that the client may see; 0: no limit
 
@@ -81,7 +81,7 @@ func (w *watcher) wants(e *Event) bool {
 	return !w.NoPut
 }
 
-// Stream is one client's watches.
+// Stream holds one client's watchers and their queued responses.
 type Stream struct {
 	hub     *Hub
 	ready   chan struct{} // signals that Next has something to do
@@ -133,7 +133,7 @@ func (s *Stream) Watch(r Request) {
 	h.stats.Watchers++
 	if r.Start > 0 && r.Start <= published {
 		w.next = r.Start
-		// Refuse a compacted start revision, even if h.recent still has its events.
+		// Cancel the watcher if its start revision is compacted, even if h.recent still has the events.
 		if compact := h.store.Index().Compact; r.Start < compact {
 			s.compacted(w, compact)
 			return
@@ -225,7 +225,7 @@ func (s *Stream) markSynced(w *watcher) {
 	s.signal()
 }
 
-// compacted ends a watcher whose events were compacted. As in etcd, the response has revision 0.
+// compacted ends a watcher whose events were compacted. As in etcd, the revision in the response header is 0.
 func (s *Stream) compacted(w *watcher, compact int64) {
 	s.end(w, &Response{ID: w.ID, Canceled: true, Compact: compact})
 }
@@ -245,9 +245,9 @@ func (s *Stream) end(w *watcher, r *Response) {
 
 // Compacted ends the watcher of r. Call Compacted if r cannot be encoded because a previous value was scrubbed.
 //
-// The second argument holds the unsent responses that follow r. Compacted returns those that may still be sent. It removes this
-// watcher's events and all progress responses, because the client would conclude from them that it has received r. The stream sends new
-// progress responses after the cancellation.
+// The second argument holds the unsent responses that follow r. Compacted returns them without this watcher's events and without any
+// progress responses. Both would wrongly tell the client that the events of r were delivered. The stream sends new progress responses
+// after the cancellation.
 func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	h, w := s.hub, r.w
 	h.mu.Lock()
