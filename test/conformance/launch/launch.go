@@ -23,7 +23,7 @@ import (
 // readyLine is what etcd logs when it accepts requests.
 const readyLine = "ready to serve client requests"
 
-// inUseText is logged when another process has the server's address. etcd then exits.
+// inUseText is what the server logs when another process is listening on its address. etcd then exits.
 // Keelson first waits for a while, because the other process may be an earlier Keelson that is about to exit.
 const inUseText = "address already in use"
 
@@ -40,7 +40,7 @@ type Options struct {
 	Name string
 	// Flags are extra command-line flags. They override the generated flags for addresses, name and data directory.
 	Flags []string
-	// Discovers, if set, leaves out the flag --initial-cluster. Flags must then configure discovery.
+	// If Discovers is set, the server starts without --initial-cluster. The caller must then pass the discovery flags in Flags.
 	Discovers bool
 	// Env holds extra environment variables. The server also inherits the caller's environment.
 	Env []string
@@ -132,10 +132,10 @@ func (p *Process) chooseAddresses() error {
 	return nil
 }
 
-// Endpoint returns the client address, host and port.
+// Endpoint returns the client address as host:port.
 func (p *Process) Endpoint() string { return strings.TrimPrefix(p.clientURL, "http://") }
 
-// PeerEndpoint returns the peer address, host and port.
+// PeerEndpoint returns the peer address as host:port.
 func (p *Process) PeerEndpoint() string { return strings.TrimPrefix(p.peerURL, "http://") }
 
 // PID returns the ID of the running process.
@@ -196,7 +196,7 @@ func (p *Process) run(ctx context.Context) error {
 	return p.awaitReady(ctx, ready, inUse)
 }
 
-// wait waits for the process to exit, then closes the log pipe and p.exited. It runs once per process.
+// wait blocks until the process exits. It then closes the log pipe and the channel p.exited. It runs once per process.
 func (p *Process) wait(in *io.PipeWriter) {
 	p.exitErr = p.cmd.Wait()
 	in.Close()
@@ -245,7 +245,7 @@ func (p *Process) awaitReady(ctx context.Context, ready, inUse <-chan struct{}) 
 // Exited returns a channel that is closed when the process exits.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// Stop asks the process to end, as a service manager does, and waits.
+// Stop sends SIGTERM, as a service manager does, and waits for the process to exit.
 func (p *Process) Stop() error { return p.end(syscall.SIGTERM) }
 
 // Kill ends the process at once, as a crash does, and waits.
@@ -278,7 +278,7 @@ func (p *Process) Pause() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
 // Resume continues a paused process.
 func (p *Process) Resume() error { return p.cmd.Process.Signal(syscall.SIGCONT) }
 
-// Restart starts the ended process again on the same data and addresses.
+// Restart starts the server again with the same data and addresses. The previous process must have exited.
 func (p *Process) Restart(ctx context.Context) error {
 	select {
 	case <-p.exited:

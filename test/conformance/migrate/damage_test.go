@@ -25,7 +25,7 @@ func hideRows(t *testing.T, s *pg.Server, database, index string, statements ...
 	}
 }
 
-// TestPostgresIndexes checks that a migration loses no rows because of a damaged index.
+// TestPostgresIndexes checks that a damaged index never makes a migration lose rows.
 // This must hold even if Postgres prefers index scans, as it does for large tables.
 func TestPostgresIndexes(t *testing.T) {
 	s := pg.Run(t, pg.Options{})

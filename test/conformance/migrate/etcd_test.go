@@ -61,7 +61,7 @@ func (s *server) load(seed uint64, n int) {
 	}
 }
 
-// fill writes a history and compacts it in the middle. It returns the compact and the current revision.
+// fill writes a history and compacts it in the middle. It returns the compact revision and the current revision.
 func (s *server) fill(seed uint64) (compact, current int64) {
 	s.t.Helper()
 	ctx := s.t.Context()
@@ -82,7 +82,7 @@ type extent struct{ from, to int64 }
 // compare checks that two servers have the same history, lease and user.
 func (s *server) compare(want *server, e extent) {
 	s.t.Helper()
-	// Do not compare hashes at the compact revision. For that revision, etcd returns the hash from before the compaction until it restarts.
+	// Skip the hash at the compact revision. Until etcd restarts, it returns the hash that it computed before the compaction.
 	checkSame(s.t, "HashKV", want.hashes(e.from+1, e.to), s.hashes(e.from+1, e.to))
 	checkSame(s.t, "Range", want.history("\x00", "\x00", e.from, e.to, true), s.history("\x00", "\x00", e.from, e.to, true))
 	if w, g := want.events("/", "0", e.from+1, e.to, true), s.events("/", "0", e.from+1, e.to, true); w != g {
@@ -220,8 +220,8 @@ func (s *server) awaitLeaseExpiry() {
 	}
 }
 
-// TestShortLeases checks that copied leases do not expire during a slow migration to a running server, even if the target already had them.
-// If the target grants a lease with a longer TTL than requested, the migration must report that.
+// TestShortLeases checks that copied leases do not expire during a slow migration to a running server. This includes leases that
+// already exist on the target. If the target grants a longer TTL than requested, the migration must report that.
 func TestShortLeases(t *testing.T) {
 	source := bigFile(t, 300, etcdfile.Lease{ID: 77, TTL: 2}, etcdfile.Lease{ID: 78, TTL: 1})
 	for _, name := range []string{"etcd", "keelson"} {

@@ -26,7 +26,7 @@ type kube struct {
 	*server
 	rand *rand.Rand
 	mod  map[string]int64 // the mod revision of each live key
-	skip func()           // uses up a revision; may be nil
+	skip func()           // leaves a gap of one revision; may be nil
 }
 
 func (k *kube) txn(key string, mod int64, success, failure *pb.RequestOp) bool {
@@ -67,7 +67,7 @@ func (k *kube) step() {
 	}
 }
 
-// claimCompaction sends the transaction that API servers use every five minutes to choose which of them compacts.
+// claimCompaction sends the transaction that decides which kube-apiserver compacts. Each one sends it every five minutes.
 func (k *kube) claimCompaction(version int64) {
 	k.t.Helper()
 	key := []byte("compact_rev_key")
@@ -119,7 +119,7 @@ func (k *kube) fill() (compact, current int64) {
 // All three servers must agree at every retained revision. Versions are ignored, because kine has none.
 func TestKine(t *testing.T) {
 	for name, database := range map[string]func(*testing.T) (source, target string, skip func()){
-		// These are the options that k3s uses.
+		// The SQLite URL has the same query parameters as in k3s.
 		"sqlite": func(t *testing.T) (string, string, func()) {
 			dir := t.TempDir()
 			return "sqlite://" + filepath.Join(dir, "state.db") + "?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate", "sqlite://" + filepath.Join(dir, "back.db"), nil
@@ -141,7 +141,7 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 	k := &kube{server: first, rand: rand.New(rand.NewPCG(4, 0)), mod: map[string]int64{}, skip: skip}
 	compact, current := k.fill()
 
-	// Migrate first while kine runs, then after it was killed.
+	// Migrate twice: while kine is running, and after killing it.
 	running, dir := filepath.Join(t.TempDir(), "data"), t.TempDir()
 	checkRefused(t, "give its database", first.url, "dir:"+running)
 	migrate(t, "kine+"+source, "dir:"+running)

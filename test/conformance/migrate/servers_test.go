@@ -75,7 +75,7 @@ func checkRefused(t *testing.T, reason, from, to string, more ...string) {
 	}
 }
 
-// server is a process with clients.
+// server is a running server process and the gRPC clients connected to it.
 type server struct {
 	t *testing.T
 	*clients

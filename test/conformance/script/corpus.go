@@ -27,7 +27,7 @@ type Script struct {
 func Corpus() ([]Script, error) { return scripts("testdata") }
 
 // Alone returns the scripts that need a server with its own database.
-// They do not work on a shared database, because another server may remove the compacted data that they depend on.
+// These scripts depend on compacted data. On a shared database, another server may remove that data.
 func Alone() ([]Script, error) { return scripts("testdata/alone") }
 
 func scripts(dir string) ([]Script, error) {
@@ -92,7 +92,7 @@ func Run(t *testing.T, start StartFunc, scripts []Script) {
 	}
 }
 
-// Play plays a script and returns its source with the answers of this server.
+// Play plays a script on server. It returns the script's text, with the recorded answers replaced by the server's answers.
 func Play(ctx context.Context, server Server, s Script) ([]byte, error) {
 	p, err := Open(ctx, server)
 	if err != nil {
@@ -150,7 +150,7 @@ func blocks(src []byte) []block {
 	return all
 }
 
-// Difference shows the commands whose answers differ.
+// Difference compares the text of two played scripts and returns the commands whose answers differ.
 func Difference(want, got string) string {
 	var out strings.Builder
 	w, g := answers(want), answers(got)

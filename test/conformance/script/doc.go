@@ -52,9 +52,9 @@
 //	notified NAME         waits for a progress notification of this watch
 //	fragments NAME        prints whether the watch's responses came in fragments, and whether one was over the size limit
 //	await REVISION        waits until the store is at this revision, for example after a lease expires
-//	hashkv [REVISION] [taken]   prints the hash. It sends no request for a revision that was passed to "compact", because etcd may
-//	                            answer with the hash that it computed during that compaction. The word "taken" forces
-//	                            the request; use it only after a physical compaction or a restart
+//	hashkv [REVISION] [taken]   prints the hash. If REVISION was passed to "compact" earlier, no request is sent, because etcd may
+//	                            answer with the hash that it computed during that compaction. The flag "taken" sends
+//	                            the request anyway; use it only after a physical compaction or a restart
 //	snapshot              downloads a snapshot, and prints whether it has data
 //	history               prints the keys and the hash at every revision since the last compaction, and the leases
 //	call SERVICE.METHOD [field=value ...]        any unary method, nested fields as a.b=

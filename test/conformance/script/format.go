@@ -129,7 +129,7 @@ func (pr *printer) message(margin string, line []string, m protoreflect.Message)
 	}
 }
 
-// field writes a message inside another.
+// field writes m, a nested message that is the value of the field fd.
 func (pr *printer) field(margin string, fd protoreflect.FieldDescriptor, m protoreflect.Message) {
 	name := string(fd.Name())
 	switch v := m.Interface().(type) {
@@ -199,7 +199,7 @@ func (p *Player) keyValue(kv *mvccpb.KeyValue) string {
 	return strings.Join(append(words, unknown(kv.ProtoReflect())...), " ")
 }
 
-// display is like Quote, but replaces long content with its length and checksum, unless it is one byte repeated.
+// display is like Quote, but shows long content as its length and checksum. A run of one repeated byte is always passed to Quote.
 func display(b []byte) string {
 	switch {
 	case len(b) == 0:

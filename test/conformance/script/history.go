@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// history prints all keys at each revision that is still readable, with HashKV except at the compact revision. Leases and status follow.
+// history prints the keys and the hash at each readable revision, then the leases and the status. It omits the compact revision's hash.
 func (p *Player) history(ctx context.Context, w *words, _ []string) (string, error) {
 	if err := w.done(); err != nil {
 		return "", err

@@ -24,7 +24,7 @@ type Server interface {
 	Restart(ctx context.Context, kill bool) error
 }
 
-// requestTimeout limits the requests of one command. Waits on watch streams use settleTimeout instead.
+// requestTimeout is the time limit for all requests of one command. The limit for waiting on a watch stream is settleTimeout.
 const requestTimeout = 10 * time.Second
 
 // Dial returns a connection for a player. The connection has no message size limits and reconnects quickly after a restart.
@@ -50,7 +50,7 @@ type Player struct {
 	lease  pb.LeaseClient
 
 	revision          int64 // the highest revision seen in a response header
-	compacted         int64 // the last revision compacted by this player
+	compacted         int64 // the revision of this player's latest compaction
 	everCompacted     map[int64]bool
 	clusterID         uint64
 	memberID          uint64
@@ -318,7 +318,7 @@ func (p *Player) restart(ctx context.Context, w *words, kill bool) (string, erro
 	late := p.watch.settle(ctx, p)
 	seen := p.watch.lastRevision()
 	p.watch.closeAll()
-	// Drop the request's deadline, because starting a server may take longer.
+	// Drop the deadline of ctx, because a server may need more than requestTimeout to start.
 	if err := p.server.Restart(context.WithoutCancel(ctx), kill); err != nil {
 		return "", fmt.Errorf("script: restart: %w", err)
 	}

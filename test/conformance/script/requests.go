@@ -45,7 +45,7 @@ func (w *words) deleteRequest() *pb.DeleteRangeRequest {
 	return &pb.DeleteRangeRequest{Key: w.bytes("key"), RangeEnd: w.optional(), PrevKv: w.flag("prev_kv")}
 }
 
-// operators maps the script's operators to compare results.
+// operators maps the script's comparison operators to values of pb.Compare_CompareResult.
 var operators = map[string]int32{
 	"=": int32(pb.Compare_EQUAL), "!=": int32(pb.Compare_NOT_EQUAL),
 	"<": int32(pb.Compare_LESS), ">": int32(pb.Compare_GREATER),
@@ -125,7 +125,7 @@ func (p *Player) txnLine(r *pb.TxnRequest, line string, nested []string) error {
 	return syntaxErrorf("txn line %q", line)
 }
 
-// parseCompare splits a compare into its arguments. Unlike parseWords, it does not mistake the operator "=" for a name=value pair.
+// parseCompare splits a txn condition into its arguments. Unlike parseWords, it does not mistake the operator "=" for a name=value pair.
 func (p *Player) parseCompare(line string) (*words, error) {
 	all, err := split(line)
 	if err != nil {

@@ -21,7 +21,7 @@ const progressRetry = 50 * time.Millisecond
 // watchState holds a player's watches. mu guards the received data. Only the player's goroutine uses the rest.
 type watchState struct {
 	// auditor is a watch of all keys, on its own stream.
-	// The player uses the auditor's events to work out which events each other watch must receive.
+	// The player uses the auditor's events to determine which events the other watches must receive.
 	auditor *watch
 	streams map[string]*stream
 	watches []*watch
@@ -31,7 +31,7 @@ type watchState struct {
 	changed chan struct{} // closed and replaced whenever a stream received something
 }
 
-// open forgets all watches and starts ws.auditor, the watch of all keys, at revision start. 0 means new events only.
+// open discards all watches and creates ws.auditor, the watch of all keys, from revision start. If start is 0, it gets only new events.
 func (ws *watchState) open(p *Player, start int64) error {
 	ws.streams, ws.byName, ws.watches = map[string]*stream{}, map[string]*watch{}, nil
 	ws.changed = make(chan struct{})
@@ -327,7 +327,7 @@ type watch struct {
 	compacted, dropped bool
 	gaveUp, caughtUp   bool
 	// due is the number of events that this watch must receive.
-	// audited is the number of events of watchState.auditor that have been examined to compute that number.
+	// audited is how many of the auditor's events watch.settled has examined so far to compute w.due.
 	due, audited int
 
 	created    *pb.WatchResponse
@@ -341,7 +341,7 @@ type watch struct {
 	largest    int
 }
 
-// lastRevision returns the revision of the last event of any key.
+// lastRevision returns the revision of the latest event that ws.auditor has received.
 func (ws *watchState) lastRevision() int64 {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()

@@ -266,7 +266,7 @@ func (p *Player) fragments(ctx context.Context, w *words, _ []string) (string, e
 		target.fragments > 0, target.largest > p.fragmentSizeLimit, target.unfinished), nil
 }
 
-// awaitRevision waits until the store reaches a revision. Scripts use it for changes without a request, such as a lease expiry.
+// awaitRevision waits until the store reaches a revision. Scripts use it for changes that no request causes, such as a lease expiry.
 func (p *Player) awaitRevision(_ context.Context, w *words, _ []string) (string, error) {
 	revision := w.nextNumber("revision")
 	if err := w.done(); err != nil {

@@ -33,7 +33,7 @@ func main() {
 	config := app.Config([]string{"--listen-address=" + endpoint.KineSocket, "--emulated-etcd-version=3.6.7", "--compact-interval=0s"})
 	config.Endpoint, config.WaitGroup = os.Args[2], new(sync.WaitGroup)
 
-	// The first server has no TLS, because k3s reads its certificates from the store.
+	// The first server runs without TLS, because k3s keeps the certificates in the store and must read them first.
 	ctx, cancel := context.WithCancel(context.Background())
 	plain := must(endpoint.Listen(ctx, config))
 	c := must(client.New(endpoint.ETCDConfig{Endpoints: []string{"unix://kine.sock"}}))
