@@ -6,7 +6,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// The cluster ID is random with default flags, and follows etcd's formula otherwise.
+// The cluster ID is random if the cluster token and the peer URLs have their defaults. Otherwise it follows etcd's formula.
 func TestClusterIDOfSingleServer(t *testing.T) {
 	ids := func(args ...string) (cluster, member uint64) {
 		t.Helper()

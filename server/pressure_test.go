@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// sized is a fake log that reports its exact data size, as SQLite does. The type estimated gives only an estimate, as Postgres does.
+// sized is a fake log that reports its exact data size, as SQLite does.
 type sized struct {
 	Datastore
 	total, inUse int64
@@ -17,6 +17,7 @@ type sized struct {
 
 func (s sized) Size(context.Context) (total, inUse int64, err error) { return s.total, s.inUse, s.err }
 
+// estimated is a fake log that only estimates its data size, as Postgres does.
 type estimated struct{ sized }
 
 func (estimated) Needs(entries, bytes int64) int64 { return 10*entries + bytes }

@@ -89,8 +89,8 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}
-	// No entry above the highest scrubbed position is missing. So the complete history starts at the first revision that lies entirely
-	// above that position. It starts at ix.Compact+1 at the latest, because only compacted changes are scrubbed.
+	// The log has every entry after the highest scrubbed position. So the history is complete from the first revision whose entries all
+	// come after that position. That revision is ix.Compact+1 at the latest, because only compacted changes are scrubbed.
 	first, err := s.changeAfter(ctx, scrubbed, ix.End.Position)
 	from := first.Main
 	switch {

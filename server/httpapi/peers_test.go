@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// start runs a real etcd until the test ends and returns its URLs.
+// start starts a real etcd and returns its URLs. etcd stops when the test ends.
 func start(t *testing.T) map[string]string {
 	path, err := filepath.Abs("../../.build/bin/etcd")
 	if err != nil {

@@ -176,7 +176,7 @@ func (l *Lessor) Counting() bool {
 }
 
 // countingLocked implements Counting. The caller must hold mu. Both l.idle and Options.Leadership are checked, because l.idle may be stale.
-// Demote sets l.idle, but may be called late. After a short loss of the leadership, Demote may not be called at all.
+// Demote sets l.idle, but that call can come late. If the leadership was lost only briefly, the call might never come.
 func (l *Lessor) countingLocked() bool {
 	if l.idle || l.opts.Leadership == nil {
 		return !l.idle
@@ -404,8 +404,8 @@ func (l *Lessor) expired() (due []*mvcc.Expire) {
 	return due
 }
 
-// Stop writes the remaining time of every lease to the log. Call Stop before the store stops. On a shared log, only one server writes
-// these times (see Options.Keeper).
+// Stop writes the remaining times of the leases to the log. It skips a lease that is about to expire, or whose recorded time is correct
+// to within a second. Call Stop before the store stops. On a shared log, only one server writes these times (see Options.Keeper).
 func (l *Lessor) Stop(ctx context.Context) {
 	if l.keeper() {
 		l.checkpoint(ctx, true)

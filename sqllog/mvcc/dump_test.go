@@ -28,7 +28,7 @@ func rowsOf(t *testing.T, index *Index, entries []drivers.Entry) (rows []string,
 	return rows, state, ok
 }
 
-// TestDump checks a dump's rows against etcd's rules: before and after scrubbing, with the current index and with a later one.
+// TestDump compares a dump's rows with the model of etcd, before and after scrubbing. It also uses an Index that is newer than the dump.
 func TestDump(t *testing.T) {
 	for seed := range uint64(10) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

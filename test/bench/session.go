@@ -58,7 +58,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 	return s, s.describe(ctx)
 }
 
-// describe records in the results which machine, disk and Postgres version the benchmark uses.
+// describe adds the machine, the disk and the Postgres version to the results.
 func (s *session) describe(ctx context.Context) error {
 	dir := s.out
 	var err error

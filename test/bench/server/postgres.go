@@ -48,7 +48,7 @@ func DescribePostgres(ctx context.Context) (string, error) {
 	return "PostgreSQL " + version + ", a fresh one for each run, with its defaults (fsync and synchronous_commit are on). Only max_connections is higher, because kine needs more connections.", nil
 }
 
-// URL returns the database URL that benchmarked server i uses. The URL's application_name identifies that server's connections.
+// URL returns the database URL for server i. The URL's application_name identifies that server's connections.
 func (p *Postgres) URL(i int) string {
 	return p.server.URL(pg.Superuser) + "&application_name=" + url.QueryEscape(application(i))
 }

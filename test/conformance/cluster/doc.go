@@ -4,5 +4,6 @@
 // testdata/etcd.txt has etcd's answers, one line per call. To record them again, pass -rewrite and -server=etcd.
 // Some calls test the server's own timeout. The client's deadline is much longer, so that the server's error is recorded.
 //
-// The tests wait by polling: for an election, for the loss of the leader, and until the members have been connected for five seconds.
+// The tests poll until a leader is elected or lost. They also wait before a membership change, which requires that the members
+// have been connected for five seconds.
 package cluster

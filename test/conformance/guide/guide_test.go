@@ -23,7 +23,8 @@ var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson, et
 
 const page = "../../../docs/operate.md"
 
-// node simulates one or more control plane nodes. It has kubeadm's certificates and flags, and the directories of docs/operate.md.
+// node simulates a control plane with one or more members. It uses kubeadm's certificates and flags, and the directory layout that
+// docs/operate.md describes.
 type node struct {
 	t         *testing.T
 	dir, bin  string

@@ -31,7 +31,7 @@ type watchState struct {
 	changed chan struct{} // closed and replaced whenever a stream received something
 }
 
-// open discards all watches and creates ws.auditor, the watch of all keys, from revision start. If start is 0, it gets only new events.
+// open discards all watches and creates ws.auditor. The auditor watches all keys from the given revision, or only new events if start is 0.
 func (ws *watchState) open(p *Player, start int64) error {
 	ws.streams, ws.byName, ws.watches = map[string]*stream{}, map[string]*watch{}, nil
 	ws.changed = make(chan struct{})

@@ -122,8 +122,8 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 	return nil, err
 }
 
-// overwrite writes the image into the file of an old segment (W11), which makes later syncs cheaper. The file's blocks already exist,
-// so a sync changes no metadata. On most file systems a sync then costs one disk write instead of two or three.
+// overwrite reuses an old segment's file for the image (rule W11 in doc.go). Reuse makes later syncs cheaper: the file's blocks already
+// exist, so a sync changes no metadata. On most file systems a sync then costs one disk write instead of two or three.
 func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	// The file's rename must be durable before its content changes. Otherwise a crash could leave the new content under the old name.
 	if err := fsys.syncDir(dir); err != nil {
