@@ -29,6 +29,14 @@ func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*Node) {
 	})
 }
 
+// awaitAll waits until the index of each node satisfies the given condition.
+func awaitAll(t *testing.T, nodes []*Node, done func(*mvcc.Index) bool) {
+	t.Helper()
+	for _, n := range nodes {
+		until(t, func() bool { return done(n.store.Index()) })
+	}
+}
+
 func (m members) refused(t *testing.T, i int, want error) {
 	t.Helper()
 	n, err := m.open(t, i, config.ClusterStateNew)
@@ -46,8 +54,11 @@ func TestLostAfterReplacement(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, stops := m.start(t)
 	for _, i := range []int{1, 2} {
-		founder := m.identity(t, i).Member
-		change(t, &mvcc.RemoveMember{ID: founder}, func(ix *mvcc.Index) bool { return ix.MemberByID(founder) == nil }, nodes...)
+		// Any other member may be the first to refuse the start, so each of them must know of each change.
+		founder, others := m.identity(t, i).Member, slices.Delete(slices.Clone(nodes), i, i+1)
+		removed := func(ix *mvcc.Index) bool { return ix.MemberByID(founder) == nil }
+		change(t, &mvcc.RemoveMember{ID: founder}, removed, nodes...)
+		awaitAll(t, others, removed)
 		until(t, func() bool { return nodes[i].cluster().ended() != nil })
 		stops[i]()
 		if err := os.RemoveAll(m.dir[i]); err != nil {
@@ -55,9 +66,11 @@ func TestLostAfterReplacement(t *testing.T) {
 		}
 		m.refused(t, i, errRemovedFounder)
 
-		id, others := uint64(70+i), slices.Delete(slices.Clone(nodes), i, i+1)
+		id := uint64(70 + i)
 		add := &mvcc.AddMember{Member: &pb.Member{ID: id, PeerURLs: m.peers[i : i+1]}}
-		change(t, add, func(ix *mvcc.Index) bool { return ix.MemberByID(id) != nil }, others...)
+		listed := func(ix *mvcc.Index) bool { return ix.MemberByID(id) != nil }
+		change(t, add, listed, others...)
+		awaitAll(t, others, listed)
 		m.refused(t, i, errAdded)
 		n, err := m.open(t, i, "existing")
 		if err != nil {
