@@ -1,7 +1,8 @@
 // Package locks serves etcd's lock and election services, using etcd's code.
 //
 // Both services work as ordinary etcd clients: they store each lock or election candidate as a key with a lease.
-// So the services only need a connection to their own server. Locks are valid on every server and survive leader changes.
+// A waiting client watches for the deletion of the key ahead of its own. So the services only need a connection to their own server.
+// Locks are valid on every server and survive leader changes.
 //
 // A client may wait for a lock forever. When a server stops, it cancels each such wait and deletes the waiting client's key.
 // Otherwise the next client would have to wait until that key's lease expires.
