@@ -24,7 +24,7 @@
 //
 // bbolt trusts its file: a damaged file can make bbolt panic, fault or recurse forever. So [Open] does not use bbolt, and reads the
 // pages through ReadAt. Open checks every offset, length and reference, and visits each page at most once per pass. The memory for
-// page buffers is limited, whatever the file contains. Open checks the whole file before it returns.
+// page buffers is limited for any file. Open checks the whole file before it returns.
 //
 // A file may have a compaction that is scheduled but unfinished. etcd would finish it before serving clients, so [File.Rows] omits the
 // rows that this compaction would free.

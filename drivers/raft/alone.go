@@ -13,7 +13,7 @@ import (
 //   - It writes the Raft log with direct I/O (Log.openRaftLog).
 //   - It compacts the Raft log early, and keeps no entries before the marker (Raft's snapshot; see cut.go).
 //   - After a failed write to the Raft log, it refuses the batch and keeps running (node.refuseBatches, node.retryable).
-//   - Open replays every persisted entry, whatever the commit index says (recover.go).
+//   - Open replays every persisted entry, even beyond the commit index on disk (recover.go).
 
 // alone reports whether there is no other member, not even a learner.
 func (n *node) alone() bool {

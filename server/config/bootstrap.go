@@ -142,7 +142,7 @@ func without(list, other []string) []string {
 }
 
 // HasDefaultClusterID reports whether the peer URL and the cluster token are the defaults.
-// etcd's formula gives the same cluster ID to all one-member clusters with these defaults.
+// With these defaults, etcd's formula computes the same ID for every one-member cluster.
 func (o *Options) HasDefaultClusterID() bool {
 	d := Default()
 	return slices.Equal(o.AdvertisePeerURLs.Strings(), d.AdvertisePeerURLs.Strings()) && o.InitialClusterToken == d.InitialClusterToken

@@ -62,7 +62,7 @@ func (v origins) Set(list string) error {
 	return v.list.Set(urls.String())
 }
 
-// words is a flag.Value for a comma-separated list. The list keeps its order. An empty text gives one empty word.
+// words is a flag.Value for a comma-separated list. The list keeps its order. An empty text becomes one empty word.
 type words struct{ list *[]string }
 
 func (v words) String() string {

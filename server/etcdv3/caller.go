@@ -14,7 +14,7 @@ import (
 )
 
 // caller returns the user who made a call, and the mvcc.Index used to look up that user. The user is nil if the client has not logged in,
-// or if authentication is off. An invalid token gives mvcc.InvalidCaller, not an error.
+// or if authentication is off. For an invalid token, the user is mvcc.InvalidCaller and the error is nil.
 func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) {
 	ix := s.opts.Store.Index()
 	if !ix.AuthEnabled() && s.opts.LeaderFinder == nil && !s.opts.Cluster.Equal {

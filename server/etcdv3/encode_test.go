@@ -148,7 +148,7 @@ func TestRangeEncodingOfAnyRequest(t *testing.T) {
 	}
 }
 
-// The codec does not change a message that is already encoded. For other messages, it gives the same result as gRPC's codec.
+// The codec does not change a message that is already encoded. It encodes other messages as gRPC's codec does.
 func TestCodec(t *testing.T) {
 	h := newHistory(t, 1)
 	h.put("k", h.bytes(3*chunkSize), 0)

@@ -14,7 +14,7 @@ import (
 // The protobuf library handles such messages by reflection, because they have "oneof" fields. That is slow, so this file decodes the
 // request and encodes the response by hand. The library handles every other message.
 //
-// Invariant: a function in this file either leaves a message to the library, or gives the same result as the library. The one exception
+// Invariant: a function in this file either leaves a message to the library, or has the same result as the library. The one exception
 // is a response from a leader that runs a newer version: the encoder drops fields that this version does not know.
 
 // Protobuf tags (field number<<3 | wire type) of the transaction's messages.
