@@ -5,13 +5,14 @@ package httpapi
 import (
 	"bufio"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 // start starts a real etcd and returns its URLs. etcd stops when the test ends.
@@ -25,12 +26,7 @@ func start(t *testing.T) map[string]string {
 	}
 	urls := map[string]string{}
 	for _, name := range []string{"client", "metrics", "peer"} {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		urls[name] = "http://" + l.Addr().String()
-		l.Close()
+		urls[name] = "http://" + ports.Address(t)
 	}
 	cmd := exec.CommandContext(t.Context(), path, "--data-dir", t.TempDir(), "--name", "m1", "--enable-pprof",
 		"--listen-client-urls", urls["client"], "--advertise-client-urls", urls["client"],

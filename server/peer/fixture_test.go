@@ -19,6 +19,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 const (
@@ -260,10 +261,5 @@ func silent(t testing.TB) string {
 // closedPort returns a URL that refuses connections.
 func closedPort(t testing.TB) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.Close()
-	return "http://" + l.Addr().String()
+	return "http://" + ports.Address(t)
 }

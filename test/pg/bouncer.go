@@ -81,19 +81,14 @@ func supportsPrepared(program string) (bool, error) {
 }
 
 func (b *Bouncer) startOnFreePort(ctx context.Context, program string, opts BouncerOptions) error {
-	for try := 0; ; try++ {
-		var err error
-		if b.port, err = ports.Free(); err != nil {
-			return err
-		}
-		if err := b.configure(program, opts); err != nil {
-			return err
-		}
-		err = b.start(ctx, program)
-		if err == nil || !errors.Is(err, errExited) || !ports.Taken(b.port) || try == 5 {
-			return err
-		}
+	var err error
+	if b.port, err = ports.Free(); err != nil {
+		return err
 	}
+	if err := b.configure(program, opts); err != nil {
+		return err
+	}
+	return b.start(ctx, program)
 }
 
 func (b *Bouncer) configure(program string, opts BouncerOptions) error {

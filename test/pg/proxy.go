@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/keelson-io/keelson/test/ports"
@@ -37,7 +38,7 @@ type Proxy struct {
 
 	mu       sync.Mutex
 	target   Target
-	listener net.Listener // nil while connections are refused
+	listener *net.TCPListener // nil while connections are refused
 	conns    map[*proxied]struct{}
 	gate     chan struct{} // forwarding waits until this is closed; BlackHole replaces it with an open channel
 	delay    time.Duration
@@ -57,18 +58,14 @@ type trigger struct {
 func StartProxy(target Target) (*Proxy, error) {
 	p := &Proxy{target: target, conns: map[*proxied]struct{}{}, gate: make(chan struct{})}
 	close(p.gate)
-	for try := 0; ; try++ {
-		var err error
-		if p.port, err = ports.Free(); err != nil {
-			return nil, fmt.Errorf("pg: proxy: %w", err)
-		}
-		if err = p.listen(); err == nil {
-			return p, nil
-		}
-		if try == 5 {
-			return nil, fmt.Errorf("pg: proxy: %w", err)
-		}
+	var err error
+	if p.port, err = ports.Free(); err == nil {
+		err = p.listen()
 	}
+	if err != nil {
+		return nil, fmt.Errorf("pg: proxy: %w", err)
+	}
+	return p, nil
 }
 
 // Address returns the host and port that the proxy listens on.
@@ -98,9 +95,19 @@ func (p *Proxy) Refuse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.listener != nil {
-		_ = p.listener.Close() // the listener is discarded anyway
+		stopListening(p.listener)
 		p.listener = nil
 	}
+}
+
+// stopListening closes a listener at once. Close alone is not enough: a process that another test has just forked holds a copy of the
+// socket until it calls exec. The port would still accept connections, and a new listener could not have it. Shutdown ends all copies.
+func stopListening(l *net.TCPListener) {
+	// The errors only say that the listener is closed already.
+	if raw, err := l.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RD) })
+	}
+	_ = l.Close()
 }
 
 // Cut closes all connections with a TCP reset, on both the client side and the server side.
@@ -180,7 +187,7 @@ func (p *Proxy) listen() error {
 	if err != nil {
 		return err
 	}
-	p.listener = l
+	p.listener = l.(*net.TCPListener)
 	p.work.Go(func() { p.accept(l) })
 	return nil
 }

@@ -3,8 +3,10 @@ package pg
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -52,17 +54,18 @@ func TestProxyRefusesAndCuts(t *testing.T) {
 	}()
 	sleepers := "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	check(t, s.Await(t.Context(), sleepers, "1"))
+	forked, err := p.listener.File() // a copy of the listening socket, as a process has between fork and exec
+	check(t, err)
+	defer forked.Close()
 	p.Refuse()
-	// Test with a query, because a plain dial could still succeed. If another test has just forked a process, that process holds a copy
-	// of the listening socket until it calls exec.
-	if _, err := queryThrough(t.Context(), s, p, "SELECT 1"); err == nil {
-		t.Error("a new connection worked after Refuse")
+	if _, err := net.Dial("tcp", p.Address()); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("dial after Refuse: %v, want ECONNREFUSED", err)
 	}
 	if got := query(t, s, sleepers); got != "1" {
 		t.Errorf("%s sleeping queries, want 1", got)
 	}
 	p.Cut()
-	if err := <-failed; err == nil {
+	if err := <-failed; err == nil { // pg_sleep limits this wait
 		t.Error("a query outlived its connection")
 	}
 	check(t, p.Heal())

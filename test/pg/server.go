@@ -119,16 +119,11 @@ func (s *Server) configure() error {
 
 // startOnFreePort starts the server on a new port. Only the first start uses this method.
 func (s *Server) startOnFreePort(ctx context.Context) error {
-	for try := 0; ; try++ {
-		var err error
-		if s.port, err = ports.Free(); err != nil {
-			return err
-		}
-		err = s.start(ctx)
-		if err == nil || !errors.Is(err, errExited) || !ports.Taken(s.port) || try == 5 {
-			return err
-		}
+	var err error
+	if s.port, err = ports.Free(); err != nil {
+		return err
 	}
+	return s.start(ctx)
 }
 
 // start starts the server and waits until it accepts connections.

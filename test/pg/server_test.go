@@ -92,7 +92,7 @@ func TestStopAndKillKeepWhatIsCommitted(t *testing.T) {
 	}
 }
 
-func TestStartTakesAnotherPortWhenOneIsTaken(t *testing.T) {
+func TestRestartReportsTakenPort(t *testing.T) {
 	t.Parallel()
 	s := Run(t, Options{})
 	check(t, s.Stop(t.Context()))

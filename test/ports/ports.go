@@ -1,12 +1,13 @@
-// Package ports finds free addresses for test servers that need an address in advance: cluster members, and servers that restart.
+// Package ports reserves addresses for test servers that need an address in advance: cluster members, and servers that restart.
 package ports
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"strconv"
-	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -18,38 +19,42 @@ const (
 	last  = 32000
 )
 
-var (
-	mu    sync.Mutex
-	given = map[int]bool{}
-)
-
-// Free returns an unused port of 127.0.0.1, never the same one twice. Another process may take the port before the caller does.
+// Free reserves an unused port of 127.0.0.1 until the process exits. No other call of Free returns that port, in any process.
+// The port refuses connections until a server listens on it. The server must set SO_REUSEADDR, as Go and Postgres do.
 func Free() (int, error) {
-	mu.Lock()
-	defer mu.Unlock()
 	for range 1000 {
 		port := first + rand.IntN(last-first)
-		if !given[port] && !Taken(port) {
-			given[port] = true
+		switch err := reserve(port); {
+		case err == nil:
 			return port, nil
+		case !errors.Is(err, syscall.EADDRINUSE):
+			return 0, fmt.Errorf("reserve port %d: %w", port, err)
 		}
 	}
 	return 0, fmt.Errorf("no port is free between %d and %d", first, last)
 }
 
-// Taken reports whether a port of 127.0.0.1 is in use.
-func Taken(port int) bool {
-	l, err := net.Listen("tcp", At(port))
+// reserve binds a socket to the port, and leaves it open. The bind has no SO_REUSEADDR, so it fails if any other socket has the port.
+// The option is set afterwards. Linux then lets a server bind the port too, because this socket never listens.
+func reserve(port int) error {
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return true
+		return err
 	}
-	return l.Close() != nil
+	err = syscall.Bind(fd, &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}})
+	if err == nil {
+		err = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
+	}
+	if err != nil {
+		return errors.Join(err, syscall.Close(fd))
+	}
+	return nil
 }
 
 // At returns the address of a port of 127.0.0.1.
 func At(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
-// Address calls Free to find an unused port, and returns that port's address.
+// Address calls Free to reserve a port, and returns that port's address.
 func Address(tb testing.TB) string {
 	tb.Helper()
 	port, err := Free()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	testports "github.com/keelson-io/keelson/test/ports"
 )
 
 // ErrExited means that the server's process ended by itself.
@@ -154,16 +155,15 @@ func (o Options) ports() (ports, error) {
 	return freePorts()
 }
 
-// freePorts finds two ports that nobody listens on at this moment.
+// freePorts reserves two ports.
 func freePorts() (ports, error) {
 	var found [2]string
 	for i := range found {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		port, err := testports.Free()
 		if err != nil {
-			return ports{}, fmt.Errorf("find a free port: %w", err)
+			return ports{}, err
 		}
-		defer l.Close() // keep the port open until the end, so that the two ports differ
-		found[i] = l.Addr().String()
+		found[i] = testports.At(port)
 	}
 	return ports{client: found[0], peer: found[1]}, nil
 }
