@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -11,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/ports"
 	"github.com/keelson-io/keelson/test/s3"
 )
 
@@ -63,9 +64,7 @@ func TestS3UnansweredUpload(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- r.Run(ctx) }()
-	for r.Stats().Failures < 2 {
-		time.Sleep(10 * time.Millisecond)
-	}
+	await.Until(t, "two failures", func() bool { return r.Stats().Failures >= 2 })
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -105,13 +104,8 @@ func TestFetch(t *testing.T) {
 		t.Errorf("Fetch returned path %s and error %v, want the path unchanged", path, err)
 	}
 	cleanup()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.Close()
 	t.Setenv("TMPDIR", t.TempDir())
-	o := S3Options{Endpoint: "http://" + l.Addr().String(), Getenv: env(s3.Environ()...)}
+	o := S3Options{Endpoint: "http://" + ports.Address(t), Getenv: env(s3.Environ()...)}
 	for _, from := range []string{"s3://", "s3://backups", "s3://backups/", "s3://backups/a/", "s3://B/a", "s3://backups/a"} {
 		if path, _, err := Fetch(t.Context(), from, "", o); err == nil {
 			t.Errorf("Fetch(%s) returned path %s, want an error", from, path)

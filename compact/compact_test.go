@@ -153,12 +153,8 @@ func TestPeriodic(t *testing.T) {
 				for i := range int64(4) {
 					want = append(want, compaction{period + time.Duration(i)*interval, 2 + 10*i})
 				}
-				got := s.seen()
-				// Run may read its first revision before or after the first put. So accept 1 or 2 as the first compaction's revision.
-				if len(got) > 0 && got[0].rev <= 2 {
-					got[0].rev = 2
-				}
-				if !slices.Equal(got, want) {
+				want[0].rev = 1 // Run started before the first put
+				if got := s.seen(); !slices.Equal(got, want) {
 					t.Errorf("compacted %v, want %v", got, want)
 				}
 			})
@@ -177,11 +173,8 @@ func TestPeriodicTriesAgain(t *testing.T) {
 		for _, c := range s.seen() {
 			failed = append(failed, c.at)
 		}
-		for i := range 14 { // 13 failures and one success; the first attempt may be skipped
+		for i := range 14 { // 13 failures and one success
 			want = append(want, time.Hour+time.Duration(i)*6*time.Minute)
-		}
-		if len(failed) > 0 && failed[0] != time.Hour {
-			want = want[1:]
 		}
 		if !slices.Equal(failed, want) {
 			t.Errorf("tried at %v, want %v", failed, want)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -67,9 +67,7 @@ func TestStopWithWaitingLocks(t *testing.T) {
 			t.Fatal(err)
 		}
 		go func() { waited <- lock() }()
-		for count() != 2 {
-			time.Sleep(time.Millisecond)
-		}
+		await.Until(t, "the second client's key", func() bool { return count() == 2 })
 	})
 	if err := <-waited; !errors.Is(err, rpctypes.ErrGRPCStopped) {
 		t.Errorf("the client that waited: %v", err)

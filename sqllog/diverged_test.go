@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // refusesAll checks that every kind of request fails with ErrDiverged.
@@ -155,9 +155,7 @@ func TestDivergenceIsPermanent(t *testing.T) {
 			go func() { _, err := s.do(put("k", "2")); waiting <- err }()
 			go func() { _, err := s.do(&pb.LeaseRevokeRequest{ID: 99}); waiting <- err }()
 			go func() { waiting <- s.syncLoop(context.Background()) }()
-			for len(s.calls) < 2 {
-				runtime.Gosched()
-			}
+			await.Until(t, "two queued calls", func() bool { return len(s.calls) >= 2 })
 			r.readIndex = nil
 		}
 		return old, nil

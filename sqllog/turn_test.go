@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"sync"
 	"testing"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // contend causes an append conflict, so that the server's next batches first take a turn (lock the log).
@@ -99,9 +99,7 @@ func TestTurnExpires(t *testing.T) {
 				turn.Release()
 				foreign(t, mem, &pb.LeaseGrantRequest{ID: 7, TTL: 60}, put("k", "theirs"))
 				go func() { asked <- ask(s) }()
-				for len(s.calls) == 0 {
-					runtime.Gosched()
-				}
+				await.Until(t, "a queued call", func() bool { return len(s.calls) > 0 })
 				return turn, nil
 			}
 			if _, err := s.do(&pb.LeaseRevokeRequest{ID: 99}); !errors.Is(err, mvcc.ErrLeaseNotFound) {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -329,9 +330,7 @@ func TestSnapshotRestoreDamaged(t *testing.T) {
 		refused(fmt.Sprint("cut behind ", n), whole[:n+etcdfile.HashSize])
 		refused(fmt.Sprint("cut in a page at ", n), whole[:n+1000])
 	}
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
-	r := rand.New(rand.NewPCG(uint64(seed), 0))
+	r := rand.New(rand.NewPCG(testseed.For(t), 0))
 	for range 400 {
 		b := append([]byte(nil), whole...)
 		at := r.IntN(len(b))

@@ -238,7 +238,7 @@ func testClosed(f *fixture) {
 		})
 	}()
 	for range f.want.batches {
-		<-begun
+		receive(f, "the first batch", begun)
 	}
 	for range 2 {
 		if err := f.l.Close(); err != nil {

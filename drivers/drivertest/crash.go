@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 // childEnv is the environment variable that passes the log's location to the child process.
@@ -56,7 +57,8 @@ func (f *fixture) runAndKill(after int) []string {
 		parts[i] = "^" + parts[i] + "$"
 	}
 	cmd := exec.Command(os.Args[0], "-test.run="+strings.Join(parts, "/"), "-test.count=1")
-	cmd.Env = append(os.Environ(), childEnv+"="+f.place)
+	// Each child gets its own seed, so that its batch IDs differ from all earlier ones.
+	cmd.Env = append(os.Environ(), childEnv+"="+f.place, fmt.Sprint("TEST_SEED=", f.rand.Uint64()))
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	stdout, err := cmd.StdoutPipe()
@@ -205,7 +207,7 @@ func child(t *testing.T, h Harness, place string) {
 	if err != nil {
 		t.Fatalf("read index: %v", err)
 	}
-	w := childWriter{l: l, end: bounds.End, rand: rand.New(rand.NewPCG(rand.Uint64(), 0))}
+	w := childWriter{l: l, end: bounds.End, rand: rand.New(rand.NewPCG(testseed.Value(), 0))}
 	for {
 		if err := w.step(context.Background()); err != nil {
 			t.Fatal(err)

@@ -8,4 +8,5 @@
 // agree. If the driver has a Check method, Check must report no problem.
 //
 // No test depends on timing. Kills and concurrent scrubs happen at random moments, and a correct driver always passes.
+// The random data has a fixed seed. The variable TEST_SEED selects another one.
 package drivertest

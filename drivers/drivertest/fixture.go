@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 // fixture is a log under test and its expected content.
@@ -22,13 +23,31 @@ type fixture struct {
 	l     Log
 	rand  *rand.Rand
 	want  model
+	ctx   context.Context
+}
+
+// caseLimit is the time after which a case counts as hanging. It is far above what a busy machine needs.
+const caseLimit = 3 * time.Minute
+
+// Context returns a context that ends after caseLimit, so that a call that hangs fails its own case.
+func (f *fixture) Context() context.Context { return f.ctx }
+
+// receive returns the next value of c. It fails the case if caseLimit passes first.
+func receive[T any](f *fixture, what string, c <-chan T) (value T) {
+	f.Helper()
+	select {
+	case value = <-c:
+	case <-f.ctx.Done():
+		f.Fatalf("waited %v for %s", caseLimit, what)
+	}
+	return value
 }
 
 func newFixture(t *testing.T, h Harness) *fixture {
 	t.Helper()
-	seed := rand.Uint64()
-	t.Logf("seed %#x", seed)
-	f := &fixture{T: t, h: h, place: h.New(t), rand: rand.New(rand.NewPCG(seed, 0))}
+	ctx, cancel := context.WithTimeout(t.Context(), caseLimit)
+	t.Cleanup(cancel)
+	f := &fixture{T: t, ctx: ctx, h: h, place: h.New(t), rand: rand.New(rand.NewPCG(testseed.For(t), 0))}
 	f.l = f.open()
 	t.Cleanup(func() {
 		if err := f.l.Close(); err != nil {

@@ -42,15 +42,16 @@ func testFollowCallback(f *fixture) {
 		return f.l.Values(f.Context(), []int64{f.want.end().Position}, make([][]byte, 1))
 	})
 	f.wantError("follow", err, errEnough)
-	// An error from the callback stops Follow at once.
-	calls := 0
-	err = f.l.Follow(f.Context(), f.want.endOf(len(f.want.batches)-1), func(*drivers.Batch) error {
+	// An error from the callback stops Follow at once, although more batches are ready.
+	after, calls := f.want.end(), 0
+	f.grow(3, 3)
+	err = f.l.Follow(f.Context(), after, func(*drivers.Batch) error {
 		calls++
 		return errEnough
 	})
 	f.wantError("follow", err, errEnough)
 	if calls != 1 {
-		f.Errorf("called %d times after an error", calls-1)
+		f.Errorf("the callback was called %d times, want once", calls)
 	}
 	ctx, cancel := context.WithCancel(f.Context())
 	err = f.l.Follow(ctx, f.want.endOf(len(f.want.batches)-1), func(*drivers.Batch) error {
@@ -145,7 +146,7 @@ func testFollowOvertaken(f *fixture) {
 			return nil
 		})
 	}()
-	<-entered
+	receive(f, "the first batch", entered)
 	// Copy the model before scrubbing it. The goroutine above still reads the original entries, through the variable "all".
 	f.want = model{firsts: all.firsts, scrubbed: all.scrubbed}
 	for _, b := range all.batches {

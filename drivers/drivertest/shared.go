@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -274,10 +275,12 @@ func testMoved(f *fixture) {
 	go func() { moved <- l.Moved(ctx, f.want.end()) }()
 	cancel()
 	f.wantError("moved", <-moved, context.Canceled)
+	// A correct driver waits forever here. The time limit only decides how long a wrong driver has to return.
+	seen := f.want.end()
 	f.grow(1, 3)
-	ctx, cancel = context.WithCancel(f.Context())
-	cancel()
-	f.wantError("moved after own append", l.Moved(ctx, drivers.End{}), context.Canceled)
+	ctx, cancel = context.WithTimeout(f.Context(), 200*time.Millisecond)
+	defer cancel()
+	f.wantError("moved after own append", l.Moved(ctx, seen), context.DeadlineExceeded)
 }
 
 func testAnnounce(f *fixture) {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // joining sets up a cluster with data, and a new member that has fetched a copy of the database but not installed it. It returns the
@@ -303,16 +304,14 @@ func (c *cluster) cut(l *Log) {
 // await waits until the member's Progress on the leader meets the condition.
 func (c *cluster) await(leader *Log, id uint64, so func(Progress) bool) {
 	c.t.Helper()
-	for {
+	await.Until(c.t, "the member's progress", func() bool {
 		s, err := leader.Status(c.t.Context())
 		if err != nil {
 			c.t.Fatal(err)
 		}
-		if p, known := s.Progress[id]; known && so(p) {
-			return
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+		p, known := s.Progress[id]
+		return known && so(p)
+	})
 }
 
 // The method "held" pauses the first database copy, and counts all copies. The channel "begun" is closed when the first copy starts.

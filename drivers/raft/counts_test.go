@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // Every member counts leader changes, and reports its committed and applied indexes.
@@ -72,13 +73,13 @@ func TestSlowReads(t *testing.T) {
 		_, err := l.ReadIndex(ctx)
 		answered <- err
 	}()
-	for counts, _ := l.Counts(); counts.SlowReads == 0; counts, _ = l.Counts() {
-		select {
-		case err := <-answered:
-			t.Fatalf("answered by a majority of one: %v", err)
-		case <-time.After(time.Millisecond):
+	await.Until(t, "a slow read", func() bool {
+		if len(answered) > 0 {
+			t.Fatalf("answered by a majority of one: %v", <-answered)
 		}
-	}
+		counts, _ := l.Counts()
+		return counts.SlowReads > 0
+	})
 	cancel()
 	if err := <-answered; !errors.Is(err, context.Canceled) {
 		t.Error(err)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 // marked appends n batches that each have a Mark.
@@ -368,7 +369,7 @@ func TestCopyWithOneFault(t *testing.T) {
 	scrubExcept(t, l, drivers.End{Position: 150}, 3)
 	rows := rowsOf(t, l, 0, end.Position)
 	bounds := drivers.Bounds{End: end, Scrubbed: 149}
-	r := rand.New(rand.NewPCG(rand.Uint64(), 0))
+	r := rand.New(rand.NewPCG(testseed.For(t), 0))
 	failed, logs, images := 0, 0, 0
 	for at, more := 0, true; more; at++ {
 		n := 0

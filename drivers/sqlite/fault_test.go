@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 // hook adapts a function to faultfs.Hook.
@@ -299,8 +300,7 @@ func (w *work) gone(positions []int64) bool {
 
 // TestOneFault repeats a workload of appends, scrubs, saves and defragmentations. In each run, a different disk operation fails.
 func TestOneFault(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %#x", seed)
+	seed := testseed.For(t)
 	for _, lazy := range []bool{false, true} {
 		t.Run(fmt.Sprintf("Lazy=%v", lazy), func(t *testing.T) {
 			for at, more := 0, true; more; at++ {
@@ -410,8 +410,9 @@ func (i *interloper) Before(op faultfs.Op) faultfs.Verdict {
 
 // TestManyFaults combines random power losses, random I/O errors, and reads in the middle of saves.
 func TestManyFaults(t *testing.T) {
+	first := testseed.For(t)
 	for i := range 40 {
-		seed := rand.Uint64()
+		seed := first + uint64(i)
 		r := rand.New(rand.NewPCG(seed, 2))
 		errnos := []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EDQUOT}
 		left := 0

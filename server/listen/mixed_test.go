@@ -18,10 +18,12 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
+
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 var (
-	mixedSeed = flag.Uint64("mixed-seed", 0, "the seed of TestMixedRequests; 0 takes a new one")
+	mixedSeed = flag.Uint64("mixed-seed", testseed.Value(), "the seed of TestMixedRequests")
 	mixedRuns = flag.Int("mixed-runs", 6, "how many connections TestMixedRequests makes")
 )
 
@@ -152,9 +154,6 @@ func (c *mixedClient) exchange(ctx context.Context, method, path string, body, w
 // TestMixedRequests sends random gRPC calls and HTTP requests concurrently on one connection. Each response must be complete.
 func TestMixedRequests(t *testing.T) {
 	seed := *mixedSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
 	t.Logf("-mixed-seed=%d", seed)
 	a := newAuthority(t)
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "http://127.0.0.1:0", "https://127.0.0.1:0")

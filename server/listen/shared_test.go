@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // oneConnection returns an HTTP/2 client with one connection, like a reverse proxy. A receive window of 0 means Go's default.
@@ -510,9 +512,7 @@ func TestStopMixed(t *testing.T) {
 	<-began
 	stopped := make(chan error, 1)
 	go func() { stopped <- r.stop() }()
-	for c.Available() > 0 { // wait for GOAWAY
-		time.Sleep(time.Millisecond)
-	}
+	await.Until(t, "GOAWAY", func() bool { return c.Available() == 0 })
 	close(finish)
 	if n := <-size; n != 1_000_000 {
 		t.Errorf("got %d bytes, want 1000000", n)
@@ -548,9 +548,7 @@ func TestStopDuringUpload(t *testing.T) {
 	<-began
 	stopped := make(chan error, 1)
 	go func() { stopped <- r.stop() }()
-	for c.Available() > 0 {
-		time.Sleep(time.Millisecond)
-	}
+	await.Until(t, "GOAWAY", func() bool { return c.Available() == 0 })
 	upload.Write(make([]byte, size))
 	upload.Close()
 	if text, want := <-got, fmt.Sprint(size, nil); text != want {

@@ -225,9 +225,9 @@ func TestMoveWhileReconnecting(t *testing.T) {
 	n, _ := network(t, nil, a.url)
 	reach(t, n, a, 1)
 	p := n.peer(other)
-	for slices.ContainsFunc(p.links(), func(l *link) bool { return l.active.Load() == 0 }) {
-		time.Sleep(time.Millisecond)
-	}
+	until(t, "all links to be active", func() bool {
+		return !slices.ContainsFunc(p.links(), func(l *link) bool { return l.active.Load() == 0 })
+	})
 	p.control.active.Store(0)
 	n.SetPeers(map[uint64][]string{other: {b.url}})
 	p.control.onStreamEnd()
@@ -251,9 +251,7 @@ func TestSetPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	reach(t, n, a, 1)
-	for !n.peer(other).connected() {
-		time.Sleep(time.Millisecond)
-	}
+	until(t, "the connection", func() bool { return n.peer(other).connected() })
 	n.SetPeers(map[uint64][]string{other: {b.url}, 0xd: {third.url}})
 	reach(t, n, a, 2)
 	a.stop()

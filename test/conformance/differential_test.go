@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"time"
 
+	"github.com/keelson-io/keelson/internal/testseed"
 	"github.com/keelson-io/keelson/test/conformance/differ"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	seed   = flag.Uint64("seed", 1, "seed of the first random script; 0 takes the time, to look for what is new")
+	seed   = flag.Uint64("seed", testseed.Value(), "seed of the first random script or history")
 	ops    = flag.Int("ops", 300, "steps of a random script")
 	rounds = flag.Int("rounds", 20, "random scripts, half of them with authentication on")
 )
@@ -54,12 +54,8 @@ func runDifferential(t *testing.T, tested string) {
 
 func compareRandom(t *testing.T, pair differ.Pair, rounds int, generate func(seed uint64, n int) []differ.Step) {
 	t.Helper()
-	first := *seed
-	if first == 0 {
-		first = uint64(time.Now().UnixNano())
-	}
 	for i := range rounds {
-		n := first + uint64(i)
+		n := *seed + uint64(i)
 		t.Logf("-seed=%d -ops=%d", n, *ops)
 		steps := generate(n, *ops)
 		r, err := pair.Compare(t.Context(), steps)

@@ -39,9 +39,6 @@ func TestHistoryOfEtcdKilled(t *testing.T) { checkHistories(t, "etcd", *kills) }
 func checkHistories(t *testing.T, name string, kills int) {
 	for i := range *histories {
 		n := *seed + uint64(i)
-		if *seed == 0 {
-			n = uint64(time.Now().UnixNano())
-		}
 		t.Run(fmt.Sprintf("seed=%d", n), func(t *testing.T) {
 			h := recordHistory(t, name, n, kills)
 			if err := history.Check(h.recorder.Ops(), h.views); err != nil {

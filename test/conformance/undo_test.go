@@ -35,9 +35,8 @@ type undo struct {
 }
 
 func newUndo(t *testing.T, conn *grpc.ClientConn, endpoint string) *undo {
-	seed := rand.Uint64()
-	t.Logf("seed %#x", seed)
-	return &undo{t: t, endpoints: endpoint, kv: pb.NewKVClient(conn), conn: conn, rand: rand.New(rand.NewPCG(seed, 0))}
+	t.Logf("-seed=%d", *seed)
+	return &undo{t: t, endpoints: endpoint, kv: pb.NewKVClient(conn), conn: conn, rand: rand.New(rand.NewPCG(*seed, 0))}
 }
 
 // TestUndo reverts mistaken changes on a single server (with the chosen -datastore) and on a cluster of three.

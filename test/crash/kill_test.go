@@ -17,11 +17,13 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 var (
 	rounds = flag.Int("rounds", 18, "how often the server is killed")
-	seed   = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
+	seed   = flag.Uint64("seed", testseed.Value(), "seed of everything random")
 )
 
 // keptRevisions is how many revisions stay in crasher.history after they have been checked. crasher.verifyReplay needs them.
@@ -74,9 +76,6 @@ func newCrasher(t *testing.T, s uint64, flags ...string) *crasher {
 
 func TestKill(t *testing.T) {
 	s := *seed
-	if s == 0 {
-		s = uint64(time.Now().UnixNano())
-	}
 	t.Logf("-seed=%d -rounds=%d", s, *rounds)
 	c := newCrasher(t, s, "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
 	for c.round = 1; c.round <= *rounds; c.round++ {
@@ -92,10 +91,10 @@ func TestKill(t *testing.T) {
 
 // TestTerminate sends SIGTERM under load. The server must exit cleanly and keep every acknowledged write.
 func TestTerminate(t *testing.T) {
-	c := newCrasher(t, uint64(time.Now().UnixNano()))
+	c := newCrasher(t, *seed)
 	for c.round = 1; c.round <= 3; c.round++ {
 		if err := c.crash(t.Context(), c.srv.terminate); err != nil {
-			t.Fatalf("round %d: %v", c.round, err)
+			t.Fatalf("round %d (-seed=%d): %v", c.round, c.seed, err)
 		}
 	}
 	if err := c.finish(t.Context()); err != nil {

@@ -14,12 +14,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-var released = flag.String("released", "", "the binary of an older version, for TestVersions: make test-versions builds it")
+var released = flag.String("released", "", "the binary of a released version, for TestVersions: make test-versions builds it")
 
 // TestVersions tests upgrade and downgrade. An older version and this version serve one store in turn.
 // Each is killed or stopped under load.
 func TestVersions(t *testing.T) {
-	c := newCrasher(t, uint64(time.Now().UnixNano()), "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
+	c := newCrasher(t, *seed, "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
 	binaries := []string{*released, c.srv.binary}
 	for c.round = 1; c.round <= *rounds; c.round++ {
 		c.srv.binary = binaries[(c.round-1)%2]

@@ -16,6 +16,7 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -182,13 +183,12 @@ func (s *Server) Pause() error {
 	if err := s.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	for {
-		stopped, err := s.stopped()
-		if err != nil || stopped {
+	for deadline := time.Now().Add(await.Limit); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		if stopped, err := s.stopped(); err != nil || stopped {
 			return err
 		}
-		time.Sleep(time.Millisecond)
 	}
+	return fmt.Errorf("s3: the server still runs %v after SIGSTOP", await.Limit)
 }
 
 // stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine, the signal can take a while to do so.

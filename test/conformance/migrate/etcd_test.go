@@ -11,13 +11,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	mover "github.com/keelson-io/keelson/migrate"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 func op(m proto.Message) *pb.RequestOp {
@@ -215,9 +215,9 @@ func TestEndpoint(t *testing.T) {
 func (s *server) awaitLeaseExpiry() {
 	s.t.Helper()
 	id := must[*pb.LeaseGrantResponse](s.t)(s.LeaseGrant(s.t.Context(), &pb.LeaseGrantRequest{TTL: 1})).ID
-	for must[*pb.LeaseTimeToLiveResponse](s.t)(s.LeaseTimeToLive(s.t.Context(), &pb.LeaseTimeToLiveRequest{ID: id})).GrantedTTL > 0 {
-		time.Sleep(50 * time.Millisecond) // poll, because etcd does not announce the expiry
-	}
+	await.Until(s.t, "the lease to expire", func() bool {
+		return must[*pb.LeaseTimeToLiveResponse](s.t)(s.LeaseTimeToLive(s.t.Context(), &pb.LeaseTimeToLiveRequest{ID: id})).GrantedTTL <= 0
+	})
 }
 
 // TestShortLeases checks that copied leases do not expire during a slow migration to a running server. This includes leases that

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 // bigFile writes an etcd database with the given number of keys. It assigns the leases round-robin.
@@ -60,8 +61,9 @@ func TestKilled(t *testing.T) {
 			took := time.Since(begin)
 			path := filepath.Join(dir, "target")
 			whole := 0
+			r := rand.New(rand.NewPCG(testseed.For(t), 0))
 			for i := range 10 {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.Int64N(int64(took))))
+				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(r.Int64N(int64(took))))
 				// CommandContext kills with SIGKILL.
 				out, err := exec.CommandContext(ctx, tool(t, "keelson"), "migrate", "--from", source, "--to", target+path, "--tmp-dir", temp).CombinedOutput()
 				killed := ctx.Err() != nil

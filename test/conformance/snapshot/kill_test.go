@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -60,9 +61,7 @@ func runAndKill(t *testing.T, rng *rand.Rand, takes time.Duration, args []string
 }
 
 func random(t *testing.T) *rand.Rand {
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
-	return rand.New(rand.NewPCG(uint64(seed), 0))
+	return rand.New(rand.NewPCG(testseed.For(t), 0))
 }
 
 // TestKilled kills a restore at random times. The target must be absent or complete, and the next restore must work.

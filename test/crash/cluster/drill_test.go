@@ -84,7 +84,7 @@ func (l *link) Invoke(ctx context.Context, method string, request, response any,
 // newDrill prepares the members without starting them.
 func newDrill(t *testing.T, members int) *drill {
 	t.Helper()
-	s := theSeed()
+	s := *seed
 	t.Logf("-seed=%d", s)
 	d := &drill{t: t, seed: s, rng: rand.New(rand.NewPCG(s, 0)), recorder: history.NewRecorder(), broken: make([]int, members), began: make([][]time.Duration, members)}
 	// Create the directories first. Cleanups run in reverse order, so the directories are removed after the servers have stopped.

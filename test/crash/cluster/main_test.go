@@ -13,7 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"github.com/keelson-io/keelson/internal/testseed"
 )
 
 var (
@@ -21,7 +22,7 @@ var (
 	serverName  = flag.String("server", cmp.Or(os.Getenv("CLUSTER_SERVER"), "keelson"), "binary to test, in -bin or with a path; CLUSTER_SERVER in the environment is the same")
 	serverFlags = flag.String("server-flags", os.Getenv("CLUSTER_SERVER_FLAGS"), "more flags for each server, between blanks; CLUSTER_SERVER_FLAGS is the same")
 	long        = flag.Bool("long", os.Getenv("CLUSTER_LONG") != "", "all faults, on three and on five members, several times")
-	seed        = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
+	seed        = flag.Uint64("seed", testseed.Value(), "seed of everything random")
 )
 
 // insideEnv is set once the tests run in their namespaces. Its value is the directory for saved logs.
@@ -111,5 +112,3 @@ func binary(t *testing.T, path string) string {
 	}
 	return path
 }
-
-func theSeed() uint64 { return cmp.Or(*seed, uint64(time.Now().UnixNano())) }

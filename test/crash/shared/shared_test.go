@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/testseed"
 	"github.com/keelson-io/keelson/test/conformance/history"
 	"github.com/keelson-io/keelson/test/crash/linear"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,7 +24,7 @@ import (
 var (
 	rounds    = flag.Int("rounds", 9, "rounds of a history of two servers, each with a fault; three servers, and etcd, get half of it")
 	histories = flag.Int("histories", 1, "histories of each deployment, each on an empty database")
-	seed      = flag.Uint64("seed", 0, "seed of everything random; 0 takes the time")
+	seed      = flag.Uint64("seed", testseed.Value(), "seed of everything random")
 )
 
 // minAnswers is the required number of answered requests per round.
@@ -35,7 +36,7 @@ const checkTimeout = time.Minute
 // TestShared injects faults into Keelson servers and their shared Postgres database.
 func TestShared(t *testing.T) {
 	faults := append(serverFaults(), databaseFaults()...)
-	s := theSeed()
+	s := *seed
 	rand.New(rand.NewPCG(s, 1)).Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	for i := range *histories {
 		s := s + uint64(i)
@@ -44,11 +45,11 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// TestEtcdCluster validates the checkers by running them against etcd. `make test-shared` skips this test, because it sometimes fails:
+// TestEtcdCluster validates the checkers by running them against etcd. No target of make depends on its result, because it sometimes fails:
 // after a watcher switches servers, etcd can send a progress notification ahead of a pending event.
 func TestEtcdCluster(t *testing.T) {
 	faults := serverFaults()
-	run(t, cluster(t, 3), theSeed(), next(&faults, (*rounds+1)/2))
+	run(t, cluster(t, 3), *seed, next(&faults, (*rounds+1)/2))
 }
 
 // next returns the first n faults and moves them to the end of the list.
@@ -63,7 +64,7 @@ func next(faults *[]fault, n int) []fault {
 
 // TestStaleReads tests the checkers. It makes all reads on an etcd cluster serializable, and the checkers must detect the stale results.
 func TestStaleReads(t *testing.T) {
-	d := newDrill(t, cluster(t, 3), theSeed())
+	d := newDrill(t, cluster(t, 3), *seed)
 	d.pause = time.Millisecond
 	d.wrap = func(c grpc.ClientConnInterface) grpc.ClientConnInterface { return stale{c} }
 	d.record([]fault{{"nothing", func(context.Context, *drill) error { time.Sleep(3 * time.Second); return nil }}})
@@ -88,7 +89,7 @@ func (c stale) Invoke(ctx context.Context, method string, request, response any,
 // TestSingleServer validates the checkers by running them against a single server.
 func TestSingleServer(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
-		t.Run(name, func(t *testing.T) { run(t, alone(t, name), theSeed(), serverFaults()) })
+		t.Run(name, func(t *testing.T) { run(t, alone(t, name), *seed, serverFaults()) })
 	}
 }
 
@@ -104,8 +105,6 @@ func run(t *testing.T, deployed *deployment, seed uint64, faults []fault) {
 		d.saveArtifacts()
 	}
 }
-
-func theSeed() uint64 { return cmp.Or(*seed, uint64(time.Now().UnixNano())) }
 
 // record runs one round per fault. Then it runs the final checks.
 func (d *drill) record(faults []fault) {
