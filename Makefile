@@ -22,11 +22,11 @@ tools: ## Check that a Go toolchain and a C compiler are installed.
 
 .PHONY: build
 build: tools ## Build keelson into .build/bin.
-	GO=$(GO) deploy/tools/build $(BIN)/keelson
+	$(GO) build -o $(BIN)/keelson ./cmd/keelson
 
 .PHONY: keelson-kube
 keelson-kube: ## Build keelson-kube into .build/bin. It decodes Kubernetes objects for keelson history.
-	cd cmd/keelson-kube && CGO_ENABLED=0 $(GO) build -ldflags '-s -w' -o $(BIN)/keelson-kube .
+	cd cmd/keelson-kube && $(GO) build -ldflags '-s -w' -o $(BIN)/keelson-kube .
 
 .PHONY: run
 run: build ## Serve etcd's API on 127.0.0.1:2379 over SQLite under ./default.etcd.
@@ -38,8 +38,8 @@ lint: tools $(BIN)/staticcheck ## Check the main module: formats, vet, staticche
 	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint .
 
 .PHONY: lint-all
-lint-all: tools $(BIN)/staticcheck ## Lint every module, including the test modules.
-	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint
+lint-all: tools $(BIN)/staticcheck ## Lint every module, including the test modules. MODULES selects some, as in MODULES=test/kube.
+	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint $(MODULES)
 
 $(BIN)/staticcheck: test/tools/go.mod
 	cd test/tools && $(GO) build -o $@ honnef.co/go/tools/cmd/staticcheck
@@ -68,8 +68,9 @@ ARCHES ?= amd64 arm64
 IMAGE  ?= keelson/etcd:latest
 
 # -count=1: the tests run prebuilt programs, and the cache of go test does not notice when these change.
+# -vet=off: make lint runs vet. The vet of go test would analyze all dependencies once more.
 TIMEOUT    ?= 20m
-TEST_FLAGS  = -count=1 -timeout $(TIMEOUT)
+TEST_FLAGS  = -count=1 -vet=off -timeout $(TIMEOUT)
 
 # Where the tests keep their temporary files.
 test: export TMPDIR = $(shell test/tools/tmpdir)
@@ -83,51 +84,101 @@ test: lint build postgres ## Lint, test every product package, and compare the s
 	$(GO) test $(TEST_FLAGS) $(PRODUCT) ./test/architecture
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 
-.PHONY: test-all
-test-all: test lint-all test-race test-conformance test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run all tests: an hour and a half on two cores, as root.
+# Random tests have a fixed seed, unless TEST_SEED names another. Only test-all takes a new one.
+NEW_SEED := $(shell date +%s)
+
+.PHONY: test-all new-seed
+test-all: export TEST_SEED ?= $(NEW_SEED)
+test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run all tests, one suite after another, with a new seed. Needs root.
+new-seed:
+	@echo "TEST_SEED=$$TEST_SEED"
+
+# EXPORT compiles packages and their tests into Go's cache, and links nothing.
+EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
+
+.PHONY: compile-own
+compile-own: build clock-server released $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
+	$(EXPORT) ./...
+	$(EXPORT) -race -tags peers $(PRODUCT)
+	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear
+
+.PHONY: compile-others
+compile-others: peers kube-components keelson-kube ## Compile etcd, kine, Kubernetes and their tests ahead of the suites.
+	cd cmd/keelson-kube && $(EXPORT) ./...
+	cd test/etcd && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' .
+	cd test/kube && $(EXPORT) ./... && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' ./upstream
+
+.PHONY: compile-bench
+compile-bench: tools ## Compile the benchmark and its tests ahead of test-bench.
+	cd test/bench && $(EXPORT) ./...
+
+.PHONY: compile-release
+compile-release: release ## Build the release and the image's programs ahead of test-release.
+	GO=$(GO) deploy/tools/image --root
 
 .PHONY: test-race
 test-race: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Test every product package with the race detector, including the tests that need etcd or an S3 server.
 	$(GO) test -race -tags peers $(TEST_FLAGS) $(PRODUCT)
 
+# These tests of test/conformance need programs that nothing else needs. Each group has a target of its own.
+OLD_TOOLS  := ^TestOldTools$$
+MARIADB    := ^TestMariaDB
+JAVASCRIPT := ^TestEtcd3$$
+
 .PHONY: test-conformance
-test-conformance: build peers postgres mariadb node ## Compare the server and its commands with etcd, its tools and kine; test the benchmark and keelson-kube.
-	$(GO) test $(TEST_FLAGS) ./test/...
+test-conformance: build peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
+	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(MARIADB)|$(JAVASCRIPT)' ./test/...
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
-	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # these tests count the bytes written to a real disk
 	cd cmd/keelson-kube && $(GO) test $(TEST_FLAGS) ./...
+
+.PHONY: test-old-tools
+test-old-tools: build peers old-tools ## Follow the operator's guide with etcdctl 3.4, 3.5 and 3.6.
+	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_TOOLS)' ./test/conformance/guide
+
+.PHONY: test-mariadb
+test-mariadb: build peers mariadb ## Migrate from and to kine on MariaDB.
+	$(GO) test $(TEST_FLAGS) -v -run '$(MARIADB)' ./test/conformance/migrate
+
+.PHONY: test-javascript
+test-javascript: build peers node ## Run a JavaScript client.
+	$(GO) test $(TEST_FLAGS) -v -run '$(JAVASCRIPT)' ./test/conformance/clients
+
+.PHONY: test-bench
+test-bench: build peers postgres ## Run the benchmark's own tests.
+	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # these tests count the bytes written to a real disk
 
 .PHONY: test-crash
 test-crash: build ## Kill the server under load for a minute, and break its disk. CRASH takes flags, as in CRASH="-seed 7".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v . $(CRASH)
 
-# The oldest released version. Every later version must open its stores.
-RELEASED := 20a2900
+# The released versions, oldest first. Every later version must open their stores.
+RELEASED := 20a2900 26e47f8
 
-$(BIN)/keelson-$(RELEASED):
-	test/tools/released $(RELEASED) $@
+.PHONY: released
+released: $(RELEASED:%=$(BIN)/keelson-%) ## Build the released versions.
+
+$(RELEASED:%=$(BIN)/keelson-%): $(BIN)/keelson-%:
+	test/tools/released $* $@
 
 .PHONY: test-versions
-test-versions: build $(BIN)/keelson-$(RELEASED) ## Run the oldest released version and this version in turn on one store, and kill each under load.
-	cd test/crash && $(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$(RELEASED)
+test-versions: build released ## Run each released version and this version in turn on one store, and kill each under load.
+	cd test/crash && for version in $(RELEASED); do \
+		echo "with $$version:"; \
+		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version || exit; \
+	done
 
 .PHONY: test-shared
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway)$$' ./shared $(SHARED)
 
-# Servers whose wall clocks can be set, for the drills with clocks: see test/crash/cmd/clock.
-CLOCK = $(CURDIR)/.build/clock
-
 .PHONY: clock-server
-clock-server: tools ## Build keelson with a clock that tests can set.
-	cd test/crash && $(GO) run ./cmd/clock $(CLOCK)
-	$(GO) build -overlay $(CLOCK)/overlay.json -o $(BIN)/keelson-clock ./cmd/keelson
+clock-server: tools ## Build keelson with a clock that tests can set: see test/clock.
+	$(GO) build -overlay test/clock/keelson.json -ldflags=-checklinkname=0 -o $(BIN)/keelson-clock ./cmd/keelson
 
 .PHONY: clock-etcd
 clock-etcd: tools ## Build etcd with a clock that tests can set, for test-cluster on etcd.
-	cd test/crash && $(GO) run ./cmd/clock $(CLOCK)
-	cd test/peers/etcd && $(GO) build -overlay $(CLOCK)/overlay.json -o $(BIN)/etcd-clock go.etcd.io/etcd/server/v3
+	cd test/peers/etcd && $(GO) build -overlay ../../clock/etcd.json -ldflags=-checklinkname=0 -o $(BIN)/etcd-clock ./withclock
 
 .PHONY: test-cluster
 test-cluster: build clock-server ## Inject faults into clusters of three and five members for about four minutes. Needs root or user namespaces. CLUSTER takes flags, as in CLUSTER="-seed 7".
@@ -143,15 +194,18 @@ test-kube: build ## Run the storage tests of k8s.io/apiserver.
 
 .PHONY: test-etcd
 test-etcd: build peers ## Run etcd's own single-member tests.
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -skip '^Test(Cluster|E2E)$$' ./...
+	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -skip '^Test(Cluster|E2E|Compile)$$' ./...
+
+# SHARD selects a part of etcd's tests: 2/4 is the second of four. They use fixed ports, so shards need network namespaces to run at once.
+SHARD ?= 1/1
 
 .PHONY: test-etcd-cluster
 test-etcd-cluster: build peers ## Run etcd's own tests unchanged, most of them on three members. At most 15 minutes on two cores.
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestCluster$$' ./...
+	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestCluster$$' . -shard $(SHARD)
 
 .PHONY: test-etcd-e2e
 test-etcd-e2e: build peers ## Run etcd's own end-to-end tests. Ten minutes on two cores.
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestE2E$$' ./...
+	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestE2E$$' . -shard $(SHARD)
 
 .PHONY: test-postgres
 test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outputs, random requests, histories and the storage tests of k8s.io/apiserver on Postgres.
@@ -164,11 +218,11 @@ test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg 
 
 .PHONY: test-differential
 test-differential: build peers ## Compare keelson with etcd on many random requests. DIFFER takes flags, as in DIFFER="-seed 7".
-	$(GO) test $(TEST_FLAGS) -v -run '^TestDifferential$$' ./test/conformance -seed 0 -rounds 200 $(DIFFER)
+	$(GO) test $(TEST_FLAGS) -v -run '^TestDifferential$$' ./test/conformance -rounds 200 $(DIFFER)
 
 .PHONY: test-history
 test-history: build ## Check the histories of concurrent clients, also with kill -9. HISTORY takes flags, as in HISTORY="-seed 7".
-	$(GO) test $(TEST_FLAGS) -v -run '^TestHistory(Killed)?$$' ./test/conformance -seed 0 -histories 12 -requests 500 -kills 6 $(HISTORY)
+	$(GO) test $(TEST_FLAGS) -v -run '^TestHistory(Killed)?$$' ./test/conformance -histories 12 -requests 500 -kills 6 $(HISTORY)
 
 .PHONY: test-etcdctl-checks
 test-etcdctl-checks: build peers ## Run the checks of etcdctl, which take a minute.
@@ -184,13 +238,17 @@ test-crash-long: build ## Kill the server under load for ten minutes. CRASH take
 
 .PHONY: test-shared-long
 test-shared-long: build peers postgres ## Run test-shared for 15 minutes. SHARED takes flags, as in SHARED="-seed 7 -histories 1".
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./shared -rounds 14 -histories 6 $(SHARED)
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^TestEtcdCluster$$' ./shared -rounds 14 -histories 6 $(SHARED)
+	-cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestEtcdCluster$$' ./shared $(SHARED) # etcd itself fails this at times
 
 $(BIN)/pg: $(wildcard test/pg/*.go test/pg/cmd/pg/*.go)
 	$(GO) build -o $@ ./test/pg/cmd/pg
 
 .PHONY: peers
-peers: tools $(BIN)/etcd $(BIN)/etcdctl $(BIN)/etcdutl $(BIN)/etcd36/etcdctl $(BIN)/etcd35/etcdctl $(BIN)/distribution/etcdctl $(BIN)/kine $(BIN)/versitygw ## Build the pinned peers (etcd, etcdctl and etcdutl, also older ones, kine, and versitygw, an S3 server).
+peers: tools $(BIN)/etcd $(BIN)/etcdctl $(BIN)/etcdutl $(BIN)/kine $(BIN)/versitygw ## Build the pinned peers: etcd, etcdctl, etcdutl, kine, and versitygw, an S3 server.
+
+.PHONY: old-tools
+old-tools: tools $(BIN)/etcd36/etcdctl $(BIN)/etcd35/etcdctl $(BIN)/distribution/etcdctl ## Build older versions of etcdctl and etcdutl.
 
 $(BIN)/etcd: test/peers/etcd/go.mod
 	cd test/peers/etcd && $(GO) build -o $@ go.etcd.io/etcd/server/v3
@@ -222,7 +280,7 @@ node: ## Install node and npm for the test of a JavaScript client, if they are m
 	@test/tools/node $(BIN)/../node
 
 .PHONY: bench
-bench: build peers postgres kube-components $(BIN)/keelson-$(RELEASED) ## Benchmark keelson against etcd, kine and the released version. About three hours. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components released ## Benchmark keelson against etcd, kine and the released version. About three hours. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)

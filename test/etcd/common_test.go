@@ -3,15 +3,16 @@ package etcd
 import (
 	"bufio"
 	"bytes"
+	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
-	"maps"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,34 +21,49 @@ import (
 var (
 	binDir = flag.String("bin", "../../.build/bin", "directory of the servers, etcdctl and etcdutl")
 	server = flag.String("server", "keelson", "the binary under test; etcd proves the lists")
+	shard  = flag.String("shard", "1/1", "the part of the tests to run: 2/4 is the second of four")
 )
 
 const upstream = "go.etcd.io/etcd/tests/v3"
 
 // TestOne runs etcd's tests/common with a default cluster size of one.
-func TestOne(t *testing.T) {
-	runUpstream(t, readLists(t, "one"), filepath.Join(oneMember(t), "common"))
-}
+func TestOne(t *testing.T) { runUpstream(t, readLists(t, "one"), oneMember(t)) }
 
 // TestCluster runs etcd's tests/common unchanged, with a default cluster size of three.
-func TestCluster(t *testing.T) {
-	runUpstream(t, readLists(t, "cluster"), filepath.Join(copyUpstream(t), "common"))
-}
+func TestCluster(t *testing.T) { runUpstream(t, readLists(t, "cluster"), unchanged(t, "common")) }
 
 // TestE2E runs etcd's tests/e2e.
-func TestE2E(t *testing.T) { runUpstream(t, readE2E(t), filepath.Join(copyUpstream(t), "e2e")) }
+func TestE2E(t *testing.T) { runUpstream(t, readE2E(t), unchanged(t, "e2e")) }
 
-// runUpstream runs the chosen tests against the server under test. dir is the tests' package directory in a copy of etcd's module.
-func runUpstream(t *testing.T, chosen lists, dir string) {
+// TestCompile compiles the three sets of tests and checks their lists, without a server. The other tests then only link them.
+func TestCompile(t *testing.T) {
+	buildListed(t, readLists(t, "one"), oneMember(t))
+	buildListed(t, readLists(t, "cluster"), unchanged(t, "common"))
+	buildListed(t, readE2E(t), unchanged(t, "e2e"))
+}
+
+// buildListed returns the test binary of a package. It fails the test if the lists do not match the binary's tests.
+func buildListed(t *testing.T, chosen lists, dir string) string {
 	t.Helper()
 	binary := buildTests(t, dir)
 	for _, fault := range chosen.faults(listTests(t, binary, dir)) {
 		t.Error(fault)
 	}
-	t.Logf("%d tests and cases are left out", len(chosen.leftOut))
+	return binary
+}
+
+// runUpstream runs the chosen tests against the server under test. dir is the tests' package directory in a copy of etcd's module.
+func runUpstream(t *testing.T, chosen lists, dir string) {
+	t.Helper()
+	binary := buildListed(t, chosen, dir)
+	tests, err := chosen.shard(*shard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("shard %s has %d of %d tests; %d tests and cases are left out", *shard, len(tests), len(chosen.run), len(chosen.leftOut))
 
 	var patterns []string
-	for _, test := range slices.Sorted(maps.Keys(chosen.run)) {
+	for _, test := range tests {
 		pattern := "^" + test + "$"
 		if cases := chosen.run[test]; cases != all {
 			pattern += "/" + cases
@@ -55,8 +71,8 @@ func runUpstream(t *testing.T, chosen lists, dir string) {
 		patterns = append(patterns, pattern)
 	}
 	results := runTests(t, binary, dir, strings.Join(patterns, "|"))
-	for test, cases := range chosen.run {
-		t.Run(test, func(t *testing.T) { results.judge(t, test, cases) })
+	for _, test := range tests {
+		t.Run(test, func(t *testing.T) { results.judge(t, test, chosen.run[test]) })
 	}
 }
 
@@ -72,22 +88,44 @@ func goOutput(t *testing.T, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// copyUpstream copies etcd's test module, so that its files can be changed. A copy is needed because "go build -overlay" cannot replace
-// files in the module cache.
-func copyUpstream(t *testing.T) string {
+// copyUpstream returns a copy of etcd's test module, to which change was applied. A copy is needed because "go build -overlay" cannot
+// replace files in the module cache. The copy keeps its path, so that Go's cache serves later runs. Several shards may use it at once.
+// The caller must choose a new name when change does something new.
+func copyUpstream(t *testing.T, name string, change func(t *testing.T, dir string)) string {
 	t.Helper()
-	dir := t.TempDir()
 	goOutput(t, "mod", "download", upstream)
-	if err := os.CopyFS(dir, os.DirFS(goOutput(t, "list", "-m", "-f", "{{.Dir}}", upstream))); err != nil {
+	source := goOutput(t, "list", "-m", "-f", "{{.Dir}}", upstream)
+	dir, err := filepath.Abs(filepath.Join("../../.build/etcd-tests", name+"-"+goOutput(t, "list", "-m", "-f", "{{.Version}}", upstream)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(dir); err == nil {
+		return dir
+	}
+	part := dir + "." + rand.Text()
+	defer os.RemoveAll(part)
+	if err := os.CopyFS(part, os.DirFS(source)); err != nil {
+		t.Fatal(err)
+	}
+	change(t, part)
+	if err := os.Rename(part, dir); err != nil && !errors.Is(err, fs.ErrExist) { // another shard may have been faster
 		t.Fatal(err)
 	}
 	return dir
 }
 
-// oneMember copies etcd's test module and changes the default cluster size to one.
+// unchanged returns the directory of a package in a plain copy of etcd's test module.
+func unchanged(t *testing.T, pkg string) string {
+	return filepath.Join(copyUpstream(t, "unchanged", func(*testing.T, string) {}), pkg)
+}
+
+// oneMember returns the directory of tests/common in a copy whose default cluster size is one.
 func oneMember(t *testing.T) string {
+	return filepath.Join(copyUpstream(t, "one", shrinkCluster), "common")
+}
+
+func shrinkCluster(t *testing.T, dir string) {
 	t.Helper()
-	dir := copyUpstream(t)
 	config := filepath.Join(dir, "framework", "config", "cluster.go")
 	src, err := os.ReadFile(config)
 	if err != nil {
@@ -101,7 +139,6 @@ func oneMember(t *testing.T) string {
 		t.Fatal(err)
 	}
 	write(t, config, bytes.Replace(src, []byte(upstreamSize), []byte(size), 1))
-	return dir
 }
 
 // buildTests compiles the tests of a copied package with this module's dependency versions.
@@ -118,7 +155,7 @@ func buildTests(t *testing.T, dir string) string {
 	}
 	goOutput(t, "mod", "edit", "-replace="+upstream+"="+filepath.Dir(dir), modfile)
 	binary := filepath.Join(tmp, "upstream.test")
-	goOutput(t, "test", "-c", "-tags=e2e", "-modfile="+modfile, "-o", binary, upstream+"/"+filepath.Base(dir))
+	goOutput(t, "test", "-c", "-vet=off", "-ldflags=-s", "-tags=e2e", "-modfile="+modfile, "-o", binary, upstream+"/"+filepath.Base(dir))
 	return binary
 }
 

@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -125,6 +126,44 @@ func (l lists) leavesOutCases(test string) bool {
 		}
 	}
 	return false
+}
+
+// shard returns the tests of one shard, such as "2/4". The tests are dealt out in turn, because neighbours take similar times.
+func (l lists) shard(which string) ([]string, error) {
+	var n, of int
+	if _, err := fmt.Sscanf(which+"\n", "%d/%d\n", &n, &of); err != nil || n < 1 || n > of || of > len(l.run) {
+		return nil, fmt.Errorf("the shard is %q: it must be like 2/4, the second of four, with at most %d shards", which, len(l.run))
+	}
+	var tests []string
+	for i, test := range slices.Sorted(maps.Keys(l.run)) {
+		if i%of == n-1 {
+			tests = append(tests, test)
+		}
+	}
+	return tests, nil
+}
+
+// TestShards checks that each test is in exactly one shard.
+func TestShards(t *testing.T) {
+	l := readLists(t, "cluster")
+	for of := 1; of <= 7; of++ {
+		var tests []string
+		for n := 1; n <= of; n++ {
+			part, err := l.shard(fmt.Sprintf("%d/%d", n, of))
+			if err != nil {
+				t.Fatal(err)
+			}
+			tests = append(tests, part...)
+		}
+		if slices.Sort(tests); !slices.Equal(tests, slices.Sorted(maps.Keys(l.run))) {
+			t.Errorf("%d shards have %q", of, tests)
+		}
+	}
+	for _, wrong := range []string{"", "2", "0/4", "5/4", "1/0", "1/2x", "1/9999"} {
+		if tests, err := l.shard(wrong); err == nil {
+			t.Errorf("shard %q has %q, want an error", wrong, tests)
+		}
+	}
 }
 
 // TestCheckLists checks that lists.faults reports mistakes in the lists, such as a test that is missing from them.

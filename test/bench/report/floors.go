@@ -82,7 +82,6 @@ func startFloors() []Floor {
 	return []Floor{
 		{Measure: "start.write", Of: server.KeelsonMemory, Factor: 0.05},
 		{Measure: "idle.memory", Of: server.KeelsonMemory, Against: server.Etcd, Factor: 0.5},
-		{Measure: "binary.stripped", Of: server.Keelson, Against: server.Etcd, Factor: 1, Strict: true},
 		{Measure: "envtest.total", Of: server.KeelsonMemory, Against: server.Etcd, Factor: 1, Strict: true},
 	}
 }

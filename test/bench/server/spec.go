@@ -28,7 +28,7 @@ const (
 	BeforeRaft  = "before-raft"
 )
 
-// released is the Git commit of Keelson's released version. It must equal RELEASED in the Makefile, which builds that version.
+// released is the Git commit of Keelson's released version. RELEASED in the Makefile must list it, so that make builds it.
 const released = "20a2900"
 
 // Spec says how one server is started.

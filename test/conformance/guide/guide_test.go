@@ -244,7 +244,7 @@ func TestOldTools(t *testing.T) {
 			n := newNode(t, 1)
 			n.tools = filepath.Join(n.bin, tools)
 			if _, err := os.Stat(filepath.Join(n.tools, "etcdctl")); err != nil {
-				t.Fatalf("%v: make peers builds it", err)
+				t.Fatalf("%v: make old-tools builds it", err)
 			}
 			t.Log(n.sh(n.members[0], "ETCDCTL_API=3 etcdctl version\n"))
 			follow(t, n)

@@ -115,7 +115,7 @@ func (k *kube) fill() (compact, current int64) {
 	return compact, k.revision()
 }
 
-// TestKine runs on each kind of database. It fills kine through its API, and migrates the data to Keelson and from there to another kine.
+// TestKine runs on SQLite and on Postgres. It fills kine through its API, and migrates the data to Keelson and from there to another kine.
 // All three servers must agree at every retained revision. Versions are ignored, because kine has none.
 func TestKine(t *testing.T) {
 	for name, database := range map[string]func(*testing.T) (source, target string, skip func()){
@@ -125,13 +125,18 @@ func TestKine(t *testing.T) {
 			return "sqlite://" + filepath.Join(dir, "state.db") + "?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate", "sqlite://" + filepath.Join(dir, "back.db"), nil
 		},
 		"postgres": postgres,
-		"mariadb":  mariadb,
 	} {
 		t.Run(name, func(t *testing.T) {
 			source, back, skip := database(t)
 			drillKine(t, source, back, skip)
 		})
 	}
+}
+
+// TestMariaDBKine is TestKine on MariaDB.
+func TestMariaDBKine(t *testing.T) {
+	source, back, skip := mariadb(t)
+	drillKine(t, source, back, skip)
 }
 
 // drillKine runs TestKine on one kind of database. The function skip must use up a row ID, as a rolled-back insert does.

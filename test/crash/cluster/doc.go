@@ -16,6 +16,5 @@
 // the responses in revision order, and linear.Check checks linearizability. The members' hashes and member lists must agree.
 // [goesBack] checks that a running member's revision never decreases.
 //
-// [TestClocks] needs servers built with a patched "time" package (see test/crash/cmd/clock). Go reads the time without the C library,
-// so a preloaded library such as libfaketime cannot change the wall clock of a single server.
+// [TestClocks] needs servers whose wall clock can be set: see package test/clock.
 package cluster

@@ -22,7 +22,7 @@ type member struct {
 	dir         string // holds server.log and, by default, the data directory
 	disk        string // mount point of the member's small disk, if any
 	separateWAL bool   // the small disk holds only the Raft log
-	clock       string // the file with the wall clock's offset (CLOCK_FILE, see cmd/clock)
+	clock       string // the file with the wall clock's offset (CLOCK_FILE, see test/clock)
 	flags       []string
 	extra       []string // extra flags for joining the cluster
 

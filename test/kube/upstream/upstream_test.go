@@ -2,13 +2,17 @@ package upstream
 
 import (
 	"bytes"
+	"crypto/rand"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -41,42 +45,61 @@ func TestUpstreamPackages(t *testing.T) {
 	}
 }
 
-// replaceTestServer copies k8s.io/apiserver and replaces its package testserver. It returns the path of a go.mod that uses the copy.
+// TestCompile compiles upstream's tests with our test server. TestUpstreamPackages then only links them.
+func TestCompile(t *testing.T) {
+	args := []string{"list", "-export", "-test", "-mod=mod", "-modfile=" + replaceTestServer(t)}
+	goTool(t, slices.AppendSeq(args, maps.Keys(packages))...)
+}
+
+// replaceTestServer returns the path of a go.mod that uses a copy of k8s.io/apiserver, in which the package testserver is ours.
 func replaceTestServer(t *testing.T) (modfile string) {
 	t.Helper()
-	root, err := filepath.Abs("..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	bin, err := storage.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Always use the same path, so that the go command can reuse its build cache.
-	dir := filepath.Join(filepath.Dir(bin), "upstream")
-	module := filepath.Join(dir, "apiserver")
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
-	from := strings.TrimSpace(goTool(t, "list", "-m", "-f", "{{.Dir}}", apiserver))
-	if err := copyTree(module, from); err != nil {
-		t.Fatal(err)
-	}
-	for to, from := range map[string]string{
-		filepath.Join(module, "pkg", "storage", "etcd3", "testserver", "test_server.go"): filepath.Join(root, "testserver", "server.go"),
-		filepath.Join(dir, "go.mod"): filepath.Join(root, "go.mod"),
-		filepath.Join(dir, "go.sum"): filepath.Join(root, "go.sum"),
-	} {
-		if err := copyFile(to, from); err != nil {
+	dir := t.TempDir()
+	for _, name := range []string{"go.mod", "go.sum"} {
+		if err := copyFile(filepath.Join(dir, name), filepath.Join("..", name)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := waitLonger(filepath.Join(module, "pkg", "storage", "etcd3", "compact_test.go")); err != nil {
+	module, err := changedCopy(strings.TrimSpace(goTool(t, "list", "-m", "-f", "{{.Dir}}", apiserver)))
+	if err != nil {
 		t.Fatal(err)
 	}
 	modfile = filepath.Join(dir, "go.mod")
 	goTool(t, "mod", "edit", "-replace", apiserver+"="+module, modfile)
 	return modfile
+}
+
+// changedCopy returns the path of a copy of upstream's module, with our changes. The path depends only on the copy's inputs.
+// So the go command can reuse its build cache, and suites that run at once can share the copy.
+func changedCopy(from string) (string, error) {
+	const ours = "../testserver/server.go"
+	server, serverErr := os.ReadFile(ours)
+	changes, changesErr := os.ReadFile("upstream_test.go")
+	bin, binErr := storage.BinDir()
+	if err := errors.Join(serverErr, changesErr, binErr); err != nil {
+		return "", err
+	}
+	sum := sha256.Sum256(slices.Concat([]byte(from), server, changes))
+	module := filepath.Join(filepath.Dir(bin), "upstream", fmt.Sprintf("apiserver-%x", sum[:8]))
+	if _, err := os.Stat(module); err == nil {
+		return module, nil
+	}
+	part := module + "." + rand.Text()
+	defer os.RemoveAll(part)
+	if err := copyTree(part, from); err != nil {
+		return "", err
+	}
+	etcd3 := filepath.Join(part, "pkg", "storage", "etcd3")
+	if err := copyFile(filepath.Join(etcd3, "testserver", "test_server.go"), ours); err != nil {
+		return "", err
+	}
+	if err := waitLonger(filepath.Join(etcd3, "compact_test.go")); err != nil {
+		return "", err
+	}
+	if err := os.Rename(part, module); err != nil && !errors.Is(err, os.ErrExist) { // another suite may have been faster
+		return "", err
+	}
+	return module, nil
 }
 
 // waitLonger raises the timeout in upstream's compactor test from 100 ms to 2 s, for busy machines.
@@ -95,7 +118,7 @@ func waitLonger(path string) error {
 // runPackage runs a package's tests, reports each as a subtest, and returns their number.
 func runPackage(t *testing.T, name, modfile, binary string) int {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-timeout=20m", "-mod=mod", "-modfile="+modfile, name)
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-vet=off", "-timeout=20m", "-mod=mod", "-modfile="+modfile, name)
 	cmd.Env = append(os.Environ(), "STORAGE_SERVER="+binary)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
