@@ -1,0 +1,83 @@
+package ci
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// TestRunCompilesFirst checks that a run calls each target once, and starts no suite before everything is compiled.
+func TestRunCompilesFirst(t *testing.T) {
+	r := newRepository(t)
+	r.must(".ci/run")
+	calls := strings.Split(strings.TrimSpace(r.must("cat calls")), "\n")
+	first := []string{"compile-others", "compile-own", "lint", "lint-all alone user", "postgres", "tools"}
+	then := []string{"test", "test-a 1/2", "test-a 2/2", "test-b 1", "test-c"}
+	if len(calls) < len(first) {
+		t.Fatalf("the calls were %q", calls)
+	}
+	slices.Sort(calls[:len(first)])
+	slices.Sort(calls[len(first):])
+	if !slices.Equal(calls, slices.Concat(first, then)) {
+		t.Errorf("the calls were %q, want %q and then %q", calls, first, then)
+	}
+}
+
+// TestRunReportsFailure checks that any failed step fails the run, and that the summary names it.
+func TestRunReportsFailure(t *testing.T) {
+	r := newRepository(t)
+	for target, step := range map[string]string{
+		"postgres": "postgres", "compile-own": "compile-own", "compile-others": "compile-others", "tools": "tools",
+		"lint": "lint", "lint-all": "lint-modules", "test": "test", "test-a": "test-a-2", "test-c": "test-c",
+	} {
+		out, err := r.sh("BREAK=" + target + " .ci/run")
+		_, summary, _ := strings.Cut(out, "=== Summary")
+		if err == nil || !regexp.MustCompile(`(?m)^`+step+` .* FAILED`).MatchString(summary) {
+			t.Errorf("%s fails, and the run returns %v with the summary%s", target, err, summary)
+		}
+	}
+}
+
+func TestRunNamesWhatIsLeftOut(t *testing.T) {
+	r := newRepository(t)
+	_, summary, _ := strings.Cut(r.must("CI_BUDGET=0 .ci/run"), "=== Summary")
+	if n := strings.Count(summary, "left out"); n != 3 || strings.Contains(r.must("cat calls"), "test-") {
+		t.Errorf("three suites must be left out, and the summary is%s", summary)
+	}
+}
+
+// TestSuitesCoverTestAll checks that CI knows every suite of make test-all, and that each can fit the budget.
+func TestSuitesCoverTestAll(t *testing.T) {
+	read := func(name string) string {
+		text, err := os.ReadFile("../../" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	all := strings.Fields(regexp.MustCompile(`(?m)^test-all: new-seed (.*) ##`).FindStringSubmatch(read("Makefile"))[1])
+	known := []string{"lint-all", "test-shared-long"} // CI lints by itself, and test-shared-long is too long for it
+	budget := number(t, regexp.MustCompile(`CI_BUDGET:-(\d+)`).FindStringSubmatch(read(".ci/plan"))[1])
+	for _, row := range regexp.MustCompile(`(?m)^(test\S*)[^|]*\|[^|]*\| *(\w+)`).FindAllStringSubmatch(read(".ci/suites"), -1) {
+		known = append(known, row[1])
+		if row[2] != "always" && number(t, row[2]) > budget {
+			t.Errorf("%s can never run: it takes %s s, and the budget is %d s", row[1], row[2], budget)
+		}
+	}
+	slices.Sort(all)
+	if slices.Sort(known); !slices.Equal(all, known) {
+		t.Errorf("make test-all has %q, but CI has %q", all, known)
+	}
+}
+
+func number(t *testing.T, text string) int {
+	t.Helper()
+	n, err := strconv.Atoi(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
