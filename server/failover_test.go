@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -92,13 +93,12 @@ func startShared(t *testing.T, url string) (n *Node, stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- n.Run(ctx) }()
-	for len(n.group.(*equals).roster.Servers()) == 0 { // wait until the server has joined the roster
-		select {
-		case err := <-done:
-			t.Fatal(err)
-		case <-time.After(10 * time.Millisecond):
+	await.Until(t, "the server to join the roster", func() bool {
+		if len(done) > 0 {
+			t.Fatal(<-done)
 		}
-	}
+		return len(n.group.(*equals).roster.Servers()) > 0
+	})
 	return n, func() {
 		cancel()
 		if err := errors.Join(<-done, n.Close()); err != nil {

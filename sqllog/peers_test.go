@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // fleet is a group of servers on one log, with at most one keeper (the server that scrubs the log).
@@ -446,8 +447,7 @@ func TestPeersAtRandom(t *testing.T) {
 			}
 			for i := range append(f.servers, f.servers[0]) {
 				f.keeper(i % len(f.servers))
-				for f.prune(i%len(f.servers)) != nil {
-				}
+				await.Until(t, "a scrub without an error", func() bool { return f.prune(i%len(f.servers)) == nil })
 			}
 			f.checkClean()
 		})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // The WAL stays bounded under constant reads and writes, even with slow readers.
@@ -180,10 +180,13 @@ func TestSaveWaitsForOlderReads(t *testing.T) {
 	var writes atomic.Int32
 	throughHook(l, hook(func(faultfs.Op) faultfs.Verdict { writes.Add(1); return faultfs.Verdict{} }))
 	go func() { saved <- l.Save(t.Context()) }()
-	for writes.Load() == 0 && l.gate.TryRLock() { // TryRLock fails once the save waits for readers
+	await.Until(t, "the save to wait for readers, or to write", func() bool {
+		if !l.gate.TryRLock() { // TryRLock fails once the save waits for readers
+			return true
+		}
 		l.gate.RUnlock()
-		runtime.Gosched()
-	}
+		return writes.Load() > 0
+	})
 	if n := writes.Load(); n > 0 {
 		t.Errorf("%d operations on the disk while somebody reads", n)
 	}

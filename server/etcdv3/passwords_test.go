@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // Even if one user has many logins queued, another user waits for only one password check.
@@ -46,11 +47,9 @@ func TestPasswordQueueIsFair(t *testing.T) {
 		}
 		return 0
 	}
-	for waiting("a") < 51 {
-	}
+	await.Until(t, "the logins of a", func() bool { return waiting("a") >= 51 })
 	log("b")
-	for waiting("b") < 1 {
-	}
+	await.Until(t, "the login of b", func() bool { return waiting("b") >= 1 })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := p.turn(ctx, "a", func() { t.Error("a canceled login ran") }); status.Code(err) != codes.Canceled && !errors.Is(err, context.Canceled) {

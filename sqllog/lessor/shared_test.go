@@ -283,7 +283,10 @@ func TestRegrantElsewhere(t *testing.T) {
 				return nil
 			})
 			a.start()
-			for regranted.Load() == nil {
+			for deadline := time.Now().Add(time.Hour); regranted.Load() == nil; {
+				if time.Now().After(deadline) {
+					t.Fatal("the lease was not granted again")
+				}
 				time.Sleep(time.Second)
 			}
 			if synctest.Wait(); !b.alive() || l.revokes != 0 || b.Index().Lease(1).Remaining != 0 {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // server is a roster on a shared log in memory.
@@ -91,9 +92,7 @@ func TestKeeper(t *testing.T) {
 		want(t, b, c)
 		killed := time.Now()
 		b.kill()
-		for !c.Keeper() {
-			time.Sleep(time.Millisecond)
-		}
+		await.Until(t, "the next keeper", c.Keeper)
 		if took := time.Since(killed); took < drivers.PresenceTTL-announceEvery || took > drivers.PresenceTTL+announceEvery {
 			t.Errorf("the next keeper took over after %v", took)
 		}
