@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -434,13 +435,7 @@ func TestQuorate(t *testing.T) {
 
 func until(t *testing.T, so func() bool) {
 	t.Helper()
-	for !so() {
-		select {
-		case <-t.Context().Done():
-			t.Fatal("the condition never became true")
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+	await.Until(t, "the condition", so)
 }
 
 // run runs a node until stop is called, or the test ends.

@@ -46,13 +46,7 @@ func TestFailover(t *testing.T) {
 	proxy.Cut()
 
 	// The server must notice the lost commits without any client request.
-	for n.store.Failure() == nil || !errors.Is(n.store.Failure(), drivers.ErrDiverged) {
-		select {
-		case <-t.Context().Done():
-			t.Fatal("the server has not noticed")
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+	await.Until(t, "the server to notice", func() bool { return errors.Is(n.store.Failure(), drivers.ErrDiverged) })
 	if err := put("more"); !errors.Is(err, drivers.ErrDiverged) {
 		t.Errorf("put: got %v, want ErrDiverged", err)
 	}

@@ -1,11 +1,13 @@
 package server
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // As in etcd, the member list must show the client URLs of a member that is ready.
@@ -19,8 +21,11 @@ func TestReadyMemberHasClientURLs(t *testing.T) {
 		}
 		run(t, n)
 		ready.Go(func() {
-			for n.LinearizableRead(t.Context()) != nil {
-				if t.Context().Err() != nil {
+			ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
+			defer cancel()
+			for n.LinearizableRead(ctx) != nil {
+				if ctx.Err() != nil {
+					t.Error("a member never served a read")
 					return
 				}
 			}

@@ -30,6 +30,7 @@ func serveDir(t *testing.T, dir string) (endpoint string, end func()) {
 	p := program{stderr: stderr, args: []string{
 		"--data-dir", dir, "--listen-client-urls", client, "--advertise-client-urls", client,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default=" + peer,
+		"--bcrypt-cost=4", // with the race detector, the default cost takes longer than a login may
 	}}
 	go func() { ended <- p.run(ctx) }()
 	select {

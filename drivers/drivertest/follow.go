@@ -179,6 +179,7 @@ func testFollowDiverged(f *fixture) {
 	}
 	// A second log has the same positions, but other batch IDs.
 	second := newFixture(f.T, f.h)
+	second.rand = f.rand // its own source has the same seed, and would repeat the IDs
 	for range 5 {
 		second.append(second.batch(3, 20))
 	}

@@ -3,7 +3,6 @@ package sqlite
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -45,7 +44,7 @@ func TestWALIsBounded(t *testing.T) {
 				read(func() error {
 					positions := make([]int64, 200)
 					for i := range positions {
-						positions[i] = 1 + rand.Int64N(100)
+						positions[i] = 1 + int64(i*37%100)
 					}
 					return l.Values(ctx, positions, make([][]byte, len(positions)))
 				})

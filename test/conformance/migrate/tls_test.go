@@ -21,6 +21,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 // authority is a CA. Its own certificate is ca.crt.
@@ -65,11 +66,7 @@ func (a *authority) sign(name string, template *x509.Certificate) (*x509.Certifi
 // startSecure starts a server that requires client certificates signed by this CA.
 func (a *authority) startSecure(name, dir string) *server {
 	a.t.Helper()
-	l := must[net.Listener](a.t)(net.Listen("tcp", "127.0.0.1:0"))
-	address := l.Addr().String()
-	if err := l.Close(); err != nil {
-		a.t.Fatal(err)
-	}
+	address := ports.Address(a.t)
 	p, err := launch.Start(a.t.Context(), launch.Options{Binary: tool(a.t, name), Dir: dir, Flags: []string{
 		"--listen-client-urls=https://" + address, "--advertise-client-urls=https://" + address, "--client-cert-auth",
 		"--trusted-ca-file=" + a.file("ca.crt"), "--cert-file=" + a.file("both.crt"), "--key-file=" + a.file("both.key"),

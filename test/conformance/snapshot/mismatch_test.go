@@ -9,10 +9,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
@@ -89,9 +89,7 @@ func (o *memberConfig) checkRejected(what string, others ...*server) {
 		found = strings.Contains(lines.Text(), what)
 	}
 	for _, s := range others {
-		for found && o.t.Context().Err() == nil && !strings.Contains(s.LogTail(), what) {
-			time.Sleep(10 * time.Millisecond)
-		}
+		await.Until(o.t, "the other members to say "+what, func() bool { return !found || strings.Contains(s.LogTail(), what) })
 	}
 	_ = c.Process.Kill()
 	_ = c.Wait()
