@@ -38,8 +38,11 @@ lint: tools $(BIN)/staticcheck ## Check the main module: formats, vet, staticche
 	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint .
 
 .PHONY: lint-all
-lint-all: tools $(BIN)/staticcheck ## Lint every module, including the test modules. MODULES selects some, as in MODULES=test/kube.
-	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint $(MODULES)
+lint-all: tools $(BIN)/staticcheck ## Lint every module, including the test modules.
+	STATICCHECK=$(BIN)/staticcheck GO=$(GO) test/tools/lint
+
+.PHONY: staticcheck
+staticcheck: $(BIN)/staticcheck
 
 $(BIN)/staticcheck: test/tools/go.mod
 	cd test/tools && $(GO) build -o $@ honnef.co/go/tools/cmd/staticcheck
@@ -89,7 +92,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run all tests, one suite after another, with a new seed. Needs root.
+test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -97,7 +100,7 @@ new-seed:
 EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 
 .PHONY: compile-own
-compile-own: build clock-server released $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
+compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) ./...
 	$(EXPORT) -race -tags peers $(PRODUCT)
 	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear

@@ -20,10 +20,12 @@ test-c       | 1 | 60     |       | c
 `
 
 // makefile has every target that .ci/run calls. Each one records its call. The target that BREAK names fails.
+// The target that VANISH names kills the shell that runs its step.
 const makefile = `
-postgres compile-own compile-others lint lint-all tools test test-a test-b test-c:
-	@echo "$(strip $@ $(SHARD) $(X) $(MODULES))" >>calls
+postgres staticcheck compile-own compile-others lint lint-all tools test test-a test-b test-c:
+	@echo "$(strip $@ $(SHARD) $(X))" >>calls
 	@[ "$(BREAK)" != $@ ]
+	@[ "$(VANISH)" != $@ ] || kill -9 $$(cut -d" " -f4 /proc/$$(cut -d" " -f4 /proc/$$PPID/stat)/stat)
 `
 
 // repository has the scripts of .ci, with the suites and the Makefile above.
@@ -41,7 +43,6 @@ func newRepository(t *testing.T) *repository {
 	r.must("git init -q")
 	r.commit(0, map[string]string{
 		".ci/suites": suites, ".ci/packages": "#!/bin/sh\n", "Makefile": makefile, "a": "", "b": "", "c": "",
-		"alone/go.mod": "", "user/go.mod": "replace github.com/keelson-io/keelson => ..\n",
 	})
 	return r
 }
@@ -83,24 +84,27 @@ func (r *repository) commit(days int, files map[string]string) {
 	r.must("git add . && git commit -q -m change")
 }
 
+// TestChangedSuitesComeFirst changes the files of one suite again and again. That suite comes first, but the others get their turns.
 func TestChangedSuitesComeFirst(t *testing.T) {
-	r := newRepository(t)
-	for i := range 5 {
-		r.commit(2, map[string]string{"b": fmt.Sprint(i)})
-		r.commit(0, map[string]string{"other": fmt.Sprint(i)})
-		const want = `lint|user
-run|test|1||always
+	const want = `run|test|1||always
 skip|test-a|its 60 s do not fit the budget of 119 s
 run|test-b X=1|1||changed
 skip|test-c|its 60 s do not fit the budget of 119 s
 `
-		if got := r.must("CI_BUDGET=119 .ci/plan"); got != want {
+	r := newRepository(t)
+	for i, others := 0, 0; i < 8 || others == 0; i++ {
+		if i == 100 {
+			t.Fatalf("no other suite ran in %d commits", i)
+		}
+		r.commit(2, map[string]string{"b": fmt.Sprint(i)})
+		r.commit(0, map[string]string{"other": fmt.Sprint(i)})
+		got := r.must("CI_BUDGET=119 .ci/plan")
+		if hashDecides := r.must("git rev-parse HEAD")[0] <= '3'; !hashDecides && got != want {
 			t.Fatalf("the plan is\n%swant\n%s", got, want)
 		}
-	}
-	r.commit(0, map[string]string{"alone/main.go": ""})
-	if got := r.must(".ci/plan"); !strings.HasPrefix(got, "lint|alone\nlint|user\n") {
-		t.Errorf("the plan does not lint the changed module:\n%s", got)
+		if strings.Contains(got, "skip|test-b") {
+			others++
+		}
 	}
 }
 

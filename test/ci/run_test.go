@@ -14,7 +14,7 @@ func TestRunCompilesFirst(t *testing.T) {
 	r := newRepository(t)
 	r.must(".ci/run")
 	calls := strings.Split(strings.TrimSpace(r.must("cat calls")), "\n")
-	first := []string{"compile-others", "compile-own", "lint", "lint-all alone user", "postgres", "tools"}
+	first := []string{"compile-others", "compile-own", "lint", "lint-all", "postgres", "staticcheck", "tools"}
 	then := []string{"test", "test-a 1/2", "test-a 2/2", "test-b 1", "test-c"}
 	if len(calls) < len(first) {
 		t.Fatalf("the calls were %q", calls)
@@ -31,13 +31,20 @@ func TestRunReportsFailure(t *testing.T) {
 	r := newRepository(t)
 	for target, step := range map[string]string{
 		"postgres": "postgres", "compile-own": "compile-own", "compile-others": "compile-others", "tools": "tools",
-		"lint": "lint", "lint-all": "lint-modules", "test": "test", "test-a": "test-a-2", "test-c": "test-c",
+		"lint": "lint", "lint-all": "lint-all", "test": "test", "test-a": "test-a-2", "test-c": "test-c",
 	} {
 		out, err := r.sh("BREAK=" + target + " .ci/run")
 		_, summary, _ := strings.Cut(out, "=== Summary")
 		if err == nil || !regexp.MustCompile(`(?m)^`+step+` .* FAILED`).MatchString(summary) {
 			t.Errorf("%s fails, and the run returns %v with the summary%s", target, err, summary)
 		}
+	}
+}
+
+func TestRunReportsLostStep(t *testing.T) {
+	out, err := newRepository(t).sh("VANISH=tools .ci/run")
+	if err == nil || !regexp.MustCompile(`(?m)^tools .* FAILED`).MatchString(out) {
+		t.Errorf("the run returns %v:\n%s", err, out)
 	}
 }
 
