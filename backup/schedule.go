@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/robfig/cron/v3"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // Schedule says when backups are due.
@@ -42,8 +44,11 @@ func ParseSchedule(text string) (Schedule, error) {
 	}
 	if every, ok := strings.CutPrefix(rest, "@every "); ok {
 		// Reject intervals below one second. Package cron would silently round them up to a second.
-		if d, err := time.ParseDuration(every); err == nil && d < time.Second {
+		switch d, err := units.ParseDuration(every); {
+		case err == nil && d < time.Second:
 			return Schedule{}, fmt.Errorf("schedule %q: the interval is less than a second", text)
+		case err == nil:
+			rest = "@every " + d.String() // package cron knows no days
 		}
 	}
 	if strings.Contains(rest, "TZ=") {

@@ -14,6 +14,7 @@ func TestScheduleNext(t *testing.T) {
 		{"CRON_TZ=UTC @daily", "2026-11-26T02:00:00Z", "2026-11-27T00:00:00Z"},
 		{"CRON_TZ=UTC 0 0 29 2 *", "2026-11-26T02:00:00Z", "2028-02-29T00:00:00Z"},
 		{"@every 6h", "2026-11-26T02:00:00Z", "2026-11-26T08:00:00Z"},
+		{"@every 7d", "2026-11-26T02:00:00Z", "2026-12-03T02:00:00Z"},
 		{"@every 3s", "2026-11-26T02:00:00.5Z", "2026-11-26T02:00:03Z"},
 		{"CRON_TZ=Europe/Berlin 30 14 * * 1", "2026-11-26T02:00:00Z", "2026-11-30T13:30:00Z"},
 		// This day skips the hour from 2 to 3. The backup runs once, an hour earlier, at 1:30.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -82,7 +83,7 @@ func (f *flags) bind(name string, to any) {
 	case *uint64:
 		f.set.Uint64Var(to, name, *to, "")
 	case *time.Duration:
-		f.set.DurationVar(to, name, *to, "")
+		f.set.Var(units.Duration(to), name, "")
 	case func(string) error:
 		f.set.Func(name, "", to)
 	default:

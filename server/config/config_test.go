@@ -433,7 +433,7 @@ func TestBackups(t *testing.T) {
 	want := Default()
 	want.BackupSchedule, want.BackupS3Bucket, want.BackupKeep, want.BackupKeepFor = "0 2 * * *", "b", 7, 720*time.Hour
 	want.EnsureDefaults()
-	file := writeFile(t, "backup-schedule: 0 2 * * *\nbackup-s3-bucket: b\nbackup-keep: 7\nbackup-keep-for: 2592000000000000\n")
+	file := writeFile(t, "backup-schedule: 0 2 * * *\nbackup-s3-bucket: b\nbackup-keep: 7\nbackup-keep-for: 30d\n")
 	for _, in := range []Input{
 		{Args: []string{"--backup-schedule", "0 2 * * *", "--backup-s3-bucket=b", "--backup-keep=7", "--backup-keep-for=720h"}},
 		{Environ: []string{"ETCD_BACKUP_SCHEDULE=0 2 * * *", "ETCD_BACKUP_S3_BUCKET=b", "ETCD_BACKUP_KEEP=7", "ETCD_BACKUP_KEEP_FOR=720h"}},

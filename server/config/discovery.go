@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // Discovery configures how a new member finds the other members through a separate etcd cluster, the discovery service.
@@ -177,9 +179,9 @@ func (d *duration) UnmarshalJSON(data []byte) error {
 	if json.Unmarshal(data, &text) != nil {
 		return json.Unmarshal(data, (*time.Duration)(d))
 	}
-	parsed, err := time.ParseDuration(text)
+	parsed, err := units.ParseDuration(text)
 	if err != nil {
-		return fmt.Errorf("%s must be a duration such as 1h30m, or a number of nanoseconds", data)
+		return fmt.Errorf("%s must be a duration such as 90s, 12h or 7d", data)
 	}
 	*d = duration(parsed)
 	return nil

@@ -72,7 +72,7 @@ func TestDiscoveryFile(t *testing.T) {
 		t.Errorf("got warnings %v, want one for each of the three unknown keys", warnings)
 	}
 	for text, want := range map[string]string{
-		"    dial-timeout: 5x\n":              `discovery-config: "5x" must be a duration such as 1h30m, or a number of nanoseconds`,
+		"    dial-timeout: 5x\n":              `discovery-config: "5x" must be a duration such as 90s, 12h or 7d`,
 		"    secure: {cert: [a]}\n":           "discovery-config.client.secure.cert: expected text, but found a list",
 		"    endpoints: a\n":                  "discovery-config.client.endpoints: expected a list such as [a, b], but found text",
 		"initial-cluster: m1=http://a:2380\n": ErrConflictBootstrapFlags.Error(),

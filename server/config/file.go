@@ -42,12 +42,16 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	renamed, err := doc.applyAliases()
 	warnings = append(warnings, renamed...)
 	if err == nil {
+		err = doc.sizesToBytes()
+	}
+	if err == nil {
 		err = doc.read(o)
 	}
 	if err != nil {
 		return warnings, err
 	}
-	return append(warnings, inertWarnings(given)...), nil
+	bare, err := doc.checkBareDurations()
+	return slices.Concat(warnings, bare, inertWarnings(given)), err
 }
 
 // unknown returns a warning for each unknown key. etcd ignores such keys, which hides mistakes like a cert-file in the wrong section.

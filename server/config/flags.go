@@ -5,6 +5,8 @@ import (
 	"io"
 	"slices"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // group is a heading of the help text and the flags below it, in order.
@@ -38,7 +40,7 @@ func newFlags(o *Options) *flags {
 	f.SetOutput(io.Discard)
 	f.Usage = func() {}
 	f.begin("General")
-	f.text(&f.file, configFile, "A YAML file with the options, under etcd's keys. All other flags and variables are then ignored. A duration in it is a text such as 24h, or a number of nanoseconds as in etcd.")
+	f.text(&f.file, configFile, "A YAML file with the options, under etcd's keys. All other flags and variables are then ignored. Give each duration in it a unit, as in 24h or 7d: a bare number means nanoseconds, as in etcd.")
 	f.boolean(&f.show, "version", "Print the version of Keelson, and of the etcd that it is compatible with.")
 	f.member(o)
 	f.limits(o)
@@ -103,8 +105,7 @@ func (f *flags) uint64(p *uint64, name, usage string) {
 }
 
 func (f *flags) duration(p *time.Duration, name, usage string) {
-	f.DurationVar(p, name, *p, usage)
-	f.addToGroup(name)
+	f.value(units.Duration(p), name, usage)
 }
 
 func (f *flags) member(o *Options) {
@@ -127,12 +128,11 @@ func (f *flags) member(o *Options) {
 
 func (f *flags) limits(o *Options) {
 	f.begin("Limits")
-	f.Int64Var(&o.QuotaBackendBytes, "quota-backend-bytes", o.QuotaBackendBytes,
-		"The largest size of the store, in bytes. Beyond it writes are refused, and the NOSPACE alarm is raised. 0: 2 GiB. A negative number: no limit.")
-	f.addToGroup("quota-backend-bytes")
+	f.value(units.Size(&o.QuotaBackendBytes), "quota-backend-bytes",
+		"The largest size of the store, in bytes or as in 8GiB. Beyond it writes are refused, and the NOSPACE alarm is raised. 0: 2 GiB. A negative number: no limit.")
 	f.uint(&o.BootstrapDefragThreshold, "bootstrap-defrag-threshold-megabytes", "Defragment the store before serving if at least so many megabytes are free. 0: never.")
 	f.uint(&o.MaxTxnOps, "max-txn-ops", "The largest number of operations in a transaction.")
-	f.uint(&o.MaxRequestBytes, "max-request-bytes", "The largest request, in bytes.")
+	f.value(units.Size(&o.MaxRequestBytes), "max-request-bytes", "The largest request, in bytes or as in 10MiB.")
 	f.value(uint32Value{&o.MaxConcurrentStreams}, "max-concurrent-streams", "The largest number of concurrent streams on a connection.")
 	f.duration(&o.GRPCKeepAliveMinTime, "grpc-keepalive-min-time", "The shortest interval at which a client may send pings.")
 	f.duration(&o.GRPCKeepAliveInterval, "grpc-keepalive-interval", "The interval between two pings to a client. 0: no pings.")

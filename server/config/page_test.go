@@ -44,6 +44,8 @@ Every flag of ` + "`keelson`" + ` is here, with its environment variable and its
 - Keelson's own flags also have older variables, such as ` + "`" + `ETCD_BACKUP_DIR` + "`" + `. If both are set, ` + "`" + `KEELSON_BACKUP_DIR` + "`" + ` counts.
 - The server ignores a wrong value in an older variable, and warns. In two cases it refuses to start: backups are scheduled, or the variable is ` + "`" + `ETCD_DATASTORE` + "`" + `.
 - In the file of ` + "`" + `--config-file` + "`" + ` the keys are the flags' names without the dashes in front. All flags and variables beside the file are ignored, and the log names them.
+- A duration has a unit: ` + "`90s`, `12h`, `7d`, `2w`" + `. In the file, Keelson's own options refuse a bare number below one second, other than 0.
+- A size may have a unit. ` + "`512MB`" + ` counts in powers of 1000, and ` + "`8GiB`" + ` in powers of 1024.
 - When the server starts, it logs the values of all flags in the line *starting an etcd server*, without passwords.
 `)
 	for _, g := range f.groups {

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // Callers can match these validation errors with errors.Is, as in etcd. The others can be told apart only by their text.
@@ -242,7 +244,7 @@ func (o *Options) AutoCompaction() (Compaction, error) {
 		if whole && n <= math.MaxInt64/int64(time.Hour) {
 			return Compaction{Period: time.Duration(n) * time.Hour}, nil
 		}
-		period, err := time.ParseDuration(o.AutoCompactionRetention)
+		period, err := units.ParseDuration(o.AutoCompactionRetention)
 		if err != nil {
 			return Compaction{}, fmt.Errorf("error parsing CompactionRetention: %w", err)
 		}
