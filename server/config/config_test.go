@@ -199,12 +199,12 @@ experimental-memory-mlock: true
 peer-transport-security: {cert-file: p.crt}
 listen-peer-urls: unixs:///run/p.sock
 feature-gates: LeaseCheckpoint=false
-cert-file: misplaced.crt
-client-transport-security: {crl-file: misplaced.crl}
+enable-v2: true
+socket-options: {reuse: true}
 `)
 	o, warnings := load(t, Input{Args: []string{"--config-file", path}})
 	want := []string{
-		"cert-file", "client-transport-security.crl-file", "experimental-watch-progress-notify-interval",
+		"enable-v2", "socket-options.reuse", "experimental-watch-progress-notify-interval",
 		"experimental-memory-mlock", "experimental-peer-skip-client-san-verification", "experimental-snapshot-catch-up-entries",
 		"experimental-initial-corrupt-check", "experimental-enable-lease-checkpoint", "feature-gates",
 	}

@@ -64,11 +64,11 @@ func TestDiscoveryFile(t *testing.T) {
 	const head = "discovery-config:\n  token: t\n  client:\n    endpoints: [a]\n"
 	want := defaultDiscovery()
 	want.Token, want.Endpoints, want.TrustedCAFile, want.ServerName, want.AuthToken, want.MaxSendBytes, want.MaxReceiveBytes = "t", []string{"a"}, "ca", "host", "jwt", 1, 2
-	o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, head+"    secure: {cacert: ca, server-name: host, cert-file: x}\n    auth: {token: jwt}\n    max-request-bytes: 1\n    max-recv-bytes: 2\n    dial-timeout:\n    cacert: x\n  endpoints: [b]\n")}})
+	o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, head+"    secure: {cacert: ca, server-name: host, cert-file: ''}\n    auth: {token: jwt}\n    max-request-bytes: 1\n    max-recv-bytes: 2\n    dial-timeout:\n    retries: 1\n  endpoints: [b]\n")}})
 	if !reflect.DeepEqual(o.Discovery, want) {
 		t.Errorf("got  %+v\nwant %+v", o.Discovery, want)
 	}
-	if got := warnedFlags(warnings); !slices.Equal(got, []string{"discovery-config.client.cacert", "discovery-config.client.secure.cert-file", "discovery-config.endpoints"}) {
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"discovery-config.client.retries", "discovery-config.client.secure.cert-file", "discovery-config.endpoints"}) {
 		t.Errorf("got warnings %v, want one for each of the three unknown keys", warnings)
 	}
 	for text, want := range map[string]string{

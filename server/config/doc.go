@@ -5,6 +5,8 @@
 // EnsureDefaults derives the unset options. Validate rejects invalid options, with etcd's message if there is one.
 // VerifyBootstrap is a separate step, because etcd checks the initial cluster only while a member has no data.
 //
+// A configuration file may name an option as its flag does (nested.go). It never ignores a setting about security (security.go).
+//
 // An unknown flag is an error. Every flag of etcd 3.7 is defined. There are four kinds of flags:
 //
 //   - Flags with an effect are fields of Options.

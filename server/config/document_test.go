@@ -88,7 +88,7 @@ func TestEmptyFile(t *testing.T) {
 }
 
 func TestDuplicateKeys(t *testing.T) {
-	o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, "wal-dir: a\nwal-dir: b\nData-dir: c\ndata-dir: d\npeer-transport-security: {auto-tls: true, auto-tls: false}\n")}})
+	o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, "wal-dir: a\nwal-dir: b\nData-dir: c\ndata-dir: d\npeer-transport-security: {auto-tls: false, auto-tls: false}\n")}})
 	if o.WALDir != "b" || o.DataDir != "d" || o.PeerTLS.AutoTLS {
 		t.Errorf("got options %+v, want WALDir b, DataDir d and no peer AutoTLS", o)
 	}

@@ -34,7 +34,12 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	if len(doc) == 0 {
 		warnings = append(warnings, Warning{configFile, "the configuration file is empty: all options have their defaults"})
 	}
-	warnings = append(warnings, doc.unknown()...)
+	unknown := doc.unknown()
+	unread, err := checkSecurity(data, unknown)
+	if err != nil {
+		return warnings, err
+	}
+	warnings = slices.Concat(warnings, unknown, unread)
 	given := map[string]bool{}
 	for key := range doc {
 		given[key] = true
@@ -46,6 +51,9 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	}
 	if err == nil {
 		err = doc.read(o)
+	}
+	if err == nil {
+		err = doc.readNested(o)
 	}
 	if err != nil {
 		return warnings, err
@@ -88,7 +96,7 @@ func unknownInSection(section json.RawMessage, prefix string, fields reflect.Typ
 func unknownIn(doc document, prefix string, known map[string]bool) []Warning {
 	var warnings []Warning
 	for key := range doc {
-		if !known[strings.ToLower(key)] {
+		if !known[strings.ToLower(key)] && !isNested(prefix+key) {
 			warnings = append(warnings, Warning{prefix + key, "unknown key in the configuration file"})
 		}
 	}

@@ -11,10 +11,11 @@ import (
 
 // group is a heading of the help text and the flags below it, in order.
 type group struct {
-	title  string
-	flags  []string
-	own    bool // the flags exist only in Keelson
-	unused bool // the flags have no effect
+	title    string
+	flags    []string
+	own      bool // the flags exist only in Keelson
+	unused   bool // the flags have no effect
+	security bool // a configuration file must not ignore the flags' keys
 }
 
 // flags holds a server's flags and their order in the help text. As in etcd, the forms -name, --name and --name=value all work.
@@ -40,7 +41,7 @@ func newFlags(o *Options) *flags {
 	f.SetOutput(io.Discard)
 	f.Usage = func() {}
 	f.begin("General")
-	f.text(&f.file, configFile, "A YAML file with the options, under etcd's keys. All other flags and variables are then ignored. Give each duration in it a unit, as in 24h or 7d: a bare number means nanoseconds, as in etcd.")
+	f.text(&f.file, configFile, "A YAML file with the options, under the flags' names or etcd's keys. All other flags and variables are then ignored. Give each duration in it a unit, as in 24h or 7d: a bare number means nanoseconds, as in etcd.")
 	f.boolean(&f.show, "version", "Print the version of Keelson, and of the etcd that it is compatible with.")
 	f.member(o)
 	f.limits(o)
@@ -169,7 +170,7 @@ func (f *flags) clustering(o *Options) {
 
 func (f *flags) security(o *Options) {
 	t := &o.ClientTLS
-	f.begin("TLS for clients")
+	f.begin("TLS for clients").security = true
 	f.text(&t.CertFile, "cert-file", "The server's certificate. Every file named here is read again when it changes.")
 	f.text(&t.KeyFile, "key-file", "The key of that certificate.")
 	f.boolean(&t.AutoTLS, "auto-tls", "Create a self-signed certificate if none is given.")
@@ -189,7 +190,7 @@ func (f *flags) security(o *Options) {
 
 func (f *flags) peerSecurity(o *Options) {
 	t := &o.PeerTLS
-	f.begin("TLS between members")
+	f.begin("TLS between members").security = true
 	f.text(&t.CertFile, "peer-cert-file", "This member's certificate for connections between members.")
 	f.text(&t.KeyFile, "peer-key-file", "The key of that certificate.")
 	f.boolean(&t.AutoTLS, "peer-auto-tls", "Create a self-signed certificate if none is given.")
@@ -204,7 +205,7 @@ func (f *flags) peerSecurity(o *Options) {
 }
 
 func (f *flags) auth(o *Options) {
-	f.begin("Authentication")
+	f.begin("Authentication").security = true
 	f.text(&o.AuthToken, "auth-token", "The kind of token and its options: 'simple' or 'jwt,…'.")
 	f.uint(&o.AuthTokenTTL, "auth-token-ttl", "How many seconds a simple token is valid.")
 	f.uint(&o.BcryptCost, "bcrypt-cost", "The cost of hashing a password with bcrypt: 4 to 31.")

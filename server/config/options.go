@@ -98,8 +98,8 @@ type Options struct {
 	// SnapshotCatchUpEntries is how many old entries Raft keeps when it takes a snapshot, so that slow followers can catch up.
 	SnapshotCatchUpEntries uint64 `json:"snapshot-catchup-entries"`
 	// RaftReadTimeout and RaftWriteTimeout are accepted, but have no effect.
-	RaftReadTimeout  time.Duration `json:"-"`
-	RaftWriteTimeout time.Duration `json:"-"`
+	RaftReadTimeout  time.Duration `json:"raft-read-timeout"`
+	RaftWriteTimeout time.Duration `json:"raft-write-timeout"`
 
 	// ClientTLS is for the client and metrics URLs, PeerTLS for the peer URLs.
 	ClientTLS TLS `json:"client-transport-security"`
@@ -193,7 +193,7 @@ type TLS struct {
 	ClientCertAuth bool   `json:"client-cert-auth"`
 	TrustedCAFile  string `json:"trusted-ca-file"`
 	// CRLFile lists certificates that are no longer valid.
-	CRLFile string `json:"-"`
+	CRLFile string `json:"crl-file"`
 	// AutoTLS creates a self-signed certificate if no certificate is configured.
 	AutoTLS bool `json:"auto-tls"`
 	// AllowedCNs and AllowedHostnames restrict the accepted client certificates. At most one of the two fields may be set.

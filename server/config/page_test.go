@@ -43,7 +43,9 @@ Every flag of ` + "`keelson`" + ` is here, with its environment variable and its
 - Unknown variables that begin with ` + "`" + `ETCD_` + "`" + ` cause a warning. Unknown ones that begin with ` + "`" + `KEELSON_` + "`" + ` are ignored.
 - Keelson's own flags also have older variables, such as ` + "`" + `ETCD_BACKUP_DIR` + "`" + `. If both are set, ` + "`" + `KEELSON_BACKUP_DIR` + "`" + ` counts.
 - The server ignores a wrong value in an older variable, and warns. In two cases it refuses to start: backups are scheduled, or the variable is ` + "`" + `ETCD_DATASTORE` + "`" + `.
-- In the file of ` + "`" + `--config-file` + "`" + ` the keys are the flags' names without the dashes in front. All flags and variables beside the file are ignored, and the log names them.
+- In the file of ` + "`" + `--config-file` + "`" + ` the keys are the flags' names without the dashes in front. etcd's sections, such as ` + "`client-transport-security`" + `, work too. If both have an option, they must agree.
+- An unknown key in the file causes a warning. The server does not start if a key about security is misspelt, misplaced, or repeated with another value.
+- All flags and variables beside the file are ignored, and the log names them. The server does not start if one of them restricts who may connect, as ` + "`--client-cert-auth`" + ` does, and the file lacks that option.
 - A duration has a unit: ` + "`90s`, `12h`, `7d`, `2w`" + `. In the file, Keelson's own options refuse a bare number below one second, other than 0.
 - A size may have a unit. ` + "`512MB`" + ` counts in powers of 1000, and ` + "`8GiB`" + ` in powers of 1024.
 - When the server starts, it logs the values of all flags in the line *starting an etcd server*, without passwords.

@@ -72,7 +72,9 @@ func Parse(in Input) (Options, []Warning, error) {
 	if f.file != "" {
 		ignored := f.ignored(env)
 		o, warnings, err := parseFile(f.file)
-		o.ConfigFile = f.file
+		if o.ConfigFile = f.file; err == nil {
+			err = f.checkBeside(env, o)
+		}
 		return o, append(ignored, warnings...), err
 	}
 	warnings, err := f.parseEnviron(env)

@@ -1,0 +1,147 @@
+package config
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v2"
+
+	"github.com/keelson-io/keelson/internal/spelling"
+)
+
+// This file keeps one rule: a setting about security in a configuration file takes effect, or the server does not start.
+// Other settings that have no effect only cause a warning, because etcd ignores them.
+
+// securityCheck looks for settings about security that the server would ignore.
+type securityCheck struct {
+	keys    []string  // the keys about security, both those of the top level and those of the sections
+	unknown []Warning // the file's unknown keys
+}
+
+// checkSecurity returns an error if a setting about security is misspelt, misplaced, overwritten, or in a second YAML document.
+// It returns a warning for any other second document.
+func checkSecurity(data []byte, unknown []Warning) (warnings []Warning, err error) {
+	o := Default()
+	c := securityCheck{keys: []string{clientSection, peerSection, "cacert", "discovery-cacert"}, unknown: unknown}
+	for _, g := range newFlags(&o).groups {
+		if g.security {
+			c.keys = append(c.keys, g.flags...)
+		}
+	}
+	c.keys = append(c.keys, slices.Sorted(maps.Keys(keysOf(reflect.TypeFor[TLS]())))...)
+
+	documents := yaml.NewDecoder(bytes.NewReader(data))
+	for first := true; ; first = false {
+		var mapping yaml.MapSlice // unlike a map, it keeps repeated keys
+		switch err := documents.Decode(&mapping); {
+		case errors.Is(err, io.EOF), err != nil && first: // parseDocument has accepted the first document
+			return warnings, nil
+		case err != nil:
+			return append(warnings, Warning{configFile, afterFirstDocument}), nil
+		case first:
+			if err := c.mapping(mapping, ""); err != nil {
+				return nil, err
+			}
+		case len(mapping) > 0:
+			if key, _ := c.find(mapping); key != "" {
+				return nil, fmt.Errorf("%s: %s", key, afterFirstDocument)
+			}
+			warnings = []Warning{{configFile, afterFirstDocument}}
+		}
+	}
+}
+
+const afterFirstDocument = `only the first YAML document is read: remove the line "---" in the middle of the file`
+
+// mapping checks the top level, or the section whose paths begin with prefix.
+func (c securityCheck) mapping(items yaml.MapSlice, prefix string) error {
+	inSection := prefix == clientSection+"." || prefix == peerSection+"." || strings.HasSuffix(prefix, ".secure.")
+	earlier := map[string]any{}
+	for _, item := range items {
+		key := strings.ToLower(fmt.Sprint(item.Key))
+		path, before := prefix+key, earlier[key]
+		earlier[key] = item.Value
+		if lost, _ := c.find(yaml.MapSlice{{Key: key, Value: before}}); lost != "" && !reflect.DeepEqual(before, item.Value) {
+			return fmt.Errorf("%s: the file has this key twice, with different values: keep one", path)
+		}
+		if !slices.ContainsFunc(c.unknown, func(w Warning) bool { return strings.EqualFold(w.Flag, path) }) {
+			section, _ := item.Value.(yaml.MapSlice)
+			if err := c.mapping(section, path+"."); err != nil {
+				return err
+			}
+			continue
+		}
+		switch found, meant := c.find(yaml.MapSlice{item}); {
+		case found != "":
+			return fmt.Errorf("%s: unknown key, and a setting about security must not be ignored: %s", prefix+found, placeOf(meant, prefix))
+		case inSection && isSet(item.Value):
+			return fmt.Errorf("%s: unknown key, and a setting about security must not be ignored: correct or remove it", path)
+		}
+	}
+	return nil
+}
+
+// find returns the path of the first key, at any depth, that is set and is spelt like a key about security. It also returns the latter.
+func (c securityCheck) find(items yaml.MapSlice) (path, meant string) {
+	for _, item := range items {
+		key := fmt.Sprint(item.Key)
+		if meant := spelling.Closest(strings.TrimPrefix(strings.ToUpper(key), etcdPrefix), c.keys); meant != "" && isSet(item.Value) {
+			return key, meant
+		}
+		section, _ := item.Value.(yaml.MapSlice)
+		if path, meant := c.find(section); path != "" {
+			return key + "." + path, meant
+		}
+	}
+	return "", ""
+}
+
+// isSet reports whether a value asks for anything. Templates leave keys empty or false.
+func isSet(value any) bool {
+	v := reflect.ValueOf(value)
+	return v.IsValid() && !v.IsZero() && (v.Kind() != reflect.Slice || v.Len() > 0)
+}
+
+// placeOf says where a key about security belongs. The misspelt key was in the section whose paths begin with prefix.
+func placeOf(key, prefix string) string {
+	switch {
+	case key == "cacert":
+		return "write trusted-ca-file, or discovery-cacert, at the top level"
+	case strings.HasPrefix(prefix, "discovery-config."):
+		return "write the name of its flag, such as discovery-cert, at the top level"
+	case !keysOf(reflect.TypeFor[TLS]())[key]:
+		return "write " + key + " at the top level"
+	case prefix == clientSection+"." || prefix == peerSection+".":
+		return "did you mean " + key + "?"
+	}
+	return "write " + key + " under " + clientSection + " or " + peerSection
+}
+
+// checkBeside returns an error if a flag or a variable beside the configuration file restricts who may connect, and the file does not.
+// The parameter file holds the file's options. Images and units often set variables to their defaults, so these do not count.
+func (f *flags) checkBeside(env map[string]string, file Options) error {
+	for _, t := range []*TLS{&file.ClientTLS, &file.PeerTLS} {
+		t.ClientCertAuth = t.ClientCertAuth || t.TrustedCAFile != "" // it has the same effect
+	}
+	inFile, given := newFlags(&file), f.given()
+	for _, name := range []string{
+		"client-cert-auth", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname",
+		"peer-client-cert-auth", "peer-trusted-ca-file", "peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname",
+	} {
+		fl, source := f.Lookup(name), "--"+name
+		if v := variable(etcdPrefix, name); !given[name] && fl.Value.Set(strings.TrimSpace(env[v])) == nil {
+			source = v
+		}
+		if fl.Value.String() != fl.DefValue && inFile.Lookup(name).Value.String() == fl.DefValue {
+			return fmt.Errorf("%s has no effect beside a configuration file, and a setting about security must not be ignored: set %s in %s, or remove %s",
+				source, name, f.file, source)
+		}
+	}
+	return nil
+}

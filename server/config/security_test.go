@@ -1,0 +1,136 @@
+package config
+
+import (
+	"flag"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const withCertificate = `name: m1
+listen-client-urls: https://127.0.0.1:2379
+advertise-client-urls: https://127.0.0.1:2379
+client-transport-security:
+  cert-file: s.crt
+  key-file: s.key
+`
+
+// TestEveryFlagIsAKey checks that a flag's name at the top of a file sets the same option as the flag.
+func TestEveryFlagIsAKey(t *testing.T) {
+	o := Default()
+	f := newFlags(&o)
+	for _, g := range f.groups {
+		for _, name := range g.flags {
+			// etcd's sample file has "discovery-fallback: proxy", which the flag refuses.
+			if g.unused || slices.Contains([]string{"config-file", "version", "discovery-fallback"}, name) {
+				continue
+			}
+			text, inFile := sampleValue(f.Lookup(name))
+			want, _, err := Parse(Input{Args: []string{"--" + name + "=" + text}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			got, warnings, err := Parse(fromFile(t, name+": "+inFile))
+			if a, b := newFlags(&got).Lookup(name).Value.String(), newFlags(&want).Lookup(name).Value.String(); err != nil || len(warnings) > 0 || a != b {
+				t.Errorf("%s: got %q with warnings %v and error %v, want %q", name, a, warnings, err, b)
+			}
+		}
+	}
+}
+
+// sampleValue returns a value other than the default, for the command line and for a file.
+func sampleValue(fl *flag.Flag) (text, inFile string) {
+	switch v := fl.Value.(type) {
+	case *URLs, origins:
+		text = "http://127.0.0.1:7"
+	case Gates:
+		text = "CompactHashCheck=true"
+	case choice:
+		text = v.of[1]
+	case words, set:
+		return "a,b", "[a, b]"
+	case flag.Getter:
+		switch value := v.Get().(type) {
+		case bool:
+			text = map[bool]string{true: "false", false: "true"}[value]
+		case string:
+			text = "x"
+		default:
+			text = valueUnlike(fl.DefValue)
+		}
+	default:
+		text = "x"
+	}
+	return text, text
+}
+
+func TestSecurityKeysTakeEffect(t *testing.T) {
+	for text, want := range map[string][2]TLS{
+		"client-cert-auth: true":                                  {{ClientCertAuth: true}},
+		"  client-cert-auth: true\nclient-cert-auth: true":        {{ClientCertAuth: true}},
+		"client-cert-auth: true\nclient-cert-auth: true":          {{ClientCertAuth: true}},
+		"  trusted-ca-file:\nTrusted-CA-File: ca.crt":             {{TrustedCAFile: "ca.crt"}},
+		"  ca-file: ca.crt":                                       {{TrustedCAFile: "ca.crt"}},
+		"  crl-file: a.crl":                                       {{CRLFile: "a.crl"}},
+		"  client-crl-file: a.crl":                                {{CRLFile: "a.crl"}},
+		"client-cert-allowed-hostname: a,b":                       {{AllowedHostnames: []string{"a", "b"}}},
+		"peer-transport-security: {peer-client-cert-auth: true}":  {{}, {ClientCertAuth: true}},
+		"peer-transport-security: {ca-file: ca.crt}":              {{}, {TrustedCAFile: "ca.crt"}},
+		"  nonsense:\n  other: false\nlog-file: x\ncert-file: ''": {},
+		"---\nwal-dir: x":                                         {},
+	} {
+		want[0].CertFile, want[0].KeyFile = "s.crt", "s.key"
+		o, _, err := Load(fromFile(t, withCertificate+text))
+		if got := [2]TLS{o.ClientTLS, o.PeerTLS}; err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("%q: got %+v and error %v, want %+v", text, got, err, want)
+		}
+	}
+}
+
+func TestSecurityKeysAreNotIgnored(t *testing.T) {
+	for text, says := range map[string]string{
+		"  client-cert-auth: false\nclient-cert-auth: true": "client-transport-security.client-cert-auth and client-cert-auth are the same option",
+		"cert-file: other.crt":                              "different values",
+		"client_cert_auth: true":                            "write client-cert-auth under client-transport-security",
+		"clientCertAuth: true":                              "write client-cert-auth under",
+		"--client-cert-auth: true":                          "write client-cert-auth under",
+		"ETCD_CLIENT_CERT_AUTH: true":                       "write client-cert-auth under",
+		"  client-cert-auht: true":                          "did you mean client-cert-auth?",
+		"  require-certificates: true":                      "client-transport-security.require-certificates: unknown key",
+		"  tls-min-version: TLS1.3":                         "write tls-min-version at the top level",
+		"  peer-client-cert-auth: true":                     "write peer-client-cert-auth at the top level",
+		"allowed-cn: [a]":                                   "write allowed-cn under",
+		"tls-min-verison: TLS1.3":                           "write tls-min-version at the top level",
+		"peer-transport-securty: {auto-tls: true}":          "write peer-transport-security at the top level",
+		"tls: {client: {client-cert-auth: true}}":           "tls.client.client-cert-auth: unknown key",
+		"socket-options: {client-cert-auth: true}":          "socket-options.client-cert-auth: unknown key",
+		"client-cert-auth: true\nclient-cert-auth: false":   "client-cert-auth: the file has this key twice",
+		"client-transport-security: {auto-tls: true}":       "client-transport-security: the file has this key twice",
+		"---\nclient-cert-auth: true":                       "client-cert-auth: only the first YAML document is read",
+		"discovery-config: {client: {cacert: a.crt}}":       "or discovery-cacert",
+		"discovery-config: {client: {secure: {ca: a.crt}}}": "discovery-config.client.secure.ca: unknown key",
+	} {
+		if _, _, err := Load(fromFile(t, withCertificate+text)); err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("%q: got error %v, want %q", text, err, says)
+		}
+	}
+}
+
+// TestSecurityBesideFile checks that a file does not silently cancel a flag or a variable that keeps clients out.
+func TestSecurityBesideFile(t *testing.T) {
+	for _, c := range []struct{ file, args, environ, says string }{
+		{args: "--client-cert-auth", says: "--client-cert-auth has no effect"},
+		{environ: "ETCD_TRUSTED_CA_FILE=ca.crt", says: "ETCD_TRUSTED_CA_FILE has no effect"},
+		{environ: "ETCD_PEER_CLIENT_CERT_AUTH=1", says: "set peer-client-cert-auth in "},
+		{file: "  trusted-ca-file: ca.crt", args: "--client-crl-file=a.crl", says: "--client-crl-file has no effect"},
+		{environ: "ETCD_CLIENT_CERT_AUTH=false ETCD_TRUSTED_CA_FILE= ETCD_AUTO_TLS=true"},
+		{file: "  trusted-ca-file: ca.crt", args: "--client-cert-auth --trusted-ca-file=./ca.crt"},
+	} {
+		in := fromFile(t, withCertificate+c.file)
+		in.Args, in.Environ = append(in.Args, strings.Fields(c.args)...), strings.Fields(c.environ)
+		if _, _, err := Load(in); (err != nil) != (c.says != "") || err != nil && !strings.Contains(err.Error(), c.says) {
+			t.Errorf("%+v: got error %v", c, err)
+		}
+	}
+}
