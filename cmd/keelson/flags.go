@@ -20,10 +20,13 @@ type flags struct {
 	set     *flag.FlagSet
 	help    strings.Builder
 	environ map[string]fromEnviron // keyed by flag name
+	// ofServer is true if the command reads some of the server's environment variables.
+	ofServer bool
 }
 
 // fromEnviron describes the environment variable that set a flag.
 type fromEnviron struct {
+	name string
 	rank int   // higher for names more specific to Keelson: KEELSON_X ranks above ETCD_X
 	err  error // set if the value is invalid
 }
@@ -51,7 +54,10 @@ func (f *flags) client(syntax, text string, to ...any) {
 }
 
 // flags.server is like flags.own, but also reads the flags' values from the server's environment variables.
-func (f *flags) server(syntax, text string, to ...any) { f.define(config.Variables, syntax, text, to) }
+func (f *flags) server(syntax, text string, to ...any) {
+	f.ofServer = true
+	f.define(config.Variables, syntax, text, to)
+}
 
 func (f *flags) define(variables func(flag string) []string, syntax, text string, to []any) {
 	if text != "" {
@@ -98,7 +104,7 @@ func (f *flags) read(name string, variables []string) {
 		if text == "" {
 			continue
 		}
-		from := fromEnviron{rank: len(variables) - i}
+		from := fromEnviron{name: v, rank: len(variables) - i}
 		if err := f.set.Lookup(name).Value.Set(text); err != nil {
 			from.err = usageError("the variable %s has an invalid value for --%s: %v", v, name, err)
 		}
@@ -116,6 +122,28 @@ func (f *flags) environError() error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// warn prints a warning for each misspelt KEELSON_ variable, and for each value that ends in a carriage return.
+func (f *flags) warn() {
+	p := f.program
+	for _, entry := range p.environ {
+		if name, _, _ := strings.Cut(entry, "="); f.ofServer && strings.HasPrefix(name, "KEELSON_") {
+			_, warnings, _ := config.Parse(config.Input{Environ: []string{strings.TrimRight(entry, "\r")}})
+			for _, w := range warnings {
+				p.warn(w.Flag, w.Text)
+			}
+		}
+	}
+	f.set.VisitAll(func(fl *flag.Flag) {
+		source, value := "--"+fl.Name, fl.Value.String()
+		if from, ok := f.environ[fl.Name]; ok && !f.given(fl.Name) {
+			source, value = from.name, p.getenv(from.name)
+		}
+		if strings.HasSuffix(value, "\r") {
+			p.warn(source, "the value ends in a carriage return: save the file that sets it with Unix line ends")
+		}
+	})
 }
 
 // overrides reports whether the first flag takes precedence over the second. The command line wins over the environment.
@@ -148,6 +176,7 @@ func (f *flags) parse(args []string) (rest []string, err error) {
 		}
 		n := len(args) - f.set.NArg()
 		if f.set.NArg() == 0 || n > 0 && args[n-1] == "--" {
+			f.warn()
 			return append(rest, f.set.Args()...), f.environError()
 		}
 		rest, args = append(rest, f.set.Arg(0)), f.set.Args()[1:]

@@ -31,6 +31,11 @@ func (p *program) serve(ctx context.Context) int {
 		fmt.Fprintln(p.stderr, config.UsageLine)
 		return 2
 	case err != nil:
+		for _, w := range warnings { // one of them may explain the error
+			if w.Flag != "name" {
+				p.warn(w.Flag, w.Text)
+			}
+		}
 		code := p.fail(err)
 		if len(p.args) > 0 && !strings.HasPrefix(p.args[0], "-") { // perhaps a misspelled command
 			fmt.Fprintln(p.stderr, config.UsageLine)
@@ -98,6 +103,10 @@ func logSettings(logger *slog.Logger, opts *config.Options) {
 		attrs = append(attrs, slog.Any(s.Flag, s.Value))
 	}
 	logger.Info("starting an etcd server", attrs...)
+}
+
+func (p *program) warn(subject, text string) {
+	fmt.Fprintf(p.stderr, "keelson: warning: %s: %s\n", subject, text)
 }
 
 func (p *program) fail(err error) int {

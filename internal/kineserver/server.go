@@ -110,7 +110,11 @@ func (c Config) options(table takeover.Options, p Program) (config.Options, erro
 	// Like kine, set no quota and ignore the ETCD_ environment variables.
 	args := append([]string{"--name=kine", "--quota-backend-bytes=-1", fmt.Sprint("--max-request-bytes=", maxRequestBytes)}, c.Flags...)
 	own := slices.DeleteFunc(slices.Clone(p.Environ), func(v string) bool { return !strings.HasPrefix(v, "KEELSON_") })
-	o, _, err := config.Parse(config.Input{Args: args, Environ: own})
+	o, warnings, err := config.Parse(config.Input{Args: args, Environ: own})
+	for _, w := range warnings {
+		text, _, _ := strings.Cut(w.Text, ": did you mean ETCD_") // such a variable would be ignored too
+		cmp.Or(p.Host.Logger, slog.Default()).Warn(text, "flag", w.Flag)
+	}
 	t := c.ServerTLSConfig
 	switch {
 	case err != nil || c.parseErr != nil:

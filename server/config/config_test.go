@@ -99,13 +99,13 @@ func TestKubeadm(t *testing.T) {
 func TestEnvironment(t *testing.T) {
 	o, warnings := load(t, Input{
 		Args:    []string{"-name=here"},
-		Environ: []string{"ETCD_DATA_DIR=/there", "ETCD_PRE_VOTE=false", "ETCD_SERVICE_HOST=10.0.0.1", "ETCD_VERSION=v3.7.4", "ETCD_METRICS=", "PATH=/bin"},
+		Environ: []string{"ETCD_DATA_DIR=/there", "ETCD_PRE_VOTE=false", "ETCD_HOST=10.0.0.1", "ETCD_VERSION=v3.7.4", "ETCD_METRICS=", "PATH=/bin"},
 	})
 	if o.Name != "here" || o.DataDir != "/there" || o.PreVote || o.Metrics != MetricsBasic {
 		t.Errorf("the options do not match the flags and variables: %+v", o)
 	}
-	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_VERSION", "ETCD_SERVICE_HOST"}) {
-		t.Errorf("got warnings %v, want ones about ETCD_VERSION and ETCD_SERVICE_HOST", warnings)
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_VERSION", "ETCD_HOST"}) {
+		t.Errorf("got warnings %v, want ones about ETCD_VERSION and ETCD_HOST", warnings)
 	}
 }
 
@@ -153,7 +153,7 @@ auto-compaction-retention: "1000"
 datastore: postgres://db/kine
 `)
 	// With a configuration file, all other arguments and all environment variables are ignored.
-	o, warnings := load(t, Input{Args: []string{"--config-file", path, "--name=other"}, Environ: []string{"ETCD_DATA_DIR=/other", "ETCD_FOO=1"}})
+	o, warnings := load(t, Input{Args: []string{"--config-file", path, "--name=other"}, Environ: []string{"ETCD_DATA_DIR=/other"}})
 	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_DATA_DIR"}) {
 		t.Errorf("got warnings %v, want one about ETCD_DATA_DIR", warnings)
 	}

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 )
@@ -49,16 +47,12 @@ func environ(list []string) map[string]string {
 
 // parseEnviron sets flags from environment variables. Setting both a flag and its variable is an error, even if the variable is empty.
 // Otherwise an empty variable is ignored. Warnings omit the values, which may be passwords.
-//
-// Unknown ETCD_ variables cause a warning, as in etcd. Unknown KEELSON_ variables are ignored silently,
-// because Kubernetes sets such variables in every pod if a Service is named keelson.
 func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	var warnings []Warning
 	if env["ETCD_VERSION"] != "" {
 		warnings = append(warnings, Warning{"ETCD_VERSION", "cannot set special environment variable"})
 	}
 	delete(env, "ETCD_VERSION")
-	delete(env, "ETCD_UNSUPPORTED_ARCH")
 
 	given := f.given()
 	var errs []error
@@ -70,7 +64,6 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 		}
 		name := names[0]
 		value, ok := env[name]
-		delete(env, name)
 		switch {
 		case !ok:
 		case given[fl.Name]:
@@ -83,11 +76,6 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	})
 	ignored, err := f.parseOlder(older, env)
 	warnings = append(warnings, ignored...)
-	for _, name := range slices.Sorted(maps.Keys(env)) {
-		if strings.HasPrefix(name, etcdPrefix) && !f.own(flagOf(name)) {
-			warnings = append(warnings, Warning{name, "unrecognized environment variable"})
-		}
-	}
 	return warnings, errors.Join(append(errs, err)...)
 }
 
@@ -128,11 +116,6 @@ func (f *flags) ignored(env map[string]string) (warnings []Warning) {
 		}
 	})
 	return warnings
-}
-
-// flagOf returns the flag name for an ETCD_ variable.
-func flagOf(variable string) string {
-	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, etcdPrefix), "_", "-"))
 }
 
 // parseOlder sets Keelson's own flags from their older ETCD_ variables. Such a variable may be meant for another program, such as

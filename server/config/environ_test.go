@@ -102,7 +102,7 @@ func TestVariablesOfKubernetes(t *testing.T) {
 			t.Errorf("the pattern does not know %s", name)
 		}
 	}
-	if _, warnings := load(t, Input{Environ: append(environ, "KEELSON_ANYTHING=1")}); len(warnedFlags(warnings)) > 0 {
+	if _, warnings := load(t, Input{Environ: environ}); len(warnedFlags(warnings)) > 0 {
 		t.Errorf("got warnings %v, want none about KEELSON_ variables", warnings)
 	}
 	o := Default()

@@ -40,7 +40,7 @@ Every flag of ` + "`keelson`" + ` is here, with its environment variable and its
 
 - Flags are etcd's, unless the heading says that they are Keelson's own. The ` + "`" + `--experimental-…` + "`" + ` names of older releases of etcd work too.
 - Do not set one of etcd's flags and its variable at the same time. The server does not start then, as in etcd.
-- Unknown variables that begin with ` + "`" + `ETCD_` + "`" + ` cause a warning. Unknown ones that begin with ` + "`" + `KEELSON_` + "`" + ` are ignored.
+- Unknown variables that begin with ` + "`" + `ETCD_` + "`" + ` or ` + "`" + `KEELSON_` + "`" + ` cause a warning, unless Kubernetes sets them for a Service. So does a value that ends in a carriage return.
 - Keelson's own flags also have older variables, such as ` + "`" + `ETCD_BACKUP_DIR` + "`" + `. If both are set, ` + "`" + `KEELSON_BACKUP_DIR` + "`" + ` counts.
 - The server ignores a wrong value in an older variable, and warns. In two cases it refuses to start: backups are scheduled, or the variable is ` + "`" + `ETCD_DATASTORE` + "`" + `.
 - In the file of ` + "`" + `--config-file` + "`" + ` the keys are the flags' names without the dashes in front. etcd's sections, such as ` + "`client-transport-security`" + `, work too. If both have an option, they must agree.

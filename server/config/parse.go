@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 )
 
 var (
@@ -66,6 +67,7 @@ func Parse(in Input) (Options, []Warning, error) {
 		return o, nil, ErrVersion
 	}
 	env := environ(in.Environ)
+	suspect := append(f.unrecognized(env), f.carriageReturns(env)...)
 	if f.file == "" {
 		f.file = env[variable(etcdPrefix, configFile)]
 	}
@@ -75,10 +77,10 @@ func Parse(in Input) (Options, []Warning, error) {
 		if o.ConfigFile = f.file; err == nil {
 			err = f.checkBeside(env, o)
 		}
-		return o, append(ignored, warnings...), err
+		return o, slices.Concat(suspect, ignored, warnings), err
 	}
 	warnings, err := f.parseEnviron(env)
-	if err != nil {
+	if warnings = append(warnings, suspect...); err != nil {
 		return o, warnings, err
 	}
 	given := f.given()

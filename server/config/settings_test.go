@@ -13,7 +13,7 @@ import (
 func TestFileOverridesFlags(t *testing.T) {
 	path := writeFile(t, "name: m1")
 	args := strings.Fields("--quota-backend-bytes=77777777 --experimental-max-learners=2 -v")
-	environ := []string{"ETCD_NAME=x", "ETCD_DATA_DIR=", "KEELSON_BACKUP_DIR=x", "ETCD_BACKUP_KEEP=7d", "ETCD_FOO=1", "KEELSON_PORT=1", "ETCD_VERSION=3"}
+	environ := []string{"ETCD_NAME=x", "ETCD_DATA_DIR=", "KEELSON_BACKUP_DIR=x", "ETCD_BACKUP_KEEP=7d", "KEELSON_PORT=tcp://10.0.0.1:2379", "ETCD_VERSION=3"}
 	ignored := []string{"ETCD_BACKUP_KEEP", "ETCD_NAME", "KEELSON_BACKUP_DIR", "experimental-max-learners", "quota-backend-bytes"}
 	for _, in := range []Input{
 		{Args: append(slices.Clone(args), "--config-file="+path), Environ: environ},
