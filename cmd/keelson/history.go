@@ -26,6 +26,7 @@ Show what changed under a prefix, and when. The prefix "" means all keys. Change
 --history-retention says for how long they are kept. Objects of Kubernetes are shown as YAML.
 
 A MOMENT is ` + momentUsage + `.
+A time without a zone is in this machine's.
 
 `
 
@@ -52,6 +53,8 @@ func (p *program) history(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	p.echoMoment("--since", c.since)
+	p.echoMoment("--until", c.until)
 	conn, _, err := c.client.connect(ctx)
 	if err != nil {
 		return err

@@ -114,8 +114,8 @@ func TestMoment(t *testing.T) {
 		"2026-11-26T17:00:00Z":      at(now.Add(-time.Hour)),
 		"2026-11-26T17:00:00.5Z":    at(now.Add(-time.Hour + 500*time.Millisecond)),
 		"2026-11-26T19:00:00+02:00": at(now.Add(-time.Hour)),
-		"2026-11-26 17:00":          at(time.Date(2026, 11, 26, 17, 0, 0, 0, time.Local)),
-		"2026-11-26":                at(time.Date(2026, 11, 26, 0, 0, 0, 0, time.Local)),
+		"2026-11-26 17:00":          at(time.Date(2026, 11, 26, 17, 0, 0, 0, time.UTC)),
+		"2026-11-26":                at(time.Date(2026, 11, 26, 0, 0, 0, 0, time.UTC)),
 	} {
 		if got, err := parseMoment(text, now); err != nil || got.String() != want.String() {
 			t.Errorf("%s: %v, want %v: %v", text, got, want, err)

@@ -5,32 +5,54 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
-const momentUsage = "a revision, a time (2026-11-26T18:00:00Z, or 2026-11-26 18:00:00 in this machine's time zone), or how long ago (2h)"
+const momentUsage = `a revision, a time (14:02, "yesterday 14:02", 2026-11-26T18:00:00Z), or how long ago (2h, 1d)`
 
-// parseMoment parses a revision, a time, or a duration before now.
+// clockSkew is how far in the future a moment may be. The times that "keelson history" prints come from the server's clock.
+const clockSkew = time.Minute
+
+// parseMoment parses a revision, a time, or a duration before now. A time without a zone is in the zone of now.
 func parseMoment(text string, now time.Time) (*historypb.Moment, error) {
+	text = strings.Join(strings.Fields(text), " ")
 	if rev, err := strconv.ParseInt(text, 10, 64); err == nil && rev > 0 {
 		return atRevision(rev), nil
 	}
-	if ago, err := time.ParseDuration(text); err == nil && ago > 0 {
+	if ago, ok := parseAgo(text); ok {
 		return at(now.Add(-ago)), nil
 	}
-	if t, err := time.Parse(time.RFC3339, text); err == nil {
-		return at(t), nil
+	t, err := parseTime(text, now)
+	switch {
+	case errors.Is(err, errNoTime):
+		return nil, fmt.Errorf("%q is not a moment: give %s", text, momentUsage)
+	case err != nil:
+		return nil, err
+	case t.After(now.Add(clockSkew)):
+		const layout = time.DateTime + " MST"
+		return nil, fmt.Errorf("%s is in the future: it is %s now", t.In(now.Location()).Format(layout), now.Format(layout))
 	}
-	for _, layout := range []string{time.DateTime, "2006-01-02T15:04:05", "2006-01-02 15:04", time.DateOnly} {
-		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
-			return at(t), nil
-		}
+	return at(t), nil
+}
+
+// parseAgo parses "2h", "2 hours ago" or "now".
+func parseAgo(text string) (ago time.Duration, ok bool) {
+	text = strings.Join(strings.Fields(text), " ")
+	ago, err := units.ParseDuration(strings.TrimSuffix(text, " ago"))
+	return ago, err == nil && ago > 0 || text == "now"
+}
+
+// echoMoment prints the time that a flag was understood as. It prints nothing for a revision.
+func (p *program) echoMoment(flag string, m *historypb.Moment) {
+	if t, ok := m.GetAt().(*historypb.Moment_UnixMs); ok {
+		fmt.Fprintf(p.stderr, "%s is %s (%s).\n", flag, formatTime(t.UnixMs), time.UnixMilli(t.UnixMs).Format("Mon 2 Jan 15:04:05 MST"))
 	}
-	return nil, fmt.Errorf("%q is not a moment: give %s", text, momentUsage)
 }
 
 func at(t time.Time) *historypb.Moment {
@@ -51,8 +73,8 @@ func setMoment(to **historypb.Moment) func(string) error {
 
 // isAgo reports whether text is a duration, such as "2h" for two hours ago. A duration selects a different moment at each run.
 func isAgo(text string) bool {
-	_, err := time.ParseDuration(text)
-	return err == nil
+	_, ok := parseAgo(text)
+	return ok
 }
 
 // prefixes holds the key ranges of a flag that may be given more than once.

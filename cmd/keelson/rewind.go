@@ -26,7 +26,10 @@ const rewindUsage = `Usage:
 Bring back what was under a prefix at an earlier moment. Deleted keys are created again, changed keys get their old values, and keys
 that are new since then are deleted. All of this makes new revisions. Without --apply the command only prints what it would do.
 
-The server's --history-retention says how far back you can go. A MOMENT is ` + momentUsage + `.
+The server's --history-retention says how far back you can go.
+
+A MOMENT is ` + momentUsage + `.
+A time without a zone is in this machine's.
 
 With --apply, give a revision or a time: "2h ago" is another moment at each run. The last line of the dry run names the revision.
 
@@ -79,6 +82,7 @@ func (p *program) rewind(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	p.echoMoment("--to", c.to)
 	conn, _, err := c.client.connect(ctx)
 	if err != nil {
 		return err
