@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -137,8 +138,9 @@ func (o *checkOutput) summary(verdict string, s verify.Summary) {
 		o.print(nil, fmt.Sprintf("... and %d more", more))
 	}
 	if s.Findings > 0 {
-		verdict = fmt.Sprintf("%d findings", s.Findings)
+		verdict = units.Count(s.Findings, "finding")
 	}
-	o.print(s, fmt.Sprintf("%s: %d entries up to position %d (scrubbed up to %d), revision %d with %d revisions kept, %s, %d keys, %d leases, %d users, %d roles, %d members",
-		verdict, s.Entries, s.Position, s.Scrubbed, s.Revision, s.Revisions, compactedAt(s.Compact), s.Keys, s.Leases, s.Users, s.Roles, s.Members))
+	o.print(s, fmt.Sprintf("%s: %s up to position %d (scrubbed up to %d), revision %d with %s kept, %s, %s, %s, %s, %s, %s",
+		verdict, units.Count(s.Entries, "entry"), s.Position, s.Scrubbed, s.Revision, units.Count(s.Revisions, "revision"), compactedAt(s.Compact),
+		units.Count(s.Keys, "key"), units.Count(s.Leases, "lease"), units.Count(s.Users, "user"), units.Count(s.Roles, "role"), units.Count(s.Members, "member")))
 }

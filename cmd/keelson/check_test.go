@@ -81,7 +81,7 @@ func TestCheckFindings(t *testing.T) {
 	dir := store(t, put("a", 2), put("b", 4), drivers.Entry{Kind: mvcc.KindCompaction, Meta: []byte{2}})
 	o := run(t, nil, "check", "--data-dir", dir)
 	want := "I2: position 2: revision 4 follows revision 2\n" +
-		"1 findings: 3 entries up to position 3 (scrubbed up to 0), revision 4 with 2 revisions kept, compact revision 2, 2 keys, 0 leases, 0 users, 0 roles, 0 members\n"
+		"1 finding: 3 entries up to position 3 (scrubbed up to 0), revision 4 with 2 revisions kept, compact revision 2, 2 keys, 0 leases, 0 users, 0 roles, 0 members\n"
 	if o.code != 1 || o.stdout != want || o.stderr != "" {
 		t.Errorf("unexpected result: %+v", o)
 	}

@@ -106,7 +106,7 @@ func (f *flags) read(name string, variables []string) {
 		}
 		from := fromEnviron{name: v, rank: len(variables) - i}
 		if err := f.set.Lookup(name).Value.Set(text); err != nil {
-			from.err = usageError("the variable %s has an invalid value for --%s: %v", v, name, err)
+			from.err = usageError("the variable %s has an invalid value for --%s: %v", v, name, units.Explain(f.set, name, err))
 		}
 		f.environ[name] = from
 		return
@@ -167,7 +167,7 @@ func (p *program) getenv(name string) (value string) {
 // parse parses the flags and returns the positional arguments. As in etcdctl, flags may follow arguments. --help prints the help.
 func (f *flags) parse(args []string) (rest []string, err error) {
 	for {
-		switch err := f.set.Parse(args); {
+		switch err := units.Parse(f.set, args); {
 		case errors.Is(err, flag.ErrHelp):
 			fmt.Fprint(f.program.stdout, f.help.String())
 			return nil, err

@@ -164,7 +164,7 @@ func TestShow(t *testing.T) {
 		"text":                                "text\n",
 		"a\nb\n":                              "a\nb\n",
 		"\x1b[2J":                             "# 4 bytes: 1b5b324a\n",
-		"\x00":                                "# 1 bytes: 00\n",
+		"\x00":                                "# 1 byte: 00\n",
 		strings.Repeat("\xff", 65):            "# 65 bytes: " + strings.Repeat("ff", 64) + "…\n",
 		"k8s:enc:aescbc:v1:key1:\x00\x01\x02": "# 26 bytes, encrypted by kube-apiserver (aescbc:v1:key1)\n",
 		"k8s:enc:kms:v2:name:\x00":            "# 21 bytes, encrypted by kube-apiserver (kms:v2:name)\n",

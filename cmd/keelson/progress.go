@@ -5,6 +5,8 @@ import (
 	"io"
 	"os"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // progressLine is a status line on a terminal. It prints nothing if the output is not a terminal.
@@ -88,6 +90,6 @@ func (m *meter) text(done, total int64, took time.Duration) string {
 	return text
 }
 
-func formatRows(n int64) string { return fmt.Sprintf("%d rows", n) }
+func formatRows(n int64) string { return units.Count(n, "row") }
 
 func formatCount(n int64) string { return fmt.Sprint(n) }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
@@ -355,7 +356,7 @@ func (c *rewindCommand) finish(ctx context.Context, conn *grpc.ClientConn, out *
 		if err != nil {
 			sum.Keys = from
 			out.summary(&sum)
-			return fmt.Errorf("stopped after %d of %d keys: %w. To see what is left, run the command with --to %d and without --apply. That list also has keys that others have changed or created meanwhile", from, len(c.steps), err, revision)
+			return fmt.Errorf("stopped after %d of %s: %w. To see what is left, run the command with --to %d and without --apply. That list also has keys that others have changed or created meanwhile", from, units.Count(len(c.steps), "key"), err, revision)
 		}
 		sum.Transactions++
 		sum.Header = resp.Header.GetRevision()
@@ -483,7 +484,7 @@ func (o *rewindOutput) step(s *rewindStep) {
 	line := fmt.Sprintf("%-13s  %s", s.action, printable(string(k.Key)))
 	if k.Then != nil {
 		j.Time = formatTime(k.Then.UnixMs)
-		line += fmt.Sprintf("  (%d bytes of revision %d, %s)", j.Bytes, j.Then, j.Time)
+		line += fmt.Sprintf("  (%s of revision %d, %s)", units.Count(j.Bytes, "byte"), j.Then, j.Time)
 	}
 	switch s.action {
 	case asItWas:
@@ -518,16 +519,9 @@ func (o *rewindOutput) summary(s *rewindSummary) {
 	case s.Keys == 0 && !s.Applied:
 		line += "there is nothing to do"
 	case s.Applied:
-		line += fmt.Sprintf("done for %d keys in %s", s.Keys, transactions(s.Transactions))
+		line += fmt.Sprintf("done for %s in %s", units.Count(s.Keys, "key"), units.Count(s.Transactions, "transaction"))
 	default:
-		line += fmt.Sprintf("this takes %s. Nothing has been changed yet: --to %d --apply does it.", transactions(s.Transactions), s.Revision)
+		line += fmt.Sprintf("this takes %s. Nothing has been changed yet: --to %d --apply does it.", units.Count(s.Transactions, "transaction"), s.Revision)
 	}
 	o.print(s, line)
-}
-
-func transactions(n int) string {
-	if n == 1 {
-		return "1 transaction"
-	}
-	return fmt.Sprintf("%d transactions", n)
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
@@ -228,7 +229,7 @@ func (c *sizeCommand) print(out io.Writer, old bool) error {
 		line(c.groups[name], shown)
 	}
 	if more > 0 {
-		line(&rest, fmt.Sprintf("(%d smaller ones)", more))
+		line(&rest, "("+units.Count(more, "smaller one")+")")
 	}
 	line(&all, "(all)")
 	return w.Flush()

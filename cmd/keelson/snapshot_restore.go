@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
@@ -169,8 +170,12 @@ func (c *restoreCommand) report(w io.Writer, s restore.Summary, m *etcdfile.Meta
 	if o.Datastore != "" {
 		place = fmt.Sprintf("the log %s in the database", o.DatastoreName)
 	}
-	fmt.Fprintf(&b, "Restored %s to %s: revision %d, %s, %d keys, %d leases. All %d changes were read back and are equal to the file's. The hash of the keys is %d (etcdctl endpoint hashkv).\n",
-		c.file, place, s.Revision, compactedAt(s.Compact), s.Keys, s.Leases, s.Rows, s.Hash)
+	compared := fmt.Sprintf("All %d changes were read back and are equal", s.Rows)
+	if s.Rows == 1 {
+		compared = "The only change was read back and is equal"
+	}
+	fmt.Fprintf(&b, "Restored %s to %s: revision %d, %s, %s, %s. %s to the file's. The hash of the keys is %d (etcdctl endpoint hashkv).\n",
+		c.file, place, s.Revision, compactedAt(s.Compact), units.Count(s.Keys, "key"), units.Count(s.Leases, "lease"), compared, s.Hash)
 	if c.bump > 0 {
 		fmt.Fprintf(&b, "The snapshot's revision was %d and was raised by %d. Older revisions can no longer be read.\n", m.Revision, c.bump)
 	}

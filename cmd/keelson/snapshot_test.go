@@ -225,7 +225,7 @@ func TestSnapshotRestore(t *testing.T) {
 		words []string
 		check string
 	}{
-		{[]string{path}, []string{"revision 31, never compacted, 30 keys, 1 leases.", "All 30 changes were read back", "kube-apiserver", "--data-dir=" + filepath.Join(base, "0")}, "revision 31 with 30 revisions kept, never compacted, 30 keys, 1 leases, 0 users, 0 roles, 1 members"},
+		{[]string{path}, []string{"revision 31, never compacted, 30 keys, 1 lease.", "All 30 changes were read back", "kube-apiserver", "--data-dir=" + filepath.Join(base, "0")}, "revision 31 with 30 revisions kept, never compacted, 30 keys, 1 lease, 0 users, 0 roles, 1 member"},
 		{[]string{"--bump-revision", "1000", path, "--mark-compacted"}, []string{"revision 1031, compact revision 1031, 30 keys", "was 31", "list again"}, "compact revision 1031, 30 keys"},
 		{[]string{"--skip-hash-check", withoutHash(t, path)}, []string{"revision 31"}, "30 keys"},
 		{

@@ -10,6 +10,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"sigs.k8s.io/yaml"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // The prefixes that kube-apiserver puts before protobuf values and encrypted values.
@@ -110,5 +112,5 @@ func raw(value []byte) string {
 	case len(value) > rawShown:
 		return fmt.Sprintf("# %d bytes: %x…\n", len(value), value[:rawShown])
 	}
-	return fmt.Sprintf("# %d bytes: %x\n", len(value), value)
+	return fmt.Sprintf("# %s: %x\n", units.Count(len(value), "byte"), value)
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // commandLine is kine's flags and their values. The defaults are kine's.
@@ -78,10 +80,10 @@ func (c *commandLine) parse(args, environ []string) error {
 			continue
 		}
 		if err := c.set.Set(name, value); err != nil {
-			return fmt.Errorf("invalid value %q for %s", value, variable)
+			return units.Explain(c.set, name, fmt.Errorf("invalid value %q for %s", value, variable))
 		}
 	}
-	switch err := c.set.Parse(args); {
+	switch err := units.Parse(c.set, args); {
 	case errors.Is(err, flag.ErrHelp), err == nil && (c.set.Arg(0) == "help" || c.set.Arg(0) == "h"):
 		return flag.ErrHelp
 	case err != nil:

@@ -48,6 +48,9 @@ type aliasValue struct {
 func (v *aliasValue) String() string   { return v.text }
 func (v *aliasValue) IsBoolFlag() bool { return v.isBool }
 
+// Form describes the values that Set accepts. Set refuses only those of a gate.
+func (v *aliasValue) Form() string { return "true or false" }
+
 func (v *aliasValue) Set(text string) error {
 	if v.gate != "" {
 		if _, err := strconv.ParseBool(text); err != nil {
@@ -83,7 +86,7 @@ func (f *flags) applyAliases(given map[string]bool) ([]Warning, error) {
 		text := f.Lookup(a.old).Value.String()
 		switch {
 		case a.flag != "" && !given[a.flag]:
-			if err := f.Set(a.flag, text); err != nil {
+			if err := f.set(a.flag, text); err != nil {
 				return warnings, usageError{fmt.Errorf("invalid value %q for flag -%s: %w", text, a.old, err)}
 			}
 			given[a.flag] = true

@@ -93,7 +93,8 @@ func TestRefusesWhatEtcdRefuses(t *testing.T) {
 			if err == nil {
 				err = o.VerifyBootstrap(context.Background())
 			}
-			if err == nil || err.Error() != a.says {
+			// Keelson may add the expected form to etcd's text.
+			if err == nil || err.Error() != a.says && !strings.HasPrefix(err.Error(), a.says+": --") {
 				t.Fatalf("error:\n got %v\nwant %s", err, a.says)
 			}
 			exit := 1

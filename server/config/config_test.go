@@ -115,7 +115,7 @@ func TestEnvironmentErrors(t *testing.T) {
 		t.Errorf("flag and variable both set: got %v, want ErrShadowedEnv", err)
 	}
 	_, _, err = Load(Input{Environ: []string{"ETCD_HEARTBEAT_INTERVAL=100 # ms"}})
-	if err == nil || err.Error() != `invalid value "100 # ms" for ETCD_HEARTBEAT_INTERVAL: parse error` || errors.Is(err, ErrUsage) {
+	if err == nil || err.Error() != `invalid value "100 # ms" for ETCD_HEARTBEAT_INTERVAL: parse error: --heartbeat-interval takes a whole number that is not negative` || errors.Is(err, ErrUsage) {
 		t.Errorf("invalid variable: got error %v, want a parse error that is not ErrUsage", err)
 	}
 }
@@ -287,7 +287,7 @@ func TestAliasYieldsToItsSuccessor(t *testing.T) {
 		t.Errorf("got MaxLearners %d and gates %v, want 3 and InitialCorruptCheck=false", o.MaxLearners, o.FeatureGates)
 	}
 	_, _, err := Load(Input{Args: []string{"--experimental-max-learners=x"}})
-	if !errors.Is(err, ErrUsage) || err.Error() != `invalid value "x" for flag -experimental-max-learners: parse error` {
+	if !errors.Is(err, ErrUsage) || err.Error() != `invalid value "x" for flag -experimental-max-learners: parse error: --max-learners takes a whole number` {
 		t.Errorf("invalid value: got error %v, want an ErrUsage that names the alias", err)
 	}
 }

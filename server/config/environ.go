@@ -5,7 +5,8 @@ import (
 	"flag"
 	"fmt"
 	"strings"
-	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 const (
@@ -79,22 +80,9 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	return warnings, errors.Join(append(errs, err)...)
 }
 
-// set sets a flag to the value of an environment variable. For Keelson's own flags, an error also describes the expected format.
-// For the other flags, the errors match etcd's.
+// set sets a flag. An error also describes the expected format.
 func (f *flags) set(name, value string) error {
-	err := f.Set(name, value)
-	if err == nil || !f.own(name) {
-		return err
-	}
-	if g, ok := f.Lookup(name).Value.(flag.Getter); ok {
-		switch g.Get().(type) {
-		case int:
-			return fmt.Errorf("%w: --%s takes a whole number", err, name)
-		case time.Duration:
-			return fmt.Errorf("%w: --%s takes a duration such as 720h", err, name)
-		}
-	}
-	return err
+	return units.Explain(f.FlagSet, name, f.Set(name, value))
 }
 
 // ignored returns a warning for each flag and variable that is ignored because of the configuration file.

@@ -49,7 +49,7 @@ func TestFatalVariables(t *testing.T) {
 		"ETCD_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_S3_BUCKET=b": "cannot be used together",
 		"ETCD_DATASTORE=mysql://db/etcd":                                        "ETCD_DATASTORE: --datastore: only postgres:// is supported",
 		"KEELSON_BACKUP_KEEP=7d":                                                `invalid value "7d" for KEELSON_BACKUP_KEEP: parse error: --backup-keep takes a whole number`,
-		"KEELSON_HISTORY_RETENTION=7":                                           "parse error: --history-retention takes a duration such as 720h",
+		"KEELSON_HISTORY_RETENTION=7":                                           "parse error: --history-retention takes a duration such as 90s, 12h or 7d",
 		"KEELSON_BACKUP_DIR=d":                                                  "--backup-dir is given without --backup-schedule",
 	} {
 		if _, _, err := Load(Input{Environ: strings.Fields(environ)}); err == nil || !strings.Contains(err.Error(), says) {

@@ -5,6 +5,8 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 var (
@@ -54,7 +56,7 @@ func Load(in Input) (Options, []Warning, error) {
 func Parse(in Input) (Options, []Warning, error) {
 	o := Default()
 	f := newFlags(&o)
-	if err := f.Parse(in.Args); err != nil {
+	if err := units.Parse(f.FlagSet, in.Args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return o, nil, ErrHelp
 		}

@@ -99,6 +99,9 @@ func (v choice) String() string {
 	return *v.value
 }
 
+// Form describes the values that Set accepts.
+func (v choice) Form() string { return strings.Join(v.of, " or ") }
+
 func (v choice) Set(word string) error {
 	if !slices.Contains(v.of, word) {
 		return errInvalidValue

@@ -1,0 +1,15 @@
+package units
+
+import (
+	"fmt"
+
+	"github.com/dustin/go-humanize/english"
+)
+
+// Count returns n and a regular noun in the right number: "1 key", "2 entries".
+func Count[T int | int64](n T, noun string) string {
+	if n != 1 {
+		noun = english.PluralWord(2, noun, "")
+	}
+	return fmt.Sprintf("%d %s", n, noun)
+}
