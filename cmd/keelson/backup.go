@@ -70,7 +70,7 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 	keep("--backup-keep N", "keep the newest N backups", &o.BackupKeep)
 	keep("--backup-keep-for DURATION", "keep every backup that is not older than this", &o.BackupKeepFor)
 	f.own("--lost-quorum", lostQuorumHelp, &c.lostQuorum)
-	f.own("--json", "print a JSON object for each backup", &c.json)
+	f.json("print a JSON object for each backup", &c.json)
 	c.client.define(f)
 	if err := f.parseAlone(args); err != nil {
 		return nil, err

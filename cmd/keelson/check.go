@@ -62,7 +62,7 @@ func (p *program) parseCheck(args []string) (*checkCommand, error) {
 	f.server("--datastore URL", "examine a database. The URL is that of the server's --datastore", &o.Datastore)
 	f.server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
 	f.server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
-	f.own("--json", "print JSON: an object for each fault, and one for the summary", &c.json)
+	f.json("print JSON: an object for each fault, and one for the summary", &c.json)
 	if err := f.parseAlone(args); err != nil {
 		return nil, err
 	}

@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"math"
 	"slices"
 	"strings"
@@ -21,6 +23,7 @@ import (
 const historyUsage = `Usage:
 
   keelson history PREFIX [flags]
+  keelson history --namespace NAMESPACE [flags]
 
 Show what changed under a prefix, and when. The prefix "" means all keys. Changes that are compacted are shown too: the server's
 --history-retention says for how long they are kept. Objects of Kubernetes are shown as YAML.
@@ -32,20 +35,21 @@ A time without a zone is in this machine's.
 
 // historyCommand implements "keelson history".
 type historyCommand struct {
-	client   clientOptions
-	key      string
-	exact    bool
-	except   prefixes
-	since    *historypb.Moment
-	until    *historypb.Moment
-	limit    int64
-	newest   bool
-	format   string
-	diff     bool
-	out      io.Writer
-	values   *decoder
-	last     map[string]string // the last value seen of each key, as text
-	buffered []string          // with --diff and --limit: the output that is not printed yet
+	client    clientOptions
+	key       string
+	exact     bool
+	namespace namespace
+	except    prefixes
+	since     *historypb.Moment
+	until     *historypb.Moment
+	limit     int64
+	newest    bool
+	format    string
+	diff      bool
+	out       io.Writer
+	values    *decoder
+	last      map[string]string // the last value seen of each key, as text
+	buffered  []string          // with --diff and --limit: the output that is not printed yet
 }
 
 func (p *program) history(ctx context.Context, args []string) error {
@@ -88,19 +92,24 @@ func explainHistory(err error) error {
 func (p *program) parseHistory(args []string) (*historyCommand, error) {
 	c := &historyCommand{format: "simple", last: map[string]string{}}
 	f := p.flags(historyUsage)
+	var flagged []string
+	f.prefixFlag(&flagged)
+	c.namespace.define(f)
 	f.own("--exact", "only the key PREFIX itself", &c.exact)
 	f.own("--exclude PREFIX", "leave out the keys under this prefix. May be repeated", c.except.add)
 	f.own("--since MOMENT", "only changes after this moment", setMoment(&c.since))
 	f.own("--until MOMENT", "only changes up to this moment", setMoment(&c.until))
 	f.own("--limit N", "show the last N changes; with --since the first N, unless --newest-first is given", &c.limit)
 	f.own("--newest-first", "show the newest change first", &c.newest)
-	f.own("-w, --write-out FORMAT", "simple: a line for each change, the default. yaml: with the objects. json", &c.format)
+	f.formats("simple: a line for each change, the default. yaml: with the objects. json", &c.format)
 	f.own("--diff", "show what each change made different", &c.diff)
 	c.client.define(f)
 	rest, err := f.parse(args)
-	switch {
+	switch rest = c.namespace.orRegistry(append(rest, flagged...)); {
 	case err != nil:
 		return nil, err
+	case c.namespace != "" && c.exact:
+		return nil, usageError("--namespace and --exact cannot be used together")
 	case len(rest) != 1 || rest[0] == "" && c.exact:
 		return nil, usageError("exactly one PREFIX is needed")
 	case c.format != "simple" && c.format != "yaml" && c.format != "json":
@@ -128,6 +137,10 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 		// A diff needs each key's previous value, so read the whole history.
 		r.NewestFirst, r.Since, r.Limit = false, nil, 0
 	}
+	wanted := r.Limit // 0: all
+	if c.namespace != "" {
+		r.Limit = 0 // the server would count the changes of other namespaces too
+	}
 	var from int64
 	if c.diff && c.since != nil {
 		var err error
@@ -141,32 +154,22 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 	}
 	var extent *historypb.Extent
 	var back []*historypb.Change
-	for {
-		resp, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			break
+	for change, err := range c.receive(stream, wanted, &extent) {
+		switch {
+		case err != nil:
+			return nil, err
+		case last && !c.diff:
+			back = append(back, change)
+			continue
+		case c.diff && change.ModRevision <= from:
+			c.last[string(change.Key)] = c.text(ctx, change)
+			continue
 		}
-		if err != nil {
+		if err := c.show(ctx, change); err != nil {
 			return nil, err
 		}
-		if resp.Extent != nil {
-			extent = resp.Extent
-		}
-		for _, change := range resp.Changes {
-			switch {
-			case last && !c.diff:
-				back = append(back, change)
-				continue
-			case c.diff && change.ModRevision <= from:
-				c.last[string(change.Key)] = c.text(ctx, change)
-				continue
-			}
-			if err := c.show(ctx, change); err != nil {
-				return nil, err
-			}
-			if c.diff && c.since != nil && c.limit > 0 && int64(len(c.buffered)) == c.limit {
-				return extent, c.flush()
-			}
+		if c.diff && c.since != nil && c.limit > 0 && int64(len(c.buffered)) == c.limit {
+			return extent, c.flush()
 		}
 	}
 	for _, change := range slices.Backward(back) {
@@ -175,6 +178,31 @@ func (c *historyCommand) run(ctx context.Context, conn *grpc.ClientConn) (*histo
 		}
 	}
 	return extent, c.flush()
+}
+
+// receive yields the stream's changes in c.namespace, at most limit of them unless that is 0. It stores the latest extent in *extent.
+func (c *historyCommand) receive(stream historypb.History_ChangesClient, limit int64, extent **historypb.Extent) iter.Seq2[*historypb.Change, error] {
+	return func(yield func(*historypb.Change, error) bool) {
+		for n := int64(0); ; {
+			resp, err := stream.Recv()
+			if err != nil {
+				if !errors.Is(err, io.EOF) {
+					yield(nil, err)
+				}
+				return
+			}
+			*extent = cmp.Or(resp.Extent, *extent)
+			for _, change := range resp.Changes {
+				if !c.namespace.has(c.key, change.Key) {
+					continue
+				}
+				// Without a namespace the server applies the limit, and its last message has the final extent.
+				if n++; !yield(change, nil) || n == limit && c.namespace != "" {
+					return
+				}
+			}
+		}
+	}
 }
 
 // maxMessage limits the size of a received message. A message may hold several values, each as large as the server's --max-request-bytes.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/status"
@@ -43,18 +44,34 @@ Print each change of a key, until the command is interrupted.
 
 // keysCommand holds the arguments that the commands get, put, del and watch share.
 type keysCommand struct {
-	client clientOptions
-	prefix bool
+	client  clientOptions
+	prefix  bool
+	flagged []string // the KEY of --prefix=KEY
+	json    bool
 	// key and end are the key range of the request.
 	key, end []byte
 	rest     []string // arguments after the key
 }
 
+// definePrefix defines etcdctl's switch --prefix. It also takes --prefix=KEY, as the other commands do.
+func (c *keysCommand) definePrefix(f *flags) {
+	f.own("--prefix", "all keys that begin with KEY", switchFunc(func(text string) (err error) {
+		if text == "" { // an unset shell variable must not delete every key
+			return errors.New(`to select all keys, write --prefix ""`)
+		}
+		if c.prefix, err = strconv.ParseBool(text); err != nil {
+			c.prefix, c.flagged = true, append(c.flagged, text)
+		}
+		return nil
+	}))
+}
+
 // parse parses the flags and the key. The parameter "more" is the maximum number of arguments after the key.
 func (c *keysCommand) parse(f *flags, args []string, more int) error {
+	f.json("print the server's response as JSON. Keys and values are in base64", &c.json)
 	c.client.define(f)
 	rest, err := f.parse(args)
-	switch {
+	switch rest = append(c.flagged, rest...); {
 	case err != nil:
 		return err
 	case len(rest) == 0:
@@ -77,7 +94,7 @@ func (p *program) get(ctx context.Context, args []string) error {
 	var keysOnly, valueOnly bool
 	var limit, revision int64
 	f := p.flags(getUsage)
-	f.own("--prefix", "all keys that begin with KEY", &c.prefix)
+	c.definePrefix(f)
 	f.own("--keys-only", "print no values", &keysOnly)
 	f.own("--print-value-only", "print no keys", &valueOnly)
 	f.own("--limit N", "print at most N keys", &limit)
@@ -95,6 +112,9 @@ func (p *program) get(ctx context.Context, args []string) error {
 	})
 	if err != nil {
 		return plainError(err)
+	}
+	if c.json {
+		return writeJSON(p.stdout, resp)
 	}
 	for _, kv := range resp.Kvs {
 		if !valueOnly {
@@ -126,8 +146,12 @@ func (p *program) put(ctx context.Context, args []string) error {
 		return err
 	}
 	defer conn.Close()
-	if _, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: c.key, Value: value}); err != nil {
+	resp, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: c.key, Value: value})
+	if err != nil {
 		return plainError(err)
+	}
+	if c.json {
+		return writeJSON(p.stdout, resp)
 	}
 	_, err = fmt.Fprintln(p.stdout, "OK")
 	return err
@@ -136,7 +160,7 @@ func (p *program) put(ctx context.Context, args []string) error {
 func (p *program) del(ctx context.Context, args []string) error {
 	var c keysCommand
 	f := p.flags(delUsage)
-	f.own("--prefix", "all keys that begin with KEY", &c.prefix)
+	c.definePrefix(f)
 	if err := c.parse(f, args, 0); err != nil {
 		return err
 	}
@@ -149,6 +173,9 @@ func (p *program) del(ctx context.Context, args []string) error {
 	if err != nil {
 		return plainError(err)
 	}
+	if c.json {
+		return writeJSON(p.stdout, resp)
+	}
 	_, err = fmt.Fprintln(p.stdout, resp.Deleted)
 	return err
 }
@@ -157,7 +184,7 @@ func (p *program) watch(ctx context.Context, args []string) error {
 	var c keysCommand
 	var revision int64
 	f := p.flags(watchUsage)
-	f.own("--prefix", "all keys that begin with KEY", &c.prefix)
+	c.definePrefix(f)
 	f.own("--rev N", "also the changes from revision N on", &revision)
 	if err := c.parse(f, args, 0); err != nil {
 		return err
@@ -186,6 +213,11 @@ func (p *program) watch(ctx context.Context, args []string) error {
 			return fmt.Errorf("revision %d is compacted; changes are available from revision %d on", revision, resp.CompactRevision)
 		case resp.Canceled:
 			return errors.New(resp.CancelReason)
+		case c.json && len(resp.Events) > 0:
+			if err := writeJSON(p.stdout, resp); err != nil {
+				return err
+			}
+			continue
 		}
 		for _, e := range resp.Events {
 			if _, err := fmt.Fprintf(p.stdout, "%s\n%s\n%s\n", e.Type, e.Kv.Key, e.Kv.Value); err != nil {

@@ -49,7 +49,7 @@ func (p *program) run(ctx context.Context) int {
 	if command == nil {
 		return p.serve(ctx)
 	}
-	return p.end(name, command(ctx, p.args[len(strings.Fields(name)):]))
+	return p.end(ctx, name, command(ctx, p.args[len(strings.Fields(name)):]))
 }
 
 // command returns the subcommand that args begins with, or nil.
@@ -57,6 +57,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 	commands := map[string]func(context.Context, []string) error{
 		"version":          p.version,
 		"help":             p.help,
+		"completion":       p.completion,
 		"get":              p.get,
 		"put":              p.put,
 		"del":              p.del,
@@ -99,11 +100,12 @@ func withoutGRPC(message string) string {
 }
 
 // end prints a command's error and returns the exit code. It prints nothing for flag.ErrHelp and errFindings.
-func (p *program) end(name string, err error) int {
+func (p *program) end(ctx context.Context, name string, err error) int {
 	usage := errors.As(err, new(errUsage))
 	if err != nil && !errors.Is(err, flag.ErrHelp) && !errors.Is(err, errFindings) {
 		fmt.Fprintf(p.stderr, "keelson: %s: %s\n", name, withoutGRPC(err.Error()))
 		if usage {
+			p.suggest(ctx, name, err)
 			fmt.Fprintf(p.stderr, "See 'keelson %s --help'.\n", name)
 		}
 	}

@@ -88,7 +88,7 @@ func (c *migrateCommand) define(f *flags) {
 	f.own("--datastore-password-file FILE", "a file with the password of postgres://…", &o.Member.DatastorePasswordFile)
 	f.own("--from-password-file FILE", "a file with the password for the source: of its database, or of its user NAME", &c.fromPassword)
 	f.own("--to-password-file FILE", "the same for the target", &c.toPassword)
-	f.own("--json", "print the plan, what is lost and the proof as JSON", &c.json)
+	f.json("print the plan, what is lost and the proof as JSON", &c.json)
 }
 
 func (p *program) parseMigrate(args []string) (*migrateCommand, error) {

@@ -21,7 +21,7 @@ import (
 
 const rewindUsage = `Usage:
 
-  keelson rewind --prefix PREFIX --to MOMENT [--apply] [flags]
+  keelson rewind [--prefix] PREFIX --to MOMENT [--apply] [flags]
   keelson rewind --namespace NAMESPACE --to MOMENT [--apply] [flags]
 
 Bring back what was under a prefix at an earlier moment. Deleted keys are created again, changed keys get their old values, and keys
@@ -48,7 +48,7 @@ type rewindCommand struct {
 	prefix string
 	exact  bool
 	// namespace limits the keys to one Kubernetes namespace.
-	namespace string
+	namespace namespace
 	except    prefixes
 	to        *historypb.Moment
 	apply     bool
@@ -97,7 +97,7 @@ func (p *program) parseRewind(args []string) (*rewindCommand, error) {
 	f := p.flags(rewindUsage)
 	f.own("--prefix PREFIX", "the keys that begin with PREFIX. \"\" means all keys", &c.prefix)
 	f.own("--exact", "only the key PREFIX itself", &c.exact)
-	f.own("--namespace NAMESPACE", "this namespace of Kubernetes and everything in it. --prefix is then kube-apiserver's --etcd-prefix; /registry/ if not given", &c.namespace)
+	c.namespace.define(f)
 	f.own("--exclude PREFIX", "leave out the keys under this prefix. May be repeated", c.except.add)
 	ago := false
 	f.own("--to MOMENT", "the moment to go back to", func(text string) error {
@@ -107,22 +107,28 @@ func (p *program) parseRewind(args []string) (*rewindCommand, error) {
 	f.own("--apply", "write the changes", &c.apply)
 	f.own("--force", "write also the keys that somebody has changed since the list was made", &c.force)
 	f.own("--max-txn-ops N", fmt.Sprintf("the largest number of keys in a transaction; %d if not given, or fewer if the server allows no more", c.ops), &c.ops)
-	f.own("--json", "print JSON: an object for each key, and one for the summary", &c.json)
+	f.json("print JSON: an object for each key, and one for the summary", &c.json)
 	c.client.define(f)
-	if err := f.parseAlone(args); err != nil {
-		return nil, err
+	if n := len(args); n > 0 && args[n-1] == "--prefix" {
+		args = args[:n-1] // etcdctl's "PREFIX --prefix"
 	}
-	switch {
+	rest, err := f.parse(args)
+	if f.given("prefix") {
+		rest = append(rest, c.prefix)
+	}
+	switch rest = c.namespace.orRegistry(rest); {
+	case err != nil:
+		return nil, err
 	case c.namespace != "" && c.exact:
 		return nil, usageError("--namespace and --exact cannot be used together")
-	case c.namespace != "" && !f.given("prefix"):
-		c.prefix = "/registry/"
-	case !f.given("prefix"):
+	case len(rest) > 1:
+		return nil, usageError("exactly one PREFIX is needed, as the argument or as the value of --prefix, but there are %q", rest)
+	case len(rest) == 0:
 		return nil, usageError("--prefix is required; --prefix= selects all keys")
-	case c.exact && c.prefix == "":
+	case c.exact && rest[0] == "":
 		return nil, usageError("--exact needs a key in --prefix")
 	}
-	switch {
+	switch c.prefix = rest[0]; {
 	case c.to == nil:
 		return nil, usageError("--to is required")
 	case ago && c.apply:
@@ -169,7 +175,7 @@ func (c *rewindCommand) run(ctx context.Context, p *program, conn *grpc.ClientCo
 			return err
 		}
 		for _, k := range resp.Keys {
-			if c.namespace != "" && !inNamespace(c.prefix, string(k.Key), c.namespace) {
+			if !c.namespace.has(c.prefix, k.Key) {
 				continue
 			}
 			step := &rewindStep{c.actionFor(k), k, len(k.Then.GetValue())}
@@ -208,7 +214,7 @@ func (c *rewindCommand) hint(ctx context.Context, out io.Writer, conn *grpc.Clie
 		var resp *historypb.ChangesResponse
 		resp, err = stream.Recv() // errors are ignored: the plan is already printed
 		for _, change := range resp.GetChanges() {
-			if change.Version == 0 && (c.namespace == "" || inNamespace(c.prefix, string(change.Key), c.namespace)) {
+			if change.Version == 0 && c.namespace.has(c.prefix, change.Key) {
 				fmt.Fprintf(out, "Revision %d deleted %s. To bring that back too, use --to %d.\n", revision, printable(string(change.Key)), revision-1)
 				return
 			}

@@ -23,11 +23,12 @@ func (p *program) serve(ctx context.Context) int {
 	opts, warnings, err := config.Load(config.Input{Args: p.args, Environ: p.environ})
 	switch {
 	case errors.Is(err, config.ErrHelp):
-		return p.end("help", p.help(ctx, nil))
+		return p.end(ctx, "help", p.help(ctx, nil))
 	case errors.Is(err, config.ErrVersion):
-		return p.end("version", p.version(ctx, nil))
+		return p.end(ctx, "version", p.version(ctx, nil))
 	case errors.Is(err, config.ErrUsage):
 		fmt.Fprintln(p.stderr, err)
+		p.suggest(ctx, "", err)
 		fmt.Fprintln(p.stderr, config.UsageLine)
 		return 2
 	case err != nil:
@@ -38,6 +39,7 @@ func (p *program) serve(ctx context.Context) int {
 		}
 		code := p.fail(err)
 		if len(p.args) > 0 && !strings.HasPrefix(p.args[0], "-") { // perhaps a misspelled command
+			p.suggest(ctx, "", err)
 			fmt.Fprintln(p.stderr, config.UsageLine)
 		}
 		return code

@@ -39,6 +39,8 @@ const maxGroups = 100_000
 type sizeCommand struct {
 	client    clientOptions
 	prefix    string
+	namespace namespace
+	json      bool
 	depth     int
 	single    bool // each key is a group of its own
 	limit     int
@@ -56,12 +58,16 @@ func (g *groupSize) add(o *groupSize) {
 func (p *program) size(ctx context.Context, args []string) error {
 	c := &sizeCommand{depth: 2, limit: 20, groups: map[string]*groupSize{}, maxGroups: maxGroups}
 	f := p.flags(sizeUsage)
+	var flagged []string
+	f.prefixFlag(&flagged)
+	c.namespace.define(f)
 	f.own("--depth N", "group keys by N parts of their path after PREFIX; 2 if not given", &c.depth)
 	f.own("--keys", "print single keys instead of prefixes; at most 100,000 may begin with PREFIX", &c.single)
 	f.own("--limit N", "print the N largest lines; 20 if not given. 0: all", &c.limit)
+	f.json("print a JSON object for each prefix or key, with sizes in bytes. --limit applies", &c.json)
 	c.client.define(f)
 	rest, err := f.parse(args)
-	switch {
+	switch rest = c.namespace.orRegistry(append(rest, flagged...)); {
 	case err != nil:
 		return err
 	case len(rest) > 1:
@@ -146,6 +152,9 @@ func (c *sizeCommand) readOld(ctx context.Context, conn *grpc.ClientConn, revisi
 }
 
 func (c *sizeCommand) count(key []byte, delta *groupSize) error {
+	if !c.namespace.has(c.prefix, key) {
+		return nil
+	}
 	name := c.group(string(key))
 	g := c.groups[name]
 	if g == nil {
@@ -197,6 +206,9 @@ func (c *sizeCommand) print(out io.Writer, old bool) error {
 		x, y := c.groups[a], c.groups[b]
 		return cmp.Or(cmp.Compare(y.size+y.oldSize, x.size+x.oldSize), cmp.Compare(a, b))
 	})
+	if c.json {
+		return c.printJSON(out, names)
+	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	line := func(g *groupSize, name string) {
 		fmt.Fprintf(w, "%d\t%s\t", g.keys, formatBytes(g.size))
@@ -233,4 +245,27 @@ func (c *sizeCommand) print(out io.Writer, old bool) error {
 	}
 	line(&all, "(all)")
 	return w.Flush()
+}
+
+// sizeJSON is the format of a group with --json. Old and OldBytes are 0 if the server is etcd.
+type sizeJSON struct {
+	Prefix      string `json:"prefix"`                  // with --keys: the key
+	PrefixBytes []byte `json:"prefix_base64,omitempty"` // set if the prefix is not printable
+	Keys        int64  `json:"keys"`
+	Bytes       int64  `json:"bytes"`
+	Old         int64  `json:"old"`
+	OldBytes    int64  `json:"old_bytes"`
+}
+
+func (c *sizeCommand) printJSON(out io.Writer, names []string) error {
+	if c.limit > 0 {
+		names = names[:min(c.limit, len(names))]
+	}
+	for _, name := range names {
+		g := c.groups[name]
+		if err := writeJSON(out, sizeJSON{name, binaryKey([]byte(name)), g.keys, g.size, g.old, g.oldSize}); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -50,7 +50,7 @@ etcdutl snapshot status does. The whole file is checked, and its sha256 if it ha
 func (p *program) snapshotStatus(_ context.Context, args []string) error {
 	format := "simple"
 	f := p.flags(statusUsage)
-	f.own("-w, --write-out FORMAT", "simple, table, json or fields; simple if not given", &format)
+	f.formats("simple, table, json or fields; simple if not given", &format)
 	file, err := f.parseFile(args)
 	if err != nil {
 		return err

@@ -48,6 +48,7 @@ Every flag of ` + "`keelson`" + ` is here, with its environment variable and its
 - All flags and variables beside the file are ignored, and the log names them. The server does not start if one of them restricts who may connect, as ` + "`--client-cert-auth`" + ` does, and the file lacks that option.
 - A duration has a unit: ` + "`90s`, `12h`, `7d`, `2w`" + `. In the file, Keelson's own options refuse a bare number below one second, other than 0.
 - A size may have a unit. ` + "`512MB`" + ` counts in powers of 1000, and ` + "`8GiB`" + ` in powers of 1024.
+- ` + "`keelson completion bash`" + ` prints a script that completes commands and flags. zsh and fish work too.
 - When the server starts, it logs the values of all flags in the line *starting an etcd server*, without passwords.
 `)
 	for _, g := range f.groups {

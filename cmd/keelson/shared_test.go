@@ -1,0 +1,88 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// TestSameFlagsEverywhere checks that the spellings in each group give the same output.
+func TestSameFlagsEverywhere(t *testing.T) {
+	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
+	for _, key := range []string{"namespaces/shop", "pods/shop/a", "pods/bank/a", "pods/shop/b", "pods/bank/shop"} {
+		run(t, environ, "put", "/registry/"+key, "v")
+	}
+	run(t, environ, "put", "other", "v")
+	dir, file := store(t, put("a", 2)), snapshotFile(t, 3, plain())
+	for _, group := range [][]string{
+		{"history /registry/pods/", "history --prefix /registry/pods/", "history --prefix=/registry/pods/", "history /registry/pods/ --prefix"},
+		{"size /registry/", "size --prefix /registry/", "size --prefix=/registry/"},
+		{"rewind --prefix /registry/pods/ --to 3", "rewind /registry/pods/ --to 3", "rewind --to 3 /registry/pods/ --prefix"},
+		{"get /registry/ --prefix", "get --prefix=/registry/", "get /registry/ --prefix=true"},
+		{"rewind --namespace shop --to 1", "rewind -n shop /registry/ --to 1"},
+		{"history /registry/ --exclude /registry/pods/bank/", "history --namespace shop", "history -n shop /registry"},
+		{"history /registry/ --exclude /registry/pods/bank/ --limit 2", "history -n shop --limit 2"},
+		{"history /registry/ --exclude /registry/pods/bank/ --limit 2 --newest-first", "history -n shop --limit 2 --newest-first"},
+		{"history /registry/ --exclude /registry/pods/bank/ --limit 1 --since 3", "history -n shop --limit 1 --since 3"},
+		{"history /registry/ --exclude /registry/pods/bank/ --limit 2 --diff", "history -n shop --limit 2 --diff"},
+		{"size /registry/pods/bank/ --keys", "size -n bank --keys"},
+	} {
+		want := run(t, environ, strings.Fields(group[0])...)
+		for _, args := range group[1:] {
+			if got := run(t, environ, strings.Fields(args)...); got != want || got.code != 0 || got.stdout == "" {
+				t.Errorf("%s: got %+v, want %+v", args, got, want)
+			}
+		}
+	}
+	for _, args := range []string{
+		"history other", "rewind other --to 1", "size other", "get other", "del none", "check --data-dir " + dir, "snapshot status " + file,
+		"migrate --check --from " + dir + " --to " + dir,
+	} {
+		a, b := run(t, environ, strings.Fields(args+" --json")...), run(t, environ, strings.Fields(args+" -w json")...)
+		if first, _, _ := strings.Cut(a.stdout, "\n"); a != b || a.code != 0 || !strings.HasPrefix(first, "{") || !json.Valid([]byte(first)) {
+			t.Errorf("%s: got %+v with --json and %+v with -w json", args, a, b)
+		}
+	}
+	for _, args := range []string{
+		"del --prefix=", "del a --prefix=b", "history a --prefix=b", "rewind a --prefix=b --to 1", "rewind --prefix --to 1", "size --namespace=",
+		"history -n shop --exact", "check -w yaml",
+	} {
+		if got := run(t, environ, strings.Fields(args)...); got.code != 2 {
+			t.Errorf("%s: got %+v, want a usage error", args, got)
+		}
+	}
+}
+
+func TestDidYouMean(t *testing.T) {
+	for args, meant := range map[string]string{
+		"hsitory /a": "'keelson history'?", "snap": "'keelson snapshot'?", "restore f": "'keelson snapshot restore'?", "help rewnd": "'keelson rewind'?",
+		"snapshot safe f": "'keelson snapshot save'?", "backup lst": "'keelson backup list'?", "--endpoints=x get a": "'keelson get'? Its flags come after it.",
+		"get a --endpoint=x": "--endpoints?", "--datadir=d": "--data-dir?", "xyzzy": "", "get a b": "",
+	} {
+		got := run(t, nil, strings.Fields(args)...)
+		if got.code == 0 || strings.Contains(got.stderr, "Did you mean "+meant) != (meant != "") {
+			t.Errorf("%s: got %+v, want the suggestion %q", args, got, meant)
+		}
+	}
+}
+
+func TestCompletion(t *testing.T) {
+	for _, shell := range []string{"bash", "zsh", "fish"} {
+		if got := run(t, nil, "completion", shell); got.code != 0 || !strings.Contains(got.stdout, "--bump-revision") {
+			t.Fatalf("%s: got %+v, want a script", shell, got)
+		}
+	}
+	script := run(t, nil, "completion", "bash").stdout
+	for words, want := range map[string]string{
+		"hi": "history", "snapshot ''": "save status restore", "backup l": "list", "kine rel": "release", "help rew": "rewind", "completion z": "zsh",
+		"--name a --history": "--history-retention", "snapshot restore f --bu": "--bump-revision", "get a --key": "--keys-only --key",
+		"kine --endp": "--endpoint", "history --wr": "--write-out", "snapshot save ''": "",
+	} {
+		call := fmt.Sprintf("COMP_WORDS=(keelson %s); COMP_CWORD=%d; _keelson; echo \"${COMPREPLY[*]}\"", words, len(strings.Fields(words)))
+		if out, err := exec.CommandContext(t.Context(), "bash", "-c", script+call).CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != want {
+			t.Errorf("keelson %s: got %q and error %v, want %q", words, out, err, want)
+		}
+	}
+}
