@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/passwordfile"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -228,9 +229,9 @@ func (p Place) source() (string, error) {
 	if p.PasswordFile == "" {
 		return p.Where, nil
 	}
-	password, err := os.ReadFile(p.PasswordFile)
+	password, err := passwordfile.Read(p.PasswordFile)
 	if err != nil {
 		return "", fmt.Errorf("read the password of %v: %w", p, err)
 	}
-	return kine.WithPassword(p.Dialect, p.Where, strings.TrimRight(string(password), "\r\n"))
+	return kine.WithPassword(p.Dialect, p.Where, password)
 }

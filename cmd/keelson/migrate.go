@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/passwordfile"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -186,11 +186,11 @@ func withPassword(user, file, password string) (string, error) {
 	case hasInline:
 		password = inline
 	case file != "":
-		text, err := os.ReadFile(file)
+		text, err := passwordfile.Read(file)
 		if err != nil {
 			return "", err
 		}
-		password = strings.TrimRight(string(text), "\r\n")
+		password = text
 	}
 	if password == "" {
 		return "", fmt.Errorf("user %s has no password", name)

@@ -70,3 +70,9 @@ func TestSingulars(t *testing.T) {
 		t.Errorf("rewind: got %+v", got)
 	}
 }
+
+func TestPasswordFileWithByteOrderMark(t *testing.T) {
+	if got, err := withPassword("ann", tempFile(t, []byte("\ufeffpw\r\n")), ""); err != nil || got != "ann:pw" {
+		t.Errorf("got %q and error %v, want ann:pw", got, err)
+	}
+}

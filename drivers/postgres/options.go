@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"regexp"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/internal/passwordfile"
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
@@ -136,9 +136,9 @@ func (o Options) ConnConfig() (*pgconn.Config, error) {
 var errPassword = errors.New("read the database's password")
 
 func (o Options) password() (string, error) {
-	b, err := os.ReadFile(o.PasswordFile)
+	password, err := passwordfile.Read(o.PasswordFile)
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errPassword, err)
 	}
-	return strings.TrimRight(string(b), "\r\n"), nil
+	return password, nil
 }
