@@ -20,6 +20,8 @@ type document map[string]json.RawMessage
 var (
 	errNotAMapping = errors.New("expected a mapping of keys to values, such as \"name: m1\", with a space after each colon")
 	errTab         = errors.New("YAML is indented with spaces, not with tabs")
+	errNoBreak     = errors.New("the file has a no-break space (U+00A0), as text from a web page often does: replace it with a space")
+	errFence       = errors.New("the file begins with Markdown's ```: remove that line, and the one at the end")
 	errEncoding    = errors.New("the file is not text in UTF-8: save it as UTF-8")
 )
 
@@ -57,6 +59,10 @@ func explain(data []byte, err error) error {
 		return errEncoding
 	case strings.Contains(err.Error(), "cannot start any token") && bytes.IndexByte(data, '\t') >= 0:
 		return errTab
+	case bytes.Contains(data, []byte("\u00a0")):
+		return errNoBreak
+	case bytes.HasPrefix(bytes.TrimSpace(data), []byte("```")):
+		return errFence
 	}
 	return nil
 }

@@ -33,6 +33,8 @@ func TestFileNamesTheKey(t *testing.T) {
 		"peer-transport-security: {cert-file: {a: b}}": "peer-transport-security.cert-file: expected text, but found a mapping",
 		"experimental-initial-corrupt-check: x":        "experimental-initial-corrupt-check: expected true or false, without quotes, but found text",
 		"peer-transport-security:\n\tauto-tls: true":   "line 2: found character that cannot start any token: YAML is indented with spaces, not with tabs",
+		"name:\u00a0m1\nwal-dir: a":                    "replace it with a space",
+		"```yaml\nname: m1\n```":                       "remove that line, and the one at the end",
 		"name: \xe9":                                   "the file is not text in UTF-8: save it as UTF-8",
 		"n\x00a\x00m\x00e\x00:\x00 \x00m\x001\x00":     "the file is not text in UTF-8: save it as UTF-8",
 		"name=m1": "expected a mapping of keys to values, such as \"name: m1\", with a space after each colon",

@@ -102,6 +102,16 @@ func (doc document) readNested(o *Options) error {
 	return nil
 }
 
+// option returns the value for the named flag from the top level or from etcd's section, or nil.
+func (doc document) option(name string) json.RawMessage {
+	for _, n := range new(Options).nested() {
+		if slices.Contains(n.paths, name) && doc[name] == nil {
+			return doc.at(n.paths[0])
+		}
+	}
+	return doc[name]
+}
+
 // at returns the value at a path such as "section.key", or nil. Case does not matter.
 func (doc document) at(path string) json.RawMessage {
 	first, rest, deeper := strings.Cut(path, ".")

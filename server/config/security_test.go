@@ -67,18 +67,19 @@ func sampleValue(fl *flag.Flag) (text, inFile string) {
 
 func TestSecurityKeysTakeEffect(t *testing.T) {
 	for text, want := range map[string][2]TLS{
-		"client-cert-auth: true":                                  {{ClientCertAuth: true}},
-		"  client-cert-auth: true\nclient-cert-auth: true":        {{ClientCertAuth: true}},
-		"client-cert-auth: true\nclient-cert-auth: true":          {{ClientCertAuth: true}},
-		"  trusted-ca-file:\nTrusted-CA-File: ca.crt":             {{TrustedCAFile: "ca.crt"}},
-		"  ca-file: ca.crt":                                       {{TrustedCAFile: "ca.crt"}},
-		"  crl-file: a.crl":                                       {{CRLFile: "a.crl"}},
-		"  client-crl-file: a.crl":                                {{CRLFile: "a.crl"}},
-		"client-cert-allowed-hostname: a,b":                       {{AllowedHostnames: []string{"a", "b"}}},
-		"peer-transport-security: {peer-client-cert-auth: true}":  {{}, {ClientCertAuth: true}},
-		"peer-transport-security: {ca-file: ca.crt}":              {{}, {TrustedCAFile: "ca.crt"}},
-		"  nonsense:\n  other: false\nlog-file: x\ncert-file: ''": {},
-		"---\nwal-dir: x":                                         {},
+		"client-cert-auth: true":                                                             {{ClientCertAuth: true}},
+		"  client-cert-auth: true\nclient-cert-auth: true":                                   {{ClientCertAuth: true}},
+		"client-cert-auth: true\nclient-cert-auth: true":                                     {{ClientCertAuth: true}},
+		"  trusted-ca-file:\nTrusted-CA-File: ca.crt":                                        {{TrustedCAFile: "ca.crt"}},
+		"  ca-file: ca.crt":                                                                  {{TrustedCAFile: "ca.crt"}},
+		"  crl-file: a.crl":                                                                  {{CRLFile: "a.crl"}},
+		"  client-crl-file: a.crl":                                                           {{CRLFile: "a.crl"}},
+		"client-cert-allowed-hostname: a,b":                                                  {{AllowedHostnames: []string{"a", "b"}}},
+		"peer-transport-security: {peer-client-cert-auth: true}":                             {{}, {ClientCertAuth: true}},
+		"peer-transport-security: {ca-file: ca.crt}":                                         {{}, {TrustedCAFile: "ca.crt"}},
+		"  nonsense:\n  other: false\nlog-file: x\ncert-file: ''":                            {},
+		"discovery-fallback: proxy\nproxy: 'off'\nproxy-dial-timeout: 1000\nenable-v2: true": {},
+		"---\nwal-dir: x":                                                                    {},
 	} {
 		want[0].CertFile, want[0].KeyFile = "s.crt", "s.key"
 		o, _, err := Load(fromFile(t, withCertificate+text))

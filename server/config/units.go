@@ -35,7 +35,7 @@ func (doc document) checkBareDurations() (warnings []Warning, err error) {
 	for _, g := range f.groups {
 		for _, name := range g.flags {
 			var d time.Duration
-			if !isDuration(f.Lookup(name)) || json.Unmarshal(doc[name], &d) != nil || d == 0 {
+			if !isDuration(f.Lookup(name)) || json.Unmarshal(doc.option(name), &d) != nil || d == 0 {
 				continue
 			}
 			text := fmt.Sprintf("%d has no unit, so it means %v: write a unit, as in 90s, 12h or 7d", d, d)

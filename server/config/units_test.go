@@ -28,6 +28,7 @@ func TestBareDurations(t *testing.T) {
 		"history-retention: 1000000000":                  {"history-retention"},
 		"backup-keep-for: 2592000000000000":              {"backup-keep-for"},
 		"watch-progress-notify-interval: 5000000000":     nil,
+		"discovery-config: {client: {dial-timeout: 5}}":  {"discovery-dial-timeout"},
 		"corrupt-check-time: 60":                         {"corrupt-check-time"},
 		"experimental-watch-progress-notify-interval: 5": {"experimental-watch-progress-notify-interval", "watch-progress-notify-interval"},
 	} {
