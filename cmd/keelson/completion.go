@@ -53,7 +53,7 @@ if [[ $funcstack[1] == _keelson ]]; then _keelson; else compdef _keelson keelson
 	for word in (commandline -opc)[2..]; set before "$before$word "; end
 	switch $before
 `, "\tcase '%[1]s'; set offers %[2]s; set flags %[3]s\n\tcase '%[1]s*'; set flags %[3]s\n", `	end
-	if string match -q -- '-*' (commandline -ct); set offers $flags; end
+	if string match -qr -- '^-[^=]*$' (commandline -ct); set offers $flags; end
 	string join -- \n $offers
 end
 complete -c keelson -f -n '__keelson_words | string length -q' -a '(__keelson_words)'

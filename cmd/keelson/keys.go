@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/status"
 )
 
@@ -68,7 +69,7 @@ func (c *keysCommand) definePrefix(f *flags) {
 
 // parse parses the flags and the key. The parameter "more" is the maximum number of arguments after the key.
 func (c *keysCommand) parse(f *flags, args []string, more int) error {
-	f.json("print the server's response as JSON. Keys and values are in base64", &c.json)
+	f.json("print JSON as etcdctl does, with keys and values in base64", &c.json)
 	c.client.define(f)
 	rest, err := f.parse(args)
 	switch rest = append(c.flagged, rest...); {
@@ -214,7 +215,7 @@ func (p *program) watch(ctx context.Context, args []string) error {
 		case resp.Canceled:
 			return errors.New(resp.CancelReason)
 		case c.json && len(resp.Events) > 0:
-			if err := writeJSON(p.stdout, resp); err != nil {
+			if err := writeJSON(p.stdout, clientv3.WatchResponse{Header: resp.Header, Events: resp.Events}); err != nil {
 				return err
 			}
 			continue

@@ -1,11 +1,14 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 )
 
 // TestSameFlagsEverywhere checks that the spellings in each group give the same output.
@@ -84,5 +87,18 @@ func TestCompletion(t *testing.T) {
 		if out, err := exec.CommandContext(t.Context(), "bash", "-c", script+call).CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != want {
 			t.Errorf("keelson %s: got %q and error %v, want %q", words, out, err, want)
 		}
+	}
+}
+
+// TestWatchJSON checks etcdctl's field names, which differ from those of the gRPC message.
+func TestWatchJSON(t *testing.T) {
+	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
+	run(t, environ, "put", "a", "b")
+	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	defer stop()
+	out := &stopAt{text: "\n", stop: stop}
+	p := program{args: []string{"watch", "a", "--rev=2", "--json"}, environ: environ, stdout: struct{ io.Writer }{out}, stderr: io.Discard}
+	if code := p.run(ctx); code != 0 || !strings.Contains(out.String(), `"Events":[{"kv":{"key":"YQ==",`) {
+		t.Errorf("got exit code %d and %s", code, out)
 	}
 }
