@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -25,16 +26,23 @@ import (
 type equals struct {
 	node   *Node
 	roster *roster.Roster
+	link   *link // nil for a store in memory
 }
 
 // equalTerm is the fixed Raft term that servers on a shared log report.
 const equalTerm = 2
 
 func newEquals(n *Node, log roster.Log) *equals {
-	return &equals{n, roster.New(roster.Options{
+	e := &equals{node: n}
+	o := roster.Options{
 		Log: log, Logger: n.logger, BecameKeeper: n.compacted,
 		Position: func() int64 { return n.store.Index().End.Position },
-	})}
+	}
+	if db, ok := log.(*postgres.Log); ok {
+		e.link = &link{logger: n.logger, probe: e.probe, frozen: db.Locked, gone: make(chan struct{})}
+	}
+	e.roster = roster.New(o)
+	return e
 }
 
 func (e *equals) wireLessor(o *lessor.Options) { o.Keeper = e.roster.Keeper }
@@ -56,15 +64,18 @@ func (e *equals) wireStore(o *sqllog.Options) {
 func (e *equals) wireAPI(api *etcdv3.Options) {
 	api.Cluster.Equal, api.Cluster.Update = true, e.updateMember
 	api.Cluster.Leader = func() uint64 {
-		if s := e.roster.Servers(); len(s) > 0 {
+		if s := e.roster.Servers(); len(s) > 0 && e.hasLeader() {
 			return s[0].ID // report the first server in the list as the leader
 		}
 		return 0
 	}
+	if e.link != nil {
+		api.LeaderLost = e.link.lost
+	}
 }
 
 func (e *equals) wireMetrics(s *metrics.Sources) {
-	s.IsLeader = func() bool { return true }
+	s.IsLeader, s.Size = e.hasLeader, e.size
 	s.Connected = func(uint64) bool { return false }
 	s.Consensus = func() metrics.Consensus {
 		last, applied := e.indexes()
@@ -119,7 +130,11 @@ func (e *equals) updateMember(ctx context.Context, peerURLs []string) error {
 	return e.roster.Join(ctx, self.ID, info)
 }
 
-func (e *equals) launch(context.Context, etcdv3.Options, func(func(context.Context) error)) {}
+func (e *equals) launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) {
+	if e.link != nil {
+		spawn(e.link.run)
+	}
+}
 
 func (e *equals) announce(ctx context.Context, ready func()) error {
 	ready()
@@ -164,7 +179,7 @@ func (e *equals) close() error                { return e.node.log.Close() }
 func (e *equals) inCharge() bool              { return e.roster.Keeper() }
 func (e *equals) isLearner() bool             { return false }
 func (e *equals) term() uint64                { return equalTerm }
-func (e *equals) hasLeader() bool             { return true }
+func (e *equals) hasLeader() bool             { return e.link == nil || !e.link.down.Load() }
 func (e *equals) quorate() bool               { return true }
 func (e *equals) diskFailure() error          { return nil }
 func (e *equals) corrupt(ix *mvcc.Index) bool { return ix.Alarmed(int32(pb.AlarmType_CORRUPT)) }

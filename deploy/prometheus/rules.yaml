@@ -34,7 +34,7 @@ groups:
       severity: critical
     annotations:
       summary: A member has no leader.
-      description: '{{ $labels.instance }} has no leader: there is no majority, or it is cut off.'
+      description: '{{ $labels.instance }} has no leader: there is no majority, or it is cut off from the other members or from Postgres.'
   - alert: etcdHighNumberOfLeaderChanges
     expr: |
       increase((max without (instance) (etcd_server_leader_changes_seen_total{job=~".*etcd.*|.*keelson.*"}))[15m:1m]) >= 4

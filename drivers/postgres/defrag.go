@@ -56,6 +56,25 @@ func (l *Log) Defragment(ctx context.Context) error {
 	return nil
 }
 
+// lockedSQL reports whether a session holds or awaits a lock on the whole table "log". Such a lock blocks reads and appends alike.
+const lockedSQL = `SELECT EXISTS (SELECT FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND relation = '{schema}.log'::regclass
+	AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))::text`
+
+// Locked reports whether all servers must wait for the log's table, as during a defragmentation. It returns false if the database does
+// not answer before ctx ends.
+func (l *Log) Locked(ctx context.Context) (locked bool) {
+	if l.begin(ctx) != nil {
+		return false
+	}
+	defer l.end()
+	_ = l.exchange(ctx, func(_ context.Context, c *pgconn.PgConn) error {
+		row, err := queryRow(ctx, c, l.q(lockedSQL))
+		locked = err == nil && row[0] == "true"
+		return err
+	})
+	return locked
+}
+
 // shrinkWait is how long VACUUM FULL may wait for its lock. All reads and appends are blocked during that wait.
 const shrinkWait = "2s"
 

@@ -39,10 +39,12 @@ func learnerServes(req any) bool {
 
 func (s *Server) learner() bool { return s.opts.Learner != nil && s.opts.Learner() }
 
-// wantsLeader reports whether the client asks that its calls fail while there is no leader. Without Raft, the result is always false.
+func (s *Server) mayLoseLeader() bool { return s.opts.Members != nil || s.opts.LeaderLost != nil }
+
+// wantsLeader reports whether the client asks that its calls fail while there is no leader. The result is false if there always is one.
 func (s *Server) wantsLeader(ctx context.Context) bool {
 	vs := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
-	return s.opts.Members != nil && len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
+	return s.mayLoseLeader() && len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
 }
 
 func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
@@ -55,7 +57,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		return nil, err
 	}
 	s.opts.Observe.Started("unary", info.FullMethod, version)
-	if s.opts.Members != nil && s.opts.Cluster.Leader() == 0 && s.wantsLeader(ctx) {
+	if s.mayLoseLeader() && s.opts.Cluster.Leader() == 0 && s.wantsLeader(ctx) {
 		s.opts.Observe.Handled("unary", info.FullMethod, rpctypes.ErrGRPCNoLeader, time.Since(start))
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
