@@ -141,6 +141,17 @@ func size(b *drivers.Batch) (n int) {
 	return n
 }
 
+// clone returns a copy of b that shares no memory with b.
+func clone(b *drivers.Batch) *drivers.Batch {
+	c := *b
+	c.Entries = slices.Clone(b.Entries)
+	for i := range c.Entries {
+		e := &c.Entries[i]
+		e.Meta, e.Value = slices.Clone(e.Meta), slices.Clone(e.Value)
+	}
+	return &c
+}
+
 // next returns the batch that follows the given end, if that batch is cached. Otherwise the method returns a channel to wait on, and
 // reports whether the caller should query the database before waiting.
 func (s *tailCache) next(after drivers.End) (b *drivers.Batch, changed <-chan struct{}, news bool) {

@@ -35,7 +35,7 @@ func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Ba
 		b, changed, news := l.cache.next(after)
 		var batches []*drivers.Batch
 		if b != nil {
-			batches = []*drivers.Batch{b}
+			batches = []*drivers.Batch{clone(b)} // fn may keep or change the batch, and other calls need the cached one
 		} else if news || first {
 			var err error
 			if batches, err = l.after(ctx, after); err != nil {

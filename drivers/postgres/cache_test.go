@@ -1,0 +1,33 @@
+package postgres
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// The caller of Follow may change a batch, without effect on the cache.
+func TestFollowCopiesCachedBatches(t *testing.T) {
+	o := place(t)
+	reader := open(t, o)
+	put(t, open(t, o), 1)
+	end(t, reader) // fills the cache
+	if b, _, _ := reader.cache.next(drivers.End{}); b == nil {
+		t.Fatal("the batch is not cached")
+	}
+	enough := errors.New("enough")
+	for range 2 {
+		err := reader.Follow(t.Context(), drivers.End{}, func(b *drivers.Batch) error {
+			e := &b.Entries[0]
+			if b.ID != (drivers.BatchID{1}) || e.Kind != 1 || e.Meta[0] != 1 || string(e.Value) != "v" {
+				t.Errorf("got the batch %+v, want it as it was appended", b)
+			}
+			b.ID[0], e.Kind, e.Meta[0], e.Value[0] = 9, 9, 9, 9
+			return enough
+		})
+		if !errors.Is(err, enough) {
+			t.Fatal(err)
+		}
+	}
+}
