@@ -152,11 +152,13 @@ func (n *Node) openLog(ctx context.Context) error {
 	}
 	o := n.host.Postgres
 	o.URL, o.Name, o.PasswordFile, o.Logger = n.opts.Datastore, n.opts.DatastoreName, n.opts.DatastorePasswordFile, n.logger
-	log, err := postgres.Open(ctx, o)
-	if err == nil {
-		n.log, n.group = log, newEquals(n, log)
-	}
-	return err
+	return postgres.Await(ctx, n.logger, func() error {
+		log, err := postgres.Open(ctx, o)
+		if err == nil {
+			n.log, n.group = log, newEquals(n, log)
+		}
+		return err
+	})
 }
 
 // minLeaseTTL returns the shortest lease TTL, as in etcd: 1.5 election timeouts, rounded up to whole seconds.

@@ -27,18 +27,27 @@ const (
 	codeNoStatement         = "26000"
 	codeStatementExists     = "42P05"
 	codeProtocolViolation   = "08P01"
-	codeTransactionUnknown  = "08007"
 	codeLockNotAvailable    = "55P03"
 	codeUndefinedFunction   = "42883"
 	codeNotSupported        = "0A000"
+	codeInternal            = "XX000"
+	codeSystem              = "58000"
+	codeDataCorrupted       = "XX001"
+	codeIndexCorrupted      = "XX002"
 )
+
+// fromPooler reports whether a pooler may use this code for its own failures, such as a lost connection to the database. pgbouncer
+// uses class 08, the poolers of Supabase and Neon use XX000, and PgCat uses 58000.
+func fromPooler(code string) bool {
+	return strings.HasPrefix(code, "08") || code == codeInternal || code == codeSystem
+}
 
 // isTransient reports whether a retry may succeed soon.
 func isTransient(err error) bool {
 	switch c := code(err); {
 	case c == "":
 		return err != nil && !isPermanent(err)
-	case strings.HasPrefix(c, "08"), // connection errors
+	case fromPooler(c), // includes the connection errors
 		strings.HasPrefix(c, "40"), // serialization failure, deadlock
 		c == "53200", c == "53300", // out of memory, too many connections
 		c == "55P03", c == "55006", // lock not available, object in use
@@ -71,13 +80,13 @@ func isPermanent(err error) bool {
 }
 
 // aborted reports whether err proves that the transaction did not commit. Only an error from the database on an intact connection
-// proves that.
+// proves that. A pooler's error proves nothing: the pooler may have lost its connection after the commit.
 //
 // Do not use pgconn.SafeToRetry here. It can return true for an error from closing the results of a pgconn.Batch, although the whole
 // batch was sent.
 func aborted(err error) bool {
 	var e *pgconn.PgError
-	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && e.Code != codeCompletionUnknown && e.Code != codeTransactionUnknown
+	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && e.Code != codeCompletionUnknown && !fromPooler(e.Code)
 }
 
 // classify wraps err with the matching error of package drivers and, if possible, advice for the operator.
@@ -92,7 +101,7 @@ func classify(err error) error {
 		return fmt.Errorf("%w: make room on the database server, no restart is needed: %w", drivers.ErrNoSpace, err)
 	case c == codeInsufficientPrivilege:
 		return fmt.Errorf("%w: the database role lacks a privilege: it needs CREATE on the database, or must own the schema: %w", drivers.ErrReadOnly, err)
-	case strings.HasPrefix(c, "XX0"):
+	case c == codeDataCorrupted, c == codeIndexCorrupted:
 		return fmt.Errorf("%w: the database reports damaged files; see its log: %w", drivers.ErrCorrupt, err)
 	case strings.HasPrefix(c, "28"):
 		return fmt.Errorf("the database refuses the user or password: %w", err)

@@ -22,17 +22,21 @@ func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {
 	if l.frozen != nil {
 		return &snapshotTx{log: l, mu: l.frozen.mu, conn: l.frozen.conn}, nil
 	}
-	c, err := l.acquire(ctx)
-	if err != nil {
-		return nil, err
+	for t := l.newRetrier(); ; {
+		c, err := l.acquire(ctx)
+		if err != nil {
+			return nil, err
+		}
+		f := &snapshotTx{log: l, mu: new(sync.Mutex), conn: c}
+		err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, snapshotSQL) })
+		l.recordResult(c.pg, err)
+		if err == nil {
+			return f, nil
+		}
+		if f.close(); !t.again(ctx, err) {
+			return nil, l.finalError(ctx, err)
+		}
 	}
-	f := &snapshotTx{log: l, mu: new(sync.Mutex), conn: c}
-	err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, snapshotSQL) })
-	if err != nil {
-		f.close()
-		return nil, err
-	}
-	return f, nil
 }
 
 // exchange runs fn in the transaction. It does not retry, because the snapshot cannot be restarted.

@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -15,6 +16,23 @@ import (
 
 // databasePatience is how long a starting server waits for Postgres to become reachable. kine waits in the same way.
 const databasePatience = 5 * time.Minute
+
+// lockedPatiently is like Options.locked, but starts again while Postgres or its pooler answers that it is unavailable. That is safe,
+// because a takeover may be interrupted at any step.
+func (o Options) lockedPatiently(ctx context.Context, fn func(*site) error) error {
+	if o.File != "" {
+		return o.locked(ctx, fn)
+	}
+	var unreachable error
+	err := postgres.Await(ctx, o.Logger, func() error {
+		err := o.locked(ctx, fn)
+		if kinetable.IsUnavailable(err) { // openDatabase has done the waiting for these errors
+			unreachable, err = err, nil
+		}
+		return err
+	})
+	return cmp.Or(err, unreachable)
+}
 
 func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
 	config, err := s.Postgres.ConnConfig()

@@ -56,7 +56,7 @@ type site struct {
 // Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
 // --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, Run returns "".
 func Run(ctx context.Context, o Options) (name string, err error) {
-	err = o.locked(ctx, func(s *site) error {
+	err = o.lockedPatiently(ctx, func(s *site) error {
 		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {
 			return nil
 		}

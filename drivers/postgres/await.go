@@ -1,0 +1,58 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/internal/reminder"
+)
+
+const (
+	// startPatience is how long Await retries. kine retries for as long.
+	startPatience = 5 * time.Minute
+	startRetry    = 500 * time.Millisecond
+)
+
+// Await is for the start of a server. It calls try, and repeats the call for up to five minutes while the database or its pooler is
+// unavailable. Await returns at once on any other result, such as a wrong password.
+func Await(ctx context.Context, logger *slog.Logger, try func() error) error {
+	var waiting reminder.Reminder
+	for start := time.Now(); ; {
+		err := try()
+		if !unavailable(err) || ctx.Err() != nil || time.Since(start) >= startPatience {
+			return err
+		}
+		if waiting.Due(err.Error()) {
+			logger.Warn("waiting for the database, which is not available", "at-most", startPatience, "error", err)
+		}
+		if sleep(ctx, startRetry); ctx.Err() != nil {
+			return errors.Join(ctx.Err(), err)
+		}
+	}
+}
+
+// unavailable reports whether err says that the database is down, starting, full or out of reach.
+func unavailable(err error) bool {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		// pgbouncer has one code for all errors, so only the text tells a mistake in the URL from an outage.
+		for _, mistake := range [...]string{"authentication failed", "unsupported startup parameter", "no such user", "no such database"} {
+			if strings.Contains(e.Message, mistake) {
+				return false
+			}
+		}
+		return fromPooler(e.Code) || strings.HasPrefix(e.Code, "57P") || e.Code == "53300"
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return true
+	}
+	return pgconn.Timeout(err) || errors.As(err, new(*net.DNSError)) ||
+		errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+}

@@ -1,0 +1,30 @@
+package takeover
+
+import (
+	"testing"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+// Like kine, the takeover waits while a pooler refuses it.
+func TestWaitsForPooler(t *testing.T) {
+	db := pg.Run(t, pg.Options{})
+	for _, code := range []string{"XX000", "08P01", "53300"} {
+		pooler, log, done := pg.RunRefuser(t, db, code, "not now"), new(kt.Log), make(chan error, 1)
+		ctx := kt.Context(t)
+		go func() {
+			_, err := Run(ctx, Options{Postgres: postgres.Options{URL: pooler.URL("postgres")}, Logger: log.Logger()})
+			done <- err
+		}()
+		kt.Await(t, func() error {
+			if len(done) > 0 {
+				t.Fatalf("%s: the takeover did not wait: %v", code, <-done)
+			}
+			return log.Has("waiting for the database")
+		})
+		pooler.Admit()
+		kt.OK(t, <-done)
+	}
+}
