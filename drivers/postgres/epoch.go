@@ -35,6 +35,16 @@ func (e *epochs) observe(timeline string) {
 	}
 }
 
+// forget records that the database reports no timeline. If it did before, it has restarted or failed over, and a new epoch starts.
+func (e *epochs) forget() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.now != "" {
+		e.now = ""
+		e.n++
+	}
+}
+
 // timeline returns the timeline of the given epoch, or "" if the database reports no timelines. It returns drivers.ErrEpoch if that
 // epoch is not the current one.
 func (e *epochs) timeline(epoch uint64) (string, error) {
@@ -65,7 +75,10 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 	row, err := queryRow(ctx, c, stateSQL)
 	switch {
 	case timelineUnavailable(err):
-		return pgconn.ValidateConnectTargetSessionAttrsReadWrite(ctx, c)
+		if err = pgconn.ValidateConnectTargetSessionAttrsReadWrite(ctx, c); err == nil {
+			l.epochs.forget()
+		}
+		return err
 	case err != nil:
 		return err
 	case row[0] == "on" && row[1] != "":
@@ -79,10 +92,10 @@ func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
 }
 
 // timelineUnavailable reports whether the database refused the timeline query. This happens, for example, with Postgres-compatible
-// databases that have no timeline.
+// databases that have no timeline. Aurora answers with codeWrongState, unless its wal_level is logical.
 func timelineUnavailable(err error) bool {
 	switch code(err) {
-	case codeUndefinedFunction, codeNotSupported, codeInsufficientPrivilege:
+	case codeUndefinedFunction, codeNotSupported, codeInsufficientPrivilege, codeWrongState:
 		return true
 	}
 	return false
@@ -99,6 +112,14 @@ func (l *Log) readTimeline(ctx context.Context, f *snapshotTx) error {
 		if err == nil {
 			l.epochs.observe(row[1])
 		}
+		l.doubtTimeline(err)
 		return err
 	})
+}
+
+// doubtTimeline replaces all connections if err may mean that the database no longer reports a timeline. Log.validate then finds out.
+func (l *Log) doubtTimeline(err error) {
+	if timelineUnavailable(err) {
+		l.pool.Reset()
+	}
 }

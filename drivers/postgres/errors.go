@@ -30,6 +30,7 @@ const (
 	codeLockNotAvailable    = "55P03"
 	codeUndefinedFunction   = "42883"
 	codeNotSupported        = "0A000"
+	codeWrongState          = "55000"
 	codeInternal            = "XX000"
 	codeSystem              = "58000"
 	codeDataCorrupted       = "XX001"

@@ -94,7 +94,7 @@ func (l *Log) prepare(ctx context.Context) error {
 const minServerVersion = 130000
 
 func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
-	row, err := queryRow(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), pg_is_in_recovery()::text, current_database()")
+	row, err := queryRow(ctx, c, "SELECT current_setting('server_version_num'), current_setting('server_version'), current_setting('fsync'), current_setting('full_page_writes'), pg_is_in_recovery()::text, current_database(), current_setting('neon.timeline_id', true)")
 	if err != nil {
 		return err
 	}
@@ -104,7 +104,8 @@ func (l *Log) examineServer(ctx context.Context, c *pgconn.PgConn) error {
 	if row[4] == "true" && !l.opts.ReadOnly {
 		return fmt.Errorf("%w: the database server is a standby: name the primary, or several hosts with target_session_attrs=read-write", drivers.ErrReadOnly)
 	}
-	if row[2] != "on" || row[3] != "on" {
+	// Neon runs with fsync off, because its storage service makes the commits durable.
+	if neon := row[6] != ""; !neon && (row[2] != "on" || row[3] != "on") {
 		l.logger.Warn("the database can lose acknowledged writes when power fails: set fsync and full_page_writes to on", "fsync", row[2], "full_page_writes", row[3])
 	}
 	l.logger.Info("opened the database", "server_version", row[1], "database", row[5], "schema", l.opts.Name)

@@ -114,6 +114,7 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 	})
 	switch {
 	case err != nil && aborted(err):
+		l.doubtTimeline(err)
 		return err
 	case err != nil:
 		return l.markUncertain(err)
