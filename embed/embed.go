@@ -27,6 +27,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/instance"
 	"github.com/keelson-io/keelson/server"
 )
@@ -108,7 +109,7 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 	if err := c.takeOver(ctx, &o); err != nil {
 		return nil, err
 	}
-	if s.instance, err = instance.Start(ctx, o, server.Host{Logger: c.Logger}); err != nil {
+	if s.instance, err = instance.Start(ctx, o, server.Host{Logger: c.Logger, Postgres: postgres.Options{SearchPath: postgres.CheckRole}}); err != nil {
 		return nil, err
 	}
 	s.instance.AtStop(cleanUp)

@@ -84,6 +84,9 @@ func (d *Draft) begin(ctx context.Context) (err error) {
 	if err == nil {
 		err = d.checkVacant(ctx)
 	}
+	if err == nil {
+		err = d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return d.target.checkSearchPath(ctx, c, 0) })
+	}
 	if err != nil {
 		return err
 	}

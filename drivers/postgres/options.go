@@ -29,6 +29,9 @@ type Options struct {
 	// Name is the log's schema, which is created if needed. Each log has its own schema. Default: keelson.
 	Name string
 
+	// SearchPath says where to look for a search path, which its user may expect to select the log. Default: CheckURL.
+	SearchPath SearchPathCheck
+
 	// ReadOnly opens the log for inspection: nothing is created or migrated, and writes return ErrReadOnly. All reads see the
 	// log as it was when it was opened.
 	ReadOnly bool
@@ -63,7 +66,7 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	o.Name = cmp.Or(o.Name, "keelson")
+	o.Name = cmp.Or(o.Name, defaultName)
 	o.Connections = cmp.Or(o.Connections, 8)
 	o.IdleConnections = cmp.Or(o.IdleConnections, o.Connections)
 	o.IdleTime = cmp.Or(o.IdleTime, 5*time.Minute)

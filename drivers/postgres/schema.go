@@ -74,6 +74,9 @@ func (l *Log) prepare(ctx context.Context) error {
 			return err
 		}
 		version, err := l.version(ctx, c)
+		if err == nil {
+			err = l.checkSearchPath(ctx, c, version)
+		}
 		switch {
 		case err != nil:
 			return err

@@ -79,6 +79,7 @@ type schema struct{ opts postgres.Options }
 func newSchema(o Options, kineSchema string) schema {
 	s := schema{o.Postgres}
 	s.opts.Name, s.opts.Logger = "keelson", slog.New(slog.DiscardHandler) // the server logs the same messages later
+	s.opts.SearchPath = postgres.CheckNothing
 	if kineSchema != "public" {
 		s.opts.Name += "_" + kineSchema
 	}
