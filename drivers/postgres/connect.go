@@ -6,18 +6,14 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/pgclient"
 	"github.com/keelson-io/keelson/internal/reminder"
 )
-
-// tcpUserTimeout is how long sent data may stay unacknowledged before the connection counts as dead.
-const tcpUserTimeout = 10 * time.Second
 
 // connecting is a context key that marks the driver's own dials. noCancels refuses every dial without this key.
 //
@@ -42,29 +38,14 @@ func noCancels(dial pgconn.DialFunc) pgconn.DialFunc {
 	}
 }
 
-// dial connects with keepalives and a TCP timeout, to detect a database that disappears silently.
-func dial(ctx context.Context, network, address string) (net.Conn, error) {
-	d := net.Dialer{
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 3},
-		Control: func(network, _ string, c syscall.RawConn) error {
-			if network == "unix" {
-				return nil
-			}
-			var serr error
-			err := c.Control(func(fd uintptr) {
-				serr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(tcpUserTimeout.Milliseconds()))
-			})
-			return errors.Join(err, serr)
-		},
-	}
-	return d.DialContext(ctx, network, address)
-}
-
 // connect creates the pool, without opening a connection yet.
 func (l *Log) connect() error {
 	config, params, err := l.opts.parse()
 	if err != nil {
 		return err
+	}
+	if names := pgclient.Ignored(params); len(names) > 0 {
+		l.logger.Warn("some parameters of the database's URL or environment have no effect", "parameters", names)
 	}
 	l.configure(config)
 	if err := l.keepPassword(config); err != nil {

@@ -166,7 +166,7 @@ type faults struct{ next atomic.Pointer[fault] }
 func (f *faults) arm(next fault) { f.next.Store(&next) }
 
 func (f *faults) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	c, err := dial(ctx, network, address)
+	c, err := new(net.Dialer).DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}

@@ -106,6 +106,9 @@ func (o Options) readsAtOnce() int { return max(o.Connections-5, 1) }
 // parse reads the URL, as pgclient.Parse does. Errors do not show its password.
 func (o Options) parse() (*pgconn.Config, map[string]string, error) {
 	cc, params, err := pgclient.Parse(o.URL)
+	if errors.As(err, new(*pgclient.ParamError)) {
+		return nil, nil, err
+	}
 	if reason := errors.Unwrap(err); reason != nil && strings.Contains(err.Error(), "failed to configure TLS (") {
 		// The reason is safe to show: it contains only TLS parameters, never a password.
 		if strings.Contains(reason.Error(), "unable to add CA") {
@@ -123,7 +126,6 @@ func (o Options) parse() (*pgconn.Config, map[string]string, error) {
 	if cc.RuntimeParams["application_name"] == "" {
 		cc.RuntimeParams["application_name"] = "keelson"
 	}
-	cc.DialFunc = dial
 	return cc, params, nil
 }
 

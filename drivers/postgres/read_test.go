@@ -58,7 +58,7 @@ UPDATE {schema}.head SET scrubbed = 60000000`))
 	}
 	var bytes atomic.Int64
 	o.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-		c, err := dial(ctx, network, address)
+		c, err := new(net.Dialer).DialContext(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}

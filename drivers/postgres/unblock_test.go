@@ -27,7 +27,7 @@ type stopping struct {
 
 func (s *stopping) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	s.standStill()
-	c, err := dial(ctx, network, address)
+	c, err := new(net.Dialer).DialContext(ctx, network, address)
 	if err == nil {
 		err = c.(*net.TCPConn).SetReadBuffer(large) // keep the kernel from buffering much of the unread response
 	}

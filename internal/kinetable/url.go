@@ -31,6 +31,9 @@ func PostgresURL(source string) (string, error) {
 	}
 	source = u.String()
 	if _, _, err := pgclient.Parse(source); err != nil {
+		if errors.As(err, new(*pgclient.ParamError)) {
+			return "", fmt.Errorf("kine: %w", err)
+		}
 		if file, ok := errors.AsType[*fs.PathError](err); ok {
 			return "", fmt.Errorf("kine: a file that the URL of the database names: %w", file)
 		}

@@ -9,21 +9,21 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Parse parses a URL, or libpq's key=value pairs. It returns pgx's own parameters, such as pool_max_conns, in a separate map,
-// because Postgres would refuse those parameters. The returned error may contain the password.
+// Parse parses a URL, or libpq's key=value pairs. It returns the client's own parameters, such as pool_max_conns and keepalives, in a
+// separate map, because Postgres would refuse those parameters. The returned error may contain the password, unless it is a ParamError.
 func Parse(source string) (_ *pgconn.Config, client map[string]string, err error) {
+	if source, err = addressesAsHosts(source); err != nil {
+		return nil, nil, err
+	}
 	config, err := pgconn.ParseConfig(source)
 	if err != nil {
 		return nil, nil, err
 	}
-	client = map[string]string{}
-	for name, value := range config.RuntimeParams {
-		if strings.HasPrefix(name, "pool_") || strings.HasSuffix(name, "_cache_capacity") || name == "default_query_exec_mode" {
-			client[name] = value
-			delete(config.RuntimeParams, name)
-		}
+	p := takeParams(config)
+	if err := p.apply(config); err != nil {
+		return nil, nil, err
 	}
-	return config, client, nil
+	return config, p, nil
 }
 
 // Quote quotes name as an SQL identifier.
