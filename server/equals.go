@@ -26,7 +26,9 @@ import (
 type equals struct {
 	node   *Node
 	roster *roster.Roster
-	link   *link // nil for a store in memory
+	// The next two fields are nil for a store in memory.
+	link      *link
+	reclaimer *reclaimer
 }
 
 // equalTerm is the fixed Raft term that servers on a shared log report.
@@ -38,17 +40,20 @@ func newEquals(n *Node, log roster.Log) *equals {
 		Log: log, Logger: n.logger, BecameKeeper: n.compacted,
 		Position: func() int64 { return n.store.Index().End.Position },
 	}
-	if db, ok := log.(*postgres.Log); ok {
+	db, ok := log.(*postgres.Log)
+	if e.roster = roster.New(o); ok {
 		e.link = &link{logger: n.logger, probe: e.probe, frozen: db.Locked, gone: make(chan struct{})}
+		e.reclaimer = &reclaimer{node: n, log: db, roster: e.roster}
 	}
-	e.roster = roster.New(o)
 	return e
 }
 
 func (e *equals) wireLessor(o *lessor.Options) { o.Keeper = e.roster.Keeper }
 
 func (e *equals) wireStore(o *sqllog.Options) {
-	o.Peers = e.roster
+	if o.Peers = e.roster; e.reclaimer != nil {
+		o.Peers = e.reclaimer
+	}
 	o.Diverged = func(err error) {
 		e.node.hub.Break(err)
 		e.roster.Quit() // leave the list of servers, because this server's index no longer matches the shared log
@@ -70,7 +75,7 @@ func (e *equals) wireAPI(api *etcdv3.Options) {
 		return 0
 	}
 	if e.link != nil {
-		api.LeaderLost = e.link.lost
+		api.LeaderLost, api.Compactor, api.Backend = e.link.lost, e.reclaimer, e.reclaimer
 	}
 }
 

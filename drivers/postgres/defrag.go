@@ -11,44 +11,59 @@ import (
 // unfilled pages. The query reads the table once, but not the values in TOAST storage.
 const usedSQL = `SELECT pg_table_size('{schema}.log'::regclass), (1.1 * (coalesce(sum(octet_length(meta) + octet_length(value)), 0) + 72 * count(*)))::bigint FROM {schema}.log`
 
-// Defragment runs VACUUM FULL only if the table's free space reaches both of these limits.
+// Defragment rewrites the table only if its free space reaches both of these limits.
 const (
 	minFreePercent = 25
 	minFreeBytes   = 16 << 20
 )
 
 // Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without blocking. If the
-// table still has much free space (see minFreePercent and minFreeBytes), Defragment then runs VACUUM FULL. That blocks reads and appends
-// for about one second per 100 MB of live data. VACUUM FULL is skipped if a pooler may share the sessions.
+// table still has much free space (see minFreePercent and minFreeBytes), Defragment then calls Rewrite.
 func (l *Log) Defragment(ctx context.Context) error {
-	vacuum := l.q("VACUUM (ANALYZE) {schema}.log")
+	var size, used int64
 	// Use the caller's ctx. The context that l.read passes expires after Options.Answer, which is too short for vacuuming.
 	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
-		if !l.privateSessions.Load() {
-			// A pooler may share this session, so run only a plain VACUUM, with the role's timeouts. VACUUM FULL needs a lock timeout,
-			// and there is no safe way to set one here. SET would affect the pooler's other clients. SET LOCAL needs a transaction, and
-			// VACUUM cannot run in a transaction.
-			return run(ctx, c, vacuum)
-		}
-		defer c.Close(context.WithoutCancel(ctx))
-		if err := run(ctx, c, tuneSessionSQL); err != nil {
+		// If a pooler may share this session, VACUUM runs with the role's timeouts. SET would affect the pooler's other clients.
+		// SET LOCAL needs a transaction, and VACUUM cannot run in a transaction.
+		if err := run(ctx, c, l.q("VACUUM (ANALYZE) {schema}.log")); err != nil {
 			return err
 		}
-		if err := run(ctx, c, vacuum); err != nil {
-			return err
-		}
-		var size, used int64
-		err := query(ctx, c, statement{sql: l.q(usedSQL)}, func(row [][]byte) error {
+		return query(ctx, c, statement{sql: l.q(usedSQL)}, func(row [][]byte) error {
 			cols := columns{row: row}
 			size, used = cols.int8(), cols.int8()
 			return cols.err("size")
 		})
-		free := size - used
-		if err != nil || free < minFreeBytes || free < size*minFreePercent/100 {
+	})
+	if err != nil {
+		return fmt.Errorf("defragment: %w", classify(err))
+	}
+	if free := size - used; free < minFreeBytes || free < size*minFreePercent/100 {
+		return nil
+	}
+	return l.Rewrite(ctx)
+}
+
+// rewriteWait is how long Rewrite may wait for its lock. All reads and appends are blocked during that wait.
+const rewriteWait = "2s"
+
+// rewriteSQL copies the live rows into new files. CLUSTER does the same as VACUUM FULL, but can run in a transaction. So it gets the
+// driver's settings behind a pooler too. Without enable_sort it follows the index, and needs no temporary files.
+var rewriteSQL = beginSQL + "; " + tuneSQL + "; SET LOCAL lock_timeout = '" + rewriteWait + "'; SET LOCAL enable_sort = off; " +
+	"CLUSTER {schema}.log USING log_pkey; ANALYZE {schema}.log; COMMIT"
+
+// Rewrite releases all free space of the log's table. It blocks reads and appends for about one second per 100 MB of live data. It
+// fails if another session, such as pg_dump, keeps reading the table.
+func (l *Log) Rewrite(ctx context.Context) error {
+	l.logger.Info("rewriting the log's table; reads and writes wait until this is done")
+	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
+		switch err := run(ctx, c, l.q(rewriteSQL)); code(err) {
+		case codeLockNotAvailable:
+			return fmt.Errorf("the log's table was not rewritten, because another session has been reading it for more than %s; try again later: %w", rewriteWait, errRefused)
+		case codeInsufficientPrivilege:
+			return fmt.Errorf("the log's table was not rewritten, because the role does not own it; run VACUUM FULL %s.log as the owner: %w", l.quoted, errRefused)
+		default:
 			return err
 		}
-		l.logger.Info("rewriting the log's table; reads and writes wait until this is done", "size", size, "free", free)
-		return l.shrink(ctx, c)
 	})
 	if err != nil {
 		return fmt.Errorf("defragment: %w", classify(err))
@@ -73,19 +88,4 @@ func (l *Log) Locked(ctx context.Context) (locked bool) {
 		return err
 	})
 	return locked
-}
-
-// shrinkWait is how long VACUUM FULL may wait for its lock. All reads and appends are blocked during that wait.
-const shrinkWait = "2s"
-
-// shrink runs VACUUM FULL. It fails if another session, such as pg_dump, keeps reading the table. The caller must not reuse c.
-func (l *Log) shrink(ctx context.Context, c *pgconn.PgConn) error {
-	err := run(ctx, c, "SET lock_timeout = '"+shrinkWait+"'")
-	if err == nil {
-		err = run(ctx, c, l.q("VACUUM (FULL, ANALYZE) {schema}.log"))
-	}
-	if code(err) == codeLockNotAvailable {
-		return fmt.Errorf("the log's table was not rewritten, because another session has been reading it for more than %s; try again later: %w", shrinkWait, errRefused)
-	}
-	return err
 }
