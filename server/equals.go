@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -26,6 +27,7 @@ import (
 type equals struct {
 	node   *Node
 	roster *roster.Roster
+	seat   []byte // set by identify; see equals_identity.go
 	// The next two fields are nil for a store in memory.
 	link      *link
 	reclaimer *reclaimer
@@ -41,6 +43,9 @@ func newEquals(n *Node, log roster.Log) *equals {
 		Position: func() int64 { return n.store.Index().End.Position },
 	}
 	db, ok := log.(*postgres.Log)
+	if ok {
+		o.Log, o.Rename = claimant{db, e}, e.rename
+	}
 	if e.roster = roster.New(o); ok {
 		e.link = &link{logger: n.logger, probe: e.probe, frozen: db.Locked, gone: make(chan struct{})}
 		e.reclaimer = &reclaimer{node: n, log: db, roster: e.roster}
@@ -92,6 +97,7 @@ func (e *equals) start(context.Context) error { return nil }
 
 // identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
 // The member ID is a hash of the cluster ID, host name, member name and client URLs. So the ID stays the same across restarts.
+// If a running server has that ID, the roster asks for another one.
 func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	o := &e.node.opts
 	self := &pb.Member{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: o.AdvertiseClientURLs.Strings()}
@@ -113,11 +119,14 @@ func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	info = append(info, abilities()...)
+	e.seat = e.node.seat()
+	info = slices.Concat(info, abilities(), e.seat)
 	if err := e.node.completeAuth(ctx); err != nil {
 		return nil, err
 	}
-	return &mvcc.Member{ClusterID: cluster, Member: self}, e.roster.Join(ctx, self.ID, info)
+	err = e.roster.Join(ctx, self.ID, info)
+	self.ID = e.roster.Self().ID
+	return &mvcc.Member{ClusterID: cluster, Member: self}, err
 }
 
 // updateMember changes the peer URLs that MemberList shows for this server. No server connects to these URLs.

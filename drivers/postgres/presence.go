@@ -17,6 +17,11 @@ VALUES ($1, $2, $3, $4, clock_timestamp(), clock_timestamp())
 ON CONFLICT (id) DO UPDATE SET instance = excluded.instance, info = excluded.info, position = excluded.position,
 	since = CASE WHEN s.instance = excluded.instance THEN s.since ELSE excluded.since END, seen = excluded.seen`
 
+	// unlessTakenSQL is added to announceSQL. A row is then replaced only by its own process, after $5 ms without an announcement, or if
+	// its info contains $6.
+	unlessTakenSQL = `
+WHERE s.instance = excluded.instance OR s.seen <= clock_timestamp() - $5 * interval '1 millisecond' OR position($6 IN s.info) > 0`
+
 	// leaveSQL removes the row of a server that is stopping, and the rows of servers not seen for a day. It scans the table, which is
 	// small.
 	leaveSQL = `DELETE FROM {schema}.servers WHERE id = $1 AND instance = $2 OR seen < clock_timestamp() - interval '1 day'`
@@ -30,6 +35,13 @@ WHERE seen > clock_timestamp() - $1 * interval '1 millisecond' ORDER BY since, i
 
 // Announce implements drivers.Shared, in one round trip.
 func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
+	return l.Claim(ctx, self, nil)
+}
+
+// Claim is like Announce, but does not replace another live process with the same ID. The result then lists that process instead of
+// self. The exception is a process whose Info contains the given mark: the caller knows that this process has ended. An empty mark
+// matches every process.
+func (l *Log) Claim(ctx context.Context, self drivers.Server, mark []byte) ([]drivers.Server, error) {
 	if err := l.begin(ctx); err != nil {
 		return nil, fmt.Errorf("announce: %w", err)
 	}
@@ -37,7 +49,10 @@ func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Serv
 	if l.opts.ReadOnly {
 		return nil, fmt.Errorf("announce: %w: the log was opened for inspection", drivers.ErrReadOnly)
 	}
-	change := statement{l.q(announceSQL), []param{int8Param(int64(self.ID)), uuidParam(self.Instance), byteaParam(self.Info), int8Param(self.Position)}}
+	change := statement{l.q(announceSQL + unlessTakenSQL), []param{
+		int8Param(int64(self.ID)), uuidParam(self.Instance), byteaParam(self.Info), int8Param(self.Position),
+		int8Param(drivers.PresenceTTL.Milliseconds()), byteaParam(mark),
+	}}
 	if self.Leaving {
 		change = statement{l.q(leaveSQL), []param{int8Param(int64(self.ID)), uuidParam(self.Instance)}}
 	}

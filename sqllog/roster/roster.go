@@ -31,7 +31,7 @@ type Log interface {
 	Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error)
 }
 
-// Options configures a Roster. All fields are required.
+// Options configures a Roster. All fields but Rename are required.
 type Options struct {
 	Log    Log
 	Logger *slog.Logger
@@ -39,6 +39,9 @@ type Options struct {
 	Position func() int64
 	// BecameKeeper is called when this server becomes the keeper, the server that does the shared work. It must not block.
 	BecameKeeper func()
+	// Rename returns a new ID and description for this server. It is called if Log refuses an announcement because the ID is taken. Log
+	// shows that by listing another process under the ID.
+	Rename func(self drivers.Server) (id uint64, info []byte, err error)
 }
 
 // Roster is the list of the servers that are alive.
@@ -138,7 +141,7 @@ func (r *Roster) announce(ctx context.Context) error {
 	self := r.self
 	self.Position = r.opts.Position()
 	r.mu.Unlock()
-	servers, err := r.opts.Log.Announce(ctx, self)
+	servers, err := r.claim(ctx, self)
 	if err != nil {
 		return err
 	}
@@ -165,6 +168,23 @@ func (r *Roster) announce(ctx context.Context) error {
 	close(r.updated)
 	r.updated = make(chan struct{})
 	return nil
+}
+
+// claim announces self. While its ID is taken, claim changes this server's ID and tries again.
+func (r *Roster) claim(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
+	for {
+		servers, err := r.opts.Log.Announce(ctx, self)
+		taken := slices.ContainsFunc(servers, func(s drivers.Server) bool { return s.ID == self.ID && s.Instance != self.Instance })
+		if err != nil || !taken || r.opts.Rename == nil {
+			return servers, err
+		}
+		if self.ID, self.Info, err = r.opts.Rename(self); err != nil {
+			return nil, err
+		}
+		r.mu.Lock()
+		r.self.ID, r.self.Info = self.ID, self.Info
+		r.mu.Unlock()
+	}
 }
 
 // Servers returns the live servers. The first is the keeper, the server that has run longest. The caller must not modify the slice.
