@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 // open opens and runs a log until the test ends.
@@ -225,7 +226,7 @@ func TestRefused(t *testing.T) {
 		"no URL":                      {Options{}, nil, "missing"},
 		"a bad URL":                   {Options{URL: "postgres://u:xyzzy@h:port/x"}, nil, "cannot parse"},
 		"no password file":            {Options{URL: reader, PasswordFile: "/nonexistent"}, nil, "password"},
-		"nobody listens":              {Options{URL: "postgres://u:xyzzy@127.0.0.1:1/x"}, nil, "refused"},
+		"nobody listens":              {Options{URL: "postgres://u:xyzzy@" + ports.Address(t) + "/x"}, nil, "refused"},
 		"nothing to inspect":          {Options{URL: s.URL("postgres"), Name: "absent", ReadOnly: true}, drivers.ErrForeign, "none"},
 	} {
 		c.opts.Patience = 100 * time.Millisecond
