@@ -30,8 +30,7 @@ type Comparison struct {
 	Renewed bool `json:"renewed"`
 
 	// Equal counts the keys that arrived with the same value. Changed counts the keys that arrived but can no longer be compared,
-	// because the copied value was overwritten and compacted. If Renewed is true, Changed counts the keys that arrived but whose
-	// retained values all differ from the source's value.
+	// because the copied value was overwritten and compacted.
 	Equal   int64 `json:"equal"`
 	Changed int64 `json:"changed"`
 	// Restored counts the keys that were created in the store after the migration, with the same value as in the source.
@@ -41,6 +40,7 @@ type Comparison struct {
 	Different []string `json:"different"`
 	// Unknown lists the keys for which the store's history is too short to tell whether they arrived. Such a key is absent from the store,
 	// or was created later with another value. So either it never arrived, or it was deleted after the migration.
+	// If Renewed is true and no key is equal, nothing shows that a migration took place. Overwritten keys are then unknown too.
 	Unknown []string `json:"unknown"`
 	// Hidden lists the keys that are missing both from the store and from a damaged SQL index of the source. They are listed here
 	// instead of in Unknown, because the likely cause is known: older Keelson versions did not copy such keys.
@@ -88,7 +88,7 @@ func (c *Comparison) verdict() error {
 		return fmt.Errorf("%w in %d keys", ErrDiffers, n)
 	}
 	if n := len(c.Unknown) + len(c.Hidden); n > 0 {
-		return fmt.Errorf("%w: %d keys of the source are missing in the store", ErrInconclusive, n)
+		return fmt.Errorf("%w: the store does not show whether %d keys of the source arrived", ErrInconclusive, n)
 	}
 	return nil
 }
@@ -96,8 +96,10 @@ func (c *Comparison) verdict() error {
 // sourceKey is a key of the source, with the result of its lookup in the store.
 type sourceKey struct {
 	revision int64
+	create   int64
 	value    [16]byte // the first half of the value's sha256
-	found    finding
+	found    finding  // the result if the migration kept the revisions
+	byValue  finding  // the result if the migration assigned new revisions
 }
 
 type finding int
@@ -107,6 +109,7 @@ const (
 	equal             // in the store with the same value and revision
 	shifted           // in the store with the same value, at another revision
 	different         // in the store with another value
+	outdated          // in the store with another value, with the source's create revision, and not newer than in the source
 	changed           // copied to the store, but the copied version is compacted
 	recreated         // created later with the same value
 )
@@ -123,7 +126,7 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 		if row.Tombstone {
 			delete(s.keys, string(kv.Key))
 		} else {
-			s.keys[string(kv.Key)] = &sourceKey{revision: row.Main, value: shortHash(kv.Value)}
+			s.keys[string(kv.Key)] = &sourceKey{revision: row.Main, create: kv.CreateRevision, value: shortHash(kv.Value)}
 		}
 	})
 	if err != nil {
@@ -133,17 +136,8 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 	if err := s.read(ctx, to); err != nil {
 		return s.Comparison, err
 	}
-	counts := map[finding]int{}
-	for _, c := range s.keys {
-		counts[c.found]++
-	}
-	// Detect whether the migration gave the keys new revisions. The main sign is that many keys have the same value as in the source, but
-	// a different revision. In that case read the store again, and compare only values.
-	s.Renewed = s.Current < s.Revision || counts[shifted] > 0 && counts[equal] <= counts[shifted] || counts[equal] == 0 && counts[different]+counts[recreated] > 0
-	if s.Renewed {
-		if err := s.read(ctx, to); err != nil {
-			return s.Comparison, err
-		}
+	if s.Renewed = s.renewed(); s.Renewed {
+		s.useValues()
 	}
 	s.conclude(hidden)
 	return s.Comparison, nil
@@ -158,17 +152,13 @@ type comparer struct {
 // read looks up each key of the source in the store's history.
 func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	s.others = map[string]struct{}{}
-	for _, c := range s.keys {
-		c.found = absent
-	}
 	return changes(ctx, to, func(row *etcdfile.Row, kv *mvccpb.KeyValue) {
 		c := s.keys[string(kv.Key)]
 		switch {
-		case s.Renewed && c != nil:
-			c.matchValue(row, kv)
-		case s.Renewed:
 		case c != nil:
-			c.matchAt(s.Revision, row, kv)
+			same := c.value == shortHash(kv.Value)
+			c.matchAt(s.Revision, row, kv, same)
+			c.matchValue(row, kv, same)
 		case row.Tombstone && row.Main <= s.Revision:
 			delete(s.others, string(kv.Key))
 		case !row.Tombstone && kv.CreateRevision <= s.Revision:
@@ -177,15 +167,53 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	})
 }
 
+// renewed reports whether the migration gave the keys new revisions. The main sign is that many keys have the same value as in the source,
+// but a different revision.
+func (s *comparer) renewed() bool {
+	counts := map[finding]int{}
+	for _, c := range s.keys {
+		if c.found == outdated && c.byValue == equal {
+			c.found = different // the store had the value, so the matching create revision may be chance
+		}
+		counts[c.found]++
+	}
+	switch {
+	case counts[shifted] > 0 && counts[equal] <= counts[shifted]:
+		return true
+	case counts[outdated] > 0:
+		return false // the store has the source's revisions, but not its last values: it may come from an earlier state of the source
+	}
+	return s.Current < s.Revision || counts[equal] == 0 && counts[different]+counts[recreated] > 0
+}
+
+// useValues replaces the findings by those that ignore revisions.
+func (s *comparer) useValues() {
+	clear(s.others)
+	arrived := false
+	for _, c := range s.keys {
+		arrived = arrived || c.byValue == equal
+	}
+	for _, c := range s.keys {
+		switch c.found = c.byValue; {
+		case c.found == absent || c.found == equal:
+		case s.Compact <= 0:
+			c.found = different // the store has every value that it ever had
+		case c.found == different || !arrived:
+			c.found = absent // the value may have arrived before the compact revision, but nothing shows that
+		}
+	}
+}
+
 // matchAt is called for each of the key's rows in the store, and updates c.found. It is used if the migration kept the revisions.
 // The row that counts is the newest one at or before the source's last revision. If compaction has removed that row,
 // the create revision of a later row still shows whether the key was copied.
-func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) {
-	same := c.value == shortHash(kv.Value)
+func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue, same bool) {
 	switch {
 	case row.Main > last:
 		switch {
 		case c.found != absent || row.Tombstone:
+		case kv.CreateRevision <= last && !same && (kv.CreateRevision < c.create || kv.CreateRevision > c.revision):
+			c.found = different // the key existed, but the source's version was never a version of it
 		case kv.CreateRevision <= last:
 			c.found = changed
 		case same:
@@ -193,6 +221,8 @@ func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) 
 		}
 	case row.Tombstone:
 		c.found = absent
+	case !same && kv.CreateRevision == c.create && row.Main <= c.revision:
+		c.found = outdated
 	case !same:
 		c.found = different
 	case row.Main == c.revision:
@@ -202,15 +232,19 @@ func (c *sourceKey) matchAt(last int64, row *etcdfile.Row, kv *mvccpb.KeyValue) 
 	}
 }
 
-// matchValue is like matchAt, for a migration that assigned new revisions. Any put shows that the key was copied.
-// The key counts as equal if at least one put has the source's value.
-func (c *sourceKey) matchValue(row *etcdfile.Row, kv *mvccpb.KeyValue) {
+// matchValue is like matchAt, for a migration that assigned new revisions. It updates c.byValue.
+// The key counts as equal if at least one put has the source's value. Otherwise the oldest put decides. If that put overwrote a value,
+// the compacted value may have been the source's.
+func (c *sourceKey) matchValue(row *etcdfile.Row, kv *mvccpb.KeyValue, same bool) {
 	switch {
-	case row.Tombstone || c.found == equal:
-	case c.value == shortHash(kv.Value):
-		c.found = equal
+	case row.Tombstone:
+	case same:
+		c.byValue = equal
+	case c.byValue != absent:
+	case kv.CreateRevision < row.Main:
+		c.byValue = changed
 	default:
-		c.found = changed
+		c.byValue = different
 	}
 }
 
@@ -225,7 +259,7 @@ func (s *comparer) conclude(hidden map[int64]bool) {
 			s.Changed++
 		case c.found == recreated:
 			s.Restored++
-		case c.found == shifted || c.found == different:
+		case c.found == shifted || c.found == different || c.found == outdated:
 			s.Different = append(s.Different, key)
 		case hasHistory:
 			s.Missing = append(s.Missing, key)

@@ -305,7 +305,7 @@ func (o *migrateOutput) comparison(c *migrateCommand, found *migrate.Comparison)
 		lines = append(lines, fmt.Sprintf("%d keys are hidden by an index of the source and are missing in the store: a migration by an older Keelson missed them", n))
 	}
 	if n := len(found.Unknown); n > 0 {
-		lines = append(lines, fmt.Sprintf("%d keys are unknown: they are missing in the store, and its history no longer shows whether they were deleted or never arrived", n))
+		lines = append(lines, fmt.Sprintf("%d keys are unknown: the store lacks them or their values, and its history no longer shows whether they arrived", n))
 	}
 	if n := found.Restored; n > 0 {
 		lines = append(lines, fmt.Sprintf("%d keys were created later with the same value", n))
