@@ -31,7 +31,19 @@ var ErrWAL = errors.New("etcdfile: not a complete write-ahead log")
 
 // ReadWAL reads the write-ahead log in dir, and checks every record as etcd does (server/storage/wal). It ignores a last record
 // that a crash has truncated. It returns fs.ErrNotExist if there is no log, and ErrWAL if the log is damaged.
-func ReadWAL(dir string) (WAL, error) {
+func ReadWAL(dir string) (WAL, error) { return readWAL(dir, func(entry) error { return nil }) }
+
+// entry is an entry of the Raft log. It replaces all earlier entries whose index is at least as high.
+type entry struct {
+	kind, index uint64
+	data        []byte // valid only during the call that receives the entry
+}
+
+// normalEntry is the kind of an entry that holds a request, or nothing.
+const normalEntry = 0
+
+// readWAL is ReadWAL, and also calls visit with each entry.
+func readWAL(dir string, visit func(entry) error) (WAL, error) {
 	names, err := os.ReadDir(dir)
 	if err != nil {
 		return WAL{}, err
@@ -46,7 +58,7 @@ func ReadWAL(dir string) (WAL, error) {
 	if len(files) == 0 {
 		return WAL{}, fmt.Errorf("%s: %w", dir, fs.ErrNotExist)
 	}
-	var r walReader
+	r := walReader{visit: visit}
 	for i, name := range files {
 		r.last = i == len(files)-1
 		if err := r.read(dir, name, uint64(i)); err != nil {
@@ -59,6 +71,7 @@ func ReadWAL(dir string) (WAL, error) {
 
 type walReader struct {
 	wal             WAL
+	visit           func(entry) error
 	first           uint64 // the number of the first file
 	last            bool   // the current file is the last one
 	named           bool   // a record with the member ID was read from the current file
@@ -176,11 +189,12 @@ func (r *walReader) record(b []byte) error {
 		}
 		r.named, r.wal.Member, r.wal.Cluster = true, m[1], m[2]
 	case walEntry: // field numbers of raftpb.Entry: 1 type, 2 term, 3 index, 4 data
-		e, _, ok := numbersAndBytes(data, 4)
+		e, request, ok := numbersAndBytes(data, 4)
 		if !ok {
 			return fmt.Errorf("%w: an entry is invalid", ErrWAL)
 		}
 		r.entry = e[3] // the index may decrease: an entry can replace an uncommitted one
+		return r.visit(entry{kind: e[1], index: e[3], data: request})
 	case walSnapshot: // field numbers of walpb.Snapshot: 1 index, 2 term
 		s, _, ok := numbersAndBytes(data, 3)
 		if !ok {

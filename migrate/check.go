@@ -69,6 +69,7 @@ func Check(ctx context.Context, o Options) (c Comparison, err error) {
 		return c, fmt.Errorf("read %v: %w", o.From, err)
 	}
 	defer func() { err = errors.Join(err, from.Close()) }()
+	source.findV2Keys(ctx, from.Meta())
 	store := &migration{Options: o, dir: dir, n: source.n}
 	store.Client, store.WALDir = o.TargetClient, ""
 	to, err := store.openSource(ctx, o.To)

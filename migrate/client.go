@@ -31,6 +31,10 @@ func (c Client) dial(ctx context.Context, endpoints string) (*etcdclient.Conn, e
 	return etcdclient.First(endpoints, func(endpoint string) (*etcdclient.Conn, error) { return c.dialOne(ctx, endpoint) })
 }
 
+func (c Client) tls() (*tls.Config, error) {
+	return etcdclient.TLS{CAFile: c.CACert, CertFile: c.Cert, KeyFile: c.Key, SkipVerify: c.InsecureSkipTLSVerify}.Config()
+}
+
 func (c Client) dialOne(ctx context.Context, endpoint string) (_ *etcdclient.Conn, err error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
@@ -38,7 +42,7 @@ func (c Client) dialOne(ctx context.Context, endpoint string) (_ *etcdclient.Con
 	}
 	var config *tls.Config
 	if scheme == "https" {
-		config, err = etcdclient.TLS{CAFile: c.CACert, CertFile: c.Cert, KeyFile: c.Key, SkipVerify: c.InsecureSkipTLSVerify}.Config()
+		config, err = c.tls()
 		if err != nil {
 			return nil, err
 		}
@@ -83,7 +87,10 @@ func handshake(ctx context.Context, c *etcdclient.Conn, user string) error {
 // download saves a server's snapshot at path. It returns the revision that the cluster had before the download, so that the caller
 // can detect a stale snapshot. If m.LostQuorum is set, download returns 0.
 func (m *migration) download(ctx context.Context, p Place, path string) (acknowledged int64, err error) {
-	conn, err := m.Client.dial(ctx, p.Where)
+	conn, err := etcdclient.First(p.Where, func(endpoint string) (*etcdclient.Conn, error) {
+		m.reached = endpoint
+		return m.Client.dialOne(ctx, endpoint)
+	})
 	if err != nil {
 		return 0, err
 	}

@@ -104,6 +104,8 @@ type migration struct {
 	lost  []string          // data already missing from the source
 	seen  *kineconv.Witness // the independent checksum of a kine source
 
+	reached string // the URL of the running server that sent the snapshot
+
 	// allowDamage makes the migration read a damaged source as far as possible. The two fields below record the damage that was found.
 	allowDamage bool
 	damage      []string
@@ -144,6 +146,7 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
+	m.findV2Keys(ctx, f.Meta())
 	c, err := m.summarize(ctx, "reading the source", f, 0)
 	if err != nil {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)

@@ -190,6 +190,9 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err := checkConvertible(f.Meta(), wal, founders, self); err != nil {
 		return nil, err
 	}
+	if err := a.checkNoV2Keys(f.Meta()); err != nil {
+		return nil, err
+	}
 	a.logger.Warn("the data directory holds etcd's data; converting them", "revision", f.Meta().Revision, "kept-at", a.path(AdoptedFrom))
 	summary, err := writeMember(ctx, f, &a.work, Options{Members: founders, Progress: a.progressLogger("written"), Proved: a.progressLogger("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
 	if err != nil {
@@ -197,6 +200,18 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	}
 	a.logger.Info("the data are written and checked", "revision", summary.Revision, "compact_revision", summary.Compact, "keys", summary.Keys, "hash", summary.Hash)
 	return f, nil
+}
+
+// checkNoV2Keys refuses an etcd that has keys of the version 2 API. They are not in the database, so the conversion would lose them.
+func (a *adoption) checkNoV2Keys(m *etcdfile.Meta) error {
+	if m.Version != "" {
+		return nil // etcd 3.6 has no such keys
+	}
+	keys, err := etcdfile.V2Keys(a.path("member", "snap"), a.path("member", "wal"), time.Now())
+	if err == nil && len(keys) > 0 {
+		err = fmt.Errorf("%s. Keelson does not serve them. To go on without them, run keelson migrate --from dir:%s --to dir:NEW --yes, and start on NEW", etcdfile.DescribeV2Keys(keys), a.opts.DataDir)
+	}
+	return err
 }
 
 // checkConvertible checks that the database has every write that etcd acknowledged, and that etcd's cluster matches the options.
