@@ -19,7 +19,7 @@ import (
 //
 // etcd commits its database every 100 ms, and replays newer entries from the log at a restart. After a clean stop, Meta.Index equals
 // WAL.Last. After a kill, the database may lack acknowledged writes. The log alone does not show whether the cluster committed the
-// log's last entries.
+// log's last entries. Old versions of etcd are an exception to the equality: see File.Covers.
 type WAL struct {
 	Member  uint64 // id of the member that wrote the log
 	Cluster uint64

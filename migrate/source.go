@@ -36,7 +36,7 @@ func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, er
 		if m.IgnoreWAL {
 			return f, nil
 		}
-		if err := checkWAL(cmp.Or(m.WALDir, filepath.Join(p.Where, etcdWAL)), f.Meta().Index); err != nil {
+		if err := checkWAL(cmp.Or(m.WALDir, filepath.Join(p.Where, etcdWAL)), f); err != nil {
 			return nil, errors.Join(err, f.Close())
 		}
 		return f, nil

@@ -187,6 +187,9 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := a.checkComplete(f, wal); err != nil {
+		return nil, err
+	}
 	if err := checkConvertible(f.Meta(), wal, founders, self); err != nil {
 		return nil, err
 	}
@@ -202,6 +205,21 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	return f, nil
 }
 
+// checkComplete returns ErrBehind if the write-ahead log has a change that the database may lack.
+func (a *adoption) checkComplete(f *etcdfile.File, wal etcdfile.WAL) error {
+	m := f.Meta()
+	if wal.Last <= m.Index {
+		return nil
+	}
+	if covered, err := f.Covers(a.path("member", "wal")); covered || err != nil {
+		return err
+	}
+	if m.Term == 0 {
+		return fmt.Errorf("%w; with etcd 3.4, put a key before the stop (entries %d and %d)", ErrBehind, wal.Last, m.Index)
+	}
+	return fmt.Errorf("%w (entries %d and %d)", ErrBehind, wal.Last, m.Index)
+}
+
 // checkNoV2Keys refuses an etcd that has keys of the version 2 API. They are not in the database, so the conversion would lose them.
 func (a *adoption) checkNoV2Keys(m *etcdfile.Meta) error {
 	if m.Version != "" {
@@ -214,11 +232,9 @@ func (a *adoption) checkNoV2Keys(m *etcdfile.Meta) error {
 	return err
 }
 
-// checkConvertible checks that the database has every write that etcd acknowledged, and that etcd's cluster matches the options.
+// checkConvertible checks that the database belongs to the write-ahead log, and that etcd's cluster matches the options.
 func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, self uint64) error {
 	switch {
-	case wal.Last > m.Index:
-		return fmt.Errorf("%w (entries %d and %d)", ErrBehind, wal.Last, m.Index)
 	case wal.Last < m.Index:
 		return fmt.Errorf("the database is at entry %d, but the write-ahead log ends at %d, because they belong to different etcds or the log was cut off: start an etcd on them and save a snapshot, or restore a backup", m.Index, wal.Last)
 	case slices.Contains(m.Removed, wal.Member):
