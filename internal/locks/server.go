@@ -3,7 +3,9 @@ package locks
 import (
 	"context"
 
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
 )
@@ -15,7 +17,16 @@ type lockServer struct {
 }
 
 func (l *lockServer) Lock(ctx context.Context, r *v3lockpb.LockRequest) (*v3lockpb.LockResponse, error) {
-	return call(ctx, l.s, r, l.LockServer.Lock)
+	return call(ctx, l.s, r, l.lock)
+}
+
+func (l *lockServer) lock(ctx context.Context, r *v3lockpb.LockRequest) (*v3lockpb.LockResponse, error) {
+	t, client := l.s.newTicket()
+	resp, err := v3lock.NewLockServer(client).Lock(ctx, r)
+	if err != nil {
+		t.giveUp(ctx)
+	}
+	return resp, err
 }
 
 func (l *lockServer) Unlock(ctx context.Context, r *v3lockpb.UnlockRequest) (*v3lockpb.UnlockResponse, error) {
@@ -29,7 +40,20 @@ type electionServer struct {
 }
 
 func (e *electionServer) Campaign(ctx context.Context, r *v3electionpb.CampaignRequest) (*v3electionpb.CampaignResponse, error) {
-	return call(ctx, e.s, r, e.ElectionServer.Campaign)
+	return call(ctx, e.s, r, e.campaign)
+}
+
+func (e *electionServer) campaign(ctx context.Context, r *v3electionpb.CampaignRequest) (*v3electionpb.CampaignResponse, error) {
+	t, client := e.s.newTicket()
+	resp, err := v3election.NewElectionServer(client).Campaign(ctx, r)
+	if err == nil {
+		err = t.confirm(ctx)
+	}
+	if err != nil {
+		t.giveUp(ctx)
+		return nil, err
+	}
+	return resp, nil
 }
 
 func (e *electionServer) Proclaim(ctx context.Context, r *v3electionpb.ProclaimRequest) (*v3electionpb.ProclaimResponse, error) {

@@ -21,13 +21,35 @@ type Passes struct{ callers sync.Map }
 // Lend creates a pass for the client in ctx, if any, and returns a context that carries the pass. Requests sent with that context have
 // the client's permissions. The caller must call the returned function, which makes the pass invalid.
 func (p *Passes) Lend(ctx context.Context) (_ context.Context, end func()) {
-	c := sqllog.CallerOf(ctx)
+	return p.lend(ctx, sqllog.CallerOf(ctx))
+}
+
+// LendByName is like Lend, but the pass outlasts the client's login. It has the permissions of the user with the client's name.
+// Use it only after the store has accepted that login.
+func (p *Passes) LendByName(ctx context.Context) (_ context.Context, end func()) {
+	return p.lend(ctx, ByName(sqllog.CallerOf(ctx)))
+}
+
+// LendRoot is like Lend, but the pass is for the user root. That user stands in for mvcc.ServerItself, which cannot be forwarded.
+func (p *Passes) LendRoot(ctx context.Context) (_ context.Context, end func()) {
+	return p.lend(ctx, &mvcc.Caller{User: mvcc.RootName})
+}
+
+func (p *Passes) lend(ctx context.Context, c *mvcc.Caller) (_ context.Context, end func()) {
 	if c == nil {
 		return ctx, func() {}
 	}
 	pass := rand.Text()
 	p.callers.Store(pass, c)
-	return metadata.AppendToOutgoingContext(ctx, passKey, pass), func() { p.callers.Delete(pass) }
+	return metadata.NewOutgoingContext(ctx, metadata.Pairs(passKey, pass)), func() { p.callers.Delete(pass) }
+}
+
+// ByName returns the user of a login, or nil if c is nil. The result stays valid when the user's password or the auth revision changes.
+func ByName(c *mvcc.Caller) *mvcc.Caller {
+	if c == nil {
+		return nil
+	}
+	return &mvcc.Caller{User: c.User}
 }
 
 // Caller returns the client that the pass in ctx identifies, or nil if there is no valid pass.
