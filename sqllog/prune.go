@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -62,6 +64,11 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 		}
 		return 0, err
 	}
+	return s.pruneDue(ctx, pause)
+}
+
+// pruneDue runs steps 2 to 5 of Prune until no entry is due.
+func (s *Store) pruneDue(ctx context.Context, pause func(context.Context) error) (int, error) {
 	bound, early := s.scrubBound(ctx)
 	for total := 0; ; {
 		removed, err := s.pruneOnce(ctx, pause, bound)
@@ -71,8 +78,17 @@ func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (i
 		if err == nil && removed > 0 && !s.backlog.complete {
 			continue
 		}
+		// Writes are refused during the alarm, so do not leave the next quarter to the next Prune (rule T5 in retain.go).
+		if err == nil && s.index.Load().Alarmed(int32(pb.AlarmType_NOSPACE)) {
+			if next, pressed := s.scrubBound(ctx); pressed && next > bound {
+				bound, early = next, true
+				continue
+			}
+		}
 		if early && total > 0 {
-			s.opts.Logger.Warn("the database is close to its quota; less history is kept than --history-retention asks for", "removed", total)
+			kept := s.backlog.queue.all()
+			s.opts.Logger.Warn("the database is close to its quota; less history is kept than --history-retention asks for",
+				"removed", total, "kept", kept.Entries, "kept_bytes", kept.Bytes)
 		}
 		return total, err
 	}

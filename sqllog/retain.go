@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -35,9 +33,9 @@ import (
 //	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the most recently superseded entries, and keeps
 //	    only their totals. When the evicted entries are due, Prune reads the log to find them again (survey.go). A server also reads the
 //	    log to fill its queue when it restarts or takes over the scrubbing.
-//	T5  Writes have priority over retention. During a NOSPACE alarm all freed entries are due, so "compact, defragment, disarm"
-//	    frees space. While Options.Pressed returns true, the oldest quarter of the queue is due. Evicted entries
-//	    count as part of the queue.
+//	T5  Writes have priority over retention. While Options.Pressed returns true, the oldest quarter of the queue is due. Evicted
+//	    entries count as part of the queue. During a NOSPACE alarm one Prune scrubs quarter after quarter until Options.Pressed
+//	    returns false, so "compact, defragment, disarm" frees enough space. The alarm alone makes nothing due.
 //	T6  Leases, renewals, compactions and barriers are retained too, although Store.Changes never shows them. Store.Extent uses the
 //	    highest scrubbed position to tell where the complete history starts. Scrubbing these entries early would raise that position,
 //	    and so shorten the reported history. Also, Store.load uses the compactions to drop superseded entries as it reads.
@@ -210,7 +208,7 @@ func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err
 // whether the retention period was cut short because the log is too large (Options.Pressed, rule T5).
 func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
 	ix := s.index.Load()
-	if s.opts.Retain <= 0 || ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
+	if s.opts.Retain <= 0 {
 		return math.MaxInt64, false
 	}
 	s.retention.record(ix.End.Position)

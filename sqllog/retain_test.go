@@ -229,7 +229,7 @@ func TestRetainIsInvisible(t *testing.T) {
 	})
 }
 
-// TestRetainNearQuota: near the quota, Prune scrubs the oldest quarter of the retained entries. During a NOSPACE alarm it scrubs all.
+// TestRetainNearQuota: near the quota, Prune scrubs the oldest quarter of the retained entries. During a NOSPACE alarm it goes on.
 func TestRetainNearQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pressed := false
@@ -264,6 +264,10 @@ func TestRetainNearQuota(t *testing.T) {
 			t.Errorf("%d entries were scrubbed without need", n)
 		}
 		k.must(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE})
+		if k.Due(t.Context()) || k.prune() != 0 {
+			t.Error("the alarm has removed history, although there is room")
+		}
+		pressed = true
 		if !k.Due(t.Context()) {
 			t.Error("nothing is due")
 		}

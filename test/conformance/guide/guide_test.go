@@ -216,6 +216,7 @@ func expectations(members int) []expectation {
 		{heading: "Save and restore a snapshot", after: (*node).restore},
 		{heading: "Free up space", writes: []string{`compacted revision \d+`}, before: (*node).fill},
 		{heading: "Free up space", writes: []string{`Finished defragmenting etcd member\[https://127.0.0.1:\d+\]`, `IS LEADER`}},
+		{heading: "Free up space", writes: []string{`(?m)^ +KEYS +SIZE +OLD +OLD SIZE +PREFIX$`, `(?m) /registry/$`}},
 		{
 			heading: "Free up space", writes: []string{`memberID:\d+ +alarm:NOSPACE`},
 			after: func(n *node, _ string) {
@@ -224,7 +225,6 @@ func expectations(members int) []expectation {
 				}
 			},
 		},
-		{heading: "Free up space", writes: []string{`(?m)^ +KEYS +SIZE +OLD +OLD SIZE +PREFIX$`, `(?m) /registry/$`}},
 	}
 }
 
