@@ -17,7 +17,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/test/pg"
@@ -103,8 +105,8 @@ func TestWatchEndsWhenPermissionIsRevoked(t *testing.T) {
 	nobody := watchAs(t, address, "", "a/")
 	nobody.next()
 	users(t, address, "a", "b")
-	if r := nobody.next(); !r.Canceled || r.CancelReason != rpctypes.ErrGRPCUserEmpty.Error() {
-		t.Errorf("anonymous watch: got %v, want it canceled", r)
+	if r, err := nobody.stream.Recv(); status.Code(err) != codes.Unavailable {
+		t.Errorf("anonymous watch: got %v, %v, want the end of the stream", r, err)
 	}
 	root, watching, other := clientAs(t, "root", address), watchAs(t, address, "a", "a/"), watchAs(t, address, "b", "b/")
 	watching.next()

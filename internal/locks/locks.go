@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election"
@@ -52,6 +53,7 @@ func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), pass
 		MaxCallSendMsgSize: math.MaxInt32,     // the server enforces its own maximum request size
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
+			grpc.WithChainUnaryInterceptor(outlasting(passes)),
 		},
 	})
 	if err != nil {
@@ -62,6 +64,17 @@ func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), pass
 	v3lockpb.RegisterLockServer(g, &lockServer{s: s, LockServer: v3lock.NewLockServer(client)})
 	v3electionpb.RegisterElectionServer(g, &electionServer{s: s, ElectionServer: v3election.NewElectionServer(client)})
 	return s, nil
+}
+
+// outlasting lets a call outlast its client's login, as a watch does. Only the call's first request for keys checks the login.
+func outlasting(passes *token.Passes) grpc.UnaryClientInterceptor {
+	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		err := next(ctx, method, req, reply, cc, opts...)
+		if err == nil && (method == pb.KV_Txn_FullMethodName || method == pb.KV_Range_FullMethodName) {
+			passes.Outlast(ctx)
+		}
+		return err
+	}
 }
 
 // Stop cancels all calls and refuses new ones. It waits up to a second for the calls to delete their keys. It is idempotent.

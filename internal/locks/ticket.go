@@ -95,8 +95,6 @@ func (t *ticket) giveUp(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachedTimeout)
 	defer cancel()
-	asUser, endUser := t.passes.LendByName(ctx)
-	defer endUser()
 	asRoot, endRoot := t.passes.LendRoot(ctx)
 	defer endRoot()
 	request := t.deletionUnlessFirst()
@@ -104,7 +102,7 @@ func (t *ticket) giveUp(ctx context.Context) {
 		request = t.deletion()
 	}
 	for ; ctx.Err() == nil; request = t.deletionUnlessFirst() {
-		_, err := t.KVClient.Txn(asUser, request)
+		_, err := t.KVClient.Txn(ctx, request)
 		if errors.Is(err, rpctypes.ErrGRPCPermissionDenied) || errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
 			_, err = t.KVClient.Txn(asRoot, request)
 		}

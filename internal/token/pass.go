@@ -24,12 +24,6 @@ func (p *Passes) Lend(ctx context.Context) (_ context.Context, end func()) {
 	return p.lend(ctx, sqllog.CallerOf(ctx))
 }
 
-// LendByName is like Lend, but the pass outlasts the client's login. It has the permissions of the user with the client's name.
-// Use it only after the store has accepted that login.
-func (p *Passes) LendByName(ctx context.Context) (_ context.Context, end func()) {
-	return p.lend(ctx, ByName(sqllog.CallerOf(ctx)))
-}
-
 // LendRoot is like Lend, but the pass is for the user root. That user stands in for mvcc.ServerItself, which cannot be forwarded.
 func (p *Passes) LendRoot(ctx context.Context) (_ context.Context, end func()) {
 	return p.lend(ctx, &mvcc.Caller{User: mvcc.RootName})
@@ -42,6 +36,16 @@ func (p *Passes) lend(ctx context.Context, c *mvcc.Caller) (_ context.Context, e
 	pass := rand.Text()
 	p.callers.Store(pass, c)
 	return metadata.NewOutgoingContext(ctx, metadata.Pairs(passKey, pass)), func() { p.callers.Delete(pass) }
+}
+
+// Outlast makes the pass that ctx carries outlast the client's login: see ByName. Call it only after the store has accepted that login.
+func (p *Passes) Outlast(ctx context.Context) {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	for _, pass := range md.Get(passKey) {
+		if c, ok := p.callers.Load(pass); ok {
+			p.callers.CompareAndSwap(pass, c, ByName(c.(*mvcc.Caller)))
+		}
+	}
 }
 
 // ByName returns the user of a login, or nil if c is nil. The result stays valid when the user's password or the auth revision changes.

@@ -69,6 +69,12 @@ func accessTo(method string) access {
 	return denied
 }
 
+// waitsForKeys reports whether a method of the lock or election service watches keys for its client.
+func waitsForKeys(method string) bool {
+	return method == v3lockpb.Lock_Lock_FullMethodName || method == v3electionpb.Election_Campaign_FullMethodName ||
+		method == v3electionpb.Election_Observe_FullMethodName
+}
+
 // forMember reports whether members call this method on each other for their own needs. Such calls are not made on behalf of a user.
 func forMember(method string) bool {
 	return method == pb.Maintenance_HashKV_FullMethodName || method == pb.Cluster_MemberList_FullMethodName ||
@@ -106,8 +112,13 @@ func (s *Server) admit(ctx context.Context, method string) (context.Context, err
 		return ctx, nil
 	}
 	caller, ix, err := s.caller(ctx)
-	if err != nil || !ix.AuthEnabled() {
+	switch {
+	case err != nil:
 		return ctx, err
+	case !ix.AuthEnabled() && waitsForKeys(method):
+		return sqllog.WithCaller(ctx, s.presumedCaller(ctx)), nil
+	case !ix.AuthEnabled():
+		return ctx, nil
 	}
 	switch rule {
 	case anybody:

@@ -52,6 +52,18 @@ func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) 
 	return mvcc.InvalidCaller, ix, nil
 }
 
+// presumedCaller returns the user that a call would have if authentication were on, or nil if that is unknown. A call that lasts
+// needs this user, because authentication may be turned on meanwhile.
+func (s *Server) presumedCaller(ctx context.Context) *mvcc.Caller {
+	if c := s.opts.Passes.Caller(ctx); c != nil {
+		return c
+	}
+	if _, shown := tokenOf(ctx); shown {
+		return nil // the token would decide, and cannot be checked now
+	}
+	return s.byCertificate(ctx)
+}
+
 // tokenOf returns the token that a client sent, either in gRPC's metadata or in the Authorization header of the JSON API.
 func tokenOf(ctx context.Context) (token string, shown bool) {
 	for _, key := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {

@@ -1,6 +1,7 @@
 package etcdv3
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -10,7 +11,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"
 )
@@ -24,7 +28,7 @@ type watchServer struct {
 func (s *watchServer) Watch(stream pb.Watch_WatchServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
-	ws := watchStream{Server: s.Server, grpc: stream, watches: s.opts.Hub.NewStream()}
+	ws := watchStream{Server: s.Server, grpc: stream, watches: s.opts.Hub.NewStream(), end: cancel}
 	defer ws.watches.Close()
 	go func() {
 		select {
@@ -71,6 +75,7 @@ type watchStream struct {
 	*Server
 	grpc    pb.Watch_WatchServer
 	watches *watch.Stream
+	end     context.CancelCauseFunc // ends the stream with an error
 }
 
 func (ws *watchStream) receive(ctx context.Context) error {
@@ -108,7 +113,7 @@ func (ws *watchStream) create(ctx context.Context, r *pb.WatchCreateRequest) err
 		ws.watches.Refuse(rpctypes.ErrCompacted.Error())
 		return nil
 	}
-	caller, _, err := ws.caller(ctx) // the token may have expired since the last watch
+	caller, ix, err := ws.caller(ctx) // the token may have expired since the last watch
 	if err != nil {
 		return err
 	}
@@ -116,7 +121,11 @@ func (ws *watchStream) create(ctx context.Context, r *pb.WatchCreateRequest) err
 		ID: r.WatchId, Range: mvcc.NewRange(r.Key, r.RangeEnd), Start: r.StartRevision,
 		PrevKV: r.PrevKv, Fragment: r.Fragment, Progress: r.ProgressNotify,
 	}
-	req.Guard = &watchGuard{caller: caller, keys: req.Range}
+	guard := &watchGuard{caller: caller, keys: req.Range}
+	if !ix.AuthEnabled() {
+		guard.caller, guard.endStream = ws.presumedCaller(ctx), ws.end
+	}
+	req.Guard = guard
 	for _, f := range r.Filters {
 		req.NoPut = req.NoPut || f == pb.WatchCreateRequest_NOPUT
 		req.NoDelete = req.NoDelete || f == pb.WatchCreateRequest_NODELETE
@@ -130,24 +139,35 @@ type watchGuard struct {
 	caller *mvcc.Caller
 	keys   mvcc.Range
 	open   bool
+	// endStream is set if the watch was created while authentication was off. The client could not log in then, so it may have more
+	// rights than the guard knows of.
+	endStream context.CancelCauseFunc
 }
 
-// Permit implements watch.Guard. Any change of users or roles makes a JWT outdated, even a change that concerns only other users. Such a
-// change must not end an open watch. So only the first call checks whether the caller's JWT is outdated.
+// errLogInAndWatch has the code Unavailable. With that code etcd's clients open a new stream, log in, and resume their watches.
+var errLogInAndWatch = status.Error(codes.Unavailable, "keelson: authentication was turned on: log in, and watch again")
+
+// Permit implements watch.Guard. A new password ends a login, and any change of users or roles makes a JWT outdated. Such a change must
+// not end an open watch. So only the first call checks the login. Later calls check the rights of its user.
 func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	c := g.caller
-	if g.open && c != nil && c.LoginRev > 0 {
-		c = &mvcc.Caller{User: c.User}
+	if g.open {
+		c = token.ByName(c)
 	}
 	g.open = true
-	return grpcError(ix.CheckRead(c, g.keys))
+	err := ix.CheckRead(c, g.keys)
+	if err != nil && g.endStream != nil {
+		g.endStream(errLogInAndWatch)
+	}
+	return grpcError(err)
 }
 
 func (ws *watchStream) send(ctx context.Context) error {
 	observer, observed := ws.opts.Observe.(WatchObserver)
 	for {
 		responses, err := ws.watches.Next(ctx)
-		if err != nil {
+		// Send nothing after errLogInAndWatch. A client does not resume a watch that it has seen canceled.
+		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
 		for len(responses) > 0 {
