@@ -44,6 +44,7 @@ type Node struct {
 	peering   *peering // nil until peeringOnce is called
 	tokens    token.Provider
 	passes    token.Passes
+	clock     storeClock
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
@@ -69,7 +70,8 @@ func (n *Node) prepare(ctx context.Context) error {
 	}
 	n.raftDefaults()
 	var err error
-	if n.tokens, err = token.New(n.opts.AuthToken, time.Duration(n.opts.AuthTokenTTL)*time.Second); err != nil {
+	tokens := token.Options{TTL: time.Duration(n.opts.AuthTokenTTL) * time.Second, Clock: n.storeTime}
+	if n.tokens, err = token.New(n.opts.AuthToken, tokens); err != nil {
 		return fmt.Errorf("--auth-token: %w", err)
 	}
 	if err := n.openBackups(); err != nil {

@@ -58,7 +58,7 @@ func (c *cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	api.LeaderFinder, api.Learner, api.ForMembers, api.Stopping = nil, nil, true, ctx.Done()
 	api.Observe = c.node.counted.Forwarded() // a forwarded request is counted by the member that received it from the client
 	options := append(peer.ServerOptions(), grpc.Creds(peer.Credentials(listen.Credentials())),
-		grpc.ChainUnaryInterceptor(guard.Unary), grpc.ChainStreamInterceptor(guard.Stream))
+		grpc.ChainUnaryInterceptor(guard.Unary, c.node.clock.answer), grpc.ChainStreamInterceptor(guard.Stream))
 	server := etcdv3.New(api)
 	g := server.Register(options...)
 	peer.Register(g, service{c, server}, ctx.Done())

@@ -16,7 +16,7 @@ import (
 // simple is the Provider for --auth-token=simple. A token is the base64 encoding of:
 //
 //	16 bytes   the signature: a truncated HMAC-SHA256 of the fields below and of the user's password hash
-//	 8 bytes   the time of the login, in milliseconds since 1970
+//	 8 bytes   the time of the login, in milliseconds since 1970 by Options.Clock
 //	 8 bytes   random, so that each login gets a different token
 //	           the name of the user
 //
@@ -24,9 +24,11 @@ import (
 // Disabling authentication deletes the signing key, and so invalidates all tokens.
 //
 // A token's TTL starts at the login. As in etcd, each use restarts the TTL, but only on the server that got the request.
+// A server asks Options.Clock for a token's age when it first sees the token. From then on it uses its own monotonic clock.
 type simple struct {
-	ttl time.Duration
-	now func() time.Time
+	ttl   time.Duration
+	now   func() time.Time
+	clock Clock
 
 	mu    sync.Mutex
 	known map[string]*known
@@ -45,19 +47,31 @@ const (
 	headBytes      = signatureBytes + 16
 	sweepLeast     = 1024
 	defaultTTL     = 300 * time.Second
+	// maxAhead is how far in the future a login may seem to be. A later one was dated by another clock, so its age is unknown.
+	maxAhead = time.Minute
 )
 
 // Simple returns the provider of simple tokens. A ttl of 0 stands for five minutes.
-func Simple(ttl time.Duration) Provider {
-	if ttl <= 0 {
-		ttl = defaultTTL
+func Simple(ttl time.Duration) Provider { return newSimple(Options{TTL: ttl}) }
+
+func newSimple(o Options) *simple {
+	s := &simple{ttl: o.TTL, now: time.Now, clock: o.Clock, known: map[string]*known{}, sweep: sweepLeast}
+	if s.ttl <= 0 {
+		s.ttl = defaultTTL
 	}
-	return &simple{ttl: ttl, now: time.Now, known: map[string]*known{}, sweep: sweepLeast}
+	if s.clock == nil {
+		s.clock = func() (time.Time, error) { return s.now(), nil }
+	}
+	return s
 }
 
 func (s *simple) Issue(ix *mvcc.Index, u *mvcc.User) (string, error) {
+	login, err := s.clock()
+	if err != nil {
+		login = s.now() // do not refuse the login: most clocks are right
+	}
 	raw := make([]byte, headBytes, headBytes+len(u.Name))
-	binary.BigEndian.PutUint64(raw[signatureBytes:], uint64(s.now().UnixMilli()))
+	binary.BigEndian.PutUint64(raw[signatureBytes:], uint64(login.UnixMilli()))
 	rand.Read(raw[signatureBytes+8:])
 	raw = append(raw, u.Name...)
 	copy(raw, signature(ix.TokenKey(), raw[signatureBytes:], u.Password))
@@ -77,16 +91,13 @@ func (s *simple) Caller(ix *mvcc.Index, token string) (*mvcc.Caller, error) {
 	if len(key) == 0 {
 		return nil, ErrInvalid
 	}
-	now := s.now()
+	k := s.lookUp(ix, key, token)
+	if k == nil {
+		return nil, ErrInvalid
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.known[token]
-	if k == nil || k.key != string(key) {
-		if k = s.read(ix, key, token); k == nil {
-			return nil, ErrInvalid
-		}
-		s.remember(token, k, now)
-	}
+	now := s.now()
 	if now.Sub(k.used) > s.ttl {
 		return nil, ErrInvalid
 	}
@@ -98,7 +109,23 @@ func (s *simple) Caller(ix *mvcc.Index, token string) (*mvcc.Caller, error) {
 	return k.caller, nil
 }
 
-// read decodes a token. It returns nil if the signature is invalid.
+// lookUp returns a token's cache entry, or nil if read refuses the token. It does not hold s.mu while read waits for the clock.
+func (s *simple) lookUp(ix *mvcc.Index, key []byte, token string) *known {
+	s.mu.Lock()
+	k := s.known[token]
+	s.mu.Unlock()
+	if k != nil && k.key == string(key) {
+		return k
+	}
+	if k = s.read(ix, key, token); k != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.remember(token, k, s.now())
+	}
+	return k
+}
+
+// read decodes a token. It returns nil if the signature is invalid, or if the token's age is unknown.
 func (s *simple) read(ix *mvcc.Index, key []byte, token string) *known {
 	raw, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil || len(raw) <= headBytes {
@@ -109,7 +136,12 @@ func (s *simple) read(ix *mvcc.Index, key []byte, token string) *known {
 		return nil
 	}
 	login := time.UnixMilli(int64(binary.BigEndian.Uint64(raw[signatureBytes:])))
-	return &known{caller: &mvcc.Caller{User: string(u.Name), Password: u.Password}, key: string(key), used: login}
+	now, err := s.clock()
+	age := now.Sub(login)
+	if err != nil || age < -maxAhead {
+		return nil
+	}
+	return &known{caller: &mvcc.Caller{User: string(u.Name), Password: u.Password}, key: string(key), used: s.now().Add(-age)}
 }
 
 // remember caches a token. It periodically removes expired tokens, so the cache stays proportional to the active logins.

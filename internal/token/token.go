@@ -25,13 +25,25 @@ type Provider interface {
 	Caller(ix *mvcc.Index, token string) (*mvcc.Caller, error)
 }
 
-// New returns the provider for the flags --auth-token and --auth-token-ttl.
-func New(kind string, ttl time.Duration) (Provider, error) {
+// Clock returns the time on which all servers of a store agree, whatever their own clocks say. It may ask other machines. It
+// returns an error if this server has never learned that time.
+type Clock func() (time.Time, error)
+
+// Options configures a Provider.
+type Options struct {
+	// TTL is --auth-token-ttl.
+	TTL time.Duration
+	// Clock dates simple tokens. Default: this machine's clock.
+	Clock Clock
+}
+
+// New returns the provider for the flag --auth-token.
+func New(kind string, o Options) (Provider, error) {
 	name, options, _ := strings.Cut(kind, ",")
 	switch name {
 	case "simple":
 		// Like etcd, ignore any options after "simple".
-		return Simple(ttl), nil
+		return newSimple(o), nil
 	case "jwt":
 		return newJWT(options)
 	case "":

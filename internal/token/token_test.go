@@ -127,6 +127,23 @@ func TestSimpleTokenExpiry(t *testing.T) {
 	}
 }
 
+// TestSimpleTokenOfUnknownAge checks that a token is refused if the server cannot tell whether it has expired.
+func TestSimpleTokenOfUnknownAge(t *testing.T) {
+	l := enabled(t)
+	ahead, failure := time.Hour, error(nil)
+	p := newSimple(Options{Clock: func() (time.Time, error) { return time.Now().Add(ahead), failure }})
+	token := l.issue(p)
+	if l.good(Simple(0), token) {
+		t.Error("a token from the future is valid")
+	}
+	if failure = errors.New("no answer"); l.good(p, token) {
+		t.Error("a token is valid without a clock")
+	}
+	if failure = nil; !l.good(p, token) {
+		t.Error("the token stays refused after the clock has answered")
+	}
+}
+
 // TestForgedToken checks that a token is refused if any one of its bytes is changed.
 func TestForgedToken(t *testing.T) {
 	l := enabled(t)
@@ -174,11 +191,11 @@ func keyFiles(t *testing.T) (public, private string, key *ecdsa.PrivateKey) {
 func TestJWT(t *testing.T) {
 	l := enabled(t)
 	public, private, key := keyFiles(t)
-	maker, err := New("jwt,sign-method=ES256,priv-key="+private+",ttl=1m", 0)
+	maker, err := New("jwt,sign-method=ES256,priv-key="+private+",ttl=1m", Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	reader, err := New("jwt,sign-method=ES256,pub-key="+public, 0)
+	reader, err := New("jwt,sign-method=ES256,pub-key="+public, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -239,7 +256,7 @@ func TestOptions(t *testing.T) {
 		{"jwt,sign-method=ES256,sign-method=ES256", "there twice"},
 		{"jwt,sign-method=ES256,priv-key=/nowhere", "read the priv-key"},
 	} {
-		_, err := New(c.option, 0)
+		_, err := New(c.option, Options{})
 		if says := fmt.Sprint(err); (err == nil) != (c.says == "") || !strings.Contains(says, c.says) && c.says != "" {
 			t.Errorf("%s: %v, want %q", c.option, err, c.says)
 		}
