@@ -35,6 +35,7 @@ func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error
 	conn, err := grpc.NewClient("passthrough:///gateway",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
+		grpc.WithStreamInterceptor(reportRefusal),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	if err != nil {
 		return nil, fmt.Errorf("connect the gateway: %w", err)
@@ -55,7 +56,7 @@ func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error
 			return nil, errors.Join(fmt.Errorf("set up the gateway: %w", err), conn.Close())
 		}
 	}
-	return &Gateway{Handler: mux, conn: conn}, nil
+	return &Gateway{Handler: refusable(mux), conn: conn}, nil
 }
 
 // Close ends the Gateway's connection.
@@ -69,15 +70,16 @@ type marshaler struct {
 
 // NewDecoder implements runtime.Marshaler.
 func (m *marshaler) NewDecoder(r io.Reader) runtime.Decoder {
-	bounded := &boundedReader{source: r}
+	bounded := &boundedReader{source: r, max: m.max}
 	d := m.JSONPb.NewDecoder(bounded)
+	first := true
 	return runtime.DecoderFunc(func(v any) error {
 		bounded.left = m.max
 		err := d.Decode(v)
-		if messages, ok := r.(*io.PipeReader); ok && err != nil {
-			// The request comes from a WebSocket. Pass the error to the WebSocket handler. The gateway would just stop reading.
-			messages.CloseWithError(err)
+		if b, ok := r.(*body); ok && err != nil && !errors.Is(err, io.EOF) {
+			b.failed(err, first)
 		}
+		first = false
 		return err
 	})
 }
@@ -85,12 +87,13 @@ func (m *marshaler) NewDecoder(r io.Reader) runtime.Decoder {
 // boundedReader returns ErrRequestTooLarge after its limit is reached.
 type boundedReader struct {
 	source io.Reader
+	max    int64
 	left   int64
 }
 
 func (b *boundedReader) Read(p []byte) (int, error) {
 	if b.left <= 0 {
-		return 0, rpctypes.ErrRequestTooLarge
+		return 0, fmt.Errorf("%w: a JSON message may have %d bytes, which is %d times --max-request-bytes", rpctypes.ErrRequestTooLarge, b.max, jsonFactor)
 	}
 	n, err := b.source.Read(p[:min(int64(len(p)), b.left)])
 	b.left -= int64(n)

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/gorilla/websocket"
 )
@@ -35,9 +36,12 @@ func (a *API) webSockets(gateway http.Handler) http.Handler {
 		defer cancel()
 		body, messages := io.Pipe()
 		defer body.Close()
+		gone := make(chan struct{})
 		go func() {
-			defer cancel()
+			defer close(gone)
 			messages.CloseWithError(copyMessages(messages, conn))
+			cancel()
+			discardMessages(conn)
 		}()
 		call := r.Clone(ctx)
 		call.Method, call.Body, call.ContentLength = http.MethodPost, body, -1
@@ -47,8 +51,29 @@ func (a *API) webSockets(gateway http.Handler) http.Handler {
 		lines := &lineWriter{conn: conn, header: http.Header{}, failed: cancel}
 		gateway.ServeHTTP(lines, call)
 		lines.send(lines.rest)
+		body.Close()
+		linger(conn, gone)
 	})
 }
+
+// lingerTime bounds the wait for a client to read the last message.
+const lingerTime = 5 * time.Second
+
+// linger tells the client that no more messages follow, and waits until the client has gone. Closing a connection with unread data
+// would reset it. A client that is still sending a refused message would then never see the reason.
+func linger(conn *websocket.Conn, gone <-chan struct{}) {
+	half, ok := conn.NetConn().(interface{ CloseWrite() error })
+	if !ok || half.CloseWrite() != nil {
+		return
+	}
+	select {
+	case <-gone:
+	case <-time.After(lingerTime):
+	}
+}
+
+// discardMessages reads until the connection ends.
+func discardMessages(conn *websocket.Conn) { _, _ = io.Copy(io.Discard, conn.NetConn()) }
 
 // mayConnect reports whether the request's origin may open a WebSocket. The rule is the same as for ordinary requests (CORS).
 // For WebSockets, browsers leave this check to the server.

@@ -43,6 +43,14 @@ func (c *conn) Close() error {
 	return err
 }
 
+// CloseWrite ends the sending side only. It lets a client read a refusal while that client is still sending.
+func (c *conn) CloseWrite() error {
+	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}
+
 // fill reads one more chunk from the connection, and appends it to c.replay.
 func (c *conn) fill() error {
 	buf := make([]byte, sniffChunk)
