@@ -95,21 +95,21 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	}
 	u := ix.User(r.Name)
 	if u != nil && u.Options.GetNoPassword() {
-		return nil, errNoPassword
+		return nil, s.refuseLogin(ctx, r.Name, errNoPassword)
 	}
 	compared := u
 	if u == nil {
 		compared = ix.User(mvcc.RootName) // compare with root's hash, only so that the refusal takes the usual time
 	}
 	if compared == nil {
-		return nil, rpctypes.ErrGRPCAuthFailed // a restored store may lack root
+		return nil, s.refuseLogin(ctx, r.Name, rpctypes.ErrGRPCAuthFailed) // a restored store may lack root
 	}
 	right, err := s.passwords.matches(ctx, r.Name, password, compared.Password)
 	if err != nil {
 		return nil, err
 	}
 	if !right || u == nil {
-		return nil, rpctypes.ErrGRPCAuthFailed
+		return nil, s.refuseLogin(ctx, r.Name, rpctypes.ErrGRPCAuthFailed)
 	}
 	// The password may have changed during the check. That is safe. The token is issued from ix, the state before the change,
 	// so the change makes the token invalid.

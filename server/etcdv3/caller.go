@@ -49,6 +49,7 @@ func (s *Server) caller(ctx context.Context) (*mvcc.Caller, *mvcc.Index, error) 
 	if c, err := s.opts.Tokens.Caller(ix, token); err == nil {
 		return c, ix, nil
 	}
+	s.invalidTokens.warn(ctx, s.opts.Logger, "invalid auth token")
 	return mvcc.InvalidCaller, ix, nil
 }
 

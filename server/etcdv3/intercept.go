@@ -11,7 +11,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -61,7 +60,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		s.opts.Observe.Handled("unary", info.FullMethod, rpctypes.ErrGRPCNoLeader, time.Since(start))
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
-	resp, err := s.routeUnlessCorrupt(ctx, req, info.FullMethod, s.admitting(info.FullMethod, handler))
+	resp, err := s.routeAndLog(ctx, req, info.FullMethod, s.admitting(info.FullMethod, handler))
 	took := time.Since(start)
 	s.opts.Observe.Handled("unary", info.FullMethod, err, took)
 	if took > s.opts.SlowRequest || s.opts.Logger.Enabled(ctx, slog.LevelDebug) {
@@ -132,49 +131,70 @@ func (s *Server) untilLeaderLost(serve serveStream) serveStream {
 	return serve.until(s.opts.LeaderLost(), rpctypes.ErrGRPCNoLeader)
 }
 
-// logRequest logs the keys and sizes of a request, never a value.
+// logRequest logs the keys and sizes of a request, never a value. The message and the first fields are etcd's.
 func (s *Server) logRequest(ctx context.Context, method string, req, resp any, err error, took time.Duration) {
-	level, text := slog.LevelDebug, "request"
+	level := slog.LevelDebug
 	if took > s.opts.SlowRequest {
-		level, text = slog.LevelWarn, "slow request"
+		level = slog.LevelWarn
 	}
-	attrs := []slog.Attr{slog.String("method", method), slog.Duration("took", took)}
-	if p, ok := peer.FromContext(ctx); ok {
-		attrs = append(attrs, slog.String("remote", p.Addr.String()))
+	attrs := []slog.Attr{
+		slog.Time("start time", time.Now().Add(-took)), slog.Duration("time spent", took),
+		slog.String("remote", remote(ctx)), slog.String("response type", method),
 	}
-	attrs = append(attrs, describe(req)...)
+	if err != nil {
+		resp = nil
+	}
+	attrs = append(append(attrs, requestStats(req, resp)...), describe(req)...)
 	if err != nil {
 		attrs = append(attrs, slog.Any("error", err))
-	} else {
-		switch m := resp.(type) {
-		case *encoded:
-			attrs = append(attrs, slog.Int("response_bytes", m.size))
-		case proto.Message:
-			attrs = append(attrs, slog.Int("response_bytes", proto.Size(m)))
-		}
 	}
-	s.opts.Logger.LogAttrs(ctx, level, text, attrs...)
+	s.opts.Logger.LogAttrs(ctx, level, "request stats", attrs...)
 }
 
-func describe(req any) []slog.Attr {
+// requestStats returns etcd's counts and sizes of a request and its response. resp is nil if the call has failed.
+func requestStats(req, resp any) []slog.Attr {
+	requests, requestSize, responses, responseSize := 0, 0, int64(0), 0
+	if m, ok := req.(proto.Message); ok {
+		requestSize = proto.Size(m)
+	}
+	if m, ok := resp.(proto.Message); ok {
+		responseSize = proto.Size(m)
+	}
+	if _, ok := req.(*pb.PutRequest); ok {
+		requests = 1
+	}
+	switch m := resp.(type) {
+	case *encoded:
+		responses, responseSize = int64(m.kvs), m.size
+	case *pb.DeleteRangeResponse:
+		responses = m.GetDeleted()
+	case *pb.TxnResponse:
+		requests = len(m.GetResponses())
+	}
+	return []slog.Attr{
+		slog.Int("request count", requests), slog.Int("request size", requestSize),
+		slog.Int64("response count", responses), slog.Int("response size", responseSize), slog.String("request content", requestContent(req)),
+	}
+}
+
+// requestContent returns etcd's text for a request for keys. Values are replaced by their sizes.
+func requestContent(req any) string {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
-		return []slog.Attr{
-			slog.String("key", string(r.Key)), slog.String("range_end", string(r.RangeEnd)),
-			slog.Int64("revision", r.Revision), slog.Int64("limit", r.Limit),
-			slog.Bool("keys_only", r.KeysOnly), slog.Bool("count_only", r.CountOnly),
-		}
-	case *pb.PutRequest:
-		return []slog.Attr{
-			slog.String("key", string(r.Key)), slog.Int("value_bytes", len(r.Value)), slog.Int64("lease", r.Lease),
-		}
+		return r.String()
 	case *pb.DeleteRangeRequest:
-		return []slog.Attr{slog.String("key", string(r.Key)), slog.String("range_end", string(r.RangeEnd))}
+		return r.String()
+	case *pb.PutRequest:
+		return pb.NewLoggablePutRequest(r).String()
 	case *pb.TxnRequest:
-		return []slog.Attr{
-			slog.String("key", firstKey(r)), slog.Int("compares", len(r.Compare)),
-			slog.Int("success", len(r.Success)), slog.Int("failure", len(r.Failure)), slog.Int("bytes", proto.Size(r)),
-		}
+		return pb.NewLoggableTxnRequest(r).String()
+	}
+	return ""
+}
+
+// describe returns fields for the requests that have no requestContent.
+func describe(req any) []slog.Attr {
+	switch r := req.(type) {
 	case *pb.CompactionRequest:
 		return []slog.Attr{slog.Int64("revision", r.Revision), slog.Bool("physical", r.Physical)}
 	case *pb.AuthRoleGrantPermissionRequest:
@@ -182,27 +202,7 @@ func describe(req any) []slog.Attr {
 			slog.String("name", r.Name), slog.String("key", string(r.Perm.GetKey())), slog.String("range_end", string(r.Perm.GetRangeEnd())),
 		}
 	case interface{ GetName() string }: // other Auth requests: the user or role
-		return []slog.Attr{slog.String("name", r.GetName())}
+		return []slog.Attr{slog.String("name", clipped(r.GetName()))}
 	}
 	return nil
-}
-
-// firstKey returns a key that identifies a transaction in log messages.
-func firstKey(r *pb.TxnRequest) string {
-	if len(r.Compare) > 0 {
-		return string(r.Compare[0].Key)
-	}
-	for _, side := range [][]*pb.RequestOp{r.Success, r.Failure} {
-		for _, op := range side {
-			switch {
-			case op.GetRequestRange() != nil:
-				return string(op.GetRequestRange().Key)
-			case op.GetRequestPut() != nil:
-				return string(op.GetRequestPut().Key)
-			case op.GetRequestDeleteRange() != nil:
-				return string(op.GetRequestDeleteRange().Key)
-			}
-		}
-	}
-	return ""
 }

@@ -159,6 +159,8 @@ type Server struct {
 	idleCheck time.Duration     // snapshotIdleCheck, except in tests
 	applies   sampler           // limits the warnings of logApply
 	passwords *passwords
+
+	failedLogins, invalidTokens refusalLog
 }
 
 // streamWorkers is the size of gRPC's goroutine pool, which lets calls reuse stacks. gRPC starts more goroutines if the pool is busy.
@@ -171,6 +173,7 @@ const grpcOverhead = 512 << 10
 func New(opts Options) *Server {
 	s := &Server{opts: opts, sending: make(chan struct{}, maxSnapshots), idleCheck: snapshotIdleCheck, passwords: newPasswords()}
 	s.opts.LeaderFinder = cmp.Or(opts.LeaderFinder, opts.Lead)
+	s.opts.Logger = cmp.Or(opts.Logger, slog.Default())
 	if opts.Tokens == nil {
 		s.opts.Tokens = token.Simple(0)
 	}
