@@ -70,7 +70,7 @@ func (n *Node) prepare(ctx context.Context) error {
 	}
 	n.raftDefaults()
 	var err error
-	tokens := token.Options{TTL: time.Duration(n.opts.AuthTokenTTL) * time.Second, Clock: n.storeTime}
+	tokens := token.Options{TTL: time.Duration(n.opts.AuthTokenTTL) * time.Second, Clock: n.storeTime, Logger: n.logger}
 	if n.tokens, err = token.New(n.opts.AuthToken, tokens); err != nil {
 		return fmt.Errorf("--auth-token: %w", err)
 	}

@@ -4,6 +4,8 @@ import (
 	"crypto"
 	"errors"
 	"fmt"
+	"log/slog"
+	"math"
 	"os"
 	"strings"
 	"time"
@@ -32,9 +34,10 @@ type claims struct {
 var ErrVerifyOnly = errors.New("auth: token signing attempted with verify-only key")
 
 // newJWT parses the options after "jwt,".
-func newJWT(options string) (*jwts, error) {
+func newJWT(options string, logger *slog.Logger) (*jwts, error) {
 	j := &jwts{ttl: 5 * time.Minute}
 	var public, private []byte
+	var unknown []string
 	given := map[string]bool{}
 	for option := range strings.SplitSeq(options, ",") {
 		if options == "" {
@@ -59,10 +62,15 @@ func newJWT(options string) (*jwts, error) {
 			public, err = os.ReadFile(value)
 		case "priv-key":
 			private, err = os.ReadFile(value)
+		default:
+			unknown = append(unknown, name)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read the %s of the JWT: %w", name, err)
 		}
+	}
+	if len(unknown) > 0 {
+		logger.Warn("unknown JWT options", "keys", unknown, "known", "sign-method, priv-key, pub-key, ttl")
 	}
 	if j.method == nil {
 		return nil, errors.New("the JWT needs a sign-method, for example sign-method=RS256")
@@ -123,12 +131,19 @@ func (j *jwts) Issue(ix *mvcc.Index, u *mvcc.User) (string, error) {
 	}).SignedString(j.sign)
 }
 
+// Caller reads the claims as loosely as etcd does, because other programs make tokens too. The revision may be any JSON number.
+// The claims that are not used, such as sub, may have any type.
 func (j *jwts) Caller(_ *mvcc.Index, token string) (*mvcc.Caller, error) {
-	var c claims
-	parsed, err := jwt.ParseWithClaims(token, &c, func(*jwt.Token) (any, error) { return j.verify, nil },
+	c := jwt.MapClaims{}
+	parsed, err := jwt.ParseWithClaims(token, c, func(*jwt.Token) (any, error) { return j.verify, nil },
 		jwt.WithValidMethods([]string{j.method.Alg()}))
-	if err != nil || !parsed.Valid || c.Revision == nil {
+	if err != nil || !parsed.Valid {
 		return nil, ErrInvalid
 	}
-	return &mvcc.Caller{User: c.Username, LoginRev: max(*c.Revision, 1)}, nil
+	user, named := c["username"].(string)
+	revision, numbered := c["revision"].(float64)
+	if !named || !numbered || revision >= math.MaxInt64 {
+		return nil, ErrInvalid
+	}
+	return &mvcc.Caller{User: user, LoginRev: int64(max(revision, 1))}, nil
 }

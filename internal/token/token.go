@@ -6,8 +6,10 @@
 package token
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -35,6 +37,8 @@ type Options struct {
 	TTL time.Duration
 	// Clock dates simple tokens. Default: this machine's clock.
 	Clock Clock
+	// Logger gets a warning about options that have no effect. Default: slog.Default.
+	Logger *slog.Logger
 }
 
 // New returns the provider for the flag --auth-token.
@@ -45,7 +49,7 @@ func New(kind string, o Options) (Provider, error) {
 		// Like etcd, ignore any options after "simple".
 		return newSimple(o), nil
 	case "jwt":
-		return newJWT(options)
+		return newJWT(options, cmp.Or(o.Logger, slog.Default()))
 	case "":
 		return none{}, nil
 	}
