@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -45,7 +46,22 @@ func (c *cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 		return fmt.Errorf("write the discovered cluster: %w", err)
 	}
 	opts.InitialCluster = list
+	if opts.DNSCluster != "" && opts.PeerTLS.TrustedCAFile == "" {
+		c.requireName(opts.DNSCluster)
+	}
 	return nil
+}
+
+// requireName makes this server verify the other members' certificates against the discovery domain, until it stops. etcd does the same.
+// Their host names prove nothing: a forged SRV record could name any host that has a certificate of a public authority.
+func (c *cluster) requireName(domain string) {
+	byHost := c.dialing.TLS
+	c.dialing.TLS = func() *tls.Config {
+		config := byHost().Clone()
+		config.ServerName = domain
+		return config
+	}
+	c.node.peering.dialing = c.dialing // for the next attempt, if the data directory is still in use
 }
 
 // writeDurably writes and syncs a file. A crash during the call may leave the file incomplete.

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -169,6 +170,7 @@ func (c schemeCredentials) handshake(ctx context.Context, name string, raw net.C
 	if config == nil {
 		return nil, nil, errNoTLS
 	}
+	name = cmp.Or(config.ServerName, name) // gRPC would overwrite config.ServerName
 	return credentials.NewTLS(config).ClientHandshake(ctx, name, c.certified(ctx, raw, config))
 }
 
