@@ -37,6 +37,7 @@ type inbound struct {
 	ready  []byte // bytes that gRPC's transport reads next
 	mixed  bool   // the client has sent a request that is not gRPC
 	newest uint32 // highest stream that a HEADERS frame has opened
+	ended  endedStreams
 
 	decoder *hpack.Decoder
 	fields  []hpack.HeaderField // decoded from the current header block
@@ -72,6 +73,7 @@ func (s *shared) Read(p []byte) (int, error) {
 		}
 		same, err := s.demux(buf[:old+n])
 		if err != nil {
+			s.hangUp(err)
 			s.readEnded()
 			return 0, err
 		}
@@ -104,6 +106,11 @@ func (s *shared) demux(b []byte) (same int, err error) {
 	in := &s.in
 	for i := 0; i < len(b); {
 		if in.skip == 0 {
+			if s.o.strict && len(b)-i >= frameHeader {
+				if err := in.checkHeader(headerOf(b[i:])); err != nil {
+					return 0, err
+				}
+			}
 			size, inspect := s.next(b[i:])
 			if size < 0 {
 				return 0, errHeaders
@@ -114,7 +121,11 @@ func (s *shared) demux(b []byte) (same int, err error) {
 			}
 			if inspect {
 				frame := b[i : i+size]
-				instead, err := s.inspect(frame)
+				handle := s.inspect
+				if s.o.strict {
+					handle = s.inspectStrictly
+				}
+				instead, err := handle(frame)
 				if err != nil {
 					return 0, err
 				}
@@ -174,6 +185,8 @@ func (s *shared) next(b []byte) (size int, inspect bool) {
 		return size, s.o.answerPings || s.in.mixed
 	case http2.FrameData, http2.FrameRSTStream:
 		return size, s.in.mixed
+	case http2.FramePriority:
+		return size, s.o.strict
 	}
 	return size, false
 }
@@ -200,7 +213,7 @@ func (s *shared) inspect(frame []byte) ([]byte, error) {
 			return s.windowUpdate(h.stream, frame), nil
 		}
 	case http2.FramePing:
-		if len(payload) == 8 && !h.flags.Has(http2.FlagPingAck) {
+		if len(payload) == 8 && h.stream == 0 && !h.flags.Has(http2.FlagPingAck) {
 			answer := bytes.Clone(frame)
 			answer[4] = byte(http2.FlagPingAck)
 			return nil, s.reply(answer)
@@ -275,6 +288,8 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	}
 	r := s.exchange(h.stream)
 	switch {
+	case r != nil && s.o.strict && in.ended.has(h.stream):
+		return nil, in.reopened(h.stream)
 	case r != nil: // trailers
 		if !h.flags.Has(http2.FlagHeadersEndStream) {
 			return nil, r.refuse(http2.ErrCodeProtocol)
@@ -283,6 +298,8 @@ func (s *shared) headers(h header, frames []byte) ([]byte, error) {
 	case opens && h.stream%2 == 1 && !isGRPC(in.fields):
 		in.mixed, in.plain = true, nil
 		return nil, s.begin(h, in.fields)
+	case in.mixed && !opens && s.o.strict && slices.ContainsFunc(in.fields, hpack.HeaderField.IsPseudo):
+		return nil, in.reopened(h.stream)
 	case in.mixed && !opens:
 		// These trailers arrived after their request was answered. gRPC's transport does not support client trailers and would close
 		// the connection. Pass RST_STREAM to the transport instead. If the stream is a gRPC call, that frame also ends the call.

@@ -256,6 +256,7 @@ func (s *Server) dispatch(ctx context.Context, c *conn, kind traffic) error {
 		handler:      s.o.HTTP,
 		maxRequests:  s.o.MaxConcurrentStreams,
 		answerPings:  c.state != nil,
+		strict:       c.state != nil,
 		linger:       s.o.StopTimeout,
 		stopDeadline: s.stopDeadline,
 	}))

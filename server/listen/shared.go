@@ -31,7 +31,7 @@ import (
 //     Until those arrive, the transport may pass more data to Write than the window allows. The excess waits in shared.delayed.
 //  4. A response frame is never written inside a frame or a header block of the transport.
 //  5. Responses and the transport write alternately, so neither starves.
-//  6. Read waits only for data from the client. Write never waits for the send window. If Write waited, the transport would
+//  6. Read waits only for data from the client, except in hangUp. Write never waits for the send window. If Write waited, the transport would
 //     stop reading once its own queue was full. The transport would then never see the window update.
 type shared struct {
 	*conn
@@ -72,6 +72,8 @@ type sharedOptions struct {
 	// answerPings makes the shared connection answer the client's PINGs itself, and hide them from gRPC's transport.
 	// Otherwise the transport would disconnect a client that pings too often.
 	answerPings bool
+	// strict adds the checks of strict.go.
+	strict bool
 	// linger is how long requests may continue after gRPC's transport calls Close.
 	// The requests are aborted earlier if the context stopDeadline ends.
 	linger       time.Duration
