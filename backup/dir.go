@@ -51,7 +51,7 @@ func (d *Dir) ready() error {
 	if !d.puts {
 		return nil
 	}
-	if err := os.Mkdir(d.path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := syncdir.Mkdir(d.path); err != nil {
 		return fmt.Errorf("backup: the directory does not exist and cannot be created: %w", err)
 	}
 	probe, err := os.CreateTemp(d.path, probePrefix+"*"+partSuffix)

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/snapshot"
 )
@@ -96,7 +96,7 @@ func (n *Node) backupRoom(ctx context.Context, places backup.Places) error {
 		return err
 	}
 	// Create only the snapshot directory here. The server owns that directory, but not the backup directory.
-	if err := os.MkdirAll(places.Snapshots, 0o700); err != nil {
+	if err := syncdir.MkdirAll(places.Snapshots); err != nil {
 		return err
 	}
 	return places.Room(size)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
@@ -131,7 +131,7 @@ func (n *Node) lockWALDir() error {
 	if n.opts.WALDir == "" || n.opts.Datastore != "" {
 		return nil
 	}
-	err := os.MkdirAll(n.opts.WALDir, 0o700)
+	err := syncdir.MkdirAll(n.opts.WALDir)
 	if err != nil {
 		return fmt.Errorf("make the directory of the Raft log: %w", err)
 	}

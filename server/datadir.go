@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // databaseName is the name of the database file in <data directory>/member.
@@ -39,7 +41,7 @@ func DatabasePath(dataDir string) (string, error) {
 	if err := checkNotRestoring(dataDir); err != nil {
 		return "", err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := syncdir.MkdirAll(dir); err != nil {
 		return "", fmt.Errorf("make the data directory: %w", err)
 	}
 	// Check again, because a restore may have begun meanwhile. The server and the restore each create their own directory first,
@@ -48,7 +50,11 @@ func DatabasePath(dataDir string) (string, error) {
 		_ = os.Remove(dir) // removes the directory only if it is empty
 		return "", err
 	}
-	return filepath.Join(dir, databaseName), nil
+	path := filepath.Join(dir, databaseName)
+	if _, err := os.Stat(path); err != nil {
+		syncdir.Parents(dir)
+	}
+	return path, nil
 }
 
 // checkNotRestoring returns an error during an unfinished restore. A restore counts as finished once the database is in place.
@@ -81,7 +87,7 @@ func guard(dataDir string) error {
 		return err
 	}
 	_, err = f.WriteString(guardText)
-	return errors.Join(err, f.Close())
+	return errors.Join(err, f.Close(), syncdir.Sync(filepath.Dir(f.Name())))
 }
 
 func isDir(path string) bool {

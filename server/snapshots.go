@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/server/snapshot"
 )
 
@@ -34,7 +35,7 @@ func (n *Node) checkSnapshotDir(cluster uint64) {
 	if n.opts.SnapshotDir == "" {
 		return
 	}
-	if err := os.MkdirAll(n.ownDir("", cluster), 0o700); err != nil {
+	if err := syncdir.MkdirAll(n.ownDir("", cluster)); err != nil {
 		n.logger.Warn("snapshots cannot be made in --snapshot-dir; the default directory is used", "error", err)
 		n.opts.SnapshotDir = ""
 	}

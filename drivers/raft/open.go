@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sync/semaphore"
@@ -16,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // Identity says which member of which cluster a Raft log belongs to.
@@ -32,6 +34,7 @@ func HasRaftLog(dir string) (bool, error) {
 // create creates a Raft log. The directory must be missing or empty.
 func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	_ = os.Remove(o.Dir) // remove an empty directory; wal.Create reports a directory that is not empty
+	syncdir.Parents(filepath.Dir(o.Dir))
 	return wal.Create(o.wal(), id, snap)
 }
 

@@ -72,14 +72,14 @@ func (s *site) findFile() (string, error) {
 		case s.IfThere:
 			return "", err
 		}
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
 			return "", err
 		}
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 		if err != nil {
 			return "", err
 		}
-		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(filepath.Dir(path)))); err != nil {
+		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(path))); err != nil {
 			return "", err
 		}
 	}

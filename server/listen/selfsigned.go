@@ -16,6 +16,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // ErrNoValidity is returned by SelfSigned if years is 0.
@@ -33,7 +35,7 @@ func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
 	if found, err := tls.LoadX509KeyPair(pair.CertFile, pair.KeyFile); err == nil && time.Now().Before(found.Leaf.NotAfter) {
 		return pair, nil
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := syncdir.MkdirAll(dir); err != nil {
 		return KeyPair{}, err
 	}
 	cert, key, err := selfSigned(urls, years)

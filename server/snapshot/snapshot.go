@@ -22,6 +22,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -100,7 +101,7 @@ func (m *Maker) makeUnlinked(ctx context.Context) (file, error) {
 		return file{}, ctx.Err()
 	}
 	start := time.Now()
-	if err := os.MkdirAll(m.o.Dir, 0o700); err != nil {
+	if err := syncdir.MkdirAll(m.o.Dir); err != nil {
 		return file{}, fmt.Errorf("snapshot: %w", err)
 	}
 	dir, err := os.MkdirTemp(m.o.Dir, prefix)
