@@ -18,6 +18,8 @@ import (
 // SQLite also takes fcntl locks, which do not conflict with flock. Those locks alone would not be enough, because a process loses
 // them when it closes any descriptor of the file. That would happen after a second Open in the same process, which fails with
 // ErrLocked and closes its descriptor.
+//
+// On NFS and SMB the two kinds of locks do conflict. There lockFile exchanges the flock for another lock: see yieldToSQLite.
 func lockFile(path string, readOnly bool) (*os.File, error) {
 	flag, how := os.O_RDWR, syscall.LOCK_EX
 	if readOnly {
@@ -30,7 +32,10 @@ func lockFile(path string, readOnly bool) (*os.File, error) {
 		}
 		return nil, err
 	}
-	if err := flock(f, how|syscall.LOCK_NB); err != nil {
+	if err = flock(f, how|syscall.LOCK_NB); err == nil {
+		err = yieldToSQLite(f, how)
+	}
+	if err != nil {
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			err = fmt.Errorf("%w: stop the server that uses %s, or choose another data directory", drivers.ErrLocked, path)
 		}

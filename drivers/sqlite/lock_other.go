@@ -1,0 +1,7 @@
+//go:build !linux
+
+package sqlite
+
+import "os"
+
+func yieldToSQLite(*os.File, int) error { return nil }
