@@ -17,8 +17,8 @@ import (
 
 // create creates an empty log. It does nothing if the path exists.
 //
-// The file is built under a temporary name, and then hard-linked to the path. So even a crash never leaves a partial database
-// there. A link never replaces a file, so two racing processes end up with the same file.
+// The file is built under a temporary name, and then moved to the path. So even a crash never leaves a partial database
+// there. The move never replaces a file, so two racing processes end up with the same file.
 func create(o Options) error {
 	if _, err := os.Lstat(o.Path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -43,8 +43,11 @@ func create(o Options) error {
 	if err := syncdir.Strict(tmp.Name()); err != nil {
 		return err
 	}
-	if err := os.Link(tmp.Name(), o.Path); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
+	if err := syncdir.RenameNoReplace(tmp.Name(), o.Path); err != nil {
+		// Another process may have been faster. It may even have removed the temporary file (see removeLeftovers).
+		if _, missing := os.Lstat(o.Path); missing != nil {
+			return err
+		}
 	}
 	return syncdir.Strict(filepath.Dir(o.Path))
 }

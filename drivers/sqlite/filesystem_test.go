@@ -106,3 +106,12 @@ func TestExcludesReleasedVersions(t *testing.T) {
 		})
 	}
 }
+
+func TestNoHardLinks(t *testing.T) {
+	for _, errno := range []syscall.Errno{syscall.EPERM, syscall.EOPNOTSUPP, syscall.ENOSYS} {
+		t.Run(errno.Error(), func(t *testing.T) {
+			standin.NoHardLinks(t, errno)
+			useFiles(t)
+		})
+	}
+}

@@ -32,9 +32,32 @@ func RenameNoReplace(work, path string) error {
 	if err == nil {
 		return os.Remove(work)
 	}
+	if errors.Is(err, fs.ErrExist) {
+		return err
+	}
 	// Some file systems have no hard links. Fall back to a check and a plain rename.
-	if _, statErr := os.Lstat(path); errors.Is(statErr, fs.ErrNotExist) {
-		return os.Rename(work, path)
+	return renameLocked(work, path)
+}
+
+// renameLocked checks that path is free, and renames work to it. A lock file keeps other callers from coming between the two steps.
+// The lock file is removed only once path exists. From then on the check fails for every caller, whichever file it has locked.
+func renameLocked(work, path string) error {
+	lock, err := os.OpenFile(path+".new-lock", os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	// Ignore other errors: on a file system without locks, the check is all that can be done.
+	for errors.Is(syscall.Flock(int(lock.Fd()), syscall.LOCK_EX), syscall.EINTR) {
+	}
+	switch _, err = os.Lstat(path); {
+	case err == nil:
+		err = &os.LinkError{Op: "rename", Old: work, New: path, Err: syscall.EEXIST}
+	case errors.Is(err, fs.ErrNotExist):
+		err = os.Rename(work, path)
+	}
+	_ = lock.Close() // nothing was written
+	if err == nil || errors.Is(err, fs.ErrExist) {
+		_ = os.Remove(lock.Name())
 	}
 	return err
 }
