@@ -122,7 +122,7 @@ func raftOptions(o config.Options, path, dir string, logger *slog.Logger) raft.O
 		HeartbeatInterval: time.Duration(o.HeartbeatInterval) * time.Millisecond,
 		ElectionTimeout:   time.Duration(o.ElectionTimeout) * time.Millisecond,
 		PreVote:           o.PreVote, SnapshotCount: o.SnapshotCount, CatchUpEntries: o.SnapshotCatchUpEntries,
-		Timeout: o.RequestTimeout(),
+		Timeout: o.RequestTimeout(), AcceptMixed: o.ForceNewCluster,
 	}
 }
 

@@ -99,13 +99,20 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	return l, nil
 }
 
+const mixedAdvice = "Was a copy put back over newer files? To go back to the copy, move the data directory and the --wal-dir away, " +
+	"and copy again. To keep the newer writes instead, start once with --force-new-cluster. " +
+	"If other members have the data, do neither: remove this member from the cluster, empty its data directory and add it again"
+
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o := l.opts.wal()
 	o.Held = l.held
 	// Use direct I/O only on a single server. In a cluster the leader reads old entries for slow members. Those entries should be in
 	// the page cache, so that the leader does not wait for the disk.
 	o.Direct = l.Alone
-	if l.wal, err = wal.Open(o); err != nil {
+	o.Progress, o.AcceptMixed = uint64(l.db.Bounds().End.Position), l.opts.AcceptMixed
+	if l.wal, err = wal.Open(o); errors.Is(err, wal.ErrMixed) {
+		return fmt.Errorf("%w. %s", err, mixedAdvice)
+	} else if err != nil {
 		return err
 	}
 	l.identity.Store(new(l.wal.Identity()))
@@ -262,7 +269,7 @@ func (l *Log) Close() error {
 		l.background.Wait()
 		l.closeErr = l.outsiders.Close()
 		if l.wal != nil {
-			l.closeErr = errors.Join(l.closeErr, l.wal.Close())
+			l.closeErr = errors.Join(l.closeErr, l.wal.Stop(l.savedAtStop()))
 		}
 		l.dbMu.Lock()
 		defer l.dbMu.Unlock()
@@ -272,4 +279,16 @@ func (l *Log) Close() error {
 		}
 	})
 	return l.closeErr
+}
+
+// savedAtStop returns the position up to which the database is saved, for the Raft log's stop note. It returns 0 if Raft never started,
+// because the database may then be one that does not belong to this Raft log.
+func (l *Log) savedAtStop() uint64 {
+	l.dbMu.RLock()
+	defer l.dbMu.RUnlock()
+	if l.db == nil || l.node.Load() == nil {
+		return 0
+	}
+	end, _ := l.db.Saved()
+	return uint64(end.Position)
 }

@@ -28,6 +28,9 @@ type Options struct {
 	Timeout time.Duration
 	// CopyTimeout aborts a database copy that makes no progress for this long. Default: 30 s.
 	CopyTimeout time.Duration
+	// AcceptMixed opens files that are from different moments, as after a copy was put back over newer files. The newer writes then
+	// win. By default Open refuses such files with ErrCorrupt.
+	AcceptMixed bool
 	// Logger receives messages for operators. Default: slog.Default().
 	Logger *slog.Logger
 

@@ -57,6 +57,10 @@
 // W12. While another program copies the log, frames are only appended at the end of a file, never into preallocated space. Otherwise
 // the program could read a range before it is filled, and then read later frames. The copy would have a hole, which is an error (W7).
 //
+// W13. Only the last segment has a stop note (stop.go), and only while the log is closed. The note lies after the last frame. Open
+// durably cuts off those bytes before a new segment is made, in every Keelson version. So no crash and no downgrade leaves a note in an
+// earlier segment. Such a note proves that an old file was put among newer ones.
+//
 // # Failure model
 //
 // A crash may keep any subset of the unsynced 512-byte sectors, and of the unsynced directory operations. Each sector write and each

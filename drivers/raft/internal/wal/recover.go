@@ -75,6 +75,9 @@ func (r *recovery) open() (*WAL, error) {
 	if err := r.readOthers(last); err != nil {
 		return nil, err
 	}
+	if err := r.checkStops(last); err != nil {
+		return nil, err
+	}
 	if err := r.replay(last, r.frames); err != nil {
 		return nil, err
 	}

@@ -19,6 +19,11 @@ type Options struct {
 	CacheBytes int64
 	// ReadOnly opens the log for reading, and changes nothing on disk.
 	ReadOnly bool
+	// Progress says how far the caller's own state has come, in the unit of WAL.Stop. Open returns ErrMixed if the state had come
+	// further at the last stop. With 0, Open does not compare.
+	Progress uint64
+	// AcceptMixed makes Open ignore the stop notes, so that it never returns ErrMixed.
+	AcceptMixed bool
 	// Synced is called after each fsync of frames, with the log locked. The duration includes the write that comes just before the fsync.
 	// Synced is not called for the fsync that creates or repairs a segment. Optional.
 	Synced func(took time.Duration)
@@ -126,7 +131,10 @@ func (w *WAL) Size() (int64, error) {
 }
 
 // Close syncs pending frames and closes the log. Reads in progress can still finish.
-func (w *WAL) Close() error {
+func (w *WAL) Close() error { return w.close(func() {}) }
+
+// close implements Close. It calls the callback before it closes the files, if the log is writable and all frames are on disk.
+func (w *WAL) close(synced func()) error {
 	w.writing.Lock()
 	defer w.writing.Unlock()
 	if w.closed {
@@ -134,7 +142,9 @@ func (w *WAL) Close() error {
 	}
 	var err error
 	if w.broken == nil {
-		err = w.syncPending()
+		if err = w.syncPending(); err == nil {
+			synced()
+		}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
