@@ -19,9 +19,8 @@ type writer struct {
 	deleteOne, deleteRange, mark *stmt
 	// Defragment runs these two queries. The first reads a range of rows, and the second counts the pages in use.
 	rows, pages *stmt
-	// These are wal_checkpoint pragmas. The first only returns the WAL's size. The second runs a checkpoint. The third runs a
-	// checkpoint and frees the WAL's memory.
-	frames, checkpoint, truncate *stmt
+	// These are wal_checkpoint pragmas. The first runs a checkpoint. The second runs a checkpoint and frees the WAL's memory.
+	checkpoint, truncate *stmt
 
 	cache int64 // the present limit of the page cache, in bytes
 }
@@ -55,7 +54,6 @@ func (w *writer) prepare() error {
 	}
 	return w.conn.prepareAll([]statement{
 		{&w.rows, 5, "SELECT position, kind, meta, value, batch FROM log WHERE position BETWEEN ?1 AND ?2 ORDER BY position"},
-		{&w.frames, 3, "PRAGMA wal_checkpoint(NOOP)"},
 		{&w.checkpoint, 3, "PRAGMA wal_checkpoint(PASSIVE)"},
 		{&w.truncate, 3, "PRAGMA wal_checkpoint(TRUNCATE)"},
 		{&w.pages, 1, "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count"},

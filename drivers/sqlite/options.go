@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	sqlite3 "github.com/mattn/go-sqlite3"
 )
 
 // Options configures a log. Only Path is required.
@@ -94,6 +96,9 @@ const maxPageSize = 65536
 func (o Options) validate() error {
 	if o.Path == "" {
 		return errors.New("the path of the database is missing")
+	}
+	if err := checkVersion(sqlite3.Version()); err != nil {
+		return err
 	}
 	if o.Readers < 1 || o.WriterCache < 0 || o.ReaderCache < 0 || o.CheckpointBytes < 1 || o.SaveEvery < 0 || o.FreePages < -1 {
 		return fmt.Errorf("an option is negative: %d readers, caches of %d and %d bytes, save at %d bytes or after %v",

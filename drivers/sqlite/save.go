@@ -126,7 +126,7 @@ func (s *saver) saveUnless(held func() bool) error {
 	if held() {
 		return nil
 	}
-	p, err := s.log.writer.askWAL(s.log.writer.frames)
+	p, err := s.progress()
 	if err == nil && p.left() > 0 {
 		s.endCheck()
 		defer func() { <-s.log.checking }()
@@ -336,7 +336,7 @@ func (s *saver) copyPages(numbers []uint32, frames map[uint32]int64) error {
 // afterCommit updates the unsaved size, and triggers a save if needed.
 func (s *saver) afterCommit() {
 	l := s.log
-	p, err := l.writer.askWAL(l.writer.frames)
+	p, err := s.progress()
 	if err != nil {
 		s.report(fmt.Errorf("the size of the write-ahead log: %w", classify(err)))
 		return
@@ -431,6 +431,11 @@ func (s *saver) report(err error) {
 type progress struct{ frames, copied int64 }
 
 func (p progress) left() int64 { return p.frames - p.copied }
+
+func (s *saver) progress() (p progress, err error) {
+	p.frames, p.copied, err = s.log.wal.Frames()
+	return p, err
+}
 
 // askWAL runs a wal_checkpoint pragma and returns its counts.
 func (w *writer) askWAL(pragma *stmt) (progress, error) {

@@ -2,6 +2,7 @@
 #include "readahead.h"
 
 #include <pthread.h>
+#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,6 +23,9 @@ struct memwal {
 	int settling;
 	long long settled; // increases with each WAL.Settle; readers are blocked at that time
 	int fd; // the database's descriptor, or -1
+	// The first page of SQLite's index of the WAL, or NULL. All connections share that page. It is valid until "mapper" unmaps it.
+	const volatile uint32_t *index;
+	sqlite3_file *mapper;
 	sqlite3_int64 size;
 	char *chunks[CHUNKS];
 };
@@ -64,6 +68,14 @@ void memwal_free(memwal *w) {
 long long memwal_size(memwal *w) { return w->size; }
 void memwal_settling(memwal *w, int on) { w->settling = on, w->settled++; }
 void memwal_prefetch(memwal *w, int fd) { w->fd = fd; }
+
+// memwal_frames reads mxFrame and nBackfill from the index: https://sqlite.org/walformat.html#the_wal_index_header. All versions of
+// SQLite share that format, because they may share a database.
+memwal_counts memwal_frames(memwal *w) {
+	enum { VERSION = 0, MX_FRAME = 16 / 4, N_BACKFILL = 96 / 4 };
+	if (!w->index || w->index[VERSION] != 3007000) return (memwal_counts){-1, -1};
+	return (memwal_counts){w->index[MX_FRAME], w->index[N_BACKFILL]};
+}
 
 int memwal_read(memwal *w, void *data, int size, sqlite3_int64 at) {
 	char *to = data;
@@ -169,10 +181,21 @@ static int db_reserved(sqlite3_file *f, int *out) { return CALL(f, xCheckReserve
 static int db_control(sqlite3_file *f, int op, void *arg) { return CALL(f, xFileControl, op, arg); }
 static int db_sector(sqlite3_file *f) { return CALL(f, xSectorSize); }
 static int db_device(sqlite3_file *f) { return CALL(f, xDeviceCharacteristics); }
-static int db_shm_map(sqlite3_file *f, int page, int size, int extend, void volatile **p) { return CALL(f, xShmMap, page, size, extend, p); }
 static int db_shm_lock(sqlite3_file *f, int at, int n, int flags) { return CALL(f, xShmLock, at, n, flags); }
 static void db_shm_barrier(sqlite3_file *f) { CALL(f, xShmBarrier); }
-static int db_shm_unmap(sqlite3_file *f, int delete) { return CALL(f, xShmUnmap, delete); }
+
+static int db_shm_map(sqlite3_file *f, int page, int size, int extend, void volatile **p) {
+	memwal *w = ((db_file *)f)->wal;
+	int rc = CALL(f, xShmMap, page, size, extend, p);
+	if (rc == SQLITE_OK && page == 0 && !w->index) w->index = *p, w->mapper = f;
+	return rc;
+}
+
+static int db_shm_unmap(sqlite3_file *f, int delete) {
+	memwal *w = ((db_file *)f)->wal;
+	if (w->mapper == f) w->index = NULL, w->mapper = NULL;
+	return CALL(f, xShmUnmap, delete);
+}
 
 static const sqlite3_io_methods db_methods = {
 	2, db_close, db_read, db_write, db_truncate, db_sync, db_file_size, db_lock, db_unlock, db_reserved,

@@ -72,6 +72,17 @@ func (w *WAL) ReadAt(p []byte, at int64) (int, error) {
 // Size returns how many bytes the WAL holds.
 func (w *WAL) Size() int64 { return int64(C.memwal_size(w.wal)) }
 
+// Frames returns the number of committed frames, and how many of them a checkpoint has copied. "PRAGMA wal_checkpoint(NOOP)" returns
+// the same numbers, but needs SQLite 3.51. The first connection must have read the database, and must still be open. Frames must not be
+// called during a write or a checkpoint.
+func (w *WAL) Frames() (frames, copied int64, err error) {
+	n := C.memwal_frames(w.wal)
+	if n.frames < 0 {
+		return 0, 0, errors.New("SQLite's index of the write-ahead log is missing, or has an unknown format")
+	}
+	return int64(n.frames), int64(n.copied), nil
+}
+
 // Settle lets SQLite complete a checkpoint without writing to the database file. It calls fn, which must run the checkpoint. While fn
 // runs, SQLite's writes to that file report success but do nothing. The caller must already have copied all pages into the file.
 func (w *WAL) Settle(fn func() error) error {

@@ -133,3 +133,31 @@ func TestJournalIsHidden(t *testing.T) {
 		t.Error("the journal has changed")
 	}
 }
+
+// Frames follows commits, rollbacks and checkpoints, and does not need a recent SQLite for that.
+func TestFrames(t *testing.T) {
+	_, db, wal := open(t)
+	db.SetMaxOpenConns(1)
+	expect := func(when string, wantFrames, wantCopied int64) {
+		t.Helper()
+		if frames, copied, err := wal.Frames(); err != nil || frames != wantFrames || copied != wantCopied {
+			t.Errorf("%s: got %d frames, %d copied, error %v; want %d and %d", when, frames, copied, err, wantFrames, wantCopied)
+		}
+	}
+	exec(t, db, "SELECT count(*) FROM t")
+	expect("at first", 0, 0)
+	exec(t, db, "PRAGMA user_version=1", "PRAGMA user_version=2")
+	expect("after two commits", 2, 0)
+	exec(t, db, "PRAGMA cache_size=1", "BEGIN", "INSERT INTO t VALUES (zeroblob(1000000))", "ROLLBACK")
+	expect("after a rollback of spilled pages", 2, 0)
+	_ = wal.Settle(func() error { exec(t, db, "PRAGMA wal_checkpoint(PASSIVE)"); return nil })
+	expect("after a checkpoint", 2, 2)
+	exec(t, db, "PRAGMA user_version=3")
+	expect("after a restart of the log", 1, 0)
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := wal.Frames(); err == nil {
+		t.Error("Frames succeeds without a connection")
+	}
+}
