@@ -46,13 +46,15 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 	for name, c := range map[string]struct {
 		through             pg.Target
 		compact, defragment int // server 0 is the keeper
+		retention           string
 	}{
-		"keeper": {db, 1, 0}, "other": {db, 0, 1}, "pooler": {bouncer, 1, 1},
+		"keeper": {db, 1, 0, "0"}, "other": {db, 0, 1, "0"}, "pooler": {bouncer, 1, 1, "0"}, "history": {db, 1, 1, "1h"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var clients [2]*clientv3.Client
 			for i := range clients {
-				_, clients[i] = startEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--name=s", i), "--quota-backend-bytes=4000000")
+				_, clients[i] = startEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--name=s", i),
+					"--quota-backend-bytes=4000000", "--history-retention="+c.retention)
 			}
 			fillQuota(t, clients[0], 3)
 			kt.OK(t, compactAndDefragment(t, clients[c.compact], clients[c.defragment]))

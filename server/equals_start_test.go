@@ -22,27 +22,52 @@ func TestStartWaitsForDatabase(t *testing.T) {
 		{"53300", "too many clients already", true},
 		{"08P01", "SASL authentication failed", false},
 	} {
-		pooler, log, opened := pg.RunRefuser(t, db, c.code, c.message), new(kt.Log), make(chan error, 1)
-		ctx, opts := kt.Context(t), equalOptions(t, pooler.URL("postgres"))
-		go func() {
-			n, err := OpenIn(ctx, opts, Host{Logger: log.Logger(), Postgres: postgres.Options{Patience: time.Millisecond}})
-			if err == nil {
-				err = n.Close()
-			}
-			opened <- err
-		}()
+		pooler := pg.RunRefuser(t, db, c.code, c.message)
+		log, opened := openInBackground(t, pooler.URL("postgres"))
 		if !c.waits {
 			kt.Fails(t, <-opened, c.message)
-			kt.OK(t, ctx.Err())
+			kt.Equal(t, log.Has("waiting for the database") == nil, false)
 			continue
 		}
-		kt.Await(t, func() error {
-			if len(opened) > 0 {
-				t.Fatalf("%s: the server did not wait: %v", c.code, <-opened)
-			}
-			return log.Has("waiting for the database")
-		})
+		awaitWaiting(t, log, opened)
 		pooler.Admit()
 		kt.OK(t, <-opened)
 	}
+}
+
+// The server also waits behind a real pgbouncer whose database is down.
+func TestStartWaitsBehindBouncer(t *testing.T) {
+	t.Parallel()
+	db, ctx := pg.Run(t, pg.Options{}), kt.Context(t)
+	kt.OK(t, db.Stop(ctx))
+	settings := map[string]string{"server_login_retry": "1", "client_login_timeout": "1", "query_wait_timeout": "1"}
+	bouncer := must[*pg.Bouncer](t)(pg.StartBouncer(ctx, db, pg.BouncerOptions{Settings: settings}))
+	defer bouncer.Close()
+	log, opened := openInBackground(t, bouncer.URL("postgres"))
+	awaitWaiting(t, log, opened)
+	kt.OK(t, db.Restart(ctx))
+	kt.OK(t, <-opened)
+}
+
+// openInBackground opens and closes a server whose driver has no patience of its own. The channel gets the result.
+func openInBackground(t *testing.T, url string) (*kt.Log, <-chan error) {
+	log, opened, ctx, opts := new(kt.Log), make(chan error, 1), kt.Context(t), equalOptions(t, url)
+	go func() {
+		n, err := OpenIn(ctx, opts, Host{Logger: log.Logger(), Postgres: postgres.Options{Patience: time.Millisecond}})
+		if err == nil {
+			err = n.Close()
+		}
+		opened <- err
+	}()
+	return log, opened
+}
+
+func awaitWaiting(t *testing.T, log *kt.Log, opened <-chan error) {
+	t.Helper()
+	kt.Await(t, func() error {
+		if len(opened) > 0 {
+			t.Fatalf("the server did not wait: %v", <-opened)
+		}
+		return log.Has("waiting for the database")
+	})
 }

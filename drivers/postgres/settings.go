@@ -23,7 +23,7 @@ var settings = [...]struct{ name, value string }{
 	{"statement_timeout", "'0'"},
 	{"transaction_timeout", "'0'"},
 	{"idle_session_timeout", "'0'"}, // matters only in a session that no pooler shares
-	// lock_timeout is off, because reads must be able to wait until a VACUUM FULL ends. tuneWriteSQL turns it on for writes.
+	// lock_timeout is off, because reads must be able to wait until Log.Rewrite ends. tuneWriteSQL turns it on for writes.
 	// idle_in_transaction_session_timeout and the four TCP settings disconnect an idle or vanished client, so that the client cannot keep
 	// a lock. See also Log.unblock.
 	{"lock_timeout", "'0'"},
