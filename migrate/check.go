@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // ErrInconclusive means that the store's remaining history is too short to prove that every key of the source arrived.
@@ -86,10 +87,10 @@ func Check(ctx context.Context, o Options) (c Comparison, err error) {
 
 func (c *Comparison) verdict() error {
 	if n := len(c.Missing) + len(c.Different) + len(c.Extra); n > 0 {
-		return fmt.Errorf("%w in %d keys", ErrDiffers, n)
+		return fmt.Errorf("%w in %s", ErrDiffers, units.Count(n, "key"))
 	}
 	if n := len(c.Unknown) + len(c.Hidden); n > 0 {
-		return fmt.Errorf("%w: the store does not show whether %d keys of the source arrived", ErrInconclusive, n)
+		return fmt.Errorf("%w: the store does not show whether %s of the source arrived", ErrInconclusive, units.Count(n, "key"))
 	}
 	return nil
 }

@@ -162,8 +162,8 @@ func TestNulls(t *testing.T) {
 // The migration must report a lost row, even if the SQL indexes are intact. The test deletes a row that a later row refers to.
 func TestLostRows(t *testing.T) {
 	for lost, says := range map[int]string{
-		3: `1 existing changes follow a missing one, the first for "/a" before revision 5`,
-		4: `1 existing changes follow a missing one, the first for "/b" before revision 6`,
+		3: `1 existing change follows a missing one, the first for "/a" before revision 5`,
+		4: `1 existing change follows a missing one, the first for "/b" before revision 6`,
 	} {
 		path := alteredTable(t, fmt.Sprintf(`DELETE FROM kine WHERE id = %d`, lost))
 		o := Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: filepath.Join(t.TempDir(), "snapshot")}, Logger: quiet()}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // The limits of one transaction. They are below etcd's defaults.
@@ -68,7 +69,7 @@ func (t *endpointTarget) vacant(ctx context.Context) (err error) {
 	case err != nil:
 		return err
 	case all.Count > 0 && !t.Merge:
-		return fmt.Errorf("%w: %v has %d keys: --merge adds to them, and overwrites keys with the same name", ErrNotEmpty, t.To, all.Count)
+		return fmt.Errorf("%w: %v has %s: --merge adds to that, and overwrites keys with the same name", ErrNotEmpty, t.To, units.Count(all.Count, "key"))
 	}
 	t.existingKeys = all.Count
 	return nil
@@ -84,7 +85,7 @@ func (t *endpointTarget) plan(ctx context.Context, c *Content, p *Plan) error {
 	}
 	p.Lost = append(p.Lost, "revisions, create revisions and versions: a running server gives new ones to every key")
 	if gone := c.Rows - c.Keys; gone > 0 && !t.History {
-		p.Lost = append(p.Lost, fmt.Sprintf("the history: %d earlier changes of keys (--history writes them too, in order)", gone))
+		p.Lost = append(p.Lost, fmt.Sprintf("the history: %s of keys (--history writes the history too, in order)", units.Count(gone, "earlier change")))
 	}
 	if c.spent {
 		p.Lost = append(p.Lost, "the remaining time of leases: each lease begins again")
@@ -97,7 +98,7 @@ func (t *endpointTarget) plan(ctx context.Context, c *Content, p *Plan) error {
 	}
 	p.Lost = append(p.Lost, c.authAndAlarms()...)
 	if t.existingKeys > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("the target has %d keys already: keys with the same name are overwritten, the others stay", t.existingKeys))
+		p.Notes = append(p.Notes, fmt.Sprintf("the target has %s already: keys with the same name are overwritten, the others stay", units.Count(t.existingKeys, "key")))
 	}
 	p.Notes = append(p.Notes, "to keep everything, migrate to a new store instead: --to dir:PATH for Keelson, or --to snapshot:FILE and etcdutl snapshot restore FILE for etcd",
 		"nothing else may write to the target meanwhile; after an interruption, run the command again with --merge")
@@ -275,7 +276,7 @@ func (w *txns) flush() error {
 	}
 	_, err := pb.NewKVClient(w.conn).Txn(w.ctx, &pb.TxnRequest{Success: w.ops})
 	if err != nil {
-		return fmt.Errorf("a transaction of %d changes and %d bytes: %s", len(w.ops), w.bytes, status.Convert(err).Message())
+		return fmt.Errorf("a transaction of %s and %d bytes: %s", units.Count(len(w.ops), "change"), w.bytes, status.Convert(err).Message())
 	}
 	w.ops, w.bytes = nil, 0
 	clear(w.keys)

@@ -230,7 +230,7 @@ func TestVersions(t *testing.T) {
 	to := filepath.Join(t.TempDir(), "snapshot")
 	var notes []string
 	mustRun(t, Options{From: Place{Kind: Kine, Dialect: kine.SQLite, Where: path}, To: Place{Kind: Snapshot, Where: to}, Plan: func(p Plan) { notes = p.Notes }})
-	if !strings.Contains(fmt.Sprint(notes), "starting at 2 for 1 keys") {
+	if !strings.Contains(fmt.Sprint(notes), "starting at 2 for 1 key ") {
 		t.Errorf("the notes are %q", notes)
 	}
 	f, err := etcdfile.Open(to, etcdfile.Options{})

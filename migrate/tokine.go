@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kineconv"
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -147,7 +148,7 @@ func (t *kineTarget) plan(_ context.Context, c *Content, p *Plan) error {
 	if c.shared == 0 {
 		p.Kept = append(p.Kept, "create and mod revisions, and the current revision")
 	} else {
-		p.Lost = append(p.Lost, fmt.Sprintf("revisions: %d changes share a revision with another one; they and all later changes get new revisions", c.shared))
+		p.Lost = append(p.Lost, fmt.Sprintf("revisions: %s a revision with another one; such changes and all later ones get new revisions", units.Agree(c.shared, "change shares", "changes share")))
 	}
 	if c.versions > 0 {
 		p.Lost = append(p.Lost, "versions: kine has none, and answers 0")
@@ -157,7 +158,7 @@ func (t *kineTarget) plan(_ context.Context, c *Content, p *Plan) error {
 	}
 	p.Lost = append(p.Lost, c.authAndAlarms()...)
 	if c.shared > 0 && !t.Renumber {
-		return fmt.Errorf("%w: %d changes share a revision with another one, but kine allows only one change per revision: --renumber gives new revisions to them and to all later changes", ErrLoss, c.shared)
+		return fmt.Errorf("%w: %s a revision with another one, but kine allows only one change per revision: --renumber gives new revisions to such changes and to all later ones", ErrLoss, units.Agree(c.shared, "change shares", "changes share"))
 	}
 	return nil
 }

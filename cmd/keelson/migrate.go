@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/passwordfile"
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -232,8 +233,9 @@ type migrateOutput struct{ printer }
 func (o *migrateOutput) plan(c *migrateCommand, p migrate.Plan) {
 	s := p.Source
 	lines := []string{
-		fmt.Sprintf("from  %v: revision %d, %s, %d keys, %d changes (%d bytes), %d leases, %d users, %d roles",
-			c.opts.From, s.Revision, compactedAt(s.Compact), s.Keys, s.Rows, s.Bytes, s.Leases, s.Users, s.Roles),
+		fmt.Sprintf("from  %v: revision %d, %s, %s, %s (%s), %s, %s, %s",
+			c.opts.From, s.Revision, compactedAt(s.Compact), units.Count(s.Keys, "key"), units.Count(s.Rows, "change"), units.Count(s.Bytes, "byte"),
+			units.Count(s.Leases, "lease"), units.Count(s.Users, "user"), units.Count(s.Roles, "role")),
 		fmt.Sprintf("to    %v", c.opts.To),
 	}
 	for _, part := range []struct {
@@ -262,7 +264,7 @@ func (o *migrateOutput) proof(p migrate.Proof, took time.Duration) {
 		if d.Revision > 0 {
 			revision = fmt.Sprintf("revision %d, ", d.Revision)
 		}
-		return fmt.Sprintf("%s  %s%d rows, %d keys, sha256 %s", name, revision, d.Rows, d.Keys, d.Hash)
+		return fmt.Sprintf("%s  %s%s, %s, sha256 %s", name, revision, units.Count(d.Rows, "row"), units.Count(d.Keys, "key"), d.Hash)
 	}
 	hashkv := ""
 	if p.HashKV != 0 {
@@ -270,7 +272,7 @@ func (o *migrateOutput) proof(p migrate.Proof, took time.Duration) {
 	}
 	others := ""
 	if p.Others > 0 {
-		others = fmt.Sprintf("; the target has %d other keys", p.Others)
+		others = "; the target has " + units.Count(p.Others, "other key")
 	}
 	o.print(map[string]migrate.Proof{"proof": p},
 		line("source", p.Source), line("target", p.Target)+hashkv, fmt.Sprintf("%s: %s%s (%v)", verdict, p.Of, others, took.Round(time.Millisecond)))
@@ -279,7 +281,7 @@ func (o *migrateOutput) proof(p migrate.Proof, took time.Duration) {
 // comparison prints the result of --check, with a line for each key that does not match.
 func (o *migrateOutput) comparison(c *migrateCommand, found *migrate.Comparison) {
 	lines := []string{
-		fmt.Sprintf("source   %v: revision %d, %d keys", c.opts.From, found.Revision, found.Keys),
+		fmt.Sprintf("source   %v: revision %d, %s", c.opts.From, found.Revision, units.Count(found.Keys, "key")),
 		fmt.Sprintf("store    %v: revision %d, %s", c.opts.To, found.Current, compactedAt(found.Compact)),
 	}
 	for _, text := range found.Notes {
@@ -296,19 +298,19 @@ func (o *migrateOutput) comparison(c *migrateCommand, found *migrate.Comparison)
 			lines = append(lines, fmt.Sprintf("%s  %q", part.name, key))
 		}
 	}
-	summary := fmt.Sprintf("%d keys are equal; %d have changed since the migration", found.Equal, found.Changed)
+	summary := fmt.Sprintf("%s equal; %s changed since the migration", units.Agree(found.Equal, "key is", "keys are"), units.Agree(found.Changed, "has", "have"))
 	if found.Changed > 0 {
-		summary += ", so they cannot be compared"
+		summary += ", and cannot be compared"
 	}
 	lines = append(lines, summary)
 	if n := len(found.Hidden); n > 0 {
-		lines = append(lines, fmt.Sprintf("%d keys are hidden by an index of the source and are missing in the store: a migration by an older Keelson missed them", n))
+		lines = append(lines, units.Agree(n, "key is", "keys are")+" hidden by an index of the source and missing in the store: a migration by an older Keelson missed such keys")
 	}
 	if n := len(found.Unknown); n > 0 {
-		lines = append(lines, fmt.Sprintf("%d keys are unknown: the store lacks them or their values, and its history no longer shows whether they arrived", n))
+		lines = append(lines, units.Agree(n, "key is", "keys are")+" unknown: the store lacks the key or its value, and its history no longer shows whether it arrived")
 	}
 	if n := found.Restored; n > 0 {
-		lines = append(lines, fmt.Sprintf("%d keys were created later with the same value", n))
+		lines = append(lines, units.Agree(n, "key was", "keys were")+" created later with the same value")
 	}
 	if found.Equal+found.Changed+found.Restored == found.Keys && len(found.Extra) == 0 {
 		lines = append(lines, "complete: every key of the source arrived in the store, or was created there later")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -63,6 +64,15 @@ func TestInvalidValuesNameTheirForm(t *testing.T) {
 func TestSingulars(t *testing.T) {
 	if got := run(t, nil, "check", "--data-dir", store(t, put("a", 2))); !strings.Contains(got.stdout, " 1 entry ") || !strings.Contains(got.stdout, " 1 key, 0 leases") {
 		t.Errorf("check: got %+v", got)
+	}
+	one := store(t, put("a", 2))
+	for args, says := range map[string]string{
+		"--to=snapshot:" + filepath.Join(t.TempDir(), "s"): "1 key, 1 change (",
+		"--check --to=" + one:                              "1 key is equal; 0 have changed",
+	} {
+		if got := run(t, nil, append(strings.Fields("migrate "+args), "--from", one)...); !strings.Contains(got.stdout, says) || regexp.MustCompile(`\b1 \w+s\b`).MatchString(got.stdout) {
+			t.Errorf("migrate %s: got %+v, want %q and no plural after 1", args, got, says)
+		}
 	}
 	s := &rewindServer{}
 	s.keys = append(s.keys, changedKey("/a", 0))

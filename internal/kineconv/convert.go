@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/internal/units"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -47,10 +48,10 @@ type kineKey struct{ create, version, last int64 }
 func (k *Converter) Notes(meta *etcdfile.Meta) []string {
 	notes := []string{"kine has no versions of keys: they are counted from the existing changes"}
 	if k.guessed > 0 {
-		notes[0] += fmt.Sprintf(", starting at 2 for %d keys whose first changes were compacted", k.guessed)
+		notes[0] += fmt.Sprintf(", starting at 2 for %s whose first changes were compacted", units.Count(k.guessed, "key"))
 	}
 	if len(meta.Leases) > 0 {
-		notes = append(notes, fmt.Sprintf("kine stores a number of seconds instead of a lease: %d leases are created, each with that number as its ID, and they begin when the target is started", len(meta.Leases)))
+		notes = append(notes, fmt.Sprintf("kine stores a number of seconds instead of a lease: %s created, with that number as the ID, and leases begin when the target is started", units.Agree(len(meta.Leases), "lease is", "leases are")))
 	}
 	return notes
 }
@@ -120,7 +121,7 @@ func (k *Converter) Lost() []string {
 	if k.broken == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("changes that are missing in kine's table: %d existing changes follow a missing one, the first for %s", k.broken, k.first)}
+	return []string{fmt.Sprintf("changes that are missing in kine's table: %s a missing one, the first for %s", units.Agree(k.broken, "existing change follows", "existing changes follow"), k.first)}
 }
 
 // begin returns a key's state after change c. The key is not in k.keys yet: either c creates it, or its earlier rows were compacted.

@@ -100,9 +100,9 @@ func TestCheckRunning(t *testing.T) {
 	must[*pb.PutResponse](t)(s.Put(t.Context(), &pb.PutRequest{Key: []byte("/another")}))
 	check(true, "10 keys are equal; 0 have changed since")
 	must[*pb.CompactionResponse](t)(s.Compact(t.Context(), &pb.CompactionRequest{Revision: s.revision(), Physical: true}))
-	check(true, "9 keys are equal; 1 have changed since")
+	check(true, "9 keys are equal; 1 has changed since")
 	must[*pb.DeleteRangeResponse](t)(s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: key(2)}))
-	check(true, "9 keys are equal; 1 have changed since")
+	check(true, "9 keys are equal; 1 has changed since")
 	must[*pb.CompactionResponse](t)(s.Compact(t.Context(), &pb.CompactionRequest{Revision: s.revision(), Physical: true}))
-	check(false, "8 keys are equal; 1 have changed since", `unknown  "/registry/k000000002"`, "1 keys are unknown")
+	check(false, "8 keys are equal; 1 has changed since", `unknown  "/registry/k000000002"`, "1 key is unknown")
 }
