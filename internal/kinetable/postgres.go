@@ -45,6 +45,7 @@ func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 // Connect opens a Postgres database, so that the caller can read kine's table and block writes to it.
 func Connect(ctx context.Context, config *pgconn.Config) (*DB, error) {
 	db := pgclient.OpenDB(config)
+	db.SetMaxIdleConns(0) // idle_session_timeout or a pooler would end an idle connection during a long copy
 	if err := db.PingContext(ctx); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}

@@ -92,6 +92,7 @@ func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 			return nil, err
 		}
 		db = pgclient.OpenDB(config)
+		db.SetMaxIdleConns(0) // as in Connect
 	case MySQL:
 		db, err = sql.Open("mysql", source) // the MySQL driver is imported by package migrate/kine
 	default:
