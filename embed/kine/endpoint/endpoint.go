@@ -4,6 +4,8 @@ package endpoint
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -21,7 +23,7 @@ const (
 	GracefulStopTimeout = 2 * time.Second
 )
 
-// Config has the fields of kine's Config, and two more: Logger and Flags. The Flags field holds extra keelson command-line flags.
+// Config has the fields of kine's Config, and three more: Logger, Flags and OnFailure. The Flags field holds extra keelson command-line flags.
 type Config = kineserver.Config
 
 // ETCDConfig says how clients reach the store.
@@ -34,6 +36,8 @@ type ETCDConfig struct {
 
 // Listen starts a server, and returns once the server is ready for clients. The server runs until ctx ends.
 // If config.Endpoint has the URLs of an etcd, Listen starts nothing and returns those URLs.
+//
+// If the server fails later, it calls config.OnFailure. Without that function it panics, as an embedded etcd does.
 func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	if config.Remote() {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
@@ -48,8 +52,19 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	}
 	cmp.Or(config.WaitGroup, new(sync.WaitGroup)).Go(func() {
 		<-s.Done()
-		if err := s.Close(); err != nil {
+		err, unasked := s.Close(), ctx.Err() == nil
+		if unasked {
+			err = fmt.Errorf("keelson has stopped: %w", cmp.Or(err, errors.New("the reason is in its log")))
+		}
+		if err != nil {
 			logger.Error("the server failed", "error", err)
+		}
+		switch {
+		case !unasked:
+		case config.OnFailure != nil:
+			config.OnFailure(err)
+		default:
+			panic(err) // a program that was written for kine has no other way to notice
 		}
 	})
 	return ETCDConfig{Endpoints: s.ClientURLs(), TLSConfig: tls.Config{CAFile: config.ServerTLSConfig.CAFile}, LeaderElect: config.Shared()}, nil

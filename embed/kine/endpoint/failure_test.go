@@ -1,0 +1,73 @@
+package endpoint
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// childEnv is set in the child process of TestFailureEndsTheProgram.
+const childEnv = "ENDPOINT_TEST_CHILD"
+
+// listenAndStop starts a server, calls stop, and waits until the server has stopped. ctx must have a deadline.
+func listenAndStop(ctx context.Context, t *testing.T, c Config, stop func(*clientv3.Client)) {
+	c.Listener, c.Logger, c.WaitGroup = "127.0.0.1:0", slog.New(slog.DiscardHandler), new(sync.WaitGroup)
+	etcd, err := Listen(ctx, c)
+	kt.OK(t, err)
+	client := kt.Client(t, clientv3.Config{Endpoints: etcd.Endpoints})
+	kt.Create(t, client, "/a", "v")
+	stop(client)
+	c.WaitGroup.Wait()
+}
+
+func TestFailureEndsTheProgram(t *testing.T) {
+	if os.Getenv(childEnv) != "" {
+		listenAndStop(kt.Context(t), t, Config{Endpoint: kt.File(t).Endpoint()}, func(c *clientv3.Client) {
+			kt.OK(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{})) // every write to a file fails from now on
+			go func() { _, _ = c.Put(t.Context(), "/b", "v") }()
+		})
+		return
+	}
+	cmd := exec.CommandContext(kt.Context(t), os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), childEnv+"=1", "TMPDIR="+kt.Dir(t))
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "panic: keelson has stopped") {
+		t.Errorf("got %v, want a panic:\n%s", err, out)
+	}
+}
+
+// breakListener makes the server's socket fail.
+func breakListener(c *clientv3.Client) {
+	for fd := range 1024 {
+		name, _ := syscall.Getsockname(fd)
+		listens, _ := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_ACCEPTCONN)
+		if tcp, ok := name.(*syscall.SockaddrInet4); ok && listens == 1 && strings.HasSuffix(c.Endpoints()[0], fmt.Sprint(":", tcp.Port)) {
+			_ = syscall.Shutdown(fd, syscall.SHUT_RDWR)
+		}
+	}
+}
+
+func TestOnFailure(t *testing.T) {
+	failures := 0
+	c := Config{Endpoint: "memory://", OnFailure: func(err error) {
+		failures++
+		kt.Fails(t, err, "keelson has stopped")
+	}}
+	listenAndStop(kt.Context(t), t, c, breakListener)
+	kt.Equal(t, failures, 1)
+
+	// A stop that the program asks for is no failure.
+	ctx, cancel := context.WithCancel(kt.Context(t))
+	defer cancel()
+	listenAndStop(ctx, t, c, func(*clientv3.Client) { cancel() })
+	kt.Equal(t, failures, 1)
+}
