@@ -52,6 +52,10 @@ func TestSlowRequestStats(t *testing.T) {
 	must[*clientv3.PutResponse](t)(c.Put(ctx, "k", "v"))
 	must[*clientv3.GetResponse](t)(c.Get(ctx, "k"))
 	must[*clientv3.DeleteResponse](t)(c.Delete(ctx, "k"))
+	must[*clientv3.AuthUserAddResponse](t)(c.UserAdd(ctx, "a", "a"))
+	if len(log.lines("UserAdd", `"request size"=-1`)) != 1 {
+		t.Errorf("the log tells the size of a request with a password: %q", log.lines("UserAdd"))
+	}
 	for method, want := range map[string]string{"Put": `"request count"=1`, "Range": `"response count"=1`, "DeleteRange": `"response count"=1`} {
 		if len(log.lines(`WARN msg="request stats"`, `"response type"=/etcdserverpb.KV/`+method, `"time spent"=`, `"request content"="key:`, want)) != 1 {
 			t.Errorf("%s is not in %q", method, log.lines("request"))

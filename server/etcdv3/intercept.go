@@ -153,8 +153,9 @@ func (s *Server) logRequest(ctx context.Context, method string, req, resp any, e
 
 // requestStats returns etcd's counts and sizes of a request and its response. resp is nil if the call has failed.
 func requestStats(req, resp any) []slog.Attr {
-	requests, requestSize, responses, responseSize := 0, 0, int64(0), 0
-	if m, ok := req.(proto.Message); ok {
+	requests, requestSize, responses, responseSize := 0, -1, int64(0), 0
+	content := requestContent(req)
+	if m, ok := req.(proto.Message); ok && content != "" { // the size of another request could tell the length of a password
 		requestSize = proto.Size(m)
 	}
 	if m, ok := resp.(proto.Message); ok {
@@ -173,7 +174,7 @@ func requestStats(req, resp any) []slog.Attr {
 	}
 	return []slog.Attr{
 		slog.Int("request count", requests), slog.Int("request size", requestSize),
-		slog.Int64("response count", responses), slog.Int("response size", responseSize), slog.String("request content", requestContent(req)),
+		slog.Int64("response count", responses), slog.Int("response size", responseSize), slog.String("request content", content),
 	}
 }
 
