@@ -106,6 +106,29 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	return slices.Compact(urls)
 }
 
+// forcingRequests returns the requests that make this server the only member in the log. They may be interrupted at any point.
+// The server must become a voter first, because the store never removes the last voter.
+func (c *cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
+	id, opts := c.self().Member, &c.node.opts
+	self := ix.MemberByID(id)
+	switch {
+	case self == nil:
+		// The server had not caught up with the entry that added it. Its peer URLs are set last, because a predecessor may have them.
+		requests = append(requests, &mvcc.AddMember{Member: &pb.Member{ID: id, Name: opts.Name}})
+	case self.IsLearner:
+		requests = append(requests, &mvcc.PromoteMember{ID: id})
+	}
+	for _, m := range ix.Members() {
+		if m.ID != id {
+			requests = append(requests, &mvcc.RemoveMember{ID: m.ID})
+		}
+	}
+	if self == nil || len(self.PeerURLs) == 0 {
+		requests = append(requests, &mvcc.UpdateMember{ID: id, PeerURLs: opts.AdvertisePeerURLs.Strings()})
+	}
+	return requests
+}
+
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:
 //   - A report from the leader stops this server.
 //   - Reports from other members stop this server if it has had no leader for a while. A report from the leader may never arrive,

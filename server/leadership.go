@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -159,17 +160,8 @@ func (c *cluster) removeOthers(ctx context.Context) error {
 	if isClosed(c.forceDone) {
 		return nil
 	}
-	id := c.self()
-	for _, m := range c.node.store.Index().Members() {
-		if m.ID == id.Member {
-			if m.IsLearner {
-				if _, err := c.node.store.Do(ctx, &mvcc.PromoteMember{ID: m.ID}, 0); err != nil {
-					return err
-				}
-			}
-			continue
-		}
-		if _, err := c.node.store.Do(ctx, &mvcc.RemoveMember{ID: m.ID}, 0); err != nil {
+	for _, request := range c.forcingRequests(c.node.store.Index()) {
+		if _, err := c.node.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
 			return err
 		}
 	}
