@@ -126,7 +126,21 @@ func (c *cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	if self == nil || len(self.PeerURLs) == 0 {
 		requests = append(requests, &mvcc.UpdateMember{ID: id, PeerURLs: opts.AdvertisePeerURLs.Strings()})
 	}
+	if opts.ForceNewClusterBump > 0 {
+		requests = append(requests, &mvcc.Bump{By: int64(opts.ForceNewClusterBump)})
+	}
 	return requests
+}
+
+// logForcedRevision tells the operator whether the forced cluster may give out revisions that clients have already seen.
+func (c *cluster) logForcedRevision() {
+	rev := c.node.store.Index().Rev
+	if by := c.node.opts.ForceNewClusterBump; by > 0 {
+		c.logger.Info("the revision was raised, and older revisions are compacted", "revision", rev, "by", by)
+		return
+	}
+	c.logger.Warn("clients may have seen higher revisions than this member has, and their caches would stay wrong. "+
+		"Restart every client that watches, or start again with --force-new-cluster --force-new-cluster-bump-revision=1000000000", "revision", rev)
 }
 
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -11,6 +12,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/server/config"
@@ -101,5 +104,44 @@ func (m members) replaceIdentity(t *testing.T, member uint64) {
 	id.Member, l = member, open()
 	if err := errors.Join(l.Adopt(t.Context(), id, ""), l.Close()); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// After a bump no revision of the old cluster is used again. Old watches fail, and new ones work.
+func TestForceWithBump(t *testing.T) {
+	const bump = "--force-new-cluster-bump-revision=1000"
+	m := stoppedLearner(t, highID)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	rev := int64(2)
+	for _, c := range []struct {
+		flags []string
+		by    int64
+	}{
+		{[]string{"--force-new-cluster", bump}, 1000},
+		{[]string{bump}, 0},
+		{[]string{"--force-new-cluster", bump, "--history-retention=1h"}, 1000},
+	} {
+		n, stop := m.startOne(t, 1, c.flags...)
+		awaitReady(t, n)
+		client := clientAs(t, "", m.clients[1])
+		rev += c.by
+		if got := must[*clientv3.GetResponse](t)(client.Get(ctx, "k")); got.Header.Revision != rev || got.Count != 1 {
+			t.Fatalf("flags %v: got %v, want the key and revision %d", c.flags, got, rev)
+		}
+		if old := <-client.Watch(ctx, "k", clientv3.WithRev(5)); !errors.Is(old.Err(), rpctypes.ErrCompacted) {
+			t.Errorf("a watch from a revision of the old cluster: got %v, want ErrCompacted", old.Err())
+		}
+		events := client.Watch(ctx, "k", clientv3.WithCreatedNotify())
+		if created := <-events; created.Header.GetRevision() != rev {
+			t.Errorf("a watch begins at revision %d, want %d", created.Header.GetRevision(), rev)
+		}
+		must[*clientv3.PutResponse](t)(client.Put(ctx, "k", "v"))
+		rev++
+		if got := <-events; len(got.Events) != 1 || got.Events[0].Kv.ModRevision != rev {
+			t.Errorf("got events %v, want one at revision %d", got.Events, rev)
+		}
+		_ = client.Close()
+		stop()
 	}
 }

@@ -168,6 +168,7 @@ func (c *cluster) removeOthers(ctx context.Context) error {
 	if err := c.log.EndForcing(); err != nil {
 		return fmt.Errorf("note that the new cluster is there: %w", err)
 	}
+	c.logForcedRevision()
 	close(c.forceDone)
 	return nil
 }

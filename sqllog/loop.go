@@ -422,7 +422,7 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	if at > 0 {
 		s.opts.Auth(ix, at)
 	}
-	if len(events) > 0 || at > 0 {
+	if len(events) > 0 || at > 0 || ix.Rev != old.Rev { // mvcc.Bump raises the revision without an event
 		s.opts.Publish(ix, events)
 	}
 	if ids := b.Leases(); len(ids) > 0 {

@@ -80,6 +80,8 @@ type Options struct {
 	MaxLearners int `json:"max-learners"`
 	// ForceNewCluster removes all other members from the stored cluster. It is unsafe.
 	ForceNewCluster bool `json:"force-new-cluster"`
+	// ForceNewClusterBump is added to the revision by ForceNewCluster. The store is then compacted at the new revision.
+	ForceNewClusterBump uint64 `json:"force-new-cluster-bump-revision"`
 	// DNSCluster is the domain whose SRV records list the initial cluster.
 	// DNSClusterServiceName is appended to the service name in those records.
 	DNSCluster            string `json:"discovery-srv"`

@@ -201,6 +201,8 @@ func (o *Options) validateRaft() error {
 		return fmt.Errorf("--election-timeout[%vms] should be at least as 5 times as --heartbeat-interval[%vms]", o.ElectionTimeout, o.HeartbeatInterval)
 	case o.ElectionTimeout > maxElectionTimeout:
 		return fmt.Errorf("--election-timeout[%vms] is too long, and should be set less than %vms", o.ElectionTimeout, maxElectionTimeout)
+	case o.ForceNewClusterBump > math.MaxInt64/2:
+		return fmt.Errorf("--force-new-cluster-bump-revision %d is too large: 1000000000 is usual", o.ForceNewClusterBump)
 	case o.CompactHashCheckTime <= 0:
 		return fmt.Errorf("--compact-hash-check-time must be >0 (set to %v)", o.CompactHashCheckTime)
 	}

@@ -1,12 +1,31 @@
 package mvcc
 
-import "slices"
+import (
+	"fmt"
+	"math"
+	"slices"
+)
 
 // A marker raises the current revision by any amount, and changes no key. `etcdutl snapshot restore --bump-revision` writes one, so
 // that new revisions are higher than any revision that clients have seen. etcd stores a marker as an empty row: a version of the empty
 // key. Clients cannot read that row, but HashKV includes it. The index holds a marker until a compaction frees it.
 
 type marker struct{ rev, pos int64 }
+
+// Bump is an internal request that raises the revision by a positive amount, and compacts at the new revision. Clients must then list
+// again. Only root may send it.
+type Bump struct{ By int64 }
+
+func (ev *evaluator) bump(r *Bump) error {
+	b := ev.b
+	if r.By <= 0 || r.By > math.MaxInt64/4*3-b.ix.Rev { // leave revisions for later writes
+		return fmt.Errorf("revision %d cannot be raised by %d", b.ix.Rev, r.By)
+	}
+	rev := b.ix.Rev + r.By
+	b.applyMarker(rev, b.emit(KindMarker, appendInts(nil, rev), nil))
+	b.applyCompaction(rev, b.emit(KindCompaction, appendInts(nil, rev), nil))
+	return nil
+}
 
 func (b *Builder) applyMarker(rev, pos int64) {
 	b.ix.markers = append(slices.Clip(b.ix.markers), marker{rev, pos})
