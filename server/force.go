@@ -163,8 +163,8 @@ func (c *cluster) removedBy(id uint64) {
 	}
 	c.mu.Lock()
 	believed := empty || !leading && leader == id || c.removalReports.believed(led, time.Now(), c.leaderTimeout())
-	news := !c.removalReports.heard[id]
 	c.removalReports.heard[id] = true
+	doubted := !believed && led && c.removalReports.beginCheck(id)
 	c.mu.Unlock()
 	says := fmt.Sprintf("%x", id)
 	switch {
@@ -173,16 +173,55 @@ func (c *cluster) removedBy(id uint64) {
 			c.logger.Error("this member was removed from the cluster", "says-member", says)
 			time.AfterFunc(delay, c.leave)
 		})
-	case led && news:
-		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", says)
+	case doubted:
+		go c.checkRemovalReport(id)
 	}
 }
+
+// checkRemovalReport logs an error if the given member belongs to a second cluster. In an ordinary removal, a follower's report may
+// merely arrive before the leader's. A linearizable read tells the cases apart: it sees every removal that this cluster has committed.
+func (c *cluster) checkRemovalReport(id uint64) {
+	ctx, cancel := context.WithTimeout(context.Background(), c.node.opts.RequestTimeout())
+	defer cancel()
+	outcome := checked
+	if ix, err := c.node.store.Linearizable(ctx); err != nil {
+		outcome = unchecked // the next report starts another check
+	} else if !ix.Removed(c.self().Member) {
+		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", fmt.Sprintf("%x", id))
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.removalReports.checks[id] = outcome
+}
+
+// reportCheck says how far checkRemovalReport has come with a sender's reports.
+type reportCheck int
+
+const (
+	unchecked reportCheck = iota
+	checking
+	checked
+)
 
 // removalReports tracks reports from followers that this server was removed.
 type removalReports struct {
 	since time.Time       // time of the first report since the leader was lost; zero while there is a leader
 	last  time.Time       // time of the latest report; a long gap between reports restarts the wait
 	heard map[uint64]bool // the senders
+
+	checks map[uint64]reportCheck // by sender
+}
+
+// beginCheck reports whether the caller should run checkRemovalReport for the sender.
+func (h *removalReports) beginCheck(id uint64) bool {
+	if h.checks[id] != unchecked {
+		return false
+	}
+	if h.checks == nil {
+		h.checks = map[uint64]reportCheck{}
+	}
+	h.checks[id] = checking
+	return true
 }
 
 // believed records a report of this server's removal, and returns true if the server should act on it.
