@@ -45,7 +45,7 @@ func classifyErrno(err error, errno syscall.Errno) error {
 }
 
 func noSpaceError(err error) error {
-	return fmt.Errorf("%w: make room on its file system, no restart is needed: %w", drivers.ErrNoSpace, err)
+	return fmt.Errorf("%w: make room on its file system: %w", drivers.ErrNoSpace, err)
 }
 
 func readOnlyError(err error) error {
