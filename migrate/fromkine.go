@@ -21,6 +21,9 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
+	if err := m.checkTakeover(ctx, p, source); err != nil {
+		return err
+	}
 	return writeFile(path, func(w *etcdfile.Writer) (meta *etcdfile.Meta, err error) {
 		err = db.View(ctx, func(v *kine.View) error {
 			if err := m.checkKine(ctx, v); err != nil {
@@ -33,6 +36,26 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 		})
 		return meta, err
 	})
+}
+
+// checkTakeover refuses a table whose rows "keelson kine drop" has removed. It adds a note if the table is only out of date.
+func (m *migration) checkTakeover(ctx context.Context, p Place, source string) error {
+	if p.Dialect == kine.MySQL {
+		return nil
+	}
+	db, err := kinetable.Open(ctx, kinetable.Dialect(p.Dialect), source)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	// Ignore an error: the reading of the table reports damage with better advice, or is allowed to go on.
+	switch status, _ := db.Status(ctx); {
+	case status.Dropped:
+		return errors.New("its rows were removed by keelson kine drop. Give Keelson's store instead: see docs/kine.md")
+	case status.Phase == kinetable.Owned:
+		m.notes = append(m.notes, "Keelson has taken over this table, so it lacks all later writes. To copy them too, give Keelson's store: see docs/kine.md")
+	}
+	return nil
 }
 
 // checkKine returns an error for a damaged table. If m.allowDamage is set, the damage is recorded in m.damage and m.hidden instead.
@@ -62,7 +85,7 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writ
 	meta, err := k.Finish(v.State().Current)
 	if err == nil {
 		complete(meta)
-		m.notes, m.lost = k.Notes(meta), k.Lost()
+		m.notes, m.lost = append(m.notes, k.Notes(meta)...), k.Lost()
 	}
 	return meta, err
 }

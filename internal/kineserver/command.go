@@ -40,10 +40,14 @@ type Program struct {
 // Run is the kine command. It serves until ctx ends.
 func (p Program) Run(ctx context.Context, args []string) error {
 	command := p.serve
-	if len(args) > 0 && args[0] == "release" {
-		command, args = p.release, args[1:]
-	}
 	c := newCommandLine()
+	switch {
+	case len(args) > 0 && args[0] == "release":
+		command, args = p.release, args[1:]
+	case len(args) > 0 && args[0] == "drop":
+		command, args = p.drop, args[1:]
+		c.set.BoolVar(&c.yes, "yes", false, "confirm that kine's rows are removed for good")
+	}
 	err := c.parse(args, p.Environ)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
@@ -133,18 +137,42 @@ func (c *commandLine) serveMetrics(s *instance.Instance) error {
 	return nil
 }
 
-func (p Program) release(ctx context.Context, c *commandLine) error {
+// existingTable returns the location of kine's table for a command other than the server.
+func (p Program) existingTable(c *commandLine, verb string) (takeover.Options, error) {
 	table, err := c.table(c.Logger)
 	if err != nil {
-		return err
+		return table, err
 	}
 	if table.File+table.Postgres.URL == "" {
-		return errors.New("a store in memory has no table to release")
+		return table, errors.New("a store in memory has no table to " + verb)
 	}
 	for _, v := range p.Environ {
 		if file, ok := strings.CutPrefix(v, "KEELSON_DATASTORE_PASSWORD_FILE="); ok {
 			table.Postgres.PasswordFile = file
 		}
+	}
+	return table, nil
+}
+
+func (p Program) drop(ctx context.Context, c *commandLine) error {
+	table, err := p.existingTable(c, "drop")
+	if err != nil {
+		return err
+	}
+	if !c.yes {
+		return errors.New("drop removes kine's old rows for good, and keelson kine release no longer works afterwards. Add --yes to do that")
+	}
+	if err := takeover.Drop(ctx, table); err != nil {
+		return fmt.Errorf("drop kine's rows: %w", err)
+	}
+	_, err = fmt.Fprintln(p.Stdout, "kine's rows are removed, and their space is free. The table stays blocked.")
+	return err
+}
+
+func (p Program) release(ctx context.Context, c *commandLine) error {
+	table, err := p.existingTable(c, "release")
+	if err != nil {
+		return err
 	}
 	r, err := takeover.Release(ctx, table)
 	if err != nil {

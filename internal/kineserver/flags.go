@@ -20,6 +20,7 @@ type commandLine struct {
 	metricsAddress          string
 	profiling, plainMetrics bool
 	debug, version          bool
+	yes                     bool // only drop has this flag
 }
 
 // noEffect is the help text of a kine flag that Keelson accepts but ignores.
@@ -72,7 +73,7 @@ func (c *commandLine) parse(args, environ []string) error {
 		variable, value, _ := strings.Cut(entry, "=")
 		name, ok := strings.CutPrefix(variable, "KINE_")
 		name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
-		if !ok || c.set.Lookup(name) == nil || name == "version" || name == "v" {
+		if !ok || c.set.Lookup(name) == nil || name == "version" || name == "v" || name == "yes" {
 			continue
 		}
 		// As in kine, an empty variable is ignored unless its flag takes a string.
@@ -120,12 +121,16 @@ func (c *commandLine) ignored() (names []string) {
 
 const usage = `Usage: keelson kine [flags]
        keelson kine release [flags]
+       keelson kine drop --yes [flags]
 
 Run Keelson with the flags of kine. A link named kine does the same.
 The first start takes over kine's data, and blocks kine's table against writes.
 
 release gives the table back to kine. Stop Keelson first, and use the same --endpoint.
 kine does not get the writes since the takeover.
+
+drop removes kine's old rows for good, if Keelson's store is sound. Afterwards release
+no longer works. With SQLite, stop Keelson first.
 
 Each flag has a variable, such as KINE_ENDPOINT. The flag wins.
 

@@ -28,6 +28,8 @@ type Status struct {
 	Phase  Phase
 	// Revision is the table's highest id. BlockedAt is the highest id at the moment when the block was created.
 	Revision, BlockedAt int64
+	// Dropped reports whether Drop has removed the rows, and no rows were put back since.
+	Dropped bool
 	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string
 	// Searched lists the schemas in the Postgres search path, even those that do not exist.
@@ -103,18 +105,24 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	if err == nil && blocked {
 		err = d.db.QueryRowContext(ctx, `SELECT phase, revision FROM keelson_takeover`).Scan(&s.Phase, &s.BlockedAt)
 	}
+	if err == nil && blocked && s.Revision == 0 {
+		s.Dropped, err = d.hasDropMark(ctx)
+	}
 	return s, wrapDamage(err, d.path)
 }
 
 // Block makes the table refuse writes, and sets the phase to Copying. If the table is missing, Block creates it first, so that kine
 // cannot start an empty store there.
 func (d *DB) Block(ctx context.Context) error {
+	return d.transact(ctx, slices.Concat([]string{createIfMissing(d.dialect)}, unblockSQL(d.dialect), blockSQL(d.dialect))...)
+}
+
+func createIfMissing(d Dialect) string {
 	create := createSQLite
-	if d.dialect == Postgres {
+	if d == Postgres {
 		create = createPostgres
 	}
-	create = strings.Replace(create, "TABLE", "TABLE IF NOT EXISTS", 1)
-	return d.transact(ctx, slices.Concat([]string{create}, unblockSQL(d.dialect), blockSQL(d.dialect))...)
+	return strings.Replace(create, "TABLE", "TABLE IF NOT EXISTS", 1)
 }
 
 // Own changes the phase from Copying to Owned.

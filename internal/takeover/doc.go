@@ -20,7 +20,7 @@
 // T3. Keelson serves only in the phase Owned. So if the phase is Owned and the store is missing, Keelson knows that the store was lost.
 // It never silently rebuilds the store from kine's old rows.
 //
-// T4. The takeover never changes kine's rows, and never deletes a store.
+// T4. The takeover never changes kine's rows, and never deletes a store. Only Drop removes the rows, in the phase Owned.
 //
 // # States at startup
 //

@@ -74,12 +74,16 @@ func Run(ctx context.Context, o Options) (name string, err error) {
 
 func (s *site) takeOver(ctx context.Context) error {
 	switch phase := s.status.Phase; {
+	case s.status.Dropped && !s.hasStore:
+		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the tables kine and keelson_takeover", s.store.name())
 	case phase == kinetable.Owned && !s.hasStore:
 		return fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision)
 	case s.hasStore && s.status.Revision > s.status.BlockedAt:
 		return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's, drop the table kine", s.store.name())
 	case phase == kinetable.Owned && s.status.Exists:
 		return nil
+	case s.status.Dropped:
+		return s.table.Drop(ctx) // the table is missing; Block would create it too, but would forget the drop
 	}
 	if s.File != "" && !s.hasStore {
 		if has, _ := (directory{path: filepath.Dir(s.File)}).exists(ctx); has {
@@ -137,6 +141,9 @@ func Release(ctx context.Context, o Options) (r Released, err error) {
 		r = Released{WasBlocked: s.status.Phase != kinetable.Free, Revision: s.status.Revision}
 		if !s.status.Exists && !r.WasBlocked {
 			return errors.New("the database has no table kine")
+		}
+		if s.status.Dropped {
+			return s.errDropped()
 		}
 		if s.hasStore {
 			if r.Store, err = s.store.setAside(ctx); err != nil {

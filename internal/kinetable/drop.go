@@ -1,0 +1,50 @@
+package kinetable
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Dropped rows are recorded by the column "dropped" of the table keelson_takeover. They are not a Phase, because earlier versions of
+// Keelson must still find the phase Owned.
+
+// markDropped follows blockSQL.
+var markDropped = []string{`ALTER TABLE keelson_takeover ADD COLUMN dropped INTEGER`, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned)}
+
+// hasDropMark reports whether Drop has run. The table keelson_takeover must exist.
+func (d *DB) hasDropMark(ctx context.Context) (has bool, err error) {
+	query := `SELECT EXISTS (SELECT 1 FROM pragma_table_info('keelson_takeover') WHERE name = 'dropped')`
+	if d.dialect == Postgres {
+		query = `SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(quote_ident(current_schema()) || '.keelson_takeover') AND attname = 'dropped')`
+	}
+	err = d.db.QueryRowContext(ctx, query).Scan(&has)
+	return has, err
+}
+
+// Drop removes all rows, and returns their space to the file system. The table stays blocked, in the phase Owned.
+// Drop may be repeated. It creates the table if it is missing.
+func (d *DB) Drop(ctx context.Context) error {
+	remove := `DELETE FROM kine`
+	if d.dialect == Postgres {
+		remove = `TRUNCATE kine`
+	}
+	err := d.transact(ctx, slices.Concat([]string{createIfMissing(d.dialect)}, unblockSQL(d.dialect), []string{remove}, blockSQL(d.dialect), markDropped)...)
+	if err != nil || d.dialect == Postgres {
+		return err
+	}
+	// The deleted rows are still in free pages. In WAL mode they leave the file only with a checkpoint, which a reader can hold up.
+	var busy bool
+	var frames, copied int64
+	if err = exec(ctx, d.db, `VACUUM`); err == nil {
+		err = d.db.QueryRowContext(ctx, `PRAGMA wal_checkpoint(TRUNCATE)`).Scan(&busy, &frames, &copied)
+	}
+	if busy {
+		err = errors.New("another program is reading the file")
+	}
+	if err != nil {
+		return fmt.Errorf("the rows are deleted, but their bytes are still in the file, so repeat the command: %w", err)
+	}
+	return nil
+}

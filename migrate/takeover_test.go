@@ -1,0 +1,27 @@
+package migrate
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/migrate/kine"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// A table that Keelson has taken over is out of date. After a drop it must not pass for an empty store.
+func TestSourceWasTakenOver(t *testing.T) {
+	d := kt.File(t)
+	d.Fill(t, 3)
+	table := takeover.Options{File: d.File, Logger: quiet()}
+	_, err := takeover.Run(kt.Context(t), table)
+	kt.OK(t, err)
+	o, notes := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: d.File}), ""
+	o.DryRun, o.Plan = true, func(p Plan) { notes = strings.Join(p.Notes, "; ") }
+	_, err = Run(kt.Context(t), o)
+	kt.OK(t, err)
+	kt.Equal(t, strings.Contains(notes, "lacks all later writes"), true)
+	kt.OK(t, takeover.Drop(kt.Context(t), table))
+	_, err = Run(kt.Context(t), o)
+	kt.Fails(t, err, "keelson kine drop")
+}
