@@ -3,6 +3,7 @@ package migrate
 import (
 	"context"
 	"errors"
+	"os"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/kineconv"
@@ -24,17 +25,27 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	if err := m.checkTakeover(ctx, p, source); err != nil {
 		return err
 	}
-	return writeFile(path, func(w *etcdfile.Writer) (meta *etcdfile.Meta, err error) {
-		err = db.View(ctx, func(v *kine.View) error {
-			if err := m.checkKine(ctx, v); err != nil {
+	return db.View(ctx, func(v *kine.View) error {
+		if err := m.checkKine(ctx, v); err != nil {
+			return err
+		}
+		k, meta, err := m.copyKine(ctx, v, path)
+		if err != nil {
+			return err
+		}
+		m.lost = k.Lost()
+		if compact := k.Whole(); compact > 0 {
+			m.lost = append(m.lost, kineconv.Shortened(compact))
+			kinetable.CompactTo(v.View, compact)
+			if err := os.Remove(path); err != nil {
 				return err
 			}
-			if meta, err = m.copyKine(ctx, v, w); err != nil {
+			if k, meta, err = m.copyKine(ctx, v, path); err != nil {
 				return err
 			}
-			return m.witness(ctx, v)
-		})
-		return meta, err
+		}
+		m.notes = append(m.notes, k.Notes(meta)...)
+		return m.witness(ctx, v)
 	})
 }
 
@@ -70,24 +81,26 @@ func (m *migration) checkKine(ctx context.Context, v *kine.View) error {
 	return err
 }
 
-// copyKine converts the table's rows and writes them to w.
-func (m *migration) copyKine(ctx context.Context, v *kine.View, w *etcdfile.Writer) (*etcdfile.Meta, error) {
-	k, n := kineconv.NewConverter(v.State().Compact, w.Add), int64(0)
-	err := v.Kept(ctx, func(c *kine.Change) error {
-		if n++; n%1024 == 0 {
-			m.Progress("reading", n, v.State().Rows)
+// copyKine converts the table's rows and writes them to a new file.
+func (m *migration) copyKine(ctx context.Context, v *kine.View, path string) (k *kineconv.Converter, meta *etcdfile.Meta, err error) {
+	err = writeFile(path, func(w *etcdfile.Writer) (*etcdfile.Meta, error) {
+		k = kineconv.NewConverter(v.State().Compact, w.Add)
+		var n int64
+		err := v.Kept(ctx, func(c *kine.Change) error {
+			if n++; n%1024 == 0 {
+				m.Progress("reading", n, v.State().Rows)
+			}
+			return k.Add((*kinetable.Change)(c))
+		})
+		if err != nil {
+			return nil, err
 		}
-		return k.Add((*kinetable.Change)(c))
+		if meta, err = k.Finish(v.State().Current); err == nil {
+			complete(meta)
+		}
+		return meta, err
 	})
-	if err != nil {
-		return nil, err
-	}
-	meta, err := k.Finish(v.State().Current)
-	if err == nil {
-		complete(meta)
-		m.notes, m.lost = append(m.notes, k.Notes(meta)...), k.Lost()
-	}
-	return meta, err
+	return k, meta, err
 }
 
 // witness reads the table again, backward, to compute m.seen: an independent checksum that the converted file must match.

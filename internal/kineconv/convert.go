@@ -36,6 +36,7 @@ type Converter struct {
 	guessed int64  // number of keys whose version was not known
 	broken  int64  // number of changes whose predecessor is missing from the table
 	first   string // describes the first change whose predecessor is missing
+	whole   int64  // see Whole
 	// leases holds the lease IDs of all key versions, not only the current ones. A conversion back to kine needs them all.
 	leases map[int64]struct{}
 	buf    []byte
@@ -78,6 +79,7 @@ func (k *Converter) Add(c *kinetable.Change) error {
 		version, value = decodeVersion(value)
 	}
 	before, lives := k.keys[name]
+	broken := k.broken
 	k.checkPredecessor(c, before, lives)
 	if c.Deleted {
 		if !lives {
@@ -90,6 +92,9 @@ func (k *Converter) Add(c *kinetable.Change) error {
 	now := kineKey{create: before.create, version: before.version + 1}
 	if !lives {
 		now = k.begin(c, version)
+	}
+	if create := createRevision(c); k.broken > broken && create != 0 && create != now.create {
+		k.whole = c.ID
 	}
 	now.last = c.ID
 	k.keys[name] = now
@@ -122,6 +127,26 @@ func (k *Converter) Lost() []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("changes that are missing in kine's table: %s a missing one, the first for %s", units.Agree(k.broken, "existing change follows", "existing changes follow"), k.first)}
+}
+
+// Whole returns 0 if the converted keys have kine's create revisions. Otherwise the create or the delete of a key is missing above the
+// compact revision, which etcd's history cannot express. The caller must then convert again, with the result as the compact revision.
+func (k *Converter) Whole() int64 { return k.whole }
+
+// Shortened describes the loss of a conversion that was repeated because of Converter.Whole.
+func Shortened(compact int64) string {
+	return fmt.Sprintf("the history before revision %d: rows are missing from it, so it is compacted to keep the keys' create revisions", compact)
+}
+
+// createRevision returns the create revision that kine shows for a put, or 0 if it is impossible.
+func createRevision(c *kinetable.Change) int64 {
+	switch {
+	case c.Created:
+		return c.ID
+	case c.CreateRevision > 1 && c.CreateRevision < c.ID:
+		return c.CreateRevision
+	}
+	return 0
 }
 
 // begin returns a key's state after change c. The key is not in k.keys yet: either c creates it, or its earlier rows were compacted.

@@ -94,6 +94,11 @@ func (v *View) begin(ctx context.Context) error {
 // State returns the table's revisions and its number of rows.
 func (v *View) State() State { return v.state }
 
+// CompactTo makes the view treat the table as compacted up to a revision, unless it is compacted further. The table does not change.
+func CompactTo(v *View, revision int64) {
+	v.state.Compact = max(v.state.Compact, min(revision, v.state.Current))
+}
+
 // Kept calls fn with the rows that survive compaction, in id order. A row is valid only during the call. The table may still hold
 // compacted rows: kine deletes them in small steps, and older kine versions left some behind.
 func (v *View) Kept(ctx context.Context, fn func(*Change) error) error {

@@ -34,6 +34,20 @@ type copier struct {
 	logged  time.Time
 }
 
+// errGaps means that the copy must be repeated with site.compact as the compact revision.
+var errGaps = errors.New("the history in kine's table has gaps")
+
+// makeStore creates the store from kine's table.
+func (s *site) makeStore(ctx context.Context) error {
+	fill := func(open opener) error { return s.copy(ctx, open) }
+	err := s.store.create(ctx, fill)
+	if errors.Is(err, errGaps) {
+		s.Logger.Warn("the store will lack " + kineconv.Shortened(s.compact))
+		err = s.store.create(ctx, fill)
+	}
+	return err
+}
+
 // copy makes two passes. The first copies kine's table into a draft store. The second compares the draft with the table.
 func (s *site) copy(ctx context.Context, open opener) error {
 	start := time.Now()
@@ -45,6 +59,7 @@ func (s *site) copy(ctx context.Context, open opener) error {
 	}
 	var failed error // keeps the callback's error, because View wraps every error as a read error
 	err := s.table.View(ctx, func(v *kinetable.View) error {
+		kinetable.CompactTo(v, s.compact)
 		c.state = v.State()
 		if failed = c.write(ctx, v, open); failed == nil {
 			failed = c.prove(ctx, v, open)
@@ -119,6 +134,10 @@ func (c *copier) convert(ctx context.Context, v *kinetable.View, batches chan<- 
 	}
 	for _, text := range converter.Lost() {
 		c.Logger.Warn(text) // only warn: kine could not serve the missing changes either
+	}
+	if converter.Whole() > 0 && c.compact == 0 {
+		c.compact = converter.Whole()
+		return errGaps
 	}
 	rest := &mvcc.Metadata{AuthRev: 1}
 	for _, l := range meta.Leases {

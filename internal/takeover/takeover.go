@@ -51,6 +51,7 @@ type site struct {
 	status   kinetable.Status
 	store    store
 	hasStore bool
+	compact  int64 // the least compact revision of the copy; see kineconv.Converter.Whole
 }
 
 // Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
@@ -99,7 +100,7 @@ func (s *site) takeOver(ctx context.Context) error {
 		return fmt.Errorf("block kine's table: %w", err)
 	}
 	if !s.hasStore {
-		if err := s.store.create(ctx, func(open opener) error { return s.copy(ctx, open) }); err != nil {
+		if err := s.makeStore(ctx); err != nil {
 			return errors.Join(err, s.undoBlock(ctx, err))
 		}
 	}

@@ -1,0 +1,26 @@
+package migrate
+
+import (
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/migrate/kine"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// A key must keep its create revision although the row that created it was deleted by hand.
+func TestCreateRowIsMissing(t *testing.T) {
+	o := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: alteredTable(t, `DELETE FROM kine WHERE id = 3`)})
+	_, err := Run(t.Context(), o)
+	kt.Fails(t, err, "the history before revision 5")
+	o.Accept = true
+	mustRun(t, o)
+	f, err := etcdfile.Open(o.To.Where, etcdfile.Options{})
+	kt.OK(t, err)
+	defer f.Close()
+	created := map[string]int64{}
+	kt.OK(t, changes(t.Context(), f, func(_ *etcdfile.Row, kv *mvccpb.KeyValue) { created[string(kv.Key)] = kv.CreateRevision }))
+	kt.Equal(t, created["/a"], 3)
+}
