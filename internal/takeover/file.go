@@ -30,7 +30,7 @@ func (s *site) openFile(ctx context.Context) (done func(), err error) {
 	s.store = directory{s.File + Suffix, s.Logger}
 	lock, err := os.OpenFile(s.File+Suffix+".lock", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, s.checkMount())
 	}
 	// The lock file gets the same owner as kine's file. Otherwise running as root would leave a lock file that the server cannot open.
 	if info, err := os.Stat(s.File); err == nil {

@@ -74,11 +74,17 @@ func Run(ctx context.Context, o Options) (name string, err error) {
 }
 
 func (s *site) takeOver(ctx context.Context) error {
+	misplaced := s.checkMount()
+	if misplaced != nil && s.hasStore {
+		s.Logger.Warn(misplaced.Error() + ". Before that, stop Keelson and copy " + s.store.name() + " out of the container")
+	}
 	switch phase := s.status.Phase; {
 	case s.status.Dropped && !s.hasStore:
 		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the tables kine and keelson_takeover", s.store.name())
 	case phase == kinetable.Owned && !s.hasStore:
-		return fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision)
+		return errors.Join(fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision), misplaced)
+	case misplaced != nil && !s.hasStore:
+		return misplaced
 	case s.hasStore && s.status.Revision > s.status.BlockedAt:
 		return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's, drop the table kine", s.store.name())
 	case phase == kinetable.Owned && s.status.Exists:

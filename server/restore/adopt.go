@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/mounts"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -171,6 +172,9 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 		return nil, err
 	}
 	path := a.path("member", "snap", "db")
+	if mounts.Differ(path, a.opts.DataDir) {
+		return nil, fmt.Errorf("%s is on another mount than the data directory, so Keelson's data would not be on that volume. Mount the whole directory %s instead, or use keelson migrate", path, a.opts.DataDir)
+	}
 	f, err := etcdfile.Open(path, etcdfile.Options{})
 	if err != nil {
 		return nil, err
