@@ -60,7 +60,7 @@ func allowed() map[string][]string {
 		"internal/pgclient":     {},
 		"internal/kinetable":    {"internal/pgclient", "internal/syncdir"},
 		"internal/kineconv":     {"internal/units", "internal/kinetable", "etcdfile", "sqllog/mvcc"},
-		"internal/takeover":     {"internal/mounts", "internal/kineconv", "internal/kinetable", "internal/syncdir", "etcdfile", "drivers", "drivers/postgres", "drivers/sqlite", "server", "sqllog/mvcc"},
+		"internal/takeover":     {"internal/mounts", "internal/kineconv", "internal/kinetable", "internal/syncdir", "etcdfile", "drivers", "drivers/postgres", "drivers/sqlite", "server", "sqllog/mvcc", "server/config", "sqllog/verify"},
 		"internal/instance":     {"server", "server/config"},
 		"internal/kineserver":   {"internal/units", "embed/kine/drivers", "embed/kine/drivers/generic", "embed/kine/tls", "internal/instance", "internal/kinetable", "internal/takeover", "drivers/postgres", "server", "server/config", "server/listen"},
 		"embed":                 {"embed/kine/tls", "internal/instance", "internal/takeover", "drivers/postgres", "server", "server/config"},
