@@ -96,7 +96,7 @@ func unknownInSection(section json.RawMessage, prefix string, fields reflect.Typ
 func unknownIn(doc document, prefix string, known map[string]bool) []Warning {
 	var warnings []Warning
 	for key := range doc {
-		if !known[strings.ToLower(key)] && !isNested(prefix+key) {
+		if !known[strings.ToLower(key)] && (strings.Contains(key, ".") || !isNested(prefix+key)) {
 			warnings = append(warnings, Warning{prefix + key, "unknown key in the configuration file"})
 		}
 	}

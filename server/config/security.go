@@ -2,11 +2,13 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -22,13 +24,14 @@ import (
 type securityCheck struct {
 	keys    []string  // the keys about security, both those of the top level and those of the sections
 	unknown []Warning // the file's unknown keys
+	aliased []string  // the result of templates
 }
 
 // checkSecurity returns an error if a setting about security is misspelt, misplaced, overwritten, or in a second YAML document.
 // It returns a warning for any other second document.
 func checkSecurity(data []byte, unknown []Warning) (warnings []Warning, err error) {
 	o := Default()
-	c := securityCheck{keys: []string{clientSection, peerSection, "cacert", "discovery-cacert"}, unknown: unknown}
+	c := securityCheck{keys: []string{clientSection, peerSection, "cacert", "discovery-cacert"}, unknown: unknown, aliased: templates(data)}
 	for _, g := range newFlags(&o).groups {
 		if g.security {
 			c.keys = append(c.keys, g.flags...)
@@ -45,7 +48,7 @@ func checkSecurity(data []byte, unknown []Warning) (warnings []Warning, err erro
 		case err != nil:
 			return append(warnings, Warning{configFile, afterFirstDocument}), nil
 		case first:
-			if err := c.mapping(mapping, ""); err != nil {
+			if err := cmp.Or(c.mapping(mapping, ""), c.mapping(merged(data), "")); err != nil {
 				return nil, err
 			}
 		case len(mapping) > 0:
@@ -55,6 +58,29 @@ func checkSecurity(data []byte, unknown []Warning) (warnings []Warning, err erro
 			warnings = []Warning{{configFile, afterFirstDocument}}
 		}
 	}
+}
+
+// merged returns the first document with its merge keys ("<<") applied. A yaml.MapSlice alone drops them.
+func merged(data []byte) (items yaml.MapSlice) {
+	var plain map[string]any
+	// parseDocument has accepted the data, so these calls do not fail.
+	_ = yaml.Unmarshal(data, &plain)
+	data, _ = yaml.Marshal(plain)
+	_ = yaml.Unmarshal(data, &items)
+	return items
+}
+
+// anchored matches a top-level key whose value has an anchor, as in "x-tls: &tls".
+var anchored = regexp.MustCompile(`(?m)^([^\s:#]+):\s+&([\w-]+)`)
+
+// templates returns the top-level keys whose values are used elsewhere through an alias. They are checked where they are used.
+func templates(data []byte) (keys []string) {
+	for _, match := range anchored.FindAllSubmatch(data, -1) {
+		if regexp.MustCompile(`(?m)^[^#\n]*\*` + string(match[2]) + `([^\w-]|$)`).Match(data) {
+			keys = append(keys, strings.ToLower(string(match[1])))
+		}
+	}
+	return keys
 }
 
 const afterFirstDocument = `only the first YAML document is read: remove the line "---" in the middle of the file`
@@ -78,6 +104,7 @@ func (c securityCheck) mapping(items yaml.MapSlice, prefix string) error {
 			continue
 		}
 		switch found, meant := c.find(yaml.MapSlice{item}); {
+		case slices.Contains(c.aliased, path) && found != fmt.Sprint(item.Key):
 		case found != "":
 			return fmt.Errorf("%s: unknown key, and a setting about security must not be ignored: %s", prefix+found, placeOf(meant, prefix))
 		case inSection && isSet(item.Value):
@@ -91,7 +118,8 @@ func (c securityCheck) mapping(items yaml.MapSlice, prefix string) error {
 func (c securityCheck) find(items yaml.MapSlice) (path, meant string) {
 	for _, item := range items {
 		key := fmt.Sprint(item.Key)
-		if meant := spelling.Closest(strings.TrimPrefix(strings.ToUpper(key), etcdPrefix), c.keys); meant != "" && isSet(item.Value) {
+		name := key[strings.LastIndexByte(key, '.')+1:] // a path such as "section.key" is no key, but people write it
+		if meant := spelling.Closest(strings.TrimPrefix(strings.ToUpper(name), etcdPrefix), c.keys); meant != "" && isSet(item.Value) {
 			return key, meant
 		}
 		section, _ := item.Value.(yaml.MapSlice)

@@ -91,29 +91,43 @@ func TestSecurityKeysTakeEffect(t *testing.T) {
 
 func TestSecurityKeysAreNotIgnored(t *testing.T) {
 	for text, says := range map[string]string{
-		"  client-cert-auth: false\nclient-cert-auth: true": "client-transport-security.client-cert-auth and client-cert-auth are the same option",
-		"cert-file: other.crt":                              "different values",
-		"client_cert_auth: true":                            "write client-cert-auth under client-transport-security",
-		"clientCertAuth: true":                              "write client-cert-auth under",
-		"--client-cert-auth: true":                          "write client-cert-auth under",
-		"ETCD_CLIENT_CERT_AUTH: true":                       "write client-cert-auth under",
-		"  client-cert-auht: true":                          "did you mean client-cert-auth?",
-		"  require-certificates: true":                      "client-transport-security.require-certificates: unknown key",
-		"  tls-min-version: TLS1.3":                         "write tls-min-version at the top level",
-		"  peer-client-cert-auth: true":                     "write peer-client-cert-auth at the top level",
-		"allowed-cn: [a]":                                   "write allowed-cn under",
-		"tls-min-verison: TLS1.3":                           "write tls-min-version at the top level",
-		"peer-transport-securty: {auto-tls: true}":          "write peer-transport-security at the top level",
-		"tls: {client: {client-cert-auth: true}}":           "tls.client.client-cert-auth: unknown key",
-		"socket-options: {client-cert-auth: true}":          "socket-options.client-cert-auth: unknown key",
-		"client-cert-auth: true\nclient-cert-auth: false":   "client-cert-auth: the file has this key twice",
-		"client-transport-security: {auto-tls: true}":       "client-transport-security: the file has this key twice",
-		"---\nclient-cert-auth: true":                       "client-cert-auth: only the first YAML document is read",
-		"discovery-config: {client: {cacert: a.crt}}":       "or discovery-cacert",
-		"discovery-config: {client: {secure: {ca: a.crt}}}": "discovery-config.client.secure.ca: unknown key",
+		"  client-cert-auth: false\nclient-cert-auth: true":           "client-transport-security.client-cert-auth and client-cert-auth are the same option",
+		"client-transport-security.client-cert-auth: true":            "write client-cert-auth under",
+		"  <<: {client-cert-aut: true}":                               "did you mean client-cert-auth?",
+		"x-tls: &tls {client-cert-auth: true}":                        "x-tls.client-cert-auth: unknown key",
+		"x-tls: &tls {auto-tsl: true}\npeer-transport-security: *tls": "did you mean auto-tls?",
+		"cert-file: other.crt":                                        "different values",
+		"client_cert_auth: true":                                      "write client-cert-auth under client-transport-security",
+		"clientCertAuth: true":                                        "write client-cert-auth under",
+		"--client-cert-auth: true":                                    "write client-cert-auth under",
+		"ETCD_CLIENT_CERT_AUTH: true":                                 "write client-cert-auth under",
+		"  client-cert-auht: true":                                    "did you mean client-cert-auth?",
+		"  require-certificates: true":                                "client-transport-security.require-certificates: unknown key",
+		"  tls-min-version: TLS1.3":                                   "write tls-min-version at the top level",
+		"  peer-client-cert-auth: true":                               "write peer-client-cert-auth at the top level",
+		"allowed-cn: [a]":                                             "write allowed-cn under",
+		"tls-min-verison: TLS1.3":                                     "write tls-min-version at the top level",
+		"peer-transport-securty: {auto-tls: true}":                    "write peer-transport-security at the top level",
+		"tls: {client: {client-cert-auth: true}}":                     "tls.client.client-cert-auth: unknown key",
+		"socket-options: {client-cert-auth: true}":                    "socket-options.client-cert-auth: unknown key",
+		"client-cert-auth: true\nclient-cert-auth: false":             "client-cert-auth: the file has this key twice",
+		"client-transport-security: {auto-tls: true}":                 "client-transport-security: the file has this key twice",
+		"---\nclient-cert-auth: true":                                 "client-cert-auth: only the first YAML document is read",
+		"discovery-config: {client: {cacert: a.crt}}":                 "or discovery-cacert",
+		"discovery-config: {client: {secure: {ca: a.crt}}}":           "discovery-config.client.secure.ca: unknown key",
 	} {
 		if _, _, err := Load(fromFile(t, withCertificate+text)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: got error %v, want %q", text, err, says)
+		}
+	}
+}
+
+// TestSecurityKeysInTemplate checks that an unknown key may hold settings that an alias puts into effect.
+func TestSecurityKeysInTemplate(t *testing.T) {
+	const template = "x-tls: &tls {cert-file: a, key-file: b}\n"
+	for _, use := range []string{"client-transport-security: *tls", "client-transport-security:\n  <<: *tls\n"} {
+		if o, _, err := Parse(fromFile(t, template+use)); err != nil || o.ClientTLS.KeyFile != "b" {
+			t.Errorf("%q: got key file %q and error %v", use, o.ClientTLS.KeyFile, err)
 		}
 	}
 }
