@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"strings"
@@ -64,21 +65,28 @@ func serveWithTranscript(t *testing.T, args ...string) (string, *transcript) {
 
 // The manual's cure for NOSPACE makes room, and costs only the oldest history.
 func TestCureForNoSpaceKeepsHistory(t *testing.T) {
-	t.Run("sqlite", func(t *testing.T) { cureNoSpace(t) })
-	t.Run("postgres", func(t *testing.T) { cureNoSpace(t, "--datastore="+pg.Run(t, pg.Options{}).URL("postgres")) })
+	t.Run("sqlite", func(t *testing.T) { cureNoSpace(t, 0) })
+	t.Run("postgres", func(t *testing.T) { cureNoSpace(t, 0, "--datastore="+pg.Run(t, pg.Options{}).URL("postgres")) })
+	t.Run("postgres, nearly half live", func(t *testing.T) {
+		cureNoSpace(t, 45, "--datastore="+pg.Run(t, pg.Options{}).URL("postgres"))
+	})
 }
 
-func cureNoSpace(t *testing.T, args ...string) {
+// cureNoSpace first fills the given percentage of the quota with live keys, and then the rest with history.
+func cureNoSpace(t *testing.T, live int, args ...string) {
 	address, log := serveWithTranscript(t, append(args, "--quota-backend-bytes=40000000", "--history-retention=24h")...)
 	c, ctx := clientAs(t, "", address), patient(t)
-	put := func() (*clientv3.PutResponse, error) {
+	put := func(key string) (*clientv3.PutResponse, error) {
 		value := make([]byte, 400_000)
 		rand.Read(value) // Postgres would compress other values
-		return c.Put(ctx, "k", string(value))
+		return c.Put(ctx, key, string(value))
+	}
+	for i := range live {
+		must[*clientv3.PutResponse](t)(put(fmt.Sprint("live", i)))
 	}
 	var last int64
 	for {
-		r, err := put()
+		r, err := put("k")
 		if errors.Is(err, rpctypes.ErrNoSpace) {
 			break
 		}
@@ -87,7 +95,7 @@ func cureNoSpace(t *testing.T, args ...string) {
 	must[*clientv3.CompactResponse](t)(c.Compact(ctx, last))
 	must[*clientv3.DefragmentResponse](t)(c.Defragment(ctx, address))
 	must[*clientv3.AlarmResponse](t)(c.AlarmDisarm(ctx, &clientv3.AlarmMember{}))
-	if _, err := put(); err != nil {
+	if _, err := put("k"); err != nil {
 		t.Errorf("a put after the cure: %v", err)
 	}
 	kept := int64(0)
@@ -97,8 +105,8 @@ func cureNoSpace(t *testing.T, args ...string) {
 		r, err = stream.Recv()
 		kept += int64(len(r.GetChanges()))
 	}
-	if !errors.Is(err, io.EOF) || kept < last/5 || kept >= last {
-		t.Errorf("%d of %d changes are kept: %v", kept, last, err)
+	if all := last - int64(live); !errors.Is(err, io.EOF) || kept < all/5 || kept >= all {
+		t.Errorf("%d of %d changes are kept: %v", kept, all, err)
 	}
 	if len(log.lines("WARN", "less history is kept")) == 0 {
 		t.Error("the log does not say that history was removed")

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/drivers"
 )
 
@@ -10,6 +12,7 @@ import (
 //   - pressedAt: when the data reach this size, the store deletes history before the configured retention time has passed.
 //   - fullAt: when the whole database reaches this size, the NOSPACE alarm is near. That alarm counts free space as used.
 //   - halfFull: used instead of pressedAt when the database has reached fullAt and the data size is only an estimate.
+//     During the alarm pressedAt applies again, because a defragmentation then always returns the free space.
 const (
 	pressedAt = 80
 	fullAt    = 95
@@ -36,7 +39,7 @@ func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int6
 			return false
 		}
 		most := int64(pressedAt)
-		if reaches(total, fullAt) {
+		if reaches(total, fullAt) && !n.store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
 			most = halfFull
 		}
 		return reaches(e.Needs(needed()), most)
