@@ -156,8 +156,14 @@ func TestWatchByCertificateOutlastsAuthEnable(t *testing.T) {
 	raw := &watched{t, must[pb.Watch_WatchClient](t)(pb.NewWatchClient(a.ActiveConnection()).Watch(ctx))}
 	raw.create("a/k")
 	users(t, plain, "a")
-	check(clientAs(t, "root", plain))
+	root := clientAs(t, "root", plain)
+	check(root)
 	if r := raw.next(); len(r.Events) != 1 {
 		t.Errorf("the stream has %v", r)
+	}
+	// A later loss of the right cancels the watch, and leaves its stream open.
+	must[*clientv3.AuthUserRevokeRoleResponse](t)(root.UserRevokeRole(ctx, "a", "a"))
+	if r := raw.next(); !r.Canceled {
+		t.Errorf("after the loss of the right, the stream has %v", r)
 	}
 }

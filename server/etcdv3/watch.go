@@ -159,6 +159,9 @@ func (g *watchGuard) Permit(ix *mvcc.Index) error {
 	if err != nil && g.endStream != nil {
 		g.endStream(errLogInAndWatch)
 	}
+	if err == nil && ix.AuthEnabled() {
+		g.endStream = nil // the caller is known now, so a later refusal concerns only this watch
+	}
 	return grpcError(err)
 }
 
