@@ -105,6 +105,9 @@ func (p *program) parseHistory(args []string) (*historyCommand, error) {
 	f.own("--diff", "show what each change made different", &c.diff)
 	c.client.define(f)
 	rest, err := f.parse(args)
+	if err == nil && (f.given("since") || f.given("until")) {
+		err = checkQuotes(rest)
+	}
 	switch rest = c.namespace.orRegistry(append(rest, flagged...)); {
 	case err != nil:
 		return nil, err

@@ -113,6 +113,7 @@ func (p *program) parseRewind(args []string) (*rewindCommand, error) {
 		args = args[:n-1] // etcdctl's "PREFIX --prefix"
 	}
 	rest, err := f.parse(args)
+	err = cmp.Or(err, checkQuotes(rest))
 	if f.given("prefix") {
 		rest = append(rest, c.prefix)
 	}

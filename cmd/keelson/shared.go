@@ -2,6 +2,8 @@ package main
 
 import (
 	"errors"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -64,6 +66,17 @@ func (n *namespace) define(f *flags) {
 			}
 			return nil
 		})
+}
+
+// restOfTime matches the second word of a time that was typed without quotes, as in "--since 2h ago".
+var restOfTime = regexp.MustCompile(`^(?i:ago|utc|\d{1,2}:\d\d(:\d\d)?)$`)
+
+// checkQuotes refuses an argument that seems to be part of a time. It would otherwise count as the prefix, and select no key.
+func checkQuotes(args []string) error {
+	if i := slices.IndexFunc(args, restOfTime.MatchString); i >= 0 {
+		return usageError("%q seems to be part of a time: put the whole time in quotes. If it is the prefix, write --prefix=%s", args[i], args[i])
+	}
+	return nil
 }
 
 // registry is the default of kube-apiserver's --etcd-prefix.

@@ -102,3 +102,15 @@ func TestWatchJSON(t *testing.T) {
 		t.Errorf("got exit code %d and %s", code, out)
 	}
 }
+
+// TestTimeWithoutQuotes checks that the second word of a time does not become the prefix.
+func TestTimeWithoutQuotes(t *testing.T) {
+	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
+	for _, args := range []string{
+		"history -n shop --since 2h ago", "history --until 2026-01-02T03:04 UTC", "rewind -n shop --to 2026-01-02 03:04 --apply", "rewind --to 1m ago",
+	} {
+		if got := run(t, environ, strings.Fields(args)...); got.code == 0 || !strings.Contains(got.stderr, "put the whole time in quotes") {
+			t.Errorf("%s: got %+v, want a refusal", args, got)
+		}
+	}
+}
