@@ -71,7 +71,11 @@ func DescribeV2Keys(keys []string) string {
 	if len(keys) > most {
 		names = append(names, fmt.Sprintf("and %d more", len(keys)-most))
 	}
-	return "the keys of etcd's version 2 API: " + strings.Join(names, ", ")
+	text := "the keys of etcd's version 2 API: " + strings.Join(names, ", ")
+	if slices.ContainsFunc(keys, func(key string) bool { return strings.HasSuffix(key, "/*") }) {
+		text += " (* stands for keys that POST made, which may have been deleted since)"
+	}
+	return text
 }
 
 // v2Store maps each key that may exist to the latest time at which it may expire. The zero time means never.

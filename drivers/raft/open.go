@@ -100,7 +100,8 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 }
 
 const mixedAdvice = "Was a copy put back over newer files? To go back to the copy, move the data directory and the --wal-dir away, " +
-	"and copy again. To keep the newer writes instead, start once with --force-new-cluster. " +
+	"and copy again. To keep the newer writes instead, start keelson once with this --data-dir and --force-new-cluster. " +
+	"That works only if the Raft log still reaches back to the copy. " +
 	"If other members have the data, do neither: remove this member from the cluster, empty its data directory and add it again"
 
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
