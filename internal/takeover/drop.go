@@ -27,6 +27,9 @@ func Drop(ctx context.Context, o Options) error {
 		case s.status.Revision > s.status.BlockedAt:
 			return errors.New("the table was written or replaced since the takeover, so the store may lack its rows")
 		}
+		if err := s.checkMount(); err != nil {
+			return fmt.Errorf("kine's rows may be the only lasting copy: %w", err)
+		}
 		log, err := s.openStore(ctx)
 		if errors.Is(err, drivers.ErrLocked) {
 			return fmt.Errorf("stop Keelson first: %w", err)

@@ -78,6 +78,7 @@ func TestKineFile(t *testing.T) {
 	mount(t, d.File)
 	kt.OK(t, run(d.File))
 	kt.OK(t, log.Has("is a mount point"))
+	kt.Fails(t, takeover.Drop(kt.Context(t), takeover.Options{File: d.File, Logger: log.Logger()}), "the only lasting copy")
 
 	// The container was replaced, and the store was lost with it.
 	kt.OK(t, os.RemoveAll(d.File+takeover.Suffix))
