@@ -8,11 +8,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -25,22 +27,38 @@ import (
 type equals struct {
 	node   *Node
 	roster *roster.Roster
+	seat   []byte // set by identify; see equals_identity.go
+	// The next two fields are nil for a store in memory.
+	link      *link
+	reclaimer *reclaimer
 }
 
 // equalTerm is the fixed Raft term that servers on a shared log report.
 const equalTerm = 2
 
 func newEquals(n *Node, log roster.Log) *equals {
-	return &equals{n, roster.New(roster.Options{
+	e := &equals{node: n}
+	o := roster.Options{
 		Log: log, Logger: n.logger, BecameKeeper: n.compacted,
 		Position: func() int64 { return n.store.Index().End.Position },
-	})}
+	}
+	db, ok := log.(*postgres.Log)
+	if ok {
+		o.Log, o.Rename = claimant{db, e}, e.rename
+	}
+	if e.roster = roster.New(o); ok {
+		e.link = &link{logger: n.logger, probe: e.probe, frozen: db.Locked, gone: make(chan struct{})}
+		e.reclaimer = &reclaimer{node: n, log: db, roster: e.roster}
+	}
+	return e
 }
 
 func (e *equals) wireLessor(o *lessor.Options) { o.Keeper = e.roster.Keeper }
 
 func (e *equals) wireStore(o *sqllog.Options) {
-	o.Peers = e.roster
+	if o.Peers = e.roster; e.reclaimer != nil {
+		o.Peers = e.reclaimer
+	}
 	o.Diverged = func(err error) {
 		e.node.hub.Break(err)
 		e.roster.Quit() // leave the list of servers, because this server's index no longer matches the shared log
@@ -56,15 +74,18 @@ func (e *equals) wireStore(o *sqllog.Options) {
 func (e *equals) wireAPI(api *etcdv3.Options) {
 	api.Cluster.Equal, api.Cluster.Update = true, e.updateMember
 	api.Cluster.Leader = func() uint64 {
-		if s := e.roster.Servers(); len(s) > 0 {
+		if s := e.roster.Servers(); len(s) > 0 && e.hasLeader() {
 			return s[0].ID // report the first server in the list as the leader
 		}
 		return 0
 	}
+	if e.link != nil {
+		api.LeaderLost, api.Compactor, api.Backend = e.link.lost, e.reclaimer, e.reclaimer
+	}
 }
 
 func (e *equals) wireMetrics(s *metrics.Sources) {
-	s.IsLeader = func() bool { return true }
+	s.IsLeader, s.Size = e.hasLeader, e.size
 	s.Connected = func(uint64) bool { return false }
 	s.Consensus = func() metrics.Consensus {
 		last, applied := e.indexes()
@@ -76,6 +97,7 @@ func (e *equals) start(context.Context) error { return nil }
 
 // identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
 // The member ID is a hash of the cluster ID, host name, member name and client URLs. So the ID stays the same across restarts.
+// If a running server has that ID, the roster asks for another one.
 func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	o := &e.node.opts
 	self := &pb.Member{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: o.AdvertiseClientURLs.Strings()}
@@ -97,11 +119,14 @@ func (e *equals) identify(ctx context.Context) (*mvcc.Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	info = append(info, abilities()...)
+	e.seat = e.node.seat()
+	info = slices.Concat(info, abilities(), e.seat)
 	if err := e.node.completeAuth(ctx); err != nil {
 		return nil, err
 	}
-	return &mvcc.Member{ClusterID: cluster, Member: self}, e.roster.Join(ctx, self.ID, info)
+	err = e.roster.Join(ctx, self.ID, info)
+	self.ID = e.roster.Self().ID
+	return &mvcc.Member{ClusterID: cluster, Member: self}, err
 }
 
 // updateMember changes the peer URLs that MemberList shows for this server. No server connects to these URLs.
@@ -119,7 +144,11 @@ func (e *equals) updateMember(ctx context.Context, peerURLs []string) error {
 	return e.roster.Join(ctx, self.ID, info)
 }
 
-func (e *equals) launch(context.Context, etcdv3.Options, func(func(context.Context) error)) {}
+func (e *equals) launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) {
+	if e.link != nil {
+		spawn(e.link.run)
+	}
+}
 
 func (e *equals) announce(ctx context.Context, ready func()) error {
 	ready()
@@ -164,7 +193,7 @@ func (e *equals) close() error                { return e.node.log.Close() }
 func (e *equals) inCharge() bool              { return e.roster.Keeper() }
 func (e *equals) isLearner() bool             { return false }
 func (e *equals) term() uint64                { return equalTerm }
-func (e *equals) hasLeader() bool             { return true }
+func (e *equals) hasLeader() bool             { return e.link == nil || !e.link.down.Load() }
 func (e *equals) quorate() bool               { return true }
 func (e *equals) diskFailure() error          { return nil }
 func (e *equals) corrupt(ix *mvcc.Index) bool { return ix.Alarmed(int32(pb.AlarmType_CORRUPT)) }

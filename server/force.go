@@ -106,6 +106,43 @@ func (c *cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	return slices.Compact(urls)
 }
 
+// forcingRequests returns the requests that make this server the only member in the log. They may be interrupted at any point.
+// The server must become a voter first, because the store never removes the last voter.
+func (c *cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
+	id, opts := c.self().Member, &c.node.opts
+	self := ix.MemberByID(id)
+	switch {
+	case self == nil:
+		// The server had not caught up with the entry that added it. Its peer URLs are set last, because a predecessor may have them.
+		requests = append(requests, &mvcc.AddMember{Member: &pb.Member{ID: id, Name: opts.Name}})
+	case self.IsLearner:
+		requests = append(requests, &mvcc.PromoteMember{ID: id})
+	}
+	for _, m := range ix.Members() {
+		if m.ID != id {
+			requests = append(requests, &mvcc.RemoveMember{ID: m.ID})
+		}
+	}
+	if self == nil || len(self.PeerURLs) == 0 {
+		requests = append(requests, &mvcc.UpdateMember{ID: id, PeerURLs: opts.AdvertisePeerURLs.Strings()})
+	}
+	if opts.ForceNewClusterBump > 0 {
+		requests = append(requests, &mvcc.Bump{By: int64(opts.ForceNewClusterBump)})
+	}
+	return requests
+}
+
+// logForcedRevision tells the operator whether the forced cluster may give out revisions that clients have already seen.
+func (c *cluster) logForcedRevision() {
+	rev := c.node.store.Index().Rev
+	if by := c.node.opts.ForceNewClusterBump; by > 0 {
+		c.logger.Info("the revision was raised, and older revisions are compacted", "revision", rev, "by", by)
+		return
+	}
+	c.logger.Warn("clients may have seen higher revisions than this member has, and their caches would stay wrong. "+
+		"Restart every client that watches, or start again with --force-new-cluster --force-new-cluster-bump-revision=1000000000", "revision", rev)
+}
+
 // removedBy is called when another member reports that this server was removed. The effect depends on the sender:
 //   - A report from the leader stops this server.
 //   - Reports from other members stop this server if it has had no leader for a while. A report from the leader may never arrive,
@@ -126,8 +163,8 @@ func (c *cluster) removedBy(id uint64) {
 	}
 	c.mu.Lock()
 	believed := empty || !leading && leader == id || c.removalReports.believed(led, time.Now(), c.leaderTimeout())
-	news := !c.removalReports.heard[id]
 	c.removalReports.heard[id] = true
+	doubted := !believed && led && c.removalReports.beginCheck(id)
 	c.mu.Unlock()
 	says := fmt.Sprintf("%x", id)
 	switch {
@@ -136,16 +173,55 @@ func (c *cluster) removedBy(id uint64) {
 			c.logger.Error("this member was removed from the cluster", "says-member", says)
 			time.AfterFunc(delay, c.leave)
 		})
-	case led && news:
-		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", says)
+	case doubted:
+		go c.checkRemovalReport(id)
 	}
 }
+
+// checkRemovalReport logs an error if the given member belongs to a second cluster. In an ordinary removal, a follower's report may
+// merely arrive before the leader's. A linearizable read tells the cases apart: it sees every removal that this cluster has committed.
+func (c *cluster) checkRemovalReport(id uint64) {
+	ctx, cancel := context.WithTimeout(context.Background(), c.node.opts.RequestTimeout())
+	defer cancel()
+	outcome := checked
+	if ix, err := c.node.store.Linearizable(ctx); err != nil {
+		outcome = unchecked // the next report starts another check
+	} else if !ix.Removed(c.self().Member) {
+		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", fmt.Sprintf("%x", id))
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.removalReports.checks[id] = outcome
+}
+
+// reportCheck says how far checkRemovalReport has come with a sender's reports.
+type reportCheck int
+
+const (
+	unchecked reportCheck = iota
+	checking
+	checked
+)
 
 // removalReports tracks reports from followers that this server was removed.
 type removalReports struct {
 	since time.Time       // time of the first report since the leader was lost; zero while there is a leader
 	last  time.Time       // time of the latest report; a long gap between reports restarts the wait
 	heard map[uint64]bool // the senders
+
+	checks map[uint64]reportCheck // by sender
+}
+
+// beginCheck reports whether the caller should run checkRemovalReport for the sender.
+func (h *removalReports) beginCheck(id uint64) bool {
+	if h.checks[id] != unchecked {
+		return false
+	}
+	if h.checks == nil {
+		h.checks = map[uint64]reportCheck{}
+	}
+	h.checks[id] = checking
+	return true
 }
 
 // believed records a report of this server's removal, and returns true if the server should act on it.

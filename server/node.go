@@ -44,6 +44,7 @@ type Node struct {
 	peering   *peering // nil until peeringOnce is called
 	tokens    token.Provider
 	passes    token.Passes
+	clock     storeClock
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
@@ -69,7 +70,8 @@ func (n *Node) prepare(ctx context.Context) error {
 	}
 	n.raftDefaults()
 	var err error
-	if n.tokens, err = token.New(n.opts.AuthToken, time.Duration(n.opts.AuthTokenTTL)*time.Second); err != nil {
+	tokens := token.Options{TTL: time.Duration(n.opts.AuthTokenTTL) * time.Second, Clock: n.storeTime, Logger: n.logger}
+	if n.tokens, err = token.New(n.opts.AuthToken, tokens); err != nil {
 		return fmt.Errorf("--auth-token: %w", err)
 	}
 	if err := n.openBackups(); err != nil {
@@ -152,11 +154,13 @@ func (n *Node) openLog(ctx context.Context) error {
 	}
 	o := n.host.Postgres
 	o.URL, o.Name, o.PasswordFile, o.Logger = n.opts.Datastore, n.opts.DatastoreName, n.opts.DatastorePasswordFile, n.logger
-	log, err := postgres.Open(ctx, o)
-	if err == nil {
-		n.log, n.group = log, newEquals(n, log)
-	}
-	return err
+	return postgres.Await(ctx, n.logger, func() error {
+		log, err := postgres.Open(ctx, o)
+		if err == nil {
+			n.log, n.group = log, newEquals(n, log)
+		}
+		return err
+	})
 }
 
 // minLeaseTTL returns the shortest lease TTL, as in etcd: 1.5 election timeouts, rounded up to whole seconds.

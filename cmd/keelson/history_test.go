@@ -114,8 +114,8 @@ func TestMoment(t *testing.T) {
 		"2026-11-26T17:00:00Z":      at(now.Add(-time.Hour)),
 		"2026-11-26T17:00:00.5Z":    at(now.Add(-time.Hour + 500*time.Millisecond)),
 		"2026-11-26T19:00:00+02:00": at(now.Add(-time.Hour)),
-		"2026-11-26 17:00":          at(time.Date(2026, 11, 26, 17, 0, 0, 0, time.Local)),
-		"2026-11-26":                at(time.Date(2026, 11, 26, 0, 0, 0, 0, time.Local)),
+		"2026-11-26 17:00":          at(time.Date(2026, 11, 26, 17, 0, 0, 0, time.UTC)),
+		"2026-11-26":                at(time.Date(2026, 11, 26, 0, 0, 0, 0, time.UTC)),
 	} {
 		if got, err := parseMoment(text, now); err != nil || got.String() != want.String() {
 			t.Errorf("%s: %v, want %v: %v", text, got, want, err)
@@ -164,7 +164,7 @@ func TestShow(t *testing.T) {
 		"text":                                "text\n",
 		"a\nb\n":                              "a\nb\n",
 		"\x1b[2J":                             "# 4 bytes: 1b5b324a\n",
-		"\x00":                                "# 1 bytes: 00\n",
+		"\x00":                                "# 1 byte: 00\n",
 		strings.Repeat("\xff", 65):            "# 65 bytes: " + strings.Repeat("ff", 64) + "…\n",
 		"k8s:enc:aescbc:v1:key1:\x00\x01\x02": "# 26 bytes, encrypted by kube-apiserver (aescbc:v1:key1)\n",
 		"k8s:enc:kms:v2:name:\x00":            "# 21 bytes, encrypted by kube-apiserver (kms:v2:name)\n",

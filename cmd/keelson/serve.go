@@ -23,16 +23,23 @@ func (p *program) serve(ctx context.Context) int {
 	opts, warnings, err := config.Load(config.Input{Args: p.args, Environ: p.environ})
 	switch {
 	case errors.Is(err, config.ErrHelp):
-		return p.end("help", p.help(ctx, nil))
+		return p.end(ctx, "help", p.help(ctx, nil))
 	case errors.Is(err, config.ErrVersion):
-		return p.end("version", p.version(ctx, nil))
+		return p.end(ctx, "version", p.version(ctx, nil))
 	case errors.Is(err, config.ErrUsage):
 		fmt.Fprintln(p.stderr, err)
+		p.suggest(ctx, "", err)
 		fmt.Fprintln(p.stderr, config.UsageLine)
 		return 2
 	case err != nil:
+		for _, w := range warnings { // one of them may explain the error
+			if w.Flag != "name" {
+				p.warn(w.Flag, w.Text)
+			}
+		}
 		code := p.fail(err)
 		if len(p.args) > 0 && !strings.HasPrefix(p.args[0], "-") { // perhaps a misspelled command
+			p.suggest(ctx, "", err)
 			fmt.Fprintln(p.stderr, config.UsageLine)
 		}
 		return code
@@ -98,6 +105,10 @@ func logSettings(logger *slog.Logger, opts *config.Options) {
 		attrs = append(attrs, slog.Any(s.Flag, s.Value))
 	}
 	logger.Info("starting an etcd server", attrs...)
+}
+
+func (p *program) warn(subject, text string) {
+	fmt.Fprintf(p.stderr, "keelson: warning: %s: %s\n", subject, text)
 }
 
 func (p *program) fail(err error) int {

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"regexp"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/internal/passwordfile"
 	"github.com/keelson-io/keelson/internal/pgclient"
 )
 
@@ -28,6 +28,9 @@ type Options struct {
 
 	// Name is the log's schema, which is created if needed. Each log has its own schema. Default: keelson.
 	Name string
+
+	// SearchPath says where to look for a search path, which its user may expect to select the log. Default: CheckURL.
+	SearchPath SearchPathCheck
 
 	// ReadOnly opens the log for inspection: nothing is created or migrated, and writes return ErrReadOnly. All reads see the
 	// log as it was when it was opened.
@@ -63,7 +66,7 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	o.Name = cmp.Or(o.Name, "keelson")
+	o.Name = cmp.Or(o.Name, defaultName)
 	o.Connections = cmp.Or(o.Connections, 8)
 	o.IdleConnections = cmp.Or(o.IdleConnections, o.Connections)
 	o.IdleTime = cmp.Or(o.IdleTime, 5*time.Minute)
@@ -103,6 +106,9 @@ func (o Options) readsAtOnce() int { return max(o.Connections-5, 1) }
 // parse reads the URL, as pgclient.Parse does. Errors do not show its password.
 func (o Options) parse() (*pgconn.Config, map[string]string, error) {
 	cc, params, err := pgclient.Parse(o.URL)
+	if errors.As(err, new(*pgclient.ParamError)) {
+		return nil, nil, err
+	}
 	if reason := errors.Unwrap(err); reason != nil && strings.Contains(err.Error(), "failed to configure TLS (") {
 		// The reason is safe to show: it contains only TLS parameters, never a password.
 		if strings.Contains(reason.Error(), "unable to add CA") {
@@ -120,7 +126,6 @@ func (o Options) parse() (*pgconn.Config, map[string]string, error) {
 	if cc.RuntimeParams["application_name"] == "" {
 		cc.RuntimeParams["application_name"] = "keelson"
 	}
-	cc.DialFunc = dial
 	return cc, params, nil
 }
 
@@ -136,9 +141,9 @@ func (o Options) ConnConfig() (*pgconn.Config, error) {
 var errPassword = errors.New("read the database's password")
 
 func (o Options) password() (string, error) {
-	b, err := os.ReadFile(o.PasswordFile)
+	password, err := passwordfile.Read(o.PasswordFile)
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errPassword, err)
 	}
-	return strings.TrimRight(string(b), "\r\n"), nil
+	return password, nil
 }

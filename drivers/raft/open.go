@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sync/semaphore"
@@ -16,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // Identity says which member of which cluster a Raft log belongs to.
@@ -32,6 +34,7 @@ func HasRaftLog(dir string) (bool, error) {
 // create creates a Raft log. The directory must be missing or empty.
 func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	_ = os.Remove(o.Dir) // remove an empty directory; wal.Create reports a directory that is not empty
+	syncdir.Parents(filepath.Dir(o.Dir))
 	return wal.Create(o.wal(), id, snap)
 }
 
@@ -96,13 +99,21 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	return l, nil
 }
 
+const mixedAdvice = "Was a copy put back over newer files? To go back to the copy, move the data directory and the --wal-dir away, " +
+	"and copy again. To keep the newer writes instead, start keelson once with this --data-dir and --force-new-cluster. " +
+	"That works only if the Raft log still reaches back to the copy. " +
+	"If other members have the data, do neither: remove this member from the cluster, empty its data directory and add it again"
+
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o := l.opts.wal()
 	o.Held = l.held
 	// Use direct I/O only on a single server. In a cluster the leader reads old entries for slow members. Those entries should be in
 	// the page cache, so that the leader does not wait for the disk.
 	o.Direct = l.Alone
-	if l.wal, err = wal.Open(o); err != nil {
+	o.Progress, o.AcceptMixed = uint64(l.db.Bounds().End.Position), l.opts.AcceptMixed
+	if l.wal, err = wal.Open(o); errors.Is(err, wal.ErrMixed) {
+		return fmt.Errorf("%w. %s", err, mixedAdvice)
+	} else if err != nil {
 		return err
 	}
 	l.identity.Store(new(l.wal.Identity()))
@@ -259,7 +270,7 @@ func (l *Log) Close() error {
 		l.background.Wait()
 		l.closeErr = l.outsiders.Close()
 		if l.wal != nil {
-			l.closeErr = errors.Join(l.closeErr, l.wal.Close())
+			l.closeErr = errors.Join(l.closeErr, l.wal.Stop(l.savedAtStop()))
 		}
 		l.dbMu.Lock()
 		defer l.dbMu.Unlock()
@@ -269,4 +280,16 @@ func (l *Log) Close() error {
 		}
 	})
 	return l.closeErr
+}
+
+// savedAtStop returns the position up to which the database is saved, for the Raft log's stop note. It returns 0 if Raft never started,
+// because the database may then be one that does not belong to this Raft log.
+func (l *Log) savedAtStop() uint64 {
+	l.dbMu.RLock()
+	defer l.dbMu.RUnlock()
+	if l.db == nil || l.node.Load() == nil {
+		return 0
+	}
+	end, _ := l.db.Saved()
+	return uint64(end.Position)
 }

@@ -69,6 +69,9 @@ type Config struct {
 	Logger *slog.Logger
 	// Flags holds extra server flags, written as for the keelson command. kine does not have this field.
 	Flags []string
+	// OnFailure is called once if the server stops although its context has not ended. It must not wait for WaitGroup.
+	// If OnFailure is nil, such a failure panics, so that the program does not run on without a store. kine does not have this field.
+	OnFailure func(error)
 
 	parseErr error // set by ParseConfig, returned by Start
 }
@@ -110,7 +113,11 @@ func (c Config) options(table takeover.Options, p Program) (config.Options, erro
 	// Like kine, set no quota and ignore the ETCD_ environment variables.
 	args := append([]string{"--name=kine", "--quota-backend-bytes=-1", fmt.Sprint("--max-request-bytes=", maxRequestBytes)}, c.Flags...)
 	own := slices.DeleteFunc(slices.Clone(p.Environ), func(v string) bool { return !strings.HasPrefix(v, "KEELSON_") })
-	o, _, err := config.Parse(config.Input{Args: args, Environ: own})
+	o, warnings, err := config.Parse(config.Input{Args: args, Environ: own})
+	for _, w := range warnings {
+		text, _, _ := strings.Cut(w.Text, ": did you mean ETCD_") // such a variable would be ignored too
+		cmp.Or(p.Host.Logger, slog.Default()).Warn(text, "flag", w.Flag)
+	}
 	t := c.ServerTLSConfig
 	switch {
 	case err != nil || c.parseErr != nil:

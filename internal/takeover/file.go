@@ -30,7 +30,7 @@ func (s *site) openFile(ctx context.Context) (done func(), err error) {
 	s.store = directory{s.File + Suffix, s.Logger}
 	lock, err := os.OpenFile(s.File+Suffix+".lock", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, s.checkMount())
 	}
 	// The lock file gets the same owner as kine's file. Otherwise running as root would leave a lock file that the server cannot open.
 	if info, err := os.Stat(s.File); err == nil {
@@ -72,14 +72,14 @@ func (s *site) findFile() (string, error) {
 		case s.IfThere:
 			return "", err
 		}
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
 			return "", err
 		}
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 		if err != nil {
 			return "", err
 		}
-		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(filepath.Dir(path)))); err != nil {
+		if err := errors.Join(f.Close(), syncdir.Sync(filepath.Dir(path))); err != nil {
 			return "", err
 		}
 	}

@@ -51,12 +51,13 @@ type site struct {
 	status   kinetable.Status
 	store    store
 	hasStore bool
+	compact  int64 // the least compact revision of the copy; see kineconv.Converter.Whole
 }
 
 // Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
 // --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, Run returns "".
 func Run(ctx context.Context, o Options) (name string, err error) {
-	err = o.locked(ctx, func(s *site) error {
+	err = o.lockedPatiently(ctx, func(s *site) error {
 		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {
 			return nil
 		}
@@ -73,13 +74,23 @@ func Run(ctx context.Context, o Options) (name string, err error) {
 }
 
 func (s *site) takeOver(ctx context.Context) error {
+	misplaced := s.checkMount()
+	if misplaced != nil && s.hasStore {
+		s.Logger.Warn(misplaced.Error() + ". Before that, stop Keelson and copy " + s.store.name() + " out of the container")
+	}
 	switch phase := s.status.Phase; {
+	case s.status.Dropped && !s.hasStore:
+		return fmt.Errorf("the store %s is missing, and kine's rows were dropped. Restore the store from a backup. To begin with an empty store, drop the tables kine and keelson_takeover", s.store.name())
 	case phase == kinetable.Owned && !s.hasStore:
-		return fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision)
+		return errors.Join(fmt.Errorf("the store %s is missing, and kine's table has only the old data up to revision %d. Restore the store from a backup. To use the old data, run keelson kine release", s.store.name(), s.status.Revision), misplaced)
+	case misplaced != nil && !s.hasStore:
+		return misplaced
 	case s.hasStore && s.status.Revision > s.status.BlockedAt:
 		return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's, drop the table kine", s.store.name())
 	case phase == kinetable.Owned && s.status.Exists:
 		return nil
+	case s.status.Dropped:
+		return s.table.Drop(ctx) // the table is missing; Block would create it too, but would forget the drop
 	}
 	if s.File != "" && !s.hasStore {
 		if has, _ := (directory{path: filepath.Dir(s.File)}).exists(ctx); has {
@@ -95,7 +106,7 @@ func (s *site) takeOver(ctx context.Context) error {
 		return fmt.Errorf("block kine's table: %w", err)
 	}
 	if !s.hasStore {
-		if err := s.store.create(ctx, func(open opener) error { return s.copy(ctx, open) }); err != nil {
+		if err := s.makeStore(ctx); err != nil {
 			return errors.Join(err, s.undoBlock(ctx, err))
 		}
 	}
@@ -137,6 +148,9 @@ func Release(ctx context.Context, o Options) (r Released, err error) {
 		r = Released{WasBlocked: s.status.Phase != kinetable.Free, Revision: s.status.Revision}
 		if !s.status.Exists && !r.WasBlocked {
 			return errors.New("the database has no table kine")
+		}
+		if s.status.Dropped {
+			return s.errDropped()
 		}
 		if s.hasStore {
 			if r.Store, err = s.store.setAside(ctx); err != nil {

@@ -6,8 +6,10 @@
 package token
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -25,15 +27,29 @@ type Provider interface {
 	Caller(ix *mvcc.Index, token string) (*mvcc.Caller, error)
 }
 
-// New returns the provider for the flags --auth-token and --auth-token-ttl.
-func New(kind string, ttl time.Duration) (Provider, error) {
+// Clock returns the time on which all servers of a store agree, whatever their own clocks say. It may ask other machines. It
+// returns an error if this server has never learned that time.
+type Clock func() (time.Time, error)
+
+// Options configures a Provider.
+type Options struct {
+	// TTL is --auth-token-ttl.
+	TTL time.Duration
+	// Clock dates simple tokens. Default: this machine's clock.
+	Clock Clock
+	// Logger gets a warning about options that have no effect. Default: slog.Default.
+	Logger *slog.Logger
+}
+
+// New returns the provider for the flag --auth-token.
+func New(kind string, o Options) (Provider, error) {
 	name, options, _ := strings.Cut(kind, ",")
 	switch name {
 	case "simple":
 		// Like etcd, ignore any options after "simple".
-		return Simple(ttl), nil
+		return newSimple(o), nil
 	case "jwt":
-		return newJWT(options)
+		return newJWT(options, cmp.Or(o.Logger, slog.Default()))
 	case "":
 		return none{}, nil
 	}

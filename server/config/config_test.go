@@ -99,13 +99,13 @@ func TestKubeadm(t *testing.T) {
 func TestEnvironment(t *testing.T) {
 	o, warnings := load(t, Input{
 		Args:    []string{"-name=here"},
-		Environ: []string{"ETCD_DATA_DIR=/there", "ETCD_PRE_VOTE=false", "ETCD_SERVICE_HOST=10.0.0.1", "ETCD_VERSION=v3.7.4", "ETCD_METRICS=", "PATH=/bin"},
+		Environ: []string{"ETCD_DATA_DIR=/there", "ETCD_PRE_VOTE=false", "ETCD_HOST=10.0.0.1", "ETCD_VERSION=v3.7.4", "ETCD_METRICS=", "PATH=/bin"},
 	})
 	if o.Name != "here" || o.DataDir != "/there" || o.PreVote || o.Metrics != MetricsBasic {
 		t.Errorf("the options do not match the flags and variables: %+v", o)
 	}
-	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_VERSION", "ETCD_SERVICE_HOST"}) {
-		t.Errorf("got warnings %v, want ones about ETCD_VERSION and ETCD_SERVICE_HOST", warnings)
+	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_VERSION", "ETCD_HOST"}) {
+		t.Errorf("got warnings %v, want ones about ETCD_VERSION and ETCD_HOST", warnings)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestEnvironmentErrors(t *testing.T) {
 		t.Errorf("flag and variable both set: got %v, want ErrShadowedEnv", err)
 	}
 	_, _, err = Load(Input{Environ: []string{"ETCD_HEARTBEAT_INTERVAL=100 # ms"}})
-	if err == nil || err.Error() != `invalid value "100 # ms" for ETCD_HEARTBEAT_INTERVAL: parse error` || errors.Is(err, ErrUsage) {
+	if err == nil || err.Error() != `invalid value "100 # ms" for ETCD_HEARTBEAT_INTERVAL: parse error: --heartbeat-interval takes a whole number that is not negative` || errors.Is(err, ErrUsage) {
 		t.Errorf("invalid variable: got error %v, want a parse error that is not ErrUsage", err)
 	}
 }
@@ -153,7 +153,7 @@ auto-compaction-retention: "1000"
 datastore: postgres://db/kine
 `)
 	// With a configuration file, all other arguments and all environment variables are ignored.
-	o, warnings := load(t, Input{Args: []string{"--config-file", path, "--name=other"}, Environ: []string{"ETCD_DATA_DIR=/other", "ETCD_FOO=1"}})
+	o, warnings := load(t, Input{Args: []string{"--config-file", path, "--name=other"}, Environ: []string{"ETCD_DATA_DIR=/other"}})
 	if got := warnedFlags(warnings); !slices.Equal(got, []string{"ETCD_DATA_DIR"}) {
 		t.Errorf("got warnings %v, want one about ETCD_DATA_DIR", warnings)
 	}
@@ -199,12 +199,12 @@ experimental-memory-mlock: true
 peer-transport-security: {cert-file: p.crt}
 listen-peer-urls: unixs:///run/p.sock
 feature-gates: LeaseCheckpoint=false
-cert-file: misplaced.crt
-client-transport-security: {crl-file: misplaced.crl}
+enable-v2: true
+socket-options: {reuse: true}
 `)
 	o, warnings := load(t, Input{Args: []string{"--config-file", path}})
 	want := []string{
-		"cert-file", "client-transport-security.crl-file", "experimental-watch-progress-notify-interval",
+		"enable-v2", "socket-options.reuse", "experimental-watch-progress-notify-interval",
 		"experimental-memory-mlock", "experimental-peer-skip-client-san-verification", "experimental-snapshot-catch-up-entries",
 		"experimental-initial-corrupt-check", "experimental-enable-lease-checkpoint", "feature-gates",
 	}
@@ -287,7 +287,7 @@ func TestAliasYieldsToItsSuccessor(t *testing.T) {
 		t.Errorf("got MaxLearners %d and gates %v, want 3 and InitialCorruptCheck=false", o.MaxLearners, o.FeatureGates)
 	}
 	_, _, err := Load(Input{Args: []string{"--experimental-max-learners=x"}})
-	if !errors.Is(err, ErrUsage) || err.Error() != `invalid value "x" for flag -experimental-max-learners: parse error` {
+	if !errors.Is(err, ErrUsage) || err.Error() != `invalid value "x" for flag -experimental-max-learners: parse error: --max-learners takes a whole number` {
 		t.Errorf("invalid value: got error %v, want an ErrUsage that names the alias", err)
 	}
 }
@@ -433,7 +433,7 @@ func TestBackups(t *testing.T) {
 	want := Default()
 	want.BackupSchedule, want.BackupS3Bucket, want.BackupKeep, want.BackupKeepFor = "0 2 * * *", "b", 7, 720*time.Hour
 	want.EnsureDefaults()
-	file := writeFile(t, "backup-schedule: 0 2 * * *\nbackup-s3-bucket: b\nbackup-keep: 7\nbackup-keep-for: 2592000000000000\n")
+	file := writeFile(t, "backup-schedule: 0 2 * * *\nbackup-s3-bucket: b\nbackup-keep: 7\nbackup-keep-for: 30d\n")
 	for _, in := range []Input{
 		{Args: []string{"--backup-schedule", "0 2 * * *", "--backup-s3-bucket=b", "--backup-keep=7", "--backup-keep-for=720h"}},
 		{Environ: []string{"ETCD_BACKUP_SCHEDULE=0 2 * * *", "ETCD_BACKUP_S3_BUCKET=b", "ETCD_BACKUP_KEEP=7", "ETCD_BACKUP_KEEP_FOR=720h"}},

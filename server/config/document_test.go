@@ -25,13 +25,16 @@ func TestFileNamesTheKey(t *testing.T) {
 		"name: [m1]":                                   "name: expected text, but found a list",
 		"listen-metrics-urls: {a: b}":                  "listen-metrics-urls: expected text with commas between the values, but found a mapping",
 		`pre-vote: "true"`:                             "pre-vote: expected true or false, without quotes, but found text",
-		"quota-backend-bytes: 8GB":                     "quota-backend-bytes: expected a whole number, without quotes or a unit, but found text",
+		"quota-backend-bytes: 1,5GB":                   `quota-backend-bytes: "1,5GB" must be a number of bytes, or a size such as 512MB or 8GiB`,
+		"max-learners: two":                            "max-learners: expected a whole number, without quotes or a unit, but found text",
 		"heartbeat-interval: -1":                       "heartbeat-interval: expected a whole number that is not negative, without quotes or a unit, but found the number -1",
 		"corrupt-check-time: [1h]":                     "corrupt-check-time: expected a duration such as 1h30m, or a whole number of nanoseconds, but found a list",
 		"peer-transport-security: [auto-tls]":          "peer-transport-security: expected a mapping of keys to values, but found a list",
 		"peer-transport-security: {cert-file: {a: b}}": "peer-transport-security.cert-file: expected text, but found a mapping",
 		"experimental-initial-corrupt-check: x":        "experimental-initial-corrupt-check: expected true or false, without quotes, but found text",
 		"peer-transport-security:\n\tauto-tls: true":   "line 2: found character that cannot start any token: YAML is indented with spaces, not with tabs",
+		"name:\u00a0m1\nwal-dir: a":                    "replace it with a space",
+		"```yaml\nname: m1\n```":                       "remove that line, and the one at the end",
 		"name: \xe9":                                   "the file is not text in UTF-8: save it as UTF-8",
 		"n\x00a\x00m\x00e\x00:\x00 \x00m\x001\x00":     "the file is not text in UTF-8: save it as UTF-8",
 		"name=m1": "expected a mapping of keys to values, such as \"name: m1\", with a space after each colon",
@@ -87,7 +90,7 @@ func TestEmptyFile(t *testing.T) {
 }
 
 func TestDuplicateKeys(t *testing.T) {
-	o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, "wal-dir: a\nwal-dir: b\nData-dir: c\ndata-dir: d\npeer-transport-security: {auto-tls: true, auto-tls: false}\n")}})
+	o, warnings := load(t, Input{Args: []string{"--config-file", writeFile(t, "wal-dir: a\nwal-dir: b\nData-dir: c\ndata-dir: d\npeer-transport-security: {auto-tls: false, auto-tls: false}\n")}})
 	if o.WALDir != "b" || o.DataDir != "d" || o.PeerTLS.AutoTLS {
 		t.Errorf("got options %+v, want WALDir b, DataDir d and no peer AutoTLS", o)
 	}

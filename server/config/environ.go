@@ -4,10 +4,9 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
-	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 const (
@@ -49,16 +48,12 @@ func environ(list []string) map[string]string {
 
 // parseEnviron sets flags from environment variables. Setting both a flag and its variable is an error, even if the variable is empty.
 // Otherwise an empty variable is ignored. Warnings omit the values, which may be passwords.
-//
-// Unknown ETCD_ variables cause a warning, as in etcd. Unknown KEELSON_ variables are ignored silently,
-// because Kubernetes sets such variables in every pod if a Service is named keelson.
 func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	var warnings []Warning
 	if env["ETCD_VERSION"] != "" {
 		warnings = append(warnings, Warning{"ETCD_VERSION", "cannot set special environment variable"})
 	}
 	delete(env, "ETCD_VERSION")
-	delete(env, "ETCD_UNSUPPORTED_ARCH")
 
 	given := f.given()
 	var errs []error
@@ -70,7 +65,6 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 		}
 		name := names[0]
 		value, ok := env[name]
-		delete(env, name)
 		switch {
 		case !ok:
 		case given[fl.Name]:
@@ -83,30 +77,12 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	})
 	ignored, err := f.parseOlder(older, env)
 	warnings = append(warnings, ignored...)
-	for _, name := range slices.Sorted(maps.Keys(env)) {
-		if strings.HasPrefix(name, etcdPrefix) && !f.own(flagOf(name)) {
-			warnings = append(warnings, Warning{name, "unrecognized environment variable"})
-		}
-	}
 	return warnings, errors.Join(append(errs, err)...)
 }
 
-// set sets a flag to the value of an environment variable. For Keelson's own flags, an error also describes the expected format.
-// For the other flags, the errors match etcd's.
+// set sets a flag. An error also describes the expected format.
 func (f *flags) set(name, value string) error {
-	err := f.Set(name, value)
-	if err == nil || !f.own(name) {
-		return err
-	}
-	if g, ok := f.Lookup(name).Value.(flag.Getter); ok {
-		switch g.Get().(type) {
-		case int:
-			return fmt.Errorf("%w: --%s takes a whole number", err, name)
-		case time.Duration:
-			return fmt.Errorf("%w: --%s takes a duration such as 720h", err, name)
-		}
-	}
-	return err
+	return units.Explain(f.FlagSet, name, f.Set(name, value))
 }
 
 // ignored returns a warning for each flag and variable that is ignored because of the configuration file.
@@ -128,11 +104,6 @@ func (f *flags) ignored(env map[string]string) (warnings []Warning) {
 		}
 	})
 	return warnings
-}
-
-// flagOf returns the flag name for an ETCD_ variable.
-func flagOf(variable string) string {
-	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, etcdPrefix), "_", "-"))
 }
 
 // parseOlder sets Keelson's own flags from their older ETCD_ variables. Such a variable may be meant for another program, such as

@@ -34,7 +34,12 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	if len(doc) == 0 {
 		warnings = append(warnings, Warning{configFile, "the configuration file is empty: all options have their defaults"})
 	}
-	warnings = append(warnings, doc.unknown()...)
+	unknown := doc.unknown()
+	unread, err := checkSecurity(data, unknown)
+	if err != nil {
+		return warnings, err
+	}
+	warnings = slices.Concat(warnings, unknown, unread)
 	given := map[string]bool{}
 	for key := range doc {
 		given[key] = true
@@ -42,12 +47,19 @@ func (o *Options) parseFile(data []byte) ([]Warning, error) {
 	renamed, err := doc.applyAliases()
 	warnings = append(warnings, renamed...)
 	if err == nil {
+		err = doc.sizesToBytes()
+	}
+	if err == nil {
 		err = doc.read(o)
+	}
+	if err == nil {
+		err = doc.readNested(o)
 	}
 	if err != nil {
 		return warnings, err
 	}
-	return append(warnings, inertWarnings(given)...), nil
+	bare, err := doc.checkBareDurations()
+	return slices.Concat(warnings, bare, inertWarnings(given)), err
 }
 
 // unknown returns a warning for each unknown key. etcd ignores such keys, which hides mistakes like a cert-file in the wrong section.
@@ -84,7 +96,7 @@ func unknownInSection(section json.RawMessage, prefix string, fields reflect.Typ
 func unknownIn(doc document, prefix string, known map[string]bool) []Warning {
 	var warnings []Warning
 	for key := range doc {
-		if !known[strings.ToLower(key)] {
+		if !known[strings.ToLower(key)] && (strings.Contains(key, ".") || !isNested(prefix+key)) {
 			warnings = append(warnings, Warning{prefix + key, "unknown key in the configuration file"})
 		}
 	}

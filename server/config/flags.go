@@ -5,14 +5,17 @@ import (
 	"io"
 	"slices"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // group is a heading of the help text and the flags below it, in order.
 type group struct {
-	title  string
-	flags  []string
-	own    bool // the flags exist only in Keelson
-	unused bool // the flags have no effect
+	title    string
+	flags    []string
+	own      bool // the flags exist only in Keelson
+	unused   bool // the flags have no effect
+	security bool // a configuration file must not ignore the flags' keys
 }
 
 // flags holds a server's flags and their order in the help text. As in etcd, the forms -name, --name and --name=value all work.
@@ -38,7 +41,7 @@ func newFlags(o *Options) *flags {
 	f.SetOutput(io.Discard)
 	f.Usage = func() {}
 	f.begin("General")
-	f.text(&f.file, configFile, "A YAML file with the options, under etcd's keys. All other flags and variables are then ignored. A duration in it is a text such as 24h, or a number of nanoseconds as in etcd.")
+	f.text(&f.file, configFile, "A YAML file with the options, under the flags' names or etcd's keys. All other flags and variables are then ignored. Give each duration in it a unit, as in 24h or 7d: a bare number means nanoseconds, as in etcd.")
 	f.boolean(&f.show, "version", "Print the version of Keelson, and of the etcd that it is compatible with.")
 	f.member(o)
 	f.limits(o)
@@ -103,8 +106,7 @@ func (f *flags) uint64(p *uint64, name, usage string) {
 }
 
 func (f *flags) duration(p *time.Duration, name, usage string) {
-	f.DurationVar(p, name, *p, usage)
-	f.addToGroup(name)
+	f.value(units.Duration(p), name, usage)
 }
 
 func (f *flags) member(o *Options) {
@@ -127,12 +129,11 @@ func (f *flags) member(o *Options) {
 
 func (f *flags) limits(o *Options) {
 	f.begin("Limits")
-	f.Int64Var(&o.QuotaBackendBytes, "quota-backend-bytes", o.QuotaBackendBytes,
-		"The largest size of the store, in bytes. Beyond it writes are refused, and the NOSPACE alarm is raised. 0: 2 GiB. A negative number: no limit.")
-	f.addToGroup("quota-backend-bytes")
+	f.value(units.Size(&o.QuotaBackendBytes), "quota-backend-bytes",
+		"The largest size of the store, in bytes or as in 8GiB. Beyond it writes are refused, and the NOSPACE alarm is raised. 0: 2 GiB. A negative number: no limit.")
 	f.uint(&o.BootstrapDefragThreshold, "bootstrap-defrag-threshold-megabytes", "Defragment the store before serving if at least so many megabytes are free. 0: never.")
 	f.uint(&o.MaxTxnOps, "max-txn-ops", "The largest number of operations in a transaction.")
-	f.uint(&o.MaxRequestBytes, "max-request-bytes", "The largest request, in bytes.")
+	f.value(units.Size(&o.MaxRequestBytes), "max-request-bytes", "The largest request, in bytes or as in 10MiB.")
 	f.value(uint32Value{&o.MaxConcurrentStreams}, "max-concurrent-streams", "The largest number of concurrent streams on a connection.")
 	f.duration(&o.GRPCKeepAliveMinTime, "grpc-keepalive-min-time", "The shortest interval at which a client may send pings.")
 	f.duration(&o.GRPCKeepAliveInterval, "grpc-keepalive-interval", "The interval between two pings to a client. 0: no pings.")
@@ -169,7 +170,7 @@ func (f *flags) clustering(o *Options) {
 
 func (f *flags) security(o *Options) {
 	t := &o.ClientTLS
-	f.begin("TLS for clients")
+	f.begin("TLS for clients").security = true
 	f.text(&t.CertFile, "cert-file", "The server's certificate. Every file named here is read again when it changes.")
 	f.text(&t.KeyFile, "key-file", "The key of that certificate.")
 	f.boolean(&t.AutoTLS, "auto-tls", "Create a self-signed certificate if none is given.")
@@ -189,7 +190,7 @@ func (f *flags) security(o *Options) {
 
 func (f *flags) peerSecurity(o *Options) {
 	t := &o.PeerTLS
-	f.begin("TLS between members")
+	f.begin("TLS between members").security = true
 	f.text(&t.CertFile, "peer-cert-file", "This member's certificate for connections between members.")
 	f.text(&t.KeyFile, "peer-key-file", "The key of that certificate.")
 	f.boolean(&t.AutoTLS, "peer-auto-tls", "Create a self-signed certificate if none is given.")
@@ -204,7 +205,7 @@ func (f *flags) peerSecurity(o *Options) {
 }
 
 func (f *flags) auth(o *Options) {
-	f.begin("Authentication")
+	f.begin("Authentication").security = true
 	f.text(&o.AuthToken, "auth-token", "The kind of token and its options: 'simple' or 'jwt,…'.")
 	f.uint(&o.AuthTokenTTL, "auth-token-ttl", "How many seconds a simple token is valid.")
 	f.uint(&o.BcryptCost, "bcrypt-cost", "The cost of hashing a password with bcrypt: 4 to 31.")
@@ -250,6 +251,7 @@ func (f *flags) ours(o *Options) {
 	f.text(&o.DatastoreName, "datastore-name", "The schema in that database. Each cluster needs its own.")
 	f.duration(&o.HistoryRetention, "history-retention", "How long to keep old values for 'keelson history' and 'keelson rewind', also after a compaction. Give all servers the same. The old values count for --quota-backend-bytes, and are dropped early when it is nearly reached. 0: keep none.")
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")
+	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact there, so that all clients list again. Give 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
 	f.text(&o.SnapshotDir, "snapshot-dir", "A directory for the temporary file of a snapshot. If empty: the member directory under --data-dir, or TMPDIR with --datastore.")
 }
 

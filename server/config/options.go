@@ -80,6 +80,8 @@ type Options struct {
 	MaxLearners int `json:"max-learners"`
 	// ForceNewCluster removes all other members from the stored cluster. It is unsafe.
 	ForceNewCluster bool `json:"force-new-cluster"`
+	// ForceNewClusterBump is added to the revision by ForceNewCluster. The store is then compacted at the new revision.
+	ForceNewClusterBump uint64 `json:"force-new-cluster-bump-revision"`
 	// DNSCluster is the domain whose SRV records list the initial cluster.
 	// DNSClusterServiceName is appended to the service name in those records.
 	DNSCluster            string `json:"discovery-srv"`
@@ -98,8 +100,8 @@ type Options struct {
 	// SnapshotCatchUpEntries is how many old entries Raft keeps when it takes a snapshot, so that slow followers can catch up.
 	SnapshotCatchUpEntries uint64 `json:"snapshot-catchup-entries"`
 	// RaftReadTimeout and RaftWriteTimeout are accepted, but have no effect.
-	RaftReadTimeout  time.Duration `json:"-"`
-	RaftWriteTimeout time.Duration `json:"-"`
+	RaftReadTimeout  time.Duration `json:"raft-read-timeout"`
+	RaftWriteTimeout time.Duration `json:"raft-write-timeout"`
 
 	// ClientTLS is for the client and metrics URLs, PeerTLS for the peer URLs.
 	ClientTLS TLS `json:"client-transport-security"`
@@ -193,7 +195,7 @@ type TLS struct {
 	ClientCertAuth bool   `json:"client-cert-auth"`
 	TrustedCAFile  string `json:"trusted-ca-file"`
 	// CRLFile lists certificates that are no longer valid.
-	CRLFile string `json:"-"`
+	CRLFile string `json:"crl-file"`
 	// AutoTLS creates a self-signed certificate if no certificate is configured.
 	AutoTLS bool `json:"auto-tls"`
 	// AllowedCNs and AllowedHostnames restrict the accepted client certificates. At most one of the two fields may be set.

@@ -4,6 +4,9 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 var (
@@ -53,7 +56,7 @@ func Load(in Input) (Options, []Warning, error) {
 func Parse(in Input) (Options, []Warning, error) {
 	o := Default()
 	f := newFlags(&o)
-	if err := f.Parse(in.Args); err != nil {
+	if err := units.Parse(f.FlagSet, in.Args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return o, nil, ErrHelp
 		}
@@ -66,17 +69,20 @@ func Parse(in Input) (Options, []Warning, error) {
 		return o, nil, ErrVersion
 	}
 	env := environ(in.Environ)
+	suspect := append(f.unrecognized(env), f.carriageReturns(env)...)
 	if f.file == "" {
 		f.file = env[variable(etcdPrefix, configFile)]
 	}
 	if f.file != "" {
 		ignored := f.ignored(env)
 		o, warnings, err := parseFile(f.file)
-		o.ConfigFile = f.file
-		return o, append(ignored, warnings...), err
+		if o.ConfigFile = f.file; err == nil {
+			err = f.checkBeside(env, o)
+		}
+		return o, slices.Concat(suspect, ignored, warnings), err
 	}
 	warnings, err := f.parseEnviron(env)
-	if err != nil {
+	if warnings = append(warnings, suspect...); err != nil {
 		return o, warnings, err
 	}
 	given := f.given()

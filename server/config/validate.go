@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/units"
 )
 
 // Callers can match these validation errors with errors.Is, as in etcd. The others can be told apart only by their text.
@@ -199,6 +201,8 @@ func (o *Options) validateRaft() error {
 		return fmt.Errorf("--election-timeout[%vms] should be at least as 5 times as --heartbeat-interval[%vms]", o.ElectionTimeout, o.HeartbeatInterval)
 	case o.ElectionTimeout > maxElectionTimeout:
 		return fmt.Errorf("--election-timeout[%vms] is too long, and should be set less than %vms", o.ElectionTimeout, maxElectionTimeout)
+	case o.ForceNewClusterBump > math.MaxInt64/2:
+		return fmt.Errorf("--force-new-cluster-bump-revision %d is too large: 1000000000 is usual", o.ForceNewClusterBump)
 	case o.CompactHashCheckTime <= 0:
 		return fmt.Errorf("--compact-hash-check-time must be >0 (set to %v)", o.CompactHashCheckTime)
 	}
@@ -242,7 +246,7 @@ func (o *Options) AutoCompaction() (Compaction, error) {
 		if whole && n <= math.MaxInt64/int64(time.Hour) {
 			return Compaction{Period: time.Duration(n) * time.Hour}, nil
 		}
-		period, err := time.ParseDuration(o.AutoCompactionRetention)
+		period, err := units.ParseDuration(o.AutoCompactionRetention)
 		if err != nil {
 			return Compaction{}, fmt.Errorf("error parsing CompactionRetention: %w", err)
 		}

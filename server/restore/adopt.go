@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/mounts"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -171,6 +172,9 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 		return nil, err
 	}
 	path := a.path("member", "snap", "db")
+	if mounts.Differ(path, a.opts.DataDir) {
+		return nil, fmt.Errorf("%s is on another mount than the data directory, so Keelson's data would not be on that volume. Mount the whole directory %s instead, or use keelson migrate", path, a.opts.DataDir)
+	}
 	f, err := etcdfile.Open(path, etcdfile.Options{})
 	if err != nil {
 		return nil, err
@@ -187,7 +191,13 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := a.checkComplete(f, wal); err != nil {
+		return nil, err
+	}
 	if err := checkConvertible(f.Meta(), wal, founders, self); err != nil {
+		return nil, err
+	}
+	if err := a.checkNoV2Keys(f.Meta()); err != nil {
 		return nil, err
 	}
 	a.logger.Warn("the data directory holds etcd's data; converting them", "revision", f.Meta().Revision, "kept-at", a.path(AdoptedFrom))
@@ -199,11 +209,36 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	return f, nil
 }
 
-// checkConvertible checks that the database has every write that etcd acknowledged, and that etcd's cluster matches the options.
+// checkComplete returns ErrBehind if the write-ahead log has a change that the database may lack.
+func (a *adoption) checkComplete(f *etcdfile.File, wal etcdfile.WAL) error {
+	m := f.Meta()
+	if wal.Last <= m.Index {
+		return nil
+	}
+	if covered, err := f.Covers(a.path("member", "wal")); covered || err != nil {
+		return err
+	}
+	if m.Term == 0 {
+		return fmt.Errorf("%w; with etcd 3.4, put a key before the stop (entries %d and %d)", ErrBehind, wal.Last, m.Index)
+	}
+	return fmt.Errorf("%w (entries %d and %d)", ErrBehind, wal.Last, m.Index)
+}
+
+// checkNoV2Keys refuses an etcd that has keys of the version 2 API. They are not in the database, so the conversion would lose them.
+func (a *adoption) checkNoV2Keys(m *etcdfile.Meta) error {
+	if m.Version != "" {
+		return nil // etcd 3.6 has no such keys
+	}
+	keys, err := etcdfile.V2Keys(a.path("member", "snap"), a.path("member", "wal"), time.Now())
+	if err == nil && len(keys) > 0 {
+		err = fmt.Errorf("%s. Keelson does not serve them. To go on without them, run keelson migrate --from dir:%s --to dir:NEW --yes, and start on NEW", etcdfile.DescribeV2Keys(keys), a.opts.DataDir)
+	}
+	return err
+}
+
+// checkConvertible checks that the database belongs to the write-ahead log, and that etcd's cluster matches the options.
 func checkConvertible(m *etcdfile.Meta, wal etcdfile.WAL, founders *mvcc.Bootstrap, self uint64) error {
 	switch {
-	case wal.Last > m.Index:
-		return fmt.Errorf("%w (entries %d and %d)", ErrBehind, wal.Last, m.Index)
 	case wal.Last < m.Index:
 		return fmt.Errorf("the database is at entry %d, but the write-ahead log ends at %d, because they belong to different etcds or the log was cut off: start an etcd on them and save a snapshot, or restore a backup", m.Index, wal.Last)
 	case slices.Contains(m.Removed, wal.Member):
