@@ -92,7 +92,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
+test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-system-sqlite test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -145,6 +145,10 @@ test-mariadb: build peers mariadb ## Migrate from and to kine on MariaDB.
 .PHONY: test-javascript
 test-javascript: build peers node ## Run a JavaScript client.
 	$(GO) test $(TEST_FLAGS) -v -run '$(JAVASCRIPT)' ./test/conformance/clients
+
+.PHONY: test-system-sqlite
+test-system-sqlite: system-sqlite ## Test the SQLite driver with the system's SQLite library, which k3s links.
+	$(GO) test -tags libsqlite3 $(TEST_FLAGS) ./drivers/sqlite
 
 .PHONY: test-bench
 test-bench: build peers postgres ## Run the benchmark's own tests.
@@ -277,6 +281,11 @@ postgres: ## Install PostgreSQL and pgbouncer for the tests, if they are missing
 .PHONY: mariadb
 mariadb: ## Install MariaDB's server for the tests of keelson migrate, if it is missing.
 	@test/tools/mariadb
+
+.PHONY: system-sqlite
+system-sqlite: tools ## Install SQLite's headers if they are missing, and compile the driver's tests against them.
+	@echo '#include <sqlite3.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1 || .ci/packages libsqlite3-dev
+	$(EXPORT) -tags libsqlite3 ./drivers/sqlite
 
 .PHONY: node
 node: ## Install node and npm for the test of a JavaScript client, if they are missing.
