@@ -23,8 +23,9 @@ const (
 
 // reclaimer frees the space of a log in Postgres when a client asks for it: by a physical compaction, or by a defragmentation.
 //
-// Normally only the keeper scrubs, and it takes its time. But a client may ask any server, and expects the space to be free when the call
-// returns. So the server that is asked acts as a keeper during the call. Two keepers at once do no harm (see sqllog/survey.go).
+// Normally only the keeper scrubs, and it takes its time. But a client that cures the NOSPACE alarm may ask any server, and expects the
+// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/survey.go). At other
+// times it must not: its --history-retention may be shorter than the keeper's.
 //
 // A reclaimer implements sqllog.Peers, etcdv3.Compactor and etcdv3.Backend.
 type reclaimer struct {
@@ -32,7 +33,7 @@ type reclaimer struct {
 	log    *postgres.Log
 	roster *roster.Roster
 
-	finishing  atomic.Int32 // the number of running calls of Finish
+	finishing  atomic.Int32 // the number of running calls of Finish that act as a keeper
 	impatient  atomic.Int32 // how many of those calls have run for peersTime
 	unfinished atomic.Bool  // whether the last Finish failed
 }
@@ -53,11 +54,15 @@ func (r *reclaimer) Reached(ctx context.Context, position int64) error {
 
 func (r *reclaimer) Compacted() { r.node.compacted() }
 
-// Finish scrubs everything that the compactions of all servers have freed.
+// Finish scrubs what the compactions of all servers have freed, if this server is the keeper or the NOSPACE alarm is raised.
 func (r *reclaimer) Finish(ctx context.Context) (err error) {
 	defer func() { r.unfinished.Store(err != nil) }()
-	if _, err := r.node.store.Linearizable(ctx); err != nil {
+	ix, err := r.node.store.Linearizable(ctx)
+	if err != nil {
 		return err
+	}
+	if !ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
+		return r.node.compactor.Finish(ctx)
 	}
 	r.finishing.Add(1)
 	defer r.finishing.Add(-1)
