@@ -102,7 +102,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 		Log: n.log, Logger: n.logger, Server: n.member.Load, MinLeaseTTL: minLeaseTTL(n.opts), Timeout: n.opts.RequestTimeout(),
 		Publish: n.published, Leases: n.leasesChanged, Appended: n.appended, Applied: n.counted.Applied, Pruned: n.counted.Pruned,
 		Reloaded: n.reloaded, Diverged: n.hub.Break, Compacted: n.compacted,
-		Auth: n.hub.Restrict, Corrupt: n.group.corrupt, Retain: n.opts.HistoryRetention, Pressed: n.nearQuota,
+		Auth: n.hub.Restrict, Corrupt: n.group.corrupt, Retain: n.opts.HistoryRetention, Pressed: n.pressed,
 	}
 	n.group.wireStore(&store)
 	if n.store, err = sqllog.Open(ctx, store); err != nil {

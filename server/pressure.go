@@ -6,6 +6,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // Thresholds of nearQuota, in percent of the quota:
@@ -19,12 +20,17 @@ const (
 	halfFull  = 50
 )
 
+// pressed implements sqllog.Options.Pressed.
+func (n *Node) pressed(ctx context.Context, needed func() (entries, bytes int64)) bool {
+	return n.nearQuota(ctx, n.store.Index(), needed)
+}
+
 // nearQuota reports whether the data nearly fill the quota. If so, the store deletes history early.
 // If the driver cannot report the size of the data, the size is estimated from the log's entries.
 //
 // Free space in the database must not count as data, because deleting history does not shrink the database.
 // If free space counted, the result would stay true, and history would be deleted again and again.
-func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int64)) bool {
+func (n *Node) nearQuota(ctx context.Context, ix *mvcc.Index, needed func() (entries, bytes int64)) bool {
 	quota := n.opts.QuotaBackendBytes
 	if quota <= 0 {
 		return false
@@ -39,7 +45,7 @@ func (n *Node) nearQuota(ctx context.Context, needed func() (entries, bytes int6
 			return false
 		}
 		most := int64(pressedAt)
-		if reaches(total, fullAt) && !n.store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
+		if reaches(total, fullAt) && !ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
 			most = halfFull
 		}
 		return reaches(e.Needs(needed()), most)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // sized is a fake log that reports its exact data size, as SQLite does.
@@ -47,7 +48,7 @@ func TestNearQuota(t *testing.T) {
 		opts := config.Default()
 		opts.QuotaBackendBytes = c.quota
 		n := &Node{opts: opts, log: c.log}
-		if got := n.nearQuota(t.Context(), func() (int64, int64) { return 1000, c.bytes }); got != c.want {
+		if got := n.nearQuota(t.Context(), mvcc.NewIndex(), func() (int64, int64) { return 1000, c.bytes }); got != c.want {
 			t.Errorf("%s: nearQuota = %v, want the opposite", name, got)
 		}
 	}
