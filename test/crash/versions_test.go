@@ -59,14 +59,19 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 	}
 }
 
-// TestVersionsWithWALDir upgrades a single server, downgrades it, and upgrades it again. Each start gets a new, empty --wal-dir,
-// except for the downgrade, where the older version starts without the flag.
+// TestVersionsWithWALDir upgrades a single server that has a --wal-dir, downgrades it, and upgrades it again.
+//
+// In version 20a2900 a single server has no Raft log, so its --wal-dir stays empty. With that version each start gets a new, empty
+// directory, except for the downgrade, where the older version starts without the flag.
 func TestVersionsWithWALDir(t *testing.T) {
-	s := newServer(t, t.TempDir())
+	s, walDir := newServer(t, t.TempDir()), t.TempDir()
 	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {
-		s.binary, s.flags = binary, []string{"--wal-dir=" + t.TempDir()}
-		if round > 0 && binary == *released {
-			s.flags = nil
+		s.binary, s.flags = binary, []string{"--wal-dir=" + walDir}
+		if strings.HasSuffix(*released, "20a2900") {
+			walDir = t.TempDir()
+			if round > 0 && binary == *released {
+				s.flags = nil
+			}
 		}
 		succeed(t, s.start(t.Context()))
 		addKeys(t, s, round)
