@@ -92,7 +92,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-system-sqlite test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-crash-long test-shared-long ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
+test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-system-sqlite test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -102,7 +102,7 @@ EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 .PHONY: compile-own
 compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) ./...
-	$(EXPORT) -race -tags peers $(PRODUCT)
+	$(EXPORT) -race -tags peers $$(GO=$(GO) test/tools/race-packages)
 	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear
 
 .PHONY: compile-others
@@ -116,12 +116,16 @@ compile-bench: tools ## Compile the benchmark and its tests ahead of test-bench.
 	cd test/bench && $(EXPORT) ./...
 
 .PHONY: compile-release
-compile-release: release ## Build the release and the image's programs ahead of test-release.
+compile-release: tools ## Build the image's programs ahead of test-release.
 	GO=$(GO) deploy/tools/image --root
 
+# These tests go through many faults or many bytes, one after another. The race detector makes them ten times slower, and has little
+# to find in them. make test runs them.
+SEQUENTIAL := ^Test(PowerLoss|ManyFaults|OneFault|CrashAtEachStep|Flipped.*|Truncated|RowsDeletedByHand|ProveDiffers|RangeEncoding.*|WatchEncoding)$$|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch|Crash)$$
+
 .PHONY: test-race
-test-race: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Test every product package with the race detector, including the tests that need etcd or an S3 server.
-	$(GO) test -race -tags peers $(TEST_FLAGS) $(PRODUCT)
+test-race: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Test the packages with concurrency under the race detector, and run the tests that need etcd or an S3 server.
+	$(GO) test -race -tags peers $(TEST_FLAGS) -skip '$(SEQUENTIAL)' $$(GO=$(GO) test/tools/race-packages)
 
 # These tests of test/conformance need programs that nothing else needs. Each group has a target of its own.
 OLD_TOOLS  := ^TestOldTools$$
@@ -334,6 +338,10 @@ image: tools ## Build the image that replaces etcd's, with docker, podman or bui
 .PHONY: test-release
 test-release: tools ## Build the static binary and the image's root, and run etcdctl against the server in it. Needs root, for chroot.
 	$(GO) test $(TEST_FLAGS) -v -tags image -run '^TestImageRoot$$' ./test/deploy
+
+.PHONY: test-release-cross
+test-release-cross: tools ## Check that the release and its archive build for the other architecture.
+	GO=$(GO) deploy/tools/release $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES))
 
 .PHONY: clean
 clean: ## Remove .build. Data under default.etcd stays.
