@@ -17,7 +17,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
-	"github.com/keelson-io/keelson/internal/pemfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 const amazon = "https://s3.amazonaws.com"

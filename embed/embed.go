@@ -28,7 +28,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
-	"github.com/keelson-io/keelson/internal/instance"
+	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/server"
 )
 

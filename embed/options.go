@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/instance"
-	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/server/config"
 )
 

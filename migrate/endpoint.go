@@ -20,8 +20,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/etcdclient"
-	"github.com/keelson-io/keelson/internal/units"
 )
 
 // The limits of one transaction. They are below etcd's defaults.

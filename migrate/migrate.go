@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/kineconv"
+	"github.com/keelson-io/keelson/internal/kine/kineconv"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

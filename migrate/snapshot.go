@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // snapshotTarget is a file in the format of etcdctl snapshot save.

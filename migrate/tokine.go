@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/kineconv"
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/kine/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/snapshot"
 )

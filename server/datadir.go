@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // databaseName is the name of the database file in <data directory>/member.

@@ -9,8 +9,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/discovery"
-	"github.com/keelson-io/keelson/internal/syncdir"
 )
 
 // discoveredName is the file in the member directory that holds the result of discovery, in the format of --initial-cluster. A member

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

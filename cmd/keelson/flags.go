@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/server/config"
 )
 

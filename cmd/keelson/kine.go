@@ -4,7 +4,7 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/keelson-io/keelson/internal/kineserver"
+	"github.com/keelson-io/keelson/internal/kine/kineserver"
 	"github.com/keelson-io/keelson/server"
 )
 

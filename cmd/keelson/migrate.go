@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/passwordfile"
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )

@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // progressLine is a status line on a terminal. It prints nothing if the output is not a terminal.

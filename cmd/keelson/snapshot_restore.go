@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/etcdclient"
-	"github.com/keelson-io/keelson/internal/syncdir"
 	"github.com/keelson-io/keelson/migrate"
 )
 

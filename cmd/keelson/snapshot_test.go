@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/testseed"
+	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/spelling"
+	"github.com/keelson-io/keelson/internal/base/spelling"
 )
 
 // helpFlag matches the flags at the start of a line of help, as in "  --cert FILE, --key FILE".

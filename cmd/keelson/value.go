@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"sigs.k8s.io/yaml"
 
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // The prefixes that kube-apiserver puts before protobuf values and encrypted values.

@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/testseed"
+	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
 // childEnv is the environment variable that passes the log's location to the child process.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/pgclient"
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // connecting is a context key that marks the driver's own dials. noCancels refuses every dial without this key.

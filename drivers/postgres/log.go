@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/pgclient"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
 var (

@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/internal/passwordfile"
-	"github.com/keelson-io/keelson/internal/pgclient"
+	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
 // Options selects a log and configures its connections. Only URL is required.

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/pgclient"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
 // migrations[n] upgrades version n to n+1. There are no downgrades, and a released migration must not change. {schema} stands

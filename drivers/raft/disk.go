@@ -3,7 +3,7 @@ package raft
 import (
 	"sync/atomic"
 
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // disk tracks write failures of the Raft log or of the database. The two are written by different goroutines, and may be on different

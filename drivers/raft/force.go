@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // ForceNew makes this member the only member of its cluster. Use it when a majority of the members is permanently lost. Every Raft

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // Identity says which member of which cluster a Raft log belongs to.

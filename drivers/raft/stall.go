@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // watchdog tells other goroutines whether the Raft loop is stalled. While the loop waits for its disk it reads no messages, so it may miss

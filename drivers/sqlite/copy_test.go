@@ -15,7 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
-	"github.com/keelson-io/keelson/internal/testseed"
+	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
 // marked appends n batches that each have a Mark.

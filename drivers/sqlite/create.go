@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // create creates an empty log. It does nothing if the path exists.

@@ -5,7 +5,7 @@ import (
 	"os"
 	"sync/atomic"
 
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // disk provides the file operations that a save performs directly, not through SQLite. Tests replace it to inject faults.

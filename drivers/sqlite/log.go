@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 var (

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // recoverFiles lets SQLite recover a database that was not closed. SQLite rolls back the journal of an interrupted save, or applies

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except

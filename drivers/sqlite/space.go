@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // vacuumBytes is roughly how many bytes one call of vacuumSlice moves. An append waits for at most one such call.

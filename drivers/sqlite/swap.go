@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // Swap replaces the closed log at path with the finished copy at copyPath, which must be in the same directory. After a crash or an

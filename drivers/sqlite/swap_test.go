@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // swapFixture holds two logs with different batches at the same positions.

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/keelson-io/keelson/internal/pemfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 // Conn is a connection to one server. After Login, every call carries the user's token.

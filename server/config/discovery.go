@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // Discovery configures how a new member finds the other members through a separate etcd cluster, the discovery service.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // group is a heading of the help text and the flags below it, in order.

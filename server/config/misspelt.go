@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/spelling"
+	"github.com/keelson-io/keelson/internal/base/spelling"
 )
 
 // ofService matches NAME=VALUE for the variables that Kubernetes sets in every pod for each Service, such as one named keelson or etcd.

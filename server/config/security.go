@@ -14,7 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v2"
 
-	"github.com/keelson-io/keelson/internal/spelling"
+	"github.com/keelson-io/keelson/internal/base/spelling"
 )
 
 // This file keeps one rule: a setting about security in a configuration file takes effect, or the server does not start.

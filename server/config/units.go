@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // sizesToBytes replaces sizes such as "8GiB" by their number of bytes.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // Callers can match these validation errors with errors.Is, as in etcd. The others can be told apart only by their text.

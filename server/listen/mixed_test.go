@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 
-	"github.com/keelson-io/keelson/internal/testseed"
+	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
 var (

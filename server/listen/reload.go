@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/pemfile"
-	"github.com/keelson-io/keelson/internal/reminder"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // tlsFiles holds the files of a TLSOptions, indexed by the constants below. Unconfigured files are nil.

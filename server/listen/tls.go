@@ -8,7 +8,7 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/pemfile"
+	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
 var (

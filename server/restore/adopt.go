@@ -15,7 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/mounts"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"

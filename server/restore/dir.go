@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // ErrBusy means that another process is already restoring to the same directory.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )

@@ -22,7 +22,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

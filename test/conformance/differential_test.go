@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/testseed"
+	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/test/conformance/differ"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"

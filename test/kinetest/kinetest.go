@@ -22,8 +22,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/keelson-io/keelson/internal/kinetable"
-	"github.com/keelson-io/keelson/internal/pgclient"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/test/pg"
 )
 

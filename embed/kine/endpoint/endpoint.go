@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/embed/kine/tls"
-	"github.com/keelson-io/keelson/internal/kineserver"
+	"github.com/keelson-io/keelson/internal/kine/kineserver"
 	"github.com/keelson-io/keelson/server"
 )
 

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/embed"
-	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/test/etcd34"

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/testseed"
+	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
 var (

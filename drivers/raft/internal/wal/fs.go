@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // fsys is the file system that the log uses. The methods return the errors of package os.

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/kinetable"
-	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
 )
 
 // kine's defaults.

@@ -9,8 +9,8 @@ import (
 	"strconv"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/kinetable"
-	"github.com/keelson-io/keelson/internal/units"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"github.com/keelson-io/keelson/internal/mounts"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 )
 
 // checkMount returns an error if kine's file is mounted without its directory, and the store has no mount of its own.

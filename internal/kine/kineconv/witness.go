@@ -9,7 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
 )
 
 // Event is a change of a key as clients see it.

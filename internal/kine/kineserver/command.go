@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/keelson-io/keelson/internal/instance"
-	"github.com/keelson-io/keelson/internal/takeover"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/listen"
 )

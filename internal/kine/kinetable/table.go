@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/pgclient"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
 // Dialect identifies a kind of SQL database that kine supports.

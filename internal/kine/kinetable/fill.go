@@ -9,7 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // unfinished is the suffix that an SQLite file has while Fill is writing it. In MySQL, Fill instead writes the table under the temporary

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/pgclient"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )

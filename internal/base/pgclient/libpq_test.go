@@ -20,7 +20,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sys/unix"
 
-	"github.com/keelson-io/keelson/internal/pgclient"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )

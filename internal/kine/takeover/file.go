@@ -13,8 +13,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/kinetable"
-	"github.com/keelson-io/keelson/internal/syncdir"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/server"
 )
 
