@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
@@ -87,7 +86,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
-	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: m.Logger, Publish: func(*mvcc.Index, []*mvcc.Event) {}})
+	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: m.Logger})
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func (s *server) refusesAll() {
 	}
 }
 
-// TestDiverged: when the log loses entries, Options.Diverged is called once, and all later requests are refused. This holds no matter
+// TestDiverged: when the log loses entries, Diverged is reported once, and all later requests are refused. This holds no matter
 // which operation notices the loss.
 func TestDiverged(t *testing.T) {
 	for name, find := range map[string]func(*server){
@@ -88,7 +88,7 @@ func TestDiverged(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, %d others", name, others), func(t *testing.T) {
 				mem := memory.NewStore()
 				var divergedCalls atomic.Int64
-				s := start(t, mem, func(o *Options) { o.Diverged = func(error) { divergedCalls.Add(1) } })
+				s := start(t, mem, on(Diverged, func(Update) { divergedCalls.Add(1) }))
 				for i := range 4 {
 					s.must(put("k", fmt.Sprint(i)))
 				}
@@ -117,7 +117,7 @@ func TestDiverged(t *testing.T) {
 func TestReloadDetectsDivergence(t *testing.T) {
 	mem := memory.NewStore()
 	var divergedCalls atomic.Int64
-	s := start(t, mem, func(o *Options) { o.Diverged = func(error) { divergedCalls.Add(1) } })
+	s := start(t, mem, on(Diverged, func(Update) { divergedCalls.Add(1) }))
 	for range 5 {
 		s.must(put("k", "v"))
 	}

@@ -2,6 +2,7 @@
 //
 // See loop.go for the commit loop, prune.go for scrubbing, and retain.go for retention. [Store.Changes] and [Store.Rewound] read the
 // history in the log, including compacted revisions. [Store.Extent] returns the revision from which that history is complete.
+// Other parts of a server learn of changes through an [Observer].
 //
 // # Invariants
 //

@@ -236,11 +236,7 @@ func (s *Store) reload(ctx context.Context, why error) error {
 	s.hashes.dropDue()
 	s.index.Store(ix)
 	s.arrivals.arrived(ix.End.Position)
-	s.opts.Auth(ix, old.Rev)
-	s.opts.Reloaded(ix)
-	s.opts.Members(ix)
-	s.opts.Alarms(ix)
-	s.opts.Compacted()
+	s.notify(Update{Kind: Reloaded, Index: ix, AuthAt: old.Rev, Members: true, Alarms: true, Compacted: true})
 	return nil
 }
 
@@ -271,7 +267,7 @@ func (s *Store) markDiverged(err error) error {
 		"this server refuses requests until it is restarted", ErrStorage, err)
 	if s.diverged.CompareAndSwap(nil, &err) {
 		s.opts.Logger.Error("the log has lost or replaced entries that this server has served", "error", err)
-		s.opts.Diverged(err)
+		s.notify(Update{Kind: Diverged, Err: err})
 	}
 	return *s.diverged.Load()
 }

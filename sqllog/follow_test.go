@@ -13,7 +13,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // follow runs Follow until stop is called.
@@ -34,7 +33,7 @@ func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		var leases atomic.Int64
-		s := start(t, mem, func(o *Options) { o.Leases = func(_ *mvcc.Index, ids []int64) { leases.Add(int64(len(ids))) } })
+		s := start(t, mem, on(Committed, func(u Update) { leases.Add(int64(len(u.Leases))) }))
 		defer s.follow()()
 		for i := range 20 {
 			synctest.Wait()

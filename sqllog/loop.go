@@ -21,7 +21,7 @@ import (
 //  2. Store.tryOnce evaluates the batch on a copy of the index.
 //  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, nothing is
 //     written, but proveCurrent still checks the end of the log, so that the results are not stale (I10).
-//  4. Store.publish replaces the index, and passes the events to the watch hub (I8).
+//  4. Store.publish replaces the index, and passes the events to the observers, such as the watch hub (I8).
 //  5. Store.commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
 // Step 3 fails if another server appended first. Store.decide then applies the new entries and returns to step 2. On a shared log,
@@ -277,7 +277,7 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 		}
 		switch {
 		case err == nil:
-			s.opts.Applied(d.requests, results, d.applying)
+			s.notify(Update{Kind: Applied, Requests: d.requests, Results: results, Took: d.applying})
 			return results, nil
 		case errors.Is(err, drivers.ErrConflict):
 			if d.turn, err = s.afterConflict(ctx, end, err); err == nil {
@@ -294,7 +294,7 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 			case rerr != nil:
 				err = fmt.Errorf("%w; %w", err, rerr)
 			case landed:
-				s.opts.Applied(d.requests, results, d.applying)
+				s.notify(Update{Kind: Applied, Requests: d.requests, Results: results, Took: d.applying})
 				return results, nil
 			default:
 				continue // the batch is not in the log, and never will be
@@ -385,7 +385,7 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 		return err
 	}
 	appended := time.Now()
-	s.opts.Appended(len(d.requests), len(batch.Entries), appended.Sub(start))
+	s.notify(Update{Kind: Appended, Requests: d.requests, Entries: len(batch.Entries), Took: appended.Sub(start)})
 	s.failure.Store(nil)
 	end := drivers.End{Position: ix.End.Position + int64(len(batch.Entries)), Batch: batch.ID}
 	s.publish(b, end)
@@ -393,7 +393,7 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 	return nil
 }
 
-// publish makes the builder's index visible to readers, and then calls the hooks in Options, which notify the watchers.
+// publish makes the builder's index visible to readers, and then tells the observers.
 func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	events := b.Events()
 	for _, ev := range events {
@@ -409,25 +409,12 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	s.hashes.compacted(b.Compactions()) // must happen before Prune can see the compaction
 	s.index.Store(ix)
 	s.arrivals.arrived(end.Position)
-	if ix.Compact != old.Compact {
-		s.opts.Compacted()
-	}
-	if !ix.SameMembers(old) {
-		s.opts.Members(ix)
-	}
-	if !ix.SameAlarms(old) {
-		s.opts.Alarms(ix)
-	}
 	at := b.AuthChangedAt()
-	if at > 0 {
-		s.opts.Auth(ix, at)
-	}
-	if len(events) > 0 || at > 0 || ix.Rev != old.Rev { // mvcc.Bump raises the revision without an event
-		s.opts.Publish(ix, events)
-	}
-	if ids := b.Leases(); len(ids) > 0 {
-		s.opts.Leases(ix, ids)
-	}
+	s.notify(Update{
+		Kind: Committed, Index: ix, Events: events, Leases: b.Leases(), AuthAt: at,
+		Watchable: len(events) > 0 || at > 0 || ix.Rev != old.Rev, // mvcc.Bump raises the revision without an event
+		Members:   !ix.SameMembers(old), Alarms: !ix.SameAlarms(old), Compacted: ix.Compact != old.Compact,
+	})
 }
 
 // notWritable records a write error for the health checks, and logs it.

@@ -32,30 +32,10 @@ type Options struct {
 	// Timeout is how long a batch may take. After that time, the batch's requests and all queued requests fail
 	// with ErrTimeout. Default 7 s.
 	Timeout time.Duration
-	// Publish is called with the new index and the events of every commit that has events, in revision order. Readers already see that
-	// index, but the commit's requests are not answered yet. Publish must not block. Optional.
-	Publish func(*mvcc.Index, []*mvcc.Event)
-	// Leases is like Publish, but receives the IDs of the leases that a commit granted, checkpointed or revoked. Optional.
-	Leases func(*mvcc.Index, []int64)
-	// Members is like Publish, but is called after a commit that changed the cluster's members. Optional.
-	Members func(*mvcc.Index)
-	// Auth is called after a commit that changed users, roles or authentication. It receives the revision of the first such
-	// change, because the change may take away a watcher's right to see later events. Publish is called next, even if the
-	// commit has no events. Optional.
-	Auth func(ix *mvcc.Index, at int64)
-	// Alarms is like Publish, but is called after a commit that raised or disarmed an alarm. Optional.
-	Alarms func(*mvcc.Index)
+	// Observers are told of the store's changes, in this order. Optional.
+	Observers []Observer
 	// Corrupt reports whether the alarms in an index forbid this server to change data. Default: any CORRUPT alarm does.
 	Corrupt func(*mvcc.Index) bool
-	// Reloaded is called with the new index after this server has reloaded the log. A reload is needed if entries were
-	// deleted from the log before this server read them. The commits between the old index and the new one are not
-	// published. A reload also calls the hooks Auth, Members, Alarms and Compacted. Reloaded must not block. Optional.
-	Reloaded func(*mvcc.Index)
-	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
-	// ErrStorage. Diverged must not block. Optional.
-	Diverged func(error)
-	// Compacted is called after a compaction by any server, to signal that Prune has work. It must not block. Optional.
-	Compacted func()
 	// Retain is how long a superseded entry stays in the log, even if a compaction has freed the entry. See retain.go. Default: 0.
 	Retain time.Duration
 	// Pressed reports whether the log is so large that retained entries must be deleted early. The callback needed() returns
@@ -65,15 +45,62 @@ type Options struct {
 	// Peers are the other servers on a shared log. If Peers is nil, this server scrubs (deletes superseded entries) without waiting for
 	// other servers.
 	Peers Peers
+	// Now is the clock for batch times. Default time.Now.
+	Now func() time.Time
+
+	// The hooks below are called before the observers.
+
+	// Publish is called with the new index and the events of every commit that has events, in revision order. Readers already see that
+	// index, but the commit's requests are not answered yet. Publish must not block. Optional.
+	//
+	// Deprecated: use Observers, and Update.Watchable and Update.Events.
+	Publish func(*mvcc.Index, []*mvcc.Event)
+	// Leases is like Publish, but receives the IDs of the leases that a commit granted, checkpointed or revoked. Optional.
+	//
+	// Deprecated: use Observers, and Update.Leases.
+	Leases func(*mvcc.Index, []int64)
+	// Members is like Publish, but is called after a commit that changed the cluster's members. Optional.
+	//
+	// Deprecated: use Observers, and Update.Members.
+	Members func(*mvcc.Index)
+	// Auth is called after a commit that changed users, roles or authentication. It receives the revision of the first such
+	// change, because the change may take away a watcher's right to see later events. Publish is called next, even if the
+	// commit has no events. Optional.
+	//
+	// Deprecated: use Observers, and Update.AuthAt.
+	Auth func(ix *mvcc.Index, at int64)
+	// Alarms is like Publish, but is called after a commit that raised or disarmed an alarm. Optional.
+	//
+	// Deprecated: use Observers, and Update.Alarms.
+	Alarms func(*mvcc.Index)
+	// Reloaded is called with the new index after this server has reloaded the log. A reload is needed if entries were
+	// deleted from the log before this server read them. The commits between the old index and the new one are not
+	// published. A reload also calls the hooks Auth, Members, Alarms and Compacted. Reloaded must not block. Optional.
+	//
+	// Deprecated: use Observers, and the kind Reloaded.
+	Reloaded func(*mvcc.Index)
+	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
+	// ErrStorage. Diverged must not block. Optional.
+	//
+	// Deprecated: use Observers, and the kind Diverged.
+	Diverged func(error)
+	// Compacted is called after a compaction by any server, to signal that Prune has work. It must not block. Optional.
+	//
+	// Deprecated: use Observers, and Update.Compacted.
+	Compacted func()
 	// Appended is called after every successful append, for metrics. Optional.
+	//
+	// Deprecated: use Observers, and the kind Appended.
 	Appended func(requests, entries int, took time.Duration)
 	// Applied is called for every batch that was committed, for metrics. The duration covers evaluating and publishing, but not the
 	// append. Applied must not block or keep its arguments. Optional.
+	//
+	// Deprecated: use Observers, and the kind Applied.
 	Applied func(requests []any, results []mvcc.Result, took time.Duration)
 	// Pruned is called after each step of pruning the index, for metrics. It receives how long the step blocked commits. Optional.
+	//
+	// Deprecated: use Observers, and the kind Pruned.
 	Pruned func(took time.Duration)
-	// Now is the clock for batch times. Default time.Now.
-	Now func() time.Time
 
 	// loadAtOnce is the minimum number of entries that Store.load reads before it drops superseded entries from the index.
 	loadAtOnce int
@@ -95,44 +122,12 @@ func (o *Options) EnsureDefaults() {
 	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, defaultQueueBytes)
 	o.maxHashedBytes = cmp.Or(o.maxHashedBytes, 256<<20)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
-	if o.Publish == nil {
-		o.Publish = func(*mvcc.Index, []*mvcc.Event) {}
-	}
-	if o.Leases == nil {
-		o.Leases = func(*mvcc.Index, []int64) {}
-	}
-	if o.Members == nil {
-		o.Members = func(*mvcc.Index) {}
-	}
-	if o.Auth == nil {
-		o.Auth = func(*mvcc.Index, int64) {}
-	}
-	if o.Alarms == nil {
-		o.Alarms = func(*mvcc.Index) {}
-	}
+	o.ensureHooks()
 	if o.Server == nil {
 		o.Server = func() uint64 { return 0 }
 	}
 	if o.Term == nil {
 		o.Term = func() uint64 { return 0 }
-	}
-	if o.Reloaded == nil {
-		o.Reloaded = func(*mvcc.Index) {}
-	}
-	if o.Diverged == nil {
-		o.Diverged = func(error) {}
-	}
-	if o.Compacted == nil {
-		o.Compacted = func() {}
-	}
-	if o.Appended == nil {
-		o.Appended = func(int, int, time.Duration) {}
-	}
-	if o.Applied == nil {
-		o.Applied = func([]any, []mvcc.Result, time.Duration) {}
-	}
-	if o.Pruned == nil {
-		o.Pruned = func(time.Duration) {}
 	}
 	if o.Now == nil {
 		o.Now = time.Now

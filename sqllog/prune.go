@@ -147,7 +147,7 @@ func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) erro
 			keys = keys[len(chunk):]
 			err := s.edit(ctx, edit{fn: func(b *mvcc.Builder) {
 				start := time.Now()
-				defer func() { s.opts.Pruned(time.Since(start)) }()
+				defer func() { s.notify(Update{Kind: Pruned, Took: time.Since(start)}) }()
 				freed := b.Prune(chunk, rev)
 				for _, f := range freed {
 					s.cache.drop(f.Position)

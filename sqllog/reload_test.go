@@ -17,7 +17,7 @@ import (
 )
 
 // TestReload checks that a server reloads the log if entries were scrubbed before the server read them. Any operation may detect this.
-// The server must call Options.Reloaded once, before answering, and then work normally.
+// The server must report Reloaded once, before answering, and then work normally.
 func TestReload(t *testing.T) {
 	for name, notice := range map[string]func(*server){
 		"write":     func(s *server) { s.must(put("own", "x")) },
@@ -37,15 +37,15 @@ func TestReload(t *testing.T) {
 				var s *server
 				var reloads []*mvcc.Index
 				var compacted atomic.Int64
-				s = start(t, mem, func(o *Options) {
-					o.Compacted = func() { compacted.Add(1) }
-					o.Reloaded = func(ix *mvcc.Index) {
-						if s.Index() != ix {
-							t.Error("reloaded before readers see the index")
-						}
-						reloads = append(reloads, ix)
+				s = start(t, mem, on(Reloaded, func(u Update) {
+					if u.Compacted {
+						compacted.Add(1)
 					}
-				})
+					if s.Index() != u.Index {
+						t.Error("reloaded before readers see the index")
+					}
+					reloads = append(reloads, u.Index)
+				}))
 				s.must(put("k", "old"))
 				rev := s.Index().Rev
 				other := start(t, mem)

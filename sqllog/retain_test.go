@@ -459,7 +459,7 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 	reloads := 0
 	s := start(t, mem, func(o *Options) {
 		o.Retain, o.loadAtOnce, o.Peers = retain, 50, mine
-		o.Reloaded = func(*mvcc.Index) { reloads++ }
+		on(Reloaded, func(Update) { reloads++ })(o)
 	})
 	s.must(put("a", "x"))
 	s.must(put("a", "y"))

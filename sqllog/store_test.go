@@ -33,7 +33,7 @@ type server struct {
 func start(t *testing.T, mem *memory.Store, change ...func(*Options)) *server {
 	t.Helper()
 	s := &server{t: t, mem: mem, log: mem.Open()}
-	opts := Options{Log: s.log, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), Publish: s.publish}
+	opts := Options{Log: s.log, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), Observers: []Observer{s.observe}}
 	for _, c := range change {
 		c(&opts)
 	}
@@ -54,7 +54,22 @@ func start(t *testing.T, mem *memory.Store, change ...func(*Options)) *server {
 	return s
 }
 
-func (s *server) publish(ix *mvcc.Index, events []*mvcc.Event) {
+// on returns an option that adds an observer for one kind of update.
+func on(kind UpdateKind, fn func(Update)) func(*Options) {
+	return func(o *Options) {
+		o.Observers = append(o.Observers, func(u Update) {
+			if u.Kind == kind {
+				fn(u)
+			}
+		})
+	}
+}
+
+func (s *server) observe(u Update) {
+	if len(u.Events) == 0 {
+		return
+	}
+	ix, events := u.Index, u.Events
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Index() != ix {

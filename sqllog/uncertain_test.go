@@ -159,7 +159,7 @@ func TestUncertainAndScrubbed(t *testing.T) {
 			mem := memory.NewStore()
 			other := start(t, mem)
 			var reloaded atomic.Pointer[mvcc.Index]
-			s := start(t, mem, func(o *Options) { o.Reloaded = func(ix *mvcc.Index) { reloaded.Store(ix) } })
+			s := start(t, mem, on(Reloaded, func(u Update) { reloaded.Store(u.Index) }))
 			s.must(put("k", "old"))
 			s.log.Inject(memory.OpAppend, fault)
 			s.log.Inject(memory.OpReadIndex, memory.Fault{Before: func() { overtake(other) }})

@@ -16,17 +16,30 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// observe connects the hub to a store.
+func (h *Hub) observe(u sqllog.Update) {
+	if u.AuthAt > 0 {
+		h.Restrict(u.Index, u.AuthAt)
+	}
+	switch {
+	case u.Watchable:
+		h.Publish(u.Index, u.Events)
+	case u.Kind == sqllog.Reloaded:
+		h.Reloaded(u.Index)
+	}
+}
+
 // Even with tiny buffer limits, watchers get whole revisions, once and in order. A progress response is never ahead of the events.
 func TestWatchersWithConcurrentWriters(t *testing.T) {
 	h := NewHub(Options{RecentBytes: 2000, StreamBytes: 1500, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	var mu sync.Mutex
 	var all []*mvcc.Event
-	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Publish: func(ix *mvcc.Index, events []*mvcc.Event) {
+	record := func(u sqllog.Update) {
 		mu.Lock()
-		all = append(all, events...)
-		mu.Unlock()
-		h.Publish(ix, events)
-	}})
+		defer mu.Unlock()
+		all = append(all, u.Events...)
+	}
+	store, err := sqllog.Open(t.Context(), sqllog.Options{Log: memory.NewStore().Open(), Observers: []sqllog.Observer{record, h.observe}})
 	if err != nil {
 		t.Fatal(err)
 	}

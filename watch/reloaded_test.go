@@ -166,7 +166,12 @@ func TestWatchersAcrossReloads(t *testing.T) {
 		}
 		return s
 	}
-	store := open(sqllog.Options{Publish: h.Publish, Reloaded: func(ix *mvcc.Index) { reloads.Add(1); h.Reloaded(ix) }})
+	count := func(u sqllog.Update) {
+		if u.Kind == sqllog.Reloaded {
+			reloads.Add(1)
+		}
+	}
+	store := open(sqllog.Options{Observers: []sqllog.Observer{count, h.observe}})
 	other := open(sqllog.Options{})
 	h.Attach(store)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // options returns the options of the named member. The remaining arguments name the other members of its cluster.
@@ -116,7 +115,7 @@ func TestDirRandomizesDefaultClusterID(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		store, err := sqllog.Open(t.Context(), sqllog.Options{Log: log, Logger: discard(), Publish: func(*mvcc.Index, []*mvcc.Event) {}})
+		store, err := sqllog.Open(t.Context(), sqllog.Options{Log: log, Logger: discard()})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -28,7 +28,7 @@ func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
 // serve opens a store on a log.
 func serve(t *testing.T, log drivers.Log) *sqllog.Store {
 	t.Helper()
-	s, err := sqllog.Open(t.Context(), sqllog.Options{Log: log, Logger: discard(), Publish: func(*mvcc.Index, []*mvcc.Event) {}})
+	s, err := sqllog.Open(t.Context(), sqllog.Options{Log: log, Logger: discard()})
 	if err != nil {
 		t.Fatal(err)
 	}
