@@ -1,10 +1,106 @@
 package sqllog
 
-import "testing"
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/keelson-io/keelson/drivers/memory"
+)
+
+// held returns the bytes of the values in the cache, and the bytes that count as replaced. It checks the shards' totals.
+func (c *Cache) held(t *testing.T) (used, replaced int) {
+	t.Helper()
+	for i := range c.shards {
+		s, listed, retired := &c.shards[i], 0, 0
+		for e := s.oldest; e != nil; e = e.newer {
+			if listed += len(e.value) + entryOverhead; e.owner[e.position] != e {
+				t.Errorf("the value at %d is not in its owner's map", e.position)
+			}
+		}
+		for _, r := range s.retired {
+			retired += r.cost
+		}
+		if listed != s.used || retired != s.retiredBytes {
+			t.Errorf("shard %d lists %d and %d bytes, but counts %d and %d", i, listed, retired, s.used, s.retiredBytes)
+		}
+		used, replaced = used+listed, replaced+retired
+	}
+	return used, replaced
+}
+
+// TestStoresShareCache: stores that use the same positions get their own values, and stay under one limit together (C1).
+func TestStoresShareCache(t *testing.T) {
+	const size, keys = 128 << 10, 200
+	cache := NewCache(size)
+	var stores []*server
+	var wg sync.WaitGroup
+	for _, name := range []string{"a", "b", "c"} {
+		s := start(t, memory.NewStore(), func(o *Options) { o.Cache = cache })
+		stores = append(stores, s)
+		wg.Go(func() {
+			for i := range 2 * keys {
+				key := fmt.Sprint(i % keys)
+				want := fmt.Sprint(i, strings.Repeat(name, 500))
+				if _, err := s.do(put(key, want)); err != nil {
+					t.Error(err)
+					return
+				}
+				got, err := s.Values(t.Context(), []int64{s.Index().End.Position})
+				if err != nil || string(got[0]) != want {
+					t.Errorf("store %s, put %d: got %.10q, %v", name, i, got, err)
+					return
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if used, _ := cache.held(t); used > size || used < size/2 {
+		t.Errorf("the cache holds %d bytes, want between %d and %d", used, size/2, size)
+	}
+	for _, s := range stores {
+		s.Close()
+	}
+	if used, replaced := cache.held(t); used != 0 || replaced != 0 {
+		t.Errorf("closed stores still hold %d bytes, and %d of replaced values", used, replaced)
+	}
+}
+
+// TestCloseGivesShareBack: Close removes the values of one store only, and that store caches nothing afterwards (C3).
+func TestCloseGivesShareBack(t *testing.T) {
+	cache := NewCache(1 << 20)
+	shared := func(o *Options) { o.Cache = cache }
+	stays, ends := start(t, memory.NewStore(), shared), start(t, memory.NewStore(), shared)
+	stays.must(put("k", "old"))
+	stays.must(put("k", "stays"))
+	wantUsed, wantReplaced := cache.held(t)
+	ends.must(put("k", "old"))
+	ends.must(put("k", "ends"))
+	ends.Close()
+	ends.Close()
+	if got := ends.get("k") + " " + stays.get("k"); got != "ends stays" {
+		t.Errorf("got %q, want %q", got, "ends stays")
+	}
+	if used, replaced := cache.held(t); used != wantUsed || replaced != wantReplaced {
+		t.Errorf("the cache holds %d and %d bytes, want %d and %d", used, replaced, wantUsed, wantReplaced)
+	}
+}
+
+func TestCacheBytes(t *testing.T) {
+	const size = 32 << 10
+	s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = size })
+	for i := range 400 {
+		s.must(put(fmt.Sprint(i), strings.Repeat("v", 100)))
+	}
+	if used, _ := s.cache.cache.held(t); used > size || used < size/2 {
+		t.Errorf("the cache holds %d bytes, want between %d and %d", used, size/2, size)
+	}
+}
 
 func TestCacheKeepsFewReplacedValues(t *testing.T) {
 	const size, last = 1 << 20, 5000
-	c := newCache(size)
+	c := NewCache(size).share()
 	value := make([]byte, 1000)
 	c.put(1, value) // never replaced
 	c.put(2, value)

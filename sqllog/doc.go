@@ -19,7 +19,7 @@
 // # Values
 //
 // The index holds the log positions of values, not the values themselves. Values for a response are fetched from the log outside the
-// commit loop, through a bounded cache.
+// commit loop, through a bounded [Cache], which several stores may share.
 // [Store.Prune] waits for running reads before it scrubs (deletes entries from the log), so those reads find their values. If a value is
 // gone anyway, a read of the current revision is retried, and a read of an older revision returns ErrCompacted.
 //

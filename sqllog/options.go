@@ -22,7 +22,9 @@ type Options struct {
 	MinLeaseTTL int64
 	// Term returns the term in which this server is the leader. Lease expiries and checkpoints from other terms have no effect. Default 0.
 	Term func() uint64
-	// CacheBytes bounds the memory for cached values. Default 16 MiB.
+	// Cache holds recently used values. Several stores may share one. Default: a cache of CacheBytes for this store alone.
+	Cache *Cache
+	// CacheBytes bounds the memory for cached values, if Cache is nil. Default 16 MiB.
 	CacheBytes int
 	// MaxBatchRequests and MaxBatchBytes limit a batch. A batch may exceed MaxBatchBytes by one request. Defaults 1,024 and 4 MiB.
 	MaxBatchRequests int

@@ -34,7 +34,7 @@ type Store struct {
 	shared   drivers.Shared
 	replica  drivers.Replica
 	index    atomic.Pointer[mvcc.Index]
-	cache    *cache
+	cache    *cacheShare
 	fence    fence
 	hashes   hashes
 
@@ -69,10 +69,13 @@ type Store struct {
 // Open loads the log and builds the index. Reads work at once. Writes wait until Run is called.
 func Open(ctx context.Context, opts Options) (*Store, error) {
 	opts.EnsureDefaults()
+	if opts.Cache == nil {
+		opts.Cache = NewCache(opts.CacheBytes)
+	}
 	s := &Store{
 		opts:    opts,
 		log:     opts.Log,
-		cache:   newCache(opts.CacheBytes),
+		cache:   opts.Cache.share(),
 		calls:   make(chan *call, opts.MaxWaiting),
 		edits:   make(chan edit),
 		stopped: make(chan struct{}),
@@ -111,6 +114,10 @@ func (s *Store) open(ctx context.Context) error {
 	s.retention.record(ix.End.Position)
 	return nil
 }
+
+// Close gives the store's share of Options.Cache back. Call it when the store is no longer needed. It does not stop Run, and does not
+// close the log. Later reads fetch all their values from the log.
+func (s *Store) Close() { s.cache.close() }
 
 // Index returns the current index, which reflects every write that this server has acknowledged.
 func (s *Store) Index() *mvcc.Index { return s.index.Load() }
