@@ -153,6 +153,30 @@ func (s *Store) changeAfter(ctx context.Context, position, upTo int64) (v mvcc.V
 	return v, err
 }
 
+// firstScanEntries is how many entries changeAfter and writtenAfter read in their first scan. Each further scan is twice as large.
+const firstScanEntries = 256
+
+// writtenAfter returns the time of the first batch that ends after a position, or 0 if there is none.
+func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err error) {
+	end := s.index.Load().End.Position
+	for n := int64(firstScanEntries); position < end && at == 0 && err == nil; n *= 2 {
+		upTo := min(position+n, end)
+		err = s.log.Scan(ctx, drivers.ScanOptions{After: position, UpTo: upTo, Times: true}, func(entries []drivers.Entry) error {
+			for i := range entries {
+				if at = entries[i].Written; at != 0 {
+					return errEnough
+				}
+			}
+			return nil
+		})
+		position = upTo
+	}
+	if errors.Is(err, errEnough) {
+		err = nil
+	}
+	return at, err
+}
+
 // positionBefore returns the position that divides the log at revision rev. Changes before rev are at or below that position, and all
 // other changes are above it. The search covers the positions [0, end].
 func (s *Store) positionBefore(ctx context.Context, rev, end int64) (int64, error) {

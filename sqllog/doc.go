@@ -1,13 +1,14 @@
 // Package sqllog is the store: a log, an index over it, and a loop that commits.
 //
-// See loop.go for the commit loop, prune.go for scrubbing, and retain.go for retention. [Store.Changes] and [Store.Rewound] read the
-// history in the log, including compacted revisions. [Store.Extent] returns the revision from which that history is complete.
-// Other parts of a server learn of changes through an [Observer].
+// See loop.go for the commit loop, scrubber.go for scrubbing, and holds.go for what delays it. Other parts of a server learn of changes
+// through an [Observer]. [Store.Changes] and [Store.Rewound] read the history in the log, including compacted revisions. [Store.Extent]
+// returns the revision from which that history is complete.
 //
 // # Invariants
 //
 // The numbers refer to DESIGN.md. Package verify numbers its rules separately.
 //
+//	I7  A scrub is invisible to clients. The rules H1 to H5 in holds.go and S1 to S3 in survey.go say what may be scrubbed, and when.
 //	I8  Each commit is published once, whole, and in order.
 //	I10 An acknowledged write is durable. Each result was true at some moment while its request was in progress. The store responds
 //	    after it has appended the batch. If there is nothing to append, the store first checks with ReadIndex that the index is current.

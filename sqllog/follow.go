@@ -25,6 +25,15 @@ type doubt struct {
 	unknowable bool
 }
 
+// loadToServe builds the index that the store will serve. If a hold sets a limit, all superseded entries are left out of that index.
+// After a reload some of them are already in the scrub queue. If they stayed in the index, Prune would queue them a second time.
+func (s *Store) loadToServe(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
+	if s.scrubber.holds.limited() {
+		return s.loadFreed(ctx, freed)
+	}
+	return s.load(ctx, freed)
+}
+
 // loadFreed is like load, but leaves no superseded entries in the index.
 func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	ix, err := s.load(ctx, freed)
@@ -213,14 +222,9 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 // reload replaces the index by loading the log again. This is needed if entries were scrubbed (deleted) before this server read them.
 func (s *Store) reload(ctx context.Context, why error) error {
 	s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", why)
-	old, load := s.index.Load(), s.load
-	if s.opts.Retain > 0 {
-		// Leave all superseded entries out of the new index. Some of them are already in the scrub queue. If they stayed in the index,
-		// Prune would queue them a second time.
-		load = s.loadFreed
-	}
+	old := s.index.Load()
 	dropped := false
-	ix, err := load(ctx, func(freed []mvcc.Freed) { dropped = dropped || len(freed) > 0 })
+	ix, err := s.loadToServe(ctx, func(freed []mvcc.Freed) { dropped = dropped || len(freed) > 0 })
 	if err != nil {
 		return err
 	}
@@ -228,7 +232,7 @@ func (s *Store) reload(ctx context.Context, why error) error {
 		return err
 	}
 	if dropped {
-		s.dropped.Add(1) // must happen before Prune can see the new index (rule S3 in survey.go)
+		s.scrubber.dropped.Add(1) // must happen before Prune can see the new index (rule S3 in survey.go)
 	}
 	if s.doubt != nil {
 		s.doubt.unknowable = true

@@ -183,12 +183,12 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	return nil
 }
 
-// hashable reports whether the log is small enough to be read at each compaction. With Options.Retain, the size includes the retained
+// hashable reports whether the log is small enough to be read at each compaction. If a hold sets a limit, the size includes the retained
 // entries. Until this server has found all retained entries (backlogComplete), the size is unknown and hashable returns false.
 func (s *Store) hashable() bool {
-	if s.opts.Retain > 0 && !s.backlogComplete() {
+	if s.scrubber.holds.limited() && !s.scrubber.backlogComplete() {
 		return false
 	}
-	_, bytes := s.needed()
+	_, bytes := s.scrubber.needed()
 	return bytes <= s.opts.maxHashedBytes
 }

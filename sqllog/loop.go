@@ -95,7 +95,7 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	r, t := c.result, c.fence
 	c.request, c.caller, c.result = nil, nil, mvcc.Result{}
 	s.callPool.Put(c)
-	defer s.fence.leave(t)
+	defer s.scrubber.readers.leave(t)
 	if r.Err != nil {
 		return nil, r.Err
 	}
@@ -125,13 +125,13 @@ func (s *Store) enqueue(ctx context.Context, c *call, timedOut, stalled <-chan s
 	}
 }
 
-// abandon cleans up after a caller that stopped waiting for c. The commit loop registers each answered call as a reader in Store.fence,
+// abandon cleans up after a caller that stopped waiting for c. The commit loop registers each answered call as a reader in the scrubber,
 // and Prune waits for such readers. So abandon unregisters c once c is answered.
 func (s *Store) abandon(c *call) {
 	go func() {
 		select {
 		case <-c.done:
-			s.fence.leave(c.fence)
+			s.scrubber.readers.leave(c.fence)
 		case <-s.stopped:
 		}
 	}()
@@ -237,7 +237,7 @@ func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 		} else {
 			c.result = results[i]
 		}
-		c.fence = s.fence.enter()
+		c.fence = s.scrubber.readers.enter()
 		c.done <- struct{}{}
 	}
 	return batch

@@ -119,8 +119,8 @@ func TestOnlyKeeperScrubs(t *testing.T) {
 	f.fill(f.servers[1], 10, 5)
 	for _, s := range f.servers[1:] {
 		s.get("k")
-		if n := s.prune(); n != 0 || len(s.backlog.positions) != 0 || s.Index().Garbage() != 0 {
-			t.Errorf("a non-keeper scrubbed %d entries and has a backlog of %d, want 0 and 0", n, len(s.backlog.positions))
+		if n := s.prune(); n != 0 || len(s.scrubber.backlog.positions) != 0 || s.Index().Garbage() != 0 {
+			t.Errorf("a non-keeper scrubbed %d entries and has a backlog of %d, want 0 and 0", n, len(s.scrubber.backlog.positions))
 		}
 	}
 	if left := f.superseded(f.mem.Bounds().End.Position); len(left) != 40 {
@@ -135,7 +135,7 @@ func TestOnlyKeeperScrubs(t *testing.T) {
 	f.keeper(0)
 	f.servers[0].prune()
 	f.checkClean()
-	if n := len(f.servers[0].backlog.positions); n != 0 {
+	if n := len(f.servers[0].scrubber.backlog.positions); n != 0 {
 		t.Errorf("%d are left to be scrubbed", n)
 	}
 }
@@ -145,12 +145,12 @@ func TestFormerKeeper(t *testing.T) {
 	f := newFleet(t, 2)
 	f.fill(f.servers[0], 10, 5)
 	f.servers[0].log.Inject(memory.OpScrub, memory.Fault{Err: errors.New("killed")})
-	if err := f.prune(0); err == nil || len(f.servers[0].backlog.positions) != 40 {
-		t.Fatalf("%d are left to be scrubbed, %v", len(f.servers[0].backlog.positions), err)
+	if err := f.prune(0); err == nil || len(f.servers[0].scrubber.backlog.positions) != 40 {
+		t.Fatalf("%d are left to be scrubbed, %v", len(f.servers[0].scrubber.backlog.positions), err)
 	}
 	f.keeper(1)
-	if err := f.prune(0); err != nil || len(f.servers[0].backlog.positions) != 0 {
-		t.Fatalf("got a backlog of %d, %v, want 0, nil", len(f.servers[0].backlog.positions), err)
+	if err := f.prune(0); err != nil || len(f.servers[0].scrubber.backlog.positions) != 0 {
+		t.Fatalf("got a backlog of %d, %v, want 0, nil", len(f.servers[0].scrubber.backlog.positions), err)
 	}
 	f.keeper(0)
 	if err := f.prune(0); err != nil {
@@ -296,7 +296,7 @@ func TestSurveyFails(t *testing.T) {
 	f.keeper(1)
 	for range 3 {
 		f.servers[1].log.Inject(memory.OpScan, memory.Fault{Apply: true, Err: errors.New("no answer")})
-		if err := f.prune(1); err == nil || f.mem.Bounds().Scrubbed > 0 || f.servers[1].backlog.complete {
+		if err := f.prune(1); err == nil || f.mem.Bounds().Scrubbed > 0 || f.servers[1].scrubber.backlog.complete {
 			t.Errorf("Prune scrubbed up to %d and returned %v, want no scrub and the survey's error", f.mem.Bounds().Scrubbed, err)
 		}
 	}

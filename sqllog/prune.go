@@ -16,7 +16,6 @@ const (
 	prunedAtOnce   = 20_000 // versions pruned between two commits; a key with more versions is still pruned in one step
 	visitedKeys    = 20_000 // keys examined on one snapshot of the index, outside the commit loop
 	scrubbedAtOnce = 512    // positions removed from the log in one transaction
-	fenceTimeout   = 30 * time.Second
 )
 
 // Prune frees the entries that compactions have made unreachable, and returns how many it removed from the log. Prune works
@@ -24,71 +23,72 @@ const (
 //
 //  1. hashCompactions hashes the new compactions, while their entries still exist.
 //  2. survey rebuilds the backlog (the list of entries to scrub) from the log, if the backlog may be incomplete.
-//  3. pruneIndex moves superseded entries from the index to the backlog. An entry is "due" for deletion when its retention
-//     period has ended (retain.go).
-//  4. waitForReaders waits until no read and no other server needs the due entries.
+//  3. pruneIndex moves superseded entries from the index to the backlog. An entry is "due" for deletion when no hold, such as
+//     retention, keeps it any longer (holds.go).
+//  4. holds.wait waits until no read and no other server needs the due entries.
 //  5. scrub deletes the due entries from the log. It deletes in ascending order, so that a key's old versions are
 //     gone before its tombstone is.
 //
 // The next Prune finds any unfinished work, even after a crash. On a shared log only one server, the keeper, scrubs. The other servers
 // prune their index and keep no backlog. So a server that becomes the keeper must rebuild the backlog (step 2).
 func (s *Store) Prune(ctx context.Context, pause func(context.Context) error) (int, error) {
-	select {
-	case s.pruning <- struct{}{}:
-		defer func() {
-			kept := s.backlog.queue.all()
-			s.kept.Store(&kept)
-			<-s.pruning
-		}()
-	case <-ctx.Done():
-		return 0, ctx.Err()
-	}
-	if err := s.divergedErr(); err != nil {
+	return s.scrubber.prune(ctx, pause)
+}
+
+func (sc *scrubber) prune(ctx context.Context, pause func(context.Context) error) (int, error) {
+	if err := sc.lock(ctx); err != nil {
 		return 0, err
 	}
-	ix := s.index.Load()
-	if err := s.hashCompactions(ctx, ix, pause); err != nil {
+	defer func() {
+		kept := sc.backlog.queue.all()
+		sc.kept.Store(&kept)
+		sc.unlock()
+	}()
+	if err := sc.store.divergedErr(); err != nil {
 		return 0, err
 	}
-	s.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
-	if s.opts.Peers != nil && !s.opts.Peers.Keeper() {
+	ix := sc.store.Index()
+	if err := sc.store.hashCompactions(ctx, ix, pause); err != nil {
+		return 0, err
+	}
+	sc.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
+	if sc.store.opts.Peers != nil && !sc.store.opts.Peers.Keeper() {
 		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete before pruning (rule
 		// S1 in survey.go). Doing so afterwards would be unsafe: the commit loop may still prune entries after this call is cancelled.
-		s.backlog.complete = false
-		err := s.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
+		sc.backlog.complete = false
+		err := sc.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
 		if err == nil {
-			s.backlog.positions, s.backlog.fresh, s.backlog.queue = nil, nil, scrubQueue{}
-			if s.opts.Retain > 0 {
-				s.retention.record(s.index.Load().End.Position)
-			}
+			sc.backlog.positions, sc.backlog.fresh, sc.backlog.queue = nil, nil, scrubQueue{}
+			sc.holds.limits(0) // retention notes the time when it is asked, and this server may become the keeper
 		}
 		return 0, err
 	}
-	return s.pruneDue(ctx, pause)
+	return sc.pruneDue(ctx, pause)
 }
 
 // pruneDue runs steps 2 to 5 of Prune until no entry is due.
-func (s *Store) pruneDue(ctx context.Context, pause func(context.Context) error) (int, error) {
-	bound, early := s.scrubBound(ctx)
+func (sc *scrubber) pruneDue(ctx context.Context, pause func(context.Context) error) (int, error) {
+	bound, overruled := sc.bound(ctx)
 	for total := 0; ; {
-		removed, err := s.pruneOnce(ctx, pause, bound)
+		removed, err := sc.pruneOnce(ctx, pause, bound)
 		total += removed
 		// An incomplete backlog means that some of the entries to delete did not fit in memory. Run another round to find them, as long
 		// as each round makes progress.
-		if err == nil && removed > 0 && !s.backlog.complete {
+		if err == nil && removed > 0 && !sc.backlog.complete {
 			continue
 		}
 		// Writes are refused during the alarm, so do not leave the next quarter to the next Prune (rule T5 in retain.go).
-		if err == nil && s.index.Load().Alarmed(int32(pb.AlarmType_NOSPACE)) {
-			if next, pressed := s.scrubBound(ctx); pressed && next > bound {
-				bound, early = next, true
+		if err == nil && sc.store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
+			if next, passed := sc.bound(ctx); len(passed) > 0 && next > bound {
+				bound, overruled = next, passed
 				continue
 			}
 		}
-		if early && total > 0 {
-			kept := s.backlog.queue.all()
-			s.opts.Logger.Warn("the database is close to its quota; less history is kept than --history-retention asks for",
-				"removed", total, "kept", kept.Entries, "kept_bytes", kept.Bytes)
+		if total > 0 {
+			kept := sc.backlog.queue.all()
+			for _, h := range overruled {
+				sc.store.opts.Logger.Warn(h.warning, "removed", total, "kept", kept.Entries, "kept_bytes", kept.Bytes)
+			}
 		}
 		return total, err
 	}
@@ -96,68 +96,54 @@ func (s *Store) pruneDue(ctx context.Context, pause func(context.Context) error)
 
 // pruneOnce runs steps 2 to 5 of Prune. Step 5 scrubs the entries that were superseded at or below the position bound. If some of those
 // entries did not fit in memory, pruneOnce marks the backlog incomplete.
-func (s *Store) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
-	if s.backlog.queue.evictedDue(bound) {
-		s.backlog.complete = false
+func (sc *scrubber) pruneOnce(ctx context.Context, pause func(context.Context) error, bound int64) (int, error) {
+	if sc.backlog.queue.evictedDue(bound) {
+		sc.backlog.complete = false
 	}
 	// Build the backlog, and build it again if the log was reloaded meanwhile. After a reload the backlog may lack older entries that
 	// must be scrubbed first (rule S3 in survey.go).
-	for once := true; once || s.backlog.dropped != s.dropped.Load(); once = false {
-		if err := s.survey(ctx, pause); err != nil {
+	for once := true; once || sc.backlog.dropped != sc.dropped.Load(); once = false {
+		if err := sc.survey(ctx, pause); err != nil {
 			return 0, err
 		}
-		if err := s.pruneIndex(ctx, pause, s.backlog.add); err != nil {
+		if err := sc.pruneIndex(ctx, pause, sc.backlog.add); err != nil {
 			return 0, err
 		}
 	}
-	s.backlog.enqueueFresh(s.opts.maxQueueBytes)
-	s.backlog.positions = append(s.backlog.positions, s.backlog.queue.popDue(bound)...)
-	waitCtx, cancel := context.WithTimeout(ctx, fenceTimeout)
-	defer cancel()
-	if err := s.waitForReaders(waitCtx); err != nil && ctx.Err() != nil {
+	sc.backlog.enqueueFresh(sc.store.opts.maxQueueBytes)
+	sc.backlog.positions = append(sc.backlog.positions, sc.backlog.queue.popDue(bound)...)
+	if err := sc.holds.wait(ctx, sc.store.opts.Logger); err != nil {
 		return 0, err
 	}
 	// Scrub even if the wait timed out. A read that is still running may find its values gone, and then retries or fails.
-	removed, err := s.scrub(ctx, pause)
-	if s.backlog.queue.evictedDue(bound) {
-		s.backlog.complete = false
+	removed, err := sc.scrub(ctx, pause)
+	if sc.backlog.queue.evictedDue(bound) {
+		sc.backlog.complete = false
 	}
 	return removed, err
 }
 
-// waitForReaders waits until the reads that are running on this server have ended. It then waits until the other servers have applied
-// the log as far as this server, so that they no longer need the freed entries.
-func (s *Store) waitForReaders(ctx context.Context) error {
-	if err := s.fence.pass(ctx); err != nil {
-		return err
-	}
-	if s.opts.Peers == nil {
-		return nil
-	}
-	return s.opts.Peers.Reached(ctx, s.index.Load().End.Position)
-}
-
 // pruneIndex removes the freed entries from the index and passes them to the callback, which runs in the commit loop.
-func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) error, fn func([]mvcc.Freed)) error {
-	rev := s.freeing
+func (sc *scrubber) pruneIndex(ctx context.Context, pause func(context.Context) error, fn func([]mvcc.Freed)) error {
+	rev := sc.freeing
 	for from, more := "", rev > 0; more; {
-		keys, next := s.index.Load().Prunable(from, rev, visitedKeys)
+		keys, next := sc.store.Index().Prunable(from, rev, visitedKeys)
 		for len(keys) > 0 {
-			chunk := prunedTogether(s.index.Load(), keys)
+			chunk := prunedTogether(sc.store.Index(), keys)
 			keys = keys[len(chunk):]
-			err := s.edit(ctx, edit{fn: func(b *mvcc.Builder) {
+			err := sc.store.edit(ctx, edit{fn: func(b *mvcc.Builder) {
 				start := time.Now()
-				defer func() { s.notify(Update{Kind: Pruned, Took: time.Since(start)}) }()
+				defer func() { sc.store.notify(Update{Kind: Pruned, Took: time.Since(start)}) }()
 				freed := b.Prune(chunk, rev)
 				for _, f := range freed {
-					s.cache.drop(f.Position)
+					sc.store.cache.drop(f.Position)
 				}
 				fn(freed)
 			}})
 			if err == nil {
 				// Limit the memory of backlog.fresh. No lock is needed: the edit has finished, so the commit loop is not using the backlog.
-				if len(s.backlog.fresh) > freshEntries {
-					s.backlog.enqueueFresh(s.opts.maxQueueBytes)
+				if len(sc.backlog.fresh) > freshEntries {
+					sc.backlog.enqueueFresh(sc.store.opts.maxQueueBytes)
 				}
 				err = pause(ctx)
 			}
@@ -167,10 +153,10 @@ func (s *Store) pruneIndex(ctx context.Context, pause func(context.Context) erro
 		}
 		from, more = next, next != ""
 	}
-	if s.index.Load().Garbage() == 0 {
+	if sc.store.Index().Garbage() == 0 {
 		return nil
 	}
-	return s.edit(ctx, edit{fn: func(b *mvcc.Builder) { fn(b.TakeGarbage()) }})
+	return sc.store.edit(ctx, edit{fn: func(b *mvcc.Builder) { fn(b.TakeGarbage()) }})
 }
 
 // prunedTogether returns the keys to prune in the next step: as many of the first keys as the limits of one step allow.
@@ -185,20 +171,20 @@ func prunedTogether(ix *mvcc.Index, keys []string) []string {
 }
 
 // scrub deletes the entries at backlog.positions from the log, in ascending order.
-func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (removed int, err error) {
-	all := s.backlog.positions
+func (sc *scrubber) scrub(ctx context.Context, pause func(context.Context) error) (removed int, err error) {
+	all := sc.backlog.positions
 	slices.Sort(all)
 	all = slices.Compact(all)
 	// Stop before the last entry that the index has applied: it marks the end of the log and must stay. Later entries cannot be freed yet.
-	last, _ := slices.BinarySearch(all, s.index.Load().End.Position)
+	last, _ := slices.BinarySearch(all, sc.store.Index().End.Position)
 	for removed < last {
 		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
 		// refresh fails if the log has lost or replaced entries. The scrub must then stop, because live entries
 		// may now be at these positions.
-		if err = s.refresh(ctx); err != nil {
+		if err = sc.store.refresh(ctx); err != nil {
 			break
 		}
-		if err = s.remove(ctx, chunk); err != nil {
+		if err = sc.remove(ctx, chunk); err != nil {
 			break
 		}
 		removed += len(chunk)
@@ -206,15 +192,15 @@ func (s *Store) scrub(ctx context.Context, pause func(context.Context) error) (r
 			break
 		}
 	}
-	s.backlog.positions = slices.Clone(all[removed:])
+	sc.backlog.positions = slices.Clone(all[removed:])
 	return removed, err
 }
 
 // remove deletes entries from the log. If other servers write the log too, a failover can bring back entries that were deleted earlier.
 // So remove fails and deletes nothing if the log's epoch has changed since the backlog was built (rule S2 in survey.go).
-func (s *Store) remove(ctx context.Context, positions []int64) error {
-	if s.followed == nil {
-		return s.log.Scrub(ctx, positions)
+func (sc *scrubber) remove(ctx context.Context, positions []int64) error {
+	if sc.store.followed == nil {
+		return sc.store.log.Scrub(ctx, positions)
 	}
-	return s.followed.ScrubIn(ctx, s.backlog.epoch, positions)
+	return sc.store.followed.ScrubIn(ctx, sc.backlog.epoch, positions)
 }

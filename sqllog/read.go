@@ -46,8 +46,8 @@ func (s *Store) readEnv(ctx context.Context) mvcc.Env {
 }
 
 func (s *Store) readOnce(ctx context.Context, serializable bool, fn func(*mvcc.Index, mvcc.Values) error) error {
-	t := s.fence.enter()
-	defer s.fence.leave(t)
+	t := s.scrubber.readers.enter()
+	defer s.scrubber.readers.leave(t)
 	ix, err := s.snapshot(ctx, serializable)
 	if err != nil {
 		return err

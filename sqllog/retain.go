@@ -2,14 +2,10 @@ package sqllog
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"math"
 	"slices"
-	"sync"
 	"time"
-
-	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // Retention
@@ -18,8 +14,9 @@ import (
 // them. Only the scrub (their deletion from the log) is delayed. The index is pruned as usual, so reads, HashKV, snapshots and the
 // index's memory are not affected.
 //
-// Freed entries wait in the scrubQueue. Each Prune calls scrubBound to turn the retention period into a log position, the bound.
-// Prune then scrubs the entries that were superseded at or below the bound (mvcc.Freed.By). These entries are called "due".
+// Freed entries wait in the scrubQueue. Retention is a hold (holds.go): it turns the period into a limit in the log.
+// If no other hold has a lower limit, that position is the bound. Prune then scrubs the entries that were superseded at or below the
+// bound (mvcc.Freed.By). These entries are called "due".
 //
 //	T1  An entry's age counts from when it was superseded, not from when it was written. So a value that is overwritten by mistake is
 //	    retained, even if it was written years ago.
@@ -51,11 +48,29 @@ const (
 	samplesKept   = 64  // approximate number of samples per retention period
 )
 
-// retention maps times to log positions.
-type retention struct {
-	period time.Duration
+// retentionHold keeps superseded entries in the log for Options.Retain.
+func retentionHold(s *Store) hold {
+	r := &retention{period: s.opts.Retain}
+	return hold{
+		name: "retention",
+		open: func(ctx context.Context) error {
+			if err := r.loadTimes(ctx, s); err != nil {
+				return fmt.Errorf("times of batches: %w", err)
+			}
+			r.record(s.Index().End.Position)
+			return nil
+		},
+		limit: func() int64 {
+			r.record(s.Index().End.Position)
+			return r.bound()
+		},
+		warning: "the database is close to its quota; less history is kept than --history-retention asks for",
+	}
+}
 
-	mu      sync.Mutex
+// retention maps times to log positions. It needs no lock, because the scrubber makes one call at a time.
+type retention struct {
+	period  time.Duration
 	samples []sample // ascending
 }
 
@@ -67,8 +82,6 @@ type sample struct {
 
 // record adds a sample for the current end of the log. It does nothing if the last sample is recent, or if the log has not grown since.
 func (r *retention) record(position int64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	now := time.Now()
 	if n := len(r.samples); n > 0 && (r.samples[n-1].position >= position || now.Sub(r.samples[n-1].at) < r.period/samplesKept) {
 		return
@@ -79,8 +92,6 @@ func (r *retention) record(position int64) {
 // bound returns the highest log position that is known to be at least one retention period old, or 0 if there is none. It drops the
 // samples before that position.
 func (r *retention) bound() int64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	now, n := time.Now(), 0
 	for n < len(r.samples) && now.Sub(r.samples[n].at) >= r.period {
 		n++
@@ -110,14 +121,12 @@ func (r *retention) begin(stamps []stamp) {
 		samples = append(samples, sample{s.position, now.Add(-time.Duration(age) * time.Millisecond)})
 	}
 	slices.Reverse(samples)
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	r.samples = samples
 }
 
 // loadTimes estimates the age of the log's entries from a sample of the times stored in its batches. It first reads the times at evenly
 // spaced positions. It then reads more times wherever two neighboring times are far apart.
-func (s *Store) loadTimes(ctx context.Context) error {
+func (r *retention) loadTimes(ctx context.Context, s *Store) error {
 	bounds, err := s.log.ReadIndex(ctx)
 	if err != nil {
 		return err
@@ -126,23 +135,23 @@ func (s *Store) loadTimes(ctx context.Context) error {
 	if end == 0 {
 		return nil
 	}
-	r := timeSampler{s: s, ctx: ctx, step: int64(s.opts.Retain / clockSteps / time.Millisecond), left: maxStamps}
+	t := timeSampler{s: s, ctx: ctx, step: int64(r.period / clockSteps / time.Millisecond), left: maxStamps}
 	for i := range int64(initialStamps) {
 		p := from + (end-1-from)*i/(initialStamps-1)
-		if n := len(r.stamps); p < 0 || n > 0 && r.stamps[n-1].position == p {
+		if n := len(t.stamps); p < 0 || n > 0 && t.stamps[n-1].position == p {
 			continue
 		}
-		if err := r.ask(p); err != nil {
+		if err := t.ask(p); err != nil {
 			return err
 		}
 	}
-	for i := len(r.stamps) - 1; i > 0; i-- { // r.refine only appends to r.stamps, so the initial stamps keep their indexes
-		if err := r.refine(r.stamps[i-1], r.stamps[i]); err != nil {
+	for i := len(t.stamps) - 1; i > 0; i-- { // t.refine only appends to t.stamps, so the initial stamps keep their indexes
+		if err := t.refine(t.stamps[i-1], t.stamps[i]); err != nil {
 			return err
 		}
 	}
-	slices.SortFunc(r.stamps, func(a, b stamp) int { return int(a.position - b.position) })
-	s.retention.begin(r.stamps)
+	slices.SortFunc(t.stamps, func(a, b stamp) int { return int(a.position - b.position) })
+	r.begin(t.stamps)
 	return nil
 }
 
@@ -178,102 +187,4 @@ func (r *timeSampler) refine(a, b stamp) error {
 		return err
 	}
 	return r.refine(a, m)
-}
-
-// firstScanEntries is how many entries changeAfter and writtenAfter read in their first scan. Each further scan is twice as large.
-const firstScanEntries = 256
-
-// writtenAfter returns the time of the first batch that ends after a position, or 0 if there is none.
-func (s *Store) writtenAfter(ctx context.Context, position int64) (at int64, err error) {
-	end := s.index.Load().End.Position
-	for n := int64(firstScanEntries); position < end && at == 0 && err == nil; n *= 2 {
-		upTo := min(position+n, end)
-		err = s.log.Scan(ctx, drivers.ScanOptions{After: position, UpTo: upTo, Times: true}, func(entries []drivers.Entry) error {
-			for i := range entries {
-				if at = entries[i].Written; at != 0 {
-					return errEnough
-				}
-			}
-			return nil
-		})
-		position = upTo
-	}
-	if errors.Is(err, errEnough) {
-		err = nil
-	}
-	return at, err
-}
-
-// scrubBound returns a log position. Entries superseded at or below it may be scrubbed now (rule T1 above). The second result reports
-// whether the retention period was cut short because the log is too large (Options.Pressed, rule T5).
-func (s *Store) scrubBound(ctx context.Context) (bound int64, early bool) {
-	ix := s.index.Load()
-	if s.opts.Retain <= 0 {
-		return math.MaxInt64, false
-	}
-	s.retention.record(ix.End.Position)
-	bound = s.retention.bound()
-	// If the log is too large, scrub the oldest quarter of the queue. Options.Pressed checks the size. It may be slow, so call it last.
-	if quarter := s.backlog.queue.quarter(); quarter > bound && s.opts.Pressed != nil && s.opts.Pressed(ctx, s.needed) {
-		return quarter, true
-	}
-	return bound, false
-}
-
-// Due reports whether the next Prune would scrub retained entries. Call Due periodically.
-func (s *Store) Due(ctx context.Context) bool {
-	if s.opts.Retain <= 0 {
-		return false
-	}
-	select {
-	case s.pruning <- struct{}{}:
-		defer func() { <-s.pruning }()
-	default:
-		return false
-	}
-	bound, _ := s.scrubBound(ctx)
-	return s.backlog.queue.due(bound) || s.backlog.queue.evictedDue(bound)
-}
-
-// needed returns how much data the log must keep: the number of indexed or retained entries, and the size of their keys and values.
-func (s *Store) needed() (entries, bytes int64) {
-	entries, bytes = s.index.Load().Versions()
-	k := s.backlog.queue.all()
-	return entries + k.Entries, bytes + k.Bytes
-}
-
-// Kept holds totals of retained entries. A retained entry was freed by a compaction, and this server will scrub it later.
-type Kept struct {
-	Entries int64
-	// Bytes is the size of the keys and values.
-	Bytes int64
-	// Others is the number of entries that do not change a key (T6).
-	Others int64
-}
-
-// entryWeight is the assumed overhead of an entry in bytes. scrubQueue.quarter uses it to estimate the size of the entries (T5).
-const entryWeight = 96
-
-func (k *Kept) count(f mvcc.Freed) {
-	k.Entries++
-	k.Bytes += f.Size
-	if f.Size == 0 {
-		k.Others++
-	}
-}
-
-func (k *Kept) add(other Kept) {
-	k.Entries += other.Entries
-	k.Bytes += other.Bytes
-	k.Others += other.Others
-}
-
-func (k Kept) weight() int64 { return k.Bytes + entryWeight*k.Entries }
-
-// RetentionStats returns the totals of the retained entries at the end of the last Prune.
-func (s *Store) RetentionStats() Kept {
-	if k := s.kept.Load(); k != nil {
-		return *k
-	}
-	return Kept{}
 }

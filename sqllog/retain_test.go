@@ -295,7 +295,7 @@ func TestRetainNearQuotaEvicted(t *testing.T) {
 		k.prune()
 		left := k.RetentionStats().Entries
 		for rounds := 0; left > 0; rounds++ {
-			k.backlog.queue.shrink(0) // evict all entries
+			k.scrubber.backlog.queue.shrink(0) // evict all entries
 			if !k.Due(t.Context()) || rounds == 400 {
 				t.Fatalf("%d entries are kept after %d rounds, and nothing is due", left, rounds)
 			}
@@ -321,9 +321,9 @@ func TestRetainSurveyed(t *testing.T) {
 			k.must(put("k", fmt.Sprint(i)))
 		}
 		k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
-		k.backlog.complete = false
+		k.scrubber.backlog.complete = false
 		k.prune()
-		if got := k.RetentionStats().Entries; got != 99 || !k.backlog.complete {
+		if got := k.RetentionStats().Entries; got != 99 || !k.scrubber.backlog.complete {
 			t.Errorf("%d entries are kept of 99", got)
 		}
 		k.stop()
@@ -374,7 +374,7 @@ func TestLoadWithManyRetainedEntries(t *testing.T) {
 			if n, _ := s.Index().Versions(); n > 20+100 {
 				t.Errorf("retention %v: the index has %d versions", retain, n)
 			}
-			if waiting := s.backlog.queue.all().Entries; waiting < 1900 || !s.backlog.complete {
+			if waiting := s.scrubber.backlog.queue.all().Entries; waiting < 1900 || !s.scrubber.backlog.complete {
 				t.Errorf("retention %v: the queue has %d entries, want a complete backlog of at least 1900", retain, waiting)
 			}
 			if retain > 0 {
@@ -414,7 +414,7 @@ func TestScrubOrderAfterEviction(t *testing.T) {
 			k.must(&pb.CompactionRequest{Revision: k.Index().Rev})
 			k.stop()
 			s := start(t, k.mem, func(o *Options) { o.Retain, o.loadAtOnce, o.maxQueueBytes = retain, 300, 2000 })
-			ix, known := s.Index(), s.backlog.queue.inMemory.Entries
+			ix, known := s.Index(), s.scrubber.backlog.queue.inMemory.Entries
 			free, _ := ix.Prunable("victim", ix.Compact, 1)
 			if known == 0 || known > 1000 || retain == 0 && len(free) != 1 {
 				t.Fatalf("retention %v: bad setup: %d queued entries in memory, prunable keys %q", retain, known, free)
@@ -570,8 +570,8 @@ func TestRetainEvicted(t *testing.T) {
 			}
 			k.record()
 		}
-		k.backlog.queue.shrink(100)
-		if n := k.backlog.queue.inMemory.Entries; n == 0 || n > 100 {
+		k.scrubber.backlog.queue.shrink(100)
+		if n := k.scrubber.backlog.queue.inMemory.Entries; n == 0 || n > 100 {
 			t.Fatalf("%d of 300 entries are in memory, want 1 to 100", n)
 		}
 		for range 40 {

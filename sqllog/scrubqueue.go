@@ -175,3 +175,31 @@ func (q *scrubQueue) quarter() int64 {
 	}
 	return q.evictedFrom
 }
+
+// Kept holds totals of retained entries. A retained entry was freed by a compaction, and this server will scrub it later.
+type Kept struct {
+	Entries int64
+	// Bytes is the size of the keys and values.
+	Bytes int64
+	// Others is the number of entries that do not change a key (T6).
+	Others int64
+}
+
+// entryWeight is the assumed overhead of an entry in bytes. scrubQueue.quarter uses it to estimate the size of the entries (T5).
+const entryWeight = 96
+
+func (k *Kept) count(f mvcc.Freed) {
+	k.Entries++
+	k.Bytes += f.Size
+	if f.Size == 0 {
+		k.Others++
+	}
+}
+
+func (k *Kept) add(other Kept) {
+	k.Entries += other.Entries
+	k.Bytes += other.Bytes
+	k.Others += other.Others
+}
+
+func (k Kept) weight() int64 { return k.Bytes + entryWeight*k.Entries }

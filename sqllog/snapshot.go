@@ -25,12 +25,10 @@ func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) erro
 	}
 	if s.followed == nil {
 		// Block Prune, so that the log is read consistently. This is enough because no other server deletes entries from this log.
-		select {
-		case s.pruning <- struct{}{}:
-			defer func() { <-s.pruning }()
-		case <-ctx.Done():
-			return nil, ctx.Err()
+		if err := s.scrubber.lock(ctx); err != nil {
+			return nil, err
 		}
+		defer s.scrubber.unlock()
 	}
 	for range snapshotAttempts {
 		row, err := begin()

@@ -35,7 +35,7 @@ type Store struct {
 	replica  drivers.Replica
 	index    atomic.Pointer[mvcc.Index]
 	cache    *cacheShare
-	fence    fence
+	scrubber *scrubber
 	hashes   hashes
 
 	calls    chan *call
@@ -56,14 +56,6 @@ type Store struct {
 	singles   int    // the number of consecutive batches with one request
 
 	arrivals arrivals
-
-	pruning chan struct{} // a lock: holds one element while Prune runs; Due and Snapshot take it too
-	backlog backlog       // guarded by pruning
-	freeing int64         // the compact revision up to which Prune removes old versions from the index; guarded by pruning
-	kept    atomic.Pointer[Kept]
-	// dropped counts the reloads that discarded superseded entries. Prune must find such entries in the log again (rule S3 in survey.go).
-	dropped   atomic.Uint64
-	retention retention
 }
 
 // Open loads the log and builds the index. Reads work at once. Writes wait until Run is called.
@@ -79,40 +71,27 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 		calls:   make(chan *call, opts.MaxWaiting),
 		edits:   make(chan edit),
 		stopped: make(chan struct{}),
-		pruning: make(chan struct{}, 1),
 	}
 	s.callPool.New = func() any { return &call{done: make(chan struct{}, 1)} }
 	s.followed, _ = s.log.(drivers.Followed)
 	s.shared, _ = s.log.(drivers.Shared)
 	s.replica, _ = s.log.(drivers.Replica)
-	epoch := s.epoch()
+	s.scrubber = newScrubber(s)
 	if err := s.open(ctx); err != nil {
 		return nil, fmt.Errorf("load the log: %w", err)
 	}
-	// The load has found every superseded entry, so the backlog of entries to delete is complete (rule S1 in survey.go). But if the
-	// log's epoch changed during the load, a failover may have brought deleted entries back. The backlog is then marked incomplete.
-	s.backlog.complete, s.backlog.epoch = s.epoch() == epoch, epoch
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	return s, nil
 }
 
 // open loads the log for the first time.
 func (s *Store) open(ctx context.Context) error {
-	load := s.load
-	if s.opts.Retain > 0 {
-		load = s.loadFreed
-	}
-	ix, err := load(ctx, func(freed []mvcc.Freed) { s.backlog.queue.add(freed, s.opts.maxQueueBytes) })
-	s.index.Store(ix)
-	if err != nil || s.opts.Retain <= 0 {
+	ix, err := s.loadToServe(ctx, s.scrubber.found)
+	if err != nil {
 		return err
 	}
-	s.retention.period = s.opts.Retain
-	if err := s.loadTimes(ctx); err != nil {
-		return fmt.Errorf("times of batches: %w", err)
-	}
-	s.retention.record(ix.End.Position)
-	return nil
+	s.index.Store(ix)
+	return s.scrubber.open(ctx)
 }
 
 // Close gives the store's share of Options.Cache back. Call it when the store is no longer needed. It does not stop Run, and does not
@@ -168,6 +147,14 @@ func (s *Store) stalled() <-chan struct{} {
 		return nil
 	}
 	return s.replica.Halted()
+}
+
+// epoch returns a counter that rises when the database may have lost commits. It returns 0 if the log has no such counter.
+func (s *Store) epoch() uint64 {
+	if s.followed == nil {
+		return 0
+	}
+	return s.followed.Epoch()
 }
 
 // isLeaderError reports whether err is about leadership or quorum. Such an error is not a storage failure.

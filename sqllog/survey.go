@@ -21,7 +21,7 @@ import (
 //	    Only a survey and Open set the flag. Code that prunes the index without adding to the backlog must clear the flag first.
 //	S2  The log's epoch rises when the database may have lost commits. The driver scrubs only if the epoch still equals backlog.epoch. So
 //	    a scrub succeeds only if all earlier scrubs are still in effect.
-//	S3  A reload discards superseded entries, because they may not fit in memory. The reload increments Store.dropped before the
+//	S3  A reload discards superseded entries, because they may not fit in memory. The reload increments scrubber.dropped before the
 //	    store uses the new index. backlog.dropped is a copy of that counter, taken before the last survey. S1 holds only while the two
 //	    counts are equal. So Prune compares them after pruning the index, and scrubs only if they are equal.
 //
@@ -34,7 +34,7 @@ type backlog struct {
 	fresh     []mvcc.Freed // entries just pruned from the index, and not yet queued
 	complete  bool         // whether the backlog and the index together have every superseded entry (rule S1)
 	epoch     uint64       // the log's epoch when the backlog was built
-	dropped   uint64       // the value of Store.dropped when the backlog was built (rule S3)
+	dropped   uint64       // the value of scrubber.dropped when the backlog was built (rule S3)
 }
 
 // freshEntries is the approximate limit of backlog.fresh.
@@ -52,50 +52,42 @@ func (b *backlog) enqueueFresh(limit int) {
 }
 
 // backlogComplete reports whether this server knows of every superseded entry in the log (rules S1 and S3).
-func (s *Store) backlogComplete() bool {
-	return s.backlog.complete && s.backlog.epoch == s.epoch() && s.backlog.dropped == s.dropped.Load()
-}
-
-// epoch returns a counter that rises when the database may have lost commits. It returns 0 if the log has no such counter.
-func (s *Store) epoch() uint64 {
-	if s.followed == nil {
-		return 0
-	}
-	return s.followed.Epoch()
+func (sc *scrubber) backlogComplete() bool {
+	return sc.backlog.complete && sc.backlog.epoch == sc.store.epoch() && sc.backlog.dropped == sc.dropped.Load()
 }
 
 // survey rebuilds an incomplete backlog. It loads the log into a second, temporary index.
-func (s *Store) survey(ctx context.Context, pause func(context.Context) error) error {
-	if s.backlogComplete() {
+func (sc *scrubber) survey(ctx context.Context, pause func(context.Context) error) error {
+	if sc.backlogComplete() {
 		return nil
 	}
-	s.backlog.complete = false
+	sc.backlog.complete = false
 	// Prune the index first. Otherwise an entry could be queued twice: from the log and from the index.
-	if err := s.pruneIndex(ctx, pause, func([]mvcc.Freed) {}); err != nil {
+	if err := sc.pruneIndex(ctx, pause, func([]mvcc.Freed) {}); err != nil {
 		return err
 	}
 	// Wait for the edits of an earlier, cancelled Prune. Those edits remove entries from the index but do not add them to the backlog.
-	if err := s.syncLoop(ctx); err != nil {
+	if err := sc.store.syncLoop(ctx); err != nil {
 		return err
 	}
-	s.hashes.dropDue() // do not compute the pending compaction hashes: this Prune may delete the entries that they need
-	old, epoch := s.index.Load(), s.epoch()
-	found := backlog{complete: true, epoch: epoch, dropped: s.dropped.Load()}
-	ix, err := s.loadFreed(ctx, func(freed []mvcc.Freed) { found.queue.add(freed, s.opts.maxQueueBytes) })
+	sc.store.hashes.dropDue() // do not compute the pending compaction hashes: this Prune may delete the entries that they need
+	old, epoch := sc.store.Index(), sc.store.epoch()
+	found := backlog{complete: true, epoch: epoch, dropped: sc.dropped.Load()}
+	ix, err := sc.store.loadFreed(ctx, func(freed []mvcc.Freed) { found.queue.add(freed, sc.store.opts.maxQueueBytes) })
 	if err != nil {
 		return fmt.Errorf("survey the log: %w", err)
 	}
-	if err := s.checkContinues(old, ix); err != nil {
+	if err := sc.store.checkContinues(old, ix); err != nil {
 		return err
 	}
 	// Make the store's index catch up with the temporary index. Otherwise requests could still need an entry that is about to be scrubbed.
-	if err := s.edit(ctx, edit{upTo: ix.End.Position}); err != nil {
+	if err := sc.store.edit(ctx, edit{upTo: ix.End.Position}); err != nil {
 		return err
 	}
-	if s.epoch() != epoch {
+	if sc.store.epoch() != epoch {
 		return fmt.Errorf("survey the log: %w meanwhile", drivers.ErrEpoch)
 	}
-	s.backlog = found
-	s.opts.Logger.Info("searched the log for superseded entries", "entries", found.queue.all().Entries)
+	sc.backlog = found
+	sc.store.opts.Logger.Info("searched the log for superseded entries", "entries", found.queue.all().Entries)
 	return nil
 }

@@ -1,0 +1,119 @@
+package sqllog
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"slices"
+	"time"
+)
+
+// Holds
+//
+// A hold stands for somebody who may still need superseded entries. The scrubber knows of such needs only through its holds. A hold
+// works in one of two ways. It sets a limit in the log, for as long as it likes. Or it makes each scrub wait, for a short time.
+//
+//	H1  The bound is the lowest limit of all holds. An entry is due if it was superseded at or below the bound (mvcc.Freed.By). Only due
+//	    entries are scrubbed. No entry is superseded before it is written, so the log is complete above the bound.
+//	H2  An entry that is due stays due. A hold that lowers its limit does not get such entries back.
+//	H3  Writes have priority over limits. While Options.Pressed returns true, the bound may pass any limit (T5 in retain.go). The
+//	    scrubber then logs the warning of each hold that it has overruled.
+//	H4  The scrubber waits for the holds after it has pruned the due entries from the index, and before it deletes them. It waits in the
+//	    order of the list, and for maxHoldWait in total. Then it scrubs anyway, so a reader must cope with drivers.ErrScrubbed.
+//	H5  A hold delays only the scrub. Compactions take effect, and the index is pruned, whatever the limits are.
+//
+// To add a hold, write a function that returns it, and call that function in scrubber.newHolds.
+
+// maxHoldWait is how long one scrub waits for all holds together (H4).
+const maxHoldWait = 30 * time.Second
+
+// hold holds the scrubber back. Each function is optional. The scrubber calls one of them at a time, outside the commit loop.
+type hold struct {
+	// name identifies the hold in messages.
+	name string
+	// open is called once, when the store has loaded its index.
+	open func(context.Context) error
+	// limit returns a log position. Entries that were superseded above it must stay (H1). limit must not block. Each Prune calls it, even
+	// on a server that does not scrub.
+	limit func() int64
+	// warning is logged if entries were scrubbed in spite of the limit (H3).
+	warning string
+	// wait returns when the entries that the index no longer has are out of use (H4). It returns an error if it gives up, or ctx ends.
+	wait func(context.Context) error
+}
+
+// newHolds returns the holds that the store's options ask for.
+func (sc *scrubber) newHolds() holds {
+	s := sc.store
+	all := holds{{name: "readers", wait: sc.readers.pass}}
+	if s.opts.Peers != nil {
+		all = append(all, serversHold(s))
+	}
+	if s.opts.Retain > 0 {
+		all = append(all, retentionHold(s))
+	}
+	return all
+}
+
+// serversHold waits until the other servers have applied the log as far as this server, so that they no longer need the freed entries.
+func serversHold(s *Store) hold {
+	return hold{name: "servers", wait: func(ctx context.Context) error { return s.opts.Peers.Reached(ctx, s.Index().End.Position) }}
+}
+
+// holds is the list of a scrubber's holds. It does not change after Open.
+type holds []hold
+
+func (hs holds) open(ctx context.Context) error {
+	for _, h := range hs {
+		if h.open == nil {
+			continue
+		}
+		if err := h.open(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// limited reports whether a hold sets a limit. If so, freed entries may stay in the log for long.
+func (hs holds) limited() bool {
+	return slices.ContainsFunc(hs, func(h hold) bool { return h.limit != nil })
+}
+
+// limits asks the holds for their limits. It returns the lowest one (H1), and the holds whose limit is below the given position.
+func (hs holds) limits(position int64) (lowest int64, below holds) {
+	lowest = math.MaxInt64
+	for _, h := range hs {
+		if h.limit == nil {
+			continue
+		}
+		limit := h.limit()
+		if lowest = min(lowest, limit); limit < position {
+			below = append(below, h)
+		}
+	}
+	return lowest, below
+}
+
+// wait waits for the holds (H4). It returns an error only if ctx ends.
+func (hs holds) wait(ctx context.Context, logger *slog.Logger) error {
+	waitCtx, cancel := context.WithTimeout(ctx, maxHoldWait)
+	defer cancel()
+	for _, h := range hs {
+		if h.wait == nil {
+			continue
+		}
+		err := h.wait(waitCtx)
+		if err == nil {
+			continue
+		}
+		if ctx.Err() != nil {
+			return err
+		}
+		logger.Debug("the scrub no longer waits for a hold", "hold", h.name, "error", err)
+		if waitCtx.Err() != nil {
+			break
+		}
+	}
+	return nil
+}
