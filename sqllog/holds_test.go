@@ -118,3 +118,23 @@ func TestWaitingForHolds(t *testing.T) {
 		}
 	})
 }
+
+// TestReaderHoldsScrub: a value stays in the log until a read that began before the compaction has fetched it.
+func TestReaderHoldsScrub(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = 1 })
+		s.must(put("k", "old"))
+		release := make(chan struct{})
+		s.log.Inject(memory.OpValues, memory.Fault{Hold: release})
+		read, removed := make(chan string, 1), make(chan int, 1)
+		go func() { read <- s.get("k") }()
+		synctest.Wait()
+		s.overwrite(1)
+		go func() { removed <- s.prune() }()
+		synctest.Wait()
+		close(release)
+		if value, n := <-read, <-removed; value != "old" || n != 1 {
+			t.Errorf("read %q and scrubbed %d entries, want %q and 1", value, n, "old")
+		}
+	})
+}
