@@ -99,10 +99,12 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	return l, nil
 }
 
-const mixedAdvice = "Was a copy put back over newer files? To go back to the copy, move the data directory and the --wal-dir away, " +
-	"and copy again. To keep the newer writes instead, start keelson once with this --data-dir and --force-new-cluster. " +
-	"That works only if the Raft log still reaches back to the copy. " +
-	"If other members have the data, do neither: remove this member from the cluster, empty its data directory and add it again"
+// Advice for files that are from different moments. The option keepNewer works only if the Raft log reaches back to the database.
+const (
+	goBackToCopy = "Was a copy put back over newer files? To go back to the copy, move the data directory and the --wal-dir away, and copy again."
+	keepNewer    = "To keep the newer writes instead, start keelson once with this --data-dir and --force-new-cluster."
+	joinAgain    = "If other members have the data, use theirs instead: remove this member from the cluster, empty its data directory and add it again"
+)
 
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o := l.opts.wal()
@@ -111,9 +113,13 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	// the page cache, so that the leader does not wait for the disk.
 	o.Direct = l.Alone
 	o.Progress, o.AcceptMixed = uint64(l.db.Bounds().End.Position), l.opts.AcceptMixed
-	if l.wal, err = wal.Open(o); errors.Is(err, wal.ErrMixed) {
-		return fmt.Errorf("%w. %s", err, mixedAdvice)
-	} else if err != nil {
+	o.Fits = l.checkMarker
+	switch l.wal, err = wal.Open(o); {
+	case errors.Is(err, errGap):
+		return fmt.Errorf("%w. %s %s", err, goBackToCopy, joinAgain)
+	case errors.Is(err, wal.ErrMixed):
+		return fmt.Errorf("%w. %s %s %s", err, goBackToCopy, keepNewer, joinAgain)
+	case err != nil:
 		return err
 	}
 	l.identity.Store(new(l.wal.Identity()))

@@ -137,7 +137,24 @@ func changed(conf *raftpb.ConfState, cc raftpb.ConfChangeI) *raftpb.ConfState {
 	return out
 }
 
-// beginTail checks that the database is consistent with the marker (Raft's snapshot). It then resets the tail to the end of the database.
+var errGap = errors.New("the writes between them are missing")
+
+// checkMarker checks that the database is consistent with the marker (Raft's snapshot). The check must precede the removal of old
+// segments. Those may belong to a copy that was put back, and hold its newest writes.
+func (l *Log) checkMarker(snap *raftpb.Snapshot) error {
+	markerEnd, _, err := decodeMarkerData(snap.GetData())
+	switch end, _ := l.db.LastMark(); {
+	case err != nil:
+		return err
+	case end.Position < markerEnd.Position:
+		return fmt.Errorf("%w: the database ends at position %d, but the Raft log begins at %d, and %w", wal.ErrMixed, end.Position, markerEnd.Position, errGap)
+	case end.Position == markerEnd.Position && end != markerEnd:
+		return fmt.Errorf("%w: the database does not belong to this Raft log", drivers.ErrCorrupt)
+	}
+	return nil
+}
+
+// beginTail resets the tail to the end of the database. The marker must have passed checkMarker.
 func (l *Log) beginTail(snap *raftpb.Snapshot) error {
 	markerEnd, chained, err := decodeMarkerData(snap.GetData())
 	if err != nil {
@@ -145,12 +162,7 @@ func (l *Log) beginTail(snap *raftpb.Snapshot) error {
 	}
 	end, mark := l.db.LastMark()
 	entry, hash := decodeMark(mark)
-	switch {
-	case end.Position < markerEnd.Position:
-		return fmt.Errorf("%w: the database ends at position %d, but the Raft log begins at %d. If one of them was put back from a copy, put back both. If other members have the data, remove this one from the cluster, empty its data directory and add it again", drivers.ErrCorrupt, end.Position, markerEnd.Position)
-	case end.Position == markerEnd.Position && end != markerEnd:
-		return fmt.Errorf("%w: the database does not belong to this Raft log", drivers.ErrCorrupt)
-	case end == markerEnd && entry.index == 0:
+	if end == markerEnd && entry.index == 0 {
 		hash = chained
 	}
 	l.tail.reset(end, hash)

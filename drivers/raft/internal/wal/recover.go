@@ -75,6 +75,11 @@ func (r *recovery) open() (*WAL, error) {
 	if err := r.readOthers(last); err != nil {
 		return nil, err
 	}
+	if r.o.Fits != nil {
+		if err := r.o.Fits(r.state.snap); err != nil {
+			return nil, err
+		}
+	}
 	if err := r.checkStops(last); err != nil {
 		return nil, err
 	}

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"github.com/keelson-io/keelson/drivers"
 )
 
@@ -24,6 +26,9 @@ type Options struct {
 	Progress uint64
 	// AcceptMixed makes Open ignore the stop notes, so that it never returns ErrMixed.
 	AcceptMixed bool
+	// Fits checks that the caller's state can be continued from the log's snapshot, which may be nil. Open calls Fits before it changes
+	// or deletes a segment, and fails with its error. Optional.
+	Fits func(*raftpb.Snapshot) error
 	// Synced is called after each fsync of frames, with the log locked. The duration includes the write that comes just before the fsync.
 	// Synced is not called for the fsync that creates or repairs a segment. Optional.
 	Synced func(took time.Duration)
