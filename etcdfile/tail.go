@@ -119,7 +119,7 @@ func lacksUnless(harmless bool) error {
 
 // hasMemberChange reports whether the file has the change in a raftpb.ConfChange. Its field numbers are 2 (type) and 3 (member).
 func (t *tail) hasMemberChange(e entry) bool {
-	const confChangeEntry, removeNode = 1, 1
+	const removeNode = 1
 	change, _ := wireFields(e.data)
 	m, id := &t.file.meta, change[3]
 	listed := slices.ContainsFunc(m.Members, func(member Member) bool { return member.ID == id })

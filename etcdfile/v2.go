@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
-	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,8 +23,6 @@ import (
 const v2Prefix = "/1"
 
 // V2Keys returns the sorted keys of the version 2 API that a member has at the given time. The log in walDir may be missing.
-//
-// V2Keys never omits a key. It does not evaluate conditions, so the result may have keys that a conditional delete has removed.
 func V2Keys(snapDir, walDir string, now time.Time) ([]string, error) {
 	s, base, err := readV2Snapshot(snapDir)
 	if err != nil {
@@ -40,7 +38,7 @@ func V2Keys(snapDir, walDir string, now time.Time) ([]string, error) {
 			requests = requests[:len(requests)-1] // a new leader has replaced this entry
 		}
 		next = max(e.index, base) + 1
-		if r, ok := parseV2(e); ok && e.index > base && strings.HasPrefix(r.path, v2Prefix+"/") {
+		if r, ok := parseV2(e); ok && e.index > base {
 			requests = append(requests, r)
 		}
 		return nil
@@ -51,12 +49,8 @@ func V2Keys(snapDir, walDir string, now time.Time) ([]string, error) {
 	for _, r := range requests {
 		s.apply(r)
 	}
-	var keys []string
-	for key, expires := range s {
-		if expires.IsZero() || expires.After(now) {
-			keys = append(keys, strings.TrimPrefix(key, v2Prefix))
-		}
-	}
+	s.expire(now)
+	keys := s.get(v2Prefix).keys(nil)
 	slices.Sort(keys)
 	return keys, nil
 }
@@ -71,65 +65,54 @@ func DescribeV2Keys(keys []string) string {
 	if len(keys) > most {
 		names = append(names, fmt.Sprintf("and %d more", len(keys)-most))
 	}
-	text := "the keys of etcd's version 2 API: " + strings.Join(names, ", ")
-	if slices.ContainsFunc(keys, func(key string) bool { return strings.HasSuffix(key, "/*") }) {
-		text += " (* stands for keys that POST made, which may have been deleted since)"
-	}
-	return text
+	return "the keys of etcd's version 2 API: " + strings.Join(names, ", ")
 }
 
-// v2Store maps each key that may exist to the latest time at which it may expire. The zero time means never.
-type v2Store map[string]time.Time
-
-func (s v2Store) apply(r v2Request) {
-	old, exists := s[r.path]
-	switch {
-	case r.method == "DELETE" && !r.conditional:
-		delete(s, r.path)
-		if r.recursive {
-			maps.DeleteFunc(s, func(key string, _ time.Time) bool { return strings.HasPrefix(key, r.path+"/") })
-		}
-	case r.method != "PUT" || r.dir || r.updates && !exists:
-	case !r.conditional || !exists || r.expires.IsZero() || !old.IsZero() && r.expires.After(old):
-		s[r.path] = r.expires
-	}
-}
-
-// v2Request is a request of the version 2 API in the write-ahead log.
+// v2Request is an entry of the write-ahead log that may change the version 2 store.
 type v2Request struct {
-	index          uint64
-	method, path   string
-	expires        time.Time
-	dir, recursive bool
-	conditional    bool // the request may have failed
-	updates        bool // the request fails unless the key exists
+	index uint64
+	// method is an HTTP method, SYNC, or one of the methods below.
+	method, path, value     string
+	dir, recursive, refresh bool
+	expires                 time.Time
+	now                     time.Time // for SYNC
+	// The conditions. A zero value means no condition.
+	prevValue               string
+	prevIndex               uint64
+	mustExist, mustNotExist bool
 }
 
-// parseV2 decodes etcdserverpb.Request, which etcd 3.7 no longer has. An entry holds it either bare, or as field 2 of
-// InternalRaftRequest. Field 2 of a bare request is its method.
+// These methods stand for a raftpb.ConfChange. The request's path is the member's ID, and its value describes the member in JSON.
+const (
+	addMember    = "add member"
+	removeMember = "remove member"
+	updateMember = "update member"
+)
+
+// parseV2 decodes a change of members, or an etcdserverpb.Request, which etcd 3.7 no longer has. An entry holds a request either bare,
+// or as field 2 of InternalRaftRequest. Field 2 of a bare request is its method.
 func parseV2(e entry) (r v2Request, ok bool) {
-	if e.kind != normalEntry {
-		return r, false
+	numbers, texts := wireFields(e.data)
+	if e.kind != normalEntry { // the field numbers: 2 Type, 3 NodeID, 4 Context
+		methods := [...]string{addMember, removeMember, updateMember, addMember} // the last type adds a learner
+		r = v2Request{index: e.index, method: methods[numbers[2]%4], path: fmt.Sprintf("%x", numbers[3]), value: string(texts[4])}
+		return r, e.kind == confChangeEntry
 	}
 	isMethod := func(b []byte) bool {
 		return slices.Contains([]string{"PUT", "POST", "DELETE", "QGET", "SYNC"}, string(b))
 	}
-	numbers, texts := wireFields(e.data)
 	if !isMethod(texts[2]) {
 		numbers, texts = wireFields(texts[2])
 	}
-	// The field numbers: 2 Method, 3 Path, 5 Dir, 6 PrevValue, 7 PrevIndex, 8 PrevExist, 9 Expiration, 12 Recursive.
-	mustExist, asksExist := numbers[8]
-	compares := len(texts[6]) > 0 || numbers[7] > 0
+	// The field numbers: 2 Method, 3 Path, 4 Val, 5 Dir, 6 PrevValue, 7 PrevIndex, 8 PrevExist, 9 Expiration, 12 Recursive, 15 Time, 17 Refresh.
+	exist, asksExist := numbers[8]
 	r = v2Request{
-		index: e.index, method: string(texts[2]), path: string(texts[3]), dir: numbers[5] != 0, recursive: numbers[12] != 0,
-		conditional: compares || asksExist, updates: mustExist != 0 || compares && !asksExist,
+		index: e.index, method: string(texts[2]), path: path.Join("/", string(texts[3])), value: string(texts[4]),
+		dir: numbers[5] != 0, recursive: numbers[12] != 0, refresh: numbers[17] != 0, now: time.Unix(0, int64(numbers[15])),
+		prevValue: string(texts[6]), prevIndex: numbers[7], mustExist: exist != 0, mustNotExist: asksExist && exist == 0,
 	}
 	if numbers[9] != 0 {
 		r.expires = time.Unix(0, int64(numbers[9]))
-	}
-	if r.method == "POST" { // etcd chooses the key's name, so one name stands for all such keys of a directory
-		r.method, r.path, r.conditional, r.updates = "PUT", r.path+"/*", true, false
 	}
 	return r, isMethod(texts[2])
 }
@@ -152,29 +135,12 @@ func wireFields(b []byte) (numbers map[protowire.Number]uint64, texts map[protow
 	}
 }
 
-// v2Node is a key or a directory in a snapshot of the version 2 store.
-type v2Node struct {
-	Path       string
-	ExpireTime time.Time
-	Children   map[string]v2Node // nil for a key
-}
-
-func (s v2Store) add(n v2Node) {
-	if n.Children == nil && strings.HasPrefix(n.Path, v2Prefix+"/") {
-		s[n.Path] = n.ExpireTime
-	}
-	for _, child := range n.Children {
-		s.add(child)
-	}
-}
-
 // readV2Snapshot reads the newest valid snapshot in dir, and returns the index of its last entry. Like etcd, it skips damaged files.
-func readV2Snapshot(dir string) (s v2Store, index uint64, err error) {
+func readV2Snapshot(dir string) (s *v2Store, index uint64, err error) {
 	files, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, 0, err
 	}
-	s = v2Store{}
 	for _, file := range slices.Backward(files) {
 		if !strings.HasSuffix(file.Name(), ".snap") {
 			continue
@@ -186,11 +152,11 @@ func readV2Snapshot(dir string) (s v2Store, index uint64, err error) {
 		sum, outer := wireFields(b)         // snappb.Snapshot: 1 crc, 2 data
 		_, snapshot := wireFields(outer[2]) // raftpb.Snapshot: 1 data, 2 metadata
 		meta, _ := wireFields(snapshot[2])  // raftpb.SnapshotMetadata: 2 index
-		var store struct{ Root v2Node }
-		if uint32(sum[1]) == crc32.Checksum(outer[2], castagnoli) && json.Unmarshal(snapshot[1], &store) == nil {
-			s.add(store.Root)
-			return s, meta[2], nil
+		var store v2Store
+		if uint32(sum[1]) == crc32.Checksum(outer[2], castagnoli) && json.Unmarshal(snapshot[1], &store) == nil && store.Root != nil {
+			store.scheduleAll(store.Root)
+			return &store, meta[2], nil
 		}
 	}
-	return s, 0, nil
+	return newV2Store(), 0, nil
 }

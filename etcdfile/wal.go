@@ -39,8 +39,11 @@ type entry struct {
 	data        []byte // valid only during the call that receives the entry
 }
 
-// normalEntry is the kind of an entry that holds a request, or nothing.
-const normalEntry = 0
+// Kinds of entries.
+const (
+	normalEntry     = 0 // holds a request, or nothing
+	confChangeEntry = 1 // holds a raftpb.ConfChange
+)
 
 // readWAL is ReadWAL, and also calls visit with each entry.
 func readWAL(dir string, visit func(entry) error) (WAL, error) {
