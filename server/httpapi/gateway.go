@@ -40,9 +40,10 @@ func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error
 	if err != nil {
 		return nil, fmt.Errorf("connect the gateway: %w", err)
 	}
+	limit := int64(maxRequestBytes) * jsonFactor
 	// As in etcd, the header Grpc-Metadata-X becomes the gRPC metadata x. This is safe: gRPC clients can set any metadata anyway.
 	mux := runtime.NewServeMux(runtime.WithIncomingHeaderMatcher(runtime.LegacyHeaderMatcher), runtime.WithMarshalerOption(runtime.MIMEWildcard, &runtime.HTTPBodyMarshaler{
-		Marshaler: &marshaler{max: int64(maxRequestBytes) * jsonFactor, JSONPb: runtime.JSONPb{
+		Marshaler: &marshaler{max: limit, JSONPb: runtime.JSONPb{
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}},
@@ -56,7 +57,7 @@ func NewGateway(maxRequestBytes int, dial func(context.Context) (net.Conn, error
 			return nil, errors.Join(fmt.Errorf("set up the gateway: %w", err), conn.Close())
 		}
 	}
-	return &Gateway{Handler: refusable(mux), conn: conn}, nil
+	return &Gateway{Handler: refusable(mux, limit), conn: conn}, nil
 }
 
 // Close ends the Gateway's connection.

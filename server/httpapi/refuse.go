@@ -24,17 +24,30 @@ func (r refusal) Unwrap() error { return r.error }
 type body struct {
 	io.ReadCloser
 	cancel context.CancelCauseFunc
+	duplex bool // see readWhileWriting
 }
 
-// refusable gives each request a body of the type above.
-func refusable(gateway http.Handler) http.Handler {
+// refusable gives each request a body of the type above. A message may have up to limit bytes.
+func refusable(gateway http.Handler, limit int64) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithCancelCause(r.Context())
 		defer cancel(nil)
 		r = r.WithContext(ctx)
-		r.Body = &body{r.Body, cancel}
+		r.Body = &body{r.Body, cancel, readWhileWriting(w, r, limit)}
 		gateway.ServeHTTP(w, r)
 	})
+}
+
+// readWhileWriting keeps the body of a stream readable after the first response, if that body may have a message above the limit.
+// It reports whether it did. Over HTTP/1, net/http would hold back the response, and discard the rest of the body.
+func readWhileWriting(w http.ResponseWriter, r *http.Request, limit int64) bool {
+	stream := r.URL.Path == "/v3/watch" || r.URL.Path == "/v3/lease/keepalive"
+	mayExceed := r.ContentLength < 0 || r.ContentLength > limit
+	if !stream || !mayExceed || r.ProtoMajor != 1 || http.NewResponseController(w).EnableFullDuplex() != nil {
+		return false
+	}
+	w.Header().Set("Connection", "close") // the call may end while its body is still being read
+	return true
 }
 
 // failed is called when a message cannot be decoded. A POST goes on if a later message is malformed, as in etcd. That error may
@@ -43,6 +56,8 @@ func (b *body) failed(err error, first bool) {
 	messages, webSocket := b.ReadCloser.(*io.PipeReader)
 	if first || webSocket || errors.Is(err, rpctypes.ErrRequestTooLarge) {
 		b.cancel(refusal{err})
+	} else if b.duplex {
+		_, _ = io.Copy(io.Discard, b) // net/http notices that the client has gone only while the body is read, or after its end
 	}
 	if webSocket {
 		messages.CloseWithError(refusal{err})
