@@ -53,7 +53,7 @@ func Register(g *grpc.Server, dial func(context.Context) (net.Conn, error), pass
 		MaxCallSendMsgSize: math.MaxInt32,     // the server enforces its own maximum request size
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }),
-			grpc.WithChainUnaryInterceptor(outlasting(passes)),
+			grpc.WithChainUnaryInterceptor(outlasting(passes), hideStaleLogin),
 		},
 	})
 	if err != nil {
@@ -75,6 +75,20 @@ func outlasting(passes *token.Passes) grpc.UnaryClientInterceptor {
 		}
 		return err
 	}
+}
+
+// staleLogin hides a refused login from etcd's client, which would repeat the request 100 times. That never helps: only the call's own
+// client can log in again. Services.reason restores the error.
+type staleLogin struct{ hidden error }
+
+func (staleLogin) Error() string { return "the login is no longer valid" }
+
+func hideStaleLogin(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	err := next(ctx, method, req, reply, cc, opts...)
+	if known := rpctypes.Error(err); errors.Is(known, rpctypes.ErrInvalidAuthToken) || errors.Is(known, rpctypes.ErrAuthOldRevision) {
+		return staleLogin{known}
+	}
+	return err
 }
 
 // Stop cancels all calls and refuses new ones. It waits up to a second for the calls to delete their keys. It is idempotent.
@@ -117,8 +131,11 @@ func call[Request, Response any](ctx context.Context, s *Services, r Request, me
 	return response, s.reason(ctx, err)
 }
 
-// reason returns ErrGRPCStopped if Stop cancelled the call, and err otherwise.
+// reason returns ErrGRPCStopped if Stop cancelled the call, and the cause of err otherwise.
 func (s *Services) reason(ctx context.Context, err error) error {
+	if stale, ok := errors.AsType[staleLogin](err); ok {
+		return stale.hidden
+	}
 	if errors.Is(err, context.Canceled) && ctx.Err() == nil && s.stopping.Err() != nil {
 		return rpctypes.ErrGRPCStopped
 	}
