@@ -28,6 +28,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/server"
 )
@@ -84,7 +85,7 @@ func Start(ctx context.Context, c Config) (*Server, error) {
 }
 
 func start(ctx context.Context, c Config) (_ *Server, err error) {
-	c.Logger = cmp.Or(c.Logger, slog.Default())
+	c.Logger = rpctext.Logger(cmp.Or(c.Logger, slog.Default()).Handler())
 	o, err := c.options()
 	if err != nil {
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"github.com/coreos/go-systemd/v22/journal"
 	"gopkg.in/natefinch/lumberjack.v2"
 
+	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -41,13 +42,13 @@ func newLogger(opts config.Options, sinks logSinks) (*slog.Logger, func() error,
 		if !sinks.hasJournal() {
 			return nil, nil, errors.New("--log-outputs: there is no systemd journal: cannot connect to /run/systemd/journal/socket")
 		}
-		return slog.New(journalHandler(sinks, format)), func() error { return nil }, nil
+		return rpctext.Logger(journalHandler(sinks, format)), func() error { return nil }, nil
 	}
 	out, closeOut, err := logOutputs(opts, sinks)
 	if err != nil {
 		return nil, nil, err
 	}
-	return slog.New(format(out)), closeOut, nil
+	return rpctext.Logger(format(out)), closeOut, nil
 }
 
 // etcdKeys names the fields of a line as etcd's logs do.

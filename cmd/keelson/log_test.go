@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/coreos/go-systemd/v22/journal"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -56,6 +57,15 @@ func TestLogOutputs(t *testing.T) {
 		if len(lines) != 2 || json.Unmarshal([]byte(lines[1]), &line) != nil || line.Level != "warn" || line.Msg != "hello" || line.N != 1 || line.Ts == "" || !strings.HasPrefix(line.Caller, "keelson/log_test.go:") {
 			t.Errorf("%s has %q", name, text)
 		}
+	}
+}
+
+func TestLogHasNoRawRPCErrors(t *testing.T) {
+	var stderr bytes.Buffer
+	l, _ := logger(t, logSinks{stderr: &stderr}, func(*config.Options) {})
+	l.Warn("failed", "error", fmt.Errorf("ask a member: %w", rpctypes.ErrGRPCNoLeader))
+	if want := `"error":"ask a member: etcdserver: no leader"`; !strings.Contains(stderr.String(), want) {
+		t.Errorf("got %s, want %s", &stderr, want)
 	}
 }
 

@@ -10,11 +10,10 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -83,27 +82,11 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 	return "", nil
 }
 
-var (
-	statusPrefix    = regexp.MustCompile(`rpc error: code = \w+ desc = `)
-	connectionError = regexp.MustCompile(`connection error: desc = ("(?:[^"\\]|\\.)*")`)
-)
-
-// withoutGRPC removes gRPC's wrapping from a message. It works on the text, because servers send such texts too, as when they cancel a watch.
-func withoutGRPC(message string) string {
-	return connectionError.ReplaceAllStringFunc(statusPrefix.ReplaceAllString(message, ""), func(match string) string {
-		cause, err := strconv.Unquote(connectionError.FindStringSubmatch(match)[1])
-		if err != nil {
-			return match
-		}
-		return strings.TrimPrefix(strings.TrimPrefix(cause, "transport: "), "Error while dialing: ")
-	})
-}
-
 // end prints a command's error and returns the exit code. It prints nothing for flag.ErrHelp and errFindings.
 func (p *program) end(ctx context.Context, name string, err error) int {
 	usage := errors.As(err, new(errUsage))
 	if err != nil && !errors.Is(err, flag.ErrHelp) && !errors.Is(err, errFindings) {
-		fmt.Fprintf(p.stderr, "keelson: %s: %s\n", name, withoutGRPC(err.Error()))
+		fmt.Fprintf(p.stderr, "keelson: %s: %s\n", name, rpctext.Plain(err.Error()))
 		if usage {
 			p.suggest(ctx, name, err)
 			fmt.Fprintf(p.stderr, "See 'keelson %s --help'.\n", name)

@@ -52,7 +52,7 @@ func TestInvalidValuesNameTheirForm(t *testing.T) {
 		{"", "--initial-cluster-state=old", "--initial-cluster-state takes new or existing"},
 		{"", "--experimental-initial-corrupt-check=yes", "takes true or false"},
 		{"", "--experimental-max-learners=x", "--max-learners takes a whole number"},
-		{"", "kine --compact-interval=5", "--compact-interval takes a duration such as 90s or 12h"},
+		{"", "kine --compact-interval=5", "--compact-interval takes a duration such as 90s, 12h or 7d"},
 		{"ETCD_PRE_VOTE=yes", "", "--pre-vote takes true or false"},
 	} {
 		if got := run(t, []string{c.environ}, strings.Fields(c.args)...); got.code == 0 || !strings.Contains(got.stderr, c.says) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -55,8 +56,8 @@ func newJWT(options string, logger *slog.Logger) (*jwts, error) {
 				return nil, fmt.Errorf("unknown sign-method %q: use for example RS256, ES256, EdDSA or HS256", value)
 			}
 		case "ttl":
-			if j.ttl, err = time.ParseDuration(value); err != nil || j.ttl <= 0 {
-				return nil, fmt.Errorf("the ttl is %q: write it like 10m", value)
+			if j.ttl, err = units.ParseDuration(value); err != nil || j.ttl <= 0 {
+				return nil, fmt.Errorf("the ttl is %q: write it like 10m or 7d", value)
 			}
 		case "pub-key":
 			public, err = os.ReadFile(value)

@@ -187,6 +187,15 @@ func keyFiles(t *testing.T) (public, private string, key *ecdsa.PrivateKey) {
 	return public, write("priv.pem", "EC PRIVATE KEY", der, err), key
 }
 
+func TestJWTTimeToLive(t *testing.T) {
+	_, private, _ := keyFiles(t)
+	for text, want := range map[string]time.Duration{"1.5h": 90 * time.Minute, "7d": 168 * time.Hour, "1w12h": 180 * time.Hour} {
+		if j, err := newJWT("sign-method=ES256,priv-key="+private+",ttl="+text, nil); err != nil || j.ttl != want {
+			t.Errorf("ttl=%s: got %+v and error %v, want %v", text, j, err, want)
+		}
+	}
+}
+
 // TestJWT checks that tokens signed with the private key are accepted, and that all others are refused.
 func TestJWT(t *testing.T) {
 	l := enabled(t)

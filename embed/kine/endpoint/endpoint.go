@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/embed/kine/tls"
+	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
 	"github.com/keelson-io/keelson/server"
 )
@@ -42,7 +43,7 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	if config.Remote() {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
 	}
-	logger := cmp.Or(config.Logger, slog.Default())
+	logger := rpctext.Logger(cmp.Or(config.Logger, slog.Default()).Handler())
 	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: server.Host{Logger: logger}})
 	if err != nil {
 		return ETCDConfig{}, err

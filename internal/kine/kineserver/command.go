@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/server"
@@ -211,7 +212,7 @@ func (c *commandLine) newLogger(w io.Writer) *slog.Logger {
 		o.Level = slog.LevelDebug
 	}
 	if json {
-		return slog.New(slog.NewJSONHandler(w, o))
+		return rpctext.Logger(slog.NewJSONHandler(w, o))
 	}
-	return slog.New(slog.NewTextHandler(w, o))
+	return rpctext.Logger(slog.NewTextHandler(w, o))
 }

@@ -3,14 +3,18 @@ package kineserver
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"net/url"
 	"os"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -44,6 +48,33 @@ func TestVariables(t *testing.T) {
 	kt.OK(t, c.parseErr)
 	kt.Equal(t, fmt.Sprintf("%s %v %d %q %s", c.Endpoint, c.CompactInterval, c.CompactMinRetain, c.EmulatedETCDVersion, c.Listener), `flag 1m0s 1000 "" 0.0.0.0:2379`)
 	kt.Fails(t, ParseConfig(nil, []string{"KINE_DEBUG=perhaps"}).parseErr, "KINE_DEBUG")
+}
+
+// Every duration takes days, as a flag and as a variable. A bare number is refused, as in kine.
+func TestDurations(t *testing.T) {
+	durations := 0
+	newCommandLine().set.VisitAll(func(f *flag.Flag) {
+		if _, ok := f.Value.(flag.Getter).Get().(time.Duration); !ok {
+			return
+		}
+		durations++
+		variable := "KINE_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
+		for text, want := range map[string]time.Duration{"0": 0, "-1s": -time.Second, "1.5h": 90 * time.Minute, "7d": 168 * time.Hour} {
+			byFlag, byVariable := newCommandLine(), newCommandLine()
+			kt.OK(t, errors.Join(byFlag.parse([]string{"--" + f.Name, text}, nil), byVariable.parse(nil, []string{variable + "=" + text})))
+			kt.Equal(t, byFlag.set.Lookup(f.Name).Value.String(), want.String())
+			kt.Equal(t, byVariable.set.Lookup(f.Name).Value.String(), want.String())
+		}
+		kt.Fails(t, newCommandLine().parse([]string{"--" + f.Name, "30"}, nil), "7d")
+	})
+	kt.Equal(t, durations, 6)
+	kt.Equal(t, ParseConfig(nil, nil).NotifyInterval, 5*time.Second)
+}
+
+func TestLogHasNoRawRPCErrors(t *testing.T) {
+	var log kt.Log
+	newCommandLine().newLogger(&log).Warn("failed", "error", status.Error(codes.Unavailable, "no leader"))
+	kt.OK(t, log.Has(`level=warning msg=failed error="no leader"`))
 }
 
 func TestHelpAndVersion(t *testing.T) {

@@ -30,6 +30,10 @@ func newCommandLine() *commandLine {
 	c := &commandLine{set: flag.NewFlagSet("kine", flag.ContinueOnError)}
 	f, pool := c.set, &c.ConnectionPoolConfig
 	f.SetOutput(io.Discard)
+	duration := func(p *time.Duration, name string, value time.Duration, usage string) {
+		*p = value
+		f.Var(units.Duration(p), name, usage)
+	}
 	f.StringVar(&c.Endpoint, "endpoint", "", "the database: sqlite://PATH, postgres://… or memory://; "+defaultFile+" if not given")
 	f.StringVar(&c.Listener, "listen-address", "0.0.0.0:2379", "where clients connect: host:port or unix://PATH")
 	f.StringVar(&c.ServerTLSConfig.CertFile, "server-cert-file", "", "the server's certificate")
@@ -40,12 +44,12 @@ func newCommandLine() *commandLine {
 	f.StringVar(&c.BackendTLSConfig.KeyFile, "key-file", "", "the client key for Postgres")
 	f.IntVar(&pool.MaxIdle, "datastore-max-idle-connections", 20, "how many unused connections to Postgres stay open")
 	f.IntVar(&pool.MaxOpen, "datastore-max-open-connections", 0, "how many connections to Postgres may be open: at least 4; 0 means 8")
-	f.DurationVar(&pool.MaxLifetime, "datastore-connection-max-lifetime", 0, "the age at which a connection is replaced; 0 means 1h")
-	f.DurationVar(&pool.MaxIdleTime, "datastore-connection-max-idle-time", 2*time.Minute, "how long an unused connection stays open")
-	f.DurationVar(&c.PollInterval, "datastore-poll-interval", time.Second, "how often to look for changes that Postgres did not announce")
-	f.DurationVar(&c.NotifyInterval, "watch-progress-notify-interval", 5*time.Second, "the time between the progress notifications of a watch")
+	duration(&pool.MaxLifetime, "datastore-connection-max-lifetime", 0, "the age at which a connection is replaced; 0 means 1h")
+	duration(&pool.MaxIdleTime, "datastore-connection-max-idle-time", 2*time.Minute, "how long an unused connection stays open")
+	duration(&c.PollInterval, "datastore-poll-interval", time.Second, "how often to look for changes that Postgres did not announce")
+	duration(&c.NotifyInterval, "watch-progress-notify-interval", 5*time.Second, "the time between the progress notifications of a watch")
 	f.StringVar(&c.EmulatedETCDVersion, "emulated-etcd-version", "3.6.11", "the version that Status reports")
-	f.DurationVar(&c.CompactInterval, "compact-interval", 0, "compact history of this age; with 0 only clients compact")
+	duration(&c.CompactInterval, "compact-interval", 0, "compact history of this age; with 0 only clients compact")
 	f.IntVar(&c.CompactIntervalJitter, "compact-interval-jitter", 0, "change --compact-interval at random, by up to this many percent")
 	f.Int64Var(&c.CompactMinRetain, "compact-min-retain", 1000, "how many revisions an automatic compaction keeps at least")
 	f.StringVar(&c.metricsAddress, "metrics-bind-address", ":8080", "where /metrics is served; 0 turns it off")
@@ -57,7 +61,7 @@ func newCommandLine() *commandLine {
 	f.BoolVar(&c.version, "v", false, "")
 
 	f.BoolVar(&c.BackendTLSConfig.SkipVerify, "skip-verify", false, noEffect) // kine ignores it for Postgres too
-	f.DurationVar(&c.CompactTimeout, "compact-timeout", 5*time.Second, noEffect)
+	duration(&c.CompactTimeout, "compact-timeout", 5*time.Second, noEffect)
 	f.Int64Var(&c.CompactBatchSize, "compact-batch-size", 1000, noEffect)
 	f.Int64Var(&c.PollBatchSize, "poll-batch-size", 500, noEffect)
 	for _, name := range strings.Fields(`slow-sql-threshold slow-sql-warning-threshold peer-bind-address peer-advertise-address
