@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/kine/kineconv"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/migrate/kine"
@@ -81,7 +82,7 @@ func (t *trace) equals(f *etcdfile.File) error {
 		return err
 	}
 	if t.n != other.n || !bytes.Equal(t.hash.Sum(nil), other.hash.Sum(nil)) {
-		return fmt.Errorf("%w: kine has %d changes of keys and the other side has %d, or different ones; this is a bug in keelson migrate", ErrDiffers, t.n, other.n)
+		return fmt.Errorf("%w: kine has %s of keys and the other side has %d, or different ones; this is a bug in keelson migrate", ErrDiffers, units.Count(t.n, "change"), other.n)
 	}
 	return nil
 }

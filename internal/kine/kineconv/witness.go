@@ -9,6 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 )
 
@@ -98,7 +99,7 @@ func (w *Witness) Add(c *kinetable.Change) {
 // Confirm compares the checksum of the copied events with the checksum of kine's table. It returns an error if they differ.
 func (w *Witness) Confirm(copied *Sum) error {
 	if w.sum.hash != copied.hash || w.sum.n != copied.n {
-		return fmt.Errorf("two ways to read kine's table give %d and %d changes of keys, or different ones. An index of the table may be damaged: rebuild the indexes, in Postgres with REINDEX TABLE kine. If that does not help, this is a bug in Keelson", w.sum.n, copied.n)
+		return fmt.Errorf("two ways to read kine's table give %d and %s of keys, or different ones. An index of the table may be damaged: rebuild the indexes, in Postgres with REINDEX TABLE kine. If that does not help, this is a bug in Keelson", w.sum.n, units.Count(copied.n, "change"))
 	}
 	return nil
 }
