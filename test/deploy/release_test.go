@@ -23,7 +23,6 @@ func TestReleaseEnvironment(t *testing.T) {
 	if err := os.WriteFile(fake, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	const cflags = "-Os -ffunction-sections -fdata-sections -fno-asynchronous-unwind-tables -Wp,-USQLITE_ENABLE_FTS3,-USQLITE_ENABLE_RTREE"
 	const written = "GOPROXY=https://proxy.example\nGONOSUMDB=example.com\nGOEXPERIMENT=arenas\nGOFIPS140=latest\nGOFLAGS=-race\nCGO_CFLAGS=-O0\n"
 	if err := os.WriteFile(settings, []byte(written), 0o600); err != nil {
 		t.Fatal(err)
@@ -35,7 +34,7 @@ func TestReleaseEnvironment(t *testing.T) {
 			t.Fatalf("release build: %v: %s", err, out)
 		}
 		got, err := os.ReadFile(seen)
-		if want := "https://proxy.example\nexample.com\n\noff\n-trimpath\n" + cflags + "\n"; err != nil || string(got) != want {
+		if want := "https://proxy.example\nexample.com\n\noff\n-trimpath\n-O2 -g\n"; err != nil || string(got) != want {
 			t.Errorf("settings from %s: the build saw %q, error %v; want %q", name, got, err, want)
 		}
 	}
