@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -253,7 +254,7 @@ const turnTime = 1500 * time.Millisecond
 // turn is the transaction that Hold begins. It holds the head row's lock, so no other server can append.
 type turn struct {
 	log    *Log
-	conn   *pooled
+	conn   *pgxpool.Conn
 	bounds drivers.Bounds
 	fence  int64
 	timer  *time.Timer // releases the lock if no Append follows within turnTime
@@ -299,7 +300,7 @@ func (l *Log) hold(ctx context.Context) (*turn, error) {
 
 // begin locks the head row and reads the new entries. On failure it releases the connection.
 func (t *turn) begin(ctx context.Context) error {
-	l, pc := t.log, t.conn.pg
+	l, pc := t.log, t.conn.Conn().PgConn()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
 	l.setUpSession(ctx, pc)

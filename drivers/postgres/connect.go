@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/pgclient"
@@ -52,8 +53,8 @@ func (l *Log) connect() error {
 		return err
 	}
 	l.credentials.last = config
-	if l.pool, err = newPool(l.opts, params, l.connConfig); err == nil {
-		go l.pool.sweepUntil(l.closed)
+	if l.pool, err = newPool(l.opts, params, l.connConfig); err == nil && l.opts.IdleConnections < l.opts.Connections {
+		go l.trimUntilClosed()
 	}
 	return err
 }
@@ -110,13 +111,16 @@ func takeWarning(c *pgconn.PgConn) string {
 
 // acquire gets a connection from the pool, and retries for up to Options.Patience. If acquire fails, none of the caller's statements
 // has been sent to the database.
-func (l *Log) acquire(ctx context.Context) (*pooled, error) {
+func (l *Log) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	for t := l.newRetrier(); ; {
 		if err := l.usable(ctx); err != nil {
 			return nil, err
 		}
-		actx, cancel := context.WithTimeout(markConnecting(ctx), l.opts.Answer)
-		c, err := l.pool.get(actx)
+		// Pass on the caller's deadline as a cancellation. A deadline would also end the pool's ping, which would close the connection.
+		actx, cancel := context.WithTimeout(markConnecting(context.WithoutCancel(ctx)), l.opts.Answer)
+		stop := context.AfterFunc(ctx, cancel)
+		c, err := l.pool.Acquire(actx)
+		stop()
 		cancel()
 		if err == nil {
 			return c, nil
@@ -196,9 +200,9 @@ func (l *Log) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgC
 }
 
 // withConn runs fn once, and then releases the connection.
-func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, *pgconn.PgConn) error) error {
+func (l *Log) withConn(ctx context.Context, c *pgxpool.Conn, fn func(context.Context, *pgconn.PgConn) error) error {
 	defer c.Release()
-	pc := c.pg
+	pc := c.Conn().PgConn()
 	// Ignore the caller's cancellation, which would close the connection. fn is short, so the caller does not wait long.
 	fctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
@@ -211,7 +215,7 @@ func (l *Log) withConn(ctx context.Context, c *pooled, fn func(context.Context, 
 
 func inTransaction(c *pgconn.PgConn) bool { return !c.IsClosed() && c.TxStatus() != 'I' }
 
-// rollBack ends the open transaction, if there is one. If that fails, pooled.Release closes the connection.
+// rollBack ends the open transaction, if there is one. If that fails, the pool closes the connection.
 func rollBack(ctx context.Context, c *pgconn.PgConn) {
 	if inTransaction(c) {
 		_ = run(ctx, c, "ROLLBACK")
@@ -219,10 +223,10 @@ func rollBack(ctx context.Context, c *pgconn.PgConn) {
 }
 
 // abandon rolls back the open transaction of c, and releases c.
-func (l *Log) abandon(c *pooled) {
+func (l *Log) abandon(c *pgxpool.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), l.opts.Answer)
 	defer cancel()
-	rollBack(ctx, c.pg)
+	rollBack(ctx, c.Conn().PgConn())
 	c.Release()
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/pgclient"
@@ -25,10 +26,10 @@ var (
 //
 // A Draft is not safe for concurrent use.
 type Draft struct {
-	target *Log     // a Log with the final name, used only for its connections
-	claim  *pooled  // the connection whose open transaction reserves the name while the draft exists
-	opts   Options  // the options, with the temporary name
-	last   []string // position and batch ID of the last row; set by Publish
+	target *Log          // a Log with the final name, used only for its connections
+	claim  *pgxpool.Conn // the connection whose open transaction reserves the name while the draft exists
+	opts   Options       // the options, with the temporary name
+	last   []string      // position and batch ID of the last row; set by Publish
 }
 
 // draftSuffix is added to a log's name to form the name of the draft's schema. No log can have such a name, because a log's name cannot
@@ -116,7 +117,7 @@ func (d *Draft) checkVacant(ctx context.Context) error {
 func (d *Draft) claimed(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.opts.Answer)
 	defer cancel()
-	return fn(ctx, d.claim.pg)
+	return fn(ctx, d.claim.Conn().PgConn())
 }
 
 // remove drops the draft's schema, if it exists. If a killed process left a statement running in that schema, the DROP waits for it.
@@ -263,7 +264,7 @@ func (d *Draft) holds() bool {
 	if d.claim == nil {
 		return false
 	}
-	return inTransaction(d.claim.pg) &&
+	return inTransaction(d.claim.Conn().PgConn()) &&
 		d.claimed(context.Background(), func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, "ROLLBACK TO SAVEPOINT held") }) == nil
 }
 

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
@@ -33,7 +35,7 @@ type Log struct {
 	self drivers.BatchID
 
 	credentials credentials
-	pool        *pool
+	pool        *pgxpool.Pool
 	outage      outage
 	epochs      epochs
 	// frozen is the snapshot that all reads use if the log was opened with Options.ReadOnly. Otherwise the field is nil.

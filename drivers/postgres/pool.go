@@ -3,38 +3,32 @@ package postgres
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/puddle/v2"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
-// pool holds a log's connections. It behaves like pgxpool, and is built on the same library, puddle. Package pgclient explains why
-// pgxpool itself is not used.
-type pool struct {
-	*puddle.Pool[session]
-	opts Options
-	// A connection is replaced when its age reaches pool.lifetime plus a random time of up to pool.jitter. A lifetime of 0 means no limit.
-	lifetime, jitter time.Duration
-	sweepEvery       time.Duration
-}
-
-type session struct {
-	pg   *pgconn.PgConn
-	ends time.Time // when the connection expires; zero means never
-}
-
-func (s session) expired() bool { return !s.ends.IsZero() && time.Now().After(s.ends) }
-
-// pingAfter is how long a connection may be idle before it is tested.
-const pingAfter = time.Second
-
-// newPool returns an empty pool. The map holds the URL's pgxpool parameters, such as pool_max_conn_lifetime.
-func newPool(o Options, params map[string]string, config func() *pgconn.Config) (_ *pool, err error) {
-	p := &pool{opts: o, lifetime: o.Lifetime, sweepEvery: min(time.Minute, o.IdleTime)}
+// newPool returns an empty pool. It calls config for each new connection. The map holds the URL's parameters, such as
+// pool_max_conn_lifetime.
+//
+// The pool pings a connection that was idle for more than a second. It drops one that is released while busy or in a transaction.
+// The driver sends its statements through pgconn, so pgx neither prepares nor repeats any of them.
+func newPool(o Options, params map[string]string, config func() *pgconn.Config) (*pgxpool.Pool, error) {
+	c, err := pgclient.PoolConfig(config())
+	if err != nil {
+		return nil, err
+	}
+	c.MaxConns = int32(o.Connections - 1) // the listening connection is outside the pool
+	c.MaxConnLifetime, c.MaxConnLifetimeJitter = o.Lifetime, 0
+	c.MaxConnIdleTime, c.HealthCheckPeriod = o.IdleTime, min(time.Minute, o.IdleTime)
+	c.MinConns, c.MinIdleConns, c.PingTimeout = 0, 0, o.Answer
 	for name, d := range map[string]*time.Duration{
-		"pool_max_conn_lifetime": &p.lifetime, "pool_max_conn_lifetime_jitter": &p.jitter, "pool_health_check_period": &p.sweepEvery,
+		"pool_max_conn_lifetime": &c.MaxConnLifetime, "pool_max_conn_lifetime_jitter": &c.MaxConnLifetimeJitter,
+		"pool_health_check_period": &c.HealthCheckPeriod,
 	} {
 		if text, ok := params[name]; ok {
 			if *d, err = time.ParseDuration(text); err != nil {
@@ -42,109 +36,56 @@ func newPool(o Options, params map[string]string, config func() *pgconn.Config) 
 			}
 		}
 	}
-	p.Pool, err = puddle.NewPool(&puddle.Config[session]{
-		MaxSize: int32(o.Connections - 1), // the listening connection is outside the pool
-		Constructor: func(ctx context.Context) (s session, err error) {
-			s.pg, err = pgconn.ConnectConfig(ctx, config())
-			if p.lifetime > 0 {
-				s.ends = time.Now().Add(p.lifetime + rand.N(max(p.jitter, 1)))
-			}
-			return s, err
-		},
-		Destructor: func(s session) {
-			ctx, cancel := context.WithTimeout(context.Background(), o.Answer)
-			defer cancel()
-			_ = s.pg.Close(ctx)
-			select {
-			case <-s.pg.CleanupDone():
-			case <-ctx.Done():
-			}
-		},
-	})
-	return p, err
-}
-
-// get returns a connection that has worked within the last second.
-func (p *pool) get(ctx context.Context) (*pooled, error) {
-	for tries := 0; ; tries++ {
-		r, err := p.Acquire(ctx)
-		if err != nil {
-			return nil, err
-		}
-		c := &pooled{r.Value().pg, r}
-		if r.Value().expired() && tries < p.opts.Connections { // limit the tries: with a tiny lifetime, even new connections expire
-			r.Destroy()
-		} else if r.IdleDuration() <= pingAfter || p.ping(ctx, r) {
-			return c, nil
-		}
+	if c.MaxConnLifetime > 0 {
+		c.MaxConnLifetime = max(c.MaxConnLifetime, time.Second) // Acquire fails if new connections expire before their first use
 	}
+	c.MaxConnLifetimeJitter = max(c.MaxConnLifetimeJitter, 0)
+	c.HealthCheckPeriod = max(c.HealthCheckPeriod, time.Second)
+	c.BeforeConnect = func(_ context.Context, cc *pgx.ConnConfig) error {
+		cc.Config = *config()
+		// Behind a pooler, any connection may get notifications. Without a handler, pgx would keep them all.
+		cc.OnNotification = func(*pgconn.PgConn, *pgconn.Notification) {}
+		return nil
+	}
+	c.BeforeClose = func(conn *pgx.Conn) { closeWithin(conn.PgConn(), o.Answer) }
+	return pgxpool.NewWithConfig(context.Background(), c)
 }
 
-// ping reports whether a connection works. If it returns false, the caller must not use or release the connection. If ctx ends first,
-// the ping continues in the background, because cancelling it would close the connection.
-func (p *pool) ping(ctx context.Context, r *puddle.Resource[session]) bool {
-	works := make(chan bool)
-	go func() {
-		defer close(works)
-		pinging, cancel := context.WithTimeout(context.Background(), p.opts.Answer)
-		defer cancel()
-		if r.Value().pg.Ping(pinging) != nil {
-			r.Destroy()
-			return
-		}
-		select {
-		case works <- true:
-		case <-ctx.Done():
-			r.Release()
-		}
-	}()
+// closeWithin closes a connection, and waits at most d for a silent database. pgxpool alone would keep the connection's place for 15 s.
+func closeWithin(c *pgconn.PgConn, d time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	defer cancel()
+	_ = c.Close(ctx)
 	select {
-	case ok := <-works:
-		return ok
+	case <-c.CleanupDone():
 	case <-ctx.Done():
-		return false
+		_ = c.Conn().Close()
 	}
 }
 
-// sweepUntil calls sweep periodically until the log is closed.
-func (p *pool) sweepUntil(closed <-chan struct{}) {
-	for tick := time.Tick(max(p.sweepEvery, time.Second)); ; {
+// trimUntilClosed applies Options.IdleConnections, for which pgxpool has no setting. It returns when the log is closed.
+func (l *Log) trimUntilClosed() {
+	for tick := time.Tick(l.pool.Config().HealthCheckPeriod); ; {
 		select {
-		case <-closed:
+		case <-l.closed:
 			return
 		case <-tick:
-			p.sweep()
+			trim(l.pool, l.opts)
 		}
 	}
 }
 
-// sweep closes the idle connections that have expired, have been idle for too long, or exceed Options.IdleConnections.
-func (p *pool) sweep() {
-	for i, r := range p.AcquireAllIdle() {
-		if i >= p.opts.IdleConnections || r.Value().expired() || r.IdleDuration() > p.opts.IdleTime {
-			r.Destroy()
-		} else {
-			r.ReleaseUnused()
+// trim closes the idle connections that exceed Options.IdleConnections. It does not touch the others: a release would restart their
+// idle time, and so postpone their ping.
+func trim(p *pgxpool.Pool, o Options) {
+	ctx, cancel := context.WithTimeout(context.Background(), o.Answer)
+	defer cancel()
+	for int(p.Stat().IdleConns()) > max(o.IdleConnections, 0) {
+		c, err := p.Acquire(ctx)
+		if err != nil {
+			return
 		}
-	}
-}
-
-// pooled is a connection that was taken from the pool.
-type pooled struct {
-	pg       *pgconn.PgConn
-	resource *puddle.Resource[session] // nil after Release
-}
-
-// Release returns the connection to the pool, or closes a connection that is busy, in a transaction or expired.
-// Further calls do nothing.
-func (c *pooled) Release() {
-	r := c.resource
-	c.resource = nil
-	switch {
-	case r == nil:
-	case c.pg.IsClosed() || c.pg.IsBusy() || c.pg.TxStatus() != 'I' || r.Value().expired():
-		r.Destroy()
-	default:
-		r.Release()
+		_ = c.Conn().Close(ctx)
+		c.Release()
 	}
 }

@@ -5,13 +5,14 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // snapshotTx is a read-only transaction that sees one state of the log.
 type snapshotTx struct {
 	log  *Log
 	mu   *sync.Mutex // guards conn; in a read-only log, every snapshotTx shares this mutex and conn with Log.frozen
-	conn *pooled
+	conn *pgxpool.Conn
 }
 
 // snapshotSQL begins a snapshotTx. Its first SELECT takes the snapshot. The idle timeout is off, because the reader may pause.
@@ -29,7 +30,7 @@ func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {
 		}
 		f := &snapshotTx{log: l, mu: new(sync.Mutex), conn: c}
 		err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, snapshotSQL) })
-		l.recordResult(c.pg, err)
+		l.recordResult(c.Conn().PgConn(), err)
 		if err == nil {
 			return f, nil
 		}
@@ -41,14 +42,14 @@ func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {
 
 // exchange runs fn in the transaction. It does not retry, because the snapshot cannot be restarted.
 func (f *snapshotTx) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
-	if err := f.log.usable(ctx); err != nil {
-		return err
-	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if err := f.log.usable(ctx); err != nil { // check under the lock, because Log.Close releases the connection of Log.frozen
+		return err
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), f.log.opts.Answer)
 	defer cancel()
-	return fn(ctx, f.conn.pg)
+	return fn(ctx, f.conn.Conn().PgConn())
 }
 
 // close ends the transaction and releases its connection. In a read-only log, every snapshotTx shares the transaction of Log.frozen.

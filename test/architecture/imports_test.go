@@ -125,9 +125,6 @@ func checkFile(t *testing.T, path, pkg string) {
 		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kine/kinetable", "internal/base/pgclient"}, pkg) {
 			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kine/kinetable", path, name)
 		}
-		if strings.Contains(name, "jackc/pgx") && !strings.HasSuffix(name, "/pgconn") && !strings.HasSuffix(name, "/pgproto3") {
-			t.Errorf("%s imports %s, which makes the binary much larger: use pgconn", path, name)
-		}
 		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.
 		raft := strings.HasPrefix(name, "go.etcd.io/raft/") && strings.HasPrefix(pkg, "drivers/raft")
 		if strings.HasPrefix(name, "go.etcd.io/") && strings.HasPrefix(pkg, "drivers") && !raft {

@@ -14,7 +14,7 @@ func TestEmbedDependencies(t *testing.T) {
 	if err != nil || !slices.Contains(packages, module+"server") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package server", len(packages), err)
 	}
-	for _, name := range []string{"github.com/go-sql-driver/mysql", "github.com/jackc/pgx/v5", module + "migrate", module + "server/restore"} {
+	for _, name := range []string{"github.com/go-sql-driver/mysql", module + "migrate", module + "server/restore"} {
 		if slices.Contains(packages, name) {
 			t.Errorf("embed links %s", name)
 		}

@@ -125,7 +125,8 @@ func (d Database) Try(t testing.TB, query string) (string, error) {
 	if d.File == "" {
 		config, _, err := pgclient.Parse(d.URL)
 		OK(t, err)
-		db = pgclient.OpenDB(config)
+		db, err = pgclient.OpenDB(config)
+		OK(t, err)
 	} else {
 		var err error
 		db, err = sql.Open("sqlite3", d.File)

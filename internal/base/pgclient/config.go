@@ -1,12 +1,13 @@
-// Package pgclient connects to Postgres with pgconn, the lower layer of pgx.
-//
-// Keelson must not import the upper layers (pgx, pgxpool, stdlib). Their type system adds megabytes of code that Keelson does not need.
+// Package pgclient configures pgx's connections to Postgres, and adds the parameters of libpq that pgx lacks.
 package pgclient
 
 import (
-	"strings"
+	"cmp"
+	"errors"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // Parse parses a URL, or libpq's key=value pairs. It returns the client's own parameters, such as pool_max_conns and keepalives, in a
@@ -26,7 +27,20 @@ func Parse(source string) (_ *pgconn.Config, client map[string]string, err error
 	return config, p, nil
 }
 
-// Quote quotes name as an SQL identifier.
-func Quote(name string) string {
-	return `"` + strings.NewReplacer(`"`, `""`, "\x00", "").Replace(name) + `"`
+// placeholder overrides the PG* variables that could make a parse fail. It names a Unix socket, so that no TLS file is read.
+const placeholder = `host=/ port=1 user=- password=- connect_timeout=0 target_session_attrs=any sslcertmode=allow
+	min_protocol_version=3.0 max_protocol_version=3.0 channel_binding=prefer require_auth=''`
+
+// PoolConfig returns pgxpool's defaults around a copy of config. pgx accepts only a configuration that its own parser has made, so
+// PoolConfig parses a placeholder and replaces all of its connection settings.
+func PoolConfig(config *pgconn.Config) (*pgxpool.Config, error) {
+	c, err := pgxpool.ParseConfig(placeholder)
+	if err != nil {
+		return nil, &ParamError{"PGSERVICE", cmp.Or(errors.Unwrap(err), err)} // no connection string can unset the service
+	}
+	c.ConnConfig.Config = *config.Copy()
+	return c, nil
 }
+
+// Quote quotes name as an SQL identifier.
+func Quote(name string) string { return pgx.Identifier{name}.Sanitize() }

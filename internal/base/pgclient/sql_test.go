@@ -1,7 +1,6 @@
 package pgclient_test
 
 import (
-	"context"
 	"database/sql"
 	"fmt"
 	"testing"
@@ -11,60 +10,82 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-func TestDriver(t *testing.T) {
+func openDB(t *testing.T, source string) *sql.DB {
+	t.Helper()
+	config, _, err := pgclient.Parse(source)
+	kt.OK(t, err)
+	db, err := pgclient.OpenDB(config)
+	kt.OK(t, err)
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+func TestOpenDB(t *testing.T) {
 	ctx := kt.Context(t)
-	config, client, err := pgclient.Parse(pg.Run(t, pg.Options{}).URL("postgres") + "&pool_max_conns=3&statement_cache_capacity=0&default_query_exec_mode=exec")
-	kt.OK(t, err)
-	kt.Equal(t, len(client), 3)
-	db := pgclient.OpenDB(config)
-	defer db.Close()
-	db.SetMaxOpenConns(1) // all steps share one connection, so each sees the state that the previous step left
-	var got any
-	for kind, values := range map[string][]any{
-		"bool": {true, false}, "int2": {int64(-2)}, "int4": {int64(-1 << 31)}, "int8": {int64(-1 << 63), nil}, "bytea": {[]byte{0, 255, '\\'}, []byte{}},
-	} {
-		for _, want := range values {
-			kt.OK(t, db.QueryRowContext(ctx, "SELECT $1::"+kind, want).Scan(&got))
-			kt.Equal(t, fmt.Sprintf("%#v", got), fmt.Sprintf("%#v", want))
+	server := pg.Run(t, pg.Options{})
+
+	t.Run("values survive the settings for text", func(t *testing.T) {
+		db := openDB(t, server.URL("postgres")+"&bytea_output=escape&pool_max_conns=3&statement_cache_capacity=0&default_query_exec_mode=exec")
+		for kind, values := range map[string][]any{
+			"bool": {true, false}, "int4": {int64(-1 << 31)}, "int8": {int64(-1 << 63), nil}, "bytea": {[]byte{0, 255, '\\'}, []byte{}}, "text": {"", "it's ü"},
+		} {
+			for _, want := range values {
+				var got any
+				kt.OK(t, db.QueryRowContext(ctx, "SELECT $1::"+kind, want).Scan(&got))
+				kt.Equal(t, fmt.Sprintf("%#v", got), fmt.Sprintf("%#v", want))
+			}
 		}
-	}
-	var text string
-	for _, want := range []string{"", "it's ü"} {
-		kt.OK(t, db.QueryRowContext(ctx, "SELECT $1::text", want).Scan(&text))
-		kt.Equal(t, text, want)
-	}
-	for query, want := range map[string]string{
-		"SELECT now()": "unexpected type", "SELEC": "syntax error", "SELECT 1 WHERE false": "no rows", "SELECT 1/(2-n) FROM generate_series(1, 2) n": "division by zero",
+	})
+
+	t.Run("no statement stays in a pooler's session", func(t *testing.T) {
+		bouncer, err := pg.StartBouncer(ctx, server, pg.BouncerOptions{PoolSize: 1})
+		kt.OK(t, err)
+		defer bouncer.Close()
+		for range 2 {
+			db := openDB(t, bouncer.URL("postgres"))
+			tx, err := db.BeginTx(ctx, nil)
+			kt.OK(t, err)
+			stmt, err := tx.PrepareContext(ctx, "SELECT 1 / $1::int")
+			kt.OK(t, err)
+			_, err = stmt.ExecContext(ctx, 0)
+			kt.Fails(t, err, "division by zero")
+			kt.OK(t, stmt.Close())
+			kt.Fails(t, tx.Commit(), "rollback")
+			var kept int
+			kt.OK(t, db.QueryRowContext(ctx, "SELECT count(*) FROM pg_prepared_statements WHERE name <> $1", "").Scan(&kept))
+			kt.Equal(t, kept, 0)
+		}
+	})
+
+	t.Run("a write whose answer is lost is not repeated", func(t *testing.T) {
+		proxy, err := pg.StartProxy(server)
+		kt.OK(t, err)
+		defer proxy.Close()
+		db := openDB(t, proxy.URL("postgres"))
+		_, err = db.ExecContext(ctx, "CREATE TABLE written (n int)")
+		kt.OK(t, err)
+		proxy.CutAt("INSERT", pg.BeforeAnswer)
+		if _, err = db.ExecContext(ctx, "INSERT INTO written VALUES (1)"); err == nil {
+			t.Error("the write succeeded, although its answer was lost")
+		}
+		var rows int
+		kt.OK(t, db.QueryRowContext(ctx, "SELECT count(*) FROM written").Scan(&rows))
+		kt.Equal(t, rows, 1)
+	})
+}
+
+// PoolConfig must not fail on a variable that the URL overrides.
+func TestPoolConfigIgnoresEnvironment(t *testing.T) {
+	config, _, err := pgclient.Parse("postgres://user@127.0.0.1:7/name?sslmode=disable")
+	kt.OK(t, err)
+	for _, name := range []string{
+		"PGHOST", "PGPORT", "PGUSER", "PGCONNECT_TIMEOUT", "PGSSLMODE", "PGSSLROOTCERT", "PGSSLCERT", "PGSSLCERTMODE", "PGSSLNEGOTIATION",
+		"PGTARGETSESSIONATTRS", "PGMINPROTOCOLVERSION", "PGMAXPROTOCOLVERSION", "PGCHANNELBINDING", "PGREQUIREAUTH",
 	} {
-		kt.Fails(t, db.QueryRowContext(ctx, query).Scan(&got), want)
+		t.Setenv(name, "wrong")
 	}
-
-	create := "CREATE TABLE " + pgclient.Quote(`a "b"`) + " AS SELECT 1"
-	tx, err := db.BeginTx(ctx, &sql.TxOptions{ReadOnly: true, Isolation: sql.LevelRepeatableRead})
+	pool, err := pgclient.PoolConfig(config)
 	kt.OK(t, err)
-	kt.OK(t, tx.QueryRow("SHOW transaction_isolation").Scan(&text))
-	kt.Equal(t, text, "repeatable read")
-	_, err = tx.Exec(create)
-	kt.Fails(t, err, "read-only")
-	kt.Fails(t, tx.Commit(), "has failed")
-
-	// Each transaction creates the same table. That works only if a cancelled context and Rollback each undo the CREATE TABLE.
-	short, cancel := context.WithCancel(ctx)
-	defer cancel()
-	tx, err = db.BeginTx(short, nil)
-	for _, end := range []func(*sql.Tx) error{func(*sql.Tx) error { cancel(); return nil }, (*sql.Tx).Rollback, (*sql.Tx).Commit} {
-		kt.OK(t, err)
-		_, err = tx.Exec(create)
-		kt.OK(t, err)
-		kt.OK(t, end(tx))
-		tx, err = db.BeginTx(ctx, nil)
-	}
-	kt.OK(t, err)
-	_, err = tx.Exec(create)
-	kt.Fails(t, err, "already exists")
-	kt.OK(t, tx.Rollback())
-
-	_, err = db.ExecContext(ctx, "SELECT pg_terminate_backend(pg_backend_pid())")
-	kt.Fails(t, err, "terminating")
-	kt.OK(t, db.QueryRowContext(ctx, "SELECT 1").Scan(&got))
+	c := pool.ConnConfig
+	kt.Equal(t, fmt.Sprint(c.User, "@", c.Host, ":", c.Port, "/", c.Database), "user@127.0.0.1:7/name")
 }

@@ -44,9 +44,17 @@ func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 
 // Connect opens a Postgres database, so that the caller can read kine's table and block writes to it.
 func Connect(ctx context.Context, config *pgconn.Config) (*DB, error) {
-	db := pgclient.OpenDB(config)
+	db, err := pgclient.OpenDB(config)
+	if err != nil {
+		return nil, err
+	}
 	db.SetMaxIdleConns(0) // idle_session_timeout or a pooler would end an idle connection during a long copy
-	if err := db.PingContext(ctx); err != nil {
+	// Connect without a ping, because pgx reports a failed ping as "bad connection", without the reason.
+	conn, err := db.Conn(ctx)
+	if err == nil {
+		err = conn.Close()
+	}
+	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return &DB{db: db, dialect: Postgres}, nil
@@ -57,7 +65,10 @@ func CreateDatabase(ctx context.Context, config *pgconn.Config) error {
 	name := config.Database
 	config = config.Copy()
 	config.Database = "postgres"
-	db := pgclient.OpenDB(config)
+	db, err := pgclient.OpenDB(config)
+	if err != nil {
+		return err
+	}
 	defer db.Close()
 	return exec(ctx, db, `CREATE DATABASE `+pgclient.Quote(name))
 }

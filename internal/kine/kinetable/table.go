@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-
-	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
 // Dialect identifies a kind of SQL database that kine supports.
@@ -91,8 +89,11 @@ func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 		if err != nil {
 			return nil, err
 		}
-		db = pgclient.OpenDB(config)
-		db.SetMaxIdleConns(0) // as in Connect
+		d, err := Connect(ctx, config)
+		if err != nil {
+			return nil, fmt.Errorf("kine: open the database: %w", err)
+		}
+		return d, nil
 	case MySQL:
 		db, err = sql.Open("mysql", source) // the MySQL driver is imported by package migrate/kine
 	default:
