@@ -324,7 +324,7 @@ kube-down: ## Stop the processes that `make kube` started.
 	@cd test/kube && $(GO) run ./cmd/kube down
 
 .PHONY: kube-idle
-kube-idle: build peers $(BIN)/kube-apiserver ## Measure the resident memory of etcd and keelson under an idle kube-apiserver.
+kube-idle: build peers $(BIN)/kube-apiserver ## Measure the resident and anonymous memory of etcd and keelson under an idle kube-apiserver, and their binaries' size.
 	cd test/kube && $(GO) run ./cmd/kube-idle etcd keelson
 
 .PHONY: release

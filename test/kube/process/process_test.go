@@ -93,6 +93,12 @@ func TestResidentBytes(t *testing.T) {
 	}
 }
 
+func TestAnonymousBytes(t *testing.T) {
+	if n, err := AnonymousBytes(os.Getpid()); err != nil || n < 1<<16 || n > 1<<40 {
+		t.Errorf("AnonymousBytes = %d, %v, want between 64 KiB and 1 TiB", n, err)
+	}
+}
+
 func TestFreePortsAreDifferent(t *testing.T) {
 	ports, err := FreePorts(10)
 	if err != nil {

@@ -113,10 +113,15 @@ func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures
 		return nil, err
 	}
 	memory, err := process.ResidentBytes(server.PID())
+	if err != nil {
+		return nil, err
+	}
+	anonymous, err := process.AnonymousBytes(server.PID())
 	return figures{
-		"written": float64(after.Written - before.Written),
-		"cpu":     (after.CPU - before.CPU).Seconds(),
-		"memory":  float64(memory),
+		"written":   float64(after.Written - before.Written),
+		"cpu":       (after.CPU - before.CPU).Seconds(),
+		"memory":    float64(memory),
+		"anonymous": float64(anonymous),
 	}, err
 }
 
@@ -131,6 +136,10 @@ func busy(ctx context.Context, server *storage.Server) (figures, error) {
 	if err != nil {
 		return nil, err
 	}
+	anonymous, err := process.AnonymousBytes(server.PID())
+	if err != nil {
+		return nil, err
+	}
 	server.Kill()
 	size, err := diskUsage(server.DataDir())
 	if err != nil {
@@ -138,11 +147,12 @@ func busy(ctx context.Context, server *storage.Server) (figures, error) {
 	}
 	gap, err := firstWrite(ctx, server)
 	return figures{
-		"memory":  float64(memory),
-		"cpu":     used.CPU.Seconds(),
-		"written": float64(used.Written),
-		"size":    float64(size),
-		"restart": gap.Seconds(),
+		"memory":    float64(memory),
+		"anonymous": float64(anonymous),
+		"cpu":       used.CPU.Seconds(),
+		"written":   float64(used.Written),
+		"size":      float64(size),
+		"restart":   gap.Seconds(),
 	}, err
 }
 

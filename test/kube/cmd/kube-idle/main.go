@@ -1,5 +1,5 @@
-// Command kube-idle measures the resident memory of each named storage server under an idle kube-apiserver.
-// It runs one server at a time, prints the results, and saves them for the table of `make bench`.
+// Command kube-idle measures the resident and the anonymous memory of each named storage server under an idle kube-apiserver.
+// It runs one server at a time, prints the results with the size of the binary, and saves the memory for the table of `make bench`.
 package main
 
 import (
@@ -41,6 +41,8 @@ type result struct {
 	ready int64 // when kube-apiserver has just become ready
 	idle  int64 // the median of the last third of the samples
 	peak  int64
+	// anonymous is like idle, but without mapped files (RssAnon).
+	anonymous int64
 }
 
 // figures is the format that `make bench` reads. It is keyed by metric name and then by server name. Each slice has one value per round.
@@ -57,23 +59,28 @@ func run(ctx context.Context, output string, rounds int, idle time.Duration, ser
 	if output == "" {
 		output = filepath.Join(filepath.Dir(bin), "bench", "memory-kube.json")
 	}
-	found := map[string][]float64{}
+	resident, anonymous := map[string][]float64{}, map[string][]float64{}
 	for range rounds {
 		for _, server := range servers {
 			name := filepath.Base(server)
 			if name == server {
 				server = filepath.Join(bin, server)
 			}
+			binary, err := os.Stat(server)
+			if err != nil {
+				return err
+			}
 			r, err := measure(ctx, bin, server, idle)
 			if err != nil {
 				return fmt.Errorf("%s: %w", server, err)
 			}
-			fmt.Printf("%s idle under kube-apiserver: %.1f MB (ready %.1f MB, peak %.1f MB)\n",
-				name, megabytes(r.idle), megabytes(r.ready), megabytes(r.peak))
-			found[name] = append(found[name], float64(r.idle))
+			fmt.Printf("%s idle under kube-apiserver: %.1f MB resident (ready %.1f MB, peak %.1f MB), %.1f MB anonymous; binary %.1f MB\n",
+				name, megabytes(r.idle), megabytes(r.ready), megabytes(r.peak), megabytes(r.anonymous), megabytes(binary.Size()))
+			resident[name] = append(resident[name], float64(r.idle))
+			anonymous[name] = append(anonymous[name], float64(r.anonymous))
 		}
 	}
-	b, err := json.MarshalIndent(figures{"memory-kube.idle": found}, "", "  ")
+	b, err := json.MarshalIndent(figures{"memory-kube.idle": resident, "memory-kube.anonymous": anonymous}, "", "  ")
 	if err != nil {
 		return err
 	}
@@ -99,39 +106,43 @@ func measure(ctx context.Context, bin, binary string, idle time.Duration) (resul
 		return result{}, err
 	}
 	defer c.Stop()
-	samples, err := sample(ctx, server, idle)
+	resident, anonymous, err := sample(ctx, server, idle)
 	if err != nil {
 		return result{}, err
 	}
-	return result{ready: samples[0], idle: median(samples[len(samples)*2/3:]), peak: slices.Max(samples)}, nil
+	return result{ready: resident[0], idle: settled(resident), peak: slices.Max(resident), anonymous: settled(anonymous)}, nil
 }
 
 // sample reads the server's memory once a second, starting immediately.
-func sample(ctx context.Context, server *storage.Server, idle time.Duration) ([]int64, error) {
+func sample(ctx context.Context, server *storage.Server, idle time.Duration) (resident, anonymous []int64, _ error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	end := time.After(idle)
-	var samples []int64
 	for {
 		n, err := process.ResidentBytes(server.PID())
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		samples = append(samples, n)
+		resident = append(resident, n)
+		if n, err = process.AnonymousBytes(server.PID()); err != nil {
+			return nil, nil, err
+		}
+		anonymous = append(anonymous, n)
 		select {
 		case <-tick.C:
 		case <-end:
-			return samples, nil
+			return resident, anonymous, nil
 		case <-server.Done():
-			return nil, process.ErrExited
+			return nil, nil, process.ErrExited
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return nil, nil, ctx.Err()
 		}
 	}
 }
 
-func median(samples []int64) int64 {
-	sorted := slices.Sorted(slices.Values(samples))
+// settled returns the median of the last third of the samples.
+func settled(samples []int64) int64 {
+	sorted := slices.Sorted(slices.Values(samples[len(samples)*2/3:]))
 	return sorted[len(sorted)/2]
 }
 
