@@ -6,7 +6,10 @@
 //
 // The results are shown in tables. A table lists the medians and the ratio of Keelson to etcd. It also says whether Keelson meets each
 // performance target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete benchmark (see options.complete)
-// also writes each table into its page under docs/.
+// also writes an excerpt of each table into docs/benchmarks.md (see report.Excerpt). The page has no floors, no released version and
+// no null server, and it shows each figure once. The text around its tables is written by hand.
+//
+// The binary's size and anonymous memory are reported, and have no floor.
 //
 // There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
 // the cost of durable writes, and startup with an empty store. Each has its own servers, loads and floors.
@@ -24,8 +27,23 @@
 //	bench -root ../.. -only create-100 -servers etcd,keelson
 //	bench -root ../.. -only list -servers keelson,keelson-postgres -profile /tmp/profiles
 //
-// test/kube measures a server's memory under kube-apiserver. That test writes the figures to .build/bench/memory-kube.json,
+// `make kube-idle` measures a server's memory under kube-apiserver. It writes the figures to .build/bench/memory-kube.json,
 // where report.Results.AddElsewhere reads them.
+//
+// # Reading the results
+//
+//   - A floor is marked ✓ if it is met, and ✗ if it is not. On a machine that shares its processors, the floors for 100 clients and for
+//     processor time are met narrowly, and a run can miss them.
+//   - "stores nothing" is the null server. It shows how much the client and gRPC cost.
+//   - -servers calls the released version "before", or "before-raft" in a cluster.
+//   - In a CPU profile of create-100, the commit loop with the index takes about 13 % of the server's time. Raft takes 9 %, SQLite 8 % and
+//     the garbage collector 5 %. Most of the rest is gRPC and the network.
+//   - One slow sync decides the longest put of the table "large". A disk can pause for 90 to 190 ms without Keelson, while another
+//     process writes 3 GB in synced steps of 4 MiB.
+//   - On a processor without SHA instructions, the sha256 of the large snapshot alone takes about 20 s.
+//   - The minute of the load "kube-idle" has no save of the database. To include the saves, run kube-bench -idle=660s.
+//     Its floor for written bytes needs direct I/O (see drivers/raft/DESIGN.md). Without that, each write syncs a block of 4 KiB.
+//   - A binary that was just written is cached in larger pages, which raises the resident memory by about 10 MB.
 //
 // The subpackages are:
 //

@@ -21,7 +21,7 @@ const fullRounds = 3
 
 // options holds the parsed command line.
 type options struct {
-	// root is the repository's root. The paths of binaries (.build/bin), results (.build/bench) and pages are relative to it.
+	// root is the repository's root. The paths of binaries (.build/bin), results (.build/bench) and the page are relative to it.
 	root string
 	// rounds is the number of rounds. Each round runs every load on every server.
 	rounds int
@@ -34,12 +34,12 @@ type options struct {
 	// tables are the selected tables, reduced to the selected loads and servers. Empty tables are dropped.
 	tables []report.Table
 	// complete is true if each selected table runs with all its loads and servers, the default settings, and at least fullRounds rounds.
-	// Only a complete run updates the tables' pages under docs/.
+	// Only a complete run updates the page.
 	complete bool
 }
 
-// page returns the path of the documentation page that shows the table.
-func (o options) page(t report.Table) string { return filepath.Join(o.root, t.Page) }
+// page returns the path of the documentation page that shows the tables.
+func (o options) page() string { return filepath.Join(o.root, report.Page) }
 
 func parse(args []string) (options, error) {
 	var o options

@@ -40,7 +40,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 		}
 	}
 	if opts.complete {
-		if err := table.CheckPage(opts.page(table)); err != nil {
+		if err := table.CheckPage(opts.page()); err != nil {
 			return nil, err
 		}
 	}
@@ -180,8 +180,7 @@ func (s *session) finish() error {
 	if err := s.results.WriteJSON(path); err != nil {
 		return fmt.Errorf("write the results: %w", err)
 	}
-	table := s.results.Markdown()
-	fmt.Println(table)
+	fmt.Println(s.results.Markdown())
 	s.log.Info("results written", "json", path, "logs", s.logs)
 	if !s.results.Judgeable() {
 		return fmt.Errorf("%w, see above; the page keeps its table", errFailed)
@@ -190,5 +189,5 @@ func (s *session) finish() error {
 		s.log.Info("the page keeps its table: this was not a whole run")
 		return nil
 	}
-	return s.table.WritePage(s.opts.page(s.table), table)
+	return s.table.WritePage(s.opts.page(), s.results.Excerpt())
 }

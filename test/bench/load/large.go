@@ -25,8 +25,10 @@ const (
 func Large() []Load {
 	return []Load{{Name: "large", Timeout: time.Hour, run: large, Measures: []Measure{
 		{"large.memory", "resident memory after writing all objects", Bytes},
+		{"large.anonymous", anonymousTitle, Bytes},
 		{"large.serving", "from exec to serving, after a restart", Seconds},
 		{"large.restarted", "resident memory after the restart", Bytes},
+		{"large.restarted-anonymous", anonymousTitle, Bytes},
 		{"large.compact", "longest put while the store is compacted", Seconds},
 		{"large.defrag", "longest put while it is defragmented", Seconds},
 		{"large.snapshot", "longest put while a snapshot is saved", Seconds},
@@ -54,7 +56,7 @@ func large(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	figures["large.restarted"] = rss.largest
+	figures["large.restarted"], figures["large.restarted-anonymous"] = rss.largest, rss.anonymous
 	return figures, n.maintain(ctx, figures)
 }
 
@@ -82,7 +84,7 @@ func (r *Run) fillLarge(ctx context.Context, total int, figures Figures) error {
 	if err != nil {
 		return err
 	}
-	figures["large.memory"] = rss.largest
+	figures["large.memory"], figures["large.anonymous"] = rss.largest, rss.anonymous
 	resp, err := n.conns[0].Get(ctx, configmaps.prefix(), clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err == nil && resp.Count != int64(total) {
 		err = fmt.Errorf("%w: %d keys, want %d", ErrWrong, resp.Count, total)

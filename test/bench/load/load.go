@@ -99,6 +99,9 @@ const (
 	slowFill = "1,000,000 creates take it more than ten minutes"
 )
 
+// anonymousTitle labels the row that follows a row of resident memory.
+const anonymousTitle = "the same, anonymous memory"
+
 // All lists the loads in the order in which they are run and shown.
 func All() []Load {
 	const minute = time.Minute
@@ -143,9 +146,11 @@ func All() []Load {
 		}},
 		{Name: "memory", Timeout: minute, run: memory, Without: map[string]string{"null": noMemory}, Measures: []Measure{
 			{"memory.10k", "resident memory after 10,000 creates", Bytes},
+			{"memory.10k-anonymous", anonymousTitle, Bytes},
 		}},
 		{Name: "memory-kube", Without: map[string]string{"null": noMemory}, Measures: []Measure{
 			{"memory-kube.idle", "resident memory, idle under kube-apiserver", Bytes},
+			{"memory-kube.anonymous", anonymousTitle, Bytes},
 		}},
 	}
 	return append(loads, diskAndRestart()...)
@@ -167,6 +172,7 @@ func diskAndRestart() []Load {
 			Without: map[string]string{"null": noDisk, "kine": slowFill, "kine-full": slowFill},
 			Measures: []Measure{
 				{"restart.memory", "resident memory after a restart with 1,000,000 keys of 128 B", Bytes},
+				{"restart.anonymous", anonymousTitle, Bytes},
 				{"restart.serving", "from exec to serving 1,000,000 keys", Seconds},
 			},
 		},

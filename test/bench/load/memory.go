@@ -31,7 +31,7 @@ func memory(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Figures{"memory.10k": rss.largest}, nil
+	return Figures{"memory.10k": rss.largest, "memory.10k-anonymous": rss.anonymous}, nil
 }
 
 // lifecycle measures the server's memory twice. First it creates the keys and measures the resident memory. Then it lists, updates and
@@ -60,11 +60,11 @@ func lifecycle(ctx context.Context, r *Run) (Figures, error) {
 	if _, err := u.deleteAll(ctx, r, n); err != nil {
 		return nil, err
 	}
-	if err := n.rest(ctx, r.time(settleTime)); err != nil {
+	deleted, err := n.settledRSS(ctx, r.time(settleTime))
+	if err != nil {
 		return nil, err
 	}
-	anonymous, err := server.ReadAnonymous(n.procs[0].Pid())
-	return Figures{"lifecycle.created": created.largest, "lifecycle.deleted": float64(anonymous)}, err
+	return Figures{"lifecycle.created": created.largest, "lifecycle.anonymous": created.anonymous, "lifecycle.deleted": deleted.anonymous}, nil
 }
 
 // memoryOfMembers measures the members' resident memory twice: after creating the keys, and after many updates without a compaction.
@@ -92,13 +92,16 @@ func memoryOfMembers(ctx context.Context, r *Run) (Figures, error) {
 		return nil, err
 	}
 	return Figures{
-		"memory.10k-largest": few.largest, "memory.10k-mean": few.mean,
-		"memory.1m-largest": many.largest, "memory.1m-mean": many.mean,
+		"memory.10k-largest": few.largest, "memory.10k-mean": few.mean, "memory.10k-anonymous": few.anonymous,
+		"memory.1m-largest": many.largest, "memory.1m-mean": many.mean, "memory.1m-anonymous": many.anonymous,
 	}, u.verify(ctx, n)
 }
 
-// resident summarizes the servers' resident memory, in bytes: the largest value and the mean.
-type resident struct{ largest, mean float64 }
+// resident summarizes the servers' resident memory, in bytes.
+type resident struct {
+	largest, mean float64
+	anonymous     float64 // the anonymous part of the largest
+}
 
 // settledRSS lets the servers idle for the given time, and then reads their resident memory.
 func (n *node) settledRSS(ctx context.Context, settle time.Duration) (resident, error) {
@@ -111,7 +114,13 @@ func (n *node) settledRSS(ctx context.Context, settle time.Duration) (resident, 
 		if err != nil {
 			return resident{}, err
 		}
-		all.largest = max(all.largest, float64(rss))
+		anonymous, err := server.ReadAnonymous(p.Pid())
+		if err != nil {
+			return resident{}, err
+		}
+		if float64(rss) > all.largest {
+			all.largest, all.anonymous = float64(rss), float64(anonymous)
+		}
 		all.mean += float64(rss) / float64(len(n.procs))
 	}
 	return all, nil

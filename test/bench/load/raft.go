@@ -48,9 +48,11 @@ func Raft() []Load {
 		}},
 		{Name: "memory", Timeout: 20 * minute, run: memoryOfMembers, Without: long, Measures: []Measure{
 			{"memory.10k-largest", "resident memory after 10,000 creates, the largest member", Bytes},
-			{"memory.10k-mean", "the same, mean of the members", Bytes},
-			{"memory.1m-largest", "resident memory after 1,000,000 updates of these keys, the largest member", Bytes},
-			{"memory.1m-mean", "the same, mean of the members", Bytes},
+			{"memory.10k-anonymous", anonymousTitle, Bytes},
+			{"memory.10k-mean", "resident memory then, mean of the members", Bytes},
+			{"memory.1m-largest", "resident memory after 1,000,000 updates of 10,000 keys, the largest member", Bytes},
+			{"memory.1m-anonymous", anonymousTitle, Bytes},
+			{"memory.1m-mean", "resident memory then, mean of the members", Bytes},
 		}},
 		{Name: "disk-100", Timeout: 2 * minute, run: disk(diskWrites{100, "create", (*writes).create}), Measures: []Measure{
 			{"disk-100.create", "bytes written to disk per create, mean of the members, 100 clients", Bytes},

@@ -40,7 +40,7 @@ func restart(ctx context.Context, r *Run) (Figures, error) {
 	if err := r.verifyBig(ctx, n, total); err != nil {
 		return nil, err
 	}
-	return Figures{"restart.memory": rss.largest, "restart.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, nil
+	return Figures{"restart.memory": rss.largest, "restart.anonymous": rss.anonymous, "restart.serving": n.serving.Sub(n.procs[0].Exec).Seconds()}, nil
 }
 
 // startBig starts the server on the data in r.Keep, and waits until it answers a read of the last key.

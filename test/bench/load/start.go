@@ -30,7 +30,7 @@ func Start(bin string) []Load {
 		}},
 		{Name: "idle", Timeout: time.Minute, run: idleMemory, Measures: []Measure{
 			{"idle.memory", "resident memory, idle for 3 s after that write", Bytes},
-			{"idle.anonymous", "the same, without mapped files such as the binary", Bytes},
+			{"idle.anonymous", anonymousTitle, Bytes},
 		}},
 		{Name: "binary", Timeout: time.Minute, run: strippedSize, Measures: []Measure{
 			{"binary.stripped", "size of the binary after `strip`", Bytes},
@@ -92,8 +92,7 @@ func idleMemory(ctx context.Context, r *Run) (Figures, error) {
 	if err != nil {
 		return nil, err
 	}
-	anonymous, err := server.ReadAnonymous(n.procs[0].Pid())
-	return Figures{"idle.memory": rss.largest, "idle.anonymous": float64(anonymous)}, err
+	return Figures{"idle.memory": rss.largest, "idle.anonymous": rss.anonymous}, nil
 }
 
 // strippedSize measures the size of the server's binary. It uses a copy from which symbols and debugging information are removed.

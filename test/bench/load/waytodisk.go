@@ -34,6 +34,7 @@ func WayToDisk() []Load {
 		}},
 		{Name: "lifecycle", Timeout: 2 * minute, run: lifecycle, Without: without, Measures: []Measure{
 			{"lifecycle.created", "resident memory after 10,000 creates", Bytes},
+			{"lifecycle.anonymous", anonymousTitle, Bytes},
 			{"lifecycle.deleted", "anonymous memory after they were listed, updated and deleted", Bytes},
 		}},
 		{Name: "killed", Timeout: 10 * minute, run: killed, Without: without, Measures: []Measure{

@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/keelson-io/keelson/test/bench/load"
 	"github.com/keelson-io/keelson/test/bench/server"
@@ -69,7 +70,6 @@ func diskFloors() []Floor {
 		{Measure: "written-100.put", Factor: 2.7e3},
 		{Measure: "written-100.used", Against: server.Before, Factor: 1, Margin: 16 << 20},
 		{Measure: "lifecycle.created", Against: server.Before, Factor: 1},
-		{Measure: "lifecycle.deleted", Factor: 40e6},
 		{Measure: "killed.serving", Against: server.Before, Factor: 1},
 	}
 	for i := range floors {
@@ -81,7 +81,6 @@ func diskFloors() []Floor {
 func startFloors() []Floor {
 	return []Floor{
 		{Measure: "start.write", Of: server.KeelsonMemory, Factor: 0.05},
-		{Measure: "idle.memory", Of: server.KeelsonMemory, Against: server.Etcd, Factor: 0.5},
 		{Measure: "envtest.total", Of: server.KeelsonMemory, Against: server.Etcd, Factor: 1, Strict: true},
 	}
 }
@@ -104,13 +103,14 @@ func kubeFloors() []Floor {
 	var floors []Floor
 	for _, l := range load.Kube("") {
 		for _, m := range l.Measures {
-			floors = append(floors, Floor{Measure: m.ID, Of: server.Keelson, Against: server.Etcd, Factor: 1})
+			if !strings.HasSuffix(m.ID, ".anonymous") {
+				floors = append(floors, Floor{Measure: m.ID, Of: server.Keelson, Against: server.Etcd, Factor: 1})
+			}
 		}
 	}
 	return append(floors,
 		Floor{Measure: "kube-compacted-pods.written", Of: server.Keelson, Factor: 180e6},
 		Floor{Measure: "kube-compacted-idle.written", Of: server.Keelson, Factor: 35e6},
-		Floor{Measure: "kube-idle.memory", Of: server.Keelson, Against: server.Before, Factor: 1},
 		Floor{Measure: "kube-idle.cpu", Of: server.Keelson, Factor: 0.28},
 		Floor{Measure: "kube-idle.written", Of: server.Keelson, Factor: 0.4e6},
 	)

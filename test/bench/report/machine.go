@@ -112,7 +112,6 @@ func fdatasync(dir string) (time.Duration, error) {
 }
 
 func (m Machine) sentence(date time.Time) string {
-	return fmt.Sprintf("Measured on %s: %s, %d cores, %.1f GiB, Linux %s, %s, %s (4 KiB appended and synced in %.2f ms); "+
-		"the client, which runs beside the server, takes its share of the cores.",
+	return fmt.Sprintf("Measured on %s: %s, %d cores, %.1f GiB, Linux %s, %s, %s (4 KiB appended and synced in %.2f ms).",
 		date.Format(time.DateOnly), m.CPU, m.Cores, m.MemoryGiB, m.Kernel, m.Go, m.Filesystem, m.Fdatasync.Seconds()*1e3)
 }

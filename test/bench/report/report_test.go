@@ -41,7 +41,7 @@ func results(t *testing.T) *Results {
 func TestMarkdown(t *testing.T) {
 	got := results(t).Markdown()
 	for _, want := range []string{
-		"Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (4 KiB appended and synced in 0.25 ms);",
+		"Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (4 KiB appended and synced in 0.25 ms).\n",
 		"\n| | etcd 3.7.4 | kine 0.17.6, FULL | kine 0.17.6, its default | Keelson | stores nothing | Keelson ÷ etcd | floor |\n",
 		"\n|---|---:|---:|---:|---:|---:|---:|---|\n",
 		"\n| create, 100 clients | 14,001/s | 1,300/s | failed | 25,200/s | — | 1.80 (1.60–2.00) |" +
@@ -53,6 +53,42 @@ func TestMarkdown(t *testing.T) {
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
+		}
+	}
+}
+
+// The page gets only the selected rows and columns, and neither floors nor failures.
+func TestExcerpt(t *testing.T) {
+	r := results(t)
+	r.Table.Excerpt = Excerpt{Servers: []string{server.Keelson, server.Etcd}, Measures: []string{"create-100.rate"}}
+	const want = `| | etcd 3.7.4 | Keelson | Keelson ÷ etcd |
+|---|---:|---:|---:|
+| create, 100 clients | 14,001/s | 25,200/s | 1.80 (1.60–2.00) |
+
+Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (4 KiB appended and synced in 0.25 ms). Rounds: 3.
+`
+	if got := r.Excerpt(); got != want {
+		t.Errorf("Excerpt() =\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestExcerptsShowEachFigureOnce(t *testing.T) {
+	shownBy := map[[2]string]string{}
+	for _, table := range Tables("", "") {
+		for _, id := range table.Excerpt.Measures {
+			if !slices.ContainsFunc(New(table).Rows, func(row Row) bool { return row.ID == id && row.Title != "" }) {
+				t.Errorf("%s has no row %s", table.Name, id)
+			}
+			figure := [2]string{table.Ours, id}
+			if other, ok := shownBy[figure]; ok {
+				t.Errorf("%s and %s both show %s", other, table.Name, id)
+			}
+			shownBy[figure] = table.Name
+		}
+		for _, name := range table.Excerpt.Servers {
+			if !slices.ContainsFunc(table.Servers, func(s server.Spec) bool { return s.Name == name }) {
+				t.Errorf("%s has no server %s", table.Name, name)
+			}
 		}
 	}
 }
@@ -298,9 +334,9 @@ func TestPage(t *testing.T) {
 	}
 }
 
-func TestEachTableHasAPlaceOnItsPage(t *testing.T) {
+func TestEachTableHasAPlaceOnThePage(t *testing.T) {
 	for _, table := range Tables("", "") {
-		if err := table.CheckPage(filepath.Join("../../..", table.Page)); err != nil {
+		if err := table.CheckPage(filepath.Join("../../..", Page)); err != nil {
 			t.Errorf("CheckPage of table %s: %v", table.Name, err)
 		}
 	}

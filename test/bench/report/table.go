@@ -16,7 +16,8 @@ const (
 	failed = "failed"
 )
 
-// Markdown returns the machine's description, the table, and the list of missed floors and failed runs.
+// Markdown returns the text for the terminal: the machine's description, the whole table with its floors, and the list of missed floors
+// and failed runs.
 func (r *Results) Markdown() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n\n", r.Machine.sentence(r.Date))
@@ -26,16 +27,11 @@ func (r *Results) Markdown() string {
 	if r.Scale != 1 {
 		fmt.Fprintf(&b, "Durations and numbers of keys were multiplied by %g: these figures are for a quick look alone.\n\n", r.Scale)
 	}
-	b.WriteString("| |")
-	rule := "|---|"
-	for _, s := range r.Table.Servers {
-		fmt.Fprintf(&b, " %s |", s.Title)
-		rule += "---:|"
-	}
-	fmt.Fprintf(&b, " %s ÷ %s | floor |\n%s---:|---|\n", r.title(r.Table.Ours), r.title(r.Table.Reference), rule)
+	titles, rule := r.head(r.Table.Servers)
+	fmt.Fprintf(&b, "%s floor |\n%s---|\n", titles, rule)
 	for _, row := range r.Rows {
 		if row.Title != "" {
-			r.line(&b, row)
+			fmt.Fprintf(&b, "%s %s |\n", r.line(row, r.Table.Servers), r.floors(row))
 		}
 	}
 	fmt.Fprintf(&b, "\nValues of 1 KiB where nothing else is said. Medians; rounds: %d. A ratio is the median of the rounds' ratios, with the smallest and the largest.%s\n", r.Rounds, r.Table.Note)
@@ -43,16 +39,44 @@ func (r *Results) Markdown() string {
 	return b.String()
 }
 
-func (r *Results) line(b *strings.Builder, row Row) {
-	fmt.Fprintf(b, "| %s |", row.Title)
-	for _, s := range r.Table.Servers {
-		fmt.Fprintf(b, " %s |", cell(row, s.Name))
+// Excerpt returns the text for the page: the table's excerpt without floors, and the machine's description.
+func (r *Results) Excerpt() string {
+	shown := r.Table.Excerpt
+	servers := slices.DeleteFunc(slices.Clone(r.Table.Servers), func(s server.Spec) bool { return !slices.Contains(shown.Servers, s.Name) })
+	var b strings.Builder
+	titles, rule := r.head(servers)
+	fmt.Fprintf(&b, "%s\n%s\n", titles, rule)
+	for _, row := range r.Rows {
+		if slices.Contains(shown.Measures, row.ID) {
+			fmt.Fprintln(&b, r.line(row, servers))
+		}
+	}
+	method := fmt.Sprintf("%s Rounds: %d. %s", r.Machine.sentence(r.Date), r.Rounds, r.Software)
+	fmt.Fprintf(&b, "\n%s\n", strings.TrimSpace(method))
+	return b.String()
+}
+
+// head returns the first two lines of a table with a column for each server, and one for the ratio.
+func (r *Results) head(servers []server.Spec) (titles, rule string) {
+	titles = "| |"
+	for _, s := range servers {
+		titles += " " + s.Title + " |"
+	}
+	titles += fmt.Sprintf(" %s ÷ %s |", r.title(r.Table.Ours), r.title(r.Table.Reference))
+	return titles, "|---|" + strings.Repeat("---:|", len(servers)+1)
+}
+
+// line returns a row with the columns of head.
+func (r *Results) line(row Row, servers []server.Spec) string {
+	line := "| " + row.Title + " |"
+	for _, s := range servers {
+		line += " " + cell(row, s.Name) + " |"
 	}
 	ratio := none
 	if ours, theirs := row.Values[r.Table.Ours], row.Values[r.Table.Reference]; ours.complete() && theirs.complete() {
 		ratio = spread(stats.Ratio(ours, theirs))
 	}
-	fmt.Fprintf(b, " %s | %s |\n", ratio, r.floors(row))
+	return line + " " + ratio + " |"
 }
 
 func cell(row Row, name string) string {

@@ -18,21 +18,14 @@ const (
 	Start    = "start"
 )
 
-// The pages that show the tables.
-const (
-	singlePage   = "docs/benchmarks.md"
-	clustersPage = "docs/benchmarks-clusters.md"
-	startPage    = "docs/benchmarks-start.md"
-	scalePage    = "docs/benchmarks-scale.md"
-)
+// Page is the file that shows an excerpt of each table, relative to the repository's root.
+const Page = "docs/benchmarks.md"
 
 // Table describes one comparison of servers.
 type Table struct {
 	// Name is the table's name on the command line.
 	Name string
-	// Page is the file that shows the table, relative to the repository's root.
-	Page string
-	// Marker locates the table in its page: between <!-- Marker:begin --> and <!-- Marker:end -->.
+	// Marker locates the table in the page: between <!-- Marker:begin --> and <!-- Marker:end -->.
 	Marker string
 	// Servers are the table's columns, and the measures of Loads are its rows. Both appear in slice order. Loads also run in that order.
 	Servers []server.Spec
@@ -43,44 +36,94 @@ type Table struct {
 	Ours, Reference string
 	// Note is appended to the text below the table. It must start with a space.
 	Note string
+	// Excerpt is the part of the table that the page shows.
+	Excerpt Excerpt
+}
+
+// Excerpt selects columns and rows of a table. They keep the table's order.
+type Excerpt struct {
+	// Servers are the names of the columns' servers. They must include Table.Ours and Table.Reference.
+	Servers []string
+	// Measures are the IDs of the rows. A figure that two tables measure belongs in one excerpt only.
+	Measures []string
 }
 
 // Tables lists all tables. bin is the directory of the servers' binaries, and self is the benchmark's executable.
 func Tables(bin, self string) []Table {
 	return []Table{
 		{
-			Name: SQLite, Page: singlePage, Marker: "bench", Servers: server.Specs(bin, self), Loads: load.All(), Floors: sqliteFloors(),
+			Name: SQLite, Marker: "bench", Servers: server.Specs(bin, self), Loads: load.All(), Floors: sqliteFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
+			Excerpt: Excerpt{
+				Servers: []string{server.Etcd, server.Kine, server.Keelson},
+				Measures: []string{
+					"get-100.rate", "watch-10.events", "list.unpaged", "list.paged", "list.keys-only",
+					"list.count", "restart.memory", "restart.anonymous", "restart.serving",
+				},
+			},
 		},
 		{
-			Name: Postgres, Page: clustersPage, Marker: "bench-postgres", Servers: server.PostgresSpecs(bin), Loads: load.Postgres(), Floors: postgresFloors(),
+			Name: Postgres, Marker: "bench-postgres", Servers: server.PostgresSpecs(bin), Loads: load.Postgres(), Floors: postgresFloors(),
 			Ours: server.KeelsonPostgres, Reference: server.KinePostgres,
 			Note: " With two servers, each has half of the clients. In the test of updates, one server has all writers, and the other has all watchers. By default, kine has no limit of connections. The second column limits it to 120, which is about the best value for it.",
+			Excerpt: Excerpt{
+				Servers:  []string{server.KinePostgres, server.KinePostgresTuned, server.KeelsonPostgres, server.KeelsonPostgresTwo},
+				Measures: []string{"create-100.rate", "create-100.p99", "create-100.connections", "get-100.rate", "watch-10.events", "list.unpaged"},
+			},
 		},
 		{
-			Name: Raft, Page: clustersPage, Marker: "bench-raft", Servers: server.RaftSpecs(bin), Loads: load.Raft(), Floors: raftFloors(),
+			Name: Raft, Marker: "bench-raft", Servers: server.RaftSpecs(bin), Loads: load.Raft(), Floors: raftFloors(),
 			Ours: server.KeelsonRaft, Reference: server.EtcdRaft,
 			Note: " Each is a cluster of three members on this machine, at its defaults. If the leader changes during a run, the run is repeated. The test that kills the leader is the exception.",
+			Excerpt: Excerpt{
+				Servers: []string{server.EtcdRaft, server.KeelsonRaft},
+				Measures: []string{
+					"create-100.rate", "create-100-all.rate", "create-1.rate", "get-100.rate", "get-100-follower.rate",
+					"watch-10.events", "failover.gap", "memory.1m-largest", "memory.1m-anonymous",
+				},
+			},
 		},
 		{
-			Name: Large, Page: scalePage, Marker: "bench-large", Servers: server.LargeSpecs(bin), Loads: load.Large(), Floors: largeFloors(),
+			Name: Large, Marker: "bench-large", Servers: server.LargeSpecs(bin), Loads: load.Large(), Floors: largeFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The store has 300,000 objects of 10 kB, each overwritten once. One client puts a small value every 5 ms, and the longest put counts.",
+			Excerpt: Excerpt{
+				Servers: []string{server.Etcd, server.Keelson},
+				Measures: []string{
+					"large.memory", "large.anonymous", "large.serving", "large.restarted", "large.restarted-anonymous",
+					"large.compact", "large.defrag", "large.snapshot", "large.defrag-takes", "large.snapshot-takes",
+				},
+			},
 		},
 		{
-			Name: Kube, Page: scalePage, Marker: "bench-kube", Servers: server.KubeSpecs(bin), Loads: load.Kube(filepath.Join(bin, "kube-bench")), Floors: kubeFloors(),
+			Name: Kube, Marker: "bench-kube", Servers: server.KubeSpecs(bin), Loads: load.Kube(filepath.Join(bin, "kube-bench")), Floors: kubeFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The control plane is kube-apiserver, kube-controller-manager and kube-scheduler; kwok plays the nodes. Each component may send 500 requests a second.",
+			Excerpt: Excerpt{
+				Servers:  []string{server.Etcd, server.Keelson},
+				Measures: []string{"kube-pods.memory", "kube-pods.anonymous", "kube-pods.cpu", "kube-pods.written", "kube-pods.size", "kube-pods.restart"},
+			},
 		},
 		{
-			Name: Disk, Page: singlePage, Marker: "bench-disk", Servers: server.DiskSpecs(bin, self), Loads: load.WayToDisk(), Floors: diskFloors(),
+			Name: Disk, Marker: "bench-disk", Servers: server.DiskSpecs(bin, self), Loads: load.WayToDisk(), Floors: diskFloors(),
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " Bytes are counted until the server has stopped, so they include deferred writes. At 20 puts a second, the bytes of a stop without puts are subtracted.",
+			Excerpt: Excerpt{
+				Servers: []string{server.Etcd, server.Keelson},
+				Measures: []string{
+					"create-100.rate", "create-100.p99", "create-1.rate", "delete-100.rate", "written-slow.put",
+					"written-1.put", "written-100.put", "written-100.used", "lifecycle.created", "lifecycle.anonymous", "lifecycle.deleted",
+				},
+			},
 		},
 		{
-			Name: Start, Page: startPage, Marker: "bench-start", Servers: server.StartSpecs(bin), Loads: load.Start(bin), Floors: startFloors(),
+			Name: Start, Marker: "bench-start", Servers: server.StartSpecs(bin), Loads: load.Start(bin), Floors: startFloors(),
 			Ours: server.KeelsonMemory, Reference: server.Etcd,
 			Note: " A round's time to the first write is the median of 15 starts. The servers take turns start by start, and control plane by control plane. envtest runs etcd without fsync.",
+			Excerpt: Excerpt{
+				Servers:  []string{server.Etcd, server.Kine, server.Keelson, server.KeelsonMemory},
+				Measures: []string{"start.write", "idle.memory", "idle.anonymous", "binary.stripped", "envtest.total"},
+			},
 		},
 	}
 }

@@ -42,7 +42,7 @@ func (r *Results) WriteJSON(path string) error {
 	return os.WriteFile(path, append(data, '\n'), 0o644)
 }
 
-// markers returns the lines that enclose the table in its page.
+// markers returns the lines that enclose the table in the page.
 func (t Table) markers() (begin, end string) {
 	return "<!-- " + t.Marker + ":begin -->", "<!-- " + t.Marker + ":end -->"
 }
