@@ -119,15 +119,53 @@ func (c securityCheck) find(items yaml.MapSlice) (path, meant string) {
 	for _, item := range items {
 		key := fmt.Sprint(item.Key)
 		name := key[strings.LastIndexByte(key, '.')+1:] // a path such as "section.key" is no key, but people write it
-		if meant := spelling.Closest(strings.TrimPrefix(strings.ToUpper(name), etcdPrefix), c.keys); meant != "" && isSet(item.Value) {
+		if meant := c.meant(strings.TrimPrefix(strings.ToUpper(name), etcdPrefix)); meant != "" && isSet(item.Value) {
 			return key, meant
 		}
-		section, _ := item.Value.(yaml.MapSlice)
-		if path, meant := c.find(section); path != "" {
+		if path, meant := c.find(settingsIn(item.Value)); path != "" {
 			return key + "." + path, meant
 		}
 	}
 	return "", ""
+}
+
+// qualified matches the letters of a key that keeps clients out, after words that say whose key it is. An example is kube-apiserver's
+// client-ca-file. Such a name may be far from every key, or closest to a wrong one.
+var qualified = regexp.MustCompile(`^(?:client|server|peer|tls|ssl)+?(?:trusted)?(cafile|clientcertauth|crlfile|allowedcn|allowedhostname)$`)
+
+// meant returns the key about security that name stands for, or "".
+func (c securityCheck) meant(name string) string {
+	letters := strings.NewReplacer("-", "", "_", "")
+	closest, word := spelling.Closest(name, c.keys), letters.Replace(strings.ToLower(name))
+	switch m := qualified.FindStringSubmatch(word); {
+	case m == nil || letters.Replace(closest) == word:
+		return closest
+	case m[1] == "cafile":
+		return "trusted-ca-file"
+	default:
+		return spelling.Closest(m[1], c.keys)
+	}
+}
+
+// settingsIn returns the settings in a section or in a list. Manifests of Kubernetes have lists of flags, of variables, and of names
+// with values.
+func settingsIn(value any) yaml.MapSlice {
+	settings, _ := value.(yaml.MapSlice)
+	list, _ := value.([]any)
+	for _, element := range list {
+		switch e := element.(type) {
+		case string:
+			if name, text, assigned := strings.Cut(e, "="); strings.HasPrefix(e, "--") || strings.HasPrefix(e, etcdPrefix) {
+				settings = append(settings, yaml.MapItem{Key: name, Value: !assigned || text != "" && text != "false"})
+			}
+		case yaml.MapSlice:
+			if len(e) == 2 && e[0].Key == "name" && e[1].Key == "value" {
+				e = yaml.MapSlice{{Key: e[0].Value, Value: isSet(e[1].Value) && e[1].Value != "false"}}
+			}
+			settings = append(settings, e...)
+		}
+	}
+	return settings
 }
 
 // isSet reports whether a value asks for anything. Templates leave keys empty or false.
