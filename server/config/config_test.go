@@ -473,3 +473,23 @@ func TestDeprecatedFlags(t *testing.T) {
 		}
 	}
 }
+
+// TestForceWithoutEffect checks that nobody believes in a raised revision that was not raised.
+func TestForceWithoutEffect(t *testing.T) {
+	const force, bump = "force-new-cluster", "force-new-cluster-bump-revision"
+	for args, want := range map[string][]string{
+		"--force-new-cluster --force-new-cluster-bump-revision=9":                           nil,
+		"--force-new-cluster-bump-revision=9":                                               {bump},
+		"--force-new-cluster --datastore=postgres://db":                                     {force},
+		"--force-new-cluster --force-new-cluster-bump-revision=9 --datastore=postgres://db": {force, bump},
+	} {
+		_, warnings, err := Load(Input{Args: strings.Fields("--name=m1 " + args)})
+		var got []string
+		for _, w := range warnings {
+			got = append(got, w.Flag)
+		}
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: got warnings %v and error %v, want warnings of %v", args, warnings, err, want)
+		}
+	}
+}

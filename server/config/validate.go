@@ -367,6 +367,13 @@ func (o *Options) advice() []Warning {
 	if d := o.Discovery; d.Username != "" && d.Password == "" {
 		ws = append(ws, Warning{"discovery-user", "no effect without a password: set --discovery-password or ETCD_DISCOVERY_PASSWORD"})
 	}
+	if o.ForceNewCluster && o.Datastore != "" {
+		ws = append(ws, Warning{"force-new-cluster", "option has no effect with --datastore: there are no members to remove"})
+	}
+	if o.ForceNewClusterBump > 0 && (!o.ForceNewCluster || o.Datastore != "") {
+		ws = append(ws, Warning{"force-new-cluster-bump-revision", "the revision is not raised: that needs --force-new-cluster, and no --datastore. " +
+			"keelson snapshot restore --bump-revision raises it in any store"})
+	}
 	if inert := o.FeatureGates.inert(); len(inert) > 0 {
 		ws = append(ws, Warning{"feature-gates", "feature gates have no effect: " + inert.String()})
 	}
