@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -190,6 +191,17 @@ func (p *program) watch(ctx context.Context, args []string) error {
 	if err := c.parse(f, args, 0); err != nil {
 		return err
 	}
+	for {
+		// The server ends the stream when authentication is turned on. The next connection logs in.
+		err := c.printChanges(ctx, p.stdout, &revision)
+		if err == nil || c.client.user == "" || !strings.HasSuffix(err.Error(), "log in, and watch again") {
+			return err
+		}
+	}
+}
+
+// printChanges prints the changes from revision *next on, until one stream ends. It keeps *next at the first revision not yet printed.
+func (c *keysCommand) printChanges(ctx context.Context, out io.Writer, next *int64) error {
 	conn, _, err := c.client.connect(ctx)
 	if err != nil {
 		return err
@@ -199,7 +211,7 @@ func (p *program) watch(ctx context.Context, args []string) error {
 	if err != nil {
 		return plainError(err)
 	}
-	create := &pb.WatchCreateRequest{Key: c.key, RangeEnd: c.end, StartRevision: revision}
+	create := &pb.WatchCreateRequest{Key: c.key, RangeEnd: c.end, StartRevision: *next}
 	if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
 		return plainError(err)
 	}
@@ -211,17 +223,22 @@ func (p *program) watch(ctx context.Context, args []string) error {
 		case err != nil:
 			return plainError(err)
 		case resp.CompactRevision > 0:
-			return fmt.Errorf("revision %d is compacted; changes are available from revision %d on", revision, resp.CompactRevision)
+			return fmt.Errorf("revision %d is compacted; changes are available from revision %d on", *next, resp.CompactRevision)
 		case resp.Canceled:
 			return errors.New(resp.CancelReason)
-		case c.json && len(resp.Events) > 0:
-			if err := writeJSON(p.stdout, clientv3.WatchResponse{Header: resp.Header, Events: resp.Events}); err != nil {
+		case resp.Created && *next == 0:
+			*next = resp.Header.GetRevision() + 1
+		case len(resp.Events) > 0:
+			*next = resp.Events[len(resp.Events)-1].Kv.GetModRevision() + 1
+		}
+		if c.json && len(resp.Events) > 0 {
+			if err := writeJSON(out, clientv3.WatchResponse{Header: resp.Header, Events: resp.Events}); err != nil {
 				return err
 			}
 			continue
 		}
 		for _, e := range resp.Events {
-			if _, err := fmt.Fprintf(p.stdout, "%s\n%s\n%s\n", e.Type, e.Kv.Key, e.Kv.Value); err != nil {
+			if _, err := fmt.Fprintf(out, "%s\n%s\n%s\n", e.Type, e.Kv.Key, e.Kv.Value); err != nil {
 				return err
 			}
 		}

@@ -3,7 +3,9 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -96,6 +98,48 @@ func TestWatch(t *testing.T) {
 	if _, err := io.ReadFull(out, got); err != nil || string(got) != want {
 		t.Errorf("%q, want %q: %v", got, want, err)
 	}
+	interrupt()
+	if code := <-ended; code != 0 {
+		t.Errorf("exit code %d: %s", code, stderr.String())
+	}
+}
+
+// TestWatchOutlastsAuthEnable checks that a watch with --user logs in when authentication is turned on, and prints each change once.
+func TestWatchOutlastsAuthEnable(t *testing.T) {
+	endpoint := serveKeys(t)
+	environ := []string{"ETCDCTL_ENDPOINTS=" + endpoint, "ETCDCTL_USER=root:secret"}
+	ctx, interrupt := context.WithTimeout(t.Context(), time.Minute)
+	defer interrupt()
+	post := func(path, body string) {
+		t.Helper()
+		resp, err := http.Post(endpoint+"/v3/auth/"+path, "application/json", strings.NewReader(body))
+		if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
+			t.Fatalf("%s: got %v and error %v", path, resp, err)
+		}
+	}
+	post("user/add", `{"name": "root", "password": "secret"}`)
+	post("user/grant", `{"user": "root", "role": "root"}`)
+
+	out, in := io.Pipe()
+	var stderr bytes.Buffer
+	p := program{args: []string{"watch", "a", "--rev=2"}, environ: environ, stdout: in, stderr: &stderr}
+	ended := make(chan int, 1)
+	go func() {
+		ended <- p.run(ctx)
+		in.CloseWithError(errors.New(stderr.String()))
+	}()
+	read := func(want string) {
+		t.Helper()
+		got := make([]byte, len(want))
+		if _, err := io.ReadFull(out, got); err != nil || string(got) != want {
+			t.Fatalf("got %q and error %v, want %q", got, err, want)
+		}
+	}
+	run(t, environ, "put", "a", "1")
+	read("PUT\na\n1") // the command cannot go on before the last byte is read, so the next put finds it without a watch
+	post("enable", "{}")
+	run(t, environ, "put", "a", "2")
+	read("\nPUT\na\n2\n")
 	interrupt()
 	if code := <-ended; code != 0 {
 		t.Errorf("exit code %d: %s", code, stderr.String())
