@@ -106,7 +106,7 @@ func (p *program) parseHistory(args []string) (*historyCommand, error) {
 	c.client.define(f)
 	rest, err := f.parse(args)
 	if err == nil && (f.given("since") || f.given("until")) {
-		err = checkQuotes(rest)
+		err = checkQuotes(args, rest)
 	}
 	switch rest = c.namespace.orRegistry(append(rest, flagged...)); {
 	case err != nil:

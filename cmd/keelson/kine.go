@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
 	"github.com/keelson-io/keelson/server"
@@ -10,7 +12,7 @@ import (
 
 // kine runs the server with kine's command line.
 func (p *program) kine(ctx context.Context, args []string) error {
-	return kineserver.Program{
+	err := kineserver.Program{
 		Host:    server.Host{OwnsProcess: true, OpenBucket: server.BackupTarget},
 		Environ: p.environ, Stdout: p.stdout, Stderr: p.stderr, Version: version(),
 		Starting: func(logger *slog.Logger) {
@@ -18,4 +20,14 @@ func (p *program) kine(ctx context.Context, args []string) error {
 			spareProcessor(p.environ)
 		},
 	}.Run(ctx, args)
+	if err == nil {
+		return nil
+	}
+	// Wrong usage ends with the code 1, as in kine. So it is no errUsage, and program.end suggests nothing.
+	var suggestion strings.Builder
+	(&program{args: append([]string{"kine"}, args...), stderr: &suggestion}).suggest(ctx, "kine", err)
+	if suggestion.Len() > 0 {
+		return errors.Join(err, errors.New(strings.TrimSpace(suggestion.String())))
+	}
+	return err
 }

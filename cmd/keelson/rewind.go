@@ -113,7 +113,7 @@ func (p *program) parseRewind(args []string) (*rewindCommand, error) {
 		args = args[:n-1] // etcdctl's "PREFIX --prefix"
 	}
 	rest, err := f.parse(args)
-	err = cmp.Or(err, checkQuotes(rest))
+	err = cmp.Or(err, checkQuotes(args, rest))
 	if f.given("prefix") {
 		rest = append(rest, c.prefix)
 	}

@@ -3,9 +3,9 @@ package main
 import (
 	"errors"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // This file defines the flags that several commands share, so that each has the same spellings everywhere.
@@ -69,14 +69,40 @@ func (n *namespace) define(f *flags) {
 }
 
 // restOfTime matches the second word of a time that was typed without quotes, as in "--since 2h ago".
-var restOfTime = regexp.MustCompile(`^(?i:ago|utc|\d{1,2}:\d\d(:\d\d)?)$`)
+var restOfTime = regexp.MustCompile(`^(?i:ago|utc|\d{1,2}:\d\d(:\d\d)?|\d{1,2}(:\d\d)?[ap]m)$`)
+
+// momentFlag matches the flags that take a moment.
+var momentFlag = regexp.MustCompile(`^--?(to|since|until)$`)
 
 // checkQuotes refuses an argument that seems to be part of a time. It would otherwise count as the prefix, and select no key.
-func checkQuotes(args []string) error {
-	if i := slices.IndexFunc(args, restOfTime.MatchString); i >= 0 {
-		return usageError("%q seems to be part of a time: put the whole time in quotes. If it is the prefix, write --prefix=%s", args[i], args[i])
+// The parameter all is the command line, and rest holds its arguments that are not flags.
+func checkQuotes(all, rest []string) error {
+	for _, word := range rest {
+		if restOfTime.MatchString(word) || continuesMoment(all, word) {
+			return usageError("%q seems to be part of a time: put the whole time in quotes. If it is the prefix, write --prefix=%s", word, word)
+		}
 	}
 	return nil
+}
+
+// continuesMoment reports whether word follows a flag's moment on the command line, and the two are a moment too, as in "--to 2 hours".
+func continuesMoment(all []string, word string) bool {
+	for i, arg := range all {
+		name, text, joined := strings.Cut(arg, "=")
+		after := all[i+1:]
+		if !joined && len(after) > 0 {
+			text, after = after[0], after[1:]
+		}
+		if !momentFlag.MatchString(name) || len(after) == 0 || after[0] != word || word == "" {
+			continue
+		}
+		// parseTime takes any word for the abbreviation of a zone, and fails if that zone is not the local one.
+		_, err := parseTime(text+" "+word, time.Now())
+		if err == nil || !errors.Is(err, errNoTime) && zoneSuffix.MatchString(word) || isAgo(text+" "+word) {
+			return true
+		}
+	}
+	return false
 }
 
 // registry is the default of kube-apiserver's --etcd-prefix.

@@ -63,6 +63,7 @@ func TestDidYouMean(t *testing.T) {
 		"hsitory /a": "'keelson history'?", "snap": "'keelson snapshot'?", "restore f": "'keelson snapshot restore'?", "help rewnd": "'keelson rewind'?",
 		"snapshot safe f": "'keelson snapshot save'?", "backup lst": "'keelson backup list'?", "--endpoints=x get a": "'keelson get'? Its flags come after it.",
 		"get a --endpoint=x": "--endpoints?", "--datadir=d": "--data-dir?", "xyzzy": "", "get a b": "",
+		"kine relase": "'keelson kine release'?", "kine dorp --yes": "'keelson kine drop'?", "kine --endpont=x": "--endpoint?", "kine --log-format=x": "",
 	} {
 		got := run(t, nil, strings.Fields(args)...)
 		if got.code == 0 || strings.Contains(got.stderr, "Did you mean "+meant) != (meant != "") {
@@ -108,9 +109,16 @@ func TestTimeWithoutQuotes(t *testing.T) {
 	environ := []string{"ETCDCTL_ENDPOINTS=" + serveKeys(t)}
 	for _, args := range []string{
 		"history -n shop --since 2h ago", "history --until 2026-01-02T03:04 UTC", "rewind -n shop --to 2026-01-02 03:04 --apply", "rewind --to 1m ago",
+		"rewind -n shop --to 2 hours", "rewind --to=2 d --apply", "history --since 1h 30m", "history -n shop --until 00:00 AM", "rewind --to 2026-01-02 8am",
+		"history --since 2026-01-02T03:04 CET", "history --since 2026-01-02T03:04 +01:00", "rewind --to 2026-01-02T03:04 Europe/Berlin",
 	} {
 		if got := run(t, environ, strings.Fields(args)...); got.code == 0 || !strings.Contains(got.stderr, "put the whole time in quotes") {
 			t.Errorf("%s: got %+v, want a refusal", args, got)
+		}
+	}
+	for _, args := range []string{"history h --since 1", "history --since 1 --prefix=h", "history --limit 1 h", "history --since 1 shop", "history --since 00:00 shop", "history --since 00:00 /shop"} {
+		if got := run(t, environ, strings.Fields(args)...); got.code != 0 {
+			t.Errorf("%s: got %+v, want the word to be the prefix", args, got)
 		}
 	}
 }
