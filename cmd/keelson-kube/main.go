@@ -62,7 +62,7 @@ func read(in io.Reader) ([]byte, error) {
 	}
 	value := make([]byte, n)
 	if _, err := io.ReadFull(in, value); err != nil {
-		return nil, fmt.Errorf("a value that ends too early: %w", err)
+		return nil, fmt.Errorf("a value that ends too early: %v", err) // %w would let io.EOF pass for the end of the input
 	}
 	return value, nil
 }

@@ -53,3 +53,11 @@ func TestServe(t *testing.T) {
 		}
 	}
 }
+
+func TestCutInput(t *testing.T) {
+	for _, input := range []string{"\x00\x00", "\x00\x00\x00\x02", "\x00\x00\x00\x02a"} {
+		if err := serve(strings.NewReader(input), new(bytes.Buffer)); err == nil {
+			t.Errorf("%q: got no error", input)
+		}
+	}
+}
