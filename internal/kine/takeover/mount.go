@@ -2,6 +2,7 @@ package takeover
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/internal/base/mounts"
@@ -14,4 +15,17 @@ func (s *site) checkMount() error {
 		return nil
 	}
 	return fmt.Errorf("%s is a mount point, but Keelson's data lie beside it, and would be lost with the container. Mount the whole directory %s instead", s.File, dir)
+}
+
+// checkPlace returns an error if a new store cannot be renamed to its place. Only an empty, ordinary directory may be there.
+func (s *site) checkPlace() error {
+	place, dir := s.File+Suffix, filepath.Dir(s.File)
+	info, err := os.Lstat(place)
+	if err != nil {
+		return nil
+	}
+	if files, _ := os.ReadDir(place); info.IsDir() && len(files) == 0 && !mounts.Differ(place, dir) {
+		return nil
+	}
+	return fmt.Errorf("%s is in the way: it has no store, and Keelson must create it. Move it away. If it is a volume, mount the whole directory %s instead", place, dir)
 }

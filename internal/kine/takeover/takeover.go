@@ -96,6 +96,9 @@ func (s *site) takeOver(ctx context.Context) error {
 		if has, _ := (directory{path: filepath.Dir(s.File)}).exists(ctx); has {
 			return fmt.Errorf("%s is a data directory of Keelson: move %s or the directory member away", filepath.Dir(s.File), filepath.Base(s.File))
 		}
+		if err := s.checkPlace(); err != nil {
+			return err
+		}
 	}
 	if s.status.Exists && s.status.Phase == kinetable.Free {
 		if err := s.table.Unused(ctx); err != nil {

@@ -2,6 +2,7 @@
 package mounts
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -85,6 +86,26 @@ func TestKineFile(t *testing.T) {
 	kt.Fails(t, run(d.File), "Mount the whole directory")
 	_, err = takeover.Release(kt.Context(t), takeover.Options{File: d.File, Logger: log.Logger()})
 	kt.OK(t, err)
+}
+
+// TestPlaceOfStoreIsTaken prepares a volume for the store alone. The takeover cannot rename its work directory to that place.
+func TestPlaceOfStoreIsTaken(t *testing.T) {
+	if !inMountNamespace(t) {
+		return
+	}
+	for _, prepare := range []func(store string){
+		func(store string) { mount(t, store) },
+		func(store string) { kt.OK(t, os.Mkdir(filepath.Join(store, "lost+found"), 0o700)) },
+		func(store string) { kt.OK(t, errors.Join(os.Remove(store), os.Symlink(t.TempDir(), store))) },
+	} {
+		d := kt.File(t)
+		d.Fill(t, 3)
+		kt.OK(t, os.Mkdir(d.File+takeover.Suffix, 0o700))
+		prepare(d.File + takeover.Suffix)
+		_, err := takeover.Run(kt.Context(t), takeover.Options{File: d.File, Logger: slog.New(slog.DiscardHandler)})
+		kt.Fails(t, err, "mount the whole directory "+filepath.Dir(d.File))
+		d.Query(t, "DELETE FROM kine") // kine can still write
+	}
 }
 
 func TestEtcdDirectory(t *testing.T) {
