@@ -131,17 +131,12 @@ func (c *rowCheck) add(row []driver.Value, scrubbed int64) error {
 func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	select {
-	case l.checking <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-l.closed:
-		return drivers.ErrClosed
-	}
-	defer func() { <-l.checking }()
-	if err := l.usable(ctx); err != nil {
+	if err := l.lockWriterAfterCheck(ctx); err != nil {
 		return err
 	}
+	l.checking <- struct{}{}
+	l.unlockWriter()
+	defer func() { <-l.checking }()
 	// A running check would block an urgent save or Log.Close, so let either of them cancel the check.
 	done := make(chan struct{})
 	defer close(done)
@@ -163,6 +158,24 @@ func (l *Log) checkPages(ctx context.Context, report func(string)) error {
 		err = context.Cause(ctx)
 	}
 	return errors.Join(err, c.close())
+}
+
+// lockWriterAfterCheck acquires Log.token at a moment when no page check runs. A check needs the token to start. So none runs until
+// the caller unlocks.
+func (l *Log) lockWriterAfterCheck(ctx context.Context) error {
+	for {
+		if err := l.acquire(ctx, l.token); err != nil {
+			return err
+		}
+		if len(l.checking) == 0 {
+			return nil
+		}
+		l.unlockWriter()
+		if err := l.acquire(ctx, l.checking); err != nil {
+			return err
+		}
+		<-l.checking
+	}
 }
 
 // readerOptions returns the options for a connection that only reads.

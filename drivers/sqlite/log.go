@@ -250,15 +250,20 @@ func (l *Log) lockWriter(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		return fmt.Errorf("%w: it was opened for inspection", drivers.ErrReadOnly)
 	}
+	return l.acquire(ctx, l.token)
+}
+
+// acquire takes one of the log's semaphores. It fails if the log is no longer usable afterwards.
+func (l *Log) acquire(ctx context.Context, semaphore chan struct{}) error {
 	select {
-	case l.token <- struct{}{}:
+	case semaphore <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-l.closed:
 		return drivers.ErrClosed
 	}
 	if err := l.usable(ctx); err != nil {
-		l.unlockWriter()
+		<-semaphore
 		return err
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 )
 
 // saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except
-// saver.run and saver.report.
+// saver.run, saver.saveInBackground and saver.report.
 type saver struct {
 	log      *Log
 	pageSize int64
@@ -404,10 +404,23 @@ func (s *saver) run(ctx context.Context) error {
 		case <-timer:
 		}
 		timer = nil
-		if len(l.checking) > 0 && s.size.Load() < stopLimit*l.opts.CheckpointBytes || l.SaveUnlessHeld(ctx) != nil || s.size.Load() > 0 {
+		if s.saveInBackground(ctx) != nil || s.size.Load() > 0 {
 			timer = time.After(l.opts.SaveEvery) // try again later; any failure is already logged
 		}
 	}
+}
+
+// saveInBackground saves, unless that would interrupt a page check without need. It acquires Log.token itself.
+func (s *saver) saveInBackground(ctx context.Context) error {
+	l := s.log
+	if err := l.lockWriter(ctx); err != nil {
+		return err
+	}
+	defer l.unlockWriter()
+	if len(l.checking) > 0 && s.size.Load() < stopLimit*l.opts.CheckpointBytes {
+		return nil
+	}
+	return s.saveUnless(l.held)
 }
 
 // report records the result of a save. While saves keep failing, it logs the error once a minute. It also logs when a save succeeds again.

@@ -99,15 +99,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 // vacuumSlice moves some pages from the end of the file into free pages. It first waits for any running page check (checkPages). During
 // such a check saves are delayed, so the moved pages would fill the WAL. A full WAL would force a save, which would interrupt the check.
 func (l *Log) vacuumSlice(ctx context.Context) error {
-	select {
-	case l.checking <- struct{}{}:
-		<-l.checking
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-l.closed:
-		return drivers.ErrClosed
-	}
-	if err := l.lockWriter(ctx); err != nil {
+	if err := l.lockWriterAfterCheck(ctx); err != nil {
 		return err
 	}
 	defer l.unlockWriter()

@@ -291,6 +291,39 @@ func TestNoVacuumDuringCheck(t *testing.T) {
 	}
 }
 
+// A page check may start while background work waits for the writer. That work must leave the check alone.
+func TestCheckThatStartsFirstIsNotInterrupted(t *testing.T) {
+	for name, work := range map[string]func(*Log, context.Context){
+		"vacuum": func(l *Log, ctx context.Context) { _ = l.releaseFreePages(ctx, 0) },
+		"save":   func(l *Log, ctx context.Context) { _ = l.saver.run(ctx) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := openLog(t, Options{Lazy: true, CheckpointBytes: 4 << 10, FreePages: 1})
+				scrubExcept(t, l, appendBatches(t, l, 40, 50, 1000), 1000)
+				if err := l.Save(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				appendBatches(t, l, 1, 1, 5000)
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				l.token <- struct{}{}
+				go work(l, ctx)
+				synctest.Wait()
+				l.checking <- struct{}{} // simulate a page check
+				defer func() { <-l.checking }()
+				l.unlockWriter()
+				synctest.Wait()
+				select {
+				case <-l.interruptCheck:
+					t.Error("the check was interrupted")
+				default:
+				}
+			})
+		})
+	}
+}
+
 // Defragment moves pages from the end of the file into free pages. The old content of those free pages must not be written to the journal.
 func TestDefragmentWritesPagesOnce(t *testing.T) {
 	const rows, size = 2000, 10_000
