@@ -47,7 +47,7 @@ staticcheck: $(BIN)/staticcheck
 $(BIN)/staticcheck: test/tools/go.mod
 	cd test/tools && $(GO) build -o $@ honnef.co/go/tools/cmd/staticcheck
 
-# The generators of server/peer/peerpb and server/history/historypb, whose output is checked in. protoc comes from the system.
+# The generators for the .proto files, whose output is checked in. protoc comes from the system.
 PROTOC_GEN_GO      := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 
@@ -62,6 +62,7 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 	PATH=$(BIN):$$PATH protoc -I server/history/historypb \
 		--go_out=server/history/historypb --go_opt=paths=source_relative \
 		--go-grpc_out=server/history/historypb --go-grpc_opt=paths=source_relative history.proto
+	PATH=$(BIN):$$PATH protoc -I internal/node/equals/equalspb --go_out=internal/node/equals/equalspb --go_opt=paths=source_relative equals.proto
 
 .PHONY: docs
 docs: tools ## Regenerate docs/flags.md from the flags.

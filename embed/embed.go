@@ -22,15 +22,14 @@ import (
 	"fmt"
 	"log/slog"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/prometheus/client_golang/prometheus"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/node/instance"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/node/process"
 )
 
 // Config describes a server. Exactly one of Dir, Postgres and Memory must be set.
@@ -110,7 +109,7 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 	if err := c.takeOver(ctx, &o); err != nil {
 		return nil, err
 	}
-	if s.instance, err = instance.Start(ctx, o, server.Host{Logger: c.Logger, Postgres: postgres.Options{SearchPath: postgres.CheckRole}}); err != nil {
+	if s.instance, err = instance.Start(ctx, o, process.Host{Logger: c.Logger, Postgres: postgres.Options{SearchPath: postgres.CheckRole}}); err != nil {
 		return nil, err
 	}
 	s.instance.AtStop(cleanUp)

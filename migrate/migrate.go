@@ -11,8 +11,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/kineconv"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
 )
@@ -248,7 +248,7 @@ type keelsonTarget struct {
 
 func (t *keelsonTarget) vacant(ctx context.Context) error {
 	if t.To.Kind == Datastore {
-		log, err := server.OpenDatastore(ctx, t.member(t.To), t.Logger, true)
+		log, err := datastore.Open(ctx, t.member(t.To), t.Logger, true)
 		switch {
 		case errors.Is(err, drivers.ErrForeign):
 			return nil // there is no Keelson log. If another program's data are there, t.write reports that.

@@ -104,7 +104,7 @@ func parseScheme(text string) (p Place, path string, err error) {
 		}
 		return Place{Kind: Endpoint, Where: text}, "", nil
 	case "postgres", "postgresql":
-		p, err = datastore(text)
+		p, err = datastorePlace(text)
 		return p, "", err
 	case "dir":
 		return Place{Kind: KeelsonDir, Where: rest}, rest, nonEmpty(rest, text)
@@ -134,8 +134,8 @@ func nonEmpty(path, text string) error {
 	return nil
 }
 
-// datastore parses a --datastore URL. The URL's query parameter datastore-name holds the name of the log.
-func datastore(text string) (Place, error) {
+// datastorePlace parses a --datastore URL. The URL's query parameter datastore-name holds the name of the log.
+func datastorePlace(text string) (Place, error) {
 	u, err := url.Parse(text)
 	if err != nil {
 		return Place{}, noPlace("the URL of the database cannot be read") // err would show the password

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -77,9 +77,9 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		o.WALDir = m.WALDir
 	}
 	m.Progress("reading", 0, 0)
-	open := server.OpenDatastore
+	open := datastore.Open
 	if m.IgnoreWAL {
-		open = server.OpenDatabase
+		open = datastore.OpenDatabase
 	}
 	log, err := open(ctx, o, m.Logger, true)
 	if err != nil {
@@ -90,7 +90,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	if err != nil {
 		return err
 	}
-	if p == m.From && server.MayBeStale(log, store.Index()) {
+	if p == m.From && datastore.MayBeStale(log, store.Index()) {
 		if err := m.refuseStale(p, len(store.Index().Members()) > 1, log); err != nil {
 			return err
 		}
@@ -129,7 +129,7 @@ func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 
 // refuseStale is called if other members or a separate Raft log may have newer data than the source. It returns ErrBehind.
 // If Options.IgnoreWAL is set, it adds a note to the plan instead, and returns nil.
-func (m *migration) refuseStale(p Place, several bool, log server.Datastore) error {
+func (m *migration) refuseStale(p Place, several bool, log datastore.Log) error {
 	there := false
 	if l, ok := log.(*raft.Log); ok {
 		_, there = l.Identity()

@@ -2,17 +2,13 @@ package server
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"io"
 	"log/slog"
-	"strings"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // Datastore is an open log, with the other database operations that a server needs.
@@ -26,54 +22,41 @@ type Datastore interface {
 }
 
 // ErrInMemory is returned for an attempt to open or restore an in-memory store from outside its server.
-var ErrInMemory = errors.New("a store in memory exists only while its server runs: use the server's endpoint")
+var ErrInMemory = datastore.ErrInMemory
 
-var errSharedDatastore = errors.New("servers that share a --datastore find each other there")
-
-// refuseOthers rejects --datastore if discovery is enabled or --initial-cluster lists other members. Those settings would have no effect.
-func refuseOthers(o config.Options) error {
-	switch others, err := o.Others(); {
-	case err != nil:
-		return err
-	case o.InMemory() && (len(others) > 0 || o.Discovers()):
-		return errors.New("a server with --datastore=memory: cannot have other members: remove them from --initial-cluster, and use no discovery")
-	case len(others) > 0 && o.Datastore != "":
-		return fmt.Errorf("--initial-cluster names other members (%s): %w: name this member only, or none", strings.Join(others, ", "), errSharedDatastore)
-	case o.Discovers() && o.Datastore != "":
-		return fmt.Errorf("--discovery-endpoints and --discovery-srv are not possible with --datastore: %w", errSharedDatastore)
-	}
-	return nil
-}
+// Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
+const Restoring = datastore.Restoring
 
 // OpenDatastore opens the configured log, without contacting other members. If readOnly is true, the log is not created or changed.
 func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
-	if o.InMemory() {
-		return nil, ErrInMemory
-	}
-	if o.Datastore != "" {
-		return postgres.Open(ctx, postgres.Options{
-			URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger, ReadOnly: readOnly,
-		})
-	}
-	path, err := DatabasePath(o.DataDir)
-	if err != nil {
-		return nil, err
-	}
-	dir, err := FindRaftDir(o) // the Raft log has the writes that the database lacks
-	if err != nil {
-		return nil, err
-	}
-	return raft.Open(ctx, raft.Options{Database: sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly}, Dir: dir, Logger: logger})
+	return datastore.Open(ctx, o, logger, readOnly)
 }
 
 // OpenDatabase is like OpenDatastore, but opens only the database and ignores the Raft log.
 func OpenDatabase(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
-	if o.Datastore != "" {
-		return OpenDatastore(ctx, o, logger, readOnly)
-	}
-	path, err := DatabasePath(o.DataDir)
-	if err != nil {
-		return nil, err
-	}
-	return sqlite.Open(ctx, sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly})
+	return datastore.OpenDatabase(ctx, o, logger, readOnly)
+}
+
+// MayBeStale reports whether the given log may be out of date. Newer data may be on other members, or in a Raft log in another directory.
+func MayBeStale(log Datastore, ix *mvcc.Index) bool { return datastore.MayBeStale(log, ix) }
+
+// DatabasePath returns the path of the database and creates the directory for that file.
+// It refuses a data directory that holds etcd's data or an unfinished restore.
+func DatabasePath(dataDir string) (string, error) { return datastore.DatabasePath(dataDir) }
+
+// RaftDir returns the directory for the Raft log of a new store. Use FindRaftDir for an existing store.
+func RaftDir(o config.Options) string { return datastore.RaftDir(o) }
+
+// FindRaftDir returns the directory of an existing store's Raft log. Usually that is RaftDir(o).
+func FindRaftDir(o config.Options) (string, error) { return datastore.FindRaftDir(o) }
+
+// Founding returns the cluster that opts describe, and this server's member ID. All founders compute the same IDs.
+func Founding(opts *config.Options) (founders *mvcc.Bootstrap, self uint64, err error) {
+	return datastore.Founding(opts)
+}
+
+// AwaitUnused runs the callback. If the callback fails because another process holds a resource, AwaitUnused retries for up to 30 seconds.
+// It returns at once on any other result, or if ctx ends. The string argument names the resource in messages.
+func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
+	return datastore.AwaitUnused(ctx, logger, what, try)
 }

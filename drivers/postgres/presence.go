@@ -18,9 +18,9 @@ ON CONFLICT (id) DO UPDATE SET instance = excluded.instance, info = excluded.inf
 	since = CASE WHEN s.instance = excluded.instance THEN s.since ELSE excluded.since END, seen = excluded.seen`
 
 	// unlessTakenSQL is added to announceSQL. A row is then replaced only by its own process, after $5 ms without an announcement, or if
-	// its info contains $6.
+	// its process is $6.
 	unlessTakenSQL = `
-WHERE s.instance = excluded.instance OR s.seen <= clock_timestamp() - $5 * interval '1 millisecond' OR position($6 IN s.info) > 0`
+WHERE s.instance = excluded.instance OR s.seen <= clock_timestamp() - $5 * interval '1 millisecond' OR s.instance = $6`
 
 	// leaveSQL removes the row of a server that is stopping, and the rows of servers not seen for a day. It scans the table, which is
 	// small.
@@ -35,13 +35,17 @@ WHERE seen > clock_timestamp() - $1 * interval '1 millisecond' ORDER BY since, i
 
 // Announce implements drivers.Shared, in one round trip.
 func (l *Log) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
-	return l.Claim(ctx, self, nil)
+	return l.announce(ctx, self, "")
 }
 
 // Claim is like Announce, but does not replace another live process with the same ID. The result then lists that process instead of
-// self. The exception is a process whose Info contains the given mark: the caller knows that this process has ended. An empty mark
-// matches every process.
-func (l *Log) Claim(ctx context.Context, self drivers.Server, mark []byte) ([]drivers.Server, error) {
+// self. The exception is the process with the Instance "ended": the caller knows that it has ended.
+func (l *Log) Claim(ctx context.Context, self drivers.Server, ended drivers.BatchID) ([]drivers.Server, error) {
+	return l.announce(ctx, self, unlessTakenSQL, int8Param(drivers.PresenceTTL.Milliseconds()), uuidParam(ended))
+}
+
+// announce runs announceSQL with a condition, whose parameters begin at $5.
+func (l *Log) announce(ctx context.Context, self drivers.Server, condition string, params ...param) ([]drivers.Server, error) {
 	if err := l.begin(ctx); err != nil {
 		return nil, fmt.Errorf("announce: %w", err)
 	}
@@ -49,10 +53,9 @@ func (l *Log) Claim(ctx context.Context, self drivers.Server, mark []byte) ([]dr
 	if l.opts.ReadOnly {
 		return nil, fmt.Errorf("announce: %w: the log was opened for inspection", drivers.ErrReadOnly)
 	}
-	change := statement{l.q(announceSQL + unlessTakenSQL), []param{
+	change := statement{l.q(announceSQL + condition), append([]param{
 		int8Param(int64(self.ID)), uuidParam(self.Instance), byteaParam(self.Info), int8Param(self.Position),
-		int8Param(drivers.PresenceTTL.Milliseconds()), byteaParam(mark),
-	}}
+	}, params...)}
 	if self.Leaving {
 		change = statement{l.q(leaveSQL), []param{int8Param(int64(self.ID)), uuidParam(self.Instance)}}
 	}

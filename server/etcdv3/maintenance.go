@@ -163,10 +163,7 @@ const (
 	snapshotIdleCheck = 30 * time.Second
 )
 
-var (
-	errManySnapshots  = status.Errorf(codes.ResourceExhausted, "keelson: this server makes and sends no more than %d snapshots at once: try again when one of them is done", maxSnapshots)
-	errSnapshotUnread = status.Errorf(codes.DeadlineExceeded, "keelson: the client has read nothing of the snapshot for %v", 2*snapshotIdleCheck)
-)
+var errSnapshotUnread = status.Errorf(codes.DeadlineExceeded, "keelson: the client has read nothing of the snapshot for %v", 2*snapshotIdleCheck)
 
 // Snapshot streams the database, and then sends its sha256 in a separate message. If the client stops reading, Send blocks until this
 // handler returns. So another goroutine calls Send, which leaves the handler free to return.
@@ -174,7 +171,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	select {
 	case s.sending <- struct{}{}:
 	default:
-		return errManySnapshots
+		return status.Errorf(codes.ResourceExhausted, "keelson: this server makes and sends no more than %d snapshots at once: try again when one of them is done", cap(s.sending))
 	}
 	snap, err := s.opts.Snapshots.Open(stream.Context())
 	if err != nil {

@@ -115,6 +115,9 @@ type Options struct {
 	MaxConcurrentStreams uint32
 	// BcryptCost is --bcrypt-cost. A value outside bcrypt's range means bcrypt's default, as in etcd.
 	BcryptCost int
+	// HashingSlots and SnapshotSlots are semaphores that several servers may share. Their capacities limit how many passwords are
+	// hashed, and how many snapshots are made or sent, at a time. Defaults: one less than the processors, and 4.
+	HashingSlots, SnapshotSlots chan struct{}
 	// Tokens issues and verifies login tokens. Default: simple tokens that are valid for five minutes.
 	Tokens token.Provider
 	// Passes holds the internal tokens that identify the user when this server calls its own API. Optional.
@@ -171,7 +174,9 @@ const grpcOverhead = 512 << 10
 
 // New makes a Server.
 func New(opts Options) *Server {
-	s := &Server{opts: opts, sending: make(chan struct{}, maxSnapshots), idleCheck: snapshotIdleCheck, passwords: newPasswords()}
+	s := &Server{opts: opts, idleCheck: snapshotIdleCheck, passwords: newPasswords()}
+	s.sending = cmp.Or(opts.SnapshotSlots, make(chan struct{}, maxSnapshots))
+	s.passwords.turns = cmp.Or(opts.HashingSlots, s.passwords.turns)
 	s.opts.LeaderFinder = cmp.Or(opts.LeaderFinder, opts.Lead)
 	s.opts.Logger = cmp.Or(opts.Logger, slog.Default())
 	if opts.Tokens == nil {

@@ -116,8 +116,8 @@ func TestSnapshotStalls(t *testing.T) {
 			go func() { stalled <- m.Snapshot(&pb.SnapshotRequest{}, stream) }()
 		}
 		synctest.Wait()
-		if err := m.Snapshot(&pb.SnapshotRequest{}, &sentSnapshot{ctx: t.Context()}); err != errManySnapshots {
-			t.Errorf("snapshot above the limit: got %v, want errManySnapshots", err)
+		if err := m.Snapshot(&pb.SnapshotRequest{}, &sentSnapshot{ctx: t.Context()}); status.Code(err) != codes.ResourceExhausted {
+			t.Errorf("snapshot above the limit: got %v, want ResourceExhausted", err)
 		}
 		for range maxSnapshots {
 			if err := <-stalled; err != errSnapshotUnread {
@@ -135,7 +135,7 @@ func TestSnapshotStalls(t *testing.T) {
 		}
 		m.opts.Snapshots = snapshots{err: context.Canceled}
 		for range maxSnapshots + 1 {
-			if err := m.Snapshot(&pb.SnapshotRequest{}, slow); err == errManySnapshots {
+			if err := m.Snapshot(&pb.SnapshotRequest{}, slow); status.Code(err) == codes.ResourceExhausted {
 				t.Error("failed snapshots count towards the limit")
 			}
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -164,7 +164,7 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err := a.opts.VerifyBootstrap(ctx); err != nil {
 		return nil, err
 	}
-	founders, self, err := server.Founding(a.opts)
+	founders, self, err := datastore.Founding(a.opts)
 	if err != nil {
 		return nil, err
 	}

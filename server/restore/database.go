@@ -7,7 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -17,7 +17,7 @@ import (
 // A kill may leave a schema with the suffix ".restoring". The next call removes that schema.
 func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (summary Summary, err error) {
 	if opts.InMemory() {
-		return Summary{}, server.ErrInMemory
+		return Summary{}, datastore.ErrInMemory
 	}
 	o.Members = nil
 	draft, err := postgres.NewDraft(ctx, postgres.Options{
@@ -27,7 +27,7 @@ func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Opt
 		return Summary{}, err
 	}
 	defer func() { err = errors.Join(err, draft.Discard()) }()
-	open := func(readOnly bool) (datastore, error) { return draft.Open(ctx, readOnly) }
+	open := func(readOnly bool) (closableLog, error) { return draft.Open(ctx, readOnly) }
 	if _, summary, err = writeAndProve(ctx, open, f, o); err != nil {
 		return Summary{}, err
 	}

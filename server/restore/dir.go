@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -27,7 +27,7 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 	if err := opts.VerifyBootstrap(ctx); err != nil {
 		return Summary{}, err
 	}
-	founders, self, err := server.Founding(opts)
+	founders, self, err := datastore.Founding(opts)
 	if err != nil {
 		return Summary{}, err
 	}
@@ -53,12 +53,12 @@ func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options,
 }
 
 func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, id raft.Identity, logger *slog.Logger) (Summary, error) {
-	path, err := server.DatabasePath(opts.DataDir)
+	path, err := datastore.DatabasePath(opts.DataDir)
 	if err != nil {
 		return Summary{}, err
 	}
 	// The Lazy option delays writes to the file. That is safe here, because Close saves the database.
-	open := func(readOnly bool) (datastore, error) {
+	open := func(readOnly bool) (closableLog, error) {
 		return sqlite.Open(ctx, sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly, Lazy: true})
 	}
 	end, summary, err := writeAndProve(ctx, open, f, o)
@@ -78,13 +78,13 @@ func writeMember(ctx context.Context, f *etcdfile.File, opts *config.Options, o 
 	return summary, nil
 }
 
-type datastore interface {
+type closableLog interface {
 	drivers.Log
 	io.Closer
 }
 
 // writeAndProve writes a log, reopens its database, and compares it with f.
-func writeAndProve(ctx context.Context, open func(readOnly bool) (datastore, error), f *etcdfile.File, o Options) (drivers.End, Summary, error) {
+func writeAndProve(ctx context.Context, open func(readOnly bool) (closableLog, error), f *etcdfile.File, o Options) (drivers.End, Summary, error) {
 	log, err := open(false)
 	if err != nil {
 		return drivers.End{}, Summary{}, err
@@ -102,7 +102,7 @@ func writeAndProve(ctx context.Context, open func(readOnly bool) (datastore, err
 
 // createRaftLog creates the Raft log for a member of a cluster with several members.
 func createRaftLog(opts *config.Options, o Options, id raft.Identity, end drivers.End, logger *slog.Logger) error {
-	dir := server.RaftDir(*opts)
+	dir := datastore.RaftDir(*opts)
 	if err := makeAll(filepath.Dir(dir)); err != nil {
 		return err
 	}

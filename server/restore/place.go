@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -26,7 +26,7 @@ type destDir struct {
 
 func (p *destDir) path(name string) string { return filepath.Join(p.dir, name) }
 
-func (p *destDir) work(name string) string { return filepath.Join(p.dir, server.Restoring, name) }
+func (p *destDir) work(name string) string { return filepath.Join(p.dir, datastore.Restoring, name) }
 
 // lockDestDir creates dir if needed, and locks its work directory.
 func lockDestDir(dir string) (*destDir, error) {
@@ -160,7 +160,7 @@ func inside(data, wal string) (name string, err error) {
 		return "", err
 	case name == ".." || strings.HasPrefix(name, "../"):
 		return "", nil
-	case name == "." || name == memberName || name == server.Restoring || name == server.Restoring+lockSuffix || strings.Contains(name, "/"):
+	case name == "." || name == memberName || name == datastore.Restoring || name == datastore.Restoring+lockSuffix || strings.Contains(name, "/"):
 		return "", fmt.Errorf("wal-dir %q collides with files in the data directory: choose a directory beside it, or directly under it", wal)
 	}
 	return name, nil
@@ -177,7 +177,7 @@ func vacant(dir, other string) error {
 	}
 	for _, e := range entries {
 		switch e.Name() {
-		case server.Restoring, server.Restoring + lockSuffix, "lost+found", other:
+		case datastore.Restoring, datastore.Restoring + lockSuffix, "lost+found", other:
 		default:
 			return fmt.Errorf("it contains %q", e.Name())
 		}
@@ -194,7 +194,7 @@ const (
 
 // hasOrphanedWAL reports whether an interrupted restore moved its Raft log into the WAL directory, but did not move its data.
 func hasOrphanedWAL(data, wal string) bool {
-	note, err := os.ReadFile(filepath.Join(data, server.Restoring, placedWAL))
+	note, err := os.ReadFile(filepath.Join(data, datastore.Restoring, placedWAL))
 	if err != nil {
 		return false
 	}

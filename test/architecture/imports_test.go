@@ -13,69 +13,100 @@ import (
 
 const module = "github.com/keelson-io/keelson/"
 
-// allowed maps each package to the project's packages that it may import. A key also stands for its subpackages.
-// If several keys match a package, the one with the longest path applies.
-func allowed() map[string][]string {
-	api := []string{"server", "sqllog", "watch", "compact", "drivers", "backup"}
-	return map[string][]string{
-		"drivers":                    {},
-		"drivers/memory":             {"drivers"},
-		"drivers/sqlite":             {"internal/base/syncdir", "drivers", "drivers/internal/wake", "drivers/sqlite/internal/memwal", "internal/base/reminder"},
-		"drivers/drivertest":         {"drivers", "internal/base/testseed"},
-		"internal/base/testseed":     {},
-		"drivers/postgres":           {"internal/base/passwordfile", "internal/base/pgclient", "drivers", "internal/base/reminder"},
-		"drivers/raft":               {"internal/base/syncdir", "drivers", "drivers/internal/wake", "drivers/sqlite", "drivers/raft/internal/copywatch", "drivers/raft/internal/wal", "internal/base/reminder"},
-		"sqllog/mvcc":                {"drivers"},
-		"sqllog":                     {"sqllog/mvcc", "drivers", "internal/base/reminder"},
-		"sqllog/lessor":              {"sqllog/mvcc", "drivers"},
-		"sqllog/roster":              {"drivers", "internal/base/reminder"},
-		"watch":                      {"sqllog/mvcc", "drivers"},
-		"compact":                    {"sqllog/mvcc"},
-		"internal/locks":             {"internal/token"},
-		"internal/token":             {"internal/base/units", "sqllog", "sqllog/mvcc"},
-		"internal/base/pemfile":      {},
-		"internal/etcdclient":        {"internal/base/pemfile", "etcdfile"},
-		"internal/base/passwordfile": {},
-		"internal/base/mounts":       {},
-		"internal/base/reminder":     {},
-		"internal/base/units":        {},
-		"internal/base/rpctext":      {},
-		"internal/base/spelling":     {},
-		"internal/base/syncdir":      {},
-		"etcdfile":                   {"internal/base/syncdir"},
-		"backup":                     {"internal/base/units", "internal/base/pemfile", "internal/base/syncdir"},
-		"server/etcdv3":              {"internal/token", "server/membership", "sqllog", "sqllog/mvcc", "sqllog/lessor", "watch", "drivers", "etcdfile"},
-		"server/config":              {"internal/base/spelling", "internal/base/units", "server/membership"},
-		"internal/discovery":         {"server/config", "server/membership"},
-		"server/httpapi":             {},
-		"server/history":             {"server/history/historypb", "sqllog", "sqllog/mvcc"},
-		"server/listen":              {"internal/base/syncdir", "internal/base/pemfile", "internal/base/reminder"},
-		"server/membership":          {},
-		"server/peer":                {"server/peer/peerpb"},
-		"server":                     append(api, "drivers/memory", "internal/locks", "internal/base/syncdir", "internal/token", "etcdfile", "sqllog/mvcc", "sqllog/lessor", "sqllog/roster", "drivers/sqlite", "drivers/postgres", "drivers/raft", "server/config", "internal/discovery", "server/etcdv3", "server/history", "server/history/historypb", "server/httpapi", "server/listen", "server/membership", "server/metrics", "server/peer", "server/peer/peerpb", "server/snapshot"),
-		"server/restore":             {"internal/base/mounts", "internal/base/syncdir", "server", "server/config", "etcdfile", "sqllog/mvcc", "drivers", "drivers/sqlite", "drivers/raft", "drivers/postgres"},
-		"server/snapshot":            {"internal/base/syncdir", "etcdfile", "sqllog/mvcc"},
-		"sqllog/verify":              {"sqllog/mvcc", "drivers"},
-		"server/metrics":             {"sqllog/mvcc", "watch", "compact", "sqllog"},
-		"migrate":                    {"internal/base/passwordfile", "internal/base/units", "internal/etcdclient", "internal/base/syncdir", "internal/kine/kineconv", "internal/kine/kinetable", "migrate/kine", "etcdfile", "drivers", "drivers/raft", "server", "server/config", "server/restore", "server/snapshot", "sqllog", "sqllog/mvcc", "sqllog/verify"},
-		"migrate/kine":               {"internal/kine/kinetable"},
-		"internal/base/pgclient":     {},
-		"internal/kine/kinetable":    {"internal/base/pgclient", "internal/base/syncdir"},
-		"internal/kine/kineconv":     {"internal/base/units", "internal/kine/kinetable", "etcdfile", "sqllog/mvcc"},
-		"internal/kine/takeover":     {"internal/base/mounts", "internal/kine/kineconv", "internal/kine/kinetable", "internal/base/syncdir", "etcdfile", "drivers", "drivers/postgres", "drivers/sqlite", "server", "sqllog/mvcc", "server/config", "sqllog/verify"},
-		"internal/node/instance":     {"server", "server/config"},
-		"internal/kine/kineserver":   {"internal/base/rpctext", "internal/base/units", "embed/kine/drivers", "embed/kine/drivers/generic", "embed/kine/tls", "internal/node/instance", "internal/kine/kinetable", "internal/kine/takeover", "drivers/postgres", "server", "server/config", "server/listen"},
-		"embed":                      {"internal/base/rpctext", "embed/kine/tls", "internal/node/instance", "internal/kine/takeover", "drivers/postgres", "server", "server/config"},
-		"embed/kine":                 {"internal/base/rpctext", "embed/kine/endpoint", "embed/kine/tls", "internal/kine/kineserver", "server"},
-		"cmd":                        append(api, "internal/base/rpctext", "internal/base/passwordfile", "internal/base/spelling", "internal/base/units", "internal/kine/kineserver", "internal/etcdclient", "internal/base/syncdir", "etcdfile", "migrate", "sqllog/verify", "sqllog/mvcc", "drivers/sqlite", "server/config", "server/history/historypb", "server/restore"),
+// layers lists the project's folders from the bottom up. A package may import its own layer and those below it.
+// The two folders of embed in the lowest layer have only types. They cannot move, because their import paths are released.
+var layers = [][]string{
+	{"internal/base", "embed/kine/tls", "embed/kine/drivers"},
+	{"drivers", "etcdfile", "backup"},
+	{"sqllog", "watch", "compact"},
+	{"server/", "internal"},
+	{"internal/node"},
+	{"server", "internal/kine"},
+	{"migrate", "embed"},
+	{"cmd"},
+}
+
+// layerOf returns the layer of the longest folder that holds pkg, or -1. A folder that ends in a slash stands only for its subfolders.
+func layerOf(pkg string) int {
+	layer, longest := -1, 0
+	for i, folders := range layers {
+		for _, folder := range folders {
+			if (pkg == folder || strings.HasPrefix(pkg, strings.TrimSuffix(folder, "/")+"/")) && len(folder) > longest {
+				layer, longest = i, len(folder)
+			}
+		}
 	}
+	return layer
+}
+
+// allowed narrows the layers. It maps each package to the project's packages that it may import, besides those in internal/base.
+// A key also stands for its subpackages. If several keys match a package, the one with the longest path applies.
+var allowed = map[string]string{
+	"internal/base": "",
+
+	"backup":             "",
+	"etcdfile":           "",
+	"drivers":            "",
+	"drivers/drivertest": "drivers",
+	"drivers/memory":     "drivers",
+	"drivers/postgres":   "drivers",
+	"drivers/raft":       "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal",
+	"drivers/sqlite":     "drivers drivers/internal/wake drivers/sqlite/internal/memwal",
+
+	"compact":       "sqllog/mvcc",
+	"sqllog":        "drivers sqllog/mvcc",
+	"sqllog/mvcc":   "drivers",
+	"sqllog/roster": "drivers",
+	"watch":         "drivers sqllog/mvcc",
+
+	"internal/datastore":  "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
+	"internal/discovery":  "server/config server/membership",
+	"internal/etcdclient": "etcdfile",
+	"internal/locks":      "internal/token",
+	"internal/token":      "sqllog sqllog/mvcc",
+	"server/config":       "server/membership",
+	"server/etcdv3":       "drivers etcdfile internal/token server/membership sqllog sqllog/lessor sqllog/mvcc watch",
+	"server/history":      "server/history/historypb sqllog sqllog/mvcc",
+	"server/httpapi":      "",
+	"server/listen":       "",
+	"server/membership":   "",
+	"server/metrics":      "compact sqllog sqllog/mvcc watch",
+	"server/peer":         "server/peer/peerpb",
+	"server/restore":      "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/datastore server/config sqllog/mvcc",
+	"server/snapshot":     "etcdfile sqllog/mvcc",
+
+	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
+	"internal/node/store": `compact drivers internal/locks internal/token server/etcdv3 server/history server/history/historypb
+		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
+	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/discovery internal/node/store server/config
+		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
+	"internal/node/equals": "drivers drivers/postgres internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
+	"internal/node/process": `backup compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
+		internal/node/equals internal/node/store internal/token server/config server/httpapi server/listen server/metrics server/peer`,
+	"internal/node/instance": "internal/node/process server/config",
+
+	"server":                  "backup drivers internal/datastore internal/node/process server/config sqllog/mvcc",
+	"internal/kine/kinetable": "",
+	"internal/kine/kineconv":  "etcdfile internal/kine/kinetable sqllog/mvcc",
+	"internal/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/datastore internal/kine/kineconv
+		internal/kine/kinetable server/config sqllog/mvcc sqllog/verify`,
+	"internal/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/kine/kinetable
+		internal/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
+
+	"embed":        "drivers/postgres embed/kine/tls internal/kine/takeover internal/node/instance internal/node/process server/config",
+	"embed/kine":   "embed/kine/endpoint embed/kine/tls internal/kine/kineserver internal/node/process",
+	"migrate/kine": "internal/kine/kinetable",
+	"migrate": `drivers drivers/raft etcdfile internal/datastore internal/etcdclient internal/kine/kineconv internal/kine/kinetable
+		migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
+
+	"cmd": `backup drivers etcdfile internal/etcdclient internal/kine/kineserver migrate server server/config server/history/historypb
+		server/restore sqllog/verify`,
 }
 
 func rule(pkg string) ([]string, bool) {
-	rules := allowed()
 	for name := pkg; name != "."; name = filepath.Dir(name) {
-		if r, ok := rules[name]; ok {
-			return r, true
+		if r, ok := allowed[name]; ok {
+			return strings.Fields(r), true
 		}
 	}
 	return nil, false
@@ -110,8 +141,8 @@ func TestImports(t *testing.T) {
 func checkFile(t *testing.T, path, pkg string) {
 	t.Helper()
 	may, ok := rule(pkg)
-	if !ok {
-		t.Errorf("%s: no rule for the package %s", path, pkg)
+	if !ok || layerOf(pkg) < 0 {
+		t.Errorf("%s: no rule or no layer for the package %s", path, pkg)
 		return
 	}
 	f, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
@@ -134,7 +165,10 @@ func checkFile(t *testing.T, path, pkg string) {
 		if !ok {
 			continue
 		}
-		if !slices.Contains(may, own) {
+		switch {
+		case layerOf(own) > layerOf(pkg):
+			t.Errorf("%s: %s imports %s, which is in a higher layer", path, pkg, own)
+		case !slices.Contains(may, own) && !strings.HasPrefix(own, "internal/base/"):
 			t.Errorf("%s: %s may not import %s", path, pkg, own)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/embed/kine/endpoint"
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/node/process"
 )
 
 // Config parses kine's flags and the KINE_ environment variables. If a setting is invalid, endpoint.Listen returns the error later.
@@ -28,6 +28,6 @@ func (a *App) Run(args []string) error { return a.RunContext(context.Background(
 func (a *App) RunContext(ctx context.Context, args []string) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	p := kineserver.Program{Host: server.Host{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
+	p := kineserver.Program{Host: process.Host{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
 	return p.Run(ctx, args[min(1, len(args)):])
 }

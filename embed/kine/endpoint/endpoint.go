@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/node/process"
 )
 
 const (
@@ -44,7 +44,7 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
 	}
 	logger := rpctext.Logger(cmp.Or(config.Logger, slog.Default()).Handler())
-	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: server.Host{Logger: logger}})
+	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: process.Host{Logger: logger}})
 	if err != nil {
 		return ETCDConfig{}, err
 	}
@@ -52,7 +52,17 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		logger.Warn("the server's metrics are not shown", "error", err) // metric names collide if the program also links etcd
 	}
 	cmp.Or(config.WaitGroup, new(sync.WaitGroup)).Go(func() {
-		<-s.Done()
+		report := config.OnFailure
+		select {
+		case <-s.Done():
+		case err := <-s.Store().Diverged():
+			// The server runs on, and refuses every request. A panic would restart it before an operator has chosen how to continue.
+			if report != nil {
+				report(fmt.Errorf("keelson refuses all requests: %w", err))
+				report = func(error) {}
+			}
+			<-s.Done()
+		}
 		err, unasked := s.Close(), ctx.Err() == nil
 		if unasked {
 			err = fmt.Errorf("keelson has stopped: %w", cmp.Or(err, errors.New("the reason is in its log")))
@@ -62,8 +72,8 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		}
 		switch {
 		case !unasked:
-		case config.OnFailure != nil:
-			config.OnFailure(err)
+		case report != nil:
+			report(err)
 		default:
 			panic(err) // a program that was written for kine has no other way to notice
 		}

@@ -21,14 +21,14 @@ import (
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/listen"
 )
 
 // Program holds the settings that the server gets from the program that runs it, such as the environment and the output streams.
 type Program struct {
 	// Host is passed to the server. Run sets its Logger.
-	Host server.Host
+	Host process.Host
 	// Environ has the KINE_ and KEELSON_ variables.
 	Environ        []string
 	Stdout, Stderr io.Writer

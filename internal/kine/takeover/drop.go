@@ -9,8 +9,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
@@ -45,14 +45,14 @@ func Drop(ctx context.Context, o Options) error {
 }
 
 // openStore opens the store for reading, with its Raft log.
-func (s *site) openStore(ctx context.Context) (server.Datastore, error) {
+func (s *site) openStore(ctx context.Context) (datastore.Log, error) {
 	if in, ok := s.store.(schema); ok {
 		in.opts.ReadOnly = true
 		return postgres.Open(ctx, in.opts)
 	}
 	o := config.Default()
 	o.DataDir = s.store.name()
-	return server.OpenDatastore(ctx, o, slog.New(slog.DiscardHandler), true)
+	return datastore.Open(ctx, o, slog.New(slog.DiscardHandler), true)
 }
 
 // checkSound examines the store as "keelson check" does. The store must also have reached the table's last revision.

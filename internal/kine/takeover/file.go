@@ -14,8 +14,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
-	"github.com/keelson-io/keelson/server"
 )
 
 // Suffix is appended to the path of kine's file to get the path of Keelson's data directory.
@@ -110,7 +110,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 		return err
 	}
 	defer os.RemoveAll(work)
-	path, err := server.DatabasePath(work)
+	path, err := datastore.DatabasePath(work)
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -31,7 +31,7 @@ var ErrS3 = errors.New("an embedded server cannot make backups to S3: use --back
 
 // Instance is a running server. Its methods are safe for concurrent use.
 type Instance struct {
-	*server.Node
+	*process.Process
 	stop context.CancelFunc
 	done chan struct{}
 	err  error // set before done is closed
@@ -81,17 +81,17 @@ func Configure(o *config.Options, address string) error {
 const MaxSocketPath = 107
 
 // Start starts a server, and returns once the server is ready for clients. The server runs until ctx ends or Close is called.
-func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, error) {
+func Start(ctx context.Context, o config.Options, host process.Host) (*Instance, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	host.AdvertiseBound, host.SocketMode, host.StopTimeout = true, 0o600, requestGrace
-	node, err := server.OpenIn(ctx, o, host)
+	node, err := process.Open(ctx, o, host)
 	if err != nil {
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	in := &Instance{Node: node, stop: stop, done: make(chan struct{})}
+	in := &Instance{Process: node, stop: stop, done: make(chan struct{})}
 	go func() {
 		err := node.Run(ctx)
 		stop()
@@ -101,7 +101,7 @@ func Start(ctx context.Context, o config.Options, host server.Host) (*Instance, 
 		in.cleanUp()
 	}()
 	select {
-	case <-node.Ready():
+	case <-node.Store().Ready():
 		return in, nil
 	case <-ctx.Done():
 		return nil, cmp.Or(in.Close(), ctx.Err())

@@ -1,0 +1,73 @@
+package datastore
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Log is an open log, with the other database operations that a server needs.
+type Log interface {
+	drivers.Log
+	drivers.Sizer
+	drivers.Defragmenter
+	io.Closer
+	// Run does the log's work in the background until ctx ends.
+	Run(ctx context.Context) error
+}
+
+// ErrInMemory is returned for an attempt to open or restore an in-memory store from outside its server.
+var ErrInMemory = errors.New("a store in memory exists only while its server runs: use the server's endpoint")
+
+// Open opens the configured log, without contacting other members. If readOnly is true, the log is not created or changed.
+func Open(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Log, error) {
+	if o.InMemory() {
+		return nil, ErrInMemory
+	}
+	if o.Datastore != "" {
+		return postgres.Open(ctx, postgres.Options{
+			URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger, ReadOnly: readOnly,
+		})
+	}
+	path, err := DatabasePath(o.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	dir, err := FindRaftDir(o) // the Raft log has the writes that the database lacks
+	if err != nil {
+		return nil, err
+	}
+	return raft.Open(ctx, raft.Options{Database: sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly}, Dir: dir, Logger: logger})
+}
+
+// OpenDatabase is like Open, but opens only the database and ignores the Raft log.
+func OpenDatabase(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Log, error) {
+	if o.Datastore != "" {
+		return Open(ctx, o, logger, readOnly)
+	}
+	path, err := DatabasePath(o.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	return sqlite.Open(ctx, sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly})
+}
+
+// MayBeStale reports whether the given log may be out of date. Newer data may be on other members, or in a Raft log in another directory.
+func MayBeStale(log Log, ix *mvcc.Index) bool {
+	switch l := log.(type) {
+	case *raft.Log:
+		return len(ix.Members()) > 1 || l.LostRaftLog()
+	case *sqlite.Log:
+		_, mark := l.LastMark()
+		return mark != sqlite.Mark{} || len(ix.Members()) > 1
+	}
+	return false
+}

@@ -1,0 +1,63 @@
+package datastore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/wait"
+)
+
+const (
+	// inUseTimeout is how long a starting server waits for the previous server to release a directory or port. The value is the time that
+	// Kubernetes gives a pod to stop by default.
+	inUseTimeout = 30 * time.Second
+	inUseRetry   = 100 * time.Millisecond
+)
+
+// AwaitUnused runs the callback. If the callback fails because another process holds a resource, AwaitUnused retries for up to 30 seconds.
+// It returns at once on any other result, or if ctx ends. The string argument names the resource in messages.
+func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
+	start := time.Now()
+	for waiting := false; ; waiting = true {
+		err := try()
+		switch {
+		case !inUse(err):
+			return err
+		case time.Since(start) >= inUseTimeout:
+			return fmt.Errorf("%s is still in use after %v: %w", what, inUseTimeout, err)
+		case !waiting:
+			logger.Warn("another process uses "+what+": waiting for it to stop", "at-most", inUseTimeout, "error", err)
+		}
+		if !wait.Sleep(ctx, inUseRetry) {
+			return ctx.Err()
+		}
+	}
+}
+
+func inUse(err error) bool {
+	return errors.Is(err, drivers.ErrLocked) || errors.Is(err, etcdfile.ErrInUse) || errors.Is(err, syscall.EADDRINUSE)
+}
+
+// LockDir locks a directory until the returned file is closed or the process ends.
+// If the file system has no locks, LockDir logs a warning.
+func LockDir(dir string, logger *slog.Logger) (*os.File, error) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		return nil, errors.Join(fmt.Errorf("%w: stop the server that uses %s, or choose another directory", drivers.ErrLocked, dir), f.Close())
+	}
+	if err != nil {
+		logger.Warn("the data directory could not be locked; no other server may use it", "dir", dir, "error", err)
+	}
+	return f, nil
+}

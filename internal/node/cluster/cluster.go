@@ -1,0 +1,233 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/server/peer"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/lessor"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Options configures a Cluster. All fields are required.
+type Options struct {
+	// Flags has the data directory, the initial members and Raft's settings.
+	Flags   config.Options
+	Logger  *slog.Logger
+	Metrics *metrics.Metrics
+	// ClientURLs returns the URLs that this member publishes. They must be final when the store runs.
+	ClientURLs func() []string
+	// Listen opens the sockets of the peer URLs. It is not called while the member is alone.
+	Listen func() ([]*listen.Listener, error)
+	// Dialing has the settings for connections to the other members.
+	Dialing peer.Dialing
+}
+
+// Cluster implements store.Replicated for a server whose log is replicated by Raft. The server may be the only member.
+type Cluster struct {
+	flags      config.Options
+	logger     *slog.Logger
+	counted    *metrics.Metrics
+	clientURLs func() []string
+	listen     func() ([]*listen.Listener, error)
+	dialing    peer.Dialing
+
+	log *raft.Log
+	// Start sets these parts of the store.
+	store  *sqllog.Store
+	lessor *lessor.Lessor
+	clock  *store.Clock
+
+	mu        sync.Mutex
+	net       *peer.Network // nil before start
+	id        raft.Identity
+	addresses addresses
+	// dropTimers holds the timers that dropPeerLater has started, by member ID. The map is empty once the cluster is closed.
+	dropTimers map[uint64]*time.Timer
+	closed     bool
+	// founders is the request that records the initial members. The first leader commits it if the log lists no members.
+	founders *mvcc.Bootstrap
+	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces the channel.
+	noLeader chan struct{}
+	// corrupted points to a channel that is closed while a CORRUPT alarm applies to this member and other voters exist.
+	// When that condition ends, a new open channel replaces the closed one. Hold mu to close or replace the channel.
+	corrupted atomic.Pointer[chan struct{}]
+
+	open    chan struct{} // closed once the server needs to listen on its peer URLs
+	changed chan struct{} // signals a change of members or alarms; capacity 1
+	// configuring is a lock: it holds one element while a goroutine changes Raft's configuration.
+	configuring chan struct{}
+	gone        chan struct{} // closed when the server stops by itself; the next field holds the reason
+	why         error
+	goOnce      sync.Once
+	leaveOnce   sync.Once // makes removedBy schedule the stop only once
+
+	openOnce        sync.Once
+	listeners       []*listen.Listener // on the peer URLs; guarded by mu
+	forceDone       chan struct{}      // closed when --force-new-cluster is done
+	handoverBackoff handoverBackoff    // used only by Cluster.run
+	removalReports  removalReports     // guarded by mu
+}
+
+func raftOptions(o config.Options, path, dir string, logger *slog.Logger) raft.Options {
+	return raft.Options{
+		Database: sqlite.Options{Path: path, Logger: logger}, Dir: dir, Logger: logger,
+		HeartbeatInterval: time.Duration(o.HeartbeatInterval) * time.Millisecond,
+		ElectionTimeout:   time.Duration(o.ElectionTimeout) * time.Millisecond,
+		PreVote:           o.PreVote, SnapshotCount: o.SnapshotCount, CatchUpEntries: o.SnapshotCatchUpEntries,
+		Timeout: o.RequestTimeout(), AcceptMixed: o.ForceNewCluster,
+	}
+}
+
+// Open opens the log in the data directory. If the directory is new, Open first creates or joins a cluster. It waits a while if
+// another process still uses the directory. The caller must call Close.
+func Open(ctx context.Context, o Options) (*Cluster, error) {
+	c := &Cluster{
+		flags: o.Flags, logger: o.Logger, counted: o.Metrics, clientURLs: o.ClientURLs, listen: o.Listen, dialing: o.Dialing,
+		noLeader: make(chan struct{}), open: make(chan struct{}),
+		changed: make(chan struct{}, 1), gone: make(chan struct{}), forceDone: make(chan struct{}), configuring: make(chan struct{}, 1),
+		dropTimers: map[uint64]*time.Timer{}, removalReports: removalReports{heard: map[uint64]bool{}},
+	}
+	c.corrupted.Store(new(make(chan struct{})))
+	if err := datastore.AwaitUnused(ctx, c.logger, "the data directory "+c.flags.DataDir, func() error { return c.openLog(ctx) }); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// Log returns the replicated log.
+func (c *Cluster) Log() *raft.Log { return c.log }
+
+// openLog is one attempt of Open.
+func (c *Cluster) openLog(ctx context.Context) error {
+	path, err := datastore.DatabasePath(c.flags.DataDir)
+	if err != nil {
+		return err
+	}
+	c.addresses, c.founders = addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}}, nil
+	dir, err := datastore.FindRaftDir(c.flags)
+	if err != nil {
+		return err
+	}
+	if dir != datastore.RaftDir(c.flags) {
+		c.warnUnusedWALDir()
+	}
+	o := raftOptions(c.flags, path, dir, c.logger)
+	o.Synced, o.Saved, o.Written, o.MarkerMoved, o.Copied = c.counted.Synced, c.counted.Committed, c.counted.Written, c.counted.Marked, c.counted.Copied
+	if err := c.bootstrap(ctx, o); err != nil {
+		return err
+	}
+	if c.log, err = raft.Open(ctx, o); err != nil {
+		return err
+	}
+	if err := datastore.Guard(c.flags.DataDir); err != nil {
+		c.logger.Warn("the data directory could not be protected from an etcd that starts on it", "error", err)
+	}
+	hasRaftLog, err := raft.HasRaftLog(o.Dir)
+	if err == nil && hasRaftLog && c.flags.ForceNewCluster {
+		err = advise(c.log.ForceNew(ctx, c.mayForce(ctx)))
+	}
+	if err != nil {
+		return errors.Join(err, c.log.Close())
+	}
+	return nil
+}
+
+// Start implements store.Lifecycle. It starts Raft.
+func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
+	c.store, c.lessor, c.clock = s.Data, s.Lessor, &s.Clock
+	ix := c.store.Index()
+	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {
+		err := c.lacksRaft(ix)
+		switch {
+		case err == nil:
+			err = c.adopt(ctx, ix)
+		case c.flags.ForceNewCluster:
+			err = c.forceWithoutRaftLog(ctx, ix, err)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {
+		if len(ix.Members()) == 0 && c.addresses.urls == nil && !c.log.Alone() {
+			if err := c.seedAddresses(ctx, id.Cluster); err != nil {
+				c.logger.Warn("the other members do not answer, trying again", "error", err)
+			}
+		}
+		if c.flags.ForceNewCluster && ix.Removed(id.Member) {
+			// A removed member must not force a new cluster. The Raft driver checks that too, but only in the Raft log.
+			// That check is not enough, because a removal reaches the store's log first.
+			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
+		}
+		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
+			return nil, err
+		}
+		net := c.network(id)
+		c.membersChanged(ix)
+		return net, c.initialCheck(ctx)
+	})
+	if err != nil {
+		return advise(err)
+	}
+	c.alarmsChanged(ix)
+	if !c.needsPeerPort(ix) {
+		return nil
+	}
+	c.openOnce.Do(func() { close(c.open) })
+	return datastore.AwaitUnused(ctx, c.logger, "a peer URL's address", c.bindPeers)
+}
+
+// Self returns the IDs of this member and its cluster.
+func (c *Cluster) Self() raft.Identity {
+	id, _ := c.log.Identity()
+	return id
+}
+
+// needsPeerPort reports whether to open the peer port. A server that never had other members keeps the port closed,
+// unless --force-new-cluster is set.
+func (c *Cluster) needsPeerPort(ix *mvcc.Index) bool {
+	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.flags.ForceNewCluster
+}
+
+// advise adds advice for the operator to raft.ErrRemoved.
+func advise(err error) error {
+	if errors.Is(err, raft.ErrRemoved) {
+		return fmt.Errorf("%w: its data directory cannot be used again. To add this server again, add a member (etcdctl member add) and start it with an empty data directory", err)
+	}
+	return err
+}
+
+var errRemoved = errors.New("this member was removed from the cluster: its data directory cannot be used again")
+
+func (c *Cluster) leave() { c.end(errRemoved) }
+
+// end stops this server.
+func (c *Cluster) end(why error) {
+	c.goOnce.Do(func() {
+		c.logger.Error("stopping", "error", why)
+		c.why = why
+		close(c.gone)
+	})
+}
+
+// ended returns the reason passed to end, or nil.
+func (c *Cluster) ended() error {
+	if !isClosed(c.gone) {
+		return nil
+	}
+	return c.why
+}

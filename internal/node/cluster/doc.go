@@ -1,0 +1,18 @@
+// Package cluster makes a server a member of a Raft cluster. It founds or joins the cluster, keeps Raft's configuration and the
+// connections in line with the members in the log, forwards requests to the leader, and serves the peer port.
+//
+// Read cluster.go first: it opens the log and starts Raft. group.go has what the store calls. The package must not know the clients'
+// sockets.
+//
+// # Members that differ
+//
+// Every ten seconds the leader compares the members' hashes of all commands up to a common position. Every --corrupt-check-time the
+// leader compares the databases, using etcd's HashKV. The feature gate CompactHashCheck adds such a comparison after compactions.
+//
+// A member that differs from a majority of the voters gets the CORRUPT alarm. If no majority agrees, the alarm names member 0, which
+// means all members. With the gate InitialCorruptCheck, a member refuses to start if its database differs from another member's.
+//
+// In etcd, any CORRUPT alarm makes all members refuse writes. In Keelson, only the members named in the alarm refuse writes.
+// Those members also refuse reads and watches, and give up leadership.
+// Keelson checks the leader like any member, but etcd's periodic check trusts the leader.
+package cluster

@@ -1,0 +1,152 @@
+package cluster_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+// putSomewhere puts a key through any node that accepts it.
+func putSomewhere(t *testing.T, key string, nodes ...*nt.Node) {
+	t.Helper()
+	nt.Until(t, func() bool {
+		return slices.ContainsFunc(nodes, func(n *nt.Node) bool {
+			_, err := n.Data.Do(t.Context(), &pb.PutRequest{Key: []byte(key)}, 1)
+			return err == nil
+		})
+	})
+}
+
+// While another member runs, --force-new-cluster must fail and change nothing. This also holds if either member has lost its Raft log.
+func TestForceRefused(t *testing.T) {
+	m := newMembers(t, 3)
+	nodes, stops := m.Start(t)
+	stops[2]()
+	refused := func(who ...int) {
+		t.Helper()
+		n, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
+		if !errors.Is(err, cluster.ErrOthersRunning) {
+			t.Errorf("with others running: %v", err)
+		}
+		if err == nil {
+			_ = n.Close()
+			return
+		}
+		for _, i := range who {
+			id := clusterOf(nodes[i]).Self()
+			if want := fmt.Sprintf("%x (%s) at %s", id.Member, m.Names[i], m.Peers[i]); !strings.Contains(err.Error(), want) {
+				t.Errorf("%v: it does not name %s", err, want)
+			}
+		}
+	}
+	refused(0, 1)
+	n, stop := m.StartOne(t, 2)
+	putSomewhere(t, "k", append(nodes[:2], n)...)
+	nt.Until(t, func() bool {
+		kv, err := n.Data.Linearizable(t.Context())
+		return err == nil && kv.Rev == 2 && len(n.Group.Members()) == 3
+	})
+	stop()
+	stops[0]()
+	refused(1)
+
+	// The flag is also refused if the running member has no quorum and no data. Member 1 starts empty, as if the cluster were new.
+	stops[1]()
+	if err := os.RemoveAll(m.Dir[1]); err != nil {
+		t.Fatal(err)
+	}
+	_, stop = m.StartOne(t, 1)
+	nt.Until(t, func() bool {
+		n, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
+		if err == nil {
+			_ = n.Close()
+			t.Fatal("a new cluster was forced while an empty founder was running")
+		}
+		return errors.Is(err, cluster.ErrOthersRunning)
+	})
+	if err := os.RemoveAll(filepath.Join(m.Dir[2], "member", "raft")); err != nil {
+		t.Fatal(err)
+	}
+	refused()
+	stop()
+	n, _ = m.StartOne(t, 2, "--force-new-cluster")
+	<-clusterOf(n).ForceDone()
+	if len(n.Group.Members()) != 1 {
+		t.Errorf("the members are %v", n.Group.Members())
+	}
+}
+
+func TestForceIgnoresOtherClusters(t *testing.T) {
+	m := newMembers(t, 2)
+	_, stops := m.Start(t)
+	stops[0]()
+	stops[1]()
+	strangers := newMembers(t, 2)
+	strangers.Peers[0] = m.Peers[1]
+	nodes, _ := strangers.Start(t)
+	n, _ := m.StartOne(t, 0, "--force-new-cluster")
+	<-clusterOf(n).ForceDone()
+	if len(n.Group.Members()) != 1 || len(nodes[0].Group.Members()) != 2 {
+		t.Errorf("the members are %v, those of the other cluster %v", n.Group.Members(), nodes[0].Group.Members())
+	}
+}
+
+// Using --force-new-cluster on one member must not stop the rest of the old cluster. The forced member tells the others that they were
+// removed. The others ignore that report, because they have their own leader.
+func TestForceDoesNotStopOldCluster(t *testing.T) {
+	m := newMembers(t, 3)
+	_, stops := m.Start(t)
+	for _, stop := range stops {
+		stop()
+	}
+	forced, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, _ := m.StartOne(t, 0)
+	b, _ := m.StartOne(t, 1)
+	putSomewhere(t, "k", a, b)
+	nt.Run(t, forced)
+	<-clusterOf(forced).ForceDone()
+	id := clusterOf(forced).Self()
+	for _, n := range []*nt.Node{a, b} {
+		c := clusterOf(n)
+		nt.Until(t, func() bool { return c.ReportHeard(id.Member) || c.Ended() != nil })
+	}
+	for _, n := range []*nt.Node{a, b} {
+		if err := clusterOf(n).Ended(); err != nil || len(n.Group.Members()) != 3 {
+			t.Fatalf("stop reason %v, members %v; want a running server with 3 members", err, n.Group.Members())
+		}
+	}
+	putSomewhere(t, "k", a, b)
+	if !forced.Group.InCharge() || len(forced.Group.Members()) != 1 {
+		t.Errorf("forced member: got members %v, want it to lead alone", forced.Group.Members())
+	}
+}
+
+// A member that was removed while it was down restarts without a leader. So it must accept a report of its removal from any member.
+func TestRemovedWhileAway(t *testing.T) {
+	m := newMembers(t, 3)
+	nodes, stops := m.Start(t)
+	gone := clusterOf(nodes[2]).Self()
+	stops[2]()
+	nt.Until(t, func() bool {
+		return slices.ContainsFunc(nodes[:2], func(n *nt.Node) bool {
+			_, err := clusterOf(n).Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
+			return err == nil || errors.Is(err, mvcc.ErrMemberRemoved)
+		})
+	})
+	n, _ := m.StartOne(t, 2)
+	nt.Until(t, func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
+}

@@ -1,0 +1,112 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file connects a cluster to its store. The methods are documented on the interface.
+var _ store.Replicated = (*Cluster)(nil)
+
+// Identify implements store.Lifecycle. It also calls assumeLeadership if this is a single server that is already the leader.
+// A single server that cannot write to its disk does not become the leader, and serves only reads.
+func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
+	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
+		err = c.assumeLeadership(ctx, term)
+	}
+	id := c.Self()
+	return &mvcc.Member{ClusterID: id.Cluster, Member: &pb.Member{ID: id.Member}}, err
+}
+
+func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(func(context.Context) error)) {
+	spawn(func(ctx context.Context) error { return c.serve(ctx, api) })
+	spawn(c.run)
+	spawn(c.pollMembers)
+	spawn(c.detectNoLeader)
+	spawn(c.abandonOldLeaders)
+	spawn(c.compareMembers)
+	c.awaitForceDone(ctx)
+}
+
+func (c *Cluster) Announce(ctx context.Context, ready func()) error {
+	if err := c.publish(ctx); err != nil || ctx.Err() != nil {
+		return err
+	}
+	ready()
+	return nil
+}
+
+// AwaitStop waits until the server is asked to stop. It then transfers the leadership while the server still accepts client requests.
+// So requests that arrive during the shutdown reach the next leader.
+func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
+	select {
+	case <-stop:
+		ctx, cancel := context.WithTimeout(ctx, store.StopTime)
+		defer cancel()
+		c.resign(ctx)
+	case <-c.gone:
+	case <-ctx.Done():
+	}
+	if err := c.ended(); !errors.Is(err, errRemoved) { // the removal of this member is no failure, as in etcd
+		return err
+	}
+	return nil
+}
+
+// Close closes the log, and all connections to other members.
+func (c *Cluster) Close() (err error) {
+	for _, l := range c.listeners {
+		err = errors.Join(err, l.Close())
+	}
+	defer c.disconnect()
+	return errors.Join(err, c.log.Close())
+}
+
+// LeaderID returns the member that Status names as the leader, or 0.
+func (c *Cluster) LeaderID() uint64 {
+	leader, leading, _ := c.leader()
+	if leading {
+		return c.Self().Member
+	}
+	return leader
+}
+
+func (c *Cluster) InCharge() bool {
+	_, leading, _ := c.leader()
+	return leading
+}
+
+func (c *Cluster) Observe(u sqllog.Update) {
+	if u.Members {
+		c.membersChanged(u.Index)
+	}
+	if u.Alarms {
+		c.alarmsChanged(u.Index)
+	}
+}
+
+func (c *Cluster) Leadership() (term uint64, leading bool) {
+	_, term, leading, _ = c.log.Leader()
+	return term, leading
+}
+
+func (c *Cluster) Counts() metrics.Consensus {
+	n, _ := c.log.Counts()
+	return metrics.Consensus{
+		Committed: n.Committed, Applied: n.Applied, LeaderChanges: n.LeaderChanges,
+		LateHeartbeats: n.LateHeartbeats, SlowReads: n.SlowReads, Installing: n.Installing,
+	}
+}
+
+func (c *Cluster) HasLeader() bool            { return c.LeaderID() != 0 }
+func (c *Cluster) Halted() <-chan struct{}    { return c.log.Halted() }
+func (c *Cluster) DiskFailure() error         { return c.log.Failure() }
+func (c *Cluster) Corrupted() <-chan struct{} { return *c.corrupted.Load() }

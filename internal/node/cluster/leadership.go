@@ -1,0 +1,300 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// run reacts to leader changes and membership changes, until ctx ends or this member stops.
+func (c *Cluster) run(ctx context.Context) error {
+	leaving := false
+	for {
+		if c.log.Failure() == nil {
+			c.handoverBackoff.reset()
+		}
+		leader, term, leading, moved := c.log.Leader()
+		removed := c.log.Removed()
+		if leaving {
+			removed = nil
+		}
+		// Update the connections in every iteration, because Raft's configuration can change without a new entry in the store's log.
+		c.connect(c.store.Index())
+		switch {
+		case leading && c.stepDownIfUnfit(ctx):
+			c.lessor.Demote()
+		case leading:
+			if err := c.assumeLeadership(ctx, term); err != nil && ctx.Err() == nil && !errors.Is(err, drivers.ErrNotLeader) {
+				c.logger.Warn("this member has become the leader, but cannot finish the first tasks of a leader yet", "error", err)
+			}
+		default:
+			c.lessor.Demote()
+		}
+		c.logger.Debug("the lead", "leader", fmt.Sprintf("%x", leader), "term", term, "leading", leading)
+		select {
+		case <-ctx.Done():
+		case <-moved:
+		case <-c.changed:
+		case <-time.After(leaderCheck):
+		case <-removed:
+			// Wait before stopping: a removed leader must still tell the others that the removal is committed.
+			leaving = true
+			time.AfterFunc(leaveTime, c.leave)
+		case <-c.log.Failed():
+			c.end(c.log.Failure())
+		case <-c.gone:
+		}
+		if ctx.Err() != nil || isClosed(c.gone) {
+			return nil
+		}
+	}
+}
+
+// wake makes the loop in Cluster.run look at the members and alarms again.
+func (c *Cluster) wake() {
+	select {
+	case c.changed <- struct{}{}:
+	default:
+	}
+}
+
+// leaderCheck is how often the leader compares Raft's configuration with the members in the log.
+const leaderCheck = 5 * time.Second
+
+// leaveTime is how long a member keeps running after it learns of its removal, as in etcd.
+const leaveTime = time.Second
+
+// stepDownIfUnfit hands over the leadership if this member is corrupt or cannot write. It reports whether the member stepped down.
+func (c *Cluster) stepDownIfUnfit(ctx context.Context) bool {
+	id := c.Self()
+	var why string
+	hand := c.log.Resign
+	switch err := c.log.Failure(); {
+	case !c.notCorrupt(id.Member):
+		why = "a CORRUPT alarm is raised for it"
+	case err != nil && c.handoverBackoff.over(time.Now()):
+		// This member does not know which members have a working disk. So pass the leadership to each voter in order, until one can write.
+		why, hand = err.Error(), c.log.RotateLeadership
+	default:
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaderCheck)
+	defer cancel()
+	c.logger.Warn("this member hands over the leadership, if another member can take it", "why", why)
+	if err := hand(ctx, c.canLead); err != nil {
+		c.logger.Warn("the leadership could not be handed over", "error", err)
+	}
+	_, _, leading, _ := c.log.Leader()
+	return !leading
+}
+
+// handoverBackoff adds growing pauses between the leadership transfers of a member that cannot write. Without the pauses, the leadership
+// would rotate rapidly if no member can write. That would keep leases from expiring, because each transfer extends all leases.
+type handoverBackoff struct {
+	last  time.Time // time of the last handover
+	pause time.Duration
+}
+
+const maxHandoverPause = time.Minute
+
+// over reports whether the current pause has ended. If so, the method starts a longer pause.
+func (p *handoverBackoff) over(now time.Time) bool {
+	if now.Sub(p.last) < p.pause {
+		return false
+	}
+	p.last, p.pause = now, min(max(2*p.pause, leaderCheck), maxHandoverPause)
+	return true
+}
+
+// reset shortens the pause when the disk works again. A short pause remains, so that a flaky disk cannot cause rapid handovers.
+func (p *handoverBackoff) reset() { p.pause = min(p.pause, leaderCheck) }
+
+// assumeLeadership waits until all earlier commits are applied, and then does a new leader's first tasks. It is safe to call again.
+func (c *Cluster) assumeLeadership(ctx context.Context, term uint64) error {
+	ix, err := c.store.Linearizable(ctx)
+	if err != nil {
+		return err
+	}
+	if _, now, leading, _ := c.log.Leader(); !leading || now != term {
+		return drivers.ErrNotLeader
+	}
+	c.lessor.Promote(term)
+	if len(ix.Members()) == 0 {
+		founders := c.founders
+		if founders == nil {
+			founders = c.singleFounder()
+		}
+		if _, err := c.store.Do(ctx, founders, 0); err != nil {
+			return err
+		}
+	}
+	if c.flags.ForceNewCluster {
+		if err := c.removeOthers(ctx); err != nil {
+			return err
+		}
+	}
+	if err := store.CompleteAuth(ctx, c.store); err != nil {
+		return err
+	}
+	return c.configure(ctx)
+}
+
+// singleFounder returns the request that creates a cluster with this server as its only member.
+func (c *Cluster) singleFounder() *mvcc.Bootstrap {
+	id, o := c.Self(), &c.flags
+	return &mvcc.Bootstrap{ClusterID: id.Cluster, Members: []*pb.Member{
+		{ID: id.Member, Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: c.clientURLs()},
+	}}
+}
+
+// removeOthers implements --force-new-cluster by removing all other members. After one call has succeeded, further calls do nothing.
+// Until then, every restart requires that flag. A restart without the flag would turn the unreachable members back into voters.
+func (c *Cluster) removeOthers(ctx context.Context) error {
+	if isClosed(c.forceDone) {
+		return nil
+	}
+	for _, request := range c.forcingRequests(c.store.Index()) {
+		if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
+			return err
+		}
+	}
+	if err := c.log.EndForcing(); err != nil {
+		return fmt.Errorf("note that the new cluster is there: %w", err)
+	}
+	c.logForcedRevision()
+	close(c.forceDone)
+	return nil
+}
+
+// awaitForceDone waits until --force-new-cluster, if set, has removed the other members. Clients must not see the old members.
+func (c *Cluster) awaitForceDone(ctx context.Context) {
+	if !c.flags.ForceNewCluster {
+		return
+	}
+	select {
+	case <-c.forceDone:
+	case <-ctx.Done():
+	}
+}
+
+// leader returns the leader to report to clients. The result is 0 if no leader is known, or if this member's disk hangs.
+// The server's own decisions must use c.log.Leader instead, because the detection of a hanging disk depends on timing.
+func (c *Cluster) leader() (leader uint64, leading bool, changed <-chan struct{}) {
+	leader, _, leading, changed = c.log.Leader()
+	if c.stalled() {
+		return 0, false, changed
+	}
+	return leader, leading, changed
+}
+
+// stalled reports whether this member's disk hangs.
+func (c *Cluster) stalled() bool { return isClosed(c.log.Halted()) }
+
+// abandonOldLeaders fails the forwarded requests that still wait for a former leader. This happens one election timeout after the
+// leader change. The delay lets the former leader learn and report the outcome of these requests.
+func (c *Cluster) abandonOldLeaders(ctx context.Context) error {
+	grace := time.Duration(c.flags.ElectionTimeout) * time.Millisecond
+	var last uint64
+	for {
+		leader, _, _, moved := c.log.Leader()
+		if old := last; old != 0 && leader != 0 && leader != old {
+			time.AfterFunc(grace, func() {
+				net := c.connections()
+				if now, _, _, _ := c.log.Leader(); now != old && net != nil {
+					net.GiveUp(old)
+				}
+			})
+		}
+		if leader != 0 {
+			last = leader
+		}
+		select {
+		case <-moved:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// detectNoLeader closes c.noLeader after three election timeouts without a leader. etcd uses the same delay.
+func (c *Cluster) detectNoLeader(ctx context.Context) error {
+	timeout := 3 * time.Duration(c.flags.ElectionTimeout) * time.Millisecond
+	for {
+		leader, leading, moved := c.leader()
+		if leader == 0 && !leading {
+			select {
+			case <-moved:
+			case <-ctx.Done():
+			case <-time.After(timeout):
+				c.mu.Lock()
+				close(c.noLeader)
+				c.noLeader = make(chan struct{})
+				c.mu.Unlock()
+			}
+		}
+		// Wait for the next change. This returns at once if the change has already happened.
+		select {
+		case <-moved:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+func (c *Cluster) LeaderLost() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.noLeader
+}
+
+// resign checkpoints the leases and transfers the leadership before the server stops.
+// It skips both steps if there is no quorum, because they would time out.
+func (c *Cluster) resign(ctx context.Context) {
+	id := c.Self()
+	if _, leading, _ := c.leader(); !leading {
+		return
+	}
+	if !c.Quorate() {
+		c.logger.Warn("the leadership is not handed over: too few members are connected", "member", fmt.Sprintf("%x", id.Member))
+		return
+	}
+	c.lessor.Stop(ctx)
+	if err := c.log.Resign(ctx, c.canLead); err != nil {
+		c.logger.Warn("the leadership could not be handed over", "member", fmt.Sprintf("%x", id.Member), "error", err)
+	}
+}
+
+func (c *Cluster) canLead(id uint64) bool { return c.notCorrupt(id) && !c.ActiveSince(id).IsZero() }
+
+// Quorate reports whether a majority of the voters is connected, counting this member.
+func (c *Cluster) Quorate() bool {
+	self := c.Self().Member
+	voters, connected := votersOf(c.store.Index()), 0
+	for _, id := range voters {
+		if id == self || !c.ActiveSince(id).IsZero() {
+			connected++
+		}
+	}
+	return 2*connected > len(voters)
+}
+
+// Indexes implements store.Consensus. If Raft does not answer, both results are the applied index.
+func (c *Cluster) Indexes() (index, applied uint64) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if !c.stalled() {
+		if s, err := c.log.Status(ctx); err == nil {
+			return s.Last, s.Applied
+		}
+	}
+	applied = c.log.Applied()
+	return applied, applied
+}

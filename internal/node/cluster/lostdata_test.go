@@ -1,0 +1,106 @@
+package cluster_test
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+// change retries a member change on each node, until the first node's index satisfies the given condition.
+func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*nt.Node) {
+	t.Helper()
+	nt.Until(t, func() bool {
+		for _, n := range nodes {
+			if !done(nodes[0].Data.Index()) {
+				_, _ = clusterOf(n).Change(t.Context(), op)
+			}
+		}
+		return done(nodes[0].Data.Index())
+	})
+}
+
+// awaitAll waits until the index of each node satisfies the given condition.
+func awaitAll(t *testing.T, nodes []*nt.Node, done func(*mvcc.Index) bool) {
+	t.Helper()
+	for _, n := range nodes {
+		nt.Until(t, func() bool { return done(n.Data.Index()) })
+	}
+}
+
+func (m members) refused(t *testing.T, i int, want error) {
+	t.Helper()
+	n, err := m.Open(t, i, config.ClusterStateNew)
+	if err == nil {
+		_ = n.Close()
+	}
+	if !errors.Is(err, want) {
+		t.Fatalf("%s: %v, want %v", m.Names[i], err, want)
+	}
+}
+
+// Two members are removed, added again, and then lose their data. When they restart with their original flags, they must not create a
+// second cluster. The IDs computed from those flags are no longer in the member list, because a member that is added again gets a new ID.
+func TestLostAfterReplacement(t *testing.T) {
+	m := newMembers(t, 3)
+	nodes, stops := m.Start(t)
+	for _, i := range []int{1, 2} {
+		// Any other member may be the first to refuse the start, so each of them must know of each change.
+		founder, others := m.identity(t, i).Member, slices.Delete(slices.Clone(nodes), i, i+1)
+		removed := func(ix *mvcc.Index) bool { return ix.MemberByID(founder) == nil }
+		change(t, &mvcc.RemoveMember{ID: founder}, removed, nodes...)
+		awaitAll(t, others, removed)
+		nt.Until(t, func() bool { return clusterOf(nodes[i]).Ended() != nil })
+		stops[i]()
+		if err := os.RemoveAll(m.Dir[i]); err != nil {
+			t.Fatal(err)
+		}
+		m.refused(t, i, cluster.ErrRemovedFounder)
+
+		id := uint64(70 + i)
+		add := &mvcc.AddMember{Member: &pb.Member{ID: id, PeerURLs: m.Peers[i : i+1]}}
+		listed := func(ix *mvcc.Index) bool { return ix.MemberByID(id) != nil }
+		change(t, add, listed, others...)
+		awaitAll(t, others, listed)
+		m.refused(t, i, cluster.ErrAdded)
+		n, err := m.Open(t, i, "existing")
+		if err != nil {
+			t.Fatal(err)
+		}
+		nodes[i], stops[i] = n, nt.Run(t, n)
+		nt.Until(t, func() bool {
+			added := nodes[0].Data.Index().MemberByID(id)
+			return added != nil && cluster.CheckUnpublished(added.Member) != nil
+		})
+	}
+	stops[1]()
+	stops[2]()
+	for _, i := range []int{1, 2} {
+		if err := os.RemoveAll(m.Dir[i]); err != nil {
+			t.Fatal(err)
+		}
+	}
+	m.refused(t, 1, cluster.ErrBootstrapped)
+	m.refused(t, 2, cluster.ErrBootstrapped)
+
+	// A member that lost its data but passed the startup check must stop when a member with data comes back. Member 1 passes the check
+	// because member 0, which has the data, is down. Member 1 alone has no majority.
+	stops[0]()
+	n, err := m.Open(t, 1, config.ClusterStateNew)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stop := nt.Run(t, n)
+	m.StartOne(t, 0)
+	nt.Until(t, func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
+	stop()
+	m.refused(t, 1, cluster.ErrBootstrapped)
+	m.refused(t, 2, cluster.ErrBootstrapped)
+}

@@ -1,0 +1,184 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Members implements etcdv3.Members.
+func (c *Cluster) Members() []*pb.Member { return mvcc.Messages(c.store.Index().Members()) }
+
+// ActiveSince implements etcdv3.Members.
+func (c *Cluster) ActiveSince(id uint64) time.Time {
+	// A removed member stays connected for a while, but must not count as active.
+	if net := c.connections(); net != nil && c.store.Index().MemberByID(id) != nil {
+		return net.ActiveSince(id)
+	}
+	return time.Time{}
+}
+
+// Progress implements etcdv3.Members.
+func (c *Cluster) Progress(id uint64) (etcdv3.Progress, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout())
+	defer cancel()
+	s, err := c.log.Status(ctx)
+	switch p, known := s.Progress[id]; {
+	case err != nil:
+		return etcdv3.Progress{}, err
+	case s.Leader != s.ID:
+		return etcdv3.Progress{}, drivers.ErrNotLeader
+	case !known:
+		return etcdv3.Progress{}, mvcc.ErrMemberNotFound
+	default:
+		return etcdv3.Progress{Match: p.Match, Last: s.Last}, nil
+	}
+}
+
+// Change implements etcdv3.Members. It commits the change to the log, and then updates Raft's configuration.
+func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error) {
+	if _, add := request.(*mvcc.AddMember); add {
+		// Do not open the peer URLs for a request that will be refused.
+		if _, results := mvcc.Evaluate(c.store.Index(), mvcc.Env{}, []any{request}); results[0].Err != nil {
+			return nil, results[0].Err
+		}
+		if err := c.bindPeers(); err != nil {
+			return nil, fmt.Errorf("open the peer URLs for another member: %w", err)
+		}
+		c.openOnce.Do(func() { close(c.open) })
+	}
+	resp, err := c.store.Do(ctx, request, 0)
+	if err != nil {
+		return nil, err
+	}
+	members := mvcc.Messages(resp.([]*mvcc.Member))
+	c.membersChanged(c.store.Index())
+	switch err := c.configure(ctx); {
+	case err == nil, errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum):
+		// Report success even if this member has lost the leadership or the quorum. The change is already in the log,
+		// and the next leader will update Raft's configuration.
+	default:
+		return nil, err
+	}
+	return members, nil
+}
+
+// configure makes Raft's configuration match the members in the log. Calls run one at a time, and a call makes no change after the Raft
+// term has changed. Without these rules, a call with a stale member list could bring back a removed voter that no longer runs.
+func (c *Cluster) configure(ctx context.Context) error {
+	select {
+	case c.configuring <- struct{}{}:
+		defer func() { <-c.configuring }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	// If another goroutine has already made the change, return without waiting for a quorum. Waiting would block the MemberAdd of a
+	// second member: the quorum needs that member, and the operator starts it only after MemberAdd has returned.
+	if c.log.ConfigMatches(wanted(c.store.Index())) {
+		return nil
+	}
+	_, term, leading, _ := c.log.Leader()
+	if !leading {
+		return drivers.ErrNotLeader
+	}
+	ix, err := c.store.Linearizable(ctx)
+	if err != nil {
+		return err
+	}
+	want := wanted(ix)
+	if len(want) == 0 {
+		return nil
+	}
+	return c.log.ConfigureIn(ctx, term, want)
+}
+
+// wanted returns the Raft configuration that the log asks for.
+func wanted(ix *mvcc.Index) []raft.Member {
+	var all []raft.Member
+	for _, m := range ix.Members() {
+		all = append(all, raft.Member{ID: m.ID, Learner: m.IsLearner})
+	}
+	return all
+}
+
+// MoveLeader implements etcdv3.Members.
+func (c *Cluster) MoveLeader(ctx context.Context, id uint64) error {
+	return c.log.Transfer(ctx, id)
+}
+
+// publish records this member's name and client URLs in the log. It retries until it succeeds or ctx ends.
+func (c *Cluster) publish(ctx context.Context) error {
+	urls := c.clientURLs()
+	for {
+		self := c.memberID()
+		m := c.store.Index().MemberByID(self)
+		if m != nil && m.Name == c.flags.Name && slices.Equal(m.ClientURLs, urls) {
+			return nil
+		}
+		_, conn, err := c.findLeader(ctx)
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case err != nil: // this member's disk hangs
+		case c.log.AwaitsFirstEntry():
+			// Do not publish before the first Raft entry arrives. Other members take published URLs as proof that this member has entries.
+		case conn == nil:
+			if _, err = c.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.flags.Name, ClientURLs: urls}, 0); err == nil {
+				return nil
+			}
+		default:
+			_, err = peerpb.NewPeerClient(conn).Publish(ctx, &peerpb.PublishRequest{Name: c.flags.Name, ClientUrls: urls})
+		}
+		if err != nil {
+			c.logger.Debug("this member is not published yet", "error", err)
+		}
+		if !wait.Sleep(ctx, memberRetry) {
+			return nil
+		}
+	}
+}
+
+// errNotLeading is returned to a member that mistakes this server for the leader.
+var errNotLeading = status.Error(codes.Unavailable, "this member is not the leader")
+
+// isClosed reports whether ch is closed. It must be used only for channels that never carry a value.
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}
+
+// WithoutAuth implements store.Roster.
+func (c *Cluster) WithoutAuth(ctx context.Context) (old []string, err error) {
+	net := c.connections()
+	self := c.Self()
+	for _, m := range c.store.Index().Members() {
+		if m.ID == self.Member {
+			continue
+		}
+		can, err := net.AsksForPasswords(ctx, m.ID)
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("authentication can be enabled only while all members answer, but member %x does not: %s", m.ID, status.Convert(err).Message())
+		case !can:
+			old = append(old, fmt.Sprintf("member %x", m.ID))
+		}
+	}
+	return old, nil
+}

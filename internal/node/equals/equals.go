@@ -1,0 +1,206 @@
+package equals
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"os"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/sqllog/roster"
+)
+
+// Log is a log that several servers may share.
+type Log interface {
+	store.Log
+	roster.Log
+}
+
+// Options configures a Group. All fields are required.
+type Options struct {
+	Log    Log
+	Logger *slog.Logger
+	// Self describes this server. It is called once, when the store runs.
+	Self func() Self
+}
+
+// Self is what the other servers learn of this one.
+type Self struct {
+	Name                 string
+	PeerURLs, ClientURLs []string
+	// Sockets are the addresses that this server has bound, and that no other can bind meanwhile. See identity.go.
+	Sockets []net.Addr
+}
+
+// Group implements store.Equals for servers that share one log. They elect no leader: each of them may append.
+type Group struct {
+	log    Log
+	logger *slog.Logger
+	self   func() Self
+	store  *store.Store // set by Start
+	roster *roster.Roster
+	seat   []byte // set by Identify; see identity.go
+	// The next two fields are nil for a store in memory.
+	link      *link
+	reclaimer *reclaimer
+}
+
+var _ store.Equals = (*Group)(nil)
+
+// New returns the group of the servers on a log.
+func New(opts Options) *Group {
+	e := &Group{log: opts.Log, logger: opts.Logger, self: opts.Self}
+	o := roster.Options{
+		Log: e.log, Logger: e.logger, BecameKeeper: func() { e.store.Compactor.Compacted() },
+		Position: func() int64 { return e.store.Data.Index().End.Position },
+	}
+	db, ok := e.log.(*postgres.Log)
+	if ok {
+		o.Log, o.Rename = claimant{db, e}, e.rename
+	}
+	if e.roster = roster.New(o); ok {
+		e.link = &link{logger: e.logger, probe: e.probe, frozen: db.Locked, gone: make(chan struct{})}
+		e.reclaimer = &reclaimer{log: db, roster: e.roster}
+	}
+	return e
+}
+
+func (e *Group) Start(_ context.Context, s *store.Store) error {
+	if e.store = s; e.reclaimer != nil {
+		e.reclaimer.store = s
+	}
+	return nil
+}
+
+// Identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
+// The member ID is a hash of the cluster ID, host name, member name and client URLs. So the ID stays the same across restarts.
+// If a running server has that ID, the roster asks for another one.
+func (e *Group) Identify(ctx context.Context) (*mvcc.Member, error) {
+	o := e.self()
+	self := &pb.Member{Name: o.Name, PeerURLs: o.PeerURLs, ClientURLs: o.ClientURLs}
+	// The cluster ID is random and not derived from the flags, because hundreds of stores may be started with the same flags.
+	founder := &mvcc.Member{ClusterID: rand.Uint64(), Member: &pb.Member{ID: rand.Uint64(), Name: self.Name, PeerURLs: self.PeerURLs}}
+	resp, err := e.store.Data.Do(ctx, &mvcc.Founding{Member: founder}, 0)
+	if err != nil {
+		return nil, err
+	}
+	cluster := resp.(*mvcc.Member).ClusterID
+	host, err := os.Hostname()
+	if err != nil {
+		return nil, fmt.Errorf("find this machine's name: %w", err)
+	}
+	h := sha256.New()
+	fmt.Fprintf(h, "%d %q %q %q", cluster, host, self.Name, self.ClientURLs)
+	self.ID = binary.BigEndian.Uint64(h.Sum(nil))
+	e.seat = seat(o.Sockets)
+	info, err := encodeInfo(self, &equalspb.Traits{Authentication: true, Seat: e.seat})
+	if err != nil {
+		return nil, err
+	}
+	if err := store.CompleteAuth(ctx, e.store.Data); err != nil {
+		return nil, err
+	}
+	err = e.roster.Join(ctx, self.ID, info)
+	self.ID = e.roster.Self().ID
+	return &mvcc.Member{ClusterID: cluster, Member: self}, err
+}
+
+// UpdateMember changes the peer URLs that MemberList shows for this server. No server connects to these URLs.
+func (e *Group) UpdateMember(ctx context.Context, peerURLs []string) error {
+	self := e.roster.Self()
+	m := new(pb.Member)
+	if err := proto.Unmarshal(self.Info, m); err != nil {
+		return err
+	}
+	m.PeerURLs = peerURLs
+	info, err := proto.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return e.roster.Join(ctx, self.ID, info)
+}
+
+func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) {
+	if e.link != nil {
+		spawn(e.link.run)
+	}
+}
+
+func (e *Group) Announce(ctx context.Context, ready func()) error {
+	ready()
+	return e.roster.Run(ctx)
+}
+
+// Members implements store.Roster.
+func (e *Group) Members() (members []*pb.Member) {
+	for _, s := range e.roster.Servers() {
+		m := new(pb.Member)
+		if err := proto.Unmarshal(s.Info, m); err == nil && m.ID == s.ID {
+			m.ProtoReflect().SetUnknown(nil) // remove the traits
+			members = append(members, m)
+		}
+	}
+	return members
+}
+
+// LeaderID reports the first server in the list as the leader.
+func (e *Group) LeaderID() uint64 {
+	if s := e.roster.Servers(); len(s) > 0 && e.HasLeader() {
+		return s[0].ID
+	}
+	return 0
+}
+
+func (e *Group) WithoutAuth(context.Context) (old []string, err error) {
+	for _, s := range e.roster.Servers() {
+		if !traitsOf(s).GetAuthentication() {
+			old = append(old, fmt.Sprintf("server %x", s.ID))
+		}
+	}
+	return old, nil
+}
+
+// SyncClock asks the database. A store in memory has only this machine's clock.
+func (e *Group) SyncClock(ctx context.Context) {
+	if db, ok := e.log.(*postgres.Log); !ok {
+		e.store.Clock.Agree()
+	} else if now, err := db.Now(ctx); err == nil {
+		e.store.Clock.Set(now.UnixMilli())
+	}
+}
+
+func (e *Group) Peers() sqllog.Peers {
+	if e.reclaimer == nil {
+		return e.roster
+	}
+	return e.reclaimer
+}
+
+func (e *Group) Database() store.Database {
+	if e.link == nil {
+		return nil
+	}
+	return database{e.reclaimer, e.link}
+}
+
+// database implements store.Database.
+type database struct {
+	*reclaimer
+	*link
+}
+
+func (e *Group) InCharge() bool  { return e.roster.Keeper() }
+func (e *Group) HasLeader() bool { return e.link == nil || !e.link.down.Load() }
+func (e *Group) Quit()           { e.roster.Quit() }

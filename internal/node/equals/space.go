@@ -1,0 +1,107 @@
+package equals
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/sqllog/roster"
+)
+
+const (
+	// peersTime is how long a client's request waits for the other servers to apply a compaction. A working server needs less, but may
+	// take 5 s to announce it, and etcdctl gives up by then. A server that is still behind reloads the log.
+	peersTime = time.Second
+	// peersCheck is how often a waiting scrub looks for such a request.
+	peersCheck = 100 * time.Millisecond
+)
+
+// reclaimer frees the space of a log in Postgres when a client asks for it: by a physical compaction, or by a defragmentation.
+//
+// Normally only the keeper scrubs, and it takes its time. But a client that cures the NOSPACE alarm may ask any server, and expects the
+// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/survey.go). At other
+// times it must not: its --history-retention may be shorter than the keeper's.
+//
+// A reclaimer implements sqllog.Peers, etcdv3.Compactor and etcdv3.Backend.
+type reclaimer struct {
+	store  *store.Store
+	log    *postgres.Log
+	roster *roster.Roster
+
+	finishing  atomic.Int32 // the number of running calls of Finish that act as a keeper
+	impatient  atomic.Int32 // how many of those calls have run for peersTime
+	unfinished atomic.Bool  // whether the last Finish failed
+}
+
+func (r *reclaimer) Keeper() bool { return r.finishing.Load() > 0 || r.roster.Keeper() }
+
+// Reached is like Roster.Reached, but gives up for a client that has waited long enough.
+func (r *reclaimer) Reached(ctx context.Context, position int64) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		for wait.Sleep(ctx, peersCheck) && r.impatient.Load() == 0 {
+		}
+		cancel()
+	}()
+	return r.roster.Reached(ctx, position)
+}
+
+func (r *reclaimer) Compacted() { r.store.Compactor.Compacted() }
+
+// Finish scrubs what the compactions of all servers have freed, if this server is the keeper or the NOSPACE alarm is raised.
+func (r *reclaimer) Finish(ctx context.Context) (err error) {
+	defer func() { r.unfinished.Store(err != nil) }()
+	ix, err := r.store.Data.Linearizable(ctx)
+	if err != nil {
+		return err
+	}
+	if !ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
+		return r.store.Compactor.Finish(ctx)
+	}
+	r.finishing.Add(1)
+	defer r.finishing.Add(-1)
+	timer := time.AfterFunc(peersTime, func() { r.impatient.Add(1) })
+	defer func() {
+		if !timer.Stop() {
+			r.impatient.Add(-1)
+		}
+	}()
+	return r.store.Compactor.Finish(ctx)
+}
+
+func (r *reclaimer) Size(ctx context.Context) (total, inUse int64, err error) { return r.log.Size(ctx) }
+
+var errUnfinished = errors.New("keelson: the database is full, and the compacted entries are not deleted yet: run defrag again, with a longer --command-timeout")
+
+// Defragment rewrites the table if the quota stops writes, however little that gains. It fails if there is still no room afterwards.
+func (r *reclaimer) Defragment(ctx context.Context) error {
+	quota := r.store.Limits.QuotaBytes
+	// A database of this size has no room for a large request.
+	full := quota - min(int64(r.store.Limits.MaxRequestBytes), quota/8)
+	size, _, err := r.log.Size(ctx)
+	alarmed := r.store.Data.Index().Alarmed(int32(pb.AlarmType_NOSPACE))
+	switch {
+	case err != nil:
+		return err
+	case quota <= 0, size < full && !(alarmed && size/store.PressedAt >= quota/100):
+		return r.log.Defragment(ctx)
+	case r.unfinished.Load():
+		return errUnfinished
+	}
+	if err := r.log.Rewrite(ctx); err != nil {
+		return err
+	}
+	if size, _, err = r.log.Size(ctx); err != nil || size < full {
+		return err
+	}
+	return fmt.Errorf("keelson: after the defragmentation the database still has %d bytes, and the quota is %d: delete keys and compact, "+
+		"or raise --quota-backend-bytes; if that was done, end the old transactions of other programs in Postgres, which keep deleted rows", size, quota)
+}

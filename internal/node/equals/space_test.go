@@ -1,0 +1,77 @@
+package equals_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+var largeValue = strings.Repeat("v", 100_000)
+
+// fillQuota writes until the quota is reached. It uses the given number of keys in turn.
+func fillQuota(t *testing.T, c *clientv3.Client, keys int) {
+	t.Helper()
+	for i, ctx := 0, kt.Context(t); ; i++ {
+		_, err := c.Put(ctx, fmt.Sprint("k", i%keys), largeValue)
+		if errors.Is(err, rpctypes.ErrNoSpace) {
+			return
+		}
+		kt.OK(t, err)
+	}
+}
+
+// compactAndDefragment compacts on one server, and defragments on another.
+func compactAndDefragment(t *testing.T, compacting, defragmenting *clientv3.Client) error {
+	t.Helper()
+	ctx := kt.Context(t)
+	now := nt.Must[*clientv3.GetResponse](t)(compacting.Get(ctx, "none"))
+	nt.Must[*clientv3.CompactResponse](t)(compacting.Compact(ctx, now.Header.Revision))
+	_, err := defragmenting.Defragment(ctx, defragmenting.Endpoints()[0])
+	return err
+}
+
+// Compact, defrag and disarm end a NOSPACE alarm, on any server and behind a pooler.
+func TestNoSpaceOnPostgres(t *testing.T) {
+	t.Parallel()
+	db := pg.Run(t, pg.Options{Settings: map[string]string{"autovacuum": "off"}}) // the snapshot of an ANALYZE would keep deleted rows
+	bouncer := nt.Must[*pg.Bouncer](t)(pg.StartBouncer(t.Context(), db, pg.BouncerOptions{PoolSize: 16}))
+	t.Cleanup(func() { _ = bouncer.Close() })
+	for name, c := range map[string]struct {
+		through             pg.Target
+		compact, defragment int // server 0 is the keeper
+		retention           string
+	}{
+		"keeper": {db, 1, 0, "0"}, "other": {db, 0, 1, "0"}, "pooler": {bouncer, 1, 1, "0"}, "history": {db, 1, 1, "1h"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var clients [2]*clientv3.Client
+			for i := range clients {
+				_, clients[i] = nt.StartEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--name=s", i),
+					"--quota-backend-bytes=4000000", "--history-retention="+c.retention)
+			}
+			fillQuota(t, clients[0], 3)
+			kt.OK(t, compactAndDefragment(t, clients[c.compact], clients[c.defragment]))
+			nt.Must[*clientv3.AlarmResponse](t)(clients[c.defragment].AlarmDisarm(kt.Context(t), &clientv3.AlarmMember{}))
+			for _, client := range clients {
+				for range 5 {
+					nt.Must[*clientv3.PutResponse](t)(client.Put(kt.Context(t), "after", largeValue))
+				}
+			}
+		})
+	}
+	t.Run("live data", func(t *testing.T) {
+		_, c := nt.StartEqual(t, db.URL("postgres"), "--quota-backend-bytes=4000000")
+		fillQuota(t, c, 1000)
+		kt.Fails(t, compactAndDefragment(t, c, c), "delete keys and compact")
+		nt.Must[*clientv3.DeleteResponse](t)(c.Delete(kt.Context(t), "k1", clientv3.WithPrefix()))
+		kt.OK(t, compactAndDefragment(t, c, c))
+	})
+}

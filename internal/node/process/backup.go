@@ -1,0 +1,100 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+type backups struct {
+	schedule backup.Schedule
+	target   backup.Target
+}
+
+// openBackups checks the backup options and sets p.backups. It does nothing if no backup schedule is configured.
+func (p *Process) openBackups() (err error) {
+	if p.opts.BackupSchedule == "" {
+		return nil
+	}
+	b := new(backups)
+	if b.schedule, err = backup.ParseSchedule(p.opts.BackupSchedule); err != nil {
+		return fmt.Errorf("--backup-schedule: %w", err)
+	}
+	if p.opts.BackupDir != "" {
+		// Do not access the directory yet. It may hang or be unmounted, and that must not delay the server's start.
+		b.target = backup.NewWriteDir(p.opts.BackupDir)
+	} else if p.host.OpenBucket == nil {
+		return errors.New("an embedded server cannot make backups to S3: use --backup-dir")
+	} else if b.target, err = p.host.OpenBucket(p.opts, nil); err != nil {
+		return err
+	}
+	p.backups = b
+	return nil
+}
+
+func (p *Process) newBackupRunner() *backup.Runner {
+	snapshots := p.store.Snapshots
+	places := backup.Places{Snapshots: snapshots.Dir(), Backups: p.opts.BackupDir}
+	if p.hasFiles() {
+		places.Stores = []string{p.opts.DataDir}
+		if p.opts.WALDir != "" {
+			places.Stores = append(places.Stores, p.opts.WALDir)
+		}
+	}
+	p.logger.Info("scheduled backups are on", "schedule", p.opts.BackupSchedule, "target", p.backups.target.String())
+	return backup.NewRunner(backup.Options{
+		Source: func(ctx context.Context) (*backup.Snapshot, error) {
+			stream, revision, err := snapshots.Take(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: revision}, nil
+		},
+		Target: p.backups.target, Schedule: p.backups.schedule, Cluster: p.store.ClusterID(), Leads: p.group.InCharge, Logger: p.logger,
+		Ready:    func(ctx context.Context) error { return p.backupRoom(ctx, places) },
+		Keep:     backup.Keep{Count: p.opts.BackupKeep, For: p.opts.BackupKeepFor},
+		Revision: func() int64 { return p.store.Data.Index().Rev }, Vouch: verifyBackupHash,
+	})
+}
+
+func verifyBackupHash(r io.Reader) error {
+	err := etcdfile.VerifyHash(r)
+	if errors.Is(err, etcdfile.ErrHash) {
+		return fmt.Errorf("%w: %w", backup.ErrAltered, err)
+	}
+	return err
+}
+
+// backupRoom checks that there is space for a snapshot, and for its copy in a backup directory. Scheduled backups run unattended,
+// so they must not fill a disk that the store may need.
+func (p *Process) backupRoom(ctx context.Context, places backup.Places) error {
+	size, err := p.snapshotSize(ctx)
+	if err != nil {
+		return err
+	}
+	// Create only the snapshot directory here. The server owns that directory, but not the backup directory.
+	if err := syncdir.MkdirAll(places.Snapshots); err != nil {
+		return err
+	}
+	return places.Room(size)
+}
+
+// snapshotSize estimates the size of a snapshot. A snapshot omits compacted history and unused space. If the driver reports the
+// exact number of bytes in use, the result is at most that number.
+func (p *Process) snapshotSize(ctx context.Context) (int64, error) {
+	needs := etcdfile.EstimateSize(p.store.Data.Index().Versions())
+	if _, estimated := p.log.(drivers.Estimator); estimated {
+		return needs, nil
+	}
+	_, inUse, err := p.log.Size(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return min(inUse, needs), nil
+}

@@ -1,0 +1,73 @@
+package process
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/node/store"
+)
+
+// sizes is a fake log that shrinks when it is defragmented.
+type sizes struct {
+	store.Log
+	size, inUse int64
+}
+
+func (s *sizes) Size(context.Context) (int64, int64, error) { return s.size, s.inUse, nil }
+func (s *sizes) Defragment(context.Context) error           { s.size = s.inUse; return nil }
+
+func TestDefragAtStartHonorsThreshold(t *testing.T) {
+	for _, c := range []struct {
+		threshold uint
+		size      int64
+		says      string
+	}{
+		{0, 5 << 20, ""},
+		{3, 5 << 20, "Skipping defragmentation"},
+		{2, 3 << 20, "finished defragmenting directory"},
+	} {
+		var log bytes.Buffer
+		fake := &sizes{size: 5 << 20, inUse: 3 << 20}
+		n := &Process{log: fake, logger: slog.New(slog.NewTextHandler(&log, nil))}
+		n.opts.BootstrapDefragThreshold = c.threshold
+		if err := n.defragFirst(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if fake.size != c.size || !strings.Contains(log.String(), c.says) || c.says == "" && log.Len() > 0 {
+			t.Errorf("%+v: size %d, logged %s", c, fake.size, log.String())
+		}
+	}
+}
+
+func TestRaftDefaults(t *testing.T) {
+	var log bytes.Buffer
+	n := &Process{logger: slog.New(slog.NewTextHandler(&log, nil))}
+	n.raftDefaults()
+	if n.opts.SnapshotCount != 10000 || n.opts.SnapshotCatchUpEntries != 5000 ||
+		!strings.Contains(log.String(), "updating snapshot-count to default") || !strings.Contains(log.String(), "updating snapshot catch-up entries to default") {
+		t.Errorf("got options %+v and log %s, want both defaults set and logged", n.opts, log.String())
+	}
+	log.Reset()
+	if n.raftDefaults(); log.Len() > 0 {
+		t.Errorf("the second call logged %s, want nothing", log.String())
+	}
+}
+
+func TestUnwritableSnapshotDirIsIgnored(t *testing.T) {
+	var log bytes.Buffer
+	n := &Process{logger: slog.New(slog.NewTextHandler(&log, nil))}
+	n.opts.Datastore = "postgres://"
+	file := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n.opts.SnapshotDir = filepath.Join(file, "dir")
+	if dir := n.snapshotDir(1, 1); !strings.HasPrefix(dir, os.TempDir()) || strings.HasPrefix(dir, file) || !strings.Contains(log.String(), "--snapshot-dir") {
+		t.Errorf("got directory %s and log %s, want the default directory and a warning", dir, log.String())
+	}
+}

@@ -1,0 +1,98 @@
+package process
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/httpapi"
+	"github.com/keelson-io/keelson/server/listen"
+)
+
+// front implements store.Front. It serves a running store on the endpoints of the process.
+type front struct {
+	*Process
+	// Attach sets these fields.
+	client  *listen.Server
+	gateway *httpapi.Gateway
+}
+
+func (p *front) Attach(g *grpc.Server) (tasks []store.Task, err error) {
+	if p.backups != nil {
+		runner := p.newBackupRunner()
+		if err := p.metrics.Register(runner); err != nil {
+			return nil, fmt.Errorf("register metrics: %w", err)
+		}
+		tasks = append(tasks, runner.Run)
+	}
+	if p.gateway, err = httpapi.NewGateway(int(p.opts.MaxRequestBytes), p.Dial); err != nil {
+		return nil, err
+	}
+	web, err := p.webAPI(p.gateway)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range p.endpoints {
+		o := listen.ServerOptions{
+			Listeners: e.listeners, Name: "client", Log: p.logger, // etcd logs all endpoints as "client"
+			StopTimeout: cmp.Or(p.host.StopTimeout, p.opts.RequestTimeout()), MaxConcurrentStreams: p.opts.MaxConcurrentStreams,
+		}
+		if e.grpc {
+			o.GRPC = g
+		}
+		switch {
+		case e.name == "metrics":
+			o.HTTP = web.Metrics()
+		case e.http:
+			o.HTTP = web.Client()
+		}
+		s := listen.NewServer(o)
+		if e.grpc {
+			p.client = s
+		}
+		tasks = append(tasks, s.Run)
+	}
+	return tasks, nil
+}
+
+func (p *front) Dial(ctx context.Context) (net.Conn, error) { return p.client.Dial(ctx) }
+
+func (p *front) Ready() {
+	p.logger.Info("ready to serve client requests", "addresses", p.opts.ListenClientURLs.Strings())
+	for _, u := range slices.Concat(p.opts.ListenClientURLs, p.opts.ListenClientHTTPURLs) {
+		how := "insecurely; this is strongly discouraged!"
+		if secure(u) {
+			how = "securely"
+		}
+		p.logger.Info("serving client traffic "+how, "address", u.Host+u.Path)
+	}
+	if p.host.OwnsProcess {
+		notifySupervisor(p.logger)
+	}
+}
+
+func (p *front) close() {
+	if p.gateway != nil {
+		p.gateway.Close()
+	}
+}
+
+func (p *Process) webAPI(gateway http.Handler) (*httpapi.API, error) {
+	o := httpapi.Options{
+		Health: p.store, Versions: store.Versions{}, Metrics: p.metrics,
+		CORS: p.opts.CORS, HostWhitelist: p.opts.HostWhitelist,
+		Pprof:                 p.opts.Pprof(),
+		RejectCertificateName: func() bool { return p.opts.ClientTLS.ClientCertAuth && p.store.Data.Index().AuthEnabled() },
+		Log:                   p.logger,
+	}
+	if p.opts.EnableGRPCGateway {
+		o.Gateway = gateway
+	}
+	return httpapi.New(o)
+}

@@ -1,0 +1,125 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/metrics"
+)
+
+// Process is one server: its options and sockets, and the store that it serves.
+type Process struct {
+	opts    config.Options
+	host    Host
+	logger  *slog.Logger
+	metrics *prometheus.Registry
+	counted *metrics.Metrics
+
+	walDir *os.File // the --wal-dir, locked; nil if there is none
+	log    store.Log
+	group  store.Group
+	closer io.Closer // closes the log, and all connections to other servers
+	store  *store.Store
+
+	endpoints []endpoint
+	backups   *backups // nil without a backup schedule
+}
+
+// Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
+// Call Run to serve. The caller must call Close.
+func Open(ctx context.Context, opts config.Options, host Host) (*Process, error) {
+	p := &Process{opts: opts, host: host, logger: host.Logger, metrics: prometheus.NewRegistry(), counted: metrics.New(metrics.Options{
+		SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive,
+	})}
+	if err := p.prepare(ctx); err != nil {
+		return nil, errors.Join(err, p.Close())
+	}
+	return p, nil
+}
+
+func (p *Process) prepare(ctx context.Context) error {
+	if err := refuseOthers(p.opts); err != nil {
+		return err
+	}
+	p.raftDefaults()
+	tokens, err := token.New(p.opts.AuthToken, token.Options{
+		TTL: time.Duration(p.opts.AuthTokenTTL) * time.Second, Logger: p.logger, Clock: func() (time.Time, error) { return p.store.Now() },
+	})
+	if err != nil {
+		return fmt.Errorf("--auth-token: %w", err)
+	}
+	if err := p.openBackups(); err != nil {
+		return err
+	}
+	if err := p.openLog(ctx); err != nil {
+		return err
+	}
+	if err := p.defragFirst(ctx); err != nil {
+		return err
+	}
+	o, err := p.storeOptions(tokens)
+	if err != nil {
+		return err
+	}
+	if p.store, err = store.Open(ctx, o); err != nil {
+		return err
+	}
+	if err := p.bind(ctx); err != nil {
+		return err
+	}
+	return p.finishSockets()
+}
+
+// Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
+func (p *Process) Run(ctx context.Context) error {
+	if p.host.OwnsProcess {
+		running, stop := context.WithCancel(context.WithoutCancel(ctx))
+		var tuning sync.WaitGroup
+		defer tuning.Wait()
+		defer stop()
+		tuning.Go(func() { manageMemory(running) })
+	}
+	f := &front{Process: p}
+	defer f.close()
+	return p.store.Run(ctx, f)
+}
+
+// Store returns the store that the process serves.
+func (p *Process) Store() *store.Store { return p.store }
+
+// ClientURLs returns the URLs that the server advertises to clients.
+func (p *Process) ClientURLs() []string { return p.opts.AdvertiseClientURLs.Strings() }
+
+// Metrics returns the server's metrics. They are complete when the server is ready.
+func (p *Process) Metrics() prometheus.Collector { return p.metrics }
+
+// Close closes the sockets and the log. Run must have returned.
+func (p *Process) Close() error {
+	var errs []error
+	for _, e := range p.endpoints {
+		for _, l := range e.listeners {
+			errs = append(errs, l.Close())
+		}
+	}
+	if p.store != nil {
+		p.store.Close()
+	}
+	if p.closer != nil {
+		errs = append(errs, p.closer.Close())
+	}
+	if p.walDir != nil {
+		errs = append(errs, p.walDir.Close())
+	}
+	return errors.Join(errs...)
+}

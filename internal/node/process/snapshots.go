@@ -1,0 +1,30 @@
+package process
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+// snapshotDir chooses the directory for snapshots. It uses --snapshot-dir if that is set. The default is the store's directory,
+// or the system's temporary directory if the store has no local files.
+func (p *Process) snapshotDir(cluster, member uint64) string {
+	// Other servers may share the parent directory. The name includes the cluster ID, because member IDs can repeat across clusters.
+	own := fmt.Sprintf("keelson-%x-%x", cluster, member)
+	if p.opts.SnapshotDir != "" {
+		dir := filepath.Join(p.opts.SnapshotDir, own)
+		err := syncdir.MkdirAll(dir)
+		if err == nil {
+			return dir
+		}
+		// The default directory is better than making no snapshots. Also, the flag may be set by accident, through an
+		// ETCD_SNAPSHOT_DIR variable that was meant for another program.
+		p.logger.Warn("snapshots cannot be made in --snapshot-dir; the default directory is used", "error", err)
+	}
+	if p.hasFiles() {
+		return filepath.Join(p.opts.DataDir, "member")
+	}
+	return filepath.Join(os.TempDir(), own)
+}

@@ -1,0 +1,68 @@
+package store
+
+import (
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/snapshot"
+)
+
+func (s *Store) apiOptions() etcdv3.Options {
+	o := &s.opts
+	api := etcdv3.Options{
+		Store: s.Data, Hub: s.hub, Lessor: s.Lessor, Backend: s.log, Compactor: s.Compactor, Snapshots: s.Snapshots,
+		Cluster: etcdv3.Cluster{
+			ID: s.ClusterID(), Member: s.MemberID(), Term: s.term, Version: o.Reporting.Version,
+			Members: s.Group.Members, Leader: s.Group.LeaderID, CannotGrow: o.Limits.CannotGrow,
+		},
+		Logger:               s.logger,
+		MaxTxnOps:            o.Limits.MaxTxnOps,
+		MaxRequestBytes:      o.Limits.MaxRequestBytes,
+		QuotaBytes:           o.Limits.QuotaBytes,
+		ProgressInterval:     o.ProgressInterval,
+		SlowRequest:          o.Reporting.SlowRequest,
+		SlowApply:            max(o.Reporting.SlowApply, 1), // as in etcd, a flag value of 0 makes every request count as slow
+		MaxConcurrentStreams: o.Limits.MaxConcurrentStreams,
+		BcryptCost:           o.Auth.BcryptCost,
+		HashingSlots:         o.Shared.Hashing,
+		SnapshotSlots:        o.Shared.Snapshots,
+		Observe:              s.counted,
+		Failure:              s.failure,
+		Healthy:              s.healthy,
+		Tokens:               o.Auth.Tokens,
+		Passes:               &s.passes,
+		ClientCertAuth:       o.Auth.ClientCertAuth,
+		MayEnableAuth:        s.mayEnableAuth,
+	}
+	if r := s.raft; r != nil {
+		api.Members, api.LeaderFinder, api.Timeout = r, r, o.Limits.Timeout
+		api.StrictReconfigCheck, api.MaxLearners = o.Limits.StrictReconfigCheck, o.Limits.MaxLearners
+		api.Learner, api.LeaderLost, api.Corrupted, api.Cluster.Raft = s.IsLearner, r.LeaderLost, r.Corrupted, r.Indexes
+		return api
+	}
+	api.Cluster.Equal, api.Cluster.Update = true, s.equals.UpdateMember
+	if db := s.equals.Database(); db != nil {
+		api.LeaderLost, api.Compactor, api.Backend = db.Lost, db, db
+	}
+	return api
+}
+
+func (s *Store) grpcOptions() []grpc.ServerOption {
+	opts := []grpc.ServerOption{grpc.ChainStreamInterceptor(s.counted.Stream)}
+	if n := s.opts.Shared.Workers; n != 0 {
+		opts = append(opts, grpc.NumStreamWorkers(uint32(max(n, 0))))
+	}
+	return append(opts, s.opts.GRPC...)
+}
+
+func (s *Store) snapshotOptions() snapshot.Options {
+	o := snapshot.Options{Store: s.Data, Logger: s.logger, Dir: s.opts.SnapshotDir(s.ClusterID(), s.MemberID())}
+	o.Raft = func() (term, index uint64) {
+		index, _ = s.indexes()
+		return s.term(), index
+	}
+	if s.equals != nil {
+		o.Members = s.Group.Members // a shared log does not list the members
+	}
+	return o
+}

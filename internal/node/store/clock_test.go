@@ -1,0 +1,112 @@
+package store_test
+
+import (
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/server/config"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+var skews = []time.Duration{-6 * time.Minute, 0, 5 * time.Hour}
+
+// agedToken returns a token of the user a, as n would have made it some time ago.
+func agedToken(t *testing.T, n *nt.Node, age time.Duration) string {
+	t.Helper()
+	p := nt.Must[token.Provider](t)(token.New("simple", token.Options{Clock: func() (time.Time, error) {
+		now, err := n.Store().Now()
+		return now.Add(-age), err
+	}}))
+	ix := n.Data.Index()
+	return nt.Must[string](t)(p.Issue(ix, ix.User("a")))
+}
+
+// checkTokensOnAll checks that every server accepts the new tokens of every server, and refuses the expired ones.
+func checkTokensOnAll(t *testing.T, nodes []*nt.Node) {
+	t.Helper()
+	ctx := nt.Patient(t)
+	address := func(n *nt.Node) string { return n.Address() }
+	for i, issuer := range nodes {
+		fresh := nt.Must[*clientv3.AuthenticateResponse](t)(nt.ClientAs(t, "", address(issuer)).Authenticate(ctx, "a", "a")).Token
+		for token, want := range map[string]error{
+			fresh: nil, agedToken(t, issuer, 3*time.Minute): nil, agedToken(t, issuer, 6*time.Minute): rpctypes.ErrInvalidAuthToken,
+		} {
+			for j, n := range nodes {
+				if err := nt.ReadWith(t, address(n), token); !errors.Is(err, want) {
+					t.Errorf("a token of server %d on server %d: %v, want %v", i, j, err, want)
+				}
+			}
+		}
+	}
+}
+
+func TestTokensWithSkewedMembers(t *testing.T) {
+	m := nt.NewMembers(t, 3)
+	nodes, stops := make([]*nt.Node, 3), make([]func(), 3)
+	start := func(i int) {
+		nodes[i] = nt.Must[*nt.Node](t)(m.Open(t, i, config.ClusterStateNew))
+		nodes[i].Store().Clock.Skew = skews[i]
+		stops[i] = nt.Run(t, nodes[i])
+	}
+	connected := func(nodes []*nt.Node) {
+		ctx := nt.Patient(t)
+		for _, n := range nodes {
+			nt.AwaitReady(t, n)
+			for _, other := range nodes {
+				nt.Until(t, func() bool {
+					if ctx.Err() != nil {
+						t.Fatal("the members do not connect")
+					}
+					return (n == other || n.Group.(*cluster.Cluster).Conn(other.Store().MemberID()) != nil)
+				})
+			}
+		}
+	}
+	for i := range nodes {
+		start(i)
+	}
+	connected(nodes)
+	nt.Users(t, m.Clients[0], "a")
+	checkTokensOnAll(t, nodes)
+
+	// A restarted member learns the time from the others, even if the member that has set it is gone.
+	fresh, expired := agedToken(t, nodes[2], 0), agedToken(t, nodes[2], 6*time.Minute)
+	stops[2]()
+	stops[0]()
+	start(0)
+	connected(nodes[:2])
+	for token, want := range map[string]error{fresh: nil, expired: rpctypes.ErrInvalidAuthToken} {
+		if err := nt.ReadWith(t, strings.TrimPrefix(m.Clients[0], "http://"), token); !errors.Is(err, want) {
+			t.Errorf("after a restart: %v, want %v", err, want)
+		}
+	}
+}
+
+func TestTokensWithSkewedServersOnPostgres(t *testing.T) {
+	db := pg.Run(t, pg.Options{})
+	var nodes []*nt.Node
+	for _, skew := range skews {
+		url := nt.FreeURL(t)
+		opts, _, err := config.Load(config.Input{Args: []string{
+			"--bcrypt-cost=4", "--datastore=" + db.URL("postgres"), "--data-dir=" + t.TempDir(), "--listen-client-urls=" + url, "--advertise-client-urls=" + url,
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		n := nt.Must[*nt.Node](t)(nt.Open(t.Context(), opts, slog.New(slog.DiscardHandler)))
+		n.Store().Clock.Skew = skew
+		nt.Run(t, n)
+		nodes = append(nodes, n)
+	}
+	nt.Users(t, nodes[0].Address(), "a")
+	checkTokensOnAll(t, nodes)
+}

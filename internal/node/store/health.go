@@ -1,0 +1,113 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Alarms implements httpapi.Health. It lists a CORRUPT alarm only if the alarm applies to this server.
+func (s *Store) Alarms() []pb.AlarmType {
+	var types []pb.AlarmType
+	ix := s.Data.Index()
+	for _, a := range ix.Alarms() {
+		if t := pb.AlarmType(a.Type); t != pb.AlarmType_CORRUPT || s.corrupt(ix) {
+			types = append(types, t)
+		}
+	}
+	return types
+}
+
+// HasLeader implements httpapi.Health.
+func (s *Store) HasLeader() bool { return s.Group.HasLeader() }
+
+// IsLearner implements httpapi.Health.
+func (s *Store) IsLearner() bool {
+	m := s.Data.Index().MemberByID(s.MemberID())
+	return m != nil && m.IsLearner
+}
+
+// LinearizableRead implements httpapi.Health. It also waits until this server's client URLs are published.
+// etcd makes every request wait for that.
+func (s *Store) LinearizableRead(ctx context.Context) error {
+	_, err := s.Data.Linearizable(ctx)
+	if err == nil {
+		select {
+		case <-s.ready:
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	}
+	if err == nil {
+		err = s.healthy(ctx)
+	}
+	return explained(err)
+}
+
+// explained rewords err for operators. The server's log has the original error.
+func explained(err error) error {
+	if err == nil {
+		return nil
+	}
+	return errors.New(etcdv3.Explain(err))
+}
+
+// SerializableRead implements httpapi.Health. It is the only check of /livez, and a failing /livez gets the server restarted.
+// So this check ignores the failures that a restart does not fix:
+//   - a full disk: reads still work, and a restart may fail
+//   - any failure of a --datastore
+//   - a deleted directory: only the running server still has the data
+//   - a diverged log: an operator must decide how to continue
+func (s *Store) SerializableRead(ctx context.Context) error {
+	err := s.healthy(ctx)
+	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) || s.raft == nil {
+		return nil
+	}
+	return explained(err)
+}
+
+// failure returns the error of the last storage operation, or nil.
+func (s *Store) failure() error {
+	if err := s.diskFailure(); err != nil {
+		return err
+	}
+	return s.Data.Failure()
+}
+
+// healthy returns the current storage error, or nil. Unlike Store.failure, which just returns the last recorded error, healthy also
+// tests whether the storage still fails.
+func (s *Store) healthy(ctx context.Context) error {
+	if err := s.diskFailure(); err != nil {
+		return err
+	}
+	err := s.Data.Failure()
+	if err == nil || errors.Is(err, sqllog.ErrTimeout) && !s.quorate() {
+		return nil // a timeout without a quorum does not mean that this server's storage fails
+	}
+	return s.Data.Probe(ctx)
+}
+
+func (s *Store) diskFailure() error {
+	if s.raft == nil {
+		return nil
+	}
+	return s.raft.DiskFailure()
+}
+
+// quorate reports whether enough servers are connected for a write.
+func (s *Store) quorate() bool { return s.raft == nil || s.raft.Quorate() }
+
+// corrupt reports whether a CORRUPT alarm applies to this server.
+func (s *Store) corrupt(ix *mvcc.Index) bool {
+	if s.raft == nil {
+		return ix.Alarmed(int32(pb.AlarmType_CORRUPT))
+	}
+	return s.raft.Corrupt(ix)
+}

@@ -1,0 +1,53 @@
+package store
+
+import (
+	"context"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/version"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/server/metrics"
+)
+
+func (s *Store) registerMetrics() error {
+	r, cluster := s.opts.Reporting, Versions{}.ClusterVersion()
+	m := metrics.Sources{
+		Index: s.Data.Index, Hub: s.hub.Stats, Pending: s.hub.Pending, Size: s.log.Size, Kept: s.Data.RetentionStats,
+		HasLeader: s.HasLeader, IsLearner: s.IsLearner, Members: s.memberIDs,
+		Guest: r.Guest, Features: r.Features, Member: s.MemberID(), Quota: max(s.Limits.QuotaBytes, 0),
+		ServerVersion: version.Version, ClusterVersion: cluster[:strings.LastIndexByte(cluster, '.')],
+	}
+	if s.raft != nil {
+		m.IsLeader, m.Consensus = s.raft.InCharge, s.raft.Counts
+		m.Connected = func(id uint64) bool { return !s.raft.ActiveSince(id).IsZero() }
+		m.Journaled = func() uint64 { return 0 }
+	} else {
+		m.IsLeader, m.Size = s.HasLeader, s.sizeIfLinked
+		m.Connected = func(uint64) bool { return false }
+		m.Consensus = func() metrics.Consensus {
+			last, applied := s.indexes()
+			return metrics.Consensus{Committed: last, Applied: applied, LeaderChanges: 1}
+		}
+	}
+	if r, ok := s.log.(interface{ Reading() int }); ok {
+		m.Reading = r.Reading
+	}
+	return s.counted.Register(r.Registry, m)
+}
+
+// sizeIfLinked is like Log.Size, but fails at once while the link to a shared log is down. Otherwise a silent database would make the
+// scrape of the metrics time out, and etcd_server_has_leader would never be seen as 0.
+func (s *Store) sizeIfLinked(ctx context.Context) (total, inUse int64, err error) {
+	if !s.HasLeader() {
+		return 0, 0, drivers.ErrNoLeader
+	}
+	return s.log.Size(ctx)
+}
+
+func (s *Store) memberIDs() (ids []uint64) {
+	for _, m := range s.Group.Members() {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}

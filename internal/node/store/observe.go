@@ -1,0 +1,83 @@
+package store
+
+import (
+	"time"
+
+	"github.com/keelson-io/keelson/sqllog"
+)
+
+// tellWatchers passes an update to the hub.
+func (s *Store) tellWatchers(u sqllog.Update) {
+	if u.AuthAt > 0 {
+		s.hub.Restrict(u.Index, u.AuthAt)
+	}
+	switch {
+	case u.Watchable:
+		s.hub.Publish(u.Index, u.Events)
+	case u.Kind == sqllog.Reloaded:
+		s.hub.Reloaded(u.Index)
+	case u.Kind == sqllog.Diverged:
+		s.hub.Break(u.Err)
+	}
+}
+
+// tellHousekeepers passes an update to the lessor, the compactor and the other servers.
+func (s *Store) tellHousekeepers(u sqllog.Update) {
+	switch {
+	case len(u.Leases) > 0:
+		s.Lessor.Changed(u.Index, u.Leases)
+	case u.Kind == sqllog.Reloaded:
+		s.Lessor.Reloaded(u.Index)
+	case u.Kind == sqllog.Diverged:
+		if s.equals != nil {
+			s.equals.Quit() // leave the list of servers, because this server's index no longer matches the shared log
+		}
+		s.diverged <- u.Err
+	}
+	if u.Compacted {
+		s.Compactor.Compacted()
+	}
+}
+
+// count passes an update to the metrics. It must run before the lessor forgets the leases that have ended.
+func (s *Store) count(u sqllog.Update) {
+	switch u.Kind {
+	case sqllog.Committed:
+		if u.Watchable {
+			s.counted.Published(u.Events)
+		}
+		if len(u.Leases) > 0 {
+			s.counted.LeasesChanged(u.Index, u.Leases, s.remaining)
+		}
+	case sqllog.Appended:
+		s.appended(len(u.Requests), u.Entries, u.Took)
+	case sqllog.Applied:
+		s.counted.Applied(u.Requests, u.Results, u.Took)
+	case sqllog.Pruned:
+		s.counted.Pruned(u.Took)
+	}
+}
+
+// remaining returns a lease's remaining time, and whether the lease exists. Only the server that runs the lease timers may report a
+// lease as expired. So on the other servers the remaining time is at least 1 ns.
+func (s *Store) remaining(id int64) (time.Duration, bool) {
+	left, known := s.Lessor.Remaining(id)
+	if !s.Lessor.Counting() {
+		left = max(left, 1)
+	}
+	return left, known
+}
+
+// appended records the duration of an append, and logs a warning if the append was slow. etcd has a similar warning for slow applies.
+func (s *Store) appended(requests, entries int, took time.Duration) {
+	if s.equals != nil {
+		// Report the duration of the append as both sync time and commit time. This server cannot measure the disk in any other way.
+		s.counted.Synced(took)
+		s.counted.Committed(took)
+	}
+	if s.counted.Appended(took) {
+		// Package etcdv3 also logs each slow request, with etcd's message.
+		s.logger.Warn("a commit took too long", "took", took,
+			"expected-duration", s.opts.Reporting.SlowApply, "requests", requests, "entries", entries)
+	}
+}

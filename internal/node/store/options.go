@@ -1,0 +1,122 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/etcd/api/v3/version"
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/sqllog"
+)
+
+// Log is an open log, with the other database operations that a store needs.
+type Log interface {
+	drivers.Log
+	drivers.Sizer
+	drivers.Defragmenter
+	// Run does the log's work in the background until ctx ends.
+	Run(ctx context.Context) error
+}
+
+// Options configures a Store. Log, Group, Logger and SnapshotDir are required.
+type Options struct {
+	// Log is the log to serve. The store runs it, and the caller closes it.
+	Log Log
+	// Group must implement Replicated or Equals.
+	Group  Group
+	Logger *slog.Logger
+	// Shared is what this store shares with others. Default: it shares nothing.
+	Shared *Shared
+	// SnapshotDir returns the directory in which snapshots are made. It is called once, when the IDs are known.
+	SnapshotDir func(cluster, member uint64) string
+
+	Limits    Limits
+	History   History
+	Auth      Auth
+	Reporting Reporting
+	// ProgressInterval is the time between progress notifications of idle watches. Default: 10 minutes, as in etcd.
+	ProgressInterval time.Duration
+	// GRPC has more options for the gRPC server, such as its credentials.
+	GRPC []grpc.ServerOption
+}
+
+// Limits bounds what clients may ask.
+type Limits struct {
+	// Timeout is how long a request may take. It is required in a Replicated group. Default: 7 s.
+	Timeout time.Duration
+	// MinLeaseTTL is the shortest TTL that a lease can get, in seconds. Default: 2.
+	MinLeaseTTL int64
+	// QuotaBytes is the size at which the NOSPACE alarm is raised. A value of 0 or less means no quota.
+	QuotaBytes int64
+	// The next fields are those of etcdv3.Options. They have no defaults.
+	MaxTxnOps, MaxRequestBytes int
+	MaxConcurrentStreams       uint32
+	MaxLearners                int
+	StrictReconfigCheck        bool
+	// CannotGrow is set if no member can be added.
+	CannotGrow bool
+}
+
+// History says how long old versions of keys stay.
+type History struct {
+	// These fields configure the automatic compaction. See compact.Options.
+	Mode                    compact.Mode
+	Period                  time.Duration
+	Revisions, MinRevisions int64
+	// Retention is how long a superseded entry stays in the log, even if a compaction has freed it.
+	Retention time.Duration
+}
+
+// Auth has the fields of etcdv3.Options that concern logins.
+type Auth struct {
+	// Tokens should take its time from Store.Now.
+	Tokens         token.Provider
+	BcryptCost     int
+	ClientCertAuth bool
+}
+
+// Reporting says what a store tells about itself.
+type Reporting struct {
+	// Counted collects the store's metrics, and the running store registers them in Registry. Default: new ones.
+	Counted  *metrics.Metrics
+	Registry prometheus.Registerer
+	// Guest and Features are the fields of metrics.Sources.
+	Guest    bool
+	Features []metrics.Feature
+	// Version is the version of etcd that Status reports. Default: that of the API.
+	Version string
+	// SlowRequest and SlowApply are the durations above which a call and a request to the log are logged as slow.
+	SlowRequest, SlowApply time.Duration
+}
+
+// Shared has what the stores of one process can share. Every field is optional.
+type Shared struct {
+	// Cache holds recently used values.
+	Cache *sqllog.Cache
+	// Hashing and Snapshots are semaphores. Their capacities limit how many passwords are hashed, and snapshots sent, at a time.
+	Hashing, Snapshots chan struct{}
+	// Workers is the size of each store's pool of goroutines for calls. gRPC cannot share a pool among servers, so a process with
+	// many stores should set a negative value: each call then starts a goroutine. Default: as in package etcdv3.
+	Workers int
+}
+
+func (o *Options) ensureDefaults() {
+	o.Shared = cmp.Or(o.Shared, new(Shared))
+	o.ProgressInterval = cmp.Or(o.ProgressInterval, 10*time.Minute)
+	r := &o.Reporting
+	r.Version = cmp.Or(r.Version, version.Version)
+	if r.Counted == nil {
+		r.Counted = metrics.New(metrics.Options{SlowApply: r.SlowApply})
+	}
+	if r.Registry == nil {
+		r.Registry = prometheus.NewRegistry()
+	}
+}

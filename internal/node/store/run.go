@@ -1,0 +1,142 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/keelson-io/keelson/internal/locks"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/history"
+	"github.com/keelson-io/keelson/server/history/historypb"
+	"github.com/keelson-io/keelson/server/snapshot"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// StopTime limits each of the last steps of a stopping server: handing over the leadership, and checkpointing the leases.
+const StopTime = 2 * time.Second
+
+// Front brings clients to a store.
+type Front interface {
+	// Attach is called once, when the store has its IDs. It returns the tasks that serve g. They must stop gracefully.
+	Attach(g *grpc.Server) ([]Task, error)
+	// Dial returns a connection to g from within the process. The services for locks and elections are clients of their own store.
+	Dial(ctx context.Context) (net.Conn, error)
+	// Ready is called when the store has become ready.
+	Ready()
+}
+
+// Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
+func (s *Store) Run(ctx context.Context, front Front) error {
+	// The store, the log and other background tasks must run until all writers have stopped. So they get a context that outlives ctx.
+	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopStore()
+	background, bctx := errgroup.WithContext(storeCtx)
+	spawn := func(task Task) { background.Go(func() error { return task(bctx) }) }
+	spawn(s.log.Run)
+	spawn(s.Data.Run)
+	spawn(s.Data.Follow)
+
+	serving, stopServing := context.WithCancel(bctx) // a failed background task stops the store, so it must stop the serving too
+	reason := make(chan error, 1)
+	go func() {
+		defer stopServing()
+		reason <- s.awaitStop(serving, ctx.Done())
+	}()
+	served := s.serve(serving, front, spawn)
+	stopServing()
+
+	if s.quorate() {
+		stopping, cancel := context.WithTimeout(storeCtx, StopTime)
+		s.Lessor.Stop(stopping)
+		cancel()
+	}
+	stopStore()
+	for _, err := range []error{background.Wait(), served, <-reason} {
+		if err != nil && !errors.Is(err, context.Canceled) { // a normal stop causes context.Canceled
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Store) awaitStop(ctx context.Context, stop <-chan struct{}) error {
+	if s.raft != nil {
+		return s.raft.AwaitStop(ctx, stop)
+	}
+	select {
+	case <-stop:
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+// serve answers clients until ctx ends.
+func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error {
+	member, err := s.Group.Identify(ctx)
+	if err != nil {
+		return fmt.Errorf("record the member: %w", err)
+	}
+	s.cluster.Store(member.ClusterID)
+	s.member.Store(member.ID)
+	s.logger.Info("this server is a member", "cluster_id", fmt.Sprintf("%x", member.ClusterID), "member_id", fmt.Sprintf("%x", member.ID), "revision", s.Data.Index().Rev)
+	if err := s.registerMetrics(); err != nil {
+		return err
+	}
+	s.Snapshots = snapshot.New(s.snapshotOptions())
+	api := s.apiOptions()
+	g, gctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return s.hub.Run(gctx) })
+	g.Go(func() error { return s.Lessor.Run(gctx) })
+	g.Go(func() error { return s.Compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) })
+	s.Group.Launch(gctx, api, spawn)
+	g.Go(func() error { return s.serveClients(gctx, api, front) })
+	return g.Wait()
+}
+
+// serveClients runs the gRPC services behind the front, until ctx ends.
+func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Front) error {
+	// A watch stream stays open until its client closes it. So a stopping server must end these streams itself.
+	streams, endStreams := context.WithCancel(context.WithoutCancel(ctx))
+	defer endStreams()
+	api.Stopping = streams.Done()
+	g := etcdv3.Register(api, s.grpcOptions()...)
+	healthpb.RegisterHealthServer(g, health.NewServer())
+	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
+	lockService, err := locks.Register(g, front.Dial, &s.passes)
+	if err != nil {
+		return err
+	}
+	defer lockService.Stop()
+	tasks, err := front.Attach(g)
+	if err != nil {
+		return err
+	}
+	eg, ctx := errgroup.WithContext(ctx)
+	// When the server stops, first cancel the calls that wait for a lock. After that, end the streams and stop serving.
+	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopServing()
+	context.AfterFunc(ctx, func() {
+		lockService.Stop()
+		endStreams()
+		stopServing()
+	})
+	for _, task := range tasks {
+		eg.Go(func() error { return task(serving) })
+	}
+	eg.Go(func() error {
+		return s.Group.Announce(ctx, func() {
+			close(s.ready)
+			front.Ready()
+		})
+	})
+	return eg.Wait()
+}

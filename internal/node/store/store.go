@@ -1,0 +1,114 @@
+package store
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+
+	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/server/snapshot"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/lessor"
+	"github.com/keelson-io/keelson/watch"
+)
+
+// Store is one etcd: a log, its index, and the services in front of them.
+type Store struct {
+	// These parts are set by Open, for the group and the process. They must not change them.
+	Group     Group
+	Data      *sqllog.Store
+	Lessor    *lessor.Lessor
+	Compactor *compact.Compactor
+	Limits    Limits
+	Clock     Clock
+	// Snapshots is set by Run, before it calls Front.Attach.
+	Snapshots *snapshot.Maker
+
+	opts    Options
+	logger  *slog.Logger
+	counted *metrics.Metrics
+	log     Log
+	hub     *watch.Hub
+	passes  token.Passes
+
+	// One of these is the group. The other is nil.
+	raft   Replicated
+	equals Equals
+
+	cluster, member atomic.Uint64 // the IDs, once they are known
+	ready           chan struct{}
+	diverged        chan error // capacity 1
+}
+
+// Open reads the log into memory, and starts the group. Call Run to serve.
+func Open(ctx context.Context, o Options) (*Store, error) {
+	o.ensureDefaults()
+	s := &Store{
+		Limits: o.Limits, opts: o, logger: o.Logger, counted: o.Reporting.Counted, log: o.Log, Group: o.Group,
+		hub: watch.NewHub(watch.Options{Logger: o.Logger}), ready: make(chan struct{}), diverged: make(chan error, 1),
+	}
+	leases := lessor.Options{Logger: s.logger}
+	data := sqllog.Options{
+		Log: s.log, Logger: s.logger, Server: s.member.Load, MinLeaseTTL: o.Limits.MinLeaseTTL, Timeout: o.Limits.Timeout,
+		Cache: o.Shared.Cache, Corrupt: s.corrupt, Retain: o.History.Retention, Pressed: s.pressed,
+		Observers: []sqllog.Observer{s.tellWatchers, s.count, s.tellHousekeepers},
+	}
+	switch g := o.Group.(type) {
+	case Replicated:
+		s.raft = g
+		leases.Stalled, leases.Leadership = g.Halted, g.Leadership
+		data.Term, data.Observers = s.leadingTerm, slices.Insert(data.Observers, 0, g.Observe)
+	case Equals:
+		s.equals = g
+		leases.Keeper, data.Peers = g.InCharge, g.Peers()
+	default:
+		panic(fmt.Sprintf("store: a group of type %T is neither Replicated nor Equals", g))
+	}
+	s.Lessor = lessor.New(leases)
+	var err error
+	if s.Data, err = sqllog.Open(ctx, data); err != nil {
+		return nil, err
+	}
+	s.hub.Attach(s.Data)
+	s.Lessor.Attach(s.Data)
+	h := o.History
+	s.Compactor = compact.New(compact.Options{
+		Store: s.counted.Compactions(s.Data), Logger: s.logger, Mode: h.Mode,
+		Period: h.Period, Revisions: h.Revisions, MinRevisions: h.MinRevisions,
+		Due: s.Data.Due, DueEvery: h.Retention / 16,
+	})
+	if err := s.Group.Start(ctx, s); err != nil {
+		s.Data.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// leadingTerm returns the term in which this member leads, or 0.
+func (s *Store) leadingTerm() uint64 {
+	if term, leading := s.raft.Leadership(); leading {
+		return term
+	}
+	return 0
+}
+
+// ClusterID returns the ID of the store. The result is 0 until Run has found it.
+func (s *Store) ClusterID() uint64 { return s.cluster.Load() }
+
+// MemberID returns the ID of this server. The result is 0 until Run has found it.
+func (s *Store) MemberID() uint64 { return s.member.Load() }
+
+// Ready returns a channel that is closed when the other servers know this server's client URLs. etcd becomes ready at the same point.
+// The store already accepts requests before it is ready.
+func (s *Store) Ready() <-chan struct{} { return s.ready }
+
+// Diverged returns a channel that gets one error if the log has lost or replaced entries that this server has served. The store keeps
+// running, and refuses all requests.
+func (s *Store) Diverged() <-chan error { return s.diverged }
+
+// Close returns the store's part of the shared cache. Run must have returned.
+func (s *Store) Close() { s.Data.Close() }

@@ -1,0 +1,145 @@
+// Package nodetest runs whole servers inside a test.
+package nodetest
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/ports"
+)
+
+// Node is a server, with the parts that tests look at.
+type Node struct {
+	*process.Process
+	Data  *sqllog.Store
+	Group store.Group
+}
+
+// Open opens a server. The caller must call Run or Node.Close.
+func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node, error) {
+	p, err := process.Open(ctx, opts, process.Host{Logger: logger, OwnsProcess: true})
+	if err != nil {
+		return nil, err
+	}
+	return &Node{Process: p, Data: p.Store().Data, Group: p.Store().Group}, nil
+}
+
+// Address returns the address of the first socket for clients.
+func (n *Node) Address() string { return n.Sockets()[0].String() }
+
+// Run runs a node until stop is called, or the test ends.
+func Run(t *testing.T, n *Node) (stop func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- errors.Join(n.Run(ctx), n.Close()) }()
+	stopped := false
+	stop = func() {
+		if stopped {
+			return
+		}
+		stopped = true
+		cancel()
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	}
+	t.Cleanup(stop)
+	return stop
+}
+
+func Until(t *testing.T, so func() bool) {
+	t.Helper()
+	await.Until(t, "the condition", so)
+}
+
+func FreeURL(t *testing.T) string { return "http://" + ports.Address(t) }
+
+// AwaitReady waits until the node serves clients.
+func AwaitReady(t *testing.T, n *Node) {
+	t.Helper()
+	select {
+	case <-n.Store().Ready():
+	case <-time.After(time.Minute):
+		t.Fatal("the server is not ready")
+	}
+}
+
+// ServeNode runs a node on a free port until the test ends, and returns the node's address.
+func ServeNode(t *testing.T, args ...string) string {
+	t.Helper()
+	args = append(args, "--bcrypt-cost=4", "--data-dir", t.TempDir(), "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")
+	opts, _, err := config.Load(config.Input{Args: args})
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, err := Open(t.Context(), opts, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() { ended <- n.Run(ctx) }()
+	t.Cleanup(func() {
+		cancel()
+		if err := <-ended; err != nil && !errors.Is(err, context.Canceled) {
+			t.Errorf("the node ended: %v", err)
+		}
+		if err := n.Close(); err != nil {
+			t.Errorf("the node was closed: %v", err)
+		}
+	})
+	return n.Address()
+}
+
+// Scrape returns the samples of /metrics, keyed by name and labels.
+func Scrape(t *testing.T, address string) map[string]float64 {
+	t.Helper()
+	resp, err := http.Get("http://" + address + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	samples := map[string]float64{}
+	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
+		at := strings.LastIndexByte(lines.Text(), ' ')
+		if at < 0 {
+			continue
+		}
+		if v, err := strconv.ParseFloat(lines.Text()[at+1:], 64); err == nil {
+			samples[lines.Text()[:at]] = v
+		}
+	}
+	return samples
+}
+
+func Must[T any](t *testing.T) func(T, error) T {
+	return func(v T, err error) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+// Patience is the deadline of a test's waits.
+const Patience = 30 * time.Second
+
+func Patient(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), Patience)
+	t.Cleanup(cancel)
+	return ctx
+}
