@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/pg"
 )
 
 // childEnv is set in the child process of TestFailureEndsTheProgram.
@@ -70,4 +71,24 @@ func TestOnFailure(t *testing.T) {
 	defer cancel()
 	listenAndStop(ctx, t, c, func(*clientv3.Client) { cancel() })
 	kt.Equal(t, failures, 1)
+}
+
+func TestOnFailureAfterLostWrites(t *testing.T) {
+	db := pg.Run(t, pg.Options{})
+	ctx, cancel := context.WithCancel(kt.Context(t))
+	defer cancel()
+	failures := make(chan error, 2)
+	c := Config{Endpoint: db.URL("postgres"), OnFailure: func(err error) { failures <- err }}
+	listenAndStop(ctx, t, c, func(*clientv3.Client) {
+		defer cancel()
+		_, err := db.Query(ctx, "DELETE FROM keelson.log WHERE position = (SELECT max(position) FROM keelson.log)")
+		kt.OK(t, err)
+		select {
+		case err := <-failures:
+			kt.Fails(t, err, "lost acknowledged writes")
+		case <-ctx.Done():
+			t.Error("OnFailure was not called")
+		}
+	})
+	kt.Equal(t, len(failures), 0)
 }
