@@ -23,6 +23,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -140,7 +141,7 @@ func (f *file) check(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("snapshot: %w", err)
 	case sum.n != f.sum.n || sum.Sum64() != f.sum.Sum64() || meta.Revision != f.revision:
-		return fmt.Errorf("%w: %d rows up to revision %d instead of %d up to %d, or different ones", ErrAltered, sum.n, meta.Revision, f.sum.n, f.revision)
+		return fmt.Errorf("%w: %s up to revision %d instead of %d up to %d, or different ones", ErrAltered, units.Count(sum.n, "row"), meta.Revision, f.sum.n, f.revision)
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -43,7 +44,7 @@ func (w *walk) compareAuth() {
 		indexed++
 	}
 	if n := len(w.users) + len(w.roles); n != indexed {
-		w.report("I11", 0, "the index has %d users and roles, but the log has %d", indexed, n)
+		w.report("I11", 0, "the index has %s, but the log has %d", units.Agree(indexed, "user or role", "users and roles"), n)
 	}
 	for _, name := range slices.Sorted(maps.Keys(w.users)) {
 		u := w.users[name]

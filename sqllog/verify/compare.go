@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -37,7 +38,7 @@ func (w *walk) compare() {
 		}
 	}
 	if found != w.index.Keys() {
-		w.report("I6", 0, "the index counts %d keys, but has %d", w.index.Keys(), found)
+		w.report("I6", 0, "the index counts %s, but has %d", units.Count(w.index.Keys(), "key"), found)
 	}
 	w.compareLeases()
 	w.compareAuth()
@@ -54,7 +55,7 @@ func (w *walk) compareLeases() {
 	}
 	for l := range w.index.Leases() {
 		if l.KeyCount() != attached[l.ID] {
-			w.report("I8", 0, "lease %x lists %d keys, but %d are attached to it", l.ID, l.KeyCount(), attached[l.ID])
+			w.report("I8", 0, "lease %x lists %s, but %s attached to it", l.ID, units.Count(l.KeyCount(), "key"), units.Agree(attached[l.ID], "is", "are"))
 		}
 		for key := range l.Keys() {
 			if w.keys[key].Lease != l.ID {

@@ -2,6 +2,7 @@ package verify
 
 import (
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -73,7 +74,7 @@ func (w *walk) change(e *drivers.Entry, c *mvcc.Event) {
 		return
 	}
 	if len(e.Value) != int(c.Size) {
-		w.report("I7", c.Position, "the value of key %q has %d bytes, but its entry says %d", c.Key, len(e.Value), c.Size)
+		w.report("I7", c.Position, "the value of key %q has %s, but its entry says %d", c.Key, units.Count(len(e.Value), "byte"), c.Size)
 	}
 	w.generation(c)
 	w.keys[c.Key] = c.Version

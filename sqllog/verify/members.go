@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -59,7 +60,7 @@ func (w *walk) compareMembers() {
 		}
 	}
 	if len(w.members) > 0 && voters == 0 {
-		w.report("I12", 0, "none of the %d members can vote", len(w.members))
+		w.report("I12", 0, "the cluster has %s, and no voter", units.Count(len(w.members), "member"))
 	}
 	for _, id := range slices.Sorted(maps.Keys(w.removed)) {
 		if !w.index.Removed(id) {

@@ -204,7 +204,7 @@ func TestBroken(t *testing.T) {
 		want []string // the rule names of the expected findings, in order
 		text string   // part of the first finding
 	}{
-		{"a value too short", func(l log) log { l[2].Value = l[2].Value[:1]; return l }, []string{"I7"}, `position 3: the value of key "a" has 1 bytes, but its entry says 2`},
+		{"a value too short", func(l log) log { l[2].Value = l[2].Value[:1]; return l }, []string{"I7"}, `position 3: the value of key "a" has 1 byte, but its entry says 2`},
 		{"a revision skipped", func(l log) log { l[10].Meta = meta("a", 10, 0, 2, 3, 0, 3); return l }, []string{"I2"}, "position 11: revision 10 follows revision 8"},
 		{"a revision reused", func(l log) log { l[10].Meta = meta("a", 8, 0, 2, 3, 0, 3); return l }, []string{"I3"}, "revision 8: sub 0 follows sub 0"},
 		{"a revision gone back", func(l log) log { l[10].Meta = meta("a", 7, 0, 2, 3, 0, 3); return l }, []string{"I2"}, "revision 7 follows revision 8"},
@@ -240,7 +240,7 @@ func TestBroken(t *testing.T) {
 		{"a member that goes twice", func(l log) log { return append(l, l[17]) }, []string{"I12"}, "member 3 appears again after its removal"},
 		{"a member of another cluster", func(l log) log { l[15].Meta = ints(6, 0, 8, 2); return l }, []string{"I12"}, "position 16: member 2 belongs to cluster 6, but others belong to cluster 5"},
 		{"a second founder", func(l log) log { return append(l, drivers.Entry{Kind: mvcc.KindMember, Meta: ints(5, 8, 4)}) }, []string{"I12"}, "position 19: the log has two first members, 1 and 4"},
-		{"nobody votes", func(l log) log { return append(l, drivers.Entry{Kind: mvcc.KindJoined, Meta: ints(5, 1, 8, 1)}) }, []string{"I12"}, "none of the 1 members can vote"},
+		{"nobody votes", func(l log) log { return append(l, drivers.Entry{Kind: mvcc.KindJoined, Meta: ints(5, 1, 8, 1)}) }, []string{"I12"}, "the cluster has 1 member, and no voter"},
 		{"a peer URL twice", func(l log) log { l[15].Meta = append(ints(5, 0, 8, 2), 26, 1, 'p'); return l }, []string{"I12"}, `members 1 and 2 have the same peer URL "p"`},
 		{"a removal of nobody", func(l log) log { l[17].Meta = ints(5, 1); return l }, []string{"I12"}, "position 18: a member has no ID"},
 		{"the root of all roles", func(l log) log { l[13].Meta = user(4, "r", "root"); return l }, nil, ""},
