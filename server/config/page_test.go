@@ -30,36 +30,34 @@ func TestFlagsPage(t *testing.T) {
 	}
 }
 
+// flagsIntroduction begins the page. An apostrophe stands for a backtick, which a raw string cannot contain.
+const flagsIntroduction = `# Flags and variables
+
+Every flag of 'keelson' is here. The page is generated from the code. [install.md](install.md#set-options) has the rules for units,
+variables and the configuration file.
+
+Each flag but '--version' has a variable: '--data-dir' is 'ETCD_DATA_DIR'. The flags that etcd lacks have the prefix 'KEELSON_':
+'--backup-dir' is 'KEELSON_BACKUP_DIR'. The '--experimental-…' names of earlier releases of etcd work too.
+`
+
 func flagsText() string {
 	o := Default()
 	f := newFlags(&o)
 	text := &strings.Builder{}
-	text.WriteString(`# Flags and variables
-
-Every flag of ` + "`keelson`" + ` is here, with its environment variable and its default. The page is generated from the code.
-
-- Flags are etcd's, unless the heading says that they are Keelson's own. The ` + "`" + `--experimental-…` + "`" + ` names of older releases of etcd work too.
-- Do not set one of etcd's flags and its variable at the same time. The server does not start then, as in etcd.
-- Unknown variables that begin with ` + "`" + `ETCD_` + "`" + ` or ` + "`" + `KEELSON_` + "`" + ` cause a warning, unless Kubernetes sets them for a Service. So does a value that ends in a carriage return.
-- Keelson's own flags also have older variables, such as ` + "`" + `ETCD_BACKUP_DIR` + "`" + `. If both are set, ` + "`" + `KEELSON_BACKUP_DIR` + "`" + ` counts.
-- The server ignores a wrong value in an older variable, and warns. In two cases it refuses to start: backups are scheduled, or the variable is ` + "`" + `ETCD_DATASTORE` + "`" + `.
-- In the file of ` + "`" + `--config-file` + "`" + ` the keys are the flags' names without the dashes in front. etcd's sections, such as ` + "`client-transport-security`" + `, work too. If both have an option, they must agree.
-- An unknown key in the file causes a warning. The server does not start if a key about security is misspelt, misplaced, or repeated with another value.
-- All flags and variables beside the file are ignored, and the log names them. The server does not start if one of them restricts who may connect, as ` + "`--client-cert-auth`" + ` does, and the file lacks that option.
-- A duration has a unit: ` + "`90s`, `12h`, `7d`, `2w`" + `. In the file, Keelson's own options refuse a bare number below one second, other than 0.
-- A size may have a unit. ` + "`512MB`" + ` counts in powers of 1000, and ` + "`8GiB`" + ` in powers of 1024.
-- ` + "`keelson completion bash`" + ` prints a script that completes commands and flags. zsh and fish work too.
-- When the server starts, it logs the values of all flags in the line *starting an etcd server*, without passwords.
-`)
+	text.WriteString(strings.ReplaceAll(flagsIntroduction, "'", "`"))
 	for _, g := range f.groups {
-		fmt.Fprintf(text, "\n## %s\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n", g.title)
+		fmt.Fprintf(text, "\n## %s\n\n", g.title)
+		if g.unused {
+			text.WriteString("The server warns if you set one of these.\n\n")
+			for _, name := range g.flags {
+				fmt.Fprintf(text, "- `--%s`\n", name)
+			}
+			continue
+		}
+		text.WriteString("| flag | default | meaning |\n|---|---|---|\n")
 		for _, name := range g.flags {
 			fl := f.Lookup(name)
-			variable := f.variables(name)[0]
-			if name == "version" {
-				variable = "" // ETCD_VERSION is ignored with a warning, as in etcd
-			}
-			fmt.Fprintf(text, "| `--%s` | %s | %s | %s |\n", name, cell(variable), cell(fl.DefValue), escape(fl.Usage))
+			fmt.Fprintf(text, "| `--%s` | %s | %s |\n", name, cell(fl.DefValue), escape(fl.Usage))
 		}
 	}
 	return text.String()

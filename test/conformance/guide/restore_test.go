@@ -11,11 +11,8 @@ import (
 // present lists the documentation sections whose restore commands need no --bump-revision. Each of them restores the current state or
 // starts a separate server. In both cases, no client sees the revision go back.
 var present = map[string]bool{
-	"restore.md: Move a store between etcd and Keelson": true, // the snapshot is saved with every kube-apiserver stopped
-	"undo.md: If the history is gone":                   true, // starts a separate server
-	"restore.md: Practise a restore":                    true,
-	"kubernetes.md: Move from etcd to Keelson":          true, // the snapshot is saved with every kube-apiserver stopped
-	"kubernetes.md: Move back to etcd":                  true,
+	"migrate.md: Move back to etcd":  true, // the snapshot is saved with every kube-apiserver stopped
+	"restore.md: Practise a restore": true, // starts a separate server
 }
 
 // TestDocumentedRestores checks each documented command that restores older data. The command must raise the revision,
@@ -25,7 +22,6 @@ func TestDocumentedRestores(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fence := regexp.MustCompile("(?ms)^ *```.*?^ *```")
 	found := 0
 	for _, path := range append(pages, "../../../README.md") {
 		text, err := os.ReadFile(path)
@@ -35,7 +31,7 @@ func TestDocumentedRestores(t *testing.T) {
 		for _, section := range strings.Split("\n"+string(text), "\n## ") {
 			heading, _, _ := strings.Cut(section, "\n")
 			name := filepath.Base(path) + ": " + heading
-			for _, block := range fence.FindAllString(section, -1) {
+			for _, block := range code.FindAllString(section, -1) {
 				for line := range strings.Lines(strings.ReplaceAll(block, "\\\n", " ")) {
 					if !strings.Contains(line, "snapshot restore") || present[name] {
 						continue

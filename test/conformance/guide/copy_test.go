@@ -1,0 +1,103 @@
+package guide
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/test/ports"
+)
+
+// A login is one way in which a reader of "Practise a restore" in docs/restore.md logs in.
+type login struct {
+	name, scheme string
+	serverFlags  string // the flags of both servers
+	enable       string // commands that turn authentication on, and log in
+	variables    string // commands that export the variables for TLS
+}
+
+const enableAuth = "etcdctl user grant-role root root; etcdctl auth enable\n"
+
+var logins = []login{
+	{name: "none", scheme: "http"},
+	{
+		name: "password", scheme: "http",
+		enable: "etcdctl user add root:secret; " + enableAuth + "export ETCDCTL_USER=root ETCDCTL_PASSWORD=secret\n",
+	},
+	{
+		name: "certificate", scheme: "https",
+		serverFlags: "--cert-file server.crt --key-file server.key --trusted-ca-file ca.crt --client-cert-auth",
+		variables:   "export ETCDCTL_CACERT=ca.crt ETCDCTL_CERT=healthcheck-client.crt ETCDCTL_KEY=healthcheck-client.key\n",
+		enable: "etcdctl user add healthcheck-client --no-password; etcdctl user grant-role healthcheck-client root\n" +
+			"etcdctl user add root --no-password; " + enableAuth,
+	},
+}
+
+// beforeCopy starts the running server and fills it. afterLogin saves a snapshot, and then deletes the keys.
+// One value has lines and ends in a newline, and one is empty: the recipe must keep both as they are.
+const (
+	beforeCopy = `
+trap 'kill $(jobs -p); wait' EXIT
+ready() { until keelson get /none --endpoints $1 2>>waiting.log; do sleep 0.1; done; }
+keelson --data-dir data --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 &
+export ETCDCTL_ENDPOINTS=http://127.0.0.1:2379
+ready $ETCDCTL_ENDPOINTS
+keelson put /registry/namespaces/shop x
+printf 'two\nlines\n' | keelson put '/config/a key'
+keelson put /config/empty ''
+keelson get /config/ --prefix >want
+`
+	afterLogin = `
+keelson snapshot save /backup/keelson.db
+keelson del --prefix /
+`
+)
+
+// TestCopyOfSnapshot starts a second server on a snapshot, as docs/restore.md does. It then brings deleted keys back from that server,
+// as "If the history is gone" in docs/undo.md does.
+func TestCopyOfSnapshot(t *testing.T) {
+	bin, err := filepath.Abs(*binDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	practise, undo := blocks(t, "../../../docs/restore.md"), blocks(t, "../../../docs/undo.md")
+	if len(practise) != 2 || len(undo) != 1 {
+		t.Fatalf("the pages have %d and %d blocks to run, want 2 and 1", len(practise), len(undo))
+	}
+	for _, l := range logins {
+		t.Run(l.name, func(t *testing.T) {
+			dir := t.TempDir()
+			pki(t, dir)
+			script := l.variables + beforeCopy + l.enable + afterLogin +
+				practise[0].script + "ready http://127.0.0.1:12379\n" +
+				"{\n" + practise[1].script + "} >listed\n" +
+				undo[0].script + "keelson get /config/ --prefix >got\n"
+			local := strings.NewReplacer(
+				"/backup/", "", "/tmp/copy", "copy",
+				"http://127.0.0.1:2379", l.scheme+"://"+ports.Address(t),
+				"http://127.0.0.1:12379", l.scheme+"://"+ports.Address(t),
+				"keelson --data-dir", "keelson "+l.serverFlags+" --data-dir",
+			)
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			defer cancel()
+			cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", local.Replace(script))
+			cmd.Dir, cmd.Env = dir, append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
+			// Send a signal that the shell can catch, so that its trap stops the servers.
+			cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Fatalf("script: %v\n%s", err, out)
+			}
+			if got := read(t, filepath.Join(dir, "listed")); got != "/registry/namespaces/shop\n" {
+				t.Errorf("the copy lists %q", got)
+			}
+			if got, want := read(t, filepath.Join(dir, "got")), read(t, filepath.Join(dir, "want")); got != want {
+				t.Errorf("the keys came back as %q, want %q", got, want)
+			}
+		})
+	}
+}

@@ -1,0 +1,89 @@
+package guide
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const root = "../../.."
+
+var (
+	code        = regexp.MustCompile("(?ms)^ *```.*?^ *```")
+	link        = regexp.MustCompile(`\]\(([^):#]*)(?:#([^)]*))?\)`) // relative links only: a URL has a colon
+	mention     = regexp.MustCompile(`(?:"([^"\n\\]+)\\?" in )?\b(docs/[a-z-]+\.md)`)
+	headingLine = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	punctuation = regexp.MustCompile(`[^a-z0-9 _-]`)
+)
+
+// TestLinks checks the links of all Markdown files. It also checks the pages and sections that messages, comments and manifests name.
+func TestLinks(t *testing.T) {
+	var links, mentions int
+	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		switch name := entry.Name(); {
+		case entry.IsDir() && path != root && (strings.HasPrefix(name, ".") || name == "node_modules" || name == "testdata"):
+			return fs.SkipDir
+		case filepath.Ext(name) == ".md":
+			for _, m := range link.FindAllStringSubmatch(prose(t, path), -1) {
+				target := path
+				if m[1] != "" {
+					target = filepath.Join(filepath.Dir(path), m[1])
+				}
+				checkTarget(t, path, target, m[2])
+				links++
+			}
+		case slices.Contains([]string{".go", ".yaml", ".env", ".service"}, filepath.Ext(name)):
+			for _, m := range mention.FindAllStringSubmatch(read(t, path), -1) {
+				checkTarget(t, path, filepath.Join(root, m[2]), anchor(m[1]))
+				mentions++
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if links < 100 || mentions < 10 {
+		t.Errorf("only %d links and %d mentions were found", links, mentions)
+	}
+}
+
+// checkTarget checks that the file target exists. If section is not empty, the file must have a heading with that anchor.
+func checkTarget(t *testing.T, from, target, section string) {
+	t.Helper()
+	if _, err := os.Stat(target); err != nil {
+		t.Errorf("%s: %v", from, err)
+		return
+	}
+	matches := func(m []string) bool { return anchor(m[1]) == section }
+	if section != "" && !slices.ContainsFunc(headingLine.FindAllStringSubmatch(prose(t, target), -1), matches) {
+		t.Errorf("%s: %s has no section %s", from, target, section)
+	}
+}
+
+// anchor returns the anchor that GitHub gives a heading.
+func anchor(heading string) string {
+	return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
+}
+
+// prose returns a Markdown file without its code blocks.
+func prose(t *testing.T, path string) string {
+	t.Helper()
+	return code.ReplaceAllString(read(t, path), "")
+}
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
