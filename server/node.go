@@ -2,12 +2,15 @@ package server
 
 import (
 	"context"
+	"io/fs"
 	"log/slog"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -15,7 +18,27 @@ import (
 // Host describes the program that a server runs in. It holds the settings that have no etcd flag. Only Logger is required.
 //
 // Other programs should use package embed, which builds the Host for them.
-type Host = process.Host
+type Host struct {
+	Logger *slog.Logger
+	// OwnsProcess lets the server tune the garbage collector, return memory to the system, report the metrics of the process,
+	// and talk to systemd.
+	OwnsProcess bool
+	// OpenBucket opens the S3 bucket for backups. Set it to the function BackupTarget. If it is nil, backups to S3 are refused,
+	// and the program need not link the S3 code.
+	OpenBucket func(config.Options, func(string) string) (backup.Target, error)
+	// AdvertiseBound makes the server advertise the addresses that its client sockets are bound to. So a listen URL may have port 0.
+	AdvertiseBound bool
+	// SocketMode is the file mode of the Unix sockets for clients. By default, the umask determines the mode.
+	SocketMode fs.FileMode
+	// StopTimeout is how long open requests may delay a stop. Default: the timeout of a request.
+	StopTimeout time.Duration
+	// Version is the version of etcd that Status reports. Default: config.EtcdVersion.
+	Version string
+	// MinRevisions is the minimum number of revisions that an automatic compaction keeps.
+	MinRevisions int64
+	// Postgres configures the connections to Postgres. The server overwrites the fields URL, Name, PasswordFile and Logger.
+	Postgres postgres.Options
+}
 
 // Node is one server: a store on a log, and the API in front of the store.
 type Node struct{ process *process.Process }
@@ -28,7 +51,7 @@ func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node,
 
 // OpenIn is like Open, for a server embedded in the program that host describes.
 func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) {
-	p, err := process.Open(ctx, opts, host)
+	p, err := process.Open(ctx, opts, process.Host(host))
 	if err != nil {
 		return nil, err
 	}

@@ -6,14 +6,15 @@ import (
 	"log/slog"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/kine/kineserver"
+	"github.com/keelson-io/keelson/internal/kineserver"
+	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server"
 )
 
 // kine runs the server with kine's command line.
 func (p *program) kine(ctx context.Context, args []string) error {
 	err := kineserver.Program{
-		Host:    server.Host{OwnsProcess: true, OpenBucket: server.BackupTarget},
+		Host:    process.Host{OwnsProcess: true, OpenBucket: server.BackupTarget},
 		Environ: p.environ, Stdout: p.stdout, Stderr: p.stderr, Version: version(),
 		Starting: func(logger *slog.Logger) {
 			logGRPC(logger)

@@ -21,7 +21,7 @@ var layers = [][]string{
 	{"sqllog", "watch", "compact"},
 	{"server/", "internal"},
 	{"internal/node"},
-	{"server", "internal/kine"},
+	{"server", "internal/kineserver"},
 	{"migrate", "embed"},
 	{"cmd"},
 }
@@ -85,22 +85,22 @@ var allowed = map[string]string{
 		internal/node/equals internal/node/store internal/token server/config server/httpapi server/listen server/metrics server/peer`,
 	"internal/node/instance": "internal/node/process server/config",
 
-	"server":                  "backup drivers internal/datastore internal/node/process server/config sqllog/mvcc",
-	"internal/kine/kinetable": "",
-	"internal/kine/kineconv":  "etcdfile internal/kine/kinetable sqllog/mvcc",
-	"internal/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/datastore internal/kine/kineconv
-		internal/kine/kinetable server/config sqllog/mvcc sqllog/verify`,
-	"internal/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/kine/kinetable
-		internal/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
+	"server":                      "backup drivers drivers/postgres internal/datastore internal/node/process server/config sqllog/mvcc",
+	"internal/kinetable":          "",
+	"internal/kinetable/kineconv": "etcdfile internal/kinetable sqllog/mvcc",
+	"internal/kineserver/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/datastore internal/kinetable/kineconv
+		internal/kinetable server/config sqllog/mvcc sqllog/verify`,
+	"internal/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/kinetable
+		internal/kineserver/takeover internal/node/instance internal/node/process server/config server/listen`,
 
-	"embed":        "drivers/postgres embed/kine/tls internal/kine/takeover internal/node/instance internal/node/process server/config",
-	"embed/kine":   "embed/kine/endpoint embed/kine/tls internal/kine/kineserver internal/node/process",
-	"migrate/kine": "internal/kine/kinetable",
-	"migrate": `drivers drivers/raft etcdfile internal/datastore internal/etcdclient internal/kine/kineconv internal/kine/kinetable
+	"embed":        "drivers/postgres embed/kine/tls internal/kineserver/takeover internal/node/instance internal/node/process server/config",
+	"embed/kine":   "embed/kine/endpoint embed/kine/tls internal/kineserver internal/node/process",
+	"migrate/kine": "internal/kinetable",
+	"migrate": `drivers drivers/raft etcdfile internal/datastore internal/etcdclient internal/kinetable/kineconv internal/kinetable
 		migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
 
-	"cmd": `backup drivers etcdfile internal/etcdclient internal/kine/kineserver migrate server server/config server/history/historypb
-		server/restore sqllog/verify`,
+	"cmd": `backup drivers etcdfile internal/etcdclient internal/kineserver internal/node/process migrate server server/config
+		server/history/historypb server/restore sqllog/verify`,
 }
 
 func rule(pkg string) ([]string, bool) {
@@ -153,8 +153,8 @@ func checkFile(t *testing.T, path, pkg string) {
 	for _, spec := range f.Imports {
 		name := strings.Trim(spec.Path.Value, `"`)
 		sql := name == "database/sql" || strings.Contains(name, "sqlite3") || strings.Contains(name, "jackc/pgx") || strings.Contains(name, "go-sql-driver")
-		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kine/kinetable", "internal/base/pgclient"}, pkg) {
-			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kine/kinetable", path, name)
+		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kinetable", "internal/base/pgclient"}, pkg) {
+			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kinetable", path, name)
 		}
 		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.
 		raft := strings.HasPrefix(name, "go.etcd.io/raft/") && strings.HasPrefix(pkg, "drivers/raft")

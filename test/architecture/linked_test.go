@@ -23,7 +23,7 @@ func TestEmbedDependencies(t *testing.T) {
 
 // The code that works on stopped stores must not need a server.
 func TestOfflineDependencies(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"server/restore", module+"internal/kine/takeover").Output()
+	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"server/restore", module+"internal/kineserver/takeover").Output()
 	packages := strings.Fields(string(out))
 	if err != nil || !slices.Contains(packages, module+"internal/datastore") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package datastore", len(packages), err)

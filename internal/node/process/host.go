@@ -12,29 +12,17 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// Host describes the program that a server runs in. It holds the settings that have no etcd flag. Only Logger is required.
-//
-// Package server exports this type, so its fields must stay.
+// Host describes the program that a server runs in. It has the fields of server.Host, which explains them.
 type Host struct {
-	Logger *slog.Logger
-	// OwnsProcess lets the server tune the garbage collector, return memory to the system, report the metrics of the process,
-	// and talk to systemd.
-	OwnsProcess bool
-	// OpenBucket opens the S3 bucket for backups. Set it to server.BackupTarget. If it is nil, backups to S3 are refused,
-	// and the program need not link the S3 code.
-	OpenBucket func(config.Options, func(string) string) (backup.Target, error)
-	// AdvertiseBound makes the server advertise the addresses that its client sockets are bound to. So a listen URL may have port 0.
+	Logger         *slog.Logger
+	OwnsProcess    bool
+	OpenBucket     func(config.Options, func(string) string) (backup.Target, error)
 	AdvertiseBound bool
-	// SocketMode is the file mode of the Unix sockets for clients. By default, the umask determines the mode.
-	SocketMode fs.FileMode
-	// StopTimeout is how long open requests may delay a stop. Default: the timeout of a request.
-	StopTimeout time.Duration
-	// Version is the version of etcd that Status reports. Default: config.EtcdVersion.
-	Version string
-	// MinRevisions is the minimum number of revisions that an automatic compaction keeps.
-	MinRevisions int64
-	// Postgres configures the connections to Postgres. The server overwrites the fields URL, Name, PasswordFile and Logger.
-	Postgres postgres.Options
+	SocketMode     fs.FileMode
+	StopTimeout    time.Duration
+	Version        string
+	MinRevisions   int64
+	Postgres       postgres.Options
 }
 
 // notifySupervisor reports readiness to systemd, if systemd started the server.

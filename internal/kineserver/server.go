@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/embed/kine/drivers"
 	"github.com/keelson-io/keelson/embed/kine/drivers/generic"
 	"github.com/keelson-io/keelson/embed/kine/tls"
-	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/kineserver/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"

@@ -19,7 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/kineserver/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/listen"

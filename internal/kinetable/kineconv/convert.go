@@ -10,7 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/kinetable"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/kine/kinetable"
-	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/internal/kineserver/takeover"
+	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
 // kine's defaults.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
 // databasePatience is how long a starting server waits for Postgres to become reachable. kine waits in the same way.
