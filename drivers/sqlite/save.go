@@ -15,7 +15,7 @@ import (
 )
 
 // saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except
-// saver.run, saver.saveInBackground and saver.report.
+// saver.run and saver.report.
 type saver struct {
 	log      *Log
 	pageSize int64
@@ -76,14 +76,30 @@ func newSaver(l *Log) (*saver, error) {
 func (l *Log) OnSave(fn func(took time.Duration)) { l.saving.Store(&fn) }
 
 // Save makes all earlier commits durable. If Check is checking the pages, Save interrupts Check, which then returns an error.
-func (l *Log) Save(ctx context.Context) error { return l.save(ctx, never) }
+func (l *Log) Save(ctx context.Context) error {
+	if err := l.lockWriter(ctx); err != nil {
+		return fmt.Errorf("save: %w", err)
+	}
+	defer l.unlockWriter()
+	return l.saveLocked(never)
+}
 
 // HoldWhile pauses the saves of a Lazy log while the callback returns true, so that another program can copy the files. Changes
 // accumulate in memory, up to 16 times CheckpointBytes. Save, Defragment and Close still write.
 func (l *Log) HoldWhile(held func() bool) { l.hold.Store(&held) }
 
-// SaveUnlessHeld is like Save, but does nothing while HoldWhile pauses saves. Run then saves later.
-func (l *Log) SaveUnlessHeld(ctx context.Context) error { return l.save(ctx, l.held) }
+// SaveUnlessHeld is like Save, but does nothing while HoldWhile pauses saves. It also leaves a running page check alone, unless
+// too many changes are in memory. Run then saves later.
+func (l *Log) SaveUnlessHeld(ctx context.Context) error {
+	if err := l.lockWriter(ctx); err != nil {
+		return fmt.Errorf("save: %w", err)
+	}
+	defer l.unlockWriter()
+	if len(l.checking) > 0 && l.saver.size.Load() < stopLimit*l.opts.CheckpointBytes {
+		return nil
+	}
+	return l.saveLocked(l.held)
+}
 
 // SaveFailed reports whether the last save or its cleanup failed. A later failure to read the WAL's size also counts.
 func (l *Log) SaveFailed() bool { return l.saver != nil && l.saver.retryAt.Load() != 0 }
@@ -98,11 +114,7 @@ func never() bool { return false }
 // errHeld ends a running save when the callback of HoldWhile asks for a pause. The files are left in the same state as after a failed save.
 var errHeld = errors.New("another program copies the database")
 
-func (l *Log) save(ctx context.Context, held func() bool) error {
-	if err := l.lockWriter(ctx); err != nil {
-		return fmt.Errorf("save: %w", err)
-	}
-	defer l.unlockWriter()
+func (l *Log) saveLocked(held func() bool) error {
 	if err := l.saver.saveUnless(held); err != nil {
 		return fmt.Errorf("save: %w", classify(err))
 	}
@@ -404,23 +416,10 @@ func (s *saver) run(ctx context.Context) error {
 		case <-timer:
 		}
 		timer = nil
-		if s.saveInBackground(ctx) != nil || s.size.Load() > 0 {
+		if l.SaveUnlessHeld(ctx) != nil || s.size.Load() > 0 {
 			timer = time.After(l.opts.SaveEvery) // try again later; any failure is already logged
 		}
 	}
-}
-
-// saveInBackground saves, unless that would interrupt a page check without need. It acquires Log.token itself.
-func (s *saver) saveInBackground(ctx context.Context) error {
-	l := s.log
-	if err := l.lockWriter(ctx); err != nil {
-		return err
-	}
-	defer l.unlockWriter()
-	if len(l.checking) > 0 && s.size.Load() < stopLimit*l.opts.CheckpointBytes {
-		return nil
-	}
-	return s.saveUnless(l.held)
 }
 
 // report records the result of a save. While saves keep failing, it logs the error once a minute. It also logs when a save succeeds again.

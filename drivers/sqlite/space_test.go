@@ -324,6 +324,24 @@ func TestCheckThatStartsFirstIsNotInterrupted(t *testing.T) {
 	}
 }
 
+// A page check does not start while a writer is at work. That writer may have decided to save.
+func TestCheckWaitsForWriter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := openLog(t, Options{Lazy: true})
+		l.token <- struct{}{}
+		checked := make(chan error, 1)
+		go func() { checked <- l.checkPages(t.Context(), func(string) {}) }()
+		synctest.Wait()
+		if len(checked) > 0 {
+			t.Error("the check ran beside the writer")
+		}
+		l.unlockWriter()
+		if err := <-checked; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // Defragment moves pages from the end of the file into free pages. The old content of those free pages must not be written to the journal.
 func TestDefragmentWritesPagesOnce(t *testing.T) {
 	const rows, size = 2000, 10_000
