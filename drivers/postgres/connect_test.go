@@ -161,7 +161,7 @@ func TestConcurrentInspection(t *testing.T) {
 func TestCheck(t *testing.T) {
 	s := sharedServer(t)
 	for sql, finding := range map[string]string{
-		"DELETE FROM {s}.log WHERE position = 2":                                                       "are missing",
+		"DELETE FROM {s}.log WHERE position = 2":                                                       "1 row is missing",
 		"UPDATE {s}.head SET scrubbed = 99":                                                            "scrubbed up to 99",
 		"UPDATE {s}.log SET written = NULL WHERE position = 1":                                         "part of a batch",
 		"UPDATE {s}.log SET meta = '' WHERE position = 3":                                              "without a meta",

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // newPool returns an empty pool. It calls config for each new connection. The map holds the URL's parameters, such as
@@ -18,7 +19,7 @@ import (
 // The pool pings a connection that was idle for more than a second. It drops one that is released while busy or in a transaction.
 // The driver sends its statements through pgconn, so pgx neither prepares nor repeats any of them.
 func newPool(o Options, params map[string]string, config func() *pgconn.Config) (*pgxpool.Pool, error) {
-	c, err := pgclient.PoolConfig(config())
+	c, err := pgclient.PoolConfig(o.URL, config())
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +32,7 @@ func newPool(o Options, params map[string]string, config func() *pgconn.Config) 
 		"pool_health_check_period": &c.HealthCheckPeriod,
 	} {
 		if text, ok := params[name]; ok {
-			if *d, err = time.ParseDuration(text); err != nil {
+			if *d, err = units.ParseDuration(text); err != nil {
 				return nil, fmt.Errorf("%s in the database's URL must be a duration, such as 30m", name)
 			}
 		}

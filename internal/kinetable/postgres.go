@@ -42,9 +42,9 @@ func (d *DB) TryLock(ctx context.Context) (unlock func(), err error) {
 	return unlock, nil
 }
 
-// Connect opens a Postgres database, so that the caller can read kine's table and block writes to it.
-func Connect(ctx context.Context, config *pgconn.Config) (*DB, error) {
-	db, err := pgclient.OpenDB(config)
+// Connect opens a Postgres database, so that the caller can read kine's table and block writes to it. config must come from source.
+func Connect(ctx context.Context, source string, config *pgconn.Config) (*DB, error) {
+	db, err := pgclient.OpenDB(source, config)
 	if err != nil {
 		return nil, err
 	}
@@ -61,11 +61,11 @@ func Connect(ctx context.Context, config *pgconn.Config) (*DB, error) {
 }
 
 // CreateDatabase creates the database that config names, as kine does at its first start.
-func CreateDatabase(ctx context.Context, config *pgconn.Config) error {
+func CreateDatabase(ctx context.Context, source string, config *pgconn.Config) error {
 	name := config.Database
 	config = config.Copy()
 	config.Database = "postgres"
-	db, err := pgclient.OpenDB(config)
+	db, err := pgclient.OpenDB(source, config)
 	if err != nil {
 		return err
 	}

@@ -89,7 +89,7 @@ func open(ctx context.Context, dialect Dialect, source string) (*DB, error) {
 		if err != nil {
 			return nil, err
 		}
-		d, err := Connect(ctx, config)
+		d, err := Connect(ctx, source, config)
 		if err != nil {
 			return nil, fmt.Errorf("kine: open the database: %w", err)
 		}

@@ -125,7 +125,7 @@ func (d Database) Try(t testing.TB, query string) (string, error) {
 	if d.File == "" {
 		config, _, err := pgclient.Parse(d.URL)
 		OK(t, err)
-		db, err = pgclient.OpenDB(config)
+		db, err = pgclient.OpenDB(d.URL, config)
 		OK(t, err)
 	} else {
 		var err error

@@ -32,11 +32,17 @@ const placeholder = `host=/ port=1 user=- password=- connect_timeout=0 target_se
 	min_protocol_version=3.0 max_protocol_version=3.0 channel_binding=prefer require_auth=''`
 
 // PoolConfig returns pgxpool's defaults around a copy of config. pgx accepts only a configuration that its own parser has made, so
-// PoolConfig parses a placeholder and replaces all of its connection settings.
-func PoolConfig(config *pgconn.Config) (*pgxpool.Config, error) {
+// PoolConfig parses a placeholder and replaces all of its connection settings. config must come from Parse(source).
+func PoolConfig(source string, config *pgconn.Config) (*pgxpool.Config, error) {
 	c, err := pgxpool.ParseConfig(placeholder)
 	if err != nil {
-		return nil, &ParamError{"PGSERVICE", cmp.Or(errors.Unwrap(err), err)} // no connection string can unset the service
+		// No connection string can unset PGSERVICE. But the source may name another service, or the file that has it.
+		for _, name := range []string{"pool_max_conn_lifetime", "pool_max_conn_lifetime_jitter", "pool_health_check_period"} {
+			source = with(source, name, "1h") // pgxpool does not take days
+		}
+		if c, err = pgxpool.ParseConfig(with(source, "port", "5432")); err != nil {
+			return nil, &ParamError{"PGSERVICE", cmp.Or(errors.Unwrap(err), err)}
+		}
 	}
 	c.ConnConfig.Config = *config.Copy()
 	return c, nil

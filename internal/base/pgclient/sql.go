@@ -9,8 +9,8 @@ import (
 )
 
 // OpenDB returns a sql.DB that works through a connection pooler, provided that the caller prepares statements only in a transaction.
-func OpenDB(config *pgconn.Config) (*sql.DB, error) {
-	c, err := PoolConfig(config)
+func OpenDB(source string, config *pgconn.Config) (*sql.DB, error) {
+	c, err := PoolConfig(source, config)
 	if err != nil {
 		return nil, err
 	}

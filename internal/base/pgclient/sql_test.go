@@ -3,6 +3,8 @@ package pgclient_test
 import (
 	"database/sql"
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/pgclient"
@@ -14,7 +16,7 @@ func openDB(t *testing.T, source string) *sql.DB {
 	t.Helper()
 	config, _, err := pgclient.Parse(source)
 	kt.OK(t, err)
-	db, err := pgclient.OpenDB(config)
+	db, err := pgclient.OpenDB(source, config)
 	kt.OK(t, err)
 	t.Cleanup(func() { db.Close() })
 	return db
@@ -84,8 +86,23 @@ func TestPoolConfigIgnoresEnvironment(t *testing.T) {
 	} {
 		t.Setenv(name, "wrong")
 	}
-	pool, err := pgclient.PoolConfig(config)
+	pool, err := pgclient.PoolConfig("", config)
 	kt.OK(t, err)
 	c := pool.ConnConfig
 	kt.Equal(t, fmt.Sprint(c.User, "@", c.Host, ":", c.Port, "/", c.Database), "user@127.0.0.1:7/name")
+}
+
+// The URL may say where the service of PGSERVICE is, or name another.
+func TestPoolConfigWithService(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "services")
+	kt.OK(t, os.WriteFile(file, []byte("[prod]\ndbname=name\n"), 0o600))
+	for variable, query := range map[string]string{"prod": "", "stale": "&service=prod&pool_max_conn_lifetime=1d"} {
+		t.Setenv("PGSERVICE", variable)
+		source := "postgres://user@127.0.0.1:7?servicefile=" + file + query
+		config, _, err := pgclient.Parse(source)
+		kt.OK(t, err)
+		pool, err := pgclient.PoolConfig(source, config)
+		kt.OK(t, err)
+		kt.Equal(t, fmt.Sprint(pool.ConnConfig.Port, "/", pool.ConnConfig.Database), "7/name")
+	}
 }

@@ -41,14 +41,14 @@ func (s *site) openDatabase(ctx context.Context) (done func(), err error) {
 	}
 	start := time.Now()
 	err = s.await(ctx, "the database, which cannot be reached", func() (_ bool, err error) {
-		s.table, err = kinetable.Connect(ctx, config)
+		s.table, err = kinetable.Connect(ctx, s.Postgres.URL, config)
 		switch {
 		case s.IfThere:
 		case kinetable.IsUnavailable(err) && time.Since(start) < databasePatience:
 			return false, nil
 		case kinetable.NoDatabase(err):
-			creating := kinetable.CreateDatabase(ctx, config) // may fail because another server has just created it
-			if s.table, err = kinetable.Connect(ctx, config); err != nil {
+			creating := kinetable.CreateDatabase(ctx, s.Postgres.URL, config) // may fail because another server has just created it
+			if s.table, err = kinetable.Connect(ctx, s.Postgres.URL, config); err != nil {
 				err = errors.Join(err, creating)
 			}
 		}
