@@ -69,9 +69,11 @@ type Config struct {
 	Logger *slog.Logger
 	// Flags holds extra server flags, written as for the keelson command. kine does not have this field.
 	Flags []string
-	// OnFailure is called once if the server stops although its context has not ended, or if Postgres has lost writes that the server
-	// has served. In the second case the server runs on, and refuses all requests. OnFailure must not wait for WaitGroup.
-	// If OnFailure is nil, such a stop panics, so that the program does not run on without a store. kine does not have this field.
+	// OnFailure is called if the server stops although its context has not ended. It must not wait for WaitGroup.
+	// If OnFailure is nil, such a failure panics, so that the program does not run on without a store. kine does not have this field.
+	//
+	// OnFailure is also called if Postgres has lost writes that the server has served. The error then wraps ErrDiverged of Keelson's
+	// package drivers, and the server runs on and refuses all requests. A restart accepts the loss, so leave that to an operator.
 	OnFailure func(error)
 
 	parseErr error // set by ParseConfig, returned by Start

@@ -39,6 +39,7 @@ type ETCDConfig struct {
 // If config.Endpoint has the URLs of an etcd, Listen starts nothing and returns those URLs.
 //
 // If the server fails later, it calls config.OnFailure. Without that function it panics, as an embedded etcd does.
+// Config.OnFailure also learns of writes that Postgres has lost.
 func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	if config.Remote() {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
@@ -52,14 +53,12 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		logger.Warn("the server's metrics are not shown", "error", err) // metric names collide if the program also links etcd
 	}
 	cmp.Or(config.WaitGroup, new(sync.WaitGroup)).Go(func() {
-		report := config.OnFailure
 		select {
 		case <-s.Done():
 		case err := <-s.Store().Diverged():
 			// The server runs on, and refuses every request. A panic would restart it before an operator has chosen how to continue.
-			if report != nil {
-				report(fmt.Errorf("keelson refuses all requests: %w", err))
-				report = func(error) {}
+			if config.OnFailure != nil {
+				config.OnFailure(fmt.Errorf("keelson refuses all requests: %w", err))
 			}
 			<-s.Done()
 		}
@@ -72,8 +71,8 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 		}
 		switch {
 		case !unasked:
-		case report != nil:
-			report(err)
+		case config.OnFailure != nil:
+			config.OnFailure(err)
 		default:
 			panic(err) // a program that was written for kine has no other way to notice
 		}

@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -13,6 +14,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/drivers"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -85,7 +87,7 @@ func TestOnFailureAfterLostWrites(t *testing.T) {
 		kt.OK(t, err)
 		select {
 		case err := <-failures:
-			kt.Fails(t, err, "lost acknowledged writes")
+			kt.Equal(t, errors.Is(err, drivers.ErrDiverged), true)
 		case <-ctx.Done():
 			t.Error("OnFailure was not called")
 		}
