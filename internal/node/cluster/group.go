@@ -93,6 +93,11 @@ func (c *Cluster) Observe(u sqllog.Update) {
 	}
 }
 
+func (c *Cluster) IsLearner() bool {
+	m := c.store.Index().MemberByID(c.Self().Member)
+	return m != nil && m.IsLearner
+}
+
 func (c *Cluster) Leadership() (term uint64, leading bool) {
 	_, term, leading, _ = c.log.Leader()
 	return term, leading

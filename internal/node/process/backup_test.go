@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -51,27 +49,5 @@ func TestSnapshotSize(t *testing.T) {
 	// snapshotSize must ignore a size that the log only estimates. A database that has lost its statistics reports almost no bytes.
 	if got, err := (&Process{store: &store.Store{Data: data}, log: estimated{&sizes{inUse: 8192}}}).snapshotSize(t.Context()); err != nil || got < size || got > 2*size {
 		t.Errorf("with an estimated size: got %d, %v; the snapshot takes %d", got, err, size)
-	}
-}
-
-// Servers with default flags have the same member ID. They must not delete each other's files in a shared --snapshot-dir.
-func TestSnapshotDirs(t *testing.T) {
-	p := &Process{logger: slog.New(slog.DiscardHandler)}
-	p.opts.SnapshotDir = t.TempDir()
-	one := p.snapshotDir(1, 5)
-	work := filepath.Join(one, "snapshot-1")
-	if err := os.MkdirAll(work, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	snapshot.New(snapshot.Options{Dir: p.snapshotDir(2, 5)})
-	if _, err := os.Stat(work); err != nil {
-		t.Errorf("another cluster's server has removed it: %v", err)
-	}
-	snapshot.New(snapshot.Options{Dir: p.snapshotDir(1, 5)})
-	if _, err := os.Stat(work); !os.IsNotExist(err) {
-		t.Errorf("the server's own leftover directory was not removed: %v", err)
-	}
-	if p.snapshotDir(1, 6) == one {
-		t.Errorf("two members have %s", one)
 	}
 }

@@ -67,7 +67,7 @@ func TestUnwritableSnapshotDirIsIgnored(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.opts.SnapshotDir = filepath.Join(file, "dir")
-	if dir := n.snapshotDir(1, 1); !strings.HasPrefix(dir, os.TempDir()) || strings.HasPrefix(dir, file) || !strings.Contains(log.String(), "--snapshot-dir") {
+	if dir := n.snapshotDir("own"); !strings.HasPrefix(dir, os.TempDir()) || strings.HasPrefix(dir, file) || !strings.Contains(log.String(), "--snapshot-dir") {
 		t.Errorf("got directory %s and log %s, want the default directory and a warning", dir, log.String())
 	}
 }

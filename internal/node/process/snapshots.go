@@ -1,7 +1,6 @@
 package process
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 
@@ -9,10 +8,9 @@ import (
 )
 
 // snapshotDir chooses the directory for snapshots. It uses --snapshot-dir if that is set. The default is the store's directory,
-// or the system's temporary directory if the store has no local files.
-func (p *Process) snapshotDir(cluster, member uint64) string {
-	// Other servers may share the parent directory. The name includes the cluster ID, because member IDs can repeat across clusters.
-	own := fmt.Sprintf("keelson-%x-%x", cluster, member)
+// or the system's temporary directory if the store has no local files. Other servers may share a parent directory, so the
+// server uses its own subdirectory there.
+func (p *Process) snapshotDir(own string) string {
 	if p.opts.SnapshotDir != "" {
 		dir := filepath.Join(p.opts.SnapshotDir, own)
 		err := syncdir.MkdirAll(dir)

@@ -1,6 +1,8 @@
 package store
 
 import (
+	"fmt"
+
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/server/etcdv3"
@@ -56,7 +58,9 @@ func (s *Store) grpcOptions() []grpc.ServerOption {
 }
 
 func (s *Store) snapshotOptions() snapshot.Options {
-	o := snapshot.Options{Store: s.Data, Logger: s.logger, Dir: s.opts.SnapshotDir(s.ClusterID(), s.MemberID())}
+	// The name includes the cluster ID, because member IDs can repeat across clusters.
+	dir := s.opts.SnapshotDir(fmt.Sprintf("keelson-%x-%x", s.ClusterID(), s.MemberID()))
+	o := snapshot.Options{Store: s.Data, Logger: s.logger, Dir: dir}
 	o.Raft = func() (term, index uint64) {
 		index, _ = s.indexes()
 		return s.term(), index

@@ -72,6 +72,7 @@ type Consensus interface {
 	// Indexes returns the index of the last Raft entry, and of the last applied one.
 	Indexes() (last, applied uint64)
 	Counts() metrics.Consensus
+	IsLearner() bool
 }
 
 // Condition is the state of a member's own data.

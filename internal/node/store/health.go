@@ -29,10 +29,7 @@ func (s *Store) Alarms() []pb.AlarmType {
 func (s *Store) HasLeader() bool { return s.Group.HasLeader() }
 
 // IsLearner implements httpapi.Health.
-func (s *Store) IsLearner() bool {
-	m := s.Data.Index().MemberByID(s.MemberID())
-	return m != nil && m.IsLearner
-}
+func (s *Store) IsLearner() bool { return s.raft != nil && s.raft.IsLearner() }
 
 // LinearizableRead implements httpapi.Health. It also waits until this server's client URLs are published.
 // etcd makes every request wait for that.

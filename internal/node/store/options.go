@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -26,7 +28,7 @@ type Log interface {
 	Run(ctx context.Context) error
 }
 
-// Options configures a Store. Log, Group, Logger and SnapshotDir are required.
+// Options configures a Store. Log, Group and Logger are required.
 type Options struct {
 	// Log is the log to serve. The store runs it, and the caller closes it.
 	Log Log
@@ -35,8 +37,9 @@ type Options struct {
 	Logger *slog.Logger
 	// Shared is what this store shares with others. Default: it shares nothing.
 	Shared *Shared
-	// SnapshotDir returns the directory in which snapshots are made. It is called once, when the IDs are known.
-	SnapshotDir func(cluster, member uint64) string
+	// SnapshotDir returns the directory in which snapshots are made. It is called once, when the IDs are known. The argument
+	// is a name that no other store or server has. Default: a directory of that name in the system's temporary directory.
+	SnapshotDir func(own string) string
 
 	Limits    Limits
 	History   History
@@ -111,6 +114,9 @@ type Shared struct {
 func (o *Options) ensureDefaults() {
 	o.Shared = cmp.Or(o.Shared, new(Shared))
 	o.ProgressInterval = cmp.Or(o.ProgressInterval, 10*time.Minute)
+	if o.SnapshotDir == nil {
+		o.SnapshotDir = func(own string) string { return filepath.Join(os.TempDir(), own) }
+	}
 	r := &o.Reporting
 	r.Version = cmp.Or(r.Version, version.Version)
 	if r.Counted == nil {

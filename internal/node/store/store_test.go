@@ -44,9 +44,9 @@ func (pipes) Ready()                                       {}
 // runInMemory runs a store on a log in memory, until stop is called or the test ends.
 func runInMemory(t *testing.T, shared *store.Shared) (c *clientv3.Client, stop func()) {
 	t.Helper()
-	log, logger, dir := memory.NewDatastore(), slog.New(slog.DiscardHandler), t.TempDir()
+	log, logger := memory.NewDatastore(), slog.New(slog.DiscardHandler)
 	s := nt.Must[*store.Store](t)(store.Open(t.Context(), store.Options{
-		Log: log, Logger: logger, Shared: shared, SnapshotDir: func(_, _ uint64) string { return dir },
+		Log: log, Logger: logger, Shared: shared,
 		Group:  equals.New(equals.Options{Log: log, Logger: logger, Self: func() equals.Self { return equals.Self{Name: "default"} }}),
 		Limits: store.Limits{MaxTxnOps: 128, MaxRequestBytes: 1 << 20, MaxConcurrentStreams: math.MaxUint32},
 		Auth:   store.Auth{BcryptCost: 4},
@@ -110,6 +110,7 @@ func TestTwoStoresWithoutSockets(t *testing.T) {
 // A store takes its slots for snapshots and for hashing from those that it was given.
 func TestSharedSlots(t *testing.T) {
 	ctx := nt.Patient(t)
+	t.Setenv("TMPDIR", t.TempDir())
 	shared := &store.Shared{Hashing: make(chan struct{}, 1), Snapshots: make(chan struct{}, 1)}
 	c, _ := runInMemory(t, shared)
 	snapshot := func() error {
