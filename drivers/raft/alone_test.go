@@ -22,11 +22,15 @@ func TestAloneNeedsNoTick(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range byte(2) {
+		o.NoDirectIO = i == 1
 		l, err := Open(t.Context(), o)
 		if err != nil {
 			t.Fatal(err)
 		}
 		err = l.Start(func(Identity) (Network, error) { return noNetwork{}, nil })
+		if l.directIO() == o.NoDirectIO {
+			t.Errorf("direct I/O is %v with NoDirectIO %[1]v", o.NoDirectIO)
+		}
 		b := &drivers.Batch{ID: drivers.BatchID{i + 1}, Entries: []drivers.Entry{{Meta: []byte("m")}}}
 		if err := errors.Join(err, l.Append(t.Context(), l.Known().End, b), l.Close()); err != nil {
 			t.Fatal(err)

@@ -106,12 +106,14 @@ const (
 	joinAgain    = "If other members have the data, use theirs instead: remove this member from the cluster, empty its data directory and add it again"
 )
 
+func (l *Log) directIO() bool { return l.Alone() && !l.opts.NoDirectIO }
+
 func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o := l.opts.wal()
 	o.Held = l.held
 	// Use direct I/O only on a single server. In a cluster the leader reads old entries for slow members. Those entries should be in
 	// the page cache, so that the leader does not wait for the disk.
-	o.Direct = l.Alone
+	o.Direct = l.directIO
 	o.Progress, o.AcceptMixed = uint64(l.db.Bounds().End.Position), l.opts.AcceptMixed
 	o.Fits = l.checkMarker
 	switch l.wal, err = wal.Open(o); {

@@ -31,6 +31,8 @@ type Options struct {
 	// AcceptMixed opens files that are from different moments, as after a copy was put back over newer files. The newer writes then
 	// win. By default Open refuses such files with ErrCorrupt.
 	AcceptMixed bool
+	// NoDirectIO makes a single server write its Raft log through the page cache, as a member of a cluster does.
+	NoDirectIO bool
 	// Logger receives messages for operators. Default: slog.Default().
 	Logger *slog.Logger
 

@@ -253,6 +253,7 @@ func (f *flags) ours(o *Options) {
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")
 	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact there, so that all clients list again. Give 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
 	f.text(&o.SnapshotDir, "snapshot-dir", "A directory for the temporary file of a snapshot. If empty: the member directory under --data-dir, or TMPDIR with --datastore.")
+	f.boolean(&o.NoDirectIO, "no-direct-io", "Write the Raft log of a single server through the page cache, for a disk that is slow with writes of 512 bytes. Members of a cluster always do.")
 }
 
 func (f *flags) backups(o *Options) {

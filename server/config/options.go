@@ -31,6 +31,8 @@ type Options struct {
 	DatastorePasswordFile string `json:"datastore-password-file"`
 	// SnapshotDir holds snapshot files while the server sends them. The default is under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
+	// NoDirectIO makes a single server write its Raft log through the page cache.
+	NoDirectIO bool `json:"no-direct-io"`
 
 	// HistoryRetention is how long old values stay available to "keelson history" and "keelson rewind", even after a compaction.
 	// The option exists only in Keelson.

@@ -88,7 +88,7 @@ func raftOptions(o config.Options, path, dir string, logger *slog.Logger) raft.O
 		HeartbeatInterval: time.Duration(o.HeartbeatInterval) * time.Millisecond,
 		ElectionTimeout:   time.Duration(o.ElectionTimeout) * time.Millisecond,
 		PreVote:           o.PreVote, SnapshotCount: o.SnapshotCount, CatchUpEntries: o.SnapshotCatchUpEntries,
-		Timeout: o.RequestTimeout(), AcceptMixed: o.ForceNewCluster,
+		Timeout: o.RequestTimeout(), AcceptMixed: o.ForceNewCluster, NoDirectIO: o.NoDirectIO,
 	}
 }
 
