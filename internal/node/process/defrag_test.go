@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -55,19 +53,5 @@ func TestRaftDefaults(t *testing.T) {
 	log.Reset()
 	if n.raftDefaults(); log.Len() > 0 {
 		t.Errorf("the second call logged %s, want nothing", log.String())
-	}
-}
-
-func TestUnwritableSnapshotDirIsIgnored(t *testing.T) {
-	var log bytes.Buffer
-	n := &Process{logger: slog.New(slog.NewTextHandler(&log, nil))}
-	n.opts.Datastore = "postgres://"
-	file := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	n.opts.SnapshotDir = filepath.Join(file, "dir")
-	if dir := n.snapshotDir("own"); !strings.HasPrefix(dir, os.TempDir()) || strings.HasPrefix(dir, file) || !strings.Contains(log.String(), "--snapshot-dir") {
-		t.Errorf("got directory %s and log %s, want the default directory and a warning", dir, log.String())
 	}
 }

@@ -13,7 +13,7 @@ import (
 func (p *Process) snapshotDir(own string) string {
 	if p.opts.SnapshotDir != "" {
 		dir := filepath.Join(p.opts.SnapshotDir, own)
-		err := syncdir.MkdirAll(dir)
+		err := trySnapshotDir(dir)
 		if err == nil {
 			return dir
 		}
@@ -25,4 +25,16 @@ func (p *Process) snapshotDir(own string) string {
 		return filepath.Join(p.opts.DataDir, "member")
 	}
 	return filepath.Join(os.TempDir(), own)
+}
+
+// trySnapshotDir creates dir, and checks that a snapshot's work directory can be made in it.
+func trySnapshotDir(dir string) error {
+	if err := syncdir.MkdirAll(dir); err != nil {
+		return err
+	}
+	work, err := os.MkdirTemp(dir, "snapshot-")
+	if err != nil {
+		return err
+	}
+	return os.Remove(work)
 }
