@@ -11,6 +11,7 @@ package roster
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -149,12 +150,12 @@ func (r *Roster) announce(ctx context.Context) error {
 	defer r.mu.Unlock()
 	for _, s := range servers {
 		if !slices.ContainsFunc(r.servers, func(old drivers.Server) bool { return old.Instance == s.Instance }) && s.Instance != self.Instance {
-			r.opts.Logger.Info("another server shares the log", "member_id", s.ID)
+			r.opts.Logger.Info("another server shares the log", "member_id", fmt.Sprintf("%x", s.ID))
 		}
 	}
 	for _, old := range r.servers {
 		if !slices.ContainsFunc(servers, func(s drivers.Server) bool { return old.Instance == s.Instance }) {
-			r.opts.Logger.Info("a server that shared the log is gone", "member_id", old.ID)
+			r.opts.Logger.Info("a server that shared the log is gone", "member_id", fmt.Sprintf("%x", old.ID))
 		}
 	}
 	if r.gone {

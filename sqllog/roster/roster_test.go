@@ -1,10 +1,12 @@
 package roster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -338,5 +340,18 @@ func TestQuit(t *testing.T) {
 			t.Error("stopping after Quit took time, want no second leave")
 		}
 		want(t, b)
+	})
+}
+
+// Member IDs are logged as etcdctl shows them.
+func TestIDsAreLoggedInHex(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		mem := memory.NewStore()
+		join(t, mem, 0xabc)
+		var log bytes.Buffer
+		r := New(Options{Log: mem.Open(), Logger: slog.New(slog.NewTextHandler(&log, nil)), Position: func() int64 { return 0 }, BecameKeeper: func() {}})
+		if err := r.Join(t.Context(), 1, nil); err != nil || !strings.Contains(log.String(), "member_id=abc") {
+			t.Errorf("got %v, and the log %q", err, log.String())
+		}
 	})
 }
