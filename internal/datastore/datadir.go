@@ -21,6 +21,28 @@ const Restoring = "restoring"
 // DatabasePath returns the path of the database and creates the directory for that file.
 // It refuses a data directory that holds etcd's data or an unfinished restore.
 func DatabasePath(dataDir string) (string, error) {
+	path, err := findDatabase(dataDir)
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Dir(path)
+	if err := syncdir.MkdirAll(dir); err != nil {
+		return "", fmt.Errorf("make the data directory: %w", err)
+	}
+	// Check again, because a restore may have begun meanwhile. The server and the restore each create their own directory first,
+	// and then look for the other's directory. So at least one of the two processes notices the conflict.
+	if err := checkNotRestoring(dataDir); err != nil {
+		_ = os.Remove(dir) // removes the directory only if it is empty
+		return "", err
+	}
+	if _, err := os.Stat(path); err != nil {
+		syncdir.Parents(dir)
+	}
+	return path, nil
+}
+
+// findDatabase is like DatabasePath, but creates nothing.
+func findDatabase(dataDir string) (string, error) {
 	dir := filepath.Join(dataDir, "member")
 	if _, err := os.Stat(filepath.Join(dir, databaseName)); err != nil {
 		if taken := filepath.Join(dataDir, "state.db.keelson"); isDir(taken) {
@@ -43,20 +65,7 @@ func DatabasePath(dataDir string) (string, error) {
 	if err := checkNotRestoring(dataDir); err != nil {
 		return "", err
 	}
-	if err := syncdir.MkdirAll(dir); err != nil {
-		return "", fmt.Errorf("make the data directory: %w", err)
-	}
-	// Check again, because a restore may have begun meanwhile. The server and the restore each create their own directory first,
-	// and then look for the other's directory. So at least one of the two processes notices the conflict.
-	if err := checkNotRestoring(dataDir); err != nil {
-		_ = os.Remove(dir) // removes the directory only if it is empty
-		return "", err
-	}
-	path := filepath.Join(dir, databaseName)
-	if _, err := os.Stat(path); err != nil {
-		syncdir.Parents(dir)
-	}
-	return path, nil
+	return filepath.Join(dir, databaseName), nil
 }
 
 // checkNotRestoring returns an error during an unfinished restore. A restore counts as finished once the database is in place.

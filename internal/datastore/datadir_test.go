@@ -1,13 +1,17 @@
 package datastore
 
 import (
+	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"testing/fstest"
+
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // A data directory that is a file must not be reported as an unfinished restore.
@@ -52,5 +56,17 @@ func TestDatabasePathDetectsMixedData(t *testing.T) {
 	}
 	if _, err := DatabasePath(dir); err == nil || strings.Contains(err.Error(), "of Keelson") {
 		t.Error(err)
+	}
+}
+
+func TestReadOnlyOpenCreatesNothing(t *testing.T) {
+	for _, open := range []func(context.Context, config.Options, *slog.Logger, bool) (Log, error){Open, OpenDatabase} {
+		dir := t.TempDir()
+		if _, err := open(t.Context(), config.Options{DataDir: dir}, slog.New(slog.DiscardHandler), true); err == nil {
+			t.Error("an empty directory was opened")
+		}
+		if made, err := os.ReadDir(dir); err != nil || len(made) > 0 {
+			t.Errorf("the directory has %v, %v", made, err)
+		}
 	}
 }

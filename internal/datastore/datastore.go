@@ -37,7 +37,7 @@ func Open(ctx context.Context, o config.Options, logger *slog.Logger, readOnly b
 			URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger, ReadOnly: readOnly,
 		})
 	}
-	path, err := DatabasePath(o.DataDir)
+	path, err := pathFor(o.DataDir, readOnly)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func OpenDatabase(ctx context.Context, o config.Options, logger *slog.Logger, re
 	if o.Datastore != "" {
 		return Open(ctx, o, logger, readOnly)
 	}
-	path, err := DatabasePath(o.DataDir)
+	path, err := pathFor(o.DataDir, readOnly)
 	if err != nil {
 		return nil, err
 	}
@@ -70,4 +70,11 @@ func MayBeStale(log Log, ix *mvcc.Index) bool {
 		return mark != sqlite.Mark{} || len(ix.Members()) > 1
 	}
 	return false
+}
+
+func pathFor(dataDir string, readOnly bool) (string, error) {
+	if readOnly {
+		return findDatabase(dataDir)
+	}
+	return DatabasePath(dataDir)
 }
