@@ -22,9 +22,18 @@ FROM {schema}.head h LEFT JOIN {schema}.log l ON true`
 // Check implements drivers.Checker. It checks the rules that SQL can verify. To check the database's files, use Postgres's tools
 // (pg_amcheck, checksums).
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
-	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		// Drop the deadline of ctx. It expires after Options.Answer, which is too short for checking a long log.
-		return query(context.WithoutCancel(ctx), c, statement{sql: l.q(checkSQL)}, func(row [][]byte) error {
+	checking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		select {
+		case <-l.closed:
+			cancel()
+		case <-checking.Done():
+		}
+	}()
+	// Do not use the callback's context. It expires after Options.Answer, which is too short for checking a long log.
+	err := l.read(ctx, func(_ context.Context, c *pgconn.PgConn) error {
+		return query(checking, c, statement{sql: l.q(checkSQL)}, func(row [][]byte) error {
 			cols := columns{row: row}
 			above, last, mark := cols.int8(), cols.int8(), cols.int8()
 			if want := max(last-mark, 0); above != want {

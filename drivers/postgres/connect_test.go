@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -9,7 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/await"
+	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -156,6 +161,38 @@ func TestConcurrentInspection(t *testing.T) {
 		})
 	}
 	loads.Wait()
+}
+
+// A check has no deadline of its own, so its caller and Close must be able to end it.
+func TestCheckCanBeEnded(t *testing.T) {
+	s := sharedServer(t)
+	for name, closes := range map[string]bool{"cancel": false, "close": true} {
+		t.Run(name, func(t *testing.T) {
+			o := place(t)
+			l := open(t, o)
+			locker, err := pgconn.Connect(t.Context(), o.URL)
+			kt.OK(t, err)
+			defer locker.Close(t.Context())
+			kt.OK(t, locker.Exec(t.Context(), "BEGIN; LOCK TABLE "+o.Name+".log").Close())
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			checked := make(chan error, 1)
+			go func() { checked <- l.Check(ctx, func(string) {}) }()
+			await.Until(t, "the check to wait for the lock", func() bool {
+				waiting, err := s.Query(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'SELECT count(*) FILTER%"+o.Name+"%'")
+				return err == nil && waiting == "1"
+			})
+			if closes {
+				go l.Close()
+			} else {
+				cancel()
+			}
+			await.Until(t, "the check to end", func() bool { return len(checked) > 0 })
+			if <-checked == nil {
+				t.Error("the check passed")
+			}
+		})
+	}
 }
 
 func TestCheck(t *testing.T) {
