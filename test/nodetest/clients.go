@@ -25,7 +25,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
-
 )
 
 // ClientAs returns a client that is logged in as user. The password equals the name. If user is empty, the client does not log in.
@@ -107,7 +106,6 @@ func (n *Node) Page(t *testing.T) map[string]float64 {
 	t.Helper()
 	return Scrape(t, n.Address())
 }
-
 
 // Client returns a plain connection to the server.
 func (n *Node) Client(t *testing.T) *grpc.ClientConn { return PlainConn(t, n.Address()) }

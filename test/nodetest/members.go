@@ -82,4 +82,3 @@ func (m Members) StartOne(t *testing.T, i int, more ...string) (*Node, func()) {
 	}
 	return n, Run(t, n)
 }
-
