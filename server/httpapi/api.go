@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"os"
 	"runtime"
 	"slices"
 	"strings"
@@ -78,6 +79,8 @@ type Options struct {
 	CORS, HostWhitelist []string
 	// Pprof serves profiles under /debug/pprof/.
 	Pprof bool
+	// CommandLine is what /debug/vars and /debug/pprof/cmdline show to everybody. Default: os.Args.
+	CommandLine []string
 	// CheckTimeout bounds one health check; 0 means etcd's 7 s.
 	CheckTimeout time.Duration
 	// Log records failed checks and rejected requests. It may be nil.
@@ -107,13 +110,13 @@ func New(o Options) (*API, error) {
 func (a *API) Client() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/version", a.version)
-	mux.HandleFunc("/debug/vars", vars)
+	mux.HandleFunc("/debug/vars", a.vars)
 	a.observe(mux)
 	if a.o.Gateway != nil {
 		mux.Handle("/v3/", a.webSockets(a.o.Gateway))
 	}
 	if a.o.Pprof {
-		profile(mux)
+		a.profile(mux)
 	}
 	return a.guard(mux)
 }
@@ -143,7 +146,7 @@ func (a *API) observe(mux *http.ServeMux) {
 }
 
 // profile registers the pprof handlers on mux. As in etcd, one in five mutex contention events is sampled.
-func profile(mux *http.ServeMux) {
+func (a *API) profile(mux *http.ServeMux) {
 	const sampled = 5
 	if runtime.SetMutexProfileFraction(-1) == 0 {
 		runtime.SetMutexProfileFraction(sampled)
@@ -151,7 +154,11 @@ func profile(mux *http.ServeMux) {
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
-	mux.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
+	mux.HandleFunc("/debug/pprof/cmdline", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		fmt.Fprint(w, strings.Join(a.commandLine(), "\x00"))
+	})
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 }
 
@@ -179,10 +186,26 @@ func (a *API) members(w http.ResponseWriter, r *http.Request) {
 }
 
 // vars serves expvar. As in etcd, only GET is allowed.
-func vars(w http.ResponseWriter, r *http.Request) {
-	if isGet(w, r) {
-		expvar.Handler().ServeHTTP(w, r)
+func (a *API) vars(w http.ResponseWriter, r *http.Request) {
+	if !isGet(w, r) {
+		return
 	}
+	var lines []string
+	expvar.Do(func(v expvar.KeyValue) {
+		if v.Key == "cmdline" {
+			v.Value = expvar.Func(func() any { return a.commandLine() })
+		}
+		lines = append(lines, fmt.Sprintf("%q: %s", v.Key, v.Value))
+	})
+	w.Header().Set("Content-Type", "application/json; charset=utf-8")
+	fmt.Fprintf(w, "{\n%s\n}\n", strings.Join(lines, ",\n"))
+}
+
+func (a *API) commandLine() []string {
+	if a.o.CommandLine == nil {
+		return os.Args
+	}
+	return a.o.CommandLine
 }
 
 func isGet(w http.ResponseWriter, r *http.Request) bool {

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/httpapi"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -90,6 +92,9 @@ func (p *Process) webAPI(gateway http.Handler) (*httpapi.API, error) {
 		Pprof:                 p.opts.Pprof(),
 		RejectCertificateName: func() bool { return p.opts.ClientTLS.ClientCertAuth && p.store.Data.Index().AuthEnabled() },
 		Log:                   p.logger,
+	}
+	if o.CommandLine = config.ShownArguments(os.Args); !p.host.OwnsProcess {
+		o.CommandLine = []string{} // the server cannot know which of its host's arguments are secrets
 	}
 	if p.opts.EnableGRPCGateway {
 		o.Gateway = gateway
