@@ -48,7 +48,11 @@ func flagsText() string {
 	for _, g := range f.groups {
 		fmt.Fprintf(text, "\n## %s\n\n", g.title)
 		if g.unused {
-			text.WriteString("The server warns if you set one of these.\n\n")
+			effect := "The server warns if you set one of these."
+			if slices.Contains(g.flags, "discovery") { // see ErrDiscovery
+				effect = "The server does not start if you set one of these. Use `--discovery-endpoints` or `--initial-cluster`."
+			}
+			text.WriteString(effect + "\n\n")
 			for _, name := range g.flags {
 				fmt.Fprintf(text, "- `--%s`\n", name)
 			}
