@@ -2,6 +2,7 @@ package guide
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,22 +16,24 @@ import (
 
 // A login is one way in which a reader of "Practise a restore" in docs/restore.md logs in.
 type login struct {
-	name, scheme string
-	serverFlags  string // the flags of both servers
-	enable       string // commands that turn authentication on, and log in
-	variables    string // commands that export the variables for TLS
+	name        string
+	scheme      string // the scheme of the running server
+	serverFlags string // the flags of the running server
+	start       int    // the index of the block that starts the second server
+	enable      string // commands that turn authentication on, and log in
+	variables   string // commands that export the variables for TLS
 }
 
 const enableAuth = "etcdctl user grant-role root root; etcdctl auth enable\n"
 
 var logins = []login{
-	{name: "none", scheme: "http"},
+	{name: "none", scheme: "http", start: 1},
 	{
-		name: "password", scheme: "http",
+		name: "password", scheme: "http", start: 1,
 		enable: "etcdctl user add root:secret; " + enableAuth + "export ETCDCTL_USER=root ETCDCTL_PASSWORD=secret\n",
 	},
 	{
-		name: "certificate", scheme: "https",
+		name: "certificate", scheme: "https", start: 2,
 		serverFlags: "--cert-file server.crt --key-file server.key --trusted-ca-file ca.crt --client-cert-auth",
 		variables:   "export ETCDCTL_CACERT=ca.crt ETCDCTL_CERT=healthcheck-client.crt ETCDCTL_KEY=healthcheck-client.key\n",
 		enable: "etcdctl user add healthcheck-client --no-password; etcdctl user grant-role healthcheck-client root\n" +
@@ -44,8 +47,7 @@ const (
 	beforeCopy = `
 trap 'kill $(jobs -p); wait' EXIT
 ready() { until keelson get /none --endpoints $1 2>>waiting.log; do sleep 0.1; done; }
-keelson --data-dir data --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 &
-export ETCDCTL_ENDPOINTS=http://127.0.0.1:2379
+keelson --data-dir data --listen-client-urls $ETCDCTL_ENDPOINTS --advertise-client-urls $ETCDCTL_ENDPOINTS $flags &
 ready $ETCDCTL_ENDPOINTS
 keelson put /registry/namespaces/shop x
 printf 'two\nlines\n' | keelson put '/config/a key'
@@ -59,29 +61,29 @@ keelson del --prefix /
 )
 
 // TestCopyOfSnapshot starts a second server on a snapshot, as docs/restore.md does. It then brings deleted keys back from that server,
-// as "If the history is gone" in docs/undo.md does.
+// as "If the history is gone" in docs/undo.md does. The test changes only the paths and the port in the pages' commands.
 func TestCopyOfSnapshot(t *testing.T) {
 	bin, err := filepath.Abs(*binDir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	practise, undo := blocks(t, "../../../docs/restore.md"), blocks(t, "../../../docs/undo.md")
-	if len(practise) != 2 || len(undo) != 1 {
-		t.Fatalf("the pages have %d and %d blocks to run, want 2 and 1", len(practise), len(undo))
+	if len(practise) != 4 || len(undo) != 1 {
+		t.Fatalf("the pages have %d and %d blocks to run, want 4 and 1", len(practise), len(undo))
 	}
 	for _, l := range logins {
 		t.Run(l.name, func(t *testing.T) {
 			dir := t.TempDir()
 			pki(t, dir)
-			script := l.variables + beforeCopy + l.enable + afterLogin +
-				practise[0].script + "ready http://127.0.0.1:12379\n" +
-				"{\n" + practise[1].script + "} >listed\n" +
+			running := fmt.Sprintf("export ETCDCTL_ENDPOINTS=%s://%s\nflags=%q\n", l.scheme, ports.Address(t), l.serverFlags)
+			script := running + l.variables + beforeCopy + l.enable + afterLogin +
+				practise[0].script + practise[l.start].script + "ready $copy\n" +
+				"{\n" + practise[3].script + "} >listed\n" +
 				undo[0].script + "keelson get /config/ --prefix >got\n"
 			local := strings.NewReplacer(
 				"/backup/", "", "/tmp/copy", "copy",
-				"http://127.0.0.1:2379", l.scheme+"://"+ports.Address(t),
-				"http://127.0.0.1:12379", l.scheme+"://"+ports.Address(t),
-				"keelson --data-dir", "keelson "+l.serverFlags+" --data-dir",
+				"/etc/kubernetes/pki/etcd", ".",
+				"127.0.0.1:12379", ports.Address(t),
 			)
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()

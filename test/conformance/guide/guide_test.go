@@ -129,9 +129,9 @@ func (n *node) sh(m *member, script string) string {
 		"/etc/kubernetes/pki/etcd", filepath.Join(n.dir, "pki"),
 		"/var/backups", filepath.Join(n.dir, "backups"),
 		"/var/lib/etcd", m.data+"-restored",
-		"node1=https://127.0.0.1:2380", n.initial(),
+		"node1=https://10.0.0.1:2380", n.initial(),
 		"--name=node1", "--name="+m.name,
-		"https://127.0.0.1:2380", m.peer,
+		"https://10.0.0.1:2380", m.peer,
 		"https://127.0.0.1:2379", m.client,
 	)
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", local.Replace(n.prelude+script))
