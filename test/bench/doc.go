@@ -1,8 +1,9 @@
 // Command bench is the benchmark behind `make bench`.
 //
 // The benchmark runs each workload (called a load) on each server for several rounds. Every run gets a new process and data directory,
-// except that the loads "restart" and "killed" reuse their data. The order of the servers changes every round. Before the first round,
-// the servers' executables are evicted from the page cache, so that each server starts as it would after a boot.
+// except that the loads "restart" and "killed" reuse their data, and the loads on objects of 8 kB share one store in each round.
+// The order of the servers changes every round. Before the first round, the servers' executables are evicted from the page cache,
+// so that each server starts as it would after a boot.
 //
 // The results are shown in tables. A table lists the medians and the ratio of Keelson to etcd. It also says whether Keelson meets each
 // performance target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete benchmark (see options.complete)
@@ -11,8 +12,8 @@
 //
 // The binary's size and anonymous memory are reported, and have no floor.
 //
-// There are seven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
-// the cost of durable writes, and startup with an empty store. Each has its own servers, loads and floors.
+// There are eight tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
+// the cost of durable writes, startup with an empty store, and objects of real size. Each has its own servers, loads and floors.
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.
@@ -22,6 +23,7 @@
 //	bench -root ../.. -table raft -only failover -rounds 1
 //	bench -root ../.. -only envtest -rounds 1            20 envtest control planes on each server
 //	bench -root ../.. -keelson /tmp/other -only list     with another build of keelson
+//	bench -root ../.. -table sqlite -only create-100,get-100 -keelson /tmp/new -against /tmp/old   two builds, in turns
 //	bench -root ../.. -scale 0.1 -rounds 1               a quick look
 //	bench -root ../.. -table disk -servers before,keelson   against the released version
 //	bench -root ../.. -only create-100 -servers etcd,keelson

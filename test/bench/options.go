@@ -49,8 +49,9 @@ func parse(args []string) (options, error) {
 	flags.Float64Var(&o.scale, "scale", 1, "multiplies durations and numbers of keys, for a quick look")
 	flags.IntVar(&o.connections, "connections", load.Connections, "how many connections the clients of a load share")
 	flags.StringVar(&o.profile, "profile", "", "directory for CPU profiles of etcd and keelson during each load")
-	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk and start (default all)")
+	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk, start and objects (default all)")
 	keelson := flags.String("keelson", "", "another executable than .build/bin/keelson to measure as Keelson")
+	against := flags.String("against", "", "a second keelson executable: compare Keelson with it, and with no other server")
 	only := flags.String("only", "", "comma-separated loads (default all)")
 	servers := flags.String("servers", "", "comma-separated servers (default all)")
 	if err := flags.Parse(args); err != nil {
@@ -76,14 +77,17 @@ func parse(args []string) (options, error) {
 	if err != nil {
 		return o, fmt.Errorf("-table: %w", err)
 	}
-	if err := o.narrow(*only, *servers); err != nil {
-		return o, err
-	}
 	if err := o.replaceKeelson(*keelson); err != nil {
 		return o, err
 	}
+	if err := o.compareWith(*against); err != nil {
+		return o, err
+	}
+	if err := o.narrow(*only, *servers); err != nil {
+		return o, err
+	}
 	o.complete = *only == "" && *servers == "" && o.scale == 1 && o.rounds >= fullRounds && o.profile == "" &&
-		o.connections == load.Connections && *keelson == ""
+		o.connections == load.Connections && *keelson == "" && *against == ""
 	return o, nil
 }
 
@@ -102,6 +106,26 @@ func (o *options) replaceKeelson(path string) error {
 				t.Servers[i].Binary = path
 			}
 		}
+	}
+	return nil
+}
+
+// compareWith reduces each table to Keelson and the executable at path, which gets the same flags and becomes the reference.
+// The floors do not apply to that pair, and are dropped. An empty path changes nothing.
+func (o *options) compareWith(path string) error {
+	if path == "" {
+		return nil
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return fmt.Errorf("find the executable to compare with: %w", err)
+	}
+	for i := range o.tables {
+		t := &o.tables[i]
+		ours := t.Servers[slices.IndexFunc(t.Servers, func(s server.Spec) bool { return s.Name == t.Ours })]
+		other := ours
+		other.Name, other.Title, other.Binary = server.Other, server.Other, path
+		t.Servers, t.Reference, t.Floors = []server.Spec{other, ours}, server.Other, nil
 	}
 	return nil
 }

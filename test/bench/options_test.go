@@ -10,17 +10,18 @@ import (
 
 func TestParse(t *testing.T) {
 	o, err := parse(nil)
-	if err != nil || !o.complete || len(o.tables) != 7 ||
+	if err != nil || !o.complete || len(o.tables) != 8 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
 		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 3 ||
 		len(o.tables[3].Loads) != len(load.Large()) || len(o.tables[3].Servers) != 3 ||
 		len(o.tables[4].Loads) != len(load.Kube("")) || len(o.tables[4].Servers) != 3 ||
 		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 4 ||
-		len(o.tables[6].Loads) != len(load.Start("")) || len(o.tables[6].Servers) != 5 {
+		len(o.tables[6].Loads) != len(load.Start("")) || len(o.tables[6].Servers) != 5 ||
+		len(o.tables[7].Loads) != len(load.Objects()) || len(o.tables[7].Servers) != 2 {
 		t.Errorf("without flags: %+v, %v, want everything", o, err)
 	}
-	for _, args := range [][]string{{"-scale=0.1"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}} {
+	for _, args := range [][]string{{"-scale=0.1"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}, {"-against=other"}} {
 		if o, err := parse(args); err != nil || o.complete {
 			t.Errorf("%v: whole %v, %v, want a part", args, o.complete, err)
 		}
@@ -29,11 +30,12 @@ func TestParse(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"-only=list,create-1", "-servers=null,etcd"}, "sqlite: create-1 list on etcd null; disk: create-1 on etcd null;"},
+		{[]string{"-only=list,create-1", "-servers=null,etcd"}, "sqlite: create-1 list on etcd null; disk: create-1 on etcd null; objects: create-1 on etcd;"},
 		{[]string{"-only=list"}, "sqlite: list on etcd kine-full kine keelson null; postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
 		{[]string{"-only=list", "-table=postgres"}, "postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
+		{[]string{"-only=get-8k,list-all"}, "objects: list-all get-8k on etcd keelson;"},
 		{[]string{"-only=failover"}, "raft: failover on etcd-raft before-raft keelson-raft;"},
-		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft; disk: create-1 on etcd;"},
+		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft; disk: create-1 on etcd; objects: create-1 on etcd;"},
 		{[]string{"-only=list", "-servers=etcd,keelson-postgres"}, "sqlite: list on etcd; postgres: list on keelson-postgres;"},
 	} {
 		o, err := parse(c.args)
@@ -67,8 +69,24 @@ func TestKeelsonFlagReplacesBinary(t *testing.T) {
 			}
 		}
 	}
-	if replaced != 9 {
-		t.Errorf("%d servers are replaced, want 9", replaced)
+	if replaced != 10 {
+		t.Errorf("%d servers are replaced, want 10", replaced)
+	}
+}
+
+func TestAgainstFlagComparesTwoBinaries(t *testing.T) {
+	o, err := parse([]string{"-keelson=/new/keelson", "-against=/old/keelson"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, table := range o.tables {
+		if len(table.Servers) != 2 || len(table.Floors) != 0 {
+			t.Fatalf("%s has %d servers and %d floors, want 2 and 0", table.Name, len(table.Servers), len(table.Floors))
+		}
+		other, ours := table.Servers[0], table.Servers[1]
+		if other.Name != table.Reference || other.Binary != "/old/keelson" || ours.Name != table.Ours || ours.Binary != "/new/keelson" {
+			t.Errorf("%s divides %s by %s, and has %+v", table.Name, table.Ours, table.Reference, table.Servers)
+		}
 	}
 }
 

@@ -96,9 +96,15 @@ func (s *session) run(ctx context.Context) error {
 				return err
 			}
 		}
+		if err := os.RemoveAll(s.shared()); err != nil {
+			return fmt.Errorf("drop the data of a round: %w", err)
+		}
 	}
 	return s.finish()
 }
+
+// shared returns the directory for the data that the loads of the current round share.
+func (s *session) shared() string { return filepath.Join(s.data, "shared") }
 
 // runLoad runs one load on all servers. The order of the servers rotates with each round and run.
 func (s *session) runLoad(ctx context.Context, round int, l load.Load) error {
@@ -137,7 +143,7 @@ func (s *session) once(ctx context.Context, round int, spec server.Spec, l load.
 	name := fmt.Sprintf("%s-%s-%d", l.Name, spec.Name, round+1)
 	r := &load.Run{
 		Spec: spec, Scale: s.opts.scale, Connections: s.opts.connections, Values: s.values, Log: s.log,
-		Dir: dir, Keep: filepath.Join(s.data, "keep-"+l.Name+"-"+spec.Name),
+		Dir: dir, Keep: filepath.Join(s.data, "keep-"+l.Name+"-"+spec.Name), Shared: filepath.Join(s.shared(), spec.Name),
 		LogFile: filepath.Join(s.logs, name+".log"),
 	}
 	if s.opts.profile != "" {

@@ -71,13 +71,13 @@ func event(i int, rev, prev int64) *clientv3.Event {
 	kv := &mvccpb.KeyValue{Key: []byte(pods.key(i)), ModRevision: rev, Value: make([]byte, valueSize)}
 	ev := &clientv3.Event{Kv: kv}
 	if prev != 0 {
-		ev.PrevKv = &mvccpb.KeyValue{Key: kv.Key, ModRevision: prev}
+		ev.PrevKv = &mvccpb.KeyValue{Key: kv.Key, ModRevision: prev, Value: kv.Value}
 	}
 	return ev
 }
 
 func TestWatcherAcceptsValidEvents(t *testing.T) {
-	w := &watcher{prefix: pods.prefix(), prevKV: true, byKey: make([]int64, 10)}
+	w := &watcher{prefix: pods.prefix(), size: valueSize, prevKV: true, byKey: make([]int64, 10)}
 	for _, ev := range []*clientv3.Event{event(1, 5, 2), event(2, 6, 3), event(1, 9, 5)} {
 		if err := w.record(ev); err != nil {
 			t.Fatal(err)
@@ -93,6 +93,8 @@ func TestWatcherRejectsInvalidEvents(t *testing.T) {
 	shortValue.Kv.Value = nil
 	otherPrev := event(1, 7, 5)
 	otherPrev.PrevKv.Key = []byte(pods.key(2))
+	emptyPrev := event(1, 7, 5)
+	emptyPrev.PrevKv.Value = nil
 	elsewhere := event(1, 7, 5)
 	elsewhere.Kv.Key = []byte("/registry/nodes/00000001")
 	for name, ev := range map[string]*clientv3.Event{
@@ -101,10 +103,11 @@ func TestWatcherRejectsInvalidEvents(t *testing.T) {
 		"no prev_kv":             event(1, 7, 0),
 		"a version was left out": event(1, 7, 6),
 		"prev_kv of another key": otherPrev,
+		"prev_kv without value":  emptyPrev,
 		"no value":               shortValue,
 		"not watched":            elsewhere,
 	} {
-		w := &watcher{prefix: pods.prefix(), prevKV: true, byKey: make([]int64, 10)}
+		w := &watcher{prefix: pods.prefix(), size: valueSize, prevKV: true, byKey: make([]int64, 10)}
 		if err := w.record(event(1, 5, 2)); err != nil {
 			t.Fatal(err)
 		}

@@ -7,7 +7,7 @@
 //   - An error response, a refused transaction or a failed check ends the run with an error and without figures.
 //   - Clients do not retry, except in the loads "failover" and "large". A whole load is repeated if the cluster's leader changes.
 //   - Writes are verified. Most loads check the key count and a sample of the values. They also check that each client's revisions rise.
-//   - Keys look like kube-apiserver's. Values are random bytes.
+//   - Keys look like kube-apiserver's. Values are random bytes, so compression gains nothing.
 //   - Clients must do little work, because they run on the same machine as the server and use half of the machine's CPU time.
 //     An operation only reads the clock, builds a key and sends a request.
 package load

@@ -19,17 +19,21 @@ const (
 
 // fill uses 100 clients to create the given number of keys, and then verifies the keys.
 func (r *Run) fill(ctx context.Context, n *node, total int) (*writes, error) {
-	const clients = 100
-	ws := &writes{keys: pods, size: valueSize, clients: clients}
+	ws := &writes{keys: pods, size: valueSize, clients: 100}
+	return ws, r.fillWith(ctx, n, ws, total)
+}
+
+// fillWith creates and verifies the first total keys of ws. total must be a multiple of ws.clients.
+func (r *Run) fillWith(ctx context.Context, n *node, ws *writes, total int) error {
 	before, err := n.revision(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	out, err := r.drive(ctx, n, plan{clients: clients, ops: total / clients}, ws.create(r.Values))
+	out, err := r.drive(ctx, n, plan{clients: ws.clients, ops: total / ws.clients}, ws.create(r.Values))
 	if err != nil {
-		return nil, fmt.Errorf("create %d keys: %w", total, err)
+		return fmt.Errorf("create %d keys: %w", total, err)
 	}
-	return ws, ws.verify(ctx, n, r.Values, result{before, out})
+	return ws.verify(ctx, n, r.Values, result{before, out})
 }
 
 // keys returns the number of keys for the read loads. It is a multiple of 100, because Run.fill divides the keys among 100 clients.
@@ -48,17 +52,26 @@ func get(name string, at target, opts ...clientv3.OpOption) func(context.Context
 		if err != nil {
 			return nil, err
 		}
-		p := plan{clients: 100, warm: r.time(warmTime), measure: r.time(getTime)}
-		profiled := r.profile(ctx, n, p)
-		out, err := r.drive(ctx, n, p, func(ctx context.Context, w *worker) error {
-			// The step 7919 has no common factor with the number of keys, so a client visits every key.
-			i := (w.id*total/100 + w.done*7919) % total
-			return checkValue(ctx, w.client, ws.keys.key(i), r.Values.at(i, 0, ws.size), opts...)
-		})
-		if err := firstError(err, profiled()); err != nil {
-			return nil, err
-		}
-		return Figures{name + ".rate": out.rate(), name + ".p99": out.p99()}, nil
+		return r.readLoad(ctx, n, ws.clients, named{name, ws.get(r.Values, total, opts...)})
+	}
+}
+
+func (r *Run) readLoad(ctx context.Context, n *node, clients int, do named) (Figures, error) {
+	p := plan{clients: clients, warm: r.time(warmTime), measure: r.time(getTime)}
+	profiled := r.profile(ctx, n, p)
+	out, err := r.drive(ctx, n, p, do.op)
+	if err := firstError(err, profiled()); err != nil {
+		return nil, err
+	}
+	return Figures{do.name + ".rate": out.rate(), do.name + ".p99": out.p99()}, nil
+}
+
+// get returns an operation that reads one of the first total keys, and checks its value.
+func (ws *writes) get(v *Values, total int, opts ...clientv3.OpOption) operation {
+	return func(ctx context.Context, w *worker) error {
+		// The step 7919 has no common factor with the number of keys, so a client visits every key.
+		i := (w.id*total/ws.clients + w.done*7919) % total
+		return checkValue(ctx, w.client, ws.keys.key(i), v.at(i, 0, ws.size), opts...)
 	}
 }
 

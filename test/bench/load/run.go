@@ -37,6 +37,8 @@ type Run struct {
 	Dir string
 	// Keep is a directory for data that is reused in later rounds. Each combination of load and server has its own.
 	Keep string
+	// Shared is a directory for data that the loads of one round share. Each server has its own.
+	Shared string
 	// LogFile receives the server's output.
 	LogFile string
 	// Profile is the file for the server's CPU profile. Empty: no profile.

@@ -21,6 +21,7 @@ const (
 // Its goroutine owns the fields until watcher.follow returns.
 type watcher struct {
 	prefix string
+	size   int // of a value
 	prevKV bool
 	events clientv3.WatchChan
 
@@ -66,12 +67,12 @@ func (w *watcher) follow(ctx context.Context, marker string) error {
 
 func (w *watcher) record(ev *clientv3.Event) error {
 	i := indexOf(ev.Kv.Key)
-	if i < 0 || ev.Kv.ModRevision <= w.last || !bytes.HasPrefix(ev.Kv.Key, []byte(w.prefix)) || len(ev.Kv.Value) != valueSize {
+	if i < 0 || ev.Kv.ModRevision <= w.last || !bytes.HasPrefix(ev.Kv.Key, []byte(w.prefix)) || len(ev.Kv.Value) != w.size {
 		return fmt.Errorf("%w: watch %s: %q at revision %d after %d", ErrWrong, w.prefix, ev.Kv.Key, ev.Kv.ModRevision, w.last)
 	}
 	if w.prevKV {
 		prev := ev.PrevKv
-		if prev == nil || !bytes.Equal(prev.Key, ev.Kv.Key) || (w.byKey[i] != 0 && prev.ModRevision != w.byKey[i]) {
+		if prev == nil || !bytes.Equal(prev.Key, ev.Kv.Key) || len(prev.Value) != w.size || (w.byKey[i] != 0 && prev.ModRevision != w.byKey[i]) {
 			return fmt.Errorf("%w: watch %s: %q at revision %d has not the right prev_kv", ErrWrong, w.prefix, ev.Kv.Key, ev.Kv.ModRevision)
 		}
 		w.byKey[i] = ev.Kv.ModRevision
@@ -126,7 +127,7 @@ func tenWatchers(ctx context.Context, n *node, keys keyspace) ([]*watcher, error
 		if err != nil {
 			return nil, err
 		}
-		watchers[i] = &watcher{prefix: keys.prefix(), prevKV: true, byKey: make([]int64, watchedKeys)}
+		watchers[i] = &watcher{prefix: keys.prefix(), size: valueSize, prevKV: true, byKey: make([]int64, watchedKeys)}
 		if err := watchers[i].watch(ctx, c.Client, rev+1); err != nil {
 			return nil, err
 		}
@@ -140,6 +141,8 @@ type phase struct {
 	plan plan
 }
 
+func (ph phase) marker(keys keyspace) string { return keys.prefix() + "~" + ph.name }
+
 type phaseResult struct {
 	out       *outcome
 	events    int
@@ -148,7 +151,7 @@ type phaseResult struct {
 
 // updatePhase runs the updates of one phase, and checks that each watcher received every write.
 func (r *Run) updatePhase(ctx context.Context, n *node, ph phase, u *updates, watchers []*watcher) (*phaseResult, error) {
-	marker := u.keys.prefix() + "~" + ph.name
+	marker := ph.marker(u.keys)
 	var group errgroup.Group
 	for _, w := range watchers {
 		w.count, w.sum = 0, 0
@@ -192,7 +195,7 @@ func watchPrefixes(ctx context.Context, r *Run) (Figures, error) {
 	watchers := make([]*watcher, ws.keys.namespaces)
 	var group errgroup.Group
 	for i := range watchers {
-		w := &watcher{prefix: ws.keys.namespace(i)}
+		w := &watcher{prefix: ws.keys.namespace(i), size: ws.size}
 		if err := w.watch(ctx, n.conn(i).Client, rev+1); err != nil {
 			return nil, err
 		}

@@ -78,6 +78,25 @@ func diskFloors() []Floor {
 	return floors
 }
 
+func objectFloors() []Floor {
+	floors := []Floor{
+		{Measure: "list-namespace.rate", Factor: 1.2},
+		{Measure: "list-all.rate", Factor: 1.2},
+		{Measure: "get-8k.rate", Factor: 1.5},
+		{Measure: "update-8k.rate", Factor: 1.5},
+		{Measure: "create-8k.rate", Factor: 1.5},
+		{Measure: "put-500k.rate", Factor: 1.2},
+		{Measure: "get-500k.rate", Factor: 1.2},
+		{Measure: "watch-old.rate", Factor: 2},
+		{Measure: "create-1.rate", Factor: 1.3},
+		{Measure: "create-leader.rate", Factor: 1.5},
+	}
+	for i := range floors {
+		floors[i].Of, floors[i].Against = server.Keelson, server.Etcd
+	}
+	return floors
+}
+
 func startFloors() []Floor {
 	return []Floor{
 		{Measure: "start.write", Of: server.KeelsonMemory, Factor: 0.05},

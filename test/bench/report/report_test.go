@@ -115,6 +115,10 @@ func TestJudgeable(t *testing.T) {
 			t.Errorf("a failure of %s does not spoil the run", name)
 		}
 	}
+	r.Table.Floors = nil
+	if r.Judgeable() {
+		t.Error("a failure of keelson does not spoil a table without floors")
+	}
 }
 
 func TestFloorsNameMeasuresAndServers(t *testing.T) {

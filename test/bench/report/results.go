@@ -127,7 +127,7 @@ func (r *Results) AddElsewhere(l load.Load, dir string) error {
 // standalone mode (server.Before). A failure of any other server is reported, but does not invalidate the results.
 func (r *Results) Judgeable() bool {
 	return !slices.ContainsFunc(r.Failures, func(f Failure) bool {
-		return f.Server == r.Table.Reference || f.Server == server.Before ||
+		return f.Server == r.Table.Ours || f.Server == r.Table.Reference || f.Server == server.Before ||
 			slices.ContainsFunc(r.Table.Floors, func(fl Floor) bool { return fl.Of == f.Server })
 	})
 }

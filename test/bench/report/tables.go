@@ -16,6 +16,7 @@ const (
 	Kube     = "kube"
 	Disk     = "disk"
 	Start    = "start"
+	Objects  = "objects"
 )
 
 // Page is the file that shows an excerpt of each table, relative to the repository's root.
@@ -123,6 +124,18 @@ func Tables(bin, self string) []Table {
 			Excerpt: Excerpt{
 				Servers:  []string{server.Etcd, server.Kine, server.Keelson, server.KeelsonMemory},
 				Measures: []string{"start.write", "idle.memory", "idle.anonymous", "binary.stripped", "envtest.total"},
+			},
+		},
+		{
+			Name: Objects, Marker: "bench-objects", Servers: server.ObjectSpecs(bin), Loads: load.Objects(), Floors: objectFloors(),
+			Ours: server.Keelson, Reference: server.Etcd,
+			Note: " The store of 50,000 objects is filled once a round, and the server is restarted on it for each load.",
+			Excerpt: Excerpt{
+				Servers: []string{server.Etcd, server.Keelson},
+				Measures: []string{
+					"list-namespace.rate", "list-all.rate", "get-8k.rate", "update-8k.rate", "create-8k.rate",
+					"put-500k.rate", "get-500k.rate", "watch-old.rate",
+				},
 			},
 		},
 	}

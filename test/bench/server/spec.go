@@ -14,6 +14,7 @@ const (
 	Keelson  = "keelson"
 	Null     = "null"
 	Before   = "before" // the released version of Keelson
+	Other    = "other"  // the executable of the flag -against
 
 	KineMemory    = "kine-memory"
 	KeelsonMemory = "keelson-memory"
@@ -108,6 +109,11 @@ func LargeSpecs(bin string) []Spec {
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: args},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: args},
 	})
+}
+
+// ObjectSpecs lists the same servers as LargeSpecs, except for Keelson's released version.
+func ObjectSpecs(bin string) []Spec {
+	return slices.DeleteFunc(LargeSpecs(bin), func(s Spec) bool { return s.Name == Before })
 }
 
 // KubeSpecs lists the servers that are measured under a Kubernetes control plane. The program test/kube/cmd/kube-bench starts them.
