@@ -145,7 +145,7 @@ func (l *Log) rows(ctx context.Context, epoch uint64, after, upTo int64) (rows [
 	case err != nil && !errors.Is(err, errEnough):
 		return nil, err
 	case len(rows) == 0:
-		return nil, fmt.Errorf("%w: there is no row after %d", drivers.ErrCorrupt, after)
+		return nil, fmt.Errorf("%w: %s has no row after %d. %s", drivers.ErrCorrupt, l.opts.Database.Path, after, joinAgain)
 	}
 	return rows, nil
 }
@@ -419,7 +419,7 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	}
 	end, mark := file.LastMark()
 	if end.Position < markerEnd.Position {
-		return errors.Join(fmt.Errorf("%w: the copy ends at %d, before %d", drivers.ErrCorrupt, end.Position, markerEnd.Position), file.Close())
+		return errors.Join(fmt.Errorf("%w: the copy in %s ends at %d, before %d. %s", drivers.ErrCorrupt, file.Path(), end.Position, markerEnd.Position, joinAgain), file.Close())
 	}
 	file.OnSave(l.opts.Saved)
 	file.HoldWhile(l.held)

@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
@@ -18,6 +19,9 @@ import (
 // ForceNew makes this member the only member of its cluster. Use it when a majority of the members is permanently lost. Every Raft
 // entry is treated as committed, because the entry may have been acknowledged. Call ForceNew before Start. Nothing changes if the
 // callback returns an error, or if the Raft log shows that the member was removed (ErrRemoved).
+//
+// Open itself may change files. To avoid that, first call ForceNew on a read-only log with Options.AcceptMixed. It then only makes the
+// checks, and returns drivers.ErrReadOnly if they pass.
 //
 // If the process ends before it calls EndForcing, Start fails until ForceNew is called again. A normal start would be unsafe. The
 // member list that is stored in the log still names the other members, but the database may have batches that those members never
@@ -29,6 +33,9 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	}
 	if err := may(id); err != nil {
 		return err
+	}
+	if l.opts.Database.ReadOnly {
+		return drivers.ErrReadOnly
 	}
 	if err := l.createForcingFile(); err != nil {
 		return err

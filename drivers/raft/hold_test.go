@@ -76,6 +76,7 @@ func TestOldRaftLog(t *testing.T) {
 	}
 	c.close(1)
 	putBack(t, old, c.options(1).Dir)
+	before := files(t, c.dirs[1])
 	l, err := Open(t.Context(), c.options(1))
 	if err != nil {
 		t.Fatal(err)
@@ -83,6 +84,9 @@ func TestOldRaftLog(t *testing.T) {
 	err = l.Start(func(Identity) (Network, error) { return noNetwork{}, nil })
 	if err = errors.Join(err, l.Close()); !errors.Is(err, errOldRaftLog) {
 		t.Fatalf("Start = %v, want errOldRaftLog", err)
+	}
+	if after := files(t, c.dirs[1]); after != before {
+		t.Errorf("the files were\n%s\nand are\n%s", before, after)
 	}
 	c.forceAndKill(1)
 	c.open(1)

@@ -37,6 +37,8 @@ type Log struct {
 	wal   *wal.WAL
 	known recovered
 	tail  *tail
+	// endUncertain is set by Open; see EndUncertain.
+	endUncertain bool
 	// markSaved is set once the database file has a mark, which proves to a later start that a Raft log existed (R2). After Start only
 	// the Raft loop uses this field.
 	markSaved   bool

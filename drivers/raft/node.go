@@ -85,6 +85,10 @@ type node struct {
 	// the marker's index. It is set at startup and by node.install, and cleared by resendSnapshotAck.
 	unackedMarker uint64
 	counts        counts
+	// abstaining is the number of ticks for which this member still stays out of elections (damage.go).
+	abstaining int
+	// lost ends the loop. It is set when a message proves that the Raft log has lost entries.
+	lost error
 }
 
 // These constants limit the size of a message, and the number and total size of unacknowledged messages to one member.
@@ -119,6 +123,7 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n.onlyVoterSinceStart = onlyVoter(known.conf, n.id)
 	n.setConf(known.conf, known.confIndex)
 	n.member = isMember(known.conf, n.id)
+	n.beginAbstaining()
 	n.hard = hs
 	n.unackedMarker = snap.GetMetadata().GetIndex()
 	n.counts.committed.Store(hs.GetCommit())
@@ -145,6 +150,10 @@ func (n *node) run(ctx context.Context) error {
 	for {
 		n.progressed()
 		n.drain()
+		if n.lost != nil {
+			n.fail(n.lost)
+			return n.lost
+		}
 		n.giveCopy()
 		for n.rn.HasReady() {
 			if err := n.ready(n.log.diskWaitCtx); err != nil {
@@ -191,7 +200,7 @@ func (n *node) drain() {
 // If this member is the only voter, it ignores senders outside its configuration. Such senders exist after ForceNew, if the old cluster
 // still runs. The old leader must not make this member its follower again, and this member's answers must not disturb the old cluster.
 func (n *node) step(m *raftpb.Message) {
-	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) {
+	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) || !n.admits(m) {
 		return
 	}
 	switch m.GetType() {
@@ -216,7 +225,11 @@ func (n *node) pass(m *raftpb.Message) {
 func (n *node) tick() {
 	n.counts.tick(n, time.Now())
 	n.countSilence()
-	n.rn.Tick()
+	if n.abstaining > 0 {
+		n.tickAbstaining()
+	} else {
+		n.rn.Tick()
+	}
 	n.reads.tick(n)
 	n.retrySnapshots()
 }

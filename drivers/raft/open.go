@@ -116,20 +116,21 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	o.Direct = l.directIO
 	o.Progress, o.AcceptMixed = uint64(l.db.Bounds().End.Position), l.opts.AcceptMixed
 	o.Fits = l.checkMarker
-	switch l.wal, err = wal.Open(o); {
-	case errors.Is(err, errGap):
-		return fmt.Errorf("%w. %s %s", err, goBackToCopy, joinAgain)
-	case errors.Is(err, wal.ErrMixed):
-		return fmt.Errorf("%w. %s %s %s", err, goBackToCopy, keepNewer, joinAgain)
-	case err != nil:
-		return err
+	if l.wal, err = wal.Read(o); err != nil {
+		return l.withRemedy(err)
 	}
 	l.identity.Store(new(l.wal.Identity()))
-	l.known, err = l.recoverState(ctx)
-	if err == nil && l.opts.Database.ReadOnly {
-		err = l.known.diverged
+	if l.known, err = l.recoverState(ctx); err != nil {
+		return err
 	}
-	return err
+	l.noteDoubt()
+	switch {
+	case l.known.diverged == nil:
+		return l.wal.Repair()
+	case l.opts.Database.ReadOnly && !l.opts.AcceptMixed:
+		return l.known.diverged
+	}
+	return nil // Start will refuse, so leave the Raft log as it is
 }
 
 // Adopt creates a Raft log for the open database, with this server as the only member. Call Adopt before Start. If dir is not "", it
@@ -278,7 +279,7 @@ func (l *Log) Close() error {
 		l.background.Wait()
 		l.closeErr = l.outsiders.Close()
 		if l.wal != nil {
-			l.closeErr = errors.Join(l.closeErr, l.wal.Stop(l.savedAtStop()))
+			l.closeErr = errors.Join(l.closeErr, l.closeRaftLog())
 		}
 		l.dbMu.Lock()
 		defer l.dbMu.Unlock()

@@ -46,7 +46,7 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 	}
 	err = l.replay(ctx, &r, func() bool { return r.last.index < hs.GetCommit() || onlyVoter(r.conf, self) })
 	if err == nil && r.diverged == nil && onlyVoter(r.conf, self) && l.aheadOf(snap, r.last) {
-		r.diverged = errOldRaftLog
+		r.diverged = fmt.Errorf("%w (%s). %s", errOldRaftLog, l.paths(), joinAgain)
 	}
 	return r, err
 }
@@ -73,7 +73,7 @@ func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error 
 	for r.last.index < last && r.diverged == nil && more() {
 		entries, err := l.wal.Entries(r.last.index+1, last+1, flushBytes)
 		if err != nil {
-			return err
+			return l.withRemedy(err)
 		}
 		for _, e := range entries {
 			if !more() {
@@ -85,12 +85,16 @@ func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error 
 				break
 			}
 			if err != nil {
-				return err
+				return l.withRemedy(err)
 			}
 			r.last = entryID{e.GetIndex(), e.GetTerm()}
 		}
-		if l.opts.Database.ReadOnly {
+		if l.opts.Database.ReadOnly || l.tail.pending() == 0 {
 			continue
+		}
+		// The database must not get a batch before its Raft entry is certainly on disk.
+		if err := l.wal.Repair(); err != nil {
+			return err
 		}
 		if err := l.flush(ctx); err != nil {
 			return err
@@ -149,7 +153,7 @@ func (l *Log) checkMarker(snap *raftpb.Snapshot) error {
 	case end.Position < markerEnd.Position:
 		return fmt.Errorf("%w: the database ends at position %d, but the Raft log begins at %d, and %w", wal.ErrMixed, end.Position, markerEnd.Position, errGap)
 	case end.Position == markerEnd.Position && end != markerEnd:
-		return fmt.Errorf("%w: the database does not belong to this Raft log", drivers.ErrCorrupt)
+		return fmt.Errorf("%w: the database does not belong to this Raft log: check --data-dir and --wal-dir", drivers.ErrCorrupt)
 	}
 	return nil
 }

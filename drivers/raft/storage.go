@@ -23,6 +23,12 @@ func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return hs, s.known.conf, err
 }
 
+// Entries adds a remedy to an error about damage. Raft ends the process with that error.
+func (s storage) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
+	entries, err := s.WAL.Entries(lo, hi, maxSize)
+	return entries, s.node.log.withRemedy(err)
+}
+
 // Snapshot returns a marker (Raft's snapshot; see cut.go) with the newest configuration. An older marker might omit a new member, and
 // that member would reject it. If the stored marker is too old and cannot be advanced now, Snapshot returns
 // ErrSnapshotTemporarilyUnavailable. Raft retries after that error, and panics on any other.

@@ -168,7 +168,11 @@ func (l *simulation) untilOff() error {
 			if err = l.w.Close(); err == nil {
 				err = l.open()
 			}
-		case p < 5:
+		case p < 6:
+			if err = l.w.Stop(0); err == nil {
+				err = l.open()
+			}
+		case p < 7:
 			if err = l.w.Close(); err == nil {
 				err = l.replace()
 			}

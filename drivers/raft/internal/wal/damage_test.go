@@ -73,7 +73,7 @@ func (l *simulation) tailOf(t *testing.T, name string) (from, end int64) {
 	return tail.end - int64(len(tail.unproven)), tail.end
 }
 
-// After a bit flip, Open must report the damage or return the same log. Only the final frames (see tailOf) may be lost silently.
+// After a bit flip, Open must report the damage or return the same log. Only the final frames (see tailOf) may be lost, with a Doubt.
 // The test damages each byte in turn.
 func TestFlippedBits(t *testing.T) {
 	for seed := range uint64(2) {
@@ -103,7 +103,7 @@ func TestFlippedBits(t *testing.T) {
 					continue
 				}
 				got, err := observe(w)
-				if err != nil || (off < from || off >= end) && got.String() != l.m.String() {
+				if err != nil || (off < from || off >= end || w.Doubt() == nil) && got.String() != l.m.String() {
 					t.Fatalf("seed %d %s offset %d of %d to %d: opened, %v\n got %v\nwant %v", seed, name, off, from, end, err, got, l.m)
 				}
 			}

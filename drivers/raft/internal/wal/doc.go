@@ -38,10 +38,8 @@
 // belongs to the log once the directory is synced. If that sync fails, the segment must be durably deleted before the next write.
 //
 // W7. The cut point names the first needed segment. That segment and all later ones exist. All their frames are valid, except for torn
-// (partly written) frames at the end. An invalid frame counts as torn only if both of these conditions hold: the frame lies after the
-// last segment's initial content, and no later frame records it as proven. If Open finds any other defect, it returns an error and does
-// not shorten the log. Two defects go unnoticed. One is damage to an unproven frame, because that frame then looks torn. The other is
-// the deletion of the last segment.
+// (partly written) frames at the end. An invalid frame counts as torn only if it lies after the last segment's initial content, and W14
+// does not show it to be damaged. If Open finds any other defect, it returns an error and does not shorten the log.
 //
 // W8. A segment is deleted only after a cut point on disk names a later segment as the first needed one. Unneeded segments are garbage.
 //
@@ -60,6 +58,19 @@
 // W13. Only the last segment has a stop note (stop.go), and only while the log is closed. The note lies after the last frame. Open
 // durably cuts off those bytes before a new segment is made, in every Keelson version. So no crash and no downgrade leaves a note in an
 // earlier segment. Such a note proves that an old file was put among newer ones.
+//
+// W14. Open refuses the end of the log only if no crash can have left it (end.go). An invalid frame is damaged in four cases:
+//   - A later frame records it as proven.
+//   - The segment has a stop note, which is written only after all frames are on disk.
+//   - It matches its CRC, but its magic number or one bit of its length is wrong.
+//   - It was written over zeros, and no bytes that are still zero can explain the wrong CRC. Over the old content of a reused file,
+//     a torn frame can look like any damaged one.
+//
+// W15. Open reports a Doubt unless the end is certain. The end is certain if a stop note directly follows the last frame. It is also
+// certain if the rest of that frame's sector is unused, because the next frame would have begun there. Every other end looks the same
+// after a crash as after the loss of synced frames. So flipped bits, destroyed sectors and a shortened file never remove a synced frame
+// in silence. Two losses go unnoticed. One is a sector that returns to its earlier content. The other is the deletion of the last
+// segment, if the one before it still has room: the last one was then begun for a copy (W12) or for an unusually large frame.
 //
 // # Failure model
 //

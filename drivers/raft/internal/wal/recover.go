@@ -1,7 +1,6 @@
 package wal
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -21,6 +20,19 @@ import (
 // If the log is damaged, Open changes nothing and returns ErrCorrupt with the file and offset. If there is no log, Open returns
 // fs.ErrNotExist. Open may also return ErrNewer, ErrReadOnly, ErrNoSpace or a file system error.
 func Open(o Options) (*WAL, error) {
+	w, err := Read(o)
+	if err != nil {
+		return nil, err
+	}
+	if err := w.Repair(); err != nil {
+		return nil, errors.Join(err, w.Close())
+	}
+	return w, nil
+}
+
+// Read is the first half of Open. It changes no segment, and the log refuses writes until Repair has succeeded. Until then the last
+// entries may not be on disk, so the caller must not store anything that depends on them.
+func Read(o Options) (*WAL, error) {
 	o = o.withDefaults()
 	if o.Written != nil {
 		o.fs = countedFS{o.fs, o.Written}
@@ -54,6 +66,7 @@ type recovery struct {
 
 	frames []frame // the frames of the last segment
 	tail   tail
+	doubt  *Doubt
 }
 
 // tail describes the end of the last segment.
@@ -61,7 +74,6 @@ type tail struct {
 	end      int64  // offset after the last valid frame
 	seq      uint64 // sequence number of the next frame
 	unproven []byte // the last frames of the segment; no later frame records that they were synced
-	garbage  int    // number of bytes after the last valid frame, if a partly written frame begins there
 }
 
 func (r *recovery) open() (*WAL, error) {
@@ -90,7 +102,11 @@ func (r *recovery) open() (*WAL, error) {
 	if err := r.check(last); err != nil {
 		return nil, err
 	}
-	return r.finish(last)
+	w := &WAL{o: r.o, current: last, broken: drivers.ErrReadOnly, doubt: r.doubt, state: r.state, segments: r.segments}
+	if !r.o.ReadOnly {
+		w.unrepaired = r
+	}
+	return w, nil
 }
 
 func (r *recovery) list() error {
@@ -157,11 +173,10 @@ func (r *recovery) readLast() (*segment, error) {
 	if m := r.state.cutPoint.segment; m == 0 || m > s.number {
 		return nil, corrupt(s.path, fileHeader, "the segment has no valid cut point")
 	}
-	return s, nil
+	return s, r.judgeEnd(s, data)
 }
 
-// findTail finds the end of the last segment. It tolerates a partly written frame at the end, and returns an error
-// for any other damage (W7).
+// findTail finds the end of the last segment. It returns an error if the segment's initial content is damaged (W7).
 func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 	t := tail{end: fileHeader, seq: s.first}
 	proven := s.first - 1
@@ -171,9 +186,6 @@ func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 	if t.end < s.initialSize {
 		return t, corrupt(s.path, t.end, "the frame is not valid, and was on disk when the segment was made")
 	}
-	if f, ok := s.proof(data, t.end+frameAlign, t.seq); ok {
-		return t, corrupt(s.path, t.end, fmt.Sprintf("the frame is not valid, and was on disk when the one at offset %d was written", f.off))
-	}
 	from := t.end
 	for _, f := range slices.Backward(frames) {
 		if f.seq <= proven || f.off < s.initialSize {
@@ -182,11 +194,6 @@ func findTail(s *segment, data []byte, frames []frame) (tail, error) {
 		from = f.off
 	}
 	t.unproven = slices.Clone(data[from:t.end])
-	// Report trailing bytes as an unfinished write only if they begin with this segment's magic number. Other trailing bytes may be
-	// the old content of a reused file (W11).
-	if rest := data[t.end:]; len(rest) >= frameHeader && binary.LittleEndian.Uint32(rest) == s.seal.magic {
-		t.garbage = len(rest)
-	}
 	return t, nil
 }
 
@@ -299,33 +306,41 @@ func (r *recovery) check(last *segment) error {
 	return nil
 }
 
+// Repair is the second half of Open. It does nothing if the log is read-only or already repaired.
+func (w *WAL) Repair() error {
+	w.writing.Lock()
+	defer w.writing.Unlock()
+	if w.unrepaired == nil {
+		return nil
+	}
+	if err := w.unrepaired.finish(w); err != nil {
+		return fmt.Errorf("open the Raft log: %w", classify(err))
+	}
+	w.unrepaired = nil
+	return nil
+}
+
 // finish makes the recovered frames durable by writing the unproven ones again (W4), and deletes unneeded files. The next frame
 // starts a new segment, so that it cannot overwrite the remains of a failed write (W5).
-func (r *recovery) finish(last *segment) (*WAL, error) {
-	t, o := r.tail, r.o
-	if o.ReadOnly {
-		return &WAL{o: o, current: last, broken: drivers.ErrReadOnly, state: r.state, segments: r.segments}, nil
-	}
-	if t.garbage > 0 {
-		o.Logger.Info("the Raft log ends with an unfinished write", "segment", last.path, "offset", t.end, "bytes", t.garbage)
-	}
+func (r *recovery) finish(w *WAL) error {
+	t, o, last := r.tail, r.o, w.current
 	if err := rewrite(last.f, t.unproven, t.end-int64(len(t.unproven))); err != nil {
-		return nil, fmt.Errorf("rewrite the end: %w", err)
+		return fmt.Errorf("rewrite the end: %w", err)
 	}
 	if err := o.fs.syncDir(o.Dir); err != nil {
-		return nil, fmt.Errorf("sync the directory: %w", err)
+		return fmt.Errorf("sync the directory: %w", err)
 	}
 	for _, name := range r.temps {
 		if err := o.fs.remove(filepath.Join(o.Dir, name)); err != nil {
 			o.Logger.Warn("deleting an unfinished segment", "segment", name, "error", err)
 		}
 	}
-	w := &WAL{o: o, current: last, seq: t.seq, end: t.end, synced: t.end, fresh: true, state: r.state, segments: r.segments}
+	w.seq, w.end, w.synced, w.fresh, w.broken = t.seq, t.end, t.end, true, nil
 	for _, n := range r.numbers {
 		if n < r.state.cutPoint.segment {
 			w.garbage = append(w.garbage, n)
 		}
 	}
 	w.collect(nil)
-	return w, nil
+	return nil
 }

@@ -155,7 +155,9 @@ func (im image) write(fsys fsys, temp string, allocate int64) (file, error) {
 		err = f.Truncate(0)
 	}
 	if err == nil {
-		_, err = f.WriteAt(im.bytes, 0)
+		// Fill up the last sector, so that the end is certain even if the file could not be preallocated (W15).
+		zeros := make([]byte, min(roundUp(im.initialSize, sectorBytes), allocate)-im.initialSize)
+		_, err = f.WriteAt(append(im.bytes, zeros...), 0)
 	}
 	if err == nil {
 		err = f.Sync()

@@ -26,7 +26,11 @@ var ErrMixed = fmt.Errorf("%w: the files are from different moments", drivers.Er
 func (w *WAL) Stop(progress uint64) error {
 	return w.close(func() {
 		// The note needs no sync. Without it, the stop merely looks like a crash.
-		size, err := w.current.f.Size()
+		var size int64
+		err := w.endInsideSector()
+		if err == nil {
+			size, err = w.current.f.Size()
+		}
 		if err == nil {
 			// Use preallocated space if there is some, because the disk may be full.
 			_, err = w.current.f.WriteAt(w.current.stopNote(progress), max(size-stopBytes, w.end))
@@ -35,6 +39,15 @@ func (w *WAL) Stop(progress uint64) error {
 			w.o.Logger.Warn("the stop could not be noted in the Raft log", "segment", w.current.path, "error", err)
 		}
 	})
+}
+
+// endInsideSector appends an empty frame if the log ends with a sector, and unused space follows. That end would be uncertain (W15).
+func (w *WAL) endInsideSector() error {
+	if w.fresh || w.growing || w.end%sectorBytes != 0 {
+		return nil
+	}
+	_, err := w.append(&batch{}, true)
+	return err
 }
 
 func (s *segment) stopNote(progress uint64) []byte {

@@ -83,11 +83,14 @@ var ErrBroken = errors.New("the Raft log must be opened again before it can be w
 
 // WAL is an open log.
 type WAL struct {
-	o Options
+	o     Options
+	doubt *Doubt
 
 	// This mutex serializes writers. It guards the fields from w.current to w.metas. A writer may read w.state without locking w.mu.
 	writing sync.Mutex
 	current *segment // the segment being written
+	// unrepaired is set between Read and Repair.
+	unrepaired *recovery
 	// seq and end are the sequence number and the offset of the next frame.
 	seq uint64
 	end int64

@@ -1,0 +1,220 @@
+package wal
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"slices"
+)
+
+// This file judges the bytes after the last valid frame of the log: they are damage (W14), or the end is certain or uncertain (W15).
+
+// Doubt describes an uncertain end of the log (W15). A crash alone can cause it, and then no synced frame is lost.
+type Doubt struct {
+	// Path and Offset locate the end of the last valid frame.
+	Path   string
+	Offset int64
+	// Why says what was found there.
+	Why string
+}
+
+// Doubt returns nil if the end of the log was certain when the log was opened.
+func (w *WAL) Doubt() *Doubt { return w.doubt }
+
+// DamagedEnd is the error for a damaged frame that was appended to the last segment, if the log has no stop note. The log can be opened
+// again after the file is cut at Offset. That drops the frame and all later ones.
+type DamagedEnd struct {
+	Path   string
+	Offset int64
+	what   string
+}
+
+func (e *DamagedEnd) Error() string { return e.Unwrap().Error() }
+func (e *DamagedEnd) Unwrap() error { return corrupt(e.Path, e.Offset, e.what) }
+
+// remains are the bytes after the last valid frame.
+type remains struct {
+	*segment
+	id      Identity
+	data    []byte // the whole segment, without its stop note
+	off     int64  // where the remains begin in data
+	seq     uint64 // the sequence number that a frame at off would have
+	stopped bool   // the segment has a stop note
+	unused  bool   // the segment's file cannot be a reused one (W11)
+	full    bool   // the segment has no room for another frame as large as its largest
+}
+
+// judgeEnd returns an error if the last segment's end is damaged. Otherwise it sets r.doubt if that end is uncertain.
+func (r *recovery) judgeEnd(s *segment, data []byte) error {
+	_, stopped, err := s.readStop()
+	if err != nil {
+		return err
+	}
+	m := remains{segment: s, id: r.state.id, data: data, off: r.tail.end, seq: r.tail.seq, stopped: stopped}
+	if stopped {
+		m.data = data[:max(m.off, int64(len(data))-stopBytes)]
+	}
+	m.unused = r.state.cutPoint.segment == 1 // no segment was ever dropped
+	m.full = slices.ContainsFunc(r.frames, func(f frame) bool { return m.off+f.end-f.off > r.o.SegmentBytes })
+	switch what := m.damage(); {
+	case what != "" && stopped:
+		return corrupt(s.path, m.off, what)
+	case what != "":
+		return &DamagedEnd{s.path, m.off, what}
+	}
+	if why := m.doubt(); why != "" {
+		r.doubt = &Doubt{s.path, m.off, why}
+	}
+	return nil
+}
+
+func (m remains) rest() []byte { return m.data[m.off:] }
+
+// begun reports whether the remains begin with the segment's magic number.
+func (m remains) begun() bool {
+	return len(m.rest()) >= 4 && binary.LittleEndian.Uint32(m.rest()) == m.seal.magic
+}
+
+// numbered reports whether the remains have the next sequence number where a frame would have it.
+func (m remains) numbered() bool {
+	return len(m.rest()) >= frameHeader && binary.LittleEndian.Uint64(m.rest()[16:]) == m.seq
+}
+
+// damage says why no crash can have left the remains, or returns "" (W14).
+func (m remains) damage() string {
+	if f, ok := m.proof(m.data, m.off+frameAlign, m.seq); ok {
+		return fmt.Sprintf("the frame is not valid, and was on disk when the one at offset %d was written", f.off)
+	}
+	if m.stopped {
+		if _, later := m.proof(m.data, m.off, 0); later || m.begun() {
+			return "the frame is not valid, and was on disk when the server stopped"
+		}
+	}
+	if m.headerDamaged() || m.begun() && m.writtenWhole() {
+		return "the frame is not valid, although it was written completely"
+	}
+	return ""
+}
+
+// headerDamaged reports whether a frame matches its CRC, but has a wrong magic number or one wrong bit in its length. No tear does that:
+// a tear that hits one of those fields also hits the CRC or the sequence number.
+func (m remains) headerDamaged() bool {
+	if !m.numbered() {
+		return false
+	}
+	b := slices.Clone(m.rest())
+	binary.LittleEndian.PutUint32(b, m.seal.magic)
+	length := binary.LittleEndian.Uint32(b[8:])
+	if _, ok := m.seal.decode(b, 0); ok {
+		return true
+	}
+	if (m.off+16)%sectorBytes == 0 {
+		return false // the length is at the end of a sector, where a tear can hit it alone
+	}
+	for bit := range 32 {
+		binary.LittleEndian.PutUint32(b[8:], length^(1<<bit))
+		if _, ok := m.seal.decode(b, 0); ok {
+			return true
+		}
+	}
+	return false
+}
+
+// writtenWhole reports whether every byte of the invalid frame was written. That can be known only if the frame was written over zeros.
+// A tear then leaves zeros at the end of a sector or of the frame.
+func (m remains) writtenWhole() bool {
+	b := m.rest()
+	if len(b) < frameHeader {
+		return false
+	}
+	length := binary.LittleEndian.Uint32(b[8:])
+	size := frameSize(uint64(length))
+	if size > int64(len(b)) || !m.overZeros(size) {
+		return false
+	}
+	end := frameHeader + m.withoutPadding(b[frameHeader:frameHeader+int64(length)])
+	// A program that copies the file during the write may also miss bytes in the middle of a sector.
+	if bytes.Contains(b[:end], make([]byte, 32)) {
+		return false
+	}
+	var open []int64 // the bytes that may not have been written
+	for from := int64(0); from < end; {
+		to := min(roundUp(m.off+from+1, sectorBytes)-m.off, end)
+		for at := to - 1; at >= from && b[at] == 0; at-- {
+			open = append(open, at)
+		}
+		from = to
+	}
+	// Four free bytes can match any CRC.
+	return len(open) < 4 && !m.seal.completes(slices.Clone(b[:size]), open)
+}
+
+// overZeros reports whether the file had only zeros on disk where a frame of the given size was to be written. In a reused file that
+// holds only for the rest of a block that an earlier, synced frame has cleared (sectors.around).
+func (m remains) overZeros(size int64) bool {
+	block := m.off / blockBytes * blockBytes
+	proven := binary.LittleEndian.Uint32(m.rest()[12:]) == 0
+	return m.unused || proven && m.initialSize <= block && block < m.off && m.off+size <= block+blockBytes
+}
+
+// withoutPadding returns the length of a frame's records, without the zeros of WAL.pad.
+func (m remains) withoutPadding(records []byte) int64 {
+	id := bytes.TrimRight(numbered{recIdentity, [3]uint64{m.id.Cluster, m.id.Member, m.id.Origin}}.append(nil), "\x00")
+	end := len(records)
+	_ = eachRecord(records, func(kind byte, at int, body []byte) error {
+		if kind == recIdentity && at+len(body) == len(records) {
+			end = min(end, at+len(id))
+		}
+		return nil
+	})
+	return int64(end)
+}
+
+// completes reports whether some values of the bytes at the given offsets make a frame match its CRC. A CRC is linear. So the question
+// is whether the mismatch is a sum of the changes that the single bits cause.
+func (s seal) completes(frame []byte, open []int64) bool {
+	mismatch := func() uint32 {
+		return binary.LittleEndian.Uint32(frame[4:]) ^ crc32.Update(s.seed, castagnoli, frame[8:])
+	}
+	var basis []uint32
+	reduce := func(v uint32) uint32 {
+		for _, b := range basis {
+			v = min(v, v^b)
+		}
+		return v
+	}
+	found := mismatch()
+	for _, at := range open {
+		for bit := range 8 {
+			frame[at] ^= 1 << bit
+			basis = append(basis, reduce(found^mismatch()))
+			frame[at] ^= 1 << bit
+		}
+	}
+	return reduce(found) == 0
+}
+
+// doubt says why synced frames may be missing, or returns "" (W15).
+func (m remains) doubt() string {
+	rest := m.rest()
+	sector := rest[:min(int64(len(rest)), roundUp(m.off, sectorBytes)-m.off)] // the rest of the last frame's sector
+	// In a reused file, old bytes follow the initial content.
+	old := m.off == m.initialSize && !m.unused && !m.numbered()
+	switch {
+	case m.stopped && len(rest) == 0:
+		return ""
+	case len(rest) < frameAlign:
+		return "the file ends there: it was not preallocated, or it was shortened, or a newer file is missing"
+	case m.begun() && len(rest) < frameHeader,
+		m.begun() && frameSize(uint64(binary.LittleEndian.Uint32(rest[8:]))) > int64(len(rest)):
+		return "the file ends inside a frame: a write was interrupted, or the file was shortened"
+	case m.begun(), !old && len(bytes.TrimLeft(sector, "\x00")) > 0:
+		return "an invalid frame follows: a write was interrupted, or the frame was damaged"
+	case len(sector) == 0:
+		return "the last frame ends with its sector, so the loss of later sectors would leave no trace"
+	case m.full && !m.stopped:
+		return "the file is full, so the loss of a newer file would leave no trace"
+	}
+	return ""
+}

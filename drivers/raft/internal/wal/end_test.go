@@ -1,0 +1,254 @@
+package wal
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// ending is a log whose last segment a test tears or damages.
+type ending struct {
+	o    Options
+	w    *WAL
+	r    *rand.Rand
+	from int64 // offset of the last frame
+}
+
+// newEnding returns an open log. The kind says what the file of its last segment is: "new", "reused" or "held".
+func newEnding(kind string, seed uint64) *ending {
+	e := &ending{r: rand.New(rand.NewPCG(seed, 2))}
+	e.o = Options{Dir: "d/log", SegmentBytes: 48 << 10, Direct: always, Held: func() bool { return kind == "held" }, fs: newDisk(seed)}
+	must(Create(e.o, Identity{1 << 60, 1 << 61, 0}, nil))
+	var err error
+	e.w, err = Open(e.o)
+	must(err)
+	for kind == "reused" && e.w.current.number < 5 {
+		e.save(e.value(3000))
+		must(e.w.SetSnapshot(snapshotOf(e.w.state.last(), 1, "")))
+		must(e.w.Compact(e.w.state.last()))
+	}
+	for range 2 + e.r.IntN(8) {
+		e.save(e.value(2500))
+	}
+	return e
+}
+
+// value returns random letters. As in Kubernetes' objects, the last byte is zero.
+func (e *ending) value(limit int) []byte {
+	b := make([]byte, 1+e.r.IntN(limit))
+	for i := range len(b) - 1 {
+		b[i] = 'a' + byte(e.r.IntN(26))
+	}
+	return b
+}
+
+func (e *ending) save(value []byte) {
+	e.from = e.w.end
+	must(e.w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(e.w.state.last() + 1), Data: value}}, true))
+}
+
+func (e *ending) file() []byte { return slices.Clone(e.o.fs.(*disk).find(e.w.current.path).data) }
+
+// openWith opens a copy of the log, in which the last segment has the given content.
+func (e *ending) openWith(data []byte) (*WAL, error) {
+	d := e.o.fs.(*disk).afterPowerLoss()
+	d.find(e.w.current.path).data = data
+	o := e.o
+	o.fs = d
+	return Read(o)
+}
+
+func eachEnding(t *testing.T, seeds uint64, test func(t *testing.T, kind string, e *ending)) {
+	for _, kind := range []string{"new", "reused", "held"} {
+		for seed := *seedFlag; seed < *seedFlag+seeds; seed++ {
+			t.Run(fmt.Sprint(kind, seed), func(t *testing.T) { test(t, kind, newEnding(kind, seed)) })
+		}
+	}
+}
+
+// harm returns a damaged copy of a file whose frames end at the given offset.
+func harm(r *rand.Rand, data []byte, end int64) (harmed []byte, how string) {
+	data = slices.Clone(data)
+	at := max(0, min(end+40, int64(len(data)))-1-r.Int64N(1<<(3+r.IntN(12))))
+	unit := []int64{sectorBytes, blockBytes}[r.IntN(2)]
+	from := at / unit * unit
+	block := data[from:min(from+unit, int64(len(data)))]
+	switch r.IntN(6) {
+	case 0:
+		clear(block)
+		return data, fmt.Sprintf("%d zeros at %d", unit, from)
+	case 1:
+		clear(data[from:])
+		return data, fmt.Sprintf("zeros from %d on", from)
+	case 2:
+		for i := range block {
+			block[i] = byte(r.Uint32())
+		}
+		return data, fmt.Sprintf("%d random bytes at %d", unit, from)
+	case 3:
+		at = []int64{at, from}[r.IntN(2)]
+		return data[:at], fmt.Sprintf("cut to %d", at)
+	}
+	data[at] ^= 1 << r.IntN(8)
+	return data, fmt.Sprintf("a flipped bit at %d", at)
+}
+
+// Damage never changes an entry. It removes entries only if the end is reported as uncertain (W15).
+func TestDamagedEndIsNeverHidden(t *testing.T) {
+	eachEnding(t, 6, func(t *testing.T, _ string, e *ending) {
+		want, err := observe(e.w)
+		must(err)
+		for _, state := range []string{"killed", "stopped"} {
+			if state == "stopped" {
+				must(e.w.Stop(1))
+			}
+			for range 100 {
+				data, how := harm(e.r, e.file(), e.w.end)
+				w, err := e.openWith(data)
+				if err != nil {
+					if !errors.Is(err, drivers.ErrCorrupt) || !strings.Contains(err.Error(), e.w.current.path) {
+						t.Fatalf("%s, %s: got %v, want ErrCorrupt with the file", state, how, err)
+					}
+					continue
+				}
+				got, err := observe(w)
+				if err != nil || got.compacted == want.compacted && !slices.Equal(got.entries, want.entries[:len(got.entries)]) {
+					t.Fatalf("%s, %s: wrong entries, %v", state, how, err)
+				}
+				if got.last() < want.last() && w.Doubt() == nil {
+					t.Fatalf("%s, %s: the log ends at %d instead of %d, in silence", state, how, got.last(), want.last())
+				}
+			}
+		}
+	})
+}
+
+// A flipped bit in the last frame is refused if no tear can explain it (W14).
+func TestFlippedBitInLastFrame(t *testing.T) {
+	eachEnding(t, 4, func(t *testing.T, kind string, e *ending) {
+		// In a reused file, only the rest of a block that has an earlier frame is known to have been zeros.
+		for kind == "reused" && (e.from < blockBytes || e.from%blockBytes == 0 || e.from/blockBytes != (e.w.end-1)/blockBytes) {
+			e.save(e.value(300))
+		}
+		for _, state := range []string{"killed", "stopped"} {
+			if state == "stopped" {
+				must(e.w.Stop(1))
+			}
+			tried, refused := 0, 0
+			for at := e.from; at < e.w.end; at += 1 + (at-e.from)/32 {
+				data := e.file()
+				data[at] ^= 1 << e.r.IntN(8)
+				tried++
+				if _, err := e.openWith(data); errors.Is(err, drivers.ErrCorrupt) {
+					refused++
+				}
+			}
+			// Without a stop note, a few flips can be taken for a tear: those that add a zero, or hide the padding.
+			if refused < tried && (state == "stopped" || refused < tried*9/10) {
+				t.Errorf("%s: %d of %d flipped bits are refused", state, refused, tried)
+			}
+		}
+	})
+}
+
+// No mix of old and new sectors is refused, even if they differ in one bit, or a sector has only the beginning of its new bytes (W14).
+func TestTornFrameIsNeverRefused(t *testing.T) {
+	eachEnding(t, 10, func(t *testing.T, _ string, e *ending) {
+		before, last := e.file(), e.w.state.last()
+		value := e.value(9000)
+		switch rest := before[e.w.end:]; e.r.IntN(3) {
+		case 0:
+			clear(value)
+			value[e.r.IntN(len(value))] = 1
+		case 1:
+			// Write nearly what the file has there already. The value follows 10 bytes of the record and the entry.
+			value = resized(slices.Clone(rest[min(len(rest), frameHeader+10):]), 6000)
+			value[5000] ^= 1
+		}
+		e.save(value)
+		after := e.file()
+		before = resized(before, int64(len(after)))
+		for range 60 {
+			data, odds := slices.Clone(after), 1+e.r.IntN(12)
+			for at := e.from / sectorBytes * sectorBytes; at < int64(len(data)); at += sectorBytes {
+				if end := min(at+sectorBytes, int64(len(data))); e.r.IntN(odds) == 0 {
+					from := []int64{at, max(at, end-1-e.r.Int64N(1<<e.r.IntN(9)))}[e.r.IntN(2)]
+					copy(data[from:end], before[from:end])
+				}
+			}
+			w, err := e.openWith(data)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if whole := bytes.Equal(data[:e.w.end], after[:e.w.end]); w.state.last() < last || whole != (w.state.last() > last) {
+				t.Fatalf("the log ends at %d, and ended at %d before the write", w.state.last(), last)
+			}
+		}
+	})
+}
+
+// The end is certain after each stop. After a kill it is certain if unused space follows in the last frame's sector (W15).
+func TestCertainEnd(t *testing.T) {
+	eachEnding(t, 8, func(t *testing.T, kind string, e *ending) {
+		for e.r.IntN(2) == 0 && e.w.end%sectorBytes != 0 {
+			e.save(e.value(2500))
+		}
+		w, err := e.openWith(e.file())
+		must(err)
+		if got, want := w.Doubt() == nil, kind != "held" && e.w.end%sectorBytes != 0; got != want {
+			t.Errorf("after a kill at offset %d: the doubt is %v", e.w.end, w.Doubt())
+		}
+		for range 2 { // the second stop follows an Open without a write
+			must(e.w.Stop(1))
+			e.w, err = Open(e.o)
+			if must(err); e.w.Doubt() != nil {
+				t.Errorf("after a stop: the doubt is %v", e.w.Doubt())
+			}
+		}
+	})
+}
+
+// The newest segment is deleted. Its predecessor was closed by Open, or because it was full.
+func TestNewestSegmentIsMissing(t *testing.T) {
+	for _, reopen := range []bool{false, true} {
+		e := newEnding("new", 1)
+		number := e.w.current.number
+		if reopen {
+			must(e.w.Stop(1))
+			e.w, _ = Open(e.o)
+		}
+		for e.w.current.number == number {
+			e.save(bytes.Repeat([]byte{1}, 100))
+		}
+		must(e.o.fs.remove(e.w.current.path))
+		if w, err := Open(e.o); err != nil || w.Doubt() == nil {
+			t.Errorf("reopened %t: got %v and no doubt", reopen, err)
+		}
+	}
+}
+
+// A new log is certain, even on a disk that cannot preallocate.
+func TestNewLogIsCertain(t *testing.T) {
+	d := newDisk(1)
+	d.fail = func(_ int, what string) error {
+		if what == "allocate" {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	o := Options{Dir: "d/log", fs: d}
+	must(Create(o, Identity{1, 1, 0}, nil))
+	w, err := Open(o)
+	if must(err); w.Doubt() != nil {
+		t.Errorf("the doubt is %v", w.Doubt())
+	}
+}
