@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/datastore"
@@ -130,6 +131,10 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	if err := c.bootstrap(ctx, o); err != nil {
 		return err
 	}
+	mayForce, err := c.checkForcing(ctx, o)
+	if err != nil {
+		return advise(err)
+	}
 	if c.log, err = raft.Open(ctx, o); err != nil {
 		return err
 	}
@@ -138,7 +143,7 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	}
 	hasRaftLog, err := raft.HasRaftLog(o.Dir)
 	if err == nil && hasRaftLog && c.flags.ForceNewCluster {
-		err = advise(c.log.ForceNew(ctx, c.mayForce(ctx)))
+		err = advise(c.log.ForceNew(ctx, mayForce))
 	}
 	if err != nil {
 		return errors.Join(err, c.log.Close())
@@ -146,10 +151,35 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	return nil
 }
 
+// checkForcing makes the checks of --force-new-cluster on a read-only log, so that a refusal changes no file. It returns the check
+// that is left for ForceNew.
+func (c *Cluster) checkForcing(ctx context.Context, o raft.Options) (left func(raft.Identity) error, err error) {
+	left = c.mayForce(ctx)
+	if !c.flags.ForceNewCluster {
+		return left, nil
+	}
+	o.Database.ReadOnly = true
+	o.Logger = slog.New(slog.DiscardHandler) // the next Open logs the same
+	if c.log, err = raft.Open(ctx, o); err != nil {
+		return left, nil // the next Open creates the database, or reports the error
+	}
+	defer func() { err = errors.Join(err, c.log.Close()) }()
+	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {
+		return left, nil
+	}
+	if err := c.log.ForceNew(ctx, left); !errors.Is(err, drivers.ErrReadOnly) {
+		return nil, err
+	}
+	return func(raft.Identity) error { return nil }, nil
+}
+
 // Start implements store.Lifecycle. It starts Raft.
 func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	c.store, c.lessor, c.clock = s.Data, s.Lessor, &s.Clock
 	ix := c.store.Index()
+	if c.log.EndUncertain() {
+		c.logger.Warn("writes after this revision may be missing here. A crash alone loses no acknowledged write, but a failing disk can", "last-certain-revision", ix.Rev)
+	}
 	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {
 		err := c.lacksRaft(ix)
 		switch {
