@@ -280,7 +280,11 @@ func (c *Copy) check(scrubbed int64, end drivers.End) error {
 
 // checkComplete checks that the file is a log, and that no -wal or -journal file lies beside the log.
 func checkComplete(f *os.File, path string) error {
-	if err := checkHeader(f); err != nil {
+	header, err := readHeader(f)
+	if err != nil {
+		return err
+	}
+	if err := checkHeader(header, f.Name()); err != nil {
 		return err
 	}
 	name, err := findJournalOrWAL(path)

@@ -99,22 +99,34 @@ func removeLeftovers(path string) {
 	}
 }
 
-// checkHeader returns ErrForeign unless the file is a Keelson log. It must run before SQLite opens the file, because SQLite
+// headerBytes is the size of SQLite's header, at the start of page 1.
+const headerBytes = 100
+
+func isSQLite(header []byte) bool {
+	return len(header) == headerBytes && string(header[:16]) == "SQLite format 3\x00"
+}
+
+func readHeader(f *os.File) ([]byte, error) {
+	header := make([]byte, headerBytes)
+	n, err := f.ReadAt(header, 0)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	return header[:n], nil
+}
+
+// checkHeader returns ErrForeign unless the header is that of a Keelson log. It must run before SQLite opens the file, because SQLite
 // might recover or checkpoint a foreign database.
-func checkHeader(f *os.File) error {
-	var header [100]byte
-	n, err := f.ReadAt(header[:], 0)
+func checkHeader(header []byte, path string) error {
 	switch {
-	case err != nil && !errors.Is(err, io.EOF):
-		return err
-	case n == 0:
-		return fmt.Errorf("%w: %s is empty: it was cut off, or another program created it. Remove it to begin an empty log", drivers.ErrForeign, f.Name())
-	case n < len(header) || string(header[:16]) != "SQLite format 3\x00":
-		return fmt.Errorf("%w: %s is not an SQLite database. Nothing was changed; give another path", drivers.ErrForeign, f.Name())
+	case len(header) == 0:
+		return fmt.Errorf("%w: %s is empty: it was cut off, or another program created it. Remove it to begin an empty log", drivers.ErrForeign, path)
+	case !isSQLite(header):
+		return fmt.Errorf("%w: %s is not an SQLite database. Nothing was changed; give another path", drivers.ErrForeign, path)
 	case binary.BigEndian.Uint32(header[68:]) != applicationID:
-		return fmt.Errorf("%w: %s is another program's SQLite database. Nothing was changed; give another path", drivers.ErrForeign, f.Name())
+		return fmt.Errorf("%w: %s is another program's SQLite database. Nothing was changed; give another path", drivers.ErrForeign, path)
 	case header[18] != 2 || header[19] != 2:
-		return fmt.Errorf("%w: %s is not in WAL mode: another program has changed it, or it is an incomplete copy", drivers.ErrForeign, f.Name())
+		return fmt.Errorf("%w: %s is not in WAL mode: another program has changed it, or it is an incomplete copy", drivers.ErrForeign, path)
 	}
 	return nil
 }

@@ -39,6 +39,10 @@
 // S10. A save writes its stamp (a sequence number) twice: first into the file's trailer, before writing any page, and then into
 // the header, after writing all pages.
 //
+// S11. A write or a truncation can destroy each block of 4 KiB that it touches, until it is synced. So a block of the database is
+// touched only while a durable journal has all pages in use of that block. A block of the journal is never touched again once the
+// database depends on it.
+//
 // # Concurrency
 //
 // There is one write connection, guarded by the semaphore Log.token. Appends, scrubs, vacuum steps and saves get the token in order of

@@ -330,8 +330,14 @@ func TestOneFault(t *testing.T) {
 // newWork opens a log whose saves go through h. The hook must forward each operation to the given faultfs.Disk.
 func newWork(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, lazy bool) *work {
 	t.Helper()
+	return newWorkWith(t, disk, h, seed, Options{Lazy: lazy})
+}
+
+// newWorkWith is like newWork. It takes Lazy and PageSize from opts.
+func newWorkWith(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, opts Options) *work {
+	t.Helper()
 	l, err := Open(t.Context(), Options{
-		Path: filepath.Join(t.TempDir(), "log.db"), CheckpointBytes: 32 << 10, Lazy: lazy,
+		Path: filepath.Join(t.TempDir(), "log.db"), CheckpointBytes: 32 << 10, Lazy: opts.Lazy, PageSize: opts.PageSize,
 		// Odd seeds get a small cache. A transaction then has to write pages to the WAL before it commits, and to
 		// read and change them there.
 		WriterCache: []int64{4 << 20, 8 << 10}[seed%2],
@@ -378,10 +384,18 @@ func (w *work) losePower() {
 	for _, p := range w.possible() {
 		m.ledgers = append(m.ledgers, p.ledger)
 	}
-	if err := w.disk.LosePower(m.dir, w.imageRand); err != nil {
+	if err := cutPower(w.disk, m.dir, w.imageRand); err != nil {
 		w.t.Fatal(err)
 	}
 	w.images = append(w.images, m)
+}
+
+// cutPower writes the files that a power loss leaves to dir. Most losses destroy the blocks that were being written.
+func cutPower(disk *faultfs.Disk, dir string, r *rand.Rand) error {
+	if i := r.IntN(len(faultfs.Damages) + 2); i < len(faultfs.Damages) {
+		return disk.DestroyBlocks(dir, r, faultfs.Damages[i])
+	}
+	return disk.LosePower(dir, r)
 }
 
 func (w *work) checkImages() {

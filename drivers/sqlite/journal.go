@@ -12,36 +12,41 @@ import (
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
 // of the pages that a save overwrites. After an interrupted save, SQLite restores that content when it opens the database.
 //
-// Each call of journal.add can append a segment: a header of one sector, and then the pages. The header is all zeros until the pages
-// are durable. SQLite stops reading at a header of zeros, so it never restores an incomplete segment.
+// Each call of journal.add can append a segment. A segment fills whole blocks, so writing it cannot destroy an earlier one (S11):
+//
+//	| gate | 6 fillers | header | pages … | fillers |
+//	|        one block          |   whole blocks    |
+//
+// The gate and the fillers are headers that announce no pages. Each header takes one sector. The gate is all zeros until the rest is
+// durable. SQLite stops reading at a header of zeros, so it never restores an incomplete segment.
+//
+// Sectors of 4 KiB would need no fillers. But released versions assume 512 bytes when they check the stamps.
 type journal struct {
 	disk     disk
 	path     string
 	pageSize int64
 
 	// file is nil if there is no journal. The fields below describe this file.
-	file    diskFile
-	named   bool            // the directory entry is durable
-	end     int64           // where the next segment begins
-	origin  uint32          // the database's original page count
-	nonce   uint32          // the checksum seed
-	pages   map[uint32]bool // pages that are journaled, or need no journaling
-	headers []segment       // headers that may not be durable yet
-	// stamp is the sequence number of this save. It starts at the database's old stamp, and increases by one with each journal segment.
+	file   diskFile
+	named  bool            // the directory entry is durable
+	end    int64           // where the next segment begins
+	origin uint32          // the database's original page count
+	nonce  uint32          // the checksum seed
+	pages  map[uint32]bool // pages that are journaled, or need no journaling
+	gates  []int64         // the offsets of gates that may not be durable yet
+	// oldStamp is the stamp that a roll-back restores. stamp is the sequence number of this save: oldStamp plus the number of headers.
 	// stampUsed is set once the stamp has been written to the database's header. If the save is retried after that, it must add a
 	// segment to get a new stamp.
-	stamp     uint32
-	stampUsed bool
-}
-
-type segment struct {
-	at    int64
-	pages uint32
+	oldStamp, stamp uint32
+	stampUsed       bool
 }
 
 const (
 	journalMagic  = "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"
 	journalSector = 512
+	// oldStampAt is where the journal has the old stamp. Released versions write page 1 into the second sector, after its page number,
+	// and read the stamp there. Now that sector is a filler, which has the stamp at the same place. SQLite ignores those bytes.
+	oldStampAt = journalSector + 4 + counterAt
 	// ioBytes is how much a save reads or writes at once. It is small because the Linux page cache keeps the data of each write as one
 	// unit. If any part of a unit changes later, Linux's I/O statistics count the whole unit as written again. When ioBytes was 1 MiB,
 	// they showed an extra 0.5 kB written per 1 KiB put.
@@ -54,7 +59,8 @@ func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
 	if err != nil {
 		return err
 	}
-	*j = journal{disk: j.disk, path: j.path, pageSize: j.pageSize, file: f, stamp: stamp, origin: origin, nonce: rand.Uint32(), pages: unneeded}
+	*j = journal{disk: j.disk, path: j.path, pageSize: j.pageSize, file: f, origin: origin, nonce: rand.Uint32(), pages: unneeded}
+	j.oldStamp, j.stamp = stamp, stamp
 	return nil
 }
 
@@ -78,31 +84,36 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 		}
 		j.named = true
 	}
-	if len(j.headers) == 0 {
+	if len(j.gates) == 0 {
 		return nil
 	}
-	for _, h := range j.headers {
-		if err := writeAt(j.file, j.header(h), h.at); err != nil {
+	for _, at := range j.gates {
+		if err := writeAt(j.file, j.appendHeader(nil, 0), at); err != nil {
 			return err
 		}
 	}
 	if err := j.file.Sync(); err != nil {
 		return err
 	}
-	j.headers = nil
+	j.gates = nil
 	return nil
 }
 
-// write writes a segment without its header.
+// write writes a segment without its gate.
 func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 	record := j.pageSize + 8
-	end := j.end + journalSector + int64(len(pages))*record
+	pagesEnd := j.end + blockBytes + int64(len(pages))*record
+	fillFrom, end := roundUp(pagesEnd, journalSector), roundUp(pagesEnd, blockBytes)
 	// Extend the file first, so that it never ends with user data. SQLite looks at the end of a journal for the name of a
 	// super-journal (used for commits across databases). SQLite could mistake user data for such a name.
 	if err := j.file.Truncate(end); err != nil {
 		return err
 	}
-	buf := make([]byte, journalSector, min(end-j.end, ioBytes+record))
+	buf := make([]byte, journalSector, min(end-j.end, ioBytes+record+blockBytes))
+	for len(buf) < blockBytes-journalSector {
+		buf = j.appendHeader(buf, 0)
+	}
+	buf = j.appendHeader(buf, len(pages))
 	at := j.end
 	for _, p := range pages {
 		buf = binary.BigEndian.AppendUint32(buf, p)
@@ -119,31 +130,37 @@ func (j *journal) write(db io.ReaderAt, pages []uint32) error {
 			at, buf = at+int64(len(buf)), buf[:0]
 		}
 	}
+	buf = append(buf, make([]byte, fillFrom-pagesEnd)...)
+	for at+int64(len(buf)) < end {
+		buf = j.appendHeader(buf, 0)
+	}
 	if err := writeAt(j.file, buf, at); err != nil {
 		return err
 	}
 	if err := j.file.Sync(); err != nil {
 		return err
 	}
-	// Move j.end past the segment before its header is written, so that a retry cannot overwrite the segment. Even a failed write of the
-	// header can reach the disk, and make the segment valid.
-	j.headers = append(j.headers, segment{at: j.end, pages: uint32(len(pages))})
-	j.end, j.stamp, j.stampUsed = wholeSectors(end), j.stamp+1, false
+	// Move j.end past the segment before its gate is written, so that a retry cannot overwrite the segment. Even a failed write of the
+	// gate can reach the disk, and make the segment valid.
+	j.gates = append(j.gates, j.end)
+	j.stamp += uint32((blockBytes + end - fillFrom) / journalSector)
+	j.end, j.stampUsed = end, false
 	for _, p := range pages {
 		j.pages[p] = true
 	}
 	return nil
 }
 
-func wholeSectors(n int64) int64 { return (n + journalSector - 1) / journalSector * journalSector }
-
-func (j *journal) header(s segment) []byte {
+// appendHeader appends a header that announces the given number of pages.
+func (j *journal) appendHeader(buf []byte, pages int) []byte {
 	h := make([]byte, 0, journalSector)
 	h = append(h, journalMagic...)
-	for _, n := range [...]uint32{s.pages, j.nonce, j.origin, journalSector, uint32(j.pageSize)} {
+	for _, n := range [...]uint32{uint32(pages), j.nonce, j.origin, journalSector, uint32(j.pageSize)} {
 		h = binary.BigEndian.AppendUint32(h, n)
 	}
-	return h[:journalSector]
+	h = h[:journalSector]
+	binary.BigEndian.PutUint32(h[oldStampAt-journalSector:], j.oldStamp)
+	return append(buf, h...)
 }
 
 // checksum computes SQLite's journal checksum, which sums every 200th byte.

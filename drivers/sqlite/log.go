@@ -127,10 +127,7 @@ func (l *Log) mustStayOpen(err error) bool {
 }
 
 func (l *Log) open() error {
-	if err := checkHeader(l.file); err != nil {
-		return err
-	}
-	if err := checkStamps(l.file); err != nil {
+	if err := checkFiles(l.file); err != nil {
 		return err
 	}
 	if l.opts.ReadOnly {

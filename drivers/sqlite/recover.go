@@ -11,10 +11,36 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
+// checkFiles returns an error unless the database is a log, or its journal restores one. It changes nothing.
+func checkFiles(db *os.File) error {
+	header, err := readHeader(db)
+	if err != nil {
+		return err
+	}
+	u, err := readUndo(db.Name() + "-journal")
+	if err != nil {
+		return err
+	}
+	info, err := db.Stat()
+	if err != nil {
+		return err
+	}
+	if !isSQLite(header) && u.header != nil && info.Size() >= u.bytes {
+		header = u.header // a loss of power has destroyed the first block, and the roll-back will restore it
+	}
+	if err := checkHeader(header, db.Name()); err != nil {
+		return err
+	}
+	return checkStamps(db, u)
+}
+
 // recoverFiles lets SQLite recover a database that was not closed. SQLite rolls back the journal of an interrupted save, or applies
 // the -wal file that an older Keelson version left behind. Afterwards the database file holds the whole log.
 func (l *Log) recoverFiles() error {
 	if name, err := findJournalOrWAL(l.opts.Path); name == "" {
+		return err
+	}
+	if err := removeEmptyJournal(l.opts.Path + "-journal"); err != nil {
 		return err
 	}
 	c, err := connect(connOptions{path: l.opts.Path, cache: l.opts.WriterCache, vfs: l.opts.vfs})
@@ -38,6 +64,18 @@ func (l *Log) recoverFiles() error {
 	return syncdir.Strict(filepath.Dir(l.opts.Path))
 }
 
+// removeEmptyJournal removes a journal that has no pages to restore. If its first header were valid, SQLite would still truncate the
+// database, and nothing would protect the last block (S11).
+func removeEmptyJournal(path string) error {
+	if u, err := readUndo(path); err != nil || u.saves > 0 {
+		return err
+	}
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // rollBack undoes an interrupted save before a ReadOnly open. Otherwise SQLite cannot read the database.
 func rollBack(o Options) error {
 	hot, err := isHot(o.Path + "-journal")
@@ -47,10 +85,7 @@ func rollBack(o Options) error {
 	o.ReadOnly = false
 	l := &Log{opts: o}
 	if l.file, err = lockFile(o.Path, false); err == nil {
-		if err = checkHeader(l.file); err == nil {
-			err = checkStamps(l.file)
-		}
-		if err == nil {
+		if err = checkFiles(l.file); err == nil {
 			err = l.recoverFiles()
 		}
 		err = errors.Join(err, l.file.Close())

@@ -152,7 +152,13 @@ func (s *saver) saveUnless(held func() bool) error {
 			if onSave := s.log.saving.Load(); onSave != nil {
 				(*onSave)(time.Since(start))
 			}
-			s.report(s.resetWAL(size)) // if this fails, the next save writes all pages again
+			if err = s.shrink(size, held); errors.Is(err, errHeld) {
+				return nil
+			}
+			if err == nil {
+				err = s.resetWAL()
+			}
+			s.report(err) // after an error, the next save writes all pages again
 			return nil
 		}
 	}
@@ -177,41 +183,74 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 	if err != nil {
 		return 0, err
 	}
-	numbers := slices.Sorted(maps.Keys(frames))
-	if _, changed := frames[1]; !changed {
+	return size, s.overwrite(change{frames: frames, size: size, length: max(size, s.length)}, held)
+}
+
+// shrink truncates the file to the given number of pages, after a successful save. The new trailer and the truncation touch a block
+// with pages in use, so they need a journal too (S11). The save's own journal would have to keep all pages that are cut off.
+func (s *saver) shrink(size uint32, held func() bool) error {
+	if size >= s.length {
+		return nil
+	}
+	return s.overwrite(change{size: size, length: size}, held)
+}
+
+// change describes what saver.overwrite does to the file.
+type change struct {
+	frames map[uint32]int64 // the WAL frame of each page to write
+	size   uint32           // the database's new page count
+	length uint32           // the new value of saver.length
+}
+
+// overwrite changes the file under the protection of the journal. No other function may start a write to the file.
+func (s *saver) overwrite(c change, held func() bool) error {
+	numbers := slices.Sorted(maps.Keys(c.frames))
+	if _, changed := c.frames[1]; !changed {
 		numbers = slices.Insert(numbers, 0, 1) // page 1 always changes, because it holds the save's stamp
 	}
-	if s.journal.file == nil {
-		if err := s.beginJournal(frames, size); err != nil {
-			return 0, err
-		}
-	}
-	if err := s.journal.add(s.file, numbers); err != nil {
-		return 0, fmt.Errorf("write the journal: %w", err)
+	if err := s.protect(c, numbers); err != nil {
+		return err
 	}
 	if held() {
-		return 0, errHeld
+		return errHeld
 	}
-	if err := s.stampEnd(size); err != nil {
-		return 0, err
+	if err := s.stampEnd(c.length); err != nil {
+		return err
 	}
-	if err := s.copyPages(numbers[1:], frames); err != nil {
-		return 0, err
+	if err := s.copyPages(numbers[1:], c.frames); err != nil {
+		return err
 	}
-	if err := s.stampHeader(frames); err != nil {
-		return 0, err
+	if err := s.stampHeader(c.frames); err != nil {
+		return err
 	}
 	if err := s.file.Sync(); err != nil {
-		return 0, err
+		// Do not lower s.length. A crash may undo a truncation, so the next save must still write a trailer at the old end.
+		return err
 	}
+	s.length = c.length
 	if held() {
 		// Keep the journal. A program that is copying the file may already have read some new pages, and needs the journal to undo them.
-		return 0, errHeld
+		return errHeld
 	}
 	if err := s.journal.remove(); err != nil {
-		return 0, fmt.Errorf("end the journal: %w", err)
+		return fmt.Errorf("end the journal: %w", err)
 	}
-	return size, nil
+	return nil
+}
+
+// protect journals each block that the change, or its roll-back, will touch (S11). numbers lists the pages that will be written.
+func (s *saver) protect(c change, numbers []uint32) error {
+	if s.journal.file == nil {
+		if err := s.beginJournal(c.frames, c.size); err != nil {
+			return err
+		}
+	}
+	// A trailer is written at the file's old end and at its new end. A roll-back truncates the file after the last page in use.
+	touched := append([]uint32{s.length + 1, c.length + 1, s.journal.origin + 1}, numbers...)
+	if err := s.journal.add(s.file, blockPages(s.pageSize, touched)); err != nil {
+		return fmt.Errorf("write the journal: %w", err)
+	}
+	return nil
 }
 
 // endCheck interrupts any running page check, and acquires Log.checking.
@@ -225,11 +264,8 @@ func (s *saver) endCheck() {
 	}
 }
 
-// resetWAL shrinks the file and lets SQLite reuse the WAL, after a successful save.
-func (s *saver) resetWAL(size uint32) error {
-	if err := s.shrink(size); err != nil {
-		return err
-	}
+// resetWAL lets SQLite reuse the WAL, after a successful save.
+func (s *saver) resetWAL() error {
 	l := s.log
 	// Block readers, so that the checkpoint can cover all frames and the next commit can restart the WAL.
 	l.gate.Lock()
@@ -272,8 +308,8 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 	return s.journal.begin(stamp, origin, unneeded)
 }
 
-// freeLeaves returns the pages that have changed in memory, but are still free (leaves of the free list) in the file. Their old
-// content needs no journaling.
+// freeLeaves returns pages that are free (leaves of the free list) in the file, and share a block with a page that has changed in
+// memory. Their old content needs no journaling.
 //
 // The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the front of the chain, and changes each
 // trunk that it uses. So the search can stop at the first unchanged trunk, unless that trunk's page number is above "packed" (the
@@ -281,6 +317,7 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)
+	touched := blockPages(s.pageSize, slices.Collect(maps.Keys(frames)))
 	for range frames {
 		if _, written := frames[trunk]; !written && trunk <= packed {
 			break
@@ -291,7 +328,7 @@ func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[u
 		trunk = binary.BigEndian.Uint32(page)
 		for i := range min(int(binary.BigEndian.Uint32(page[4:])), len(page)/4-2) {
 			leaf := binary.BigEndian.Uint32(page[8+4*i:])
-			if _, written := frames[leaf]; written {
+			if _, found := slices.BinarySearch(touched, leaf); found {
 				leaves[leaf] = true
 			}
 		}

@@ -35,14 +35,18 @@ func (s *saver) writeTrailer(pages uint32) error {
 	return writeAt(s.file, binary.BigEndian.AppendUint32([]byte(trailerMagic), s.journal.stamp), int64(pages)*s.pageSize)
 }
 
-// stampEnd writes the trailer before any page is saved. If the file grows, stampEnd writes a trailer at both the old and the new end.
-// The old end needs one because a copy may stop there: tar, for example, reads the file's size before it copies the file.
+// stampEnd writes the trailer before any page is saved, and gives the file the length of that many pages. If the length changes,
+// stampEnd writes a trailer at both the old and the new end. The old end needs one because a copy may stop there: tar, for example,
+// reads the file's size before it copies the file.
 func (s *saver) stampEnd(pages uint32) error {
-	if err := s.writeTrailer(s.length); err != nil || pages <= s.length {
+	if err := s.writeTrailer(s.length); err != nil || pages == s.length {
 		return err
 	}
-	s.length = pages
-	return s.writeTrailer(pages)
+	s.length = max(s.length, pages)
+	if err := s.writeTrailer(pages); err != nil || pages == s.length {
+		return err
+	}
+	return s.file.Truncate(int64(pages)*s.pageSize + trailerBytes)
 }
 
 // stampHeader writes page 1 with the new stamp, after all other pages.
@@ -61,32 +65,9 @@ func (s *saver) stampHeader(frames map[uint32]int64) error {
 	return writeAt(s.file, page, 0)
 }
 
-// shrink truncates the file to the given number of pages. Before truncating, it writes and syncs a trailer at the new end. So the file
-// ends in a trailer even after a crash, whether or not the truncation survives.
-func (s *saver) shrink(pages uint32) error {
-	if pages >= s.length {
-		return nil
-	}
-	if err := s.writeTrailer(pages); err != nil {
-		return err
-	}
-	if err := s.file.Sync(); err != nil {
-		return err
-	}
-	if err := s.file.Truncate(int64(pages)*s.pageSize + trailerBytes); err != nil {
-		return err
-	}
-	if err := s.file.Sync(); err != nil {
-		// Leave s.length unchanged. A crash may undo the truncation, so the next save must still write a trailer at the old end.
-		return err
-	}
-	s.length = pages
-	return nil
-}
-
 // checkStamps refuses a database that mixes pages of several saves, unless its journal undoes exactly those saves. A crash during a
 // save always leaves such a journal, so checkStamps accepts every state that a crash can leave.
-func checkStamps(db *os.File) error {
+func checkStamps(db *os.File, u undo) error {
 	info, err := db.Stat()
 	if err != nil || info.Size()%journalSector != trailerBytes {
 		return err // nothing to check: a file without a trailer was last written by SQLite, not by a save
@@ -94,7 +75,7 @@ func checkStamps(db *os.File) error {
 	if wal, err := os.Stat(db.Name() + "-wal"); err == nil && wal.Size() > 0 {
 		return nil // nothing to check: a -wal file means that SQLite wrote the database, not a save
 	}
-	var header [100]byte
+	var header [headerBytes]byte
 	var trailer [trailerBytes]byte
 	if _, err := db.ReadAt(header[:], 0); err != nil {
 		return err
@@ -104,14 +85,11 @@ func checkStamps(db *os.File) error {
 	}
 	first, last := binary.BigEndian.Uint32(header[counterAt:]), binary.BigEndian.Uint32(trailer[len(trailerMagic):])
 	hasLast := string(trailer[:len(trailerMagic)]) == trailerMagic
-	u, err := readUndo(db.Name() + "-journal")
-	if err != nil {
-		return err
-	}
 	consistent := hasLast && first == last
 	if u.saves > 0 {
-		// Accept a missing trailer here. A power loss can leave the file at its new length, but without the new trailer.
-		consistent = u.covers(first) && (!hasLast || u.covers(last)) && info.Size() >= u.bytes
+		// Accept a missing trailer here. A power loss can leave the file at its new length, but without the new trailer. It can
+		// also destroy the block of the trailer, or that of the header.
+		consistent = (!isSQLite(header[:]) || u.covers(first)) && (!hasLast || u.covers(last)) && info.Size() >= u.bytes
 	}
 	if !consistent {
 		return errMixed
@@ -123,12 +101,14 @@ func checkStamps(db *os.File) error {
 type undo struct {
 	stamp uint32 // the stamp of the database after the rollback
 	bytes int64  // the size of that database
-	saves uint32 // the number of saves undone: one for each segment of the journal
+	saves uint32 // the most by which the undone saves have raised the stamp: one for each header of the journal
+	// header is the header of that database. It is nil if the journal does not begin with page 1.
+	header []byte
 }
 
 func (u undo) covers(stamp uint32) bool { return stamp-u.stamp <= u.saves }
 
-// readUndo reads the headers of a journal. A missing journal undoes nothing.
+// readUndo reads the headers of a journal. A journal undoes nothing if it is missing, or if no header announces pages.
 func readUndo(path string) (u undo, _ error) {
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -138,21 +118,27 @@ func readUndo(path string) (u undo, _ error) {
 		return u, err
 	}
 	defer f.Close()
-	for at := int64(0); ; u.saves++ {
-		// After the journal's header comes the first record: a page number (4 bytes) and then page 1, which holds the old stamp.
+	for at, empty := int64(0), true; ; u.saves++ {
+		// After a header comes its first record: a page number (4 bytes) and then the page.
 		const page = journalSector + 4
-		var b [page + 100]byte
+		var b [page + headerBytes]byte
 		if _, err := f.ReadAt(b[:], at); err != nil && !errors.Is(err, io.EOF) {
 			return u, err
 		}
 		number := func(at int) int64 { return int64(binary.BigEndian.Uint32(b[at:])) }
 		pages, origin, pageSize := number(8), number(16), number(24)
 		if string(b[:len(journalMagic)]) != journalMagic || pageSize > maxPageSize {
+			if empty {
+				return undo{}, nil
+			}
 			return u, nil
 		}
 		if at == 0 {
-			u.stamp, u.bytes = uint32(number(page+counterAt)), origin*pageSize
+			u.stamp, u.bytes = uint32(number(oldStampAt)), origin*pageSize
 		}
-		at = wholeSectors(at + journalSector + pages*(pageSize+8))
+		if empty && pages > 0 && number(journalSector) == 1 {
+			u.header = b[page:]
+		}
+		at, empty = roundUp(at+journalSector+pages*(pageSize+8), journalSector), empty && pages == 0
 	}
 }

@@ -6,11 +6,16 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 )
 
-// sector is the number of bytes that a disk writes atomically.
-const sector = 512
+const (
+	// sector is the number of bytes that a disk writes atomically.
+	sector = 512
+	// block is the number of bytes that flash rewrites when one of them changes.
+	block = 4096
+)
 
 // Disk is a Hook that simulates power loss for the files in one directory. Synced data survives. Each unsynced sector is kept or lost
 // at random. A failed sync acts as on Linux: the unwritten sectors count as clean, so later syncs skip them. Creating or removing a
@@ -89,6 +94,10 @@ func (d *Disk) Before(op Op) Verdict {
 			n = v.Part
 		}
 		f.touch(op.Offset, int64(n))
+		// A write beyond the end also fills the rest of the old last block with zeros.
+		if info, err := os.Stat(op.Path); err == nil && n > 0 && info.Size() < op.Offset && info.Size()%block != 0 {
+			f.touch(info.Size(), 1)
+		}
 	case Truncate:
 		if info, err := os.Stat(op.Path); err == nil && v.Errno == 0 {
 			f.touch(min(op.Offset, info.Size()), max(op.Offset, info.Size())-min(op.Offset, info.Size()))
@@ -135,8 +144,8 @@ func (d *Disk) Synced(path string) {
 // come from the parameter "now", which is the file's current content.
 func (f *file) mix(now []byte, keep func(pending bool) bool) []byte {
 	out := append([]byte(nil), f.durable...)
-	for s, pending := range f.dirty {
-		if !keep(pending) {
+	for _, s := range slices.Sorted(maps.Keys(f.dirty)) {
+		if !keep(f.dirty[s]) {
 			continue
 		}
 		from, to := s*sector, min((s+1)*sector, int64(len(now)))
@@ -154,7 +163,57 @@ func (f *file) mix(now []byte, keep func(pending bool) bool) []byte {
 }
 
 // LosePower simulates a power loss now, and writes the surviving files to dir. Changes without a successful sync survive at random.
-func (d *Disk) LosePower(dir string, r *rand.Rand) error {
+func (d *Disk) LosePower(dir string, r *rand.Rand) error { return d.cut(dir, r, nil) }
+
+// DestroyBlocks is like LosePower, but for flash: it also destroys the blocks of 4 KiB that have an unsynced write or truncation.
+// That includes their bytes that were durable, and that nobody has changed.
+func (d *Disk) DestroyBlocks(dir string, r *rand.Rand, how Damage) error { return d.cut(dir, r, how) }
+
+// Damage overwrites a block that was being written when the power failed. The last block of a file may be short.
+type Damage func(b []byte, r *rand.Rand)
+
+// Damages lists what flash may leave in a block.
+var Damages = []Damage{zeros, ones, garbage, patchy}
+
+func zeros(b []byte, _ *rand.Rand) { clear(b) }
+
+func ones(b []byte, _ *rand.Rand) {
+	for i := range b {
+		b[i] = 0xff
+	}
+}
+
+func garbage(b []byte, r *rand.Rand) {
+	for i := range b {
+		b[i] = byte(r.Uint32())
+	}
+}
+
+// patchy spares some blocks, and some sectors of the others.
+func patchy(b []byte, r *rand.Rand) {
+	if r.IntN(2) == 0 {
+		return
+	}
+	for s := range slices.Chunk(b, sector) {
+		if r.IntN(2) == 0 {
+			garbage(s, r)
+		}
+	}
+}
+
+// destroy damages the blocks of the content that the next sync would write.
+func (f *file) destroy(content []byte, r *rand.Rand, how Damage) {
+	for at := 0; at < len(content); at += block {
+		for s := at / sector; s < (at+block)/sector; s++ {
+			if f.dirty[int64(s)] {
+				how(content[at:min(at+block, len(content))], r)
+				break
+			}
+		}
+	}
+}
+
+func (d *Disk) cut(dir string, r *rand.Rand, how Damage) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	// Keep none, some or all of the unsynced changes. Keeping all is like a crash of the process.
@@ -162,7 +221,7 @@ func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 	keep := func(bool) bool { return r.IntN(100) < chance }
 	paths := maps.Clone(d.lasting)
 	maps.Copy(paths, d.names)
-	for path := range paths {
+	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		f := d.lasting[path]
 		if f != d.names[path] && keep(true) {
 			f = d.names[path]
@@ -178,7 +237,11 @@ func (d *Disk) LosePower(dir string, r *rand.Rand) error {
 			}
 		}
 		// Any dirty sector may survive, even if its sync has failed.
-		if err := os.WriteFile(filepath.Join(dir, filepath.Base(path)), f.mix(now, keep), fs.FileMode(0o600)); err != nil {
+		content := f.mix(now, keep)
+		if how != nil {
+			f.destroy(content, r, how)
+		}
+		if err := os.WriteFile(filepath.Join(dir, filepath.Base(path)), content, fs.FileMode(0o600)); err != nil {
 			return err
 		}
 	}

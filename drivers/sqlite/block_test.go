@@ -1,0 +1,191 @@
+package sqlite
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/testseed"
+)
+
+// cutBeforeSyncs returns a workload that loses power before each sync of a file. The most blocks are in danger at that moment.
+func cutBeforeSyncs(t *testing.T, pageSize int) *work {
+	h := &interloper{Disk: new(faultfs.Disk)}
+	w := newWorkWith(t, h.Disk, h, testseed.For(t), Options{Lazy: true, PageSize: pageSize})
+	w.log.opts.CheckpointBytes = 1 << 20 // only the test saves
+	h.look = func(op faultfs.Op) {
+		if op.Kind == faultfs.Sync {
+			w.losePower()
+		}
+	}
+	return w
+}
+
+// growAndShrink takes a log through saves that extend the file, free pages, use free pages, and truncate the file.
+func (w *work) growAndShrink(save func()) {
+	for range 3 {
+		w.append()
+		w.append()
+		save()
+		w.scrub()
+		save()
+		w.append()
+		save()
+		w.scrub()
+		if err := w.log.vacuumSlice(w.t.Context()); err != nil {
+			w.t.Fatal(err)
+		}
+		save()
+	}
+}
+
+func (w *work) mustSave() {
+	if err := w.log.Save(w.t.Context()); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func TestDestroyedBlocks(t *testing.T) {
+	for _, pageSize := range []int{512, 1024, 4096, 8192} {
+		t.Run(fmt.Sprint(pageSize), func(t *testing.T) {
+			w := cutBeforeSyncs(t, pageSize)
+			var size int64
+			shrunk := false
+			w.growAndShrink(func() {
+				w.mustSave()
+				now := fileSize(t, w.log.opts.Path)
+				size, shrunk = now, shrunk || now < size
+			})
+			if !shrunk {
+				t.Error("no save has truncated the file")
+			}
+			w.finish()
+			w.checkImages()
+		})
+	}
+}
+
+// A save that fails or is held leaves its journal, and the next save appends to it.
+func TestDestroyedBlocksOfLongerJournal(t *testing.T) {
+	for _, why := range []string{"failed", "held"} {
+		t.Run(why, func(t *testing.T) {
+			w := cutBeforeSyncs(t, 1024)
+			written, saves := false, 0
+			w.disk.Fail = func(op faultfs.Op) faultfs.Verdict {
+				if written = op.Kind == faultfs.Sync && !isJournal(op); written && why == "failed" && saves%3 != 0 {
+					return faultfs.Verdict{Errno: syscall.EIO}
+				}
+				return faultfs.Verdict{}
+			}
+			w.log.HoldWhile(func() bool { return written && saves%3 != 0 })
+			w.growAndShrink(func() {
+				written, saves = false, saves+1
+				err := w.log.SaveUnlessHeld(t.Context())
+				if left := w.log.saver.journal.file != nil; left != (saves%3 != 0) {
+					t.Fatalf("save %d: error %v, journal left: %v", saves, err, left)
+				}
+			})
+			w.finish()
+			w.checkImages()
+		})
+	}
+}
+
+// The roll-back writes blocks too, and the power may fail again.
+func TestDestroyedBlocksOfRollBack(t *testing.T) {
+	if err := faultfs.Register(); err != nil {
+		t.Fatal(err)
+	}
+	w := cutBeforeSyncs(t, 1024)
+	w.growAndShrink(w.mustSave)
+	w.finish()
+	first, r := w.images, rand.New(rand.NewPCG(testseed.For(t), 3))
+	w.images = nil
+	for _, m := range first {
+		path := filepath.Join(m.dir, "log.db")
+		h := &interloper{Disk: new(faultfs.Disk)}
+		h.Add(path)
+		if _, err := os.Stat(path + "-journal"); err == nil {
+			h.Add(path + "-journal")
+		}
+		h.look = func(op faultfs.Op) {
+			if op.Kind == faultfs.Sync && op.Path == path {
+				again := image{dir: t.TempDir(), ledgers: m.ledgers}
+				if err := cutPower(h.Disk, again.dir, r); err != nil {
+					t.Error(err)
+				}
+				w.images = append(w.images, again)
+			}
+		}
+		setHook(t, h)
+		l, err := Open(t.Context(), Options{Path: path, vfs: faultfs.Name, Logger: slog.New(slog.DiscardHandler)})
+		if err == nil {
+			err = l.Close()
+		}
+		if err != nil {
+			t.Error(err)
+		}
+	}
+	if len(w.images) == 0 {
+		t.Error("nothing was rolled back")
+	}
+	w.checkImages()
+}
+
+// SQLite ends a roll-back at the number of its lock page. So the journal must not have that page, although it has its neighbours.
+func TestLockPageIsNoNeighbour(t *testing.T) {
+	const lockPage = 1<<20 + 1
+	got := blockPages(1024, []uint32{lockPage + 1, 6, lockPage - 1, 7})
+	want := []uint32{5, 6, 7, 8, lockPage - 4, lockPage - 3, lockPage - 2, lockPage - 1, lockPage + 1, lockPage + 2, lockPage + 3}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// A journal stands in for a destroyed header only if the rest of the file fits it.
+func TestJournalLeavesOtherFilesAlone(t *testing.T) {
+	for name, change := range map[string]func(db []byte) []byte{
+		"a short file":     func([]byte) []byte { return make([]byte, 2*blockBytes) },
+		"another database": func(db []byte) []byte { db[68]++; return db },
+		"a later save":     func(db []byte) []byte { clear(db[:blockBytes]); db[len(db)-2]++; return db },
+	} {
+		path := filepath.Join(t.TempDir(), "log.db")
+		leaveJournal(t, path)
+		if err := os.WriteFile(path, change([]byte(readFile(t, path))), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		before := readFile(t, path) + readFile(t, path+"-journal")
+		for _, readOnly := range []bool{true, false} {
+			if err := readAll(t, path, readOnly); !errors.Is(err, drivers.ErrForeign) && !errors.Is(err, drivers.ErrCorrupt) {
+				t.Errorf("%s: got %v, want a refusal", name, err)
+			}
+			if readFile(t, path)+readFile(t, path+"-journal") != before {
+				t.Errorf("%s: the files have changed", name)
+			}
+		}
+	}
+}
+
+// A journal whose header was destroyed behind its gate protects no block. So Open must not even truncate the database.
+func TestEmptyJournalIsNotRolledBack(t *testing.T) {
+	path := writtenFile(t)
+	before := readFile(t, path)
+	j := journal{pageSize: 1024, origin: uint32(len(before) / 1024)}
+	if err := os.WriteFile(path+"-journal", append(j.appendHeader(nil, 0), make([]byte, 2*blockBytes)...), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := readAll(t, path, false); err != nil {
+		t.Fatal(err)
+	}
+	if readFile(t, path) != before {
+		t.Error("the database has changed")
+	}
+}
