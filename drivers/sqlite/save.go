@@ -313,13 +313,18 @@ func (s *saver) beginJournal(frames map[uint32]int64, size uint32) error {
 //
 // The free list is a chain of trunk pages, and each trunk lists leaves. SQLite allocates from the front of the chain, and changes each
 // trunk that it uses. So the search can stop at the first unchanged trunk, unless that trunk's page number is above "packed" (the
-// file's page count after vacuuming). Vacuuming skips such a trunk, and may use later ones.
+// file's page count after vacuuming). Vacuuming skips such a trunk, and may use later ones. Free neighbours can be in any trunk,
+// so a large save reads some more trunks. A leaf that the search misses is journaled, which does no harm.
 func (s *saver) freeLeaves(trunk, packed uint32, frames map[uint32]int64) (map[uint32]bool, error) {
 	leaves := make(map[uint32]bool)
 	page := make([]byte, s.pageSize)
 	touched := blockPages(s.pageSize, slices.Collect(maps.Keys(frames)))
+	spare := len(frames) / 16
 	for range frames {
 		if _, written := frames[trunk]; !written && trunk <= packed {
+			spare--
+		}
+		if spare < 0 || trunk == 0 || trunk > s.length {
 			break
 		}
 		if _, err := s.file.ReadAt(page, int64(trunk-1)*s.pageSize); err != nil {
