@@ -81,7 +81,7 @@ func (l *Log) AppendAll(ctx context.Context, after drivers.End, batches []Marked
 		return fmt.Errorf("append after %d: %w: it is at %d", after.Position, drivers.ErrConflict, end.Position)
 	}
 	if err := l.appendLocked(after, batches); err != nil {
-		return fmt.Errorf("append after %d: %w", after.Position, classify(err))
+		return fmt.Errorf("append after %d: %w", after.Position, l.explain(err))
 	}
 	return nil
 }

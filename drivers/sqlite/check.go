@@ -32,6 +32,9 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	for ; !c.done; flush() {
 		switch err := l.read(ctx, c.slice); {
 		case errors.Is(err, drivers.ErrCorrupt):
+			if d, ok := errors.AsType[damage](err); ok {
+				err = d.cause // the advice is to run this check
+			}
 			collect(fmt.Sprintf("the rows after position %d cannot be read: %v", c.after, err))
 			c.done = true
 		case err != nil:

@@ -16,6 +16,8 @@ const (
 	copyBytes = 1 << 20
 	// copySync is the amount of row data, in bytes, that a Copy writes between two syncs. Syncing regularly keeps the final sync short.
 	copySync = 32 << 20
+	// copyAgain is the remedy for a copy that turns out to be damaged.
+	copyAgain = "Make the copy again. If that fails too, run keelson check on its source"
 )
 
 // Copy builds a new log file from the rows of another log. Only Finish sets WAL mode in the file's header, and Open requires that
@@ -140,7 +142,7 @@ func (c *Copy) Write(rows []Row) error {
 		c.err = c.inserter.flush()
 	}
 	if c.err != nil {
-		return fmt.Errorf("write to the copy %s: %w", c.path, classify(c.err))
+		return fmt.Errorf("write to the copy %s: %w", c.path, advise(c.err, copyAgain))
 	}
 	return nil
 }
@@ -214,7 +216,7 @@ func (c *Copy) Finish(scrubbed int64, end drivers.End) error {
 		c.err = err
 	}
 	if err != nil {
-		return fmt.Errorf("finish the copy %s: %w", c.path, classify(err))
+		return fmt.Errorf("finish the copy %s: %w", c.path, advise(err, copyAgain))
 	}
 	c.ended = true
 	if err := c.file.Close(); err != nil {

@@ -120,13 +120,13 @@ func readHeader(f *os.File) ([]byte, error) {
 func checkHeader(header []byte, path string) error {
 	switch {
 	case len(header) == 0:
-		return fmt.Errorf("%w: %s is empty: it was cut off, or another program created it. Remove it to begin an empty log", drivers.ErrForeign, path)
+		return fmt.Errorf("%w: %s is empty: it was cut off, or another program created it. Remove it to begin an empty log. %s", drivers.ErrForeign, path, damagedHeader)
 	case !isSQLite(header):
-		return fmt.Errorf("%w: %s is not an SQLite database. Nothing was changed; give another path", drivers.ErrForeign, path)
+		return fmt.Errorf("%w: %s is not an SQLite database. Nothing was changed; give another path. %s", drivers.ErrForeign, path, damagedHeader)
 	case binary.BigEndian.Uint32(header[68:]) != applicationID:
-		return fmt.Errorf("%w: %s is another program's SQLite database. Nothing was changed; give another path", drivers.ErrForeign, path)
+		return fmt.Errorf("%w: %s is another program's SQLite database. Nothing was changed; give another path. %s", drivers.ErrForeign, path, damagedHeader)
 	case header[18] != 2 || header[19] != 2:
-		return fmt.Errorf("%w: %s is not in WAL mode: another program has changed it, or it is an incomplete copy", drivers.ErrForeign, path)
+		return fmt.Errorf("%w: %s is not in WAL mode: another program has changed it, or it is an incomplete copy. %s", drivers.ErrForeign, path, damagedHeader)
 	}
 	return nil
 }

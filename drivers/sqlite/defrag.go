@@ -109,13 +109,13 @@ func (l *Log) packRun(ctx context.Context, r run) error {
 	}
 	gained, written, err := l.writer.rewrite(r)
 	if err != nil {
-		return fmt.Errorf("rewrite rows %d to %d: %w", r.first, r.last, classify(errors.Join(err, l.abandon())))
+		return fmt.Errorf("rewrite rows %d to %d: %w", r.first, r.last, l.explain(errors.Join(err, l.abandon())))
 	}
 	if gained <= 0 || gained*packGain < written/l.saver.pageSize {
 		return l.abandon()
 	}
 	if err := l.commit(); err != nil {
-		return fmt.Errorf("rewrite rows %d to %d: %w", r.first, r.last, classify(err))
+		return fmt.Errorf("rewrite rows %d to %d: %w", r.first, r.last, l.explain(err))
 	}
 	l.saver.afterCommit()
 	return nil

@@ -21,9 +21,9 @@ func classify(err error) error {
 	case sqlite3.ErrFull:
 		return noSpaceError(err)
 	case sqlite3.ErrCorrupt:
-		return fmt.Errorf("%w: stop the server, copy the file and its -wal or -journal, and run keelson check; if that finds a fault or fails, restore a snapshot: %w", drivers.ErrCorrupt, err)
+		return fmt.Errorf("%w: %w", drivers.ErrCorrupt, err)
 	case sqlite3.ErrNotADB:
-		return fmt.Errorf("%w: %w", drivers.ErrForeign, err)
+		return fmt.Errorf("%w: %w. %s", drivers.ErrForeign, err, damagedHeader)
 	case sqlite3.ErrReadonly, sqlite3.ErrPerm, sqlite3.ErrAuth:
 		return readOnlyError(err)
 	case sqlite3.ErrBusy, sqlite3.ErrLocked:
@@ -32,6 +32,49 @@ func classify(err error) error {
 		return classifyErrno(err, e.SystemErrno)
 	}
 	return err
+}
+
+// These are the remedies for damage.
+const (
+	replaceStore  = "restore a snapshot, or in a cluster replace this member"
+	damagedHeader = "If Keelson wrote this file, it is damaged: " + replaceStore
+)
+
+// damage is an ErrCorrupt with the file and the remedy.
+type damage struct {
+	cause  error
+	advice string
+}
+
+func (d damage) Error() string { return d.cause.Error() + ". " + d.advice }
+func (d damage) Unwrap() error { return d.cause }
+
+// advise is like classify, but adds the advice to an ErrCorrupt that has none.
+func advise(err error, advice string) error {
+	if _, advised := errors.AsType[damage](err); advised {
+		return err
+	}
+	if err = classify(err); !errors.Is(err, drivers.ErrCorrupt) {
+		return err
+	}
+	return damage{cause: err, advice: advice}
+}
+
+// explain classifies an error of an open log. If the log is damaged, the result names the file and the remedy.
+func (l *Log) explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	return advise(err, "Stop the server, copy "+l.opts.Path+" and its -wal or -journal, and run keelson check. If that finds a fault or fails, "+replaceStore)
+}
+
+// explainRefusal classifies an error that keeps a log from opening. The caller names the file.
+func explainRefusal(err error) error {
+	// Open's statements are valid for each log that has a known version. So SQLite rejects one only if the stored schema is damaged.
+	if e, ok := errors.AsType[sqlite3.Error](err); ok && e.Code == sqlite3.ErrError {
+		err = fmt.Errorf("%w: %w", drivers.ErrCorrupt, err)
+	}
+	return advise(err, "Keep a copy of the data directory. Then "+replaceStore)
 }
 
 func classifyErrno(err error, errno syscall.Errno) error {

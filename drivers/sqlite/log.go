@@ -104,7 +104,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 		freed:          make(chan struct{}, 1),
 	}
 	if err := l.open(); err != nil {
-		err = classify(err)
+		err = explainRefusal(err)
 		if l.mustStayOpen(err) {
 			// Do not change a database that Open refuses. The database may have a -wal file from an older Keelson, and recoverFiles
 			// has left a connection open. Closing that connection would copy the -wal into the database, and delete the -wal. So keep
@@ -154,6 +154,9 @@ func (l *Log) open() error {
 		return err
 	}
 	l.writer = &writer{conn: c}
+	if err := checkSchema(c); err != nil {
+		return err
+	}
 	if err := migrate(c); err != nil {
 		return err
 	}
@@ -224,7 +227,7 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	}
 	if l.unresolved.Load() {
 		if err := l.resolve(ctx); err != nil {
-			return drivers.Bounds{}, fmt.Errorf("read index: %w", classify(err))
+			return drivers.Bounds{}, fmt.Errorf("read index: %w", l.explain(err))
 		}
 	}
 	return l.state.Load().bounds(), nil
@@ -311,7 +314,7 @@ func (l *Log) closeAll() error {
 		}
 	}
 	errs = append(errs, l.file.Close())
-	return classify(errors.Join(errs...))
+	return l.explain(errors.Join(errs...))
 }
 
 // Bounds returns the committed bounds. Unlike ReadIndex, it does not resolve an uncertain write.

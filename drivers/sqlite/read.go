@@ -73,7 +73,7 @@ func (l *Log) read(ctx context.Context, fn func(*reader) error) error {
 	defer func() { l.readers <- r }()
 	l.gate.RLock()
 	defer l.gate.RUnlock()
-	return classify(fn(r))
+	return l.explain(fn(r))
 }
 
 // Reading returns how many reads are in progress.
@@ -128,7 +128,7 @@ func (l *Log) checkHoles(after, upTo int64, rows positions) (int64, error) {
 	for i := range rows.len() {
 		p := rows.position(i)
 		if p-1 > max(after, scrubbed) {
-			return 0, missing(max(after, scrubbed)+1, p-1)
+			return 0, l.explain(missing(max(after, scrubbed)+1, p-1))
 		}
 		after = p
 	}
@@ -136,7 +136,7 @@ func (l *Log) checkHoles(after, upTo int64, rows positions) (int64, error) {
 		return after, nil
 	}
 	if upTo > max(after, scrubbed) {
-		return 0, missing(max(after, scrubbed)+1, upTo)
+		return 0, l.explain(missing(max(after, scrubbed)+1, upTo))
 	}
 	return upTo, nil
 }

@@ -48,7 +48,7 @@ func (l *Log) recoverFiles() error {
 		return err
 	}
 	if err := l.checkpointWAL(c); err != nil {
-		if l.mustStayOpen(classify(err)) {
+		if l.mustStayOpen(explainRefusal(err)) {
 			return err // leave the connection open, because closing it would change the database; see Open
 		}
 		return errors.Join(err, c.close())
@@ -90,10 +90,11 @@ func rollBack(o Options) error {
 		}
 		err = errors.Join(err, l.file.Close())
 	}
-	if err = classify(err); err != nil && !errors.Is(err, drivers.ErrLocked) && !errors.Is(err, errMixed) {
-		err = fmt.Errorf("%w: writing the file was broken off, and its -journal has to be rolled back: start the server once, or copy both files to a directory that you can write: %w", drivers.ErrReadOnly, err)
+	err = explainRefusal(err)
+	if err == nil || errors.Is(err, drivers.ErrLocked) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrForeign) {
+		return err
 	}
-	return err
+	return fmt.Errorf("%w: writing the file was broken off, and its -journal has to be rolled back: start the server once, or copy both files to a directory that you can write: %w", drivers.ErrReadOnly, err)
 }
 
 // isHot reports whether there is a journal with something to roll back.

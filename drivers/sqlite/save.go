@@ -116,7 +116,7 @@ var errHeld = errors.New("another program copies the database")
 
 func (l *Log) saveLocked(held func() bool) error {
 	if err := l.saver.saveUnless(held); err != nil {
-		return fmt.Errorf("save: %w", classify(err))
+		return fmt.Errorf("save: %w", l.explain(err))
 	}
 	return nil
 }
@@ -392,7 +392,7 @@ func (s *saver) afterCommit() {
 	l := s.log
 	p, err := s.progress()
 	if err != nil {
-		s.report(fmt.Errorf("the size of the write-ahead log: %w", classify(err)))
+		s.report(fmt.Errorf("the size of the write-ahead log: %w", l.explain(err)))
 		return
 	}
 	size := p.left() * (s.pageSize + frameHeader)
@@ -434,7 +434,7 @@ func (s *saver) ensureRoom() error {
 		s.log.opts.Logger.Warn("too many changes wait in memory, so the database is written while another program reads it: a copy may be unusable", "path", s.log.opts.Path)
 	}
 	if err := s.save(); err != nil {
-		return fmt.Errorf("the write is refused: %d KiB wait in memory and cannot be written to the database: %w", size>>10, classify(err))
+		return fmt.Errorf("the write is refused: %d KiB wait in memory and cannot be written to the database: %w", size>>10, s.log.explain(err))
 	}
 	return nil
 }

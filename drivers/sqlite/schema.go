@@ -85,6 +85,8 @@ func checkSchema(c *conn) error {
 	switch {
 	case version > schemaVersion:
 		return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it, or a newer one", drivers.ErrNewer, version, schemaVersion)
+	case version < 1:
+		return fmt.Errorf("%w: its header has the schema version %d", drivers.ErrCorrupt, version)
 	case version < readableVersion:
 		return fmt.Errorf("the log has schema %d, but this Keelson reads only %d and later: start the server once to migrate it", version, readableVersion)
 	}

@@ -26,7 +26,7 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 		return fmt.Errorf("scrub: position %d is not below the log's last, %d", highest, end)
 	}
 	if err := l.writer.delete(positions); err != nil {
-		return fmt.Errorf("scrub: %w", classify(errors.Join(err, l.abandon())))
+		return fmt.Errorf("scrub: %w", l.explain(errors.Join(err, l.abandon())))
 	}
 	before := l.state.Load()
 	now := *before
@@ -35,11 +35,11 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	l.state.Store(&now)
 	if err := l.commit(); err != nil {
 		l.state.Store(before)
-		return fmt.Errorf("scrub: %w", classify(err))
+		return fmt.Errorf("scrub: %w", l.explain(err))
 	}
 	if !l.opts.Lazy {
 		if err := l.saver.save(); err != nil {
-			return fmt.Errorf("scrub: %w", classify(l.markUncertain(err)))
+			return fmt.Errorf("scrub: %w", l.explain(l.markUncertain(err)))
 		}
 	}
 	l.wake.All()

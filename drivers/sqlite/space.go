@@ -111,10 +111,10 @@ func (l *Log) vacuumSlice(ctx context.Context) error {
 		err = l.writer.conn.runAll(fmt.Sprintf("PRAGMA incremental_vacuum(%d)", max(vacuumBytes/l.saver.pageSize, 1)))
 	}
 	if err != nil {
-		return fmt.Errorf("vacuum: %w", classify(errors.Join(err, l.abandon())))
+		return fmt.Errorf("vacuum: %w", l.explain(errors.Join(err, l.abandon())))
 	}
 	if err := l.commit(); err != nil {
-		return fmt.Errorf("vacuum: %w", classify(err))
+		return fmt.Errorf("vacuum: %w", l.explain(err))
 	}
 	l.saver.afterCommit()
 	return nil

@@ -28,7 +28,10 @@ const (
 	validForAt = 92
 )
 
-var errMixed = fmt.Errorf("%w: the database was copied while a server wrote it, and mixes older and newer pages: use another copy, or restore a snapshot", drivers.ErrCorrupt)
+var errMixed error = damage{
+	cause:  fmt.Errorf("%w: the database was copied while a server wrote it, and mixes older and newer pages, or its header or its end is damaged", drivers.ErrCorrupt),
+	advice: "Use another copy, or " + replaceStore,
+}
 
 // writeTrailer writes a trailer after the given number of pages.
 func (s *saver) writeTrailer(pages uint32) error {

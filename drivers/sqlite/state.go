@@ -25,7 +25,9 @@ func (s *state) bounds() drivers.Bounds { return drivers.Bounds{End: s.End, Scru
 func (l *Log) readState(c *conn) error {
 	var s state
 	var err error
-	if s.scrubbed, err = c.getInt("SELECT scrubbed FROM head WHERE id = 1"); err != nil {
+	if s.scrubbed, err = c.getInt("SELECT scrubbed FROM head WHERE id = 1"); errors.Is(err, io.EOF) {
+		return fmt.Errorf("%w: the head row is missing", drivers.ErrCorrupt)
+	} else if err != nil {
 		return err
 	}
 	if s.markedEnd, err = readEnd(c); err != nil {
