@@ -40,10 +40,30 @@ func (w *work) growAndShrink(save func()) {
 		w.append()
 		save()
 		w.scrub()
-		if err := w.log.vacuumSlice(w.t.Context()); err != nil {
-			w.t.Fatal(err)
-		}
+		w.vacuum()
 		save()
+	}
+	// Random scrubs may free no page, so free a large row too.
+	large, b := []int64{w.ledger.end.Position + 1}, newBatch(2, make([]byte, 40<<10))
+	w.must(func(g *ledger) { g.append(b) }, func() error { return w.log.Append(w.t.Context(), w.ledger.end, b) })
+	save()
+	w.must(func(g *ledger) { g.scrub(large) }, func() error { return w.log.Scrub(w.t.Context(), large) })
+	w.vacuum()
+	save()
+}
+
+// must runs an operation that has to succeed, and records its effect.
+func (w *work) must(effect func(*ledger), do func() error) {
+	w.begin(effect)
+	if err := do(); err != nil {
+		w.t.Fatal(err)
+	}
+	w.end(true)
+}
+
+func (w *work) vacuum() {
+	if err := w.log.vacuumSlice(w.t.Context()); err != nil {
+		w.t.Fatal(err)
 	}
 }
 
@@ -105,7 +125,13 @@ func TestDestroyedBlocksOfRollBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := cutBeforeSyncs(t, 1024)
-	w.growAndShrink(w.mustSave)
+	saves := 0
+	w.growAndShrink(func() {
+		if saves++; saves%2 == 0 {
+			w.log.saver.length += 16 // as after a crash before a truncation: the roll-back then truncates far from the trailer
+		}
+		w.mustSave()
+	})
 	w.finish()
 	first, r := w.images, rand.New(rand.NewPCG(testseed.For(t), 3))
 	w.images = nil
