@@ -127,7 +127,14 @@ func (r *record) at(rev int64) *Version {
 	if r.Main <= rev {
 		return &r.Version
 	}
-	p := r.older
+	if p := r.older.at(rev); p != nil {
+		return &p.Version
+	}
+	return nil
+}
+
+// at returns the newest version of the list that is at or below rev, or nil. The list may be nil.
+func (p *past) at(rev int64) *past {
 	for p != nil && p.Main > rev {
 		if p.jump != nil && p.jump.Main > rev {
 			p = p.jump
@@ -135,10 +142,7 @@ func (r *record) at(rev int64) *Version {
 			p = p.prev
 		}
 	}
-	if p == nil {
-		return nil
-	}
-	return &p.Version
+	return p
 }
 
 // NewIndex returns the index of an empty log.

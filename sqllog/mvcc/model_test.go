@@ -460,8 +460,10 @@ func TestModel(t *testing.T) {
 			for step := range 60 {
 				ix = modelStep(t, r, m, l, ix)
 				compare(t, r, ix, m, l.values)
+				compareChanges(t, r, ix, l)
 				if step%20 == 19 {
 					compare(t, r, l.load(t), m, l.values)
+					compareChanges(t, r, l.load(t), l)
 					checkPositions(t, ix, l)
 				}
 				if step%12 == 11 {
