@@ -291,7 +291,7 @@ func (c *client) receiveCompacted(r *Response) {
 		c.fail("got %+v for an unknown or ended watcher", r)
 	case r.Revision != 0 || r.Compact > c.sim.ix.Compact || w.upTo+1 >= r.Compact:
 		c.fail("%+v, at compact revision %d; the watcher has everything up to %d", r, c.sim.ix.Compact, w.upTo)
-	case !w.prevScrubbed && (w.served.synced || c.sim.roomy && !w.past && c.sim.coverage["reloaded"] == 0):
+	case !w.prevScrubbed && (w.served.synced || c.sim.roomy && !w.past && !c.sim.reloaded):
 		c.fail("%+v cancels a synced watcher", r)
 	}
 	w.ended = true

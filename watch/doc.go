@@ -18,6 +18,8 @@
 //	W3  Hub.rev advances to a revision only after all events up to that revision are pending. So a goroutine that
 //	    loads Hub.rev and then drains a stream has all events up to that revision, for every synced watcher.
 //	W4  The events of a revision are queued together.
+//	W5  A catch-up queues no event above Hub.rev. The store's index may be ahead, with a change of rights that
+//	    Hub.Restrict has not seen yet.
 //
 // # Concurrency
 //

@@ -33,7 +33,8 @@ import (
 //
 //  1. If the next revision is compacted, Hub.pick cancels the watcher.
 //  2. If that revision is older than the ring, Hub.catchUp reads the log without holding Hub.mu.
-//     One read serves all such watchers.
+//     One scan serves all watchers of wide ranges. For narrow ranges the index names the events, and only their values
+//     are read (lookup.go).
 //  3. Once the ring has all events that the watcher still needs, Hub.sync queues them and puts the watcher into the tree.
 //     Hub.mu is held for both actions, so the watcher cannot miss a commit.
 //
@@ -71,8 +72,10 @@ func (o *Options) EnsureDefaults() {
 
 // Hub publishes events to watchers.
 type Hub struct {
-	opts  Options
-	store Store
+	opts   Options
+	store  Store
+	past   pastReader // the store, or nil if it allows no lookups
+	limits lookupLimits
 
 	// rev is the revision up to which events have been published. It advances only after those events are queued for all synced watchers
 	// (invariants W2 and W3 in doc.go).
@@ -120,12 +123,16 @@ type Stats struct {
 // NewHub returns a hub. Publish works without Run, but lagging watchers need Run to catch up.
 func NewHub(opts Options) *Hub {
 	opts.EnsureDefaults()
-	return &Hub{opts: opts, woken: make(chan struct{}, 1), lagging: make(map[*watcher]struct{}), streams: make(map[*Stream]struct{})}
+	return &Hub{
+		opts: opts, limits: defaultLookupLimits, woken: make(chan struct{}, 1),
+		lagging: make(map[*watcher]struct{}), streams: make(map[*Stream]struct{}),
+	}
 }
 
 // Attach sets the hub's store. It must be called before the first commit and the first stream.
 func (h *Hub) Attach(store Store) {
 	h.store = store
+	h.past, _ = store.(pastReader)
 	rev := store.Index().Rev
 	h.rev.Store(rev)
 	h.recent.from = rev + 1
@@ -344,11 +351,21 @@ func (h *Hub) sync(w *watcher, compact int64) {
 	w.stream.markSynced(w)
 }
 
-// catchUp reads the log once for a group of watchers, from the earliest revision that any of them needs. A watcher leaves the group
-// if it is cancelled or its stream fills up. The others get all events up to the store's revision at the start of the read.
+// catchUp queues the past events of a group of watchers, up to the revision that is published at the start of the call (W5).
+// A watcher that gets only some of them, and is not cancelled, is picked again when its stream has room.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
+	upTo := h.rev.Load() // first, so that the index has this revision
 	ix := h.store.Index()
-	group = h.dropCompacted(group, ix.Compact)
+	narrow, wide := h.divide(ix, h.dropCompacted(group, ix.Compact))
+	if err := h.lookUp(ctx, ix, upTo, narrow); err != nil {
+		return err
+	}
+	return h.scan(ctx, ix, upTo, wide)
+}
+
+// scan reads the log once for a group of watchers, from the earliest revision that any of them needs. A watcher leaves the group
+// if it is cancelled or its stream fills up. The others get all events up to the given revision.
+func (h *Hub) scan(ctx context.Context, ix *mvcc.Index, upTo int64, group []*watcher) error {
 	if len(group) == 0 {
 		return nil
 	}
@@ -356,14 +373,21 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	for _, w := range group {
 		from = min(from, w.next)
 	}
+	ranges := rangesOf(group)
 	err := h.store.History(ctx, ix, from, func(changes []*mvcc.Event) bool {
-		events := make([]*Event, len(changes))
-		for i, c := range changes {
-			events[i] = &Event{Event: c}
+		p := newPart()
+		p.upTo = min(changes[len(changes)-1].Main, upTo)
+		for _, c := range changes {
+			if c.Main <= upTo {
+				p.add(c, ranges)
+			}
 		}
 		// A compaction during the read may have removed events. Cancel the watchers that still needed those revisions.
+		size := len(group)
 		group = h.dropCompacted(group, h.store.Index().Compact)
-		group = h.deliver(group, events)
+		if group = h.deliver(group, p); len(group) < size {
+			ranges = rangesOf(group)
+		}
 		return len(group) > 0
 	})
 	if err != nil {
@@ -374,31 +398,31 @@ func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, w := range group {
-		w.next = max(w.next, ix.Rev+1)
+		w.next = max(w.next, upTo+1)
 	}
 	return nil
 }
 
 // deliver queues the matching events for each watcher of the group. It returns the watchers whose streams still have room.
-func (h *Hub) deliver(group []*watcher, events []*Event) (rest []*watcher) {
+func (h *Hub) deliver(group []*watcher, p *part) (rest []*watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	last := events[len(events)-1].Main
 	for _, w := range group {
-		h.pause(len(events))
+		events := p.events[w.Range]
+		h.pause(1 + len(events))
 		if _, ok := h.lagging[w]; !ok {
 			continue // cancelled meanwhile
 		}
 		var wanted []*Event
 		for _, e := range events {
-			if w.Range.Contains(e.Key) && w.wants(e) {
+			if w.wants(e) {
 				wanted = append(wanted, e)
 			}
 		}
 		if len(wanted) > 0 && !w.stream.enqueue(w, wanted, h.rev.Load()) {
 			continue
 		}
-		w.next = max(w.next, last+1)
+		w.next = max(w.next, p.upTo+1)
 		if w.stream.hasRoom() {
 			rest = append(rest, w)
 		}

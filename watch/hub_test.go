@@ -309,8 +309,9 @@ func TestCatchUpYieldsToCommits(t *testing.T) {
 			s := h.NewStream()
 			defer s.Close()
 			for range watchers {
-				s.Watch(Request{Range: mvcc.Range{Start: "b"}, Start: 2})
+				s.Watch(Request{Range: mvcc.Everything, Start: 2, NoPut: true})
 			}
+			s.Watch(Request{Range: mvcc.Everything, Start: 2}) // so the others must look at every event too
 			if group := h.pick(); len(group) > 0 {
 				if err := h.catchUp(t.Context(), group); err != nil {
 					t.Fatal(err)

@@ -125,7 +125,7 @@ func checkComplete(t *testing.T, mu *sync.Mutex, all *[]*mvcc.Event, got []*mvcc
 // TestSimulation checks the guarantees in doc.go under random interleavings. It also checks prev_kv and cancellation by compaction.
 func TestSimulation(t *testing.T) {
 	coverage := make(map[string]int)
-	for seed := range uint64(300) {
+	for seed := range uint64(400) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := newSimulation(t, seed)
 			s.run()
@@ -145,7 +145,7 @@ func TestSimulation(t *testing.T) {
 		})
 	}
 	for _, k := range []string{"events", "prev_kv", "no prev_kv", "prev_kv gone", "compacted", "progress",
-		"progress of a watcher", "refused", "cancelled", "log unreadable", "reloaded"} {
+		"progress of a watcher", "refused", "cancelled", "log unreadable", "reloaded", "scan", "lookup", "scrubbed during a lookup"} {
 		if coverage[k] < 10 && !t.Failed() {
 			t.Errorf("%q occurred %d times, want at least 10: %v", k, coverage[k], coverage)
 		}

@@ -33,6 +33,7 @@ type simulation struct {
 	failing  bool    // the log cannot be read
 	catching bool    // a catch-up is running; only one may run at a time
 	behind   bool    // commits come from another server, and are not published
+	reloaded bool    // the index was reloaded; that makes every watcher lag, even if no revision was missed
 	depth    int     // the number of nested calls of simulation.step
 	live     map[string]*mvccpb.KeyValue
 	changes  []*mvccpb.Event // the model: all events, with prev_kv
@@ -53,6 +54,14 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 	}
 	s.hub = NewHub(opts)
 	s.hub.Attach(s)
+	// Some simulations only scan, some only look up, and the others choose. The parts of a lookup are small, so that there are many.
+	s.hub.limits = lookupLimits{keys: 1 + s.IntN(6), cost: s.Int64N(4), events: 1 + s.IntN(8), bytes: 1 + s.IntN(100)}
+	switch seed % 4 {
+	case 0:
+		s.hub.past = nil
+	case 1:
+		s.hub.limits.keys, s.hub.limits.cost = 6, 0
+	}
 	return s
 }
 
@@ -62,6 +71,7 @@ var errUnreadable = errors.New("the log cannot be read")
 
 // History reads the log in slices of whole revisions, as sqllog.Store does. Other simulated actions may run between entries.
 func (s *simulation) History(_ context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) error {
+	s.coverage["scan"]++
 	var slice []*mvcc.Event
 	for p := ix.Before(from) + 1; p <= ix.End.Position; p++ {
 		s.step()
@@ -101,6 +111,23 @@ func (s *simulation) Values(_ context.Context, positions []int64) ([][]byte, err
 		}
 	}
 	return out, nil
+}
+
+// PastValues is like Values, but may fail. Other simulated actions may run before the read, and after it.
+func (s *simulation) PastValues(ctx context.Context, positions []int64) ([][]byte, error) {
+	s.coverage["lookup"]++
+	if s.steps > 0 && s.IntN(20) == 0 {
+		s.overhaul()
+	}
+	values, err := s.Values(ctx, positions)
+	if err != nil {
+		s.coverage["scrubbed during a lookup"]++
+	}
+	if s.step(); s.failing {
+		s.failing = false
+		return nil, errUnreadable
+	}
+	return values, err
 }
 
 func (s *simulation) run() {
@@ -323,6 +350,7 @@ func (s *simulation) reload() {
 	}
 	b.Settle()
 	s.ix = b.Index(s.ix.End)
+	s.reloaded = true
 	if s.ix.Rev > before {
 		s.coverage["reloaded"]++
 	}
