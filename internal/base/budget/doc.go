@@ -1,0 +1,28 @@
+// Package budget bounds the memory of large answers, from before their values are read until their bytes are written.
+//
+// A call asks its Client for a Room, waits until the room is ready, builds its answer, and passes the bytes to Room.Hold. A Client
+// stands for a gRPC connection (Budget.Credentials) or for an HTTP request that is relayed to gRPC (Budget.Relay).
+//
+//	room := b.ClientOf(ctx).Ask(size)
+//	defer room.Done()
+//	select {
+//	case <-room.Ready():
+//	case <-ctx.Done():
+//		return ctx.Err()
+//	}
+//	return send(room.Hold(ctx, encode(read())))
+//
+// Invariants:
+//
+//	B1  A room takes the size that was asked for until Done is called. It takes at least the size of its unsent bytes.
+//	B2  A waiting room is admitted if it fits into the budget, and into its connection's half of the budget. If no other admitted room
+//	    is in the budget, or in that half, the size does not matter there. So an answer of any size goes through.
+//	B3  Connections take turns, and the rooms of one connection are admitted in order. A room that waits for the budget holds back all
+//	    later ones, so it cannot starve. A room that waits for its connection's half holds back only that connection.
+//	B4  A call waits once, and holds no room while it waits. Bytes beyond the size that it asked for overdraw the budget. So admitted
+//	    calls never wait for each other.
+//	B5  A client that has unsent bytes, and takes none of them, is cut off. That frees its rooms.
+//
+// The package knows nothing of what is sent. Everything is safe for concurrent use. One mutex guards a Budget with all its clients and
+// rooms. A call that asks for no room never takes that mutex.
+package budget
