@@ -13,7 +13,11 @@ import (
 
 // snapshot returns the index for a read.
 func (s *Store) snapshot(ctx context.Context, serializable bool) (*mvcc.Index, error) {
-	if serializable {
+	p := postponedOf(ctx)
+	if p != nil && p.outdated != nil {
+		return p.outdated, s.divergedErr()
+	}
+	if serializable || p != nil {
 		return s.index.Load(), s.divergedErr()
 	}
 	return s.Linearizable(ctx)
@@ -29,6 +33,9 @@ func (s *Store) read(ctx context.Context, serializable bool, fn func(*mvcc.Index
 			return err
 		case attempt == readAttempts:
 			return fmt.Errorf("%w: %w", ErrStorage, err)
+		}
+		if postponedOf(ctx) != nil {
+			ctx = context.WithValue(ctx, postponedKey{}, nil) // from here on it is a read like any other
 		}
 		if serializable && s.followed != nil {
 			// The index refers to a version that another server has scrubbed. Update the index before the retry.
@@ -107,8 +114,10 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 		}
 		return v, err
 	}
+	p := postponedOf(ctx)
+	held := p != nil && p.outdated != nil // Postpone makes Prune wait for this stream
 	return ix.Chunks(r, chunkBytes, values, func(resp *pb.RangeResponse, fills []mvcc.Fill) error {
-		if now := s.index.Load(); r.Revision > 0 && r.Revision < now.Compact || ix.Rev < now.Compact {
+		if now := s.index.Load(); !held && (r.Revision > 0 && r.Revision < now.Compact || ix.Rev < now.Compact) {
 			return mvcc.ErrCompacted
 		}
 		if err := mvcc.Fetch(fills, values); err != nil {
