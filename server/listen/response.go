@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 )
 
@@ -22,6 +23,7 @@ type response struct {
 	unsent   []byte      // bytes that the handler has written, still to be sent
 	trailers []string    // names of the fields that follow the body
 	err      error       // why the response cannot be sent
+	deadline *time.Timer // resets the stream; guarded by shared.mu
 }
 
 func (w *response) Header() http.Header { return w.header }
@@ -50,6 +52,29 @@ func (w *response) Write(p []byte) (int, error) {
 
 // Flush sends what was written.
 func (w *response) Flush() { w.send(false) }
+
+// SetWriteDeadline serves http.ResponseController. As in net/http, the stream is reset when the deadline passes.
+func (w *response) SetWriteDeadline(deadline time.Time) error {
+	r := w.r
+	r.s.mu.Lock()
+	defer r.s.mu.Unlock()
+	if w.deadline != nil {
+		w.deadline.Stop()
+	}
+	if deadline.IsZero() {
+		return nil
+	}
+	w.deadline = time.AfterFunc(time.Until(deadline), func() {
+		r.s.mu.Lock()
+		running := r.s.requests[r.stream] == r
+		r.s.mu.Unlock()
+		if running {
+			r.abort(http2.ErrCodeInternal)
+			r.reset()
+		}
+	})
+	return nil
+}
 
 // send sends what the handler has written. If last is true, the call also ends the response.
 func (w *response) send(last bool) {
