@@ -122,6 +122,9 @@ type Options struct {
 
 	// QuotaBackendBytes is the store size that raises the NOSPACE alarm. A negative value means no limit.
 	QuotaBackendBytes int64 `json:"quota-backend-bytes"`
+	// AnswerBudgetBytes bounds the memory of large answers that are not yet sent. With 0 it follows the memory limit. A negative value
+	// means no bound. The option exists only in Keelson.
+	AnswerBudgetBytes int64 `json:"answer-budget-bytes"`
 	// BootstrapDefragThreshold makes the server defragment at startup if at least this many megabytes of the database are unused.
 	// With 0, space is released only while the server runs.
 	BootstrapDefragThreshold uint `json:"bootstrap-defrag-threshold-megabytes"`

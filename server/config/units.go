@@ -11,7 +11,7 @@ import (
 
 // sizesToBytes replaces sizes such as "8GiB" by their number of bytes.
 func (doc document) sizesToBytes() error {
-	for _, key := range []string{"quota-backend-bytes", "max-request-bytes"} {
+	for _, key := range []string{"quota-backend-bytes", "max-request-bytes", "answer-budget-bytes"} {
 		var text *string
 		if json.Unmarshal(doc[key], &text) != nil || text == nil {
 			continue

@@ -195,7 +195,7 @@ func (s *Server) Answer(ctx context.Context, method string, request []byte) Answ
 		return Answer{Err: status.Errorf(codes.Unimplemented, "%s is not forwarded", method)}
 	}
 	decode := func(to any) error { return proto.Unmarshal(request, to.(proto.Message)) }
-	resp, err := m.desc.Handler(m.service, ctx, decode, s.unary)
+	resp, err := m.desc.Handler(m.service, context.WithValue(ctx, forwardedKey{}, true), decode, s.unary)
 	if errors.Is(err, rpctypes.ErrGRPCCorrupt) {
 		err = s.refusal()
 	}

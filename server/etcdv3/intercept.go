@@ -60,14 +60,21 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		s.opts.Observe.Handled("unary", info.FullMethod, rpctypes.ErrGRPCNoLeader, time.Since(start))
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
-	resp, err := s.routeAndLog(ctx, req, info.FullMethod, s.admitting(info.FullMethod, handler))
+	claim := s.claimFor(ctx, req)
+	defer claim.done()
+	resp, err := s.routeWhenReady(ctx, claim, req, func(ctx context.Context, req any) (any, error) {
+		return s.routeAndLog(ctx, req, info.FullMethod, s.admitting(info.FullMethod, handler))
+	})
 	took := time.Since(start)
 	s.opts.Observe.Handled("unary", info.FullMethod, err, took)
 	if took > s.opts.SlowRequest || s.opts.Logger.Enabled(ctx, slog.LevelDebug) {
 		s.logRequest(ctx, info.FullMethod, req, resp, err, took)
 	}
 	s.logApply(ctx, req, resp, err, took)
-	return resp, err
+	if err != nil {
+		return resp, err
+	}
+	return s.hold(ctx, claim, resp)
 }
 
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {

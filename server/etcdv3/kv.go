@@ -36,13 +36,21 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream pb.KV_RangeStreamServe
 	if err := checkRangeStream(r); err != nil {
 		return err
 	}
-	err := s.opts.Store.RangeStream(stream.Context(), r, s.opts.MaxRequestBytes, func(chunk *pb.RangeResponse) error {
+	claim := s.claimForStream(stream.Context(), r)
+	defer claim.done()
+	send := func(chunk *pb.RangeResponse) error {
 		if chunk.Header != nil {
 			s.fill(chunk.Header)
 		}
-		return stream.Send(&pb.RangeStreamResponse{RangeResponse: chunk})
+		m, err := s.hold(stream.Context(), claim, &pb.RangeStreamResponse{RangeResponse: chunk})
+		if err != nil {
+			return err
+		}
+		return stream.SendMsg(m)
+	}
+	return s.whenReady(stream.Context(), claim, r, func(ctx context.Context) error {
+		return grpcError(s.opts.Store.RangeStream(ctx, r, s.opts.MaxRequestBytes, send))
 	})
-	return grpcError(err)
 }
 
 func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/budget"
 	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
@@ -118,6 +119,8 @@ type Options struct {
 	// HashingSlots and SnapshotSlots are semaphores that several servers may share. Their capacities limit how many passwords are
 	// hashed, and how many snapshots are made or sent, at a time. Defaults: one less than the processors, and 4.
 	HashingSlots, SnapshotSlots chan struct{}
+	// Answers bounds the memory of large answers. It applies to the connections that pass through its Credentials. Optional.
+	Answers *budget.Budget
 	// Tokens issues and verifies login tokens. Default: simple tokens that are valid for five minutes.
 	Tokens token.Provider
 	// Passes holds the internal tokens that identify the user when this server calls its own API. Optional.

@@ -20,6 +20,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
+
+	"github.com/keelson-io/keelson/internal/base/budget"
 )
 
 // Health provides the state for the health endpoints.
@@ -71,6 +73,8 @@ type Options struct {
 	Metrics *prometheus.Registry
 	// Gateway serves /v3/ and /v3beta/. Nil disables these endpoints.
 	Gateway http.Handler
+	// Answers is the budget of the gRPC server behind Gateway. A large answer stays in it until the HTTP client has it. Optional.
+	Answers *budget.Budget
 	// RejectCertificateName reports whether to reject gateway requests whose client certificate has a common name.
 	// Such a client expects to act as the user with that name, but the gateway ignores the name.
 	// If this field is nil, no request is rejected.
@@ -113,7 +117,7 @@ func (a *API) Client() http.Handler {
 	mux.HandleFunc("/debug/vars", a.vars)
 	a.observe(mux)
 	if a.o.Gateway != nil {
-		mux.Handle("/v3/", a.webSockets(a.o.Gateway))
+		mux.Handle("/v3/", a.webSockets(a.relayed(a.o.Gateway)))
 	}
 	if a.o.Pprof {
 		a.profile(mux)

@@ -73,6 +73,15 @@ func TestTable(t *testing.T) {
 			t.Errorf("%s: the table says %q, which is no reason", e.name, e.here)
 		}
 	}
+	for own, kind := range map[string]string{
+		"keelson_answer_budget_bytes": "gauge", "keelson_answer_budget_used_bytes": "gauge", "keelson_answer_budget_waiting_requests": "gauge",
+		"keelson_answer_budget_waits_total": "counter", "keelson_answer_budget_cutoffs_total": "counter",
+	} {
+		if have[own] != kind {
+			t.Errorf("%s has type %q, want %s", own, have[own], kind)
+		}
+		delete(have, own)
+	}
 	for _, own := range []string{"keelson_history_kept_entries", "keelson_history_kept_bytes", "keelson_history_kept_other_entries"} {
 		if have[own] != "gauge" {
 			t.Errorf("%s has type %q, want gauge", own, have[own])

@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 
+	"github.com/keelson-io/keelson/internal/base/budget"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"
@@ -44,6 +45,8 @@ type Sources struct {
 	Quota  int64
 	// ServerVersion and ClusterVersion are etcd's versions, such as "3.7.4" and "3.7".
 	ServerVersion, ClusterVersion string
+	// Answers is the budget for large answers. It is nil if there is none.
+	Answers *budget.Budget
 	// Guest omits the Go and process metrics, for a server embedded in another program.
 	Guest bool
 }
@@ -69,6 +72,7 @@ func (m *Metrics) Register(r prometheus.Registerer, s Sources) error {
 	m.applies.addTo(set)
 	m.disk.addTo(set, s)
 	m.sends.addTo(set)
+	addAnswers(set, s.Answers)
 	addFeatures(set, s.Features)
 	m.isLeader = s.IsLeader
 	m.rpcs(set)

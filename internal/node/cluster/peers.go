@@ -56,7 +56,7 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	// write with NotLeader. The member that sent the write then looks for the leader again.
 	api.LeaderFinder, api.Learner, api.ForMembers, api.Stopping = nil, nil, true, ctx.Done()
 	api.Observe = c.counted.Forwarded() // a forwarded request is counted by the member that received it from the client
-	options := append(peer.ServerOptions(), grpc.Creds(peer.Credentials(listen.Credentials())),
+	options := append(peer.ServerOptions(), grpc.Creds(api.Answers.Credentials(peer.Credentials(listen.Credentials()))),
 		grpc.ChainUnaryInterceptor(guard.Unary, c.answerClock), grpc.ChainStreamInterceptor(guard.Stream))
 	server := etcdv3.New(api)
 	g := server.Register(options...)

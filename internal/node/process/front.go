@@ -87,7 +87,7 @@ func (p *front) close() {
 
 func (p *Process) webAPI(gateway http.Handler) (*httpapi.API, error) {
 	o := httpapi.Options{
-		Health: p.store, Versions: store.Versions{}, Metrics: p.metrics,
+		Health: p.store, Versions: store.Versions{}, Metrics: p.metrics, Answers: p.answers,
 		CORS: p.opts.CORS, HostWhitelist: p.opts.HostWhitelist,
 		Pprof:                 p.opts.Pprof(),
 		RejectCertificateName: func() bool { return p.opts.ClientTLS.ClientCertAuth && p.store.Data.Index().AuthEnabled() },

@@ -20,7 +20,7 @@ func (p *Process) storeOptions(tokens token.Provider) (store.Options, error) {
 		return store.Options{}, err
 	}
 	o := store.Options{
-		Log: p.log, Group: p.group, Logger: p.logger,
+		Log: p.log, Group: p.group, Logger: p.logger, Shared: &store.Shared{Answers: p.answers},
 		Limits: store.Limits{
 			Timeout: f.RequestTimeout(), MinLeaseTTL: minLeaseTTL(*f), QuotaBytes: f.QuotaBackendBytes,
 			MaxTxnOps: int(f.MaxTxnOps), MaxRequestBytes: int(f.MaxRequestBytes), MaxConcurrentStreams: f.MaxConcurrentStreams,
@@ -48,7 +48,7 @@ func (p *Process) storeOptions(tokens token.Provider) (store.Options, error) {
 
 func (p *Process) grpcOptions() []grpc.ServerOption {
 	opts := []grpc.ServerOption{
-		grpc.Creds(p.counted.Credentials(listen.Credentials())),
+		grpc.Creds(p.answers.Credentials(p.counted.Credentials(listen.Credentials()))),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: p.opts.GRPCKeepAliveMinTime}),
 	}
 	if p.opts.GRPCKeepAliveInterval > 0 && p.opts.GRPCKeepAliveTimeout > 0 {

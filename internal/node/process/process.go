@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/keelson-io/keelson/internal/base/budget"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/server/config"
@@ -25,6 +26,7 @@ type Process struct {
 	logger  *slog.Logger
 	metrics *prometheus.Registry
 	counted *metrics.Metrics
+	answers *budget.Budget // nil if the budget is turned off
 
 	walDir *os.File // the --wal-dir, locked; nil if there is none
 	log    store.Log
@@ -68,6 +70,7 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := p.defragFirst(ctx); err != nil {
 		return err
 	}
+	p.answers = p.newBudget()
 	o, err := p.storeOptions(tokens)
 	if err != nil {
 		return err

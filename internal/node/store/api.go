@@ -28,6 +28,7 @@ func (s *Store) apiOptions() etcdv3.Options {
 		BcryptCost:           o.Auth.BcryptCost,
 		HashingSlots:         o.Shared.Hashing,
 		SnapshotSlots:        o.Shared.Snapshots,
+		Answers:              o.Shared.Answers,
 		Observe:              s.counted,
 		Failure:              s.failure,
 		Healthy:              s.healthy,

@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/budget"
 	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -104,6 +105,8 @@ type Reporting struct {
 type Shared struct {
 	// Cache holds recently used values.
 	Cache *sqllog.Cache
+	// Answers bounds the memory of large answers. The credentials in Options.GRPC must be wrapped by its method Credentials.
+	Answers *budget.Budget
 	// Hashing and Snapshots are semaphores. Their capacities limit how many passwords are hashed, and snapshots sent, at a time.
 	Hashing, Snapshots chan struct{}
 	// Workers is the size of each store's pool of goroutines for calls. gRPC cannot share a pool among servers, so a process with
