@@ -35,6 +35,7 @@ type Client struct {
 	closed   bool
 	watching bool   // a call of check is due
 	seen     uint64 // progress at the last check
+	due      bool   // the client had bytes to take at the last check
 	stalled  int    // checks in a row without progress
 }
 
@@ -77,15 +78,15 @@ func (c *Client) overdue() (held int64, stalled time.Duration) {
 		held += r.taken
 		due = due || r.unsent > 0
 	}
-	if now := c.progress.Load(); now != c.seen || !due {
-		c.seen, c.stalled = now, 0
+	if now := c.progress.Load(); now != c.seen || !due || !c.due {
+		c.seen, c.due, c.stalled = now, due, 0
 	} else {
 		c.stalled++
 	}
 	interval := b.opts.Patience / checks
 	switch {
 	case c.closed || len(c.rooms) == 0:
-		c.watching, c.stalled = false, 0
+		c.watching, c.due = false, false
 	case c.stalled >= checks*idleFactor, c.stalled >= checks && b.waiting > 0:
 		b.cutOffs++
 		return held, time.Duration(c.stalled) * interval
