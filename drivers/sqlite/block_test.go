@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -181,6 +182,7 @@ func TestJournalLeavesOtherFilesAlone(t *testing.T) {
 	for name, change := range map[string]func(db []byte) []byte{
 		"a short file":     func([]byte) []byte { return make([]byte, 2*blockBytes) },
 		"another database": func(db []byte) []byte { db[68]++; return db },
+		"a snapshot":       func(db []byte) []byte { return make([]byte, roundUp(int64(len(db)), blockBytes)+sha256.Size) },
 		"a later save":     func(db []byte) []byte { clear(db[:blockBytes]); db[len(db)-2]++; return db },
 	} {
 		path := filepath.Join(t.TempDir(), "log.db")

@@ -25,7 +25,7 @@ func checkFiles(db *os.File) error {
 	if err != nil {
 		return err
 	}
-	if !isSQLite(header) && u.header != nil && info.Size() >= u.bytes {
+	if !isSQLite(header) && u.header != nil && u.fits(info.Size()) {
 		header = u.header // a loss of power has destroyed the first block, and the roll-back will restore it
 	}
 	if err := checkHeader(header, db.Name()); err != nil {

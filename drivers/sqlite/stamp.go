@@ -111,6 +111,10 @@ type undo struct {
 
 func (u undo) covers(stamp uint32) bool { return stamp-u.stamp <= u.saves }
 
+// fits reports whether the interrupted save, or its roll-back, can have left a file of this size. Such a file has whole sectors, and
+// at most a trailer after them. A snapshot never fits, because it ends in a longer hash.
+func (u undo) fits(size int64) bool { return size >= u.bytes && size%journalSector <= trailerBytes }
+
 // readUndo reads the headers of a journal. A journal undoes nothing if it is missing, or if no header announces pages.
 func readUndo(path string) (u undo, _ error) {
 	f, err := os.Open(path)
