@@ -43,6 +43,9 @@ func (s *Server) newEstimator(ctx context.Context, req any) *estimator {
 	if s.opts.Answers == nil || keysRead(req) <= fewKeys {
 		return nil
 	}
+	if r, ok := req.(*pb.TxnRequest); ok && checkTxn(r, s.opts.MaxTxnOps) != nil {
+		return nil
+	}
 	e := &estimator{ix: s.opts.Store.Index()}
 	if e.ix.AuthEnabled() {
 		var err error

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -261,6 +262,7 @@ func TestSmallCallsNeverWait(t *testing.T) {
 			{Key: []byte("big")},
 			{Key: list.Key, RangeEnd: list.RangeEnd, Limit: 10},
 			{Key: list.Key, RangeEnd: list.RangeEnd, Limit: 1, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND},
+			{Key: list.Key, RangeEnd: list.RangeEnd, Limit: 1, SortTarget: pb.RangeRequest_VALUE}, // without an order, the limit comes first
 			{Key: list.Key, RangeEnd: list.RangeEnd, MinModRevision: listKeys},
 			{Key: list.Key, RangeEnd: list.RangeEnd, KeysOnly: true},
 			{Key: list.Key, RangeEnd: list.RangeEnd, CountOnly: true},
@@ -271,6 +273,30 @@ func TestSmallCallsNeverWait(t *testing.T) {
 		}
 		if _, err := pb.NewKVClient(conn).DeleteRange(b.Context(), &pb.DeleteRangeRequest{Key: list.Key, RangeEnd: list.RangeEnd}); err != nil || b.stats().Waits != 1 {
 			b.Errorf("a delete without prev_kv: %v, %+v", err, b.stats())
+		}
+	})
+}
+
+func TestMalformedTxnDoesNotWait(t *testing.T) {
+	withBudget(t, "too many operations", func(b *budgeted) {
+		b.occupy()
+		_, err := pb.NewKVClient(b.dial()).Txn(b.Context(), &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{listOp}, 129)})
+		if s := b.stats(); status.Code(err) != codes.InvalidArgument || s.Waits != 0 || s.CutOffs != 0 {
+			b.Errorf("the call ends with %v, and the budget is %+v", err, s)
+		}
+	})
+}
+
+// A range at an old revision visits the keys that did not exist then. An estimate must not do that without bound.
+func TestEstimateOfEmptyPastIsBounded(t *testing.T) {
+	withBudget(t, "txn", func(b *budgeted) {
+		past := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: list.Key, RangeEnd: list.RangeEnd, Revision: 1}}}
+		for ranges, reachesList := range map[int]bool{128: true, maxEstimateKeys/listKeys + 1: false} {
+			e := estimator{ix: b.store.Index()}
+			size := e.of(&pb.TxnRequest{Success: append(slices.Repeat([]*pb.RequestOp{past}, ranges), listOp)})
+			if (size > 0) != reachesList {
+				b.Errorf("after %d ranges, a list is estimated at %d bytes", ranges, size)
+			}
 		}
 	})
 }

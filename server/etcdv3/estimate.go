@@ -15,6 +15,8 @@ const (
 	keyOverhead = 48
 	// maxEstimateKeys bounds the work for one estimate. That many keys make a large answer anyway.
 	maxEstimateKeys = 1 << 20
+	// deletedKeys is a guess at how many deleted keys a range visits at an old revision.
+	deletedKeys = 1000
 )
 
 // keysRead returns how many single keys the answer to a request may have. A range counts as more than fewKeys.
@@ -118,6 +120,10 @@ func (e *estimator) ofRange(r *pb.RangeRequest) int64 {
 		// A scan would take a good part of the time of such a request. So assume that the keys are a little longer than their prefix.
 		return min(e.ix.Count(keys, e.ix.Rev), limit) * int64(len(r.Key)+2*keyOverhead)
 	}
+	if e.visited > maxEstimateKeys {
+		return 0
+	}
+	visited, last := e.visited, lastCandidate(r)
 	var count, sum, largest int64
 	for key, v := range e.ix.Scan(keys, rev) {
 		if e.visited++; e.visited > maxEstimateKeys || e.enough > 0 && sum >= e.enough {
@@ -131,15 +137,32 @@ func (e *estimator) ofRange(r *pb.RangeRequest) int64 {
 			size += int64(v.Size)
 		}
 		count, sum, largest = count+1, sum+size, max(largest, size)
-		if count == limit && mvcc.DefaultOrder(r) && r.SortTarget == pb.RangeRequest_KEY {
+		if count == last {
 			break
 		}
+	}
+	if rev < e.ix.Rev && len(r.RangeEnd) > 0 {
+		// The scan has also visited the keys that did not exist at that revision.
+		e.visited = max(e.visited, visited+int(e.ix.Count(keys, e.ix.Rev))+deletedKeys)
 	}
 	e.largest = max(e.largest, largest)
 	if count > limit {
 		return min(sum, limit*largest) // the sort decides which keys stay
 	}
 	return sum
+}
+
+// lastCandidate returns how many matching keys decide the answer to a range, or 0 if all do.
+func lastCandidate(r *pb.RangeRequest) int64 {
+	switch {
+	case r.Limit <= 0 || !mvcc.DefaultOrder(r):
+		return 0
+	case r.SortTarget == pb.RangeRequest_KEY:
+		return r.Limit
+	case mvcc.Filtered(r):
+		return 0
+	}
+	return r.Limit + 1 // without a sort order, the store sorts only that many keys
 }
 
 func withinFilters(r *pb.RangeRequest, v *mvcc.Version) bool {
