@@ -64,7 +64,8 @@
 //   - The segment has a stop note, which is written only after all frames are on disk.
 //   - It matches its CRC, but its magic number or one bit of its length is wrong.
 //   - It was written over zeros, and no bytes that are still zero can explain the wrong CRC. Over the old content of a reused file,
-//     a torn frame can look like any damaged one.
+//     a torn frame can look like any damaged one. If the frame spans several 4 KiB blocks, one flipped bit must explain the CRC,
+//     because a power cut can destroy the block that flash is writing.
 //
 // W15. Open reports a Doubt unless the end is certain. The end is certain if a stop note directly follows the last frame. It is also
 // certain if the rest of that frame's sector is unused, because the next frame would have begun there. Every other end looks the same

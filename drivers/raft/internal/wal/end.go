@@ -133,6 +133,10 @@ func (m remains) writtenWhole() bool {
 	if size > int64(len(b)) || !m.overZeros(size) {
 		return false
 	}
+	// A power cut can fill the block that flash is writing with any bytes. The magic number vouches only for the frame's first block.
+	if m.off+size > roundUp(m.off+1, blockBytes) && !m.seal.oneBitOff(b[:size]) {
+		return false
+	}
 	end := frameHeader + m.withoutPadding(b[frameHeader:frameHeader+int64(length)])
 	// A program that copies the file during the write may also miss bytes in the middle of a sector.
 	if bytes.Contains(b[:end], make([]byte, 32)) {
@@ -154,7 +158,8 @@ func (m remains) writtenWhole() bool {
 // holds only for the rest of a block that an earlier, synced frame has cleared (sectors.around).
 func (m remains) overZeros(size int64) bool {
 	block := m.off / blockBytes * blockBytes
-	proven := binary.LittleEndian.Uint32(m.rest()[12:]) == 0
+	// The count of unproven frames may be old content if it is in another sector than the magic number.
+	proven := (m.off+frameAlign)%sectorBytes != 0 && binary.LittleEndian.Uint32(m.rest()[12:]) == 0
 	return m.unused || proven && m.initialSize <= block && block < m.off && m.off+size <= block+blockBytes
 }
 
@@ -171,12 +176,27 @@ func (m remains) withoutPadding(records []byte) int64 {
 	return int64(end)
 }
 
+// mismatch returns the bits in which a frame's CRC differs from that of its content.
+func (s seal) mismatch(frame []byte) uint32 {
+	return binary.LittleEndian.Uint32(frame[4:]) ^ crc32.Update(s.seed, castagnoli, frame[8:])
+}
+
+// oneBitOff reports whether one flipped bit explains a frame's wrong CRC. It tries the bits of the CRC, and then the content's bits
+// from the last to the first. Each one's effect is the previous one's, after one more step of the CRC.
+func (s seal) oneBitOff(frame []byte) bool {
+	found, effect := s.mismatch(frame), uint32(1<<31)
+	for range 8 * (len(frame) - 4) {
+		if effect == found {
+			return true
+		}
+		effect = effect>>1 ^ (effect&1)*crc32.Castagnoli
+	}
+	return false
+}
+
 // completes reports whether some values of the bytes at the given offsets make a frame match its CRC. A CRC is linear. So the question
 // is whether the mismatch is a sum of the changes that the single bits cause.
 func (s seal) completes(frame []byte, open []int64) bool {
-	mismatch := func() uint32 {
-		return binary.LittleEndian.Uint32(frame[4:]) ^ crc32.Update(s.seed, castagnoli, frame[8:])
-	}
 	var basis []uint32
 	reduce := func(v uint32) uint32 {
 		for _, b := range basis {
@@ -184,11 +204,11 @@ func (s seal) completes(frame []byte, open []int64) bool {
 		}
 		return v
 	}
-	found := mismatch()
+	found := s.mismatch(frame)
 	for _, at := range open {
 		for bit := range 8 {
 			frame[at] ^= 1 << bit
-			basis = append(basis, reduce(found^mismatch()))
+			basis = append(basis, reduce(found^s.mismatch(frame)))
 			frame[at] ^= 1 << bit
 		}
 	}

@@ -252,3 +252,48 @@ func TestNewLogIsCertain(t *testing.T) {
 		t.Errorf("the doubt is %v", w.Doubt())
 	}
 }
+
+// Flash can destroy the block that it is writing when the power fails. That write was not acknowledged, so the log must open (W14).
+func TestDestroyedBlockOfLastWrite(t *testing.T) {
+	for _, kind := range []string{"new", "held"} {
+		e := newEnding(kind, 1)
+		last := e.w.state.last()
+		e.save(bytes.Repeat([]byte("x"), 3*blockBytes))
+		for _, fill := range []func() byte{func() byte { return 0xff }, func() byte { return byte(e.r.Uint32()) }} {
+			data := e.file()
+			block := data[roundUp(e.from+frameHeader, blockBytes):][:blockBytes]
+			for i := range block {
+				block[i] = fill()
+			}
+			if w, err := e.openWith(data); err != nil || w.state.last() != last || w.Doubt() == nil {
+				t.Errorf("%s: got %v, want the earlier entries and a doubt", kind, err)
+			}
+		}
+		// A flipped bit is still refused: in the CRC, in the first block, and in the last one.
+		for _, at := range []int64{4, 100, 3 * blockBytes} {
+			data := e.file()
+			data[e.from+at] ^= 1
+			if _, err := e.openWith(data); !errors.Is(err, drivers.ErrCorrupt) {
+				t.Errorf("%s, a flipped bit at %d: got %v, want ErrCorrupt", kind, at, err)
+			}
+		}
+	}
+}
+
+// A tear splits a frame's header. The old content of the reused file looks like the header's second half.
+func TestTornHeaderOverOldContent(t *testing.T) {
+	e := newEnding("reused", 1)
+	saveUnsynced := func() {
+		must(e.w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(e.w.state.last() + 1), Data: e.value(100)}}, false))
+	}
+	for e.w.end%sectorBytes != sectorBytes-8 || (e.w.end+8)%blockBytes == 0 || e.w.end/blockBytes*blockBytes <= e.w.synced {
+		saveUnsynced()
+	}
+	from, last := e.w.end, e.w.state.last()
+	saveUnsynced()
+	data := e.file()
+	copy(data[from+8:], "\x08\x00\x00\x00\x00\x00\x00\x00"+strings.Repeat("x", sectorBytes-8))
+	if w, err := e.openWith(data); err != nil || w.state.last() != last {
+		t.Errorf("got %v, want the earlier entries", err)
+	}
+}
