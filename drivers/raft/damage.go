@@ -3,6 +3,8 @@ package raft
 import (
 	"errors"
 	"fmt"
+	"regexp"
+	"strings"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -18,17 +20,27 @@ func (l *Log) withRemedy(err error) error {
 	switch {
 	case !errors.Is(err, drivers.ErrCorrupt):
 		return err
+	case errors.Is(err, errForeign):
+		return fmt.Errorf("%w (%s). Check --data-dir and --wal-dir", err, l.paths())
 	case errors.Is(err, errGap):
 		return fmt.Errorf("%w (%s). %s %s", err, l.paths(), goBackToCopy, joinAgain)
 	case errors.Is(err, wal.ErrMixed):
 		return fmt.Errorf("%w (%s). %s %s %s", err, l.paths(), goBackToCopy, keepNewer, joinAgain)
 	case atEnd:
 		return fmt.Errorf("%w. A single server can go on without the writes from there on: copy the file elsewhere, run `truncate -s %d %s`, and start again. %s",
-			err, end.Offset, end.Path, joinAgain)
+			err, end.Offset, shellWord(end.Path), joinAgain)
 	}
 	// The message gives the new name, because a directory with the suffix .old would still count as the Raft log.
 	return fmt.Errorf("%w. A single server can go on with the data of %s: rename %s to %[3]s.damaged, and start once with --force-new-cluster. Unless the server had stopped cleanly, that loses up to six minutes of writes. %[4]s",
 		err, l.opts.Database.Path, l.opts.Dir, joinAgain)
+}
+
+// shellWord quotes a path if a shell would split or expand it.
+func shellWord(path string) string {
+	if regexp.MustCompile(`^[\w./-]+$`).MatchString(path) {
+		return path
+	}
+	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }
 
 func (l *Log) paths() string {
@@ -53,7 +65,7 @@ func (l *Log) noteDoubt() {
 // closeRaftLog closes the Raft log after the loop has ended. It leaves no stop note while a doubt about the end still matters, because
 // the note would hide that doubt from the next start.
 func (l *Log) closeRaftLog() error {
-	if n := l.node.Load(); n == nil && l.endUncertain || n != nil && (n.abstaining > 0 || n.lost != nil) {
+	if n := l.node.Load(); n == nil && l.wal.Doubt() != nil || n != nil && (n.abstaining > 0 || n.lost != nil) {
 		return l.wal.Close()
 	}
 	return l.wal.Stop(l.savedAtStop())

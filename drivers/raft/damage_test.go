@@ -2,6 +2,7 @@ package raft
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,10 +14,12 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/test/await"
 )
@@ -172,6 +175,54 @@ func TestRemedyForDamagedEnd(t *testing.T) {
 	c.opensAt(1, end)
 	if !c.log(1).EndUncertain() {
 		t.Error("the shortened log counts as certain")
+	}
+}
+
+// The command in the message has one argument for the file, whatever its name.
+func TestRemedyQuotesPath(t *testing.T) {
+	err := new(Log).withRemedy(&wal.DamagedEnd{Path: "/srv/Bob's data/1.seg", Offset: 8})
+	if want := `truncate -s 8 '/srv/Bob'\''s data/1.seg'`; !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %s", err, want)
+	}
+}
+
+// A wrong --wal-dir is no damage. The message must not advise to give up that Raft log, which another server needs.
+func TestNoRemedyForForeignRaftLog(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	end := c.put(10)
+	c.close(1)
+	o := c.options(1)
+	o.Dir = c.options(2).Dir
+	end.Batch[0]++
+	if err := Bootstrap(o, Identity{Cluster: 7, Member: 2}, []uint64{2}, end); err != nil {
+		t.Fatal(err)
+	}
+	_, err := Open(t.Context(), o)
+	if text := fmt.Sprint(err); !errors.Is(err, drivers.ErrCorrupt) || !strings.Contains(text, o.Dir) || strings.Contains(text, "--force-new-cluster") {
+		t.Errorf("got %v, want ErrCorrupt with the paths, and no advice to force", err)
+	}
+}
+
+// A start fails after it has repaired the Raft log, and before it has warned. The next start must warn instead.
+func TestFailedStartKeepsDoubt(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	c.putText("first")
+	c.putText("second") // the database does not have this batch yet, so Open must flush
+	c.putText("third")
+	c.kill(1)
+	path, data := c.newestFile(1)
+	c.write(path, data[:bytes.Index(data, []byte("third"))])
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	o := c.options(1)
+	o.Written = func(int, time.Duration) { cancel() }
+	if _, err := Open(ctx, o); !errors.Is(err, context.Canceled) {
+		t.Fatalf("got %v, want a start that is canceled during the repair", err)
+	}
+	if !c.open(1).EndUncertain() {
+		t.Error("the failed start has made the end certain")
 	}
 }
 

@@ -141,7 +141,10 @@ func changed(conf *raftpb.ConfState, cc raftpb.ConfChangeI) *raftpb.ConfState {
 	return out
 }
 
-var errGap = errors.New("the writes between them are missing")
+var (
+	errGap     = errors.New("the writes between them are missing")
+	errForeign = fmt.Errorf("%w: the database does not belong to this Raft log", drivers.ErrCorrupt)
+)
 
 // checkMarker checks that the database is consistent with the marker (Raft's snapshot). The check must precede the removal of old
 // segments. Those may belong to a copy that was put back, and hold its newest writes.
@@ -153,7 +156,7 @@ func (l *Log) checkMarker(snap *raftpb.Snapshot) error {
 	case end.Position < markerEnd.Position:
 		return fmt.Errorf("%w: the database ends at position %d, but the Raft log begins at %d, and %w", wal.ErrMixed, end.Position, markerEnd.Position, errGap)
 	case end.Position == markerEnd.Position && end != markerEnd:
-		return fmt.Errorf("%w: the database does not belong to this Raft log: check --data-dir and --wal-dir", drivers.ErrCorrupt)
+		return errForeign
 	}
 	return nil
 }
