@@ -108,6 +108,9 @@ func (c *checkCommand) run(ctx context.Context, p *program, log drivers.Log) err
 		return errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
 	}
 	out.summary("sound", sum)
+	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
+		fmt.Fprintf(p.stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
+	}
 	if out.err == nil && sum.Findings > 0 {
 		return errFindings
 	}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
@@ -170,5 +173,29 @@ func TestCheckWithoutRaftLog(t *testing.T) {
 	}
 	if got := run(t, nil, "check", "--data-dir", dir); got.code != 1 || !strings.Contains(got.stderr, "Raft log") {
 		t.Errorf("unexpected result: %+v", got)
+	}
+}
+
+// TestCheckUncertainEnd checks that an uncertain end of the Raft log gives a warning, but no failure.
+func TestCheckUncertainEnd(t *testing.T) {
+	o := config.Default()
+	o.DataDir = t.TempDir()
+	_, stop := serveDir(t, o.DataDir)
+	stop()
+	if got := run(t, nil, "check", "--data-dir", o.DataDir); got.code != 0 || got.stderr != "" {
+		t.Fatalf("after a stop: got %+v, want no warning", got)
+	}
+	// Opening cuts the Raft log after its last frame. So a copy that is made now looks like a shortened log.
+	log, err := server.OpenDatastore(t.Context(), o, slog.New(slog.DiscardHandler), false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	if err := errors.Join(os.CopyFS(dir, os.DirFS(o.DataDir)), log.Close()); err != nil {
+		t.Fatal(err)
+	}
+	got := run(t, nil, "check", "--data-dir", dir)
+	if got.code != 0 || !strings.HasPrefix(got.stdout, "sound") || !strings.Contains(got.stderr, "uncertain: writes after revision 1 ") {
+		t.Errorf("got %+v, want exit code 0 and a warning", got)
 	}
 }
