@@ -182,8 +182,13 @@ func TestJournalLeavesOtherFilesAlone(t *testing.T) {
 	for name, change := range map[string]func(db []byte) []byte{
 		"a short file":     func([]byte) []byte { return make([]byte, 2*blockBytes) },
 		"another database": func(db []byte) []byte { db[68]++; return db },
-		"a snapshot":       func(db []byte) []byte { return make([]byte, roundUp(int64(len(db)), blockBytes)+sha256.Size) },
-		"a later save":     func(db []byte) []byte { clear(db[:blockBytes]); db[len(db)-2]++; return db },
+		"a bbolt file": func(db []byte) []byte {
+			file := make([]byte, roundUp(int64(len(db)), blockBytes))
+			copy(file[16:], "\xed\xda\x0c\xed")
+			return file
+		},
+		"a snapshot":   func(db []byte) []byte { return make([]byte, roundUp(int64(len(db)), blockBytes)+sha256.Size) },
+		"a later save": func(db []byte) []byte { clear(db[:blockBytes]); db[len(db)-2]++; return db },
 	} {
 		path := filepath.Join(t.TempDir(), "log.db")
 		leaveJournal(t, path)
