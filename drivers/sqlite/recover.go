@@ -35,7 +35,9 @@ func checkFiles(db *os.File) error {
 }
 
 // isBolt reports whether a header is that of a bbolt file. Of all foreign files, that is the one most likely to be put in a log's place.
-func isBolt(header []byte) bool { return len(header) >= 20 && string(header[16:20]) == "\xed\xda\x0c\xed" }
+func isBolt(header []byte) bool {
+	return len(header) >= 20 && string(header[16:20]) == "\xed\xda\x0c\xed"
+}
 
 // recoverFiles lets SQLite recover a database that was not closed. SQLite rolls back the journal of an interrupted save, or applies
 // the -wal file that an older Keelson version left behind. Afterwards the database file holds the whole log.
