@@ -203,6 +203,8 @@ func (o *Options) validateRaft() error {
 		return fmt.Errorf("--election-timeout[%vms] is too long, and should be set less than %vms", o.ElectionTimeout, maxElectionTimeout)
 	case o.ForceNewClusterBump > math.MaxInt64/2:
 		return fmt.Errorf("--force-new-cluster-bump-revision %d is too large: 1000000000 is usual", o.ForceNewClusterBump)
+	case o.AnswerBudgetBytes > 0 && o.AnswerBudgetBytes < 1<<20:
+		return fmt.Errorf("--answer-budget-bytes %d is less than 1 MiB: give a size with its unit, such as 512MiB", o.AnswerBudgetBytes)
 	case o.CompactHashCheckTime <= 0:
 		return fmt.Errorf("--compact-hash-check-time must be >0 (set to %v)", o.CompactHashCheckTime)
 	}
