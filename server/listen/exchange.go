@@ -183,14 +183,14 @@ func (r *exchange) abort(code http2.ErrCode) {
 	}
 }
 
-// reset cancels the request.
+// reset cancels the request. It marks the stream first: the cancellation wakes the handler, whose response must not be sent.
 func (r *exchange) reset() {
-	r.cancel()
 	r.s.mu.Lock()
-	defer r.s.mu.Unlock()
 	r.wasReset = true
 	r.body.Broadcast()
 	r.s.changed.Broadcast()
+	r.s.mu.Unlock()
+	r.cancel()
 }
 
 // refuse cancels the request and sends RST_STREAM. It is called when the client violates the HTTP/2 protocol.

@@ -1,8 +1,10 @@
 package listen
 
 import (
+	"errors"
 	"math"
 	"net/http"
+	"sync"
 	"testing"
 
 	"golang.org/x/net/http2"
@@ -68,12 +70,27 @@ func TestViolations(t *testing.T) {
 					got = f.ErrCode
 				case *http2.RSTStreamFrame:
 					got = f.ErrCode
+				default:
+					t.Fatalf("got %v, want %v", f, code)
 				}
 				if got != code {
 					t.Errorf("got %v, want %v", got, code)
 				}
 			})
 		}
+	}
+}
+
+// TestNoResponseAfterReset lets a handler answer at the earliest moment: while its request is being cancelled.
+func TestNoResponseAfterReset(t *testing.T) {
+	s := newShared(nil, sharedOptions{})
+	s.flushing = true // frames stay in s.outbox
+	r := &exchange{s: s, stream: 1, body: sync.NewCond(&s.mu)}
+	var err error
+	r.cancel = func() { err = r.send(fieldsOf(http.StatusOK, nil), nil, true) }
+	r.reset()
+	if !errors.Is(err, errGone) || len(s.outbox) > 0 {
+		t.Errorf("send returned %v and queued %d bytes, want errGone and none", err, len(s.outbox))
 	}
 }
 
