@@ -2,6 +2,7 @@ package ci
 
 import (
 	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
@@ -38,6 +39,51 @@ func TestRunReportsFailure(t *testing.T) {
 		if err == nil || !regexp.MustCompile(`(?m)^`+step+` .* FAILED`).MatchString(summary) {
 			t.Errorf("%s fails, and the run returns %v with the summary%s", target, err, summary)
 		}
+	}
+}
+
+// TestRunEndsWithMessages checks that the end of the output is enough to understand a failure.
+func TestRunEndsWithMessages(t *testing.T) {
+	r := newRepository(t)
+	r.commit(0, map[string]string{"Makefile": makefile + "test-c: fail\nfail:\n\t@printf -- '--- FAIL: TestC (0.00s)\\n    c_test.go:1: the cause\\n'; false\n"})
+	out, _ := r.sh(".ci/run")
+	_, end, _ := strings.Cut(out, "=== Failures of test-c\n")
+	if !strings.Contains(end, "the cause") || strings.Count(end, "\n") > 12 {
+		t.Errorf("the output ends with\n%s", end)
+	}
+}
+
+func TestFailures(t *testing.T) {
+	long := "--- FAIL: TestA (1s)\n    a_test.go:1: " + strings.Repeat("x", 400) + "\n" + strings.Repeat("        more\n", 100)
+	for name, c := range map[string]struct{ log, want, not string }{
+		"plain": {
+			log:  "ok  \tp\t1s\n--- FAIL: TestA (1s)\n    --- FAIL: TestA/b (1s)\n        a_test.go:1: cause\n            detail\nFAIL\nFAIL\tq\t1s\nok  \tr\t1s\n",
+			want: `(?s)TestA/b.*cause.*detail.*FAIL\tq`, not: "ok",
+		},
+		"verbose": {
+			log: "=== RUN   TestA\n    a_test.go:1: cause\n=== RUN   TestB\n    b_test.go:1: noise\n--- PASS: TestB (1s)\n" +
+				"=== NAME  TestA\n    a_test.go:2: effect\n--- FAIL: TestA (1s)\n    --- PASS: TestA/c (1s)\n",
+			want: `(?s)FAIL: TestA.*cause.*effect`, not: "noise|PASS",
+		},
+		"verbose, with a long log": {
+			log:  "=== RUN   TestA\n" + strings.Repeat("    a_test.go:1: round\n", 100) + "    a_test.go:2: cause\n--- FAIL: TestA (1s)\n",
+			want: "cause",
+		},
+		"a long message and another test": {log: long + "--- FAIL: TestB (1s)\n    b_test.go:1: cause\n", want: `(?s)xxx.*TestB.*cause`, not: "x{300}"},
+		"many tests":                      {log: strings.Repeat(long, 40), want: "TestA"},
+		"a panic":                         {log: "panic: cause\n\ngoroutine 1:\nmain.f()\n" + strings.Repeat("stack\n", 100), want: `(?s)cause.*main\.f`},
+		"a race":                          {log: "WARNING: DATA RACE\nWrite at 0x1:\n  p.f()\n--- FAIL: TestA (1s)\n", want: `(?s)p\.f.*TestA`},
+		"no test":                         {log: strings.Repeat("noise\n", 100) + "a.go:1: cause\nmake: *** [lint] Error 1\n", want: "cause"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cmd := exec.CommandContext(t.Context(), "../../.ci/failures")
+			cmd.Stdin = strings.NewReader(c.log)
+			out, err := cmd.CombinedOutput()
+			unwanted := c.not != "" && regexp.MustCompile(c.not).Match(out)
+			if err != nil || !regexp.MustCompile(c.want).Match(out) || unwanted || strings.Count(string(out), "\n") > 26 {
+				t.Errorf("got %v and\n%swant at most 26 lines that match %q and not %q", err, out, c.want, c.not)
+			}
+		})
 	}
 }
 
