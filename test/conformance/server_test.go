@@ -7,8 +7,11 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/version"
 	"google.golang.org/grpc"
 )
 
@@ -81,5 +84,21 @@ func start(tb testing.TB, path string, flags []string) *process {
 			tb.Logf("the end of %s's log:\n%s", filepath.Base(path), p.LogTail())
 		}
 	})
+	if filepath.Base(path) == "etcd" {
+		awaitVersions(tb, conn)
+	}
 	return &process{p, conn, flags}
+}
+
+// awaitVersions waits until a new etcd has set its cluster version and then its storage version. Status and Downgrade depend on both.
+// etcd serves before that, and on a busy machine each of the two steps can miss its signal and run four seconds late.
+func awaitVersions(tb testing.TB, conn *grpc.ClientConn) {
+	tb.Helper()
+	await.Until(tb, "etcd's storage version", func() bool {
+		status, err := pb.NewMaintenanceClient(conn).Status(tb.Context(), &pb.StatusRequest{})
+		if err != nil {
+			tb.Fatal(err)
+		}
+		return status.StorageVersion == version.Cluster(status.Version)+".0"
+	})
 }
