@@ -59,6 +59,21 @@ func TestMasks(t *testing.T) {
 	}
 }
 
+// TestExpiredLeaseIsMasked checks that the output of "lease grant" is enough to mask the lease's ID.
+func TestExpiredLeaseIsMasked(t *testing.T) {
+	for format, out := range map[string]string{
+		"simple": "lease 0000000200000000 granted with TTL(2s)",
+		"json":   `{"revision":3,"ID":8589934592,"TTL":2}`,
+		"fields": "\"MemberID\" : 7\n\"ID\" : 8589934592\n",
+	} {
+		n, _ := twoServers()
+		n.granted([]byte(out))
+		if got := n.mask(run("lease grant 0"), format, []byte(out)); !bytes.Contains(got, []byte("<lease2")) {
+			t.Errorf("%s: got %s", format, got)
+		}
+	}
+}
+
 // TestMasksOfMessages is like TestMasks, for protobuf output.
 func TestMasksOfMessages(t *testing.T) {
 	e, s := twoServers()

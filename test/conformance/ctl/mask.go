@@ -48,6 +48,21 @@ func (n *names) lease(id uint64) {
 	n.id(fmt.Sprintf("lease%d", n.leases), id)
 }
 
+var grantedID = regexp.MustCompile(`^lease ([0-9a-f]+) granted|"ID" ?: ?([0-9]+)`)
+
+// granted registers the lease in the output of "lease grant". A lease with the shortest TTL may end before Session.learnLeases sees it.
+func (n *names) granted(out []byte) {
+	m := grantedID.FindSubmatch(out)
+	if m == nil {
+		return
+	}
+	if id, err := strconv.ParseUint(string(m[1]), 16, 64); err == nil {
+		n.lease(id)
+	} else if id, err := strconv.ParseUint(string(m[2]), 10, 64); err == nil {
+		n.lease(id)
+	}
+}
+
 var variable = regexp.MustCompile(`\$[a-z]+[0-9]*`)
 
 // expand replaces the variables in s with their values. It keeps unknown variables.

@@ -36,8 +36,9 @@ func (o *output) bytes() []byte {
 }
 
 // interrupt asks a long-running command to exit. The command may have exited already.
+// SIGINT would not do: a shell starts its background jobs with that signal ignored, and the command would inherit this.
 func interrupt(p *os.Process) error {
-	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	return nil

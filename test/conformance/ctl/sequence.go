@@ -26,6 +26,7 @@ func words(args ...string) Step { return Step{Args: args} }
 func (s Step) in(text string) Step         { s.Stdin = text; return s }
 func (s Step) only(formats ...string) Step { s.Formats = formats; return s }
 func (s Step) until(n int) Step            { s.Until = n; return s }
+func (s Step) causes(n int) Step           { s.Events = n; return s }
 func (s Step) during(steps ...Step) Step   { s.During = steps; return s }
 func (s Step) differs(because string) Step { s.Differs = because; return s }
 func (s Step) differsShared(because string) Step {
@@ -152,8 +153,9 @@ func watches() []Step {
 		run("watch d/ --prefix --rev=1 --prev-kv").until(8).only(watched...),
 		run("watch d/2 d/4 --rev=15 --prev-kv").until(4).only(watched...),
 		run("watch a --rev=1 --hex").until(5).only("simple", "fields"),
-		run("watch w").until(2).only(watched...).during(run("put w 1"), run("put v 1"), run("put w 2")),
-		run("watch w --prefix --prev-kv").until(4).only(watched...).during(run("put w 3"), run("txn").in("\nput w1 1\nput w2 2\n\n\n"), run("del w")),
+		run("watch w").until(2).only(watched...).during(run("put w 1").causes(1), run("put v 1"), run("put w 2").causes(1)),
+		run("watch w --prefix --prev-kv").until(4).only(watched...).during(
+			run("put w 3").causes(1), run("txn").in("\nput w1 1\nput w2 2\n\n\n").causes(2), run("del w").causes(1)),
 		run("watch w --rev=1 --progress-notify").until(4).only(watched...),
 		run("watch -i").in("fly\nwatch\nwatch w --rev 1\n").until(4).only("simple"),
 		words("watch", "b", "--rev=1", "--", "sh", "-c", script).until(4).only("simple"),
@@ -235,7 +237,7 @@ func locks() []Step {
 	return []Step{
 		words("lock", "thelock", "sh", "-c", "echo held").only(text...),
 		words("lock", "thelock", "--ttl=20", "sh", "-c", "exit 3").only(text...),
-		run("lock thelock").until(1).only(text...).during(run("get thelock --prefix --count-only").only(text...)),
+		run("lock thelock --ttl=60").until(1).only(text...).during(run("get thelock --prefix --count-only").only(text...)),
 		elected,
 		run("get theelection --prefix --count-only"), run("get thelock --prefix --count-only"),
 		run("lock").only("simple"), run("elect").only("simple"), run("elect theelection").only("simple"),

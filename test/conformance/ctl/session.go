@@ -20,8 +20,8 @@ import (
 // Formats returns etcdctl's output formats.
 func Formats() []string { return []string{"simple", "table", "json", "fields", "protobuf"} }
 
-// waitTimeout limits every wait for a command or for its output.
-const waitTimeout = 10 * time.Second
+// waitTimeout limits every wait for a command or for its output. It also replaces etcdctl's own limits, which a busy machine can reach.
+const waitTimeout = time.Minute
 
 // ErrNoOutput means that a command did not print the expected output in time.
 var ErrNoOutput = errors.New("ctl: the command did not show what was waited for")
@@ -96,7 +96,10 @@ func (s *Session) play(ctx context.Context, steps []Step) error {
 func (s *Session) do(ctx context.Context, step Step) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout+step.Takes)
 	defer cancel()
-	args := []string{"--endpoints=" + s.target.Endpoint, "--write-out=" + s.format}
+	args := []string{
+		"--endpoints=" + s.target.Endpoint, "--write-out=" + s.format,
+		"--dial-timeout=" + waitTimeout.String(), "--command-timeout=" + waitTimeout.String(),
+	}
 	for _, a := range step.Args {
 		args = append(args, s.names.expand(a))
 	}
@@ -132,6 +135,9 @@ func (s *Session) do(ctx context.Context, step Step) error {
 	}
 	r := &s.results[at]
 	r.Stdout, r.Stderr, r.Code = stdout.bytes(), stderr.bytes(), cmd.ProcessState.ExitCode()
+	if step.is("lease", "grant") {
+		s.names.granted(r.Stdout)
+	}
 	return err
 }
 
@@ -171,23 +177,30 @@ func (s *Session) during(ctx context.Context, step Step, stdout *output) error {
 	}
 	// Let the command print its output before step.During runs. A watch is the exception: its events may come from step.During.
 	if !step.is("watch") {
-		if err := s.awaitShown(ctx, step, stdout); err != nil {
+		if err := s.awaitShown(ctx, step, stdout, step.Until); err != nil {
 			return err
 		}
 	}
-	if err := s.play(ctx, step.During); err != nil {
-		return err
+	events := 0
+	for _, inner := range step.During {
+		if err := s.play(ctx, []Step{inner}); err != nil {
+			return err
+		}
+		events += inner.Events
+		if err := s.awaitShown(ctx, step, stdout, events); err != nil {
+			return err
+		}
 	}
-	return s.awaitShown(ctx, step, stdout)
+	return s.awaitShown(ctx, step, stdout, step.Until)
 }
 
-// awaitShown waits until a long-running command has printed the output that step.Until asks for.
-func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output) error {
-	for step.shown(s.format, stdout.bytes()) < step.Until {
+// awaitShown waits until a long-running command has printed n events. See Step.shown.
+func (s *Session) awaitShown(ctx context.Context, step Step, stdout *output, n int) error {
+	for step.shown(s.format, stdout.bytes()) < n {
 		select {
 		case <-stdout.changed:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %d of %d, in: %s", ErrNoOutput, step.shown(s.format, stdout.bytes()), step.Until, stdout.bytes())
+			return fmt.Errorf("%w: %d of %d, in: %s", ErrNoOutput, step.shown(s.format, stdout.bytes()), n, stdout.bytes())
 		}
 	}
 	return nil

@@ -24,6 +24,9 @@ type Step struct {
 	Stays bool
 	// During lists the steps to run while this command is running.
 	During []Step
+	// Events is the number of events that this step causes in the watch that it runs during. The next step waits until they are printed.
+	// Otherwise a slow server could send the events of both steps in one response.
+	Events int
 	// Alarm, if set, makes the step raise this alarm through gRPC instead of running a command. etcdctl cannot raise alarms.
 	Alarm pb.AlarmType
 	// Takes is extra time for a slow command. It is added to waitTimeout.
