@@ -24,6 +24,10 @@
 //
 // D6. Readers see whole batches. Scan and Follow stop at a batch's last entry, or at the requested bound.
 //
+// D7. A [Checksummed] log never returns bytes that were not written, and never omits an entry that was not scrubbed. A read that
+// meets a damaged value returns [DamagedValues]. Any other damage is [ErrCorrupt]. A read without values ignores damaged values, and
+// so do Append and Scrub. Entries up to [Integrity.Unchecked] are exempt.
+//
 // # Concurrency
 //
 // All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. In a server, only the commit loop calls

@@ -30,6 +30,9 @@ type Entry struct {
 	// Written is Batch.Time in Unix milliseconds. Only a scan with ScanOptions.Times sets this field, and only on a batch's last entry.
 	// Append ignores the field.
 	Written int64
+	// Damaged is set if the value is not what was written. Value is then nil. Only a scan with ScanOptions.Damaged sets this field.
+	// Append ignores the field.
+	Damaged bool
 }
 
 // Batch is a group of entries that are appended atomically.
@@ -75,6 +78,9 @@ type ScanOptions struct {
 	Values bool
 	// Times, if set, makes the scan fill in Entry.Written.
 	Times bool
+	// Damaged, if set, makes a scan with values go on after a damaged value, and set Entry.Damaged. Otherwise the scan fails with
+	// *DamagedValues.
+	Damaged bool
 }
 
 // Log is a compare-and-append log in a database.
@@ -111,7 +117,8 @@ type Log interface {
 
 	// Values reads the value at positions[i] into dst[i]. The slices must have equal lengths, and the positions may be in any
 	// order. The caller owns the bytes. An empty value may be nil. If any position was scrubbed or never written, Values
-	// returns ErrScrubbed and dst is undefined.
+	// returns ErrScrubbed and dst is undefined. Otherwise, if values are damaged or have vanished, the error is a *DamagedValues that
+	// lists them all, and dst has the others.
 	Values(ctx context.Context, positions []int64, dst [][]byte) error
 
 	// Scrub atomically removes the entries at the given ascending positions, and skips those that are already gone. If any

@@ -44,14 +44,15 @@ func layerOf(pkg string) int {
 var allowed = map[string]string{
 	"internal/base": "",
 
-	"backup":             "",
-	"etcdfile":           "",
-	"drivers":            "",
-	"drivers/drivertest": "drivers",
-	"drivers/memory":     "drivers",
-	"drivers/postgres":   "drivers",
-	"drivers/raft":       "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal",
-	"drivers/sqlite":     "drivers drivers/internal/wake drivers/sqlite/internal/memwal",
+	"backup":                  "",
+	"etcdfile":                "",
+	"drivers":                 "",
+	"drivers/drivertest":      "drivers",
+	"drivers/internal/ledger": "drivers",
+	"drivers/memory":          "drivers",
+	"drivers/postgres":        "drivers",
+	"drivers/raft":            "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal",
+	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/memwal",
 
 	"compact":       "sqllog/mvcc",
 	"sqllog":        "drivers sqllog/mvcc",

@@ -1,0 +1,53 @@
+package drivers
+
+import (
+	"context"
+	"fmt"
+)
+
+// DamagedValues is the error of a read that needs values which the log cannot return as they were written. The damage is limited to
+// these values, so other reads and all writes may go on. The error matches ErrCorrupt.
+type DamagedValues struct {
+	// Positions lists the entries in ascending order. It is never empty.
+	Positions []int64
+	// Advice names the file or table, and the remedy. It is meant for the operator.
+	Advice string
+}
+
+func (d *DamagedValues) Error() string {
+	which := fmt.Sprintf("the value at position %d is", d.Positions[0])
+	if more := len(d.Positions) - 1; more > 0 {
+		which = fmt.Sprintf("the value at position %d and %d more are", d.Positions[0], more)
+	}
+	return fmt.Sprintf("%v: %s not what was written. %s", ErrCorrupt, which, d.Advice)
+}
+
+// Unwrap returns ErrCorrupt.
+func (d *DamagedValues) Unwrap() error { return ErrCorrupt }
+
+// Integrity describes how well a log is protected against damage.
+type Integrity struct {
+	// Unchecked is the position up to which entries may lack checksums, because an older Keelson wrote them. It is 0 once all entries
+	// have checksums.
+	Unchecked int64
+	// Healed counts the damaged entries that were replaced with sound ones since the log was opened.
+	Healed int64
+}
+
+// Checksummed is a Log that stores checksums (rule D7).
+type Checksummed interface {
+	// Integrity returns what the log knows at present. It does no I/O.
+	Integrity() Integrity
+}
+
+// DamageLoader is a Followed log that can load past damaged values.
+type DamageLoader interface {
+	// LoadDamaged is like Load with values, but treats damaged values as a scan with ScanOptions.Damaged does.
+	LoadDamaged(ctx context.Context, fn func([]Entry) error) (Bounds, error)
+}
+
+// Uncacher is a Log whose file the operating system keeps in memory. That copy hides damage on the disk.
+type Uncacher interface {
+	// Uncache asks the operating system to drop its copy, so that the next reads come from the disk.
+	Uncache() error
+}
