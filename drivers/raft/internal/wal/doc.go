@@ -68,10 +68,11 @@
 //     because a power cut can destroy the block that flash is writing.
 //
 // W15. Open reports a Doubt unless the end is certain. The end is certain if a stop note directly follows the last frame. It is also
-// certain if the rest of that frame's sector is unused, because the next frame would have begun there. Every other end looks the same
-// after a crash as after the loss of synced frames. So flipped bits, destroyed sectors and a shortened file never remove a synced frame
-// in silence. Two losses go unnoticed. One is a sector that returns to its earlier content. The other is the deletion of the last
-// segment, if the one before it still has room: the last one was then begun for a copy (W12) or for an unusually large frame.
+// certain if the rest of that frame's sector is unused, because the next frame would have begun there. Then the file must also have no
+// trace of a later frame, and no note that a newer segment was begun. Every other end looks the same after a crash as after the loss of
+// synced frames. So flipped bits, destroyed sectors, a shortened file and a deleted one never remove a synced frame in silence. One loss
+// goes unnoticed: the sector or block in which the last frames began returns to its earlier content, and no trace of them remains. The
+// files are then those of a crash before these writes.
 //
 // # Failure model
 //

@@ -235,6 +235,28 @@ func (m remains) doubt() string {
 		return "the last frame ends with its sector, so the loss of later sectors would leave no trace"
 	case m.full && !m.stopped:
 		return "the file is full, so the loss of a newer file would leave no trace"
+	case bytes.HasSuffix(rest, m.nextNote()):
+		return "a newer file was begun, and is missing"
+	case !m.stopped && m.writtenBeyond():
+		return "parts of a later frame follow: a write was interrupted, or the disk has lost a sector"
 	}
 	return ""
+}
+
+// writtenBeyond reports whether the remains have a trace of a write, although they begin like unused space.
+func (m remains) writtenBeyond() bool {
+	zeros := m.rest() // the part that had only zeros when the last valid frame was written; see overZeros
+	if block := m.off / blockBytes * blockBytes; !m.unused && m.initialSize <= block {
+		zeros = m.data[m.off:min(block+blockBytes, int64(len(m.data)))]
+	} else if !m.unused {
+		zeros = nil
+	}
+	if bytes.Count(zeros, []byte{0}) < len(zeros) {
+		return true
+	}
+	if m.unused {
+		return false
+	}
+	_, later := m.proof(m.data, m.off, 0)
+	return later
 }

@@ -236,6 +236,58 @@ func TestNewestSegmentIsMissing(t *testing.T) {
 	}
 }
 
+// The newest segment is deleted. Its predecessor still had room, because a copy began or a frame was unusually large.
+func TestNewestSegmentIsMissingAfterEarlySwitch(t *testing.T) {
+	for _, kind := range []string{"new", "reused"} {
+		for _, held := range []bool{false, true} {
+			e := newEnding(kind, 1)
+			for e.w.end%sectorBytes == 0 || e.w.end > e.o.SegmentBytes/2 {
+				e.save(e.value(300))
+			}
+			e.w.o.Held = func() bool { return held }
+			if held {
+				e.save(e.value(100))
+			} else {
+				e.save(make([]byte, e.o.SegmentBytes))
+			}
+			must(e.o.fs.remove(e.w.current.path))
+			if w, err := Open(e.o); err != nil || w.Doubt() == nil {
+				t.Errorf("%s, held %t: got %v and no doubt", kind, held, err)
+			}
+		}
+	}
+}
+
+// The sector in which the last write began returns to its earlier content. The rest of that write is a trace (W15).
+func TestSectorReturnsToEarlierContent(t *testing.T) {
+	for _, c := range []struct {
+		name, kind string
+		sizes      []int // of the entries in the last write; only the last one is synced
+	}{
+		{"a new file", "new", []int{2 * blockBytes}},
+		{"the cleared block of a reused file", "reused", []int{2 * sectorBytes}},
+		{"a later frame in a reused file", "reused", []int{2 * blockBytes, 10}},
+	} {
+		e := newEnding(c.kind, 1)
+		for e.w.end < 2*blockBytes || e.w.end > e.o.SegmentBytes/2 || e.w.end%sectorBytes == 0 || e.w.end%blockBytes > blockBytes/2 {
+			e.save(e.value(300))
+		}
+		from, last := e.w.end, e.w.state.last()
+		for i, size := range c.sizes {
+			entry := &raftpb.Entry{Term: new(uint64(1)), Index: new(e.w.state.last() + 1), Data: bytes.Repeat([]byte("x"), size)}
+			must(e.w.Save(nil, []*raftpb.Entry{entry}, i == len(c.sizes)-1))
+		}
+		data := e.file()
+		clear(data[from:roundUp(from, sectorBytes)])
+		if len(c.sizes) > 1 {
+			clear(data[from:roundUp(from, blockBytes)])
+		}
+		if w, err := e.openWith(data); err != nil || w.state.last() != last || w.Doubt() == nil {
+			t.Errorf("%s: got %v, want the earlier entries and a doubt", c.name, err)
+		}
+	}
+}
+
 // A new log is certain, even on a disk that cannot preallocate.
 func TestNewLogIsCertain(t *testing.T) {
 	d := newDisk(1)

@@ -58,6 +58,20 @@ func (s *segment) stopNote(progress uint64) []byte {
 	return note
 }
 
+// nextNote returns the last bytes of a file whose segment has a successor (W15).
+func (s *segment) nextNote() []byte {
+	return binary.LittleEndian.AppendUint64([]byte("keelnext"), s.seal.salt)
+}
+
+// noteNext notes in the current segment that its successor exists. The note needs no sync and may fail, because it only adds a warning.
+// It never shares a block with a frame. A segment without such a block looks full or shortened, which causes the same warning.
+func (w *WAL) noteNext() {
+	note := w.current.nextNote()
+	if size, err := w.current.f.Size(); err == nil && size-int64(len(note)) >= roundUp(w.end, blockBytes) {
+		_, _ = w.current.f.WriteAt(note, size-int64(len(note)))
+	}
+}
+
 // readStop returns the progress in the segment's stop note, and reports whether there is a note.
 func (s *segment) readStop() (progress uint64, stopped bool, err error) {
 	size, err := s.f.Size()

@@ -189,6 +189,7 @@ func (w *WAL) rotate(im image) error {
 		}
 		return classify(err)
 	}
+	w.noteNext()
 	w.mu.Lock()
 	w.segments = append(w.segments, s)
 	w.mu.Unlock()
