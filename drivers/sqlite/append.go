@@ -16,7 +16,7 @@ type writer struct {
 	begin, commit *stmt
 	inserter      inserter
 
-	deleteOne, deleteRange, mark *stmt
+	deleteOne, deleteRange *stmt
 	// Defragment runs these two queries. The first reads a range of rows, and the second counts the pages in use.
 	rows, pages *stmt
 	// These are wal_checkpoint pragmas. The first runs a checkpoint. The second runs a checkpoint and frees the WAL's memory.
@@ -44,7 +44,6 @@ func (w *writer) prepare() error {
 		// The two DELETE statements and the query w.rows below use the primary key.
 		{&w.deleteOne, 0, "DELETE FROM log WHERE position = ?1"},
 		{&w.deleteRange, 0, "DELETE FROM log WHERE position BETWEEN ?1 AND ?2"},
-		{&w.mark, 0, "UPDATE head SET scrubbed = max(scrubbed, ?1), changes = changes + 1 WHERE id = 1"},
 	})
 	if err != nil {
 		return err
@@ -53,7 +52,7 @@ func (w *writer) prepare() error {
 		return err
 	}
 	return w.conn.prepareAll([]statement{
-		{&w.rows, 5, "SELECT position, kind, meta, value, batch FROM log WHERE position BETWEEN ?1 AND ?2 ORDER BY position"},
+		{&w.rows, 5, selectRow + inRange},
 		{&w.checkpoint, 3, "PRAGMA wal_checkpoint(PASSIVE)"},
 		{&w.truncate, 3, "PRAGMA wal_checkpoint(TRUNCATE)"},
 		{&w.pages, 1, "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count"},
@@ -166,18 +165,13 @@ func (w *writer) insert(after int64, batches []Marked) (markedEnd, error) {
 	}
 	position := after
 	for i := range batches {
-		entries := batches[i].Batch.Entries
-		for j := range entries {
-			position++
-			e := &entries[j]
-			r := Row{Position: position, Kind: e.Kind, Meta: e.Meta, Value: e.Value}
-			if j == len(entries)-1 {
-				r.Closing = encodeClosing(&batches[i])
-			}
-			if err := w.inserter.put(r); err != nil {
+		n := len(batches[i].Batch.Entries)
+		for j := range n {
+			if err := w.inserter.put(batches[i].row(position, j)); err != nil {
 				return markedEnd{}, err
 			}
 		}
+		position += int64(n)
 	}
 	last := batches[len(batches)-1]
 	end := drivers.End{Position: position, Batch: last.Batch.ID}

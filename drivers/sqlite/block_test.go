@@ -45,16 +45,16 @@ func (w *work) growAndShrink(save func()) {
 		save()
 	}
 	// Random scrubs may free no page, so free a large row too.
-	large, b := []int64{w.ledger.end.Position + 1}, newBatch(2, make([]byte, 40<<10))
-	w.must(func(g *ledger) { g.append(b) }, func() error { return w.log.Append(w.t.Context(), w.ledger.end, b) })
+	large, b := []int64{w.model.end.Position + 1}, newBatch(2, make([]byte, 40<<10))
+	w.must(func(g *model) { g.append(b) }, func() error { return w.log.Append(w.t.Context(), w.model.end, b) })
 	save()
-	w.must(func(g *ledger) { g.scrub(large) }, func() error { return w.log.Scrub(w.t.Context(), large) })
+	w.must(func(g *model) { g.scrub(large) }, func() error { return w.log.Scrub(w.t.Context(), large) })
 	w.vacuum()
 	save()
 }
 
 // must runs an operation that has to succeed, and records its effect.
-func (w *work) must(effect func(*ledger), do func() error) {
+func (w *work) must(effect func(*model), do func() error) {
 	w.begin(effect)
 	if err := do(); err != nil {
 		w.t.Fatal(err)
@@ -145,7 +145,7 @@ func TestDestroyedBlocksOfRollBack(t *testing.T) {
 		}
 		h.look = func(op faultfs.Op) {
 			if op.Kind == faultfs.Sync && op.Path == path {
-				again := image{dir: t.TempDir(), ledgers: m.ledgers}
+				again := image{dir: t.TempDir(), models: m.models}
 				if err := cutPower(h.Disk, again.dir, r); err != nil {
 					t.Error(err)
 				}

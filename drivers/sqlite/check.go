@@ -14,8 +14,8 @@ import (
 // errCheckInterrupted is the error of an SQLite integrity check that was cancelled because it would block commits.
 var errCheckInterrupted = errors.New("the pages of a running log could not be checked, because too much was written meanwhile: stop the server and check again")
 
-// Check implements drivers.Checker. It checks the rows range by range, and then runs SQLite's integrity check of the pages. That check
-// reads one snapshot, so it blocks saving to disk. An urgent save therefore interrupts it, and Check returns an error, not a finding.
+// Check implements drivers.Checker. It checks the rows range by range, but not their values: a scan does that. It then runs SQLite's
+// integrity check of the pages. That check reads one snapshot, so it blocks saving to disk. An urgent save therefore interrupts it, and Check returns an error, not a finding.
 // A save is urgent if it is caused by a call of Save, by a write to a log that is not Lazy, or by too many unsaved changes.
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	// Call report only after each read transaction has ended. An open transaction blocks saving (S9), so a slow callback would delay it.
@@ -42,7 +42,7 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 		}
 	}
 	if err := l.checkPages(ctx, collect); err != nil {
-		return fmt.Errorf("check: %w", err)
+		return fmt.Errorf("check: %w", l.explain(err))
 	}
 	return nil
 }
@@ -50,6 +50,7 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 // rowCheck holds the state of a check of all rows, in position order.
 type rowCheck struct {
 	report func(string)
+	state  // only the head is set, as the current transaction sees it
 	// The field "after" is the position of the last row checked, initially math.MinInt64. The field "open" is set if the batch
 	// continues after this row.
 	after int64
@@ -68,22 +69,15 @@ func (c *rowCheck) slice(r *reader) error {
 	if r.conn.c.AutoCommit() {
 		return err
 	}
-	return errors.Join(err, r.commit.run())
+	return errors.Join(err, r.rollback.run())
 }
 
-func (c *rowCheck) sliceLocked(r *reader) error {
-	row, err := r.conn.get("SELECT scrubbed FROM head WHERE id = 1", 1)
-	if errors.Is(err, io.EOF) {
-		c.report("the head row is missing")
-		c.done = true
-		return nil
-	}
-	if err != nil {
+func (c *rowCheck) sliceLocked(r *reader) (err error) {
+	if c.head, err = readHead(r.conn, c.ledger); err != nil {
 		return err
 	}
-	scrubbed := asInt(row[0])
 	c.rows = 0
-	err = r.check.query(func(row []driver.Value) error { return c.add(row, scrubbed) }, c.after)
+	err = r.scan.query(c.add, c.after, int64(math.MaxInt64))
 	if err != nil || c.rows >= sliceRows {
 		return err
 	}
@@ -91,39 +85,47 @@ func (c *rowCheck) sliceLocked(r *reader) error {
 	if c.open {
 		c.report(fmt.Sprintf("the log's last row, at position %d, does not end a batch", c.after))
 	}
-	if end := max(c.after, 0); scrubbed > 0 && scrubbed >= end {
-		c.report(fmt.Sprintf("the log is scrubbed up to %d, but ends at %d", scrubbed, end))
+	switch end := max(c.after, 0); {
+	case c.scrubbed > 0 && c.scrubbed >= end:
+		c.report(fmt.Sprintf("the log is scrubbed up to %d, but ends at %d", c.scrubbed, end))
+	case c.reached > end:
+		c.report(fmt.Sprintf("positions %d to %d are missing at the end", end+1, c.reached))
 	}
 	return nil
 }
 
-func (c *rowCheck) add(row []driver.Value, scrubbed int64) error {
-	position := asInt(row[0])
-	switch {
+func (c *rowCheck) add(columns []driver.Value) error {
+	row, ok := rowOf(columns, c.unchecked)
+	position := row.Position
+	switch next := c.next(max(c.after, 0)); {
 	case position < 1:
 		c.report(fmt.Sprintf("there is a row at position %d", position))
-	case position-1 > max(c.after, scrubbed):
-		c.report(fmt.Sprintf("positions %d to %d are missing, but the log is scrubbed only up to %d",
-			max(c.after, scrubbed)+1, position-1, scrubbed))
+	case position <= c.after:
+		c.report(fmt.Sprintf("the row at position %d follows that at %d", position, c.after))
+	case position > next && next <= c.scrubbed:
+		c.report(fmt.Sprintf("the row at position %d is missing, but was not scrubbed; the next row is at %d", next, position))
+	case position > next:
+		c.report(fmt.Sprintf("positions %d to %d are missing, but the log is scrubbed only up to %d", next, position-1, c.scrubbed))
+	case !c.allows(position):
+		c.report(fmt.Sprintf("the row at position %d was scrubbed, but is still there", position))
 	}
-	if kind := asInt(row[1]); kind < 0 || kind > 255 {
+	switch kind := asInt(columns[1]); {
+	case kind < 0 || kind > 255:
 		c.report(fmt.Sprintf("the row at position %d has kind %d", position, kind))
-	}
-	if asInt(row[2]) == 0 {
+	case len(row.Meta) == 0:
 		c.report(fmt.Sprintf("the row at position %d has no meta", position))
-	}
-	c.open = row[3] == nil
-	if !c.open {
-		last, err := decodeClosing(row[3])
-		switch {
-		case err != nil:
-			c.report(fmt.Sprintf("the row at position %d ends a batch, but has no valid batch ID, time and server", position))
-		case last.id == c.last:
+	case !new(Row).setBatchColumn(columns[3]):
+		c.report(fmt.Sprintf("the row at position %d has no valid checksums, batch ID, time and server", position))
+	case !ok:
+		c.report(fmt.Sprintf("the row at position %d is not what was written", position))
+	case row.Closing != nil:
+		id := closingOf(row.Closing).id
+		if id == c.last {
 			c.report(fmt.Sprintf("the batch that ends at position %d has the same ID as the one before", position))
 		}
-		c.last = last.id
+		c.last = id
 	}
-	c.after = position
+	c.open, c.after = ok && row.Closing == nil, max(c.after, position)
 	if c.rows++; c.rows >= sliceRows {
 		return errStop
 	}

@@ -16,6 +16,40 @@ type Mark [24]byte
 type Marked struct {
 	Batch *drivers.Batch
 	Mark  Mark
+	// sums is set by Seal. It is a pointer, so that Marked stays comparable.
+	sums *[]uint64
+}
+
+// Seal makes the checksums of the batch, which is to follow the given position. AppendAll does this itself if the caller has not. But
+// a batch that waits in memory should be sealed early, so that damage during the wait is noticed too.
+func (m *Marked) Seal(after int64) {
+	sums := make([]uint64, len(m.Batch.Entries))
+	for i := range sums {
+		sums[i] = m.row(after, i).Sums
+	}
+	m.sums = &sums
+}
+
+// Rows returns the rows of the batch, which follows the given position. They have checksums, and share their bytes with the batch.
+func (m *Marked) Rows(after int64) []Row {
+	rows := make([]Row, len(m.Batch.Entries))
+	for i := range rows {
+		rows[i] = m.row(after, i)
+	}
+	return rows
+}
+
+func (m *Marked) row(after int64, i int) Row {
+	e := &m.Batch.Entries[i]
+	r := Row{Position: after + int64(i) + 1, Kind: e.Kind, Meta: e.Meta, Value: e.Value}
+	if i == len(m.Batch.Entries)-1 {
+		r.Closing = encodeClosing(m)
+	}
+	if m.sums != nil {
+		r.Sums, r.Checked = (*m.sums)[i], true
+	}
+	r.seal()
+	return r
 }
 
 // closing is the metadata of a batch, stored in its last row.
@@ -45,16 +79,20 @@ func encodeClosing(m *Marked) []byte {
 	return out
 }
 
-func decodeClosing(v any) (closing, error) {
-	b, ok := v.([]byte)
-	if !ok || len(b) != closingSize && len(b) != markedSize {
+func decodeClosing(b []byte) (closing, error) {
+	if len(b) != closingSize && len(b) != markedSize {
 		return closing{}, fmt.Errorf("%w: it does not close a batch", drivers.ErrCorrupt)
 	}
+	return closingOf(b), nil
+}
+
+// closingOf decodes a closing whose length is valid.
+func closingOf(b []byte) closing {
 	c := closing{
 		id:     drivers.BatchID(b[:16]),
 		time:   time.UnixMilli(int64(binary.BigEndian.Uint64(b[16:]))),
 		server: binary.BigEndian.Uint64(b[24:]),
 	}
 	copy(c.mark[:], b[closingSize:])
-	return c, nil
+	return c
 }

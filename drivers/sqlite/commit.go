@@ -20,6 +20,25 @@ func (l *Log) commit() error {
 	return nil
 }
 
+// transact runs fn in a transaction, and commits to memory. The next save makes the change durable. The caller must hold Log.token.
+func (l *Log) transact(fn func(*writer) error) error {
+	if err := l.writable(); err != nil {
+		return err
+	}
+	err := l.writer.beginClean()
+	if err == nil {
+		err = fn(l.writer)
+	}
+	if err != nil {
+		return l.explain(errors.Join(err, l.abandon()))
+	}
+	if err := l.commit(); err != nil {
+		return l.explain(err)
+	}
+	l.saver.afterCommit()
+	return nil
+}
+
 // markUncertain records that a write is in memory, but may or may not be on disk. Further writes fail until Log.resolve has saved
 // this write.
 func (l *Log) markUncertain(why error) error {

@@ -81,10 +81,19 @@ func connect(o connOptions) (*conn, error) {
 	return c, nil
 }
 
-// exec runs statements without parameters. Do not use it on hot paths.
-func (c *conn) exec(sql string) error {
-	_, err := c.c.Exec(sql, nil)
+// exec runs statements. Do not use it on hot paths.
+func (c *conn) exec(sql string, args ...driver.Value) error {
+	_, err := c.c.Exec(sql, args)
 	return err
+}
+
+// each is like stmt.query, for a statement that is not prepared.
+func (c *conn) each(sql string, columns int, fn func(row []driver.Value) error, args ...driver.Value) error {
+	s, err := c.prepareOnce(sql, columns)
+	if err != nil {
+		return err
+	}
+	return errors.Join(s.query(fn, args...), s.s.Close())
 }
 
 // get returns the first row of a query, or io.EOF. Do not use this method on hot paths.

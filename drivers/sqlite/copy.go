@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -30,6 +31,8 @@ type Copy struct {
 	direct   interface{ Sync() error } // the same file, used for syncs; tests replace it to inject faults
 	conn     *conn
 	inserter inserter
+	version  int64           // of the schema
+	written  *ledger.Builder // the positions of all rows
 
 	last     int64   // the position of the last row written
 	hole     int64   // the highest position that is missing before the last row
@@ -43,14 +46,14 @@ type Copy struct {
 // NewCopy starts a copy at path, ignoring opts.Path and opts.ReadOnly. If a file exists at that path, NewCopy treats it as an
 // abandoned copy and removes it, as RemoveCopy does. NewCopy returns ErrLocked if that file is open.
 func NewCopy(path string, opts Options) (*Copy, error) {
-	c, err := newCopy(path, opts)
+	c, err := newCopy(path, opts, schemaVersion)
 	if err != nil {
 		return nil, fmt.Errorf("make a copy at %s: %w", path, classify(err))
 	}
 	return c, nil
 }
 
-func newCopy(path string, opts Options) (*Copy, error) {
+func newCopy(path string, opts Options, version int64) (*Copy, error) {
 	opts.Path = path
 	opts = opts.withDefaults()
 	if err := opts.validate(); err != nil {
@@ -66,7 +69,7 @@ func newCopy(path string, opts Options) (*Copy, error) {
 	if err := f.Close(); err != nil {
 		return nil, err
 	}
-	c := &Copy{path: path}
+	c := &Copy{path: path, version: version, written: new(ledger.Builder)}
 	if c.file, err = lockFile(path, false); err != nil {
 		return nil, err // another copy now owns the path, so do not remove it
 	}
@@ -85,7 +88,7 @@ func (c *Copy) open(opts Options) error {
 	if err := c.conn.exec("PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF"); err != nil {
 		return err
 	}
-	if err := initialise(c.conn, opts); err != nil {
+	if err := initialise(c.conn, opts, c.version); err != nil {
 		return err
 	}
 	return c.inserter.prepare(c.conn)
@@ -127,13 +130,14 @@ func removeAll(path string) error {
 	return nil
 }
 
-// Write adds rows, and does not keep their bytes. Positions must ascend across all calls. After an error, call Abort.
+// Write adds rows, and does not keep their bytes. Positions must ascend across all calls. A row must match its checksums, except for
+// a value that is marked as Damaged. A row without checksums gets them. After an error, call Abort.
 func (c *Copy) Write(rows []Row) error {
 	if err := c.usable(); err != nil {
 		return fmt.Errorf("write to the copy %s: %w", c.path, err)
 	}
 	for i := range rows {
-		if c.err = c.write(&rows[i]); c.err != nil {
+		if c.err = c.write(rows[i]); c.err != nil {
 			c.err = fmt.Errorf("position %d: %w", rows[i].Position, c.err)
 			break
 		}
@@ -154,12 +158,19 @@ func (c *Copy) usable() error {
 	return c.err
 }
 
-func (c *Copy) write(r *Row) error {
+func (c *Copy) write(r Row) error {
 	switch {
 	case r.Position <= c.last:
 		return fmt.Errorf("it does not ascend from %d", c.last)
 	case len(r.Meta) == 0:
 		return errors.New("the row has no meta")
+	case !r.metaSound(), r.Damaged && (!r.Checked || c.version < checkedVersion), !r.Damaged && !r.valueSound():
+		return badRow(r.Position)
+	}
+	if c.version < checkedVersion {
+		r.Checked = false
+	} else {
+		r.seal()
 	}
 	var batch closing
 	if r.Closing != nil {
@@ -173,9 +184,10 @@ func (c *Copy) write(r *Row) error {
 			return err
 		}
 	}
-	if err := c.inserter.put(*r); err != nil {
+	if err := c.inserter.put(r); err != nil {
 		return err
 	}
+	c.written.Add(r.Position)
 	if r.Position > c.last+1 {
 		c.hole = r.Position - 1
 	}
@@ -232,14 +244,10 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 	if err := c.commit(); err != nil {
 		return err
 	}
-	s, err := c.conn.prepare("UPDATE head SET scrubbed = ?1 WHERE id = 1", 0)
-	if err != nil {
+	if err := c.writeHead(scrubbed, end); err != nil {
 		return err
 	}
-	if err := s.run(scrubbed); err != nil {
-		return err
-	}
-	now, err := readEnd(c.conn)
+	now, err := readState(c.conn)
 	if err != nil {
 		return err
 	}
@@ -265,6 +273,20 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 		return err
 	}
 	return syncdir.Strict(filepath.Dir(c.path))
+}
+
+func (c *Copy) writeHead(scrubbed int64, end drivers.End) error {
+	if c.version < checkedVersion {
+		return c.conn.exec("UPDATE head SET scrubbed = ?1 WHERE id = 1", scrubbed)
+	}
+	if err := c.conn.exec("BEGIN"); err != nil {
+		return err
+	}
+	h := head{scrubbed: scrubbed, ledger: c.written.Ledger(scrubbed), reached: end.Position}
+	if err := h.write(c.conn, h.ledger.Pages()); err != nil {
+		return err
+	}
+	return c.conn.exec("COMMIT")
 }
 
 // check compares the written rows with the expected bounds.

@@ -71,7 +71,7 @@ func makeLog(path string, o Options) error {
 	if err != nil {
 		return err
 	}
-	if err = initialise(c, o); err == nil {
+	if err = initialise(c, o, schemaVersion); err == nil {
 		// Switch to WAL mode last, so that the application ID is in the database file and not in its WAL.
 		err = c.exec("PRAGMA journal_mode=WAL")
 	}
@@ -79,11 +79,11 @@ func makeLog(path string, o Options) error {
 }
 
 // initialise writes the schema into an empty database.
-func initialise(c *conn, o Options) error {
+func initialise(c *conn, o Options, version int64) error {
 	if err := c.exec(fmt.Sprintf("PRAGMA page_size=%d; PRAGMA auto_vacuum=INCREMENTAL", o.PageSize)); err != nil {
 		return err
 	}
-	return migrate(c)
+	return migrate(c, version)
 }
 
 // removeLeftovers deletes the temporary files that remain after a crash during the creation of a log. The caller has locked the

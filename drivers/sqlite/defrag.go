@@ -14,7 +14,7 @@ const (
 	packBytes = 256 << 10
 	packRows  = 2048
 	// rowOverhead is the approximate size of a row without its meta and value.
-	rowOverhead = 24
+	rowOverhead = 32
 	// packGain decides whether a rewrite of rows is worth committing. The rewrite must free at least one page for every packGain
 	// pages that it writes.
 	packGain = 8
@@ -73,21 +73,29 @@ func (l *Log) pack(ctx context.Context) error {
 // run is a range of rows: its first and last position, the number of rows, and their size.
 type run struct{ first, last, rows, bytes int64 }
 
+// selectSizes has the columns that run.add decodes. length() does not read the value.
+const selectSizes = "SELECT position, length(meta) + length(value) FROM log"
+
+// add adds a row. It returns errStop when the run is full.
+func (r *run) add(row []driver.Value) error {
+	r.last = asInt(row[0])
+	if r.rows++; r.rows == 1 {
+		r.first = r.last
+	}
+	if r.bytes += asInt(row[1]) + rowOverhead; r.full() {
+		return errStop
+	}
+	return nil
+}
+
+func (r *run) full() bool { return r.bytes >= packBytes || r.rows >= packRows }
+
 // nextRun returns the next range of rows after the given position. It stops at the scrub mark: no rows are missing above the mark, so
 // the pages there are already full.
 func (l *Log) nextRun(ctx context.Context, after int64) (run, error) {
 	var n run
 	err := l.read(ctx, func(r *reader) error {
-		return r.sizes.query(func(row []driver.Value) error {
-			n.last = asInt(row[0])
-			if n.rows++; n.rows == 1 {
-				n.first = n.last
-			}
-			if n.bytes += asInt(row[1]) + rowOverhead; n.bytes >= packBytes || n.rows >= packRows {
-				return errStop
-			}
-			return nil
-		}, after, l.state.Load().scrubbed)
+		return r.sizes.query(n.add, after, l.state.Load().scrubbed)
 	})
 	return n, err
 }
@@ -107,7 +115,7 @@ func (l *Log) packRun(ctx context.Context, r run) error {
 	if err := l.writable(); err != nil {
 		return fmt.Errorf("rewrite rows: %w", err)
 	}
-	gained, written, err := l.writer.rewrite(r)
+	gained, written, err := l.writer.pack(l.state.Load(), r)
 	if err != nil {
 		return fmt.Errorf("rewrite rows %d to %d: %w", r.first, r.last, l.explain(errors.Join(err, l.abandon())))
 	}
@@ -121,8 +129,8 @@ func (l *Log) packRun(ctx context.Context, r run) error {
 	return nil
 }
 
-// rewrite begins a transaction and rewrites the rows of r. The results are the numbers of freed pages and of inserted bytes.
-func (w *writer) rewrite(r run) (gained, written int64, err error) {
+// pack begins a transaction and rewrites the rows of r. The results are the numbers of freed pages and of inserted bytes.
+func (w *writer) pack(s *state, r run) (gained, written int64, err error) {
 	if err := w.beginClean(); err != nil {
 		return 0, 0, err
 	}
@@ -130,30 +138,49 @@ func (w *writer) rewrite(r run) (gained, written int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	// Read the rows again in this transaction. A scrub may have removed some since nextRun measured the range.
-	var rows []Row
-	err = w.rows.query(func(columns []driver.Value) error {
-		row, err := rowOf(columns)
-		rows = append(rows, row)
-		return err
-	}, r.first, r.last)
-	if err != nil || len(rows) == 0 {
-		return 0, 0, err
-	}
-	if err := w.deleteRange.run(r.first, r.last); err != nil {
-		return 0, 0, err
-	}
-	for _, row := range rows {
-		if err := w.inserter.put(row); err != nil {
-			return 0, 0, err
-		}
-		written += int64(len(row.Meta) + len(row.Value) + rowOverhead)
-	}
-	if err := w.inserter.flush(); err != nil {
+	if written, err = w.rewrite(s, r.first, r.last); err != nil {
 		return 0, 0, err
 	}
 	after, err := w.pagesInUse()
 	return before - after, written, err
+}
+
+// rewrite deletes the rows from first to last, and inserts them again with checksums. It returns the number of inserted bytes. A damaged
+// value stays damaged, and any other damage is an error.
+func (w *writer) rewrite(s *state, first, last int64) (written int64, err error) {
+	var rows []Row
+	covered := first - 1
+	err = w.rows.query(func(columns []driver.Value) error {
+		row, ok := rowOf(columns, s.unchecked)
+		switch {
+		case row.Position > s.next(covered):
+			return errStop
+		case !s.allows(row.Position):
+			return nil
+		case !ok || row.Position <= covered || row.Damaged && !row.Checked:
+			return badRow(row.Position)
+		}
+		row.Value, _ = columns[4].([]byte) // keep the damaged bytes, because a repair may find the flipped bit
+		row.seal()
+		rows, covered = append(rows, row), row.Position
+		return nil
+	}, covered, last)
+	if err != nil {
+		return 0, err
+	}
+	if next := s.next(covered); next <= last {
+		return 0, missing(next, next)
+	}
+	if err := w.deleteRange.run(first, last); err != nil {
+		return 0, err
+	}
+	for _, row := range rows {
+		if err := w.inserter.put(row); err != nil {
+			return 0, err
+		}
+		written += int64(len(row.Meta) + len(row.Value) + rowOverhead)
+	}
+	return written, w.inserter.flush()
 }
 
 // pagesInUse returns the number of pages in use, including the changes of the open transaction.

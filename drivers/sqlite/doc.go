@@ -28,8 +28,8 @@
 //
 // S6. SQLite may reset the WAL only after a save has succeeded. Until then, each save writes the whole WAL.
 //
-// S7. A scrub deletes rows, which leaves holes. The scrub mark (Bounds.Scrubbed) is at or above every hole that a reader can see. A
-// missing row above the scrub mark is corruption.
+// S7. A scrub deletes rows, which leaves holes. The ledger decides which rows the log has. It changes in the scrub's transaction, and
+// in memory before that commits. So a missing row that the ledger has is damage, and a row that the ledger lacks is ignored.
 //
 // S8. Before a journal is created, the log's directory entry is durable. If the log has replaced an older file, the removal of the
 // old journal is also durable by then.
@@ -42,6 +42,9 @@
 // S11. A write or a truncation can destroy each block of 4 KiB that it touches, until it is synced. So a block of the database is
 // touched only while a durable journal has all pages in use of that block. A block of the journal is never touched again once the
 // database depends on it.
+//
+// S12. Each row above head.unchecked has checksums, and no row leaves this package before they are checked. Checksums are made once.
+// A rewrite, a copy and a healed row keep them, so damage never gets valid checksums.
 //
 // # Concurrency
 //

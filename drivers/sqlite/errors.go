@@ -36,8 +36,8 @@ func classify(err error) error {
 
 // These are the remedies for damage.
 const (
-	replaceStore  = "restore a snapshot, or in a cluster replace this member"
-	damagedHeader = "If Keelson wrote this file, it is damaged: " + replaceStore
+	repairStore   = "run keelson repair, restore a snapshot, or in a cluster replace this member"
+	damagedHeader = "If Keelson wrote this file, it is damaged: " + repairStore
 )
 
 // damage is an ErrCorrupt with the file and the remedy.
@@ -65,7 +65,12 @@ func (l *Log) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	return advise(err, "Stop the server, copy "+l.opts.Path+" and its -wal or -journal, and run keelson check. If that finds a fault or fails, "+replaceStore)
+	return advise(err, "The file is "+l.opts.Path+". Stop the server, and "+repairStore)
+}
+
+// valuesError returns the error for damaged values at the given ascending positions.
+func (l *Log) valuesError(positions []int64) error {
+	return &drivers.DamagedValues{Positions: positions, Advice: "The file is " + l.opts.Path + ". Write the key again, or stop the server and run keelson repair"}
 }
 
 // explainRefusal classifies an error that keeps a log from opening. The caller names the file.
@@ -74,7 +79,7 @@ func explainRefusal(err error) error {
 	if e, ok := errors.AsType[sqlite3.Error](err); ok && e.Code == sqlite3.ErrError {
 		err = fmt.Errorf("%w: %w", drivers.ErrCorrupt, err)
 	}
-	return advise(err, "Keep a copy of the data directory. Then "+replaceStore)
+	return advise(err, "Keep a copy of the data directory. Then "+repairStore)
 }
 
 func classifyErrno(err error, errno syscall.Errno) error {

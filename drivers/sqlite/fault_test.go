@@ -47,19 +47,19 @@ func throughHook(l *Log, h faultfs.Hook) {
 	}
 }
 
-// ledger is the expected content of a log.
-type ledger struct {
+// model is the expected content of a log.
+type model struct {
 	entries  []drivers.Entry // scrubbed entries have a nil Meta
 	closings [][]byte        // one per entry; nil unless the entry ends a batch
 	end      drivers.End
 	mark     Mark
 	scrubbed int64
-	maybe    func(*ledger) // the operation in flight, or nil
+	maybe    func(*model) // the operation in flight, or nil
 }
 
-func (g *ledger) append(b *drivers.Batch) { g.appendAll([]Marked{{Batch: b}}) }
+func (g *model) append(b *drivers.Batch) { g.appendAll([]Marked{{Batch: b}}) }
 
-func (g *ledger) appendAll(batches []Marked) {
+func (g *model) appendAll(batches []Marked) {
 	for i := range batches {
 		b := batches[i].Batch
 		for _, e := range b.Entries {
@@ -71,7 +71,7 @@ func (g *ledger) appendAll(batches []Marked) {
 	}
 }
 
-func (g *ledger) scrub(positions []int64) {
+func (g *model) scrub(positions []int64) {
 	g.entries = append([]drivers.Entry(nil), g.entries...)
 	for _, p := range positions {
 		g.entries[p-1].Meta = nil
@@ -79,15 +79,15 @@ func (g *ledger) scrub(positions []int64) {
 	}
 }
 
-func (g *ledger) clone() *ledger {
+func (g *model) clone() *model {
 	c := *g
 	c.entries = append([]drivers.Entry(nil), g.entries...)
 	c.closings = append([][]byte(nil), g.closings...)
 	return &c
 }
 
-// compare returns an error if the log differs from the ledger.
-func (g *ledger) compare(l *Log) error {
+// compare returns an error if the log differs from the model.
+func (g *model) compare(l *Log) error {
 	bounds, err := l.ReadIndex(context.Background())
 	if err != nil {
 		return err
@@ -104,7 +104,7 @@ func (g *ledger) compare(l *Log) error {
 }
 
 // compareRows is like compare, but checks only the rows. It does not wait for a save.
-func (g *ledger) compareRows(l *Log) error {
+func (g *model) compareRows(l *Log) error {
 	next := 0
 	skip := func() {
 		for next < len(g.entries) && g.entries[next].Meta == nil {
@@ -134,8 +134,8 @@ func (g *ledger) compareRows(l *Log) error {
 	return err
 }
 
-// The method "with" returns a copy of the ledger that includes the operation in flight.
-func (g *ledger) with() *ledger {
+// The method "with" returns a copy of the model that includes the operation in flight.
+func (g *model) with() *model {
 	c := g.clone()
 	if g.maybe != nil {
 		g.maybe(c)
@@ -143,15 +143,15 @@ func (g *ledger) with() *ledger {
 	return c
 }
 
-// compareFiles opens the log at path, and checks that it matches one of the ledgers.
-func compareFiles(t *testing.T, path string, ledgers ...*ledger) error {
+// compareFiles opens the log at path, and checks that it matches one of the models.
+func compareFiles(t *testing.T, path string, models ...*model) error {
 	t.Helper()
 	l, err := Open(t.Context(), Options{Path: path, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err
 	}
 	var errs []error
-	for _, g := range ledgers {
+	for _, g := range models {
 		err := g.compare(l)
 		if err == nil {
 			return l.Close()
@@ -161,19 +161,19 @@ func compareFiles(t *testing.T, path string, ledgers ...*ledger) error {
 	return errors.Join(append(errs, l.Close())...)
 }
 
-func (g *ledger) compareFiles(t *testing.T, path string) error {
+func (g *model) compareFiles(t *testing.T, path string) error {
 	t.Helper()
 	return compareFiles(t, path, g, g.with())
 }
 
-// The type "work" is a random workload of appends, scrubs and defragmentations. Its ledger holds the expected content of the log.
+// The type "work" is a random workload of appends, scrubs and defragmentations. Its model holds the expected content of the log.
 // After a failure the workload retries ReadIndex a few times, because faults are temporary.
 type work struct {
 	t      *testing.T
 	log    *Log
 	disk   *faultfs.Disk
 	rand   *rand.Rand
-	ledger ledger
+	model  model
 	failed int
 	// past holds each state that the log has had since the last save.
 	past []past
@@ -184,14 +184,14 @@ type work struct {
 
 // past is an earlier state of the log.
 type past struct {
-	state  *state
-	ledger *ledger
+	state *state
+	model *model
 }
 
 func (w *work) step() {
 	w.t.Helper()
 	switch k := w.rand.IntN(20); {
-	case k < 4 && w.ledger.end.Position > 1:
+	case k < 4 && w.model.end.Position > 1:
 		w.scrub()
 	case k < 5:
 		w.outcome(w.log.Defragment(w.t.Context()))
@@ -203,14 +203,14 @@ func (w *work) step() {
 }
 
 // begin records the operation in flight. Call work.end when its outcome is known.
-func (w *work) begin(do func(*ledger)) { w.ledger.maybe = do }
+func (w *work) begin(do func(*model)) { w.model.maybe = do }
 
 func (w *work) end(done bool) {
 	if done {
-		w.ledger.maybe(&w.ledger)
+		w.model.maybe(&w.model)
 	}
-	w.ledger.maybe = nil
-	w.past = append(w.possible(), past{w.log.state.Load(), w.ledger.clone()})
+	w.model.maybe = nil
+	w.past = append(w.possible(), past{w.log.state.Load(), w.model.clone()})
 }
 
 // possible returns the states that the file of a Lazy log may hold: the last saved state and all later ones. It ignores the
@@ -260,8 +260,8 @@ func (w *work) append() {
 		}
 		batches = append(batches, m)
 	}
-	w.begin(func(g *ledger) { g.appendAll(batches) })
-	err := w.log.AppendAll(w.t.Context(), w.ledger.end, batches)
+	w.begin(func(g *model) { g.appendAll(batches) })
+	err := w.log.AppendAll(w.t.Context(), w.model.end, batches)
 	doubt, bounds := w.outcome(err)
 	w.end(err == nil || doubt && bounds.End.Batch == batches[len(batches)-1].Batch.ID)
 }
@@ -269,10 +269,10 @@ func (w *work) append() {
 func (w *work) scrub() {
 	w.t.Helper()
 	var positions []int64
-	for p := 1 + w.rand.Int64N(w.ledger.end.Position-1); p < w.ledger.end.Position && len(positions) < 30; p += 1 + w.rand.Int64N(2) {
+	for p := 1 + w.rand.Int64N(w.model.end.Position-1); p < w.model.end.Position && len(positions) < 30; p += 1 + w.rand.Int64N(2) {
 		positions = append(positions, p)
 	}
-	w.begin(func(g *ledger) { g.scrub(positions) })
+	w.begin(func(g *model) { g.scrub(positions) })
 	err := w.log.Scrub(w.t.Context(), positions)
 	doubt, _ := w.outcome(err)
 	done := err == nil
@@ -286,7 +286,7 @@ func (w *work) scrub() {
 func (w *work) gone(positions []int64) bool {
 	w.t.Helper()
 	for _, p := range positions {
-		if w.ledger.entries[p-1].Meta == nil {
+		if w.model.entries[p-1].Meta == nil {
 			continue
 		}
 		err := w.log.Values(w.t.Context(), []int64{p}, make([][]byte, 1))
@@ -349,7 +349,7 @@ func newWorkWith(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, 
 	disk.Add(l.opts.Path)
 	throughHook(l, h)
 	w := &work{t: t, log: l, disk: disk, rand: rand.New(rand.NewPCG(seed, 0)), imageRand: rand.New(rand.NewPCG(seed, 1))}
-	w.past = []past{{l.state.Load(), &ledger{}}}
+	w.past = []past{{l.state.Load(), &model{}}}
 	return w
 }
 
@@ -357,7 +357,7 @@ func newWorkWith(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, 
 func (w *work) finish() {
 	w.t.Helper()
 	w.disk.Fail = nil
-	if err := w.ledger.compare(w.log); err != nil {
+	if err := w.model.compare(w.log); err != nil {
 		w.t.Errorf("before Close: %v", err)
 	}
 	if err := w.log.Close(); err != nil {
@@ -366,23 +366,23 @@ func (w *work) finish() {
 	if got, want := files(w.t, w.log.opts.Path), fmt.Sprintf("log.db %d ", fileSize(w.t, w.log.opts.Path)); got != want {
 		w.t.Errorf("after it was closed unexpected files: %s", got)
 	}
-	if err := w.ledger.compareFiles(w.t, w.log.opts.Path); err != nil {
+	if err := w.model.compareFiles(w.t, w.log.opts.Path); err != nil {
 		w.t.Errorf("after it was closed: %v", err)
 	}
 }
 
-// image is a directory with the files that a power loss left. The log in those files must match one of the ledgers.
+// image is a directory with the files that a power loss left. The log in those files must match one of the models.
 type image struct {
-	dir     string
-	ledgers []*ledger
+	dir    string
+	models []*model
 }
 
 // losePower records the files that a power loss would leave now.
 func (w *work) losePower() {
 	w.t.Helper()
-	m := image{dir: w.t.TempDir(), ledgers: []*ledger{w.ledger.with(), w.ledger.clone()}}
+	m := image{dir: w.t.TempDir(), models: []*model{w.model.with(), w.model.clone()}}
 	for _, p := range w.possible() {
-		m.ledgers = append(m.ledgers, p.ledger)
+		m.models = append(m.models, p.model)
 	}
 	if err := cutPower(w.disk, m.dir, w.imageRand); err != nil {
 		w.t.Fatal(err)
@@ -401,7 +401,7 @@ func cutPower(disk *faultfs.Disk, dir string, r *rand.Rand) error {
 func (w *work) checkImages() {
 	w.t.Helper()
 	for i, m := range w.images {
-		if err := compareFiles(w.t, filepath.Join(m.dir, "log.db"), m.ledgers...); err != nil {
+		if err := compareFiles(w.t, filepath.Join(m.dir, "log.db"), m.models...); err != nil {
 			w.t.Errorf("after loss of power %d: %v", i, err)
 		}
 	}
@@ -446,7 +446,7 @@ func TestManyFaults(t *testing.T) {
 			case k < 4:
 				w.losePower()
 			case k < 30:
-				if err := w.ledger.compareRows(w.log); err != nil && w.ledger.with().compareRows(w.log) != nil {
+				if err := w.model.compareRows(w.log); err != nil && w.model.with().compareRows(w.log) != nil {
 					t.Errorf("in the middle of a save: %v", err)
 				}
 			}

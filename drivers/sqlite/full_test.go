@@ -121,7 +121,7 @@ func TestFullDisk(t *testing.T) {
 }
 
 func testFullDisk(t *testing.T, l *Log, disk small) {
-	want := ledger{}
+	want := model{}
 	refused := 0
 	try := func() {
 		t.Helper()
@@ -183,7 +183,7 @@ func TestSavesFailForLong(t *testing.T) {
 		}
 		return faultfs.Verdict{}
 	}), Options{CheckpointBytes: checkpointBytes, Lazy: true})
-	want := ledger{}
+	want := model{}
 	var err error
 	for err == nil {
 		b := newBatch(1, make([]byte, 3000))

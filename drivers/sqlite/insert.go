@@ -14,10 +14,14 @@ type inserter struct {
 	// pending holds at most insertRows[0] buffered rows, and the field "bytes" is their total size. An error empties the buffer.
 	pending []Row
 	bytes   int
+	// columns has room for the column "batch" of each row of a statement.
+	columns [insertMost][sumsBytes + markedSize]byte
 }
 
+const insertMost = 16
+
 // insertRows[i] is the number of rows that inserter.stmts[i] inserts.
-var insertRows = [...]int{16, 4, 1}
+var insertRows = [...]int{insertMost, 4, 1}
 
 const (
 	rowColumns = 5
@@ -69,7 +73,7 @@ func (in *inserter) flush() error {
 	for i, n := range insertRows {
 		for s := in.stmts[i]; len(rows) >= n; rows = rows[n:] {
 			for j := range n {
-				bind(s, j, &rows[j])
+				in.bind(s, j, &rows[j])
 			}
 			if err := s.run(); err != nil {
 				return err
@@ -85,16 +89,16 @@ func (in *inserter) putLarge(r *Row) error {
 	if err != nil {
 		return err
 	}
-	bind(s, 0, r)
+	in.bind(s, 0, r)
 	return errors.Join(s.run(), s.s.Close())
 }
 
 // bind sets the parameters of a statement's row i.
-func bind(s *stmt, i int, r *Row) {
+func (in *inserter) bind(s *stmt, i int, r *Row) {
 	a := s.args[rowColumns*i:]
 	a[0].Value, a[1].Value, a[2].Value, a[3].Value, a[4].Value = r.Position, int64(r.Kind), nil, r.Meta, notNil(r.Value)
-	if r.Closing != nil {
-		a[2].Value = r.Closing
+	if column := r.appendBatchColumn(in.columns[i][:0]); len(column) > 0 {
+		a[2].Value = column
 	}
 }
 

@@ -13,9 +13,9 @@ import (
 )
 
 // leaveWAL creates the files that an older Keelson version leaves behind when it is killed. The last entries are in a -wal file.
-func leaveWAL(t *testing.T, path string) *ledger {
+func leaveWAL(t *testing.T, path string) *model {
 	t.Helper()
-	g := &ledger{}
+	g := &model{}
 	made := filepath.Join(t.TempDir(), "log.db")
 	l, err := Open(t.Context(), Options{Path: made, Lazy: true})
 	if err != nil {
@@ -56,9 +56,9 @@ func leaveWAL(t *testing.T, path string) *ledger {
 }
 
 // leaveJournal creates the database and journal of an interrupted save, and returns the expected content.
-func leaveJournal(t *testing.T, path string) *ledger {
+func leaveJournal(t *testing.T, path string) *model {
 	t.Helper()
-	g, broken := &ledger{}, false
+	g, broken := &model{}, false
 	l := faulty(t, hook(func(op faultfs.Op) faultfs.Verdict {
 		if broken && op.Kind == faultfs.Sync && !isJournal(op) {
 			return faultfs.Verdict{Errno: syscall.EIO}
@@ -105,7 +105,7 @@ func copyFiles(t *testing.T, from, to string, suffixes ...string) {
 
 // Open recovers a crashed log, with and without ReadOnly, even through a symbolic link.
 func TestCrashedLogs(t *testing.T) {
-	for name, crash := range map[string]func(*testing.T, string) *ledger{"a journal": leaveJournal, "an older write-ahead log": leaveWAL} {
+	for name, crash := range map[string]func(*testing.T, string) *model{"a journal": leaveJournal, "an older write-ahead log": leaveWAL} {
 		for _, readOnly := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s, ReadOnly=%v", name, readOnly), func(t *testing.T) {
 				path, link := filepath.Join(t.TempDir(), "crash.db"), filepath.Join(t.TempDir(), "log.db")
@@ -149,7 +149,7 @@ func TestInspectionLeavesNothing(t *testing.T) {
 
 // Inspecting a crashed log in a read-only directory fails with ErrReadOnly.
 func TestRecoveryNeedsWritableDirectory(t *testing.T) {
-	for suffix, crash := range map[string]func(*testing.T, string) *ledger{"-journal": leaveJournal, "-wal": leaveWAL} {
+	for suffix, crash := range map[string]func(*testing.T, string) *model{"-journal": leaveJournal, "-wal": leaveWAL} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, "log.db")
 		crash(t, path)

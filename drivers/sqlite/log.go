@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -21,6 +22,8 @@ var (
 	_ drivers.Sizer        = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
 	_ drivers.Defragmenter = (*Log)(nil)
+	_ drivers.Checksummed  = (*Log)(nil)
+	_ drivers.Uncacher     = (*Log)(nil)
 )
 
 // Log is a log in an SQLite file. See the package's comment for the rules of concurrency.
@@ -53,12 +56,18 @@ type Log struct {
 
 	// state is the committed state. Changing it requires holding Log.token.
 	state atomic.Pointer[state]
+	// openedAt is the position at which the log ended when it was opened.
+	openedAt int64
 	// unresolved is set while the outcome of a write is unknown.
 	unresolved atomic.Bool
 
 	wake   wake.Signal                              // wakes Follow
 	saving atomic.Pointer[func(took time.Duration)] // see OnSave
 	hold   atomic.Pointer[func() bool]              // see HoldWhile
+
+	source       atomic.Pointer[func(context.Context, []int64) []Row] // see HealFrom
+	healed       atomic.Int64
+	healReminder reminder.Reminder
 
 	closed    chan struct{}
 	closeOnce sync.Once
@@ -157,7 +166,10 @@ func (l *Log) open() error {
 	if err := checkSchema(c); err != nil {
 		return err
 	}
-	if err := migrate(c); err != nil {
+	if err := checkOlder(c); err != nil {
+		return err
+	}
+	if err := migrate(c, schemaVersion); err != nil {
 		return err
 	}
 	// Limit the memory that the WAL keeps. When SQLite resets the WAL, it truncates the WAL to at most this size.
@@ -182,7 +194,17 @@ func (l *Log) open() error {
 		return err
 	}
 	l.saver.saved.Store(l.state.Load())
+	l.openedAt = l.state.Load().Position
 	return nil
+}
+
+// checkOlder reads the state of a database before its migration, so that a damaged one is not migrated.
+func checkOlder(c *conn) error {
+	if version, err := c.getInt("PRAGMA user_version"); err != nil || version == schemaVersion {
+		return err
+	}
+	_, err := readState(c)
+	return err
 }
 
 // openReadOnly opens only the readers. If there is no -wal file, it opens the database as immutable, so SQLite needs no write permission.
@@ -286,7 +308,11 @@ func (l *Log) Close() error {
 func (l *Log) closeAll() error {
 	var errs []error
 	if !l.opts.ReadOnly && l.state.Load() != nil {
-		if err := l.saver.save(); err != nil && l.opts.Lazy {
+		unsaved := l.saver.saved.Load() != l.state.Load()
+		if l.state.Load().Position != l.openedAt {
+			_ = l.noteEnd() // the log is whole without the note
+		}
+		if err := l.saver.save(); err != nil && l.opts.Lazy && unsaved {
 			errs = append(errs, fmt.Errorf("the log on disk ends at %d, not at %d: %w", l.saver.saved.Load().Position, l.state.Load().Position, err))
 		}
 	}

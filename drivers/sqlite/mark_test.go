@@ -55,7 +55,7 @@ func sizedBatches() (batches []Marked) {
 func TestAppendAllEqualsSeparateAppends(t *testing.T) {
 	batches := sizedBatches()
 	one, all := openLog(t, Options{}), openLog(t, Options{})
-	want := ledger{}
+	want := model{}
 	for i := range batches {
 		if err := one.AppendAll(t.Context(), want.end, batches[i:i+1]); err != nil {
 			t.Fatal(err)
@@ -127,7 +127,7 @@ func TestAppendAllRefuses(t *testing.T) {
 // If AppendAll returns ErrUncertain, all its batches have the same outcome.
 func TestAppendAllInDoubt(t *testing.T) {
 	l := openLog(t, Options{})
-	want := ledger{}
+	want := model{}
 	first, second := sizedBatches(), sizedBatches()
 	if err := l.AppendAll(t.Context(), want.end, first); err != nil {
 		t.Fatal(err)
@@ -151,7 +151,7 @@ func TestAppendAllInDoubt(t *testing.T) {
 
 func TestMarksSurviveDefragmentAndReopen(t *testing.T) {
 	l := openLog(t, Options{})
-	want := ledger{}
+	want := model{}
 	for i := range 500 {
 		m := Marked{Batch: newBatch(10, make([]byte, 100))}
 		if i%2 > 0 {
@@ -202,9 +202,9 @@ func TestMarksSurviveDefragmentAndReopen(t *testing.T) {
 }
 
 // schema1 creates a closed log with schema 1.
-func schema1(t *testing.T) (path string, want *ledger) {
+func schema1(t *testing.T) (path string, want *model) {
 	t.Helper()
-	path, want = filepath.Join(t.TempDir(), "log.db"), &ledger{}
+	path, want = filepath.Join(t.TempDir(), "log.db"), &model{}
 	l, err := Open(t.Context(), Options{Path: path})
 	if err != nil {
 		t.Fatal(err)

@@ -42,7 +42,7 @@ type Options struct {
 	// SaveEvery is the longest time that Run leaves a change unsaved. Default: 30 seconds.
 	SaveEvery time.Duration
 
-	// PageSize applies only to a new database. It must be a power of two from 512 to 65536. Default: 1024; DESIGN.md has the
+	// PageSize applies only to a new database. It must be a power of two from 512 to 65536. Default: 4096; DESIGN.md has the
 	// measurements.
 	PageSize int
 
@@ -67,7 +67,7 @@ func (o Options) withDefaults() Options {
 	o.ReaderCache = cmp.Or(o.ReaderCache, 1<<20)
 	o.CheckpointBytes = cmp.Or(o.CheckpointBytes, 4<<20)
 	o.SaveEvery = cmp.Or(o.SaveEvery, 30*time.Second)
-	o.PageSize = cmp.Or(o.PageSize, 1024)
+	o.PageSize = cmp.Or(o.PageSize, 4096)
 	if o.FreePages == 0 {
 		o.FreePages, o.reserve = 25, 16<<20
 	}

@@ -121,11 +121,9 @@ func (l *Log) checkpointWAL(c *conn) error {
 	if err := checkSchema(c); err != nil {
 		return err
 	}
-	if err := l.readState(c); err != nil {
+	if _, err := readState(c); err != nil {
 		return err
 	}
-	// Undo readState. If the state were set, closeAll would assume that Open has succeeded.
-	l.state.Store(nil)
 	row, err := c.get("PRAGMA wal_checkpoint(TRUNCATE)", 3)
 	if err == nil && asInt(row[0]) != 0 {
 		err = errors.New("the write-ahead log could not be copied into the database: something else reads the file")

@@ -3,9 +3,11 @@ package sqlite
 import (
 	"context"
 	"database/sql/driver"
+	"encoding/binary"
 	"fmt"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/checksum"
 )
 
 // Row is a row of the log's table.
@@ -15,81 +17,100 @@ type Row struct {
 	// Closing is set only in the last row of a batch. It holds the batch's encoded metadata and Mark, and is opaque to callers.
 	Closing     []byte
 	Meta, Value []byte
+	// Sums holds the row's checksums, if Checked is set. A row that an older Keelson wrote has none at first.
+	Sums    uint64
+	Checked bool
+	// Damaged is set if the value is known not to be what was written. Value is then nil.
+	Damaged bool
 }
 
-// rowOf decodes the columns position, kind, meta, value and batch.
-func rowOf(columns []driver.Value) (Row, error) {
+// Sound reports whether the row's checksums match. The first result covers all but the value. A row without checksums passes.
+func (r *Row) Sound() (meta, value bool) { return r.metaSound(), r.valueSound() }
+
+func (r *Row) metaSound() bool {
+	return !r.Checked || checksum.Sums(r.Sums).MetaOK(r.Position, r.Kind, r.Closing, r.Meta)
+}
+
+func (r *Row) valueSound() bool {
+	return !r.Damaged && (!r.Checked || checksum.Sums(r.Sums).ValueOK(r.Position, r.Value))
+}
+
+// seal gives the row checksums, unless it has some.
+func (r *Row) seal() {
+	if !r.Checked {
+		r.Sums, r.Checked = uint64(checksum.Of(r.Position, r.Kind, r.Closing, r.Meta, r.Value)), true
+	}
+}
+
+// sumsBytes is the size of the checksums in the column "batch".
+const sumsBytes = 8
+
+// appendBatchColumn appends the content of the column "batch".
+func (r *Row) appendBatchColumn(to []byte) []byte {
+	if r.Checked {
+		to = binary.BigEndian.AppendUint64(to, r.Sums)
+	}
+	return append(to, r.Closing...)
+}
+
+// setBatchColumn decodes the column "batch", and reports whether it is valid. Its length tells what it has.
+func (r *Row) setBatchColumn(column driver.Value) bool {
+	b, ok := column.([]byte)
+	if n := len(b) - sumsBytes; n == 0 || n == closingSize || n == markedSize {
+		r.Sums, r.Checked, b = binary.BigEndian.Uint64(b), true, b[sumsBytes:]
+	}
+	if len(b) > 0 {
+		r.Closing = b
+	}
+	return column == nil || ok && (r.Checked || len(b) == closingSize || len(b) == markedSize)
+}
+
+// These are the columns that rowOf decodes, without and with the value.
+const (
+	selectMeta = "SELECT position, kind, meta, batch FROM log"
+	selectRow  = "SELECT position, kind, meta, batch, value FROM log"
+)
+
+// rowOf decodes the columns of selectMeta or selectRow, and checks them. ok is false if anything but the value is damaged. Rows above
+// the position "unchecked" must have checksums (S12).
+func rowOf(columns []driver.Value, unchecked int64) (r Row, ok bool) {
 	position, ok1 := columns[0].(int64)
 	kind, ok2 := columns[1].(int64)
 	meta, ok3 := columns[2].([]byte)
-	value, ok4 := columns[3].([]byte)
-	closing, ok5 := columns[4].([]byte)
-	if !ok1 || !ok2 || !ok3 || !ok4 || !ok5 && columns[4] != nil || kind < 0 || kind > 255 {
-		return Row{}, fmt.Errorf("%w: the row at position %d is not Keelson's", drivers.ErrCorrupt, position)
+	r = Row{Position: position, Kind: uint8(kind), Meta: meta}
+	ok = ok1 && ok2 && ok3 && kind == int64(r.Kind) && r.setBatchColumn(columns[3]) && (r.Checked || position <= unchecked) && r.metaSound()
+	if len(columns) > 4 {
+		var isBlob bool
+		if r.Value, isBlob = columns[4].([]byte); !isBlob || !r.valueSound() {
+			r.Value, r.Damaged = nil, true
+		}
 	}
-	return Row{Position: position, Kind: uint8(kind), Closing: closing, Meta: meta, Value: value}, nil
+	return r, ok
+}
+
+func (r *Row) entry() drivers.Entry {
+	return drivers.Entry{Position: r.Position, Kind: r.Kind, Meta: r.Meta, Value: r.Value, Damaged: r.Damaged}
 }
 
 // Rows passes the raw rows in (after, upTo] to fn, in order. They are the input for a Copy. Like Scan, Rows uses many short transactions,
 // and may miss rows that are scrubbed meanwhile. So the caller must read the scrub mark for Copy.Finish only after Rows has returned.
+// A row whose value is damaged has Damaged set.
 // The slice is valid only until fn returns, but fn may keep the bytes of the rows. If fn fails, Rows returns fn's error.
 func (l *Log) Rows(ctx context.Context, after, upTo int64, fn func([]Row) error) error {
 	if err := l.usable(ctx); err != nil {
 		return fmt.Errorf("rows: %w", err)
 	}
-	upTo = min(upTo, l.state.Load().Position)
-	var slice rowSlice
-	for after = max(after, 0); after < upTo; {
-		slice.reset()
-		err := l.read(ctx, func(r *reader) error { return r.scanAll.query(slice.add, after, upTo) })
-		if err != nil {
-			return fmt.Errorf("rows after %d: %w", after, err)
+	s := slice{log: l, values: true, covered: max(after, 0), upTo: min(upTo, l.state.Load().Position)}
+	for s.more() {
+		if err := s.next(ctx); err != nil {
+			return fmt.Errorf("rows after %d: %w", s.covered, err)
 		}
-		if after, err = l.checkHoles(after, upTo, &slice); err != nil {
-			return fmt.Errorf("rows: %w", err)
+		if len(s.rows) == 0 {
+			continue
 		}
-		if len(slice.rows) == 0 {
-			return nil
-		}
-		if err := fn(slice.rows); err != nil {
+		if err := fn(s.rows); err != nil {
 			return err
 		}
 	}
 	return nil
 }
-
-// rowSlice holds rows that were read from one snapshot.
-type rowSlice struct {
-	rows  []Row
-	bytes int
-	full  bool // more rows may follow
-}
-
-func (s *rowSlice) reset() {
-	clear(s.rows)
-	s.rows, s.bytes, s.full = s.rows[:0], 0, false
-}
-
-// add decodes a row. It returns errStop when the slice is full.
-func (s *rowSlice) add(columns []driver.Value) error {
-	r, err := rowOf(columns)
-	if err != nil {
-		return err
-	}
-	if r.Closing != nil {
-		if _, err := decodeClosing(r.Closing); err != nil {
-			return fmt.Errorf("position %d: %w", r.Position, err)
-		}
-	}
-	s.rows = append(s.rows, r)
-	s.bytes += len(r.Meta) + len(r.Value)
-	if len(s.rows) >= sliceRows || s.bytes >= sliceBytes {
-		s.full = true
-		return errStop
-	}
-	return nil
-}
-
-func (s *rowSlice) len() int             { return len(s.rows) }
-func (s *rowSlice) position(i int) int64 { return s.rows[i].Position }
-func (s *rowSlice) more() bool           { return s.full }

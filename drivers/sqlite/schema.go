@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -9,17 +10,18 @@ import (
 // applicationID identifies a Keelson database in the file header. It spells "Keel".
 const applicationID = 0x4b65656c
 
-// migrations[n] upgrades user_version n to n+1. There are no downgrades, and a released migration must not change.
+// migrations[n] upgrades user_version n to n+1. A released migration must not change. The way back is Downgrade.
 //
 // The table "log" has one row per entry. The position is the rowid, so there is no separate index. The column "value" comes last, so
-// a scan without values skips that column's overflow pages. Only a batch's last row sets the column "batch":
+// a scan without values skips that column's overflow pages. The column "batch" has the row's checksums, and in a batch's last row
+// also the closing. A new column would lie behind the value, so the checksums share this one:
 //
-//	ID (16 bytes) | Unix milliseconds (8, big-endian) | server (8, big-endian) | optional Mark (24, since schema 2)
+//	checksums (8 bytes, big-endian; since schema 3) | ID (16) | Unix milliseconds (8) | server (8) | optional Mark (24; since schema 2)
 //
 // So the last row identifies the end of the log, and a commit does not have to write an extra page to record the end.
 //
-// The table "head" has one row, which only scrubs update. Its column "changes" counts the scrubs. An older Keelson uses that count to
-// find out whether a scrub with an unknown outcome took effect.
+// The table "head" has one row, which appends do not update (see head.go). Its column "changes" is unused since schema 3. The table
+// "ledger" lists the rows up to the scrub mark.
 var migrations = [...]string{
 	`CREATE TABLE log (
 	position INTEGER PRIMARY KEY,
@@ -37,58 +39,61 @@ INSERT INTO head (id, scrubbed, changes) VALUES (1, 0, 0)`,
 	// Schema 2 changes no table. It only allows a Mark in the column "batch". That needs a new version, because an older Keelson
 	// would report a Mark as corruption.
 	``,
+	// takeStock fills the new columns and the new table.
+	`ALTER TABLE head ADD COLUMN unchecked INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE head ADD COLUMN reached INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE head ADD COLUMN digest INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE head ADD COLUMN sum INTEGER NOT NULL DEFAULT 0;
+CREATE TABLE ledger (
+	page INTEGER PRIMARY KEY,
+	runs BLOB NOT NULL
+) STRICT`,
 }
 
-// schemaVersion is the schema that this code writes. readableVersion is the oldest schema that it can read without a migration.
+// schemaVersion is the schema that this code writes. checkedVersion is the first one with checksums.
 const (
-	schemaVersion   = int64(len(migrations))
-	readableVersion = 1
+	schemaVersion  = int64(len(migrations))
+	checkedVersion = 3
 )
 
-// migrate upgrades a database to schemaVersion, in one transaction.
-func migrate(c *conn) error {
+// migrate upgrades a database to the given version, in one transaction. The database must be empty, or must have passed checkSchema.
+func migrate(c *conn, to int64) error {
 	version, err := c.getInt("PRAGMA user_version")
-	if err != nil {
+	if err != nil || version >= to {
 		return err
-	}
-	switch {
-	case version > schemaVersion:
-		return fmt.Errorf("%w: %d, but this Keelson knows only %d: run the Keelson version that wrote it, or a newer one", drivers.ErrNewer, version, schemaVersion)
-	case version == schemaVersion:
-		return nil
-	case version > 0:
-		// Do not migrate a damaged database.
-		if _, err := readEnd(c); err != nil {
-			return err
-		}
 	}
 	if err := c.exec("BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
-	for _, m := range migrations[version:] {
-		if err := c.exec(m); err != nil {
-			return fmt.Errorf("migration to schema %d: %w", schemaVersion, err)
+	for ; version < to && err == nil; version++ {
+		if err = c.exec(migrations[version]); err == nil && version+1 == checkedVersion {
+			err = takeStock(c)
 		}
 	}
-	if err := c.exec(fmt.Sprintf("PRAGMA application_id=%d; PRAGMA user_version=%d", applicationID, schemaVersion)); err != nil {
+	if err != nil {
+		return errors.Join(fmt.Errorf("migration to schema %d: %w", to, err), c.rollback())
+	}
+	if err := c.exec(fmt.Sprintf("PRAGMA application_id=%d; PRAGMA user_version=%d", applicationID, to)); err != nil {
 		return err
 	}
 	return c.exec("COMMIT")
 }
 
-// checkSchema refuses a database that this code cannot read without a migration.
+// checkSchema refuses a database that this code cannot read.
 func checkSchema(c *conn) error {
 	version, err := c.getInt("PRAGMA user_version")
 	if err != nil {
 		return err
 	}
+	ledgers, err := c.getInt("SELECT count(*) FROM sqlite_master WHERE name = 'ledger'")
 	switch {
+	case err != nil:
+		return err
 	case version > schemaVersion:
-		return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it, or a newer one", drivers.ErrNewer, version, schemaVersion)
-	case version < 1:
+		return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it, or a newer one. If there is none, the header is damaged: %s",
+			drivers.ErrNewer, version, schemaVersion, repairStore)
+	case version < 1, version < checkedVersion && ledgers > 0: // a flipped bit must not turn the checks off
 		return fmt.Errorf("%w: its header has the schema version %d", drivers.ErrCorrupt, version)
-	case version < readableVersion:
-		return fmt.Errorf("the log has schema %d, but this Keelson reads only %d and later: start the server once to migrate it", version, readableVersion)
 	}
 	return nil
 }

@@ -1,12 +1,16 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
 )
 
-// Scrub implements drivers.Log. One transaction deletes the rows and raises the scrub mark.
+// Scrub implements drivers.Log. One transaction deletes the rows, takes them from the ledger, and raises the scrub mark.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	if len(positions) == 0 {
 		return l.usable(ctx)
@@ -25,13 +29,21 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	if end := l.state.Load().Position; highest >= end {
 		return fmt.Errorf("scrub: position %d is not below the log's last, %d", highest, end)
 	}
-	if err := l.writer.delete(positions); err != nil {
-		return fmt.Errorf("scrub: %w", l.explain(errors.Join(err, l.abandon())))
-	}
 	before := l.state.Load()
 	now := *before
-	now.scrubbed = max(now.scrubbed, highest)
-	// Publish the scrub mark before COMMIT. Otherwise a reader could see holes above the mark (S7).
+	var changed []ledger.Page
+	now.ledger, changed = before.ledger.Without(positions)
+	now.scrubbed = now.ledger.Mark()
+	err := l.writer.delete(positions, &now.head, changed)
+	stuck := errors.Is(classify(err), drivers.ErrCorrupt)
+	if stuck {
+		// SQLite cannot delete a row on damaged pages. That must not stop all scrubs. The ledger decides which rows the log has.
+		err = l.writer.delete(nil, &now.head, changed)
+	}
+	if err != nil {
+		return fmt.Errorf("scrub: %w", l.explain(errors.Join(err, l.abandon())))
+	}
+	// Publish the ledger before COMMIT. Otherwise a reader could take the new holes for damage (S7).
 	l.state.Store(&now)
 	if err := l.commit(); err != nil {
 		l.state.Store(before)
@@ -44,8 +56,22 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	}
 	l.wake.All()
 	l.saver.afterCommit()
+	if stuck {
+		l.deleteEach(positions)
+	}
 	signal(l.freed)
 	return nil
+}
+
+// deleteEach deletes as many of the scrubbed rows as it can. The others only take up room.
+func (l *Log) deleteEach(positions []int64) {
+	var failure error
+	for _, p := range positions {
+		failure = cmp.Or(l.transact(func(w *writer) error { return w.deleteOne.run(p) }), failure)
+	}
+	if failure != nil {
+		l.opts.Logger.Error("compacted rows cannot be deleted", "path", l.opts.Path, "error", failure)
+	}
 }
 
 func ascending(positions []int64) error {
@@ -57,8 +83,8 @@ func ascending(positions []int64) error {
 	return nil
 }
 
-// delete begins a transaction, deletes each range of consecutive positions, and raises the scrub mark.
-func (w *writer) delete(positions []int64) error {
+// delete begins a transaction, deletes each range of consecutive positions, and writes the new head.
+func (w *writer) delete(positions []int64, h *head, changed []ledger.Page) error {
 	if err := w.beginClean(); err != nil {
 		return err
 	}
@@ -78,5 +104,5 @@ func (w *writer) delete(positions []int64) error {
 		}
 		i += n
 	}
-	return w.mark.run(positions[len(positions)-1])
+	return h.write(w.conn, changed)
 }

@@ -26,6 +26,7 @@ func (l *Log) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { l.vacuumer(ctx) })
+	wg.Go(func() { l.sealer(ctx) })
 	defer wg.Wait()
 	defer cancel()
 	return l.saver.run(ctx)

@@ -139,7 +139,7 @@ func TestDefragmentLeavesFullPagesAlone(t *testing.T) {
 	if err != nil || !l.mayBeSparse(r) {
 		t.Fatalf("nextRun returned %v, error %v, want a range that may be sparse", r, err)
 	}
-	gained, written, err := l.writer.rewrite(r)
+	gained, written, err := l.writer.pack(l.state.Load(), r)
 	if err != nil || written < packBytes {
 		t.Fatalf("%d bytes rewritten, error %v, want at least packBytes", written, err)
 	}

@@ -30,7 +30,7 @@ const (
 
 var errMixed error = damage{
 	cause:  fmt.Errorf("%w: the database was copied while a server wrote it, and mixes older and newer pages, or its header or its end is damaged", drivers.ErrCorrupt),
-	advice: "Use another copy, or " + replaceStore,
+	advice: "Use another copy, or " + repairStore,
 }
 
 // writeTrailer writes a trailer after the given number of pages.

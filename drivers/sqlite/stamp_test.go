@@ -55,11 +55,11 @@ func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ erro
 	defer w.finish()
 	c := &copier{log: w.log, to: filepath.Join(t.TempDir(), "log.db"), tar: seed%4 < 2}
 	w.log.HoldWhile(func() bool { return hold && c.begun && !c.done })
-	var states []*ledger
+	var states []*model
 	round := func() {
 		for _, change := range []func(){w.append, w.append, w.scrub} {
 			change()
-			states = append(states, w.ledger.clone())
+			states = append(states, w.model.clone())
 		}
 		if err := errors.Join(w.log.vacuumSlice(t.Context()), w.log.SaveUnlessHeld(t.Context())); err != nil {
 			t.Fatal(err)

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -16,8 +17,7 @@ import (
 // Swap returns ErrLocked if either file is open, and ErrForeign if the copy is unfinished. Swap also fails if either file has a -wal
 // or -journal file beside it. Such a file shows that the database was not closed cleanly.
 func Swap(path, copyPath string) error {
-	s := swap{sync: syncdir.Strict, rename: os.Rename}
-	if err := s.do(path, copyPath); err != nil {
+	if err := newSwap().do(path, copyPath); err != nil {
 		return fmt.Errorf("put %s in place of the log %s: %w", copyPath, path, classify(err))
 	}
 	return nil
@@ -29,7 +29,9 @@ type swap struct {
 	rename func(from, to string) error
 }
 
-func (s swap) do(path, copyPath string) (err error) {
+func newSwap() swap { return swap{sync: syncdir.Strict, rename: os.Rename} }
+
+func (s swap) do(path, copyPath string) error {
 	// Resolve a symbolic link first, because SQLite keeps the journal next to the link's target.
 	o := Options{Path: path}
 	if err := o.followLink(); err != nil {
@@ -40,15 +42,28 @@ func (s swap) do(path, copyPath string) (err error) {
 		return err
 	}
 	// Keep both files locked, so that no process opens one during the swap.
-	for _, p := range [...]string{path, copyPath} {
-		f, lerr := lockFile(p, false)
-		if lerr != nil {
-			return lerr
-		}
-		defer func() { err = errors.Join(err, f.Close()) }()
-		if err := checkComplete(f, p); err != nil {
-			return err
-		}
+	old, err := lockFile(path, false)
+	if err != nil {
+		return err
+	}
+	return errors.Join(s.held(old, path, copyPath), old.Close())
+}
+
+// held swaps the files. The caller has locked the old one.
+func (s swap) held(old *os.File, path, copyPath string) (err error) {
+	if err := cmp.Or(samePath(old, path), checkComplete(old, path)); err != nil {
+		return err
+	}
+	f, err := lockFile(copyPath, false)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if header, err := readHeader(f); err == nil && checkHeader(header, copyPath) != nil {
+		return fmt.Errorf("%w: %s is not a finished copy. %s", drivers.ErrForeign, copyPath, copyAgain)
+	}
+	if err := checkComplete(f, copyPath); err != nil {
+		return err
 	}
 	if err := s.sync(copyPath); err != nil {
 		return err

@@ -17,7 +17,7 @@ import (
 // swapFixture holds two logs with different batches at the same positions.
 type swapFixture struct {
 	dir, path, copyPath string
-	old, new            *ledger
+	old, new            *model
 	// These are the contents of three files: the journal of the old log's last save, the old log, and the new log.
 	journal, closed, copied []byte
 }
@@ -35,9 +35,9 @@ func (k *keeper) remove(path string) (err error) {
 
 func newSwapFixture(t *testing.T) *swapFixture {
 	t.Helper()
-	f := &swapFixture{dir: t.TempDir(), old: &ledger{}, new: &ledger{}}
+	f := &swapFixture{dir: t.TempDir(), old: &model{}, new: &model{}}
 	f.path, f.copyPath = filepath.Join(f.dir, "log.db"), filepath.Join(f.dir, "log.db.copy")
-	fill := func(l *Log, g *ledger) {
+	fill := func(l *Log, g *model) {
 		for i := range 20 {
 			m := []Marked{{Batch: newBatch(5, make([]byte, 100*i))}}
 			m[0].Mark = markOf(m[0].Batch)
