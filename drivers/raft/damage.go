@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -83,9 +84,10 @@ func (n *node) beginAbstaining() {
 	}
 }
 
-// tickAbstaining replaces Raft's tick while the member abstains, so that it starts no election.
+// tickAbstaining replaces Raft's tick while the member abstains, so that it starts no election. A learner logs nothing, because it has
+// no vote. It abstains all the same, because the entry that promoted it may be among the lost ones.
 func (n *node) tickAbstaining() {
-	if n.abstaining--; n.abstaining == 0 {
+	if n.abstaining--; n.abstaining == 0 && slices.Contains(n.conf.Load().GetVoters(), n.id) {
 		n.logger.Warn("no leader has confirmed the end of this member's Raft log; the member now takes part in elections, although it may lack writes that it has acknowledged")
 	}
 }
