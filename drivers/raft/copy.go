@@ -405,6 +405,7 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 		if err := l.db.Close(); err != nil {
 			return err
 		}
+		l.healed += l.db.Integrity().Healed
 		l.db = nil
 	}
 	if !l.swapped {
@@ -421,11 +422,9 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	if end.Position < markerEnd.Position {
 		return errors.Join(fmt.Errorf("%w: the copy in %s ends at %d, before %d. %s", drivers.ErrCorrupt, file.Path(), end.Position, markerEnd.Position, joinAgain), file.Close())
 	}
-	file.OnSave(l.opts.Saved)
-	file.HoldWhile(l.held)
 	l.outsiders.Reset() // do not mistake the sqlite.Open above for another program that is copying the data directory
-	l.db, l.swapped = file, false
-	l.dbCtx, l.cancelDBCtx = context.WithCancel(l.ctx)
+	l.use(file)
+	l.swapped = false
 	l.epoch.Add(1)
 	_, hash := decodeMark(mark)
 	l.tail.reset(end, hash)

@@ -61,4 +61,7 @@
 // URLs only after it has applied its first Raft entry. So if a member has published its URLs but still awaits that entry, it has lost
 // its data. The network (server/peer) must refuse such a member, and also any member with a different Origin. This package only
 // reports Origin and AwaitsFirstEntry.
+//
+// R9. A damaged row is replaced only with the committed entry of the same position, and only if that passes its checksums. A member
+// makes the checksums when a batch enters the tail, and they stay with the row in copies. Serving rows for healing never heals.
 package raft

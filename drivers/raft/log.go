@@ -25,6 +25,9 @@ var (
 	_ drivers.Sizer        = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
 	_ drivers.Defragmenter = (*Log)(nil)
+	_ drivers.Checksummed  = (*Log)(nil)
+	_ drivers.DamageLoader = (*Log)(nil)
+	_ drivers.Uncacher     = (*Log)(nil)
 )
 
 // Log is one member's replica of the log. See the package comment.
@@ -56,6 +59,12 @@ type Log struct {
 	swapped     bool // a copy was renamed into place, but is not open yet
 	replaced    wake.Signal
 	epoch       atomic.Uint64 // counts how often a fetched copy has replaced the database
+	healed      int64         // the rows that were healed in databases which have been replaced since
+
+	// These fields serve Log.heal. Log.replayed is nil until Open has replayed a Raft log.
+	replayed atomic.Pointer[replayedLog]
+	missed   recent[int64]  // positions that were just searched in vain
+	silent   recent[uint64] // members that have not answered in time
 
 	flushing          sync.Mutex          // held during a flush
 	copying           *semaphore.Weighted // keeps scrubs from running during ServeCopy or Load; see lockForCopy and lockForScrub
@@ -308,6 +317,15 @@ func (l *Log) scanDB(ctx context.Context, opts drivers.ScanOptions, fn func([]dr
 // Load implements drivers.Followed. It blocks this member's scrubs while it runs. If a copy from another member replaces the database
 // during the call, Load returns drivers.ErrEpoch. That member may have scrubbed entries that Load needs.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
+	return l.load(ctx, drivers.ScanOptions{Values: values}, fn)
+}
+
+// LoadDamaged implements drivers.DamageLoader.
+func (l *Log) LoadDamaged(ctx context.Context, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
+	return l.load(ctx, drivers.ScanOptions{Values: true, Damaged: true}, fn)
+}
+
+func (l *Log) load(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	release, err := l.lockForCopy(ctx)
 	if err != nil {
 		return drivers.Bounds{}, err
@@ -318,7 +336,8 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	if b.End.Position == 0 {
 		return b, nil
 	}
-	if err := l.Scan(ctx, drivers.ScanOptions{UpTo: b.End.Position, Values: values}, fn); err != nil {
+	opts.UpTo = b.End.Position
+	if err := l.Scan(ctx, opts, fn); err != nil {
 		return b, err
 	}
 	if l.Epoch() != epoch {
@@ -415,13 +434,11 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 		return nil
 	}
 	got := make([][]byte, len(missing))
-	if err := l.withDBLocked(func(f *sqlite.Log) error { return f.Values(ctx, missing, got) }); err != nil {
-		return err
-	}
-	for i, v := range got {
+	err := l.withDBLocked(func(f *sqlite.Log) error { return f.Values(ctx, missing, got) })
+	for i, v := range got { // also after an error: with *drivers.DamagedValues, the other values count
 		dst[at[i]] = v
 	}
-	return nil
+	return err
 }
 
 // Scrub implements drivers.Log. Each member scrubs its own database. A crash may undo the scrubs since the last save.
@@ -501,6 +518,20 @@ func (l *Log) Check(ctx context.Context, report func(string)) error {
 	defer l.outsiders.Reset() // Check opens the database file again, which must not count as a copy by another program
 	return l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error { return f.Check(ctx, report) })
 }
+
+// Integrity implements drivers.Checksummed.
+func (l *Log) Integrity() (i drivers.Integrity) {
+	l.dbMu.RLock()
+	defer l.dbMu.RUnlock()
+	if l.db != nil {
+		i = l.db.Integrity()
+	}
+	i.Healed += l.healed
+	return i
+}
+
+// Uncache implements drivers.Uncacher, for the database.
+func (l *Log) Uncache() error { return l.withDBLocked((*sqlite.Log).Uncache) }
 
 // Defragment implements drivers.Defragmenter.
 func (l *Log) Defragment(ctx context.Context) error {

@@ -18,6 +18,10 @@ import (
 )
 
 // Network carries messages to the other members of the cluster.
+//
+// A Network may also have the following method, which calls Log.SoundRows on another member. The log then heals damaged rows with it.
+//
+//	SoundRows(ctx context.Context, from uint64, positions []int64) ([]sqlite.Row, error)
 type Network interface {
 	// Send sends messages, in order for each recipient. It must not block, and may drop messages.
 	Send([]*raftpb.Message)

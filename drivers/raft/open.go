@@ -76,13 +76,11 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	l.ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
 	l.diskWaitCtx, l.cancelDiskWait = context.WithCancel(l.ctx)
 	l.copies.init()
-	var err error
-	if l.db, err = sqlite.Open(ctx, l.opts.Database); err != nil {
+	file, err := sqlite.Open(ctx, l.opts.Database)
+	if err != nil {
 		return nil, err
 	}
-	l.db.OnSave(l.opts.Saved)
-	l.db.HoldWhile(l.held)
-	l.dbCtx, l.cancelDBCtx = context.WithCancel(l.ctx)
+	l.use(file)
 	if !o.Database.ReadOnly {
 		l.removeCopy() // an interrupted fetch may have left a copy behind
 	}
@@ -97,6 +95,17 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
+}
+
+// use makes file the database. The caller holds dbMu, or has not shared the log yet.
+func (l *Log) use(file *sqlite.Log) {
+	dbCtx, cancel := context.WithCancel(l.ctx)
+	file.OnSave(l.opts.Saved)
+	file.HoldWhile(l.held)
+	if !l.opts.Database.ReadOnly { // a check must report the damage that stays in the file
+		file.HealFrom(func(ctx context.Context, positions []int64) []sqlite.Row { return l.heal(ctx, dbCtx, positions) })
+	}
+	l.db, l.dbCtx, l.cancelDBCtx = file, dbCtx, cancel
 }
 
 // Advice for files that are from different moments. The option keepNewer works only if the Raft log reaches back to the database.
@@ -123,6 +132,7 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 	if l.known, err = l.recoverState(ctx); err != nil {
 		return err
 	}
+	l.replayed.Store(&replayedLog{l.wal, l.known.last.index})
 	l.noteDoubt()
 	switch {
 	case l.known.diverged == nil:

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
+	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
 // ready handles one raft.Ready. A follower persists its state before it sends messages. The leader sends first, so that it and the
@@ -225,7 +226,10 @@ func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) e
 		}
 		return drivers.ErrConflict
 	}
-	l.tail.add(&applied{after: c.after, batch: c.batch, entry: entryID{e.GetIndex(), e.GetTerm()}, chain: chain(hash, e.Data), foreign: others})
+	a := &applied{after: c.after, batch: c.batch, chain: chain(hash, e.Data), foreign: others}
+	a.marked = sqlite.Marked{Batch: c.batch, Mark: encodeMark(entryID{e.GetIndex(), e.GetTerm()}, a.chain)}
+	a.marked.Seal(c.after.Position) // now, because the batch may wait in memory for minutes
+	l.tail.add(a)
 	return nil
 }
 

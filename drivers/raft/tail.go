@@ -14,10 +14,10 @@ import (
 type applied struct {
 	after drivers.End
 	batch *drivers.Batch
-	// entry is the batch's Raft entry. chain is the hash of the log up to and including the batch.
-	entry entryID
-	chain uint64
-	bytes int
+	// marked is the batch with its mark and its checksums. chain is the hash of the log up to and including the batch.
+	marked sqlite.Marked
+	chain  uint64
+	bytes  int
 	// foreign is set if no Append call of this process waits for the batch, for example because another member proposed it.
 	foreign bool
 }
@@ -173,14 +173,22 @@ func (t *tail) allUnflushed() []*applied {
 }
 
 func (t *tail) entry(position int64) (*drivers.Entry, bool) {
+	a := t.batchAt(position)
+	if a == nil {
+		return nil, false
+	}
+	return &a.batch.Entries[position-a.after.Position-1], true
+}
+
+// batchAt returns the batch that has the position, or nil.
+func (t *tail) batchAt(position int64) *applied {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	i := sort.Search(len(t.batches), func(i int) bool { return t.batches[i].end().Position >= position })
 	if i == len(t.batches) || position <= t.batches[i].after.Position {
-		return nil, false
+		return nil
 	}
-	a := t.batches[i]
-	return &a.batch.Entries[position-a.after.Position-1], true
+	return t.batches[i]
 }
 
 // dropFlushed drops the flushed batches, so that the tail cannot return entries that are scrubbed from the database.
@@ -218,7 +226,7 @@ func cloned(entries []drivers.Entry, values bool) []drivers.Entry {
 func withMarks(batches []*applied) []sqlite.Marked {
 	out := make([]sqlite.Marked, len(batches))
 	for i, a := range batches {
-		out[i] = sqlite.Marked{Batch: a.batch, Mark: encodeMark(a.entry, a.chain)}
+		out[i] = a.marked
 	}
 	return out
 }
