@@ -127,6 +127,8 @@ type memberOptions struct {
 	endless   bool
 	// busy makes Deliver reject every message.
 	busy bool
+	// intercept runs after the Guard. Optional.
+	intercept grpc.StreamServerInterceptor
 }
 
 func (o *memberOptions) setDefaults() {
@@ -157,8 +159,12 @@ func start(t testing.TB, o memberOptions) *member {
 		m.url = fmt.Sprintf("%s://%s", u.Scheme, listeners[0].Addr())
 	}
 	guard := NewGuard(o.GuardOptions)
+	streams := []grpc.StreamServerInterceptor{guard.Stream}
+	if o.intercept != nil {
+		streams = append(streams, o.intercept)
+	}
 	g := grpc.NewServer(append(ServerOptions(), grpc.Creds(Credentials(listen.Credentials())),
-		grpc.ChainUnaryInterceptor(guard.Unary), grpc.ChainStreamInterceptor(guard.Stream))...)
+		grpc.ChainUnaryInterceptor(guard.Unary), grpc.ChainStreamInterceptor(streams...))...)
 	stopping := make(chan struct{})
 	var svc Service = m.service
 	if o.busy {

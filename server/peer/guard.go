@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"log/slog"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -31,11 +33,16 @@ type GuardOptions struct {
 	// Seen is called when a member opens a message stream, which shows that the member is up. Seen must not block. Optional.
 	// Set it to Network.Retry to reconnect to that member at once.
 	Seen func(id uint64)
+	// Logger receives a line about messages that were damaged on their way. Optional.
+	Logger *slog.Logger
 }
 
 // Guard admits calls from members of the cluster. Other callers may only list the members. Every service on the peer port must use
 // the Guard's interceptors.
-type Guard struct{ o GuardOptions }
+type Guard struct {
+	o       GuardOptions
+	damaged reminder.Reminder
+}
 
 // NewGuard returns a Guard. It holds no resources.
 func NewGuard(o GuardOptions) *Guard {
@@ -106,7 +113,7 @@ func (g *Guard) checkRemoved(from uint64) error {
 	return nil
 }
 
-// guarded is a stream that checks after each message whether the caller was removed.
+// guarded is a stream that checks after each message whether the caller was removed, and whether Raft entries are damaged.
 type guarded struct {
 	grpc.ServerStream
 	guard *Guard
@@ -119,6 +126,11 @@ func (s *guarded) Context() context.Context { return s.ctx }
 func (s *guarded) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
+	}
+	if message, ok := m.(*peerpb.Message); ok {
+		if err := s.guard.checkEntries(s.ctx, message); err != nil {
+			return err
+		}
 	}
 	return s.guard.checkRemoved(s.from)
 }

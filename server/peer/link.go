@@ -201,7 +201,7 @@ func (l *link) pump(ctx context.Context, s grpc.BidiStreamingClient[peerpb.Messa
 			if batch = l.queue.nextBatch(batch[:0]); len(batch) == 0 {
 				break
 			}
-			if s.Send(&peerpb.Message{Raft: batch}) != nil {
+			if s.Send(&peerpb.Message{Raft: batch, Checksum: entriesChecksum(batch)}) != nil {
 				l.queue.dropped(len(batch))
 				return errSend
 			}

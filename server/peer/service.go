@@ -202,7 +202,7 @@ func checkMessage(c caller, m *raftpb.Message) error {
 	return nil
 }
 
-func (s *server) Copy(_ *peerpb.CopyRequest, stream grpc.ServerStreamingServer[peerpb.CopyChunk]) error {
+func (s *server) Copy(r *peerpb.CopyRequest, stream grpc.ServerStreamingServer[peerpb.CopyChunk]) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	go func() {
@@ -212,7 +212,12 @@ func (s *server) Copy(_ *peerpb.CopyRequest, stream grpc.ServerStreamingServer[p
 		case <-ctx.Done():
 		}
 	}()
-	err := s.svc.Copy(ctx, stream.Send)
+	err := s.svc.Copy(ctx, func(chunk *peerpb.CopyChunk) error {
+		if err := checkTaken(r, chunk); err != nil {
+			return err
+		}
+		return stream.Send(chunk)
+	})
 	if err != nil && errors.Is(context.Cause(ctx), errStopping) {
 		return errStopping
 	}

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/grpc"
@@ -12,10 +11,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/sqllog"
@@ -49,7 +46,7 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	guard := peer.NewGuard(peer.GuardOptions{
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin,
 		Removed: c.removed, HadEntries: c.hasPublished,
-		Count: c.peerCounter,
+		Count: c.peerCounter, Logger: c.logger,
 		Seen:  c.connections().Retry,
 	})
 	// A nil LeaderFinder keeps a request from being forwarded twice. If this server is not the leader, it answers a forwarded
@@ -61,6 +58,7 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	server := etcdv3.New(api)
 	g := server.Register(options...)
 	peer.Register(g, service{c, server}, ctx.Done())
+	peerpb.RegisterHealingServer(g, healing{log: c.log})
 	return listen.NewServer(listen.ServerOptions{Listeners: c.listeners, Name: "peer", Log: c.logger, GRPC: g}).Run(ctx)
 }
 
@@ -133,93 +131,6 @@ func (s service) Hashes(_ context.Context, positions []int64) ([]*peerpb.Positio
 		out[i] = &peerpb.PositionHash{Position: h.Position, Hash: h.Sum}
 	}
 	return out, nil
-}
-
-// Copy implements peer.Service. When Copy returns, gRPC closes the stream, and any blocked send ends.
-func (s service) Copy(ctx context.Context, send func(*peerpb.CopyChunk) error) (err error) {
-	ended := s.counted.Peer(peer.From(ctx)).Sending()
-	defer func() { ended(err) }()
-	s.logger.Info("sending a copy of the database to a member", "member", fmt.Sprintf("%x", peer.From(ctx)))
-	err = s.log.ServeCopy(ctx, peer.From(ctx), func(p raft.Part) error {
-		switch {
-		case p.Stand != nil:
-			return send(&peerpb.CopyChunk{Chunk: &peerpb.CopyChunk_Header{Header: &peerpb.CopyHeader{
-				EndPosition: p.Stand.End.Position, EndBatch: p.Stand.End.Batch[:], Scrubbed: p.Stand.Scrubbed, Mark: p.Stand.Mark[:],
-			}}})
-		case p.Last:
-			return send(&peerpb.CopyChunk{Chunk: &peerpb.CopyChunk_End{End: &peerpb.CopyEnd{}}})
-		}
-		rows := make([]*peerpb.Row, len(p.Rows))
-		for i, r := range p.Rows {
-			rows[i] = &peerpb.Row{Position: r.Position, Kind: uint32(r.Kind), Closes: r.Closing != nil, Closing: r.Closing, Meta: r.Meta, Value: r.Value}
-		}
-		return send(&peerpb.CopyChunk{Chunk: &peerpb.CopyChunk_Rows{Rows: &peerpb.CopyRows{Rows: rows}}})
-	})
-	if err != nil && ctx.Err() == nil {
-		s.logger.Warn("copying the database was interrupted", "member", fmt.Sprintf("%x", peer.From(ctx)), "error", err)
-		return status.Error(codes.Aborted, err.Error())
-	}
-	return err
-}
-
-// copier extends peer.Network with a method that fetches a copy of another member's database.
-type copier struct {
-	*peer.Network
-	counted *metrics.Metrics
-}
-
-// Copy implements raft.Network. It calls service.Copy on another member, and passes each part of that member's database to the callback.
-func (c copier) Copy(ctx context.Context, from uint64, receive func(raft.Part) error) (err error) {
-	ended := c.counted.Peer(from).Receiving()
-	defer func() { ended(err) }()
-	conn, err := c.Conn(from)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := peerpb.NewPeerClient(conn).Copy(ctx, &peerpb.CopyRequest{})
-	if err != nil {
-		return err
-	}
-	for {
-		chunk, err := stream.Recv()
-		if err != nil {
-			return err
-		}
-		part, err := partOf(chunk)
-		if err != nil {
-			return err
-		}
-		if err := receive(part); err != nil || part.Last {
-			return err
-		}
-	}
-}
-
-var errCopy = errors.New("a copy of the database comes in a form that is not known")
-
-func partOf(chunk *peerpb.CopyChunk) (raft.Part, error) {
-	switch c := chunk.GetChunk().(type) {
-	case *peerpb.CopyChunk_Header:
-		s := &raft.CopyHeader{End: drivers.End{Position: c.Header.GetEndPosition()}, Scrubbed: c.Header.GetScrubbed()}
-		if copy(s.End.Batch[:], c.Header.GetEndBatch()) < len(s.End.Batch) || copy(s.Mark[:], c.Header.GetMark()) < len(s.Mark) {
-			return raft.Part{}, errCopy
-		}
-		return raft.Part{Stand: s}, nil
-	case *peerpb.CopyChunk_Rows:
-		rows := make([]sqlite.Row, len(c.Rows.GetRows()))
-		for i, r := range c.Rows.GetRows() {
-			rows[i] = sqlite.Row{Position: r.GetPosition(), Kind: uint8(r.GetKind()), Meta: r.GetMeta(), Value: r.GetValue()}
-			if r.GetCloses() {
-				rows[i].Closing = r.GetClosing()
-			}
-		}
-		return raft.Part{Rows: rows}, nil
-	case *peerpb.CopyChunk_End:
-		return raft.Part{Last: true}, nil
-	}
-	return raft.Part{}, errCopy
 }
 
 func (c *Cluster) peerCounter(id uint64) peer.Counter { return c.counted.Peer(id) }

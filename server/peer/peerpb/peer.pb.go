@@ -84,7 +84,52 @@ func (x Refusal_Reason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Refusal_Reason.Descriptor instead.
 func (Refusal_Reason) EnumDescriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{21, 0}
+	return file_peer_proto_rawDescGZIP(), []int{22, 0}
+}
+
+type SoundRowsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// positions lists the wanted rows. The answer is limited in rows and bytes, so the caller asks again for the rest.
+	Positions     []int64 `protobuf:"varint,1,rep,packed,name=positions,proto3" json:"positions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SoundRowsRequest) Reset() {
+	*x = SoundRowsRequest{}
+	mi := &file_peer_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SoundRowsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SoundRowsRequest) ProtoMessage() {}
+
+func (x *SoundRowsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peer_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SoundRowsRequest.ProtoReflect.Descriptor instead.
+func (*SoundRowsRequest) Descriptor() ([]byte, []int) {
+	return file_peer_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *SoundRowsRequest) GetPositions() []int64 {
+	if x != nil {
+		return x.Positions
+	}
+	return nil
 }
 
 // Message is one or more Raft messages, in order.
@@ -92,14 +137,16 @@ type Message struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Raft  []*raftpb.Message      `protobuf:"bytes,1,rep,name=raft,proto3" json:"raft,omitempty"`
 	// at has the caller's peer URLs. One of the caller's streams sends it, when the stream opens and when the URLs change.
-	At            *Whereabouts `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
+	At *Whereabouts `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
+	// checksum covers the entries of all Raft messages. It is left out if there are none, and by older members.
+	Checksum      *uint32 `protobuf:"fixed32,3,opt,name=checksum,proto3,oneof" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Message) Reset() {
 	*x = Message{}
-	mi := &file_peer_proto_msgTypes[0]
+	mi := &file_peer_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -111,7 +158,7 @@ func (x *Message) String() string {
 func (*Message) ProtoMessage() {}
 
 func (x *Message) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[0]
+	mi := &file_peer_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -124,7 +171,7 @@ func (x *Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Message.ProtoReflect.Descriptor instead.
 func (*Message) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{0}
+	return file_peer_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Message) GetRaft() []*raftpb.Message {
@@ -141,6 +188,13 @@ func (x *Message) GetAt() *Whereabouts {
 	return nil
 }
 
+func (x *Message) GetChecksum() uint32 {
+	if x != nil && x.Checksum != nil {
+		return *x.Checksum
+	}
+	return 0
+}
+
 // Whereabouts are a member's peer URLs.
 type Whereabouts struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -153,7 +207,7 @@ type Whereabouts struct {
 
 func (x *Whereabouts) Reset() {
 	*x = Whereabouts{}
-	mi := &file_peer_proto_msgTypes[1]
+	mi := &file_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -165,7 +219,7 @@ func (x *Whereabouts) String() string {
 func (*Whereabouts) ProtoMessage() {}
 
 func (x *Whereabouts) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[1]
+	mi := &file_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -178,7 +232,7 @@ func (x *Whereabouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Whereabouts.ProtoReflect.Descriptor instead.
 func (*Whereabouts) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{1}
+	return file_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Whereabouts) GetPeerUrls() []string {
@@ -203,7 +257,7 @@ type Pulse struct {
 
 func (x *Pulse) Reset() {
 	*x = Pulse{}
-	mi := &file_peer_proto_msgTypes[2]
+	mi := &file_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -215,7 +269,7 @@ func (x *Pulse) String() string {
 func (*Pulse) ProtoMessage() {}
 
 func (x *Pulse) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[2]
+	mi := &file_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -228,18 +282,20 @@ func (x *Pulse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pulse.ProtoReflect.Descriptor instead.
 func (*Pulse) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{2}
+	return file_peer_proto_rawDescGZIP(), []int{3}
 }
 
 type CopyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// takes_damaged says that the caller understands Row.damaged. Other callers are refused a copy that has such a row.
+	TakesDamaged  bool `protobuf:"varint,2,opt,name=takes_damaged,json=takesDamaged,proto3" json:"takes_damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_peer_proto_msgTypes[3]
+	mi := &file_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -251,7 +307,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[3]
+	mi := &file_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -264,7 +320,14 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{3}
+	return file_peer_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *CopyRequest) GetTakesDamaged() bool {
+	if x != nil {
+		return x.TakesDamaged
+	}
+	return false
 }
 
 type CopyChunk struct {
@@ -281,7 +344,7 @@ type CopyChunk struct {
 
 func (x *CopyChunk) Reset() {
 	*x = CopyChunk{}
-	mi := &file_peer_proto_msgTypes[4]
+	mi := &file_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -293,7 +356,7 @@ func (x *CopyChunk) String() string {
 func (*CopyChunk) ProtoMessage() {}
 
 func (x *CopyChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[4]
+	mi := &file_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -306,7 +369,7 @@ func (x *CopyChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyChunk.ProtoReflect.Descriptor instead.
 func (*CopyChunk) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{4}
+	return file_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CopyChunk) GetChunk() isCopyChunk_Chunk {
@@ -382,7 +445,7 @@ type CopyHeader struct {
 
 func (x *CopyHeader) Reset() {
 	*x = CopyHeader{}
-	mi := &file_peer_proto_msgTypes[5]
+	mi := &file_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -394,7 +457,7 @@ func (x *CopyHeader) String() string {
 func (*CopyHeader) ProtoMessage() {}
 
 func (x *CopyHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[5]
+	mi := &file_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -407,7 +470,7 @@ func (x *CopyHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyHeader.ProtoReflect.Descriptor instead.
 func (*CopyHeader) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{5}
+	return file_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CopyHeader) GetEndPosition() int64 {
@@ -454,7 +517,7 @@ type CopyRows struct {
 
 func (x *CopyRows) Reset() {
 	*x = CopyRows{}
-	mi := &file_peer_proto_msgTypes[6]
+	mi := &file_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -466,7 +529,7 @@ func (x *CopyRows) String() string {
 func (*CopyRows) ProtoMessage() {}
 
 func (x *CopyRows) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[6]
+	mi := &file_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -479,7 +542,7 @@ func (x *CopyRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRows.ProtoReflect.Descriptor instead.
 func (*CopyRows) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{6}
+	return file_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CopyRows) GetRows() []*Row {
@@ -494,17 +557,21 @@ type Row struct {
 	Position int64                  `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"`
 	Kind     uint32                 `protobuf:"varint,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// closes is set on the last row of a batch. closing then has the batch's metadata.
-	Closes        bool   `protobuf:"varint,3,opt,name=closes,proto3" json:"closes,omitempty"`
-	Closing       []byte `protobuf:"bytes,4,opt,name=closing,proto3" json:"closing,omitempty"`
-	Meta          []byte `protobuf:"bytes,5,opt,name=meta,proto3" json:"meta,omitempty"`
-	Value         []byte `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
+	Closes  bool   `protobuf:"varint,3,opt,name=closes,proto3" json:"closes,omitempty"`
+	Closing []byte `protobuf:"bytes,4,opt,name=closing,proto3" json:"closing,omitempty"`
+	Meta    []byte `protobuf:"bytes,5,opt,name=meta,proto3" json:"meta,omitempty"`
+	Value   []byte `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
+	// checksums are those that the sender has stored. They are left out by older members, and for rows that have none yet.
+	Checksums *uint64 `protobuf:"fixed64,7,opt,name=checksums,proto3,oneof" json:"checksums,omitempty"`
+	// damaged means that the value is not what was written, and that the sender could not heal it.
+	Damaged       bool `protobuf:"varint,8,opt,name=damaged,proto3" json:"damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_peer_proto_msgTypes[7]
+	mi := &file_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +583,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[7]
+	mi := &file_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +596,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{7}
+	return file_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Row) GetPosition() int64 {
@@ -574,15 +641,31 @@ func (x *Row) GetValue() []byte {
 	return nil
 }
 
+func (x *Row) GetChecksums() uint64 {
+	if x != nil && x.Checksums != nil {
+		return *x.Checksums
+	}
+	return 0
+}
+
+func (x *Row) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
 type CopyEnd struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// rows is the number of rows that were sent. Older members leave it out.
+	Rows          *uint64 `protobuf:"varint,1,opt,name=rows,proto3,oneof" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyEnd) Reset() {
 	*x = CopyEnd{}
-	mi := &file_peer_proto_msgTypes[8]
+	mi := &file_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +677,7 @@ func (x *CopyEnd) String() string {
 func (*CopyEnd) ProtoMessage() {}
 
 func (x *CopyEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[8]
+	mi := &file_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +690,14 @@ func (x *CopyEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyEnd.ProtoReflect.Descriptor instead.
 func (*CopyEnd) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{8}
+	return file_peer_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *CopyEnd) GetRows() uint64 {
+	if x != nil && x.Rows != nil {
+		return *x.Rows
+	}
+	return 0
 }
 
 type RenewRequest struct {
@@ -619,7 +709,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_peer_proto_msgTypes[9]
+	mi := &file_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +721,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[9]
+	mi := &file_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +734,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{9}
+	return file_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RenewRequest) GetLease() int64 {
@@ -665,7 +755,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_peer_proto_msgTypes[10]
+	mi := &file_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +767,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[10]
+	mi := &file_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +780,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{10}
+	return file_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RenewResponse) GetTtl() int64 {
@@ -717,7 +807,7 @@ type Calls struct {
 
 func (x *Calls) Reset() {
 	*x = Calls{}
-	mi := &file_peer_proto_msgTypes[11]
+	mi := &file_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -729,7 +819,7 @@ func (x *Calls) String() string {
 func (*Calls) ProtoMessage() {}
 
 func (x *Calls) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[11]
+	mi := &file_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -742,7 +832,7 @@ func (x *Calls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calls.ProtoReflect.Descriptor instead.
 func (*Calls) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{11}
+	return file_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Calls) GetCalls() []*Call {
@@ -767,7 +857,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_peer_proto_msgTypes[12]
+	mi := &file_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -779,7 +869,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[12]
+	mi := &file_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -792,7 +882,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{12}
+	return file_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Call) GetId() uint64 {
@@ -837,7 +927,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_peer_proto_msgTypes[13]
+	mi := &file_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -849,7 +939,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[13]
+	mi := &file_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -862,7 +952,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{13}
+	return file_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Caller) GetUser() string {
@@ -895,7 +985,7 @@ type Answers struct {
 
 func (x *Answers) Reset() {
 	*x = Answers{}
-	mi := &file_peer_proto_msgTypes[14]
+	mi := &file_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -907,7 +997,7 @@ func (x *Answers) String() string {
 func (*Answers) ProtoMessage() {}
 
 func (x *Answers) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[14]
+	mi := &file_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -920,7 +1010,7 @@ func (x *Answers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answers.ProtoReflect.Descriptor instead.
 func (*Answers) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{14}
+	return file_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Answers) GetAnswers() []*Answer {
@@ -948,7 +1038,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_peer_proto_msgTypes[15]
+	mi := &file_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1050,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[15]
+	mi := &file_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1063,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{15}
+	return file_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Answer) GetId() uint64 {
@@ -1028,7 +1118,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_peer_proto_msgTypes[16]
+	mi := &file_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1040,7 +1130,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[16]
+	mi := &file_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1053,7 +1143,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{16}
+	return file_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PublishRequest) GetName() string {
@@ -1078,7 +1168,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_peer_proto_msgTypes[17]
+	mi := &file_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1090,7 +1180,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[17]
+	mi := &file_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1103,7 +1193,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{17}
+	return file_peer_proto_rawDescGZIP(), []int{18}
 }
 
 type HashesRequest struct {
@@ -1115,7 +1205,7 @@ type HashesRequest struct {
 
 func (x *HashesRequest) Reset() {
 	*x = HashesRequest{}
-	mi := &file_peer_proto_msgTypes[18]
+	mi := &file_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1217,7 @@ func (x *HashesRequest) String() string {
 func (*HashesRequest) ProtoMessage() {}
 
 func (x *HashesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[18]
+	mi := &file_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1230,7 @@ func (x *HashesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashesRequest.ProtoReflect.Descriptor instead.
 func (*HashesRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{18}
+	return file_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HashesRequest) GetPositions() []int64 {
@@ -1160,7 +1250,7 @@ type HashesResponse struct {
 
 func (x *HashesResponse) Reset() {
 	*x = HashesResponse{}
-	mi := &file_peer_proto_msgTypes[19]
+	mi := &file_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1262,7 @@ func (x *HashesResponse) String() string {
 func (*HashesResponse) ProtoMessage() {}
 
 func (x *HashesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[19]
+	mi := &file_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1275,7 @@ func (x *HashesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashesResponse.ProtoReflect.Descriptor instead.
 func (*HashesResponse) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{19}
+	return file_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HashesResponse) GetHashes() []*PositionHash {
@@ -1206,7 +1296,7 @@ type PositionHash struct {
 
 func (x *PositionHash) Reset() {
 	*x = PositionHash{}
-	mi := &file_peer_proto_msgTypes[20]
+	mi := &file_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1308,7 @@ func (x *PositionHash) String() string {
 func (*PositionHash) ProtoMessage() {}
 
 func (x *PositionHash) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[20]
+	mi := &file_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1321,7 @@ func (x *PositionHash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionHash.ProtoReflect.Descriptor instead.
 func (*PositionHash) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{20}
+	return file_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PositionHash) GetPosition() int64 {
@@ -1258,7 +1348,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_peer_proto_msgTypes[21]
+	mi := &file_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1270,7 +1360,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[21]
+	mi := &file_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1283,7 +1373,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{21}
+	return file_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Refusal) GetReason() Refusal_Reason {
@@ -1299,15 +1389,20 @@ const file_peer_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"peer.proto\x12\x0fkeelson.peer.v1\x1a\n" +
-	"raft.proto\"\\\n" +
+	"raft.proto\"0\n" +
+	"\x10SoundRowsRequest\x12\x1c\n" +
+	"\tpositions\x18\x01 \x03(\x03R\tpositions\"\x8a\x01\n" +
 	"\aMessage\x12#\n" +
 	"\x04raft\x18\x01 \x03(\v2\x0f.raftpb.MessageR\x04raft\x12,\n" +
-	"\x02at\x18\x02 \x01(\v2\x1c.keelson.peer.v1.WhereaboutsR\x02at\"F\n" +
+	"\x02at\x18\x02 \x01(\v2\x1c.keelson.peer.v1.WhereaboutsR\x02at\x12\x1f\n" +
+	"\bchecksum\x18\x03 \x01(\aH\x00R\bchecksum\x88\x01\x01B\v\n" +
+	"\t_checksum\"F\n" +
 	"\vWhereabouts\x12\x1b\n" +
 	"\tpeer_urls\x18\x01 \x03(\tR\bpeerUrls\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\x03R\bposition\"\a\n" +
-	"\x05Pulse\"\x13\n" +
-	"\vCopyRequestJ\x04\b\x01\x10\x02\"\xaa\x01\n" +
+	"\x05Pulse\"8\n" +
+	"\vCopyRequest\x12#\n" +
+	"\rtakes_damaged\x18\x02 \x01(\bR\ftakesDamagedJ\x04\b\x01\x10\x02\"\xaa\x01\n" +
 	"\tCopyChunk\x125\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.keelson.peer.v1.CopyHeaderH\x00R\x06header\x12/\n" +
 	"\x04rows\x18\x02 \x01(\v2\x19.keelson.peer.v1.CopyRowsH\x00R\x04rows\x12,\n" +
@@ -1321,15 +1416,21 @@ const file_peer_proto_rawDesc = "" +
 	"\x04mark\x18\x04 \x01(\fR\x04mark\x12\x12\n" +
 	"\x04rows\x18\x05 \x01(\x04R\x04rows\"4\n" +
 	"\bCopyRows\x12(\n" +
-	"\x04rows\x18\x01 \x03(\v2\x14.keelson.peer.v1.RowR\x04rows\"\x91\x01\n" +
+	"\x04rows\x18\x01 \x03(\v2\x14.keelson.peer.v1.RowR\x04rows\"\xdc\x01\n" +
 	"\x03Row\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x03R\bposition\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\rR\x04kind\x12\x16\n" +
 	"\x06closes\x18\x03 \x01(\bR\x06closes\x12\x18\n" +
 	"\aclosing\x18\x04 \x01(\fR\aclosing\x12\x12\n" +
 	"\x04meta\x18\x05 \x01(\fR\x04meta\x12\x14\n" +
-	"\x05value\x18\x06 \x01(\fR\x05value\"\t\n" +
-	"\aCopyEnd\"$\n" +
+	"\x05value\x18\x06 \x01(\fR\x05value\x12!\n" +
+	"\tchecksums\x18\a \x01(\x06H\x00R\tchecksums\x88\x01\x01\x12\x18\n" +
+	"\adamaged\x18\b \x01(\bR\adamagedB\f\n" +
+	"\n" +
+	"_checksums\"+\n" +
+	"\aCopyEnd\x12\x17\n" +
+	"\x04rows\x18\x01 \x01(\x04H\x00R\x04rows\x88\x01\x01B\a\n" +
+	"\x05_rows\"$\n" +
 	"\fRenewRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\x03R\x05lease\"=\n" +
 	"\rRenewResponse\x12\x10\n" +
@@ -1385,7 +1486,9 @@ const file_peer_proto_rawDesc = "" +
 	"\x05Renew\x12\x1d.keelson.peer.v1.RenewRequest\x1a\x1e.keelson.peer.v1.RenewResponse\x12?\n" +
 	"\aForward\x12\x16.keelson.peer.v1.Calls\x1a\x18.keelson.peer.v1.Answers(\x010\x01\x12L\n" +
 	"\aPublish\x12\x1f.keelson.peer.v1.PublishRequest\x1a .keelson.peer.v1.PublishResponse\x12I\n" +
-	"\x06Hashes\x12\x1e.keelson.peer.v1.HashesRequest\x1a\x1f.keelson.peer.v1.HashesResponseB2Z0github.com/keelson-io/keelson/server/peer/peerpbb\x06proto3"
+	"\x06Hashes\x12\x1e.keelson.peer.v1.HashesRequest\x1a\x1f.keelson.peer.v1.HashesResponse2T\n" +
+	"\aHealing\x12I\n" +
+	"\tSoundRows\x12!.keelson.peer.v1.SoundRowsRequest\x1a\x19.keelson.peer.v1.CopyRowsB2Z0github.com/keelson-io/keelson/server/peer/peerpbb\x06proto3"
 
 var (
 	file_peer_proto_rawDescOnce sync.Once
@@ -1400,59 +1503,62 @@ func file_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_peer_proto_goTypes = []any{
-	(Refusal_Reason)(0),     // 0: keelson.peer.v1.Refusal.Reason
-	(*Message)(nil),         // 1: keelson.peer.v1.Message
-	(*Whereabouts)(nil),     // 2: keelson.peer.v1.Whereabouts
-	(*Pulse)(nil),           // 3: keelson.peer.v1.Pulse
-	(*CopyRequest)(nil),     // 4: keelson.peer.v1.CopyRequest
-	(*CopyChunk)(nil),       // 5: keelson.peer.v1.CopyChunk
-	(*CopyHeader)(nil),      // 6: keelson.peer.v1.CopyHeader
-	(*CopyRows)(nil),        // 7: keelson.peer.v1.CopyRows
-	(*Row)(nil),             // 8: keelson.peer.v1.Row
-	(*CopyEnd)(nil),         // 9: keelson.peer.v1.CopyEnd
-	(*RenewRequest)(nil),    // 10: keelson.peer.v1.RenewRequest
-	(*RenewResponse)(nil),   // 11: keelson.peer.v1.RenewResponse
-	(*Calls)(nil),           // 12: keelson.peer.v1.Calls
-	(*Call)(nil),            // 13: keelson.peer.v1.Call
-	(*Caller)(nil),          // 14: keelson.peer.v1.Caller
-	(*Answers)(nil),         // 15: keelson.peer.v1.Answers
-	(*Answer)(nil),          // 16: keelson.peer.v1.Answer
-	(*PublishRequest)(nil),  // 17: keelson.peer.v1.PublishRequest
-	(*PublishResponse)(nil), // 18: keelson.peer.v1.PublishResponse
-	(*HashesRequest)(nil),   // 19: keelson.peer.v1.HashesRequest
-	(*HashesResponse)(nil),  // 20: keelson.peer.v1.HashesResponse
-	(*PositionHash)(nil),    // 21: keelson.peer.v1.PositionHash
-	(*Refusal)(nil),         // 22: keelson.peer.v1.Refusal
-	(*raftpb.Message)(nil),  // 23: raftpb.Message
+	(Refusal_Reason)(0),      // 0: keelson.peer.v1.Refusal.Reason
+	(*SoundRowsRequest)(nil), // 1: keelson.peer.v1.SoundRowsRequest
+	(*Message)(nil),          // 2: keelson.peer.v1.Message
+	(*Whereabouts)(nil),      // 3: keelson.peer.v1.Whereabouts
+	(*Pulse)(nil),            // 4: keelson.peer.v1.Pulse
+	(*CopyRequest)(nil),      // 5: keelson.peer.v1.CopyRequest
+	(*CopyChunk)(nil),        // 6: keelson.peer.v1.CopyChunk
+	(*CopyHeader)(nil),       // 7: keelson.peer.v1.CopyHeader
+	(*CopyRows)(nil),         // 8: keelson.peer.v1.CopyRows
+	(*Row)(nil),              // 9: keelson.peer.v1.Row
+	(*CopyEnd)(nil),          // 10: keelson.peer.v1.CopyEnd
+	(*RenewRequest)(nil),     // 11: keelson.peer.v1.RenewRequest
+	(*RenewResponse)(nil),    // 12: keelson.peer.v1.RenewResponse
+	(*Calls)(nil),            // 13: keelson.peer.v1.Calls
+	(*Call)(nil),             // 14: keelson.peer.v1.Call
+	(*Caller)(nil),           // 15: keelson.peer.v1.Caller
+	(*Answers)(nil),          // 16: keelson.peer.v1.Answers
+	(*Answer)(nil),           // 17: keelson.peer.v1.Answer
+	(*PublishRequest)(nil),   // 18: keelson.peer.v1.PublishRequest
+	(*PublishResponse)(nil),  // 19: keelson.peer.v1.PublishResponse
+	(*HashesRequest)(nil),    // 20: keelson.peer.v1.HashesRequest
+	(*HashesResponse)(nil),   // 21: keelson.peer.v1.HashesResponse
+	(*PositionHash)(nil),     // 22: keelson.peer.v1.PositionHash
+	(*Refusal)(nil),          // 23: keelson.peer.v1.Refusal
+	(*raftpb.Message)(nil),   // 24: raftpb.Message
 }
 var file_peer_proto_depIdxs = []int32{
-	23, // 0: keelson.peer.v1.Message.raft:type_name -> raftpb.Message
-	2,  // 1: keelson.peer.v1.Message.at:type_name -> keelson.peer.v1.Whereabouts
-	6,  // 2: keelson.peer.v1.CopyChunk.header:type_name -> keelson.peer.v1.CopyHeader
-	7,  // 3: keelson.peer.v1.CopyChunk.rows:type_name -> keelson.peer.v1.CopyRows
-	9,  // 4: keelson.peer.v1.CopyChunk.end:type_name -> keelson.peer.v1.CopyEnd
-	8,  // 5: keelson.peer.v1.CopyRows.rows:type_name -> keelson.peer.v1.Row
-	13, // 6: keelson.peer.v1.Calls.calls:type_name -> keelson.peer.v1.Call
-	14, // 7: keelson.peer.v1.Call.caller:type_name -> keelson.peer.v1.Caller
-	16, // 8: keelson.peer.v1.Answers.answers:type_name -> keelson.peer.v1.Answer
-	21, // 9: keelson.peer.v1.HashesResponse.hashes:type_name -> keelson.peer.v1.PositionHash
+	24, // 0: keelson.peer.v1.Message.raft:type_name -> raftpb.Message
+	3,  // 1: keelson.peer.v1.Message.at:type_name -> keelson.peer.v1.Whereabouts
+	7,  // 2: keelson.peer.v1.CopyChunk.header:type_name -> keelson.peer.v1.CopyHeader
+	8,  // 3: keelson.peer.v1.CopyChunk.rows:type_name -> keelson.peer.v1.CopyRows
+	10, // 4: keelson.peer.v1.CopyChunk.end:type_name -> keelson.peer.v1.CopyEnd
+	9,  // 5: keelson.peer.v1.CopyRows.rows:type_name -> keelson.peer.v1.Row
+	14, // 6: keelson.peer.v1.Calls.calls:type_name -> keelson.peer.v1.Call
+	15, // 7: keelson.peer.v1.Call.caller:type_name -> keelson.peer.v1.Caller
+	17, // 8: keelson.peer.v1.Answers.answers:type_name -> keelson.peer.v1.Answer
+	22, // 9: keelson.peer.v1.HashesResponse.hashes:type_name -> keelson.peer.v1.PositionHash
 	0,  // 10: keelson.peer.v1.Refusal.reason:type_name -> keelson.peer.v1.Refusal.Reason
-	1,  // 11: keelson.peer.v1.Peer.Messages:input_type -> keelson.peer.v1.Message
-	4,  // 12: keelson.peer.v1.Peer.Copy:input_type -> keelson.peer.v1.CopyRequest
-	10, // 13: keelson.peer.v1.Peer.Renew:input_type -> keelson.peer.v1.RenewRequest
-	12, // 14: keelson.peer.v1.Peer.Forward:input_type -> keelson.peer.v1.Calls
-	17, // 15: keelson.peer.v1.Peer.Publish:input_type -> keelson.peer.v1.PublishRequest
-	19, // 16: keelson.peer.v1.Peer.Hashes:input_type -> keelson.peer.v1.HashesRequest
-	3,  // 17: keelson.peer.v1.Peer.Messages:output_type -> keelson.peer.v1.Pulse
-	5,  // 18: keelson.peer.v1.Peer.Copy:output_type -> keelson.peer.v1.CopyChunk
-	11, // 19: keelson.peer.v1.Peer.Renew:output_type -> keelson.peer.v1.RenewResponse
-	15, // 20: keelson.peer.v1.Peer.Forward:output_type -> keelson.peer.v1.Answers
-	18, // 21: keelson.peer.v1.Peer.Publish:output_type -> keelson.peer.v1.PublishResponse
-	20, // 22: keelson.peer.v1.Peer.Hashes:output_type -> keelson.peer.v1.HashesResponse
-	17, // [17:23] is the sub-list for method output_type
-	11, // [11:17] is the sub-list for method input_type
+	2,  // 11: keelson.peer.v1.Peer.Messages:input_type -> keelson.peer.v1.Message
+	5,  // 12: keelson.peer.v1.Peer.Copy:input_type -> keelson.peer.v1.CopyRequest
+	11, // 13: keelson.peer.v1.Peer.Renew:input_type -> keelson.peer.v1.RenewRequest
+	13, // 14: keelson.peer.v1.Peer.Forward:input_type -> keelson.peer.v1.Calls
+	18, // 15: keelson.peer.v1.Peer.Publish:input_type -> keelson.peer.v1.PublishRequest
+	20, // 16: keelson.peer.v1.Peer.Hashes:input_type -> keelson.peer.v1.HashesRequest
+	1,  // 17: keelson.peer.v1.Healing.SoundRows:input_type -> keelson.peer.v1.SoundRowsRequest
+	4,  // 18: keelson.peer.v1.Peer.Messages:output_type -> keelson.peer.v1.Pulse
+	6,  // 19: keelson.peer.v1.Peer.Copy:output_type -> keelson.peer.v1.CopyChunk
+	12, // 20: keelson.peer.v1.Peer.Renew:output_type -> keelson.peer.v1.RenewResponse
+	16, // 21: keelson.peer.v1.Peer.Forward:output_type -> keelson.peer.v1.Answers
+	19, // 22: keelson.peer.v1.Peer.Publish:output_type -> keelson.peer.v1.PublishResponse
+	21, // 23: keelson.peer.v1.Peer.Hashes:output_type -> keelson.peer.v1.HashesResponse
+	8,  // 24: keelson.peer.v1.Healing.SoundRows:output_type -> keelson.peer.v1.CopyRows
+	18, // [18:25] is the sub-list for method output_type
+	11, // [11:18] is the sub-list for method input_type
 	11, // [11:11] is the sub-list for extension type_name
 	11, // [11:11] is the sub-list for extension extendee
 	0,  // [0:11] is the sub-list for field type_name
@@ -1463,20 +1569,23 @@ func file_peer_proto_init() {
 	if File_peer_proto != nil {
 		return
 	}
-	file_peer_proto_msgTypes[4].OneofWrappers = []any{
+	file_peer_proto_msgTypes[1].OneofWrappers = []any{}
+	file_peer_proto_msgTypes[5].OneofWrappers = []any{
 		(*CopyChunk_Header)(nil),
 		(*CopyChunk_Rows)(nil),
 		(*CopyChunk_End)(nil),
 	}
+	file_peer_proto_msgTypes[8].OneofWrappers = []any{}
+	file_peer_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peer_proto_rawDesc), len(file_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_peer_proto_goTypes,
 		DependencyIndexes: file_peer_proto_depIdxs,

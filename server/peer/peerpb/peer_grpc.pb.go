@@ -323,3 +323,111 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "peer.proto",
 }
+
+const (
+	Healing_SoundRows_FullMethodName = "/keelson.peer.v1.Healing/SoundRows"
+)
+
+// HealingClient is the client API for Healing service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Healing is served beside Peer, and takes the same metadata. An older member answers Unimplemented.
+type HealingClient interface {
+	// SoundRows returns committed rows that pass their checksums, for a member whose own rows are damaged.
+	SoundRows(ctx context.Context, in *SoundRowsRequest, opts ...grpc.CallOption) (*CopyRows, error)
+}
+
+type healingClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewHealingClient(cc grpc.ClientConnInterface) HealingClient {
+	return &healingClient{cc}
+}
+
+func (c *healingClient) SoundRows(ctx context.Context, in *SoundRowsRequest, opts ...grpc.CallOption) (*CopyRows, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CopyRows)
+	err := c.cc.Invoke(ctx, Healing_SoundRows_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// HealingServer is the server API for Healing service.
+// All implementations must embed UnimplementedHealingServer
+// for forward compatibility.
+//
+// Healing is served beside Peer, and takes the same metadata. An older member answers Unimplemented.
+type HealingServer interface {
+	// SoundRows returns committed rows that pass their checksums, for a member whose own rows are damaged.
+	SoundRows(context.Context, *SoundRowsRequest) (*CopyRows, error)
+	mustEmbedUnimplementedHealingServer()
+}
+
+// UnimplementedHealingServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedHealingServer struct{}
+
+func (UnimplementedHealingServer) SoundRows(context.Context, *SoundRowsRequest) (*CopyRows, error) {
+	return nil, status.Error(codes.Unimplemented, "method SoundRows not implemented")
+}
+func (UnimplementedHealingServer) mustEmbedUnimplementedHealingServer() {}
+func (UnimplementedHealingServer) testEmbeddedByValue()                 {}
+
+// UnsafeHealingServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to HealingServer will
+// result in compilation errors.
+type UnsafeHealingServer interface {
+	mustEmbedUnimplementedHealingServer()
+}
+
+func RegisterHealingServer(s grpc.ServiceRegistrar, srv HealingServer) {
+	// If the following call panics, it indicates UnimplementedHealingServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Healing_ServiceDesc, srv)
+}
+
+func _Healing_SoundRows_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SoundRowsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HealingServer).SoundRows(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Healing_SoundRows_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HealingServer).SoundRows(ctx, req.(*SoundRowsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Healing_ServiceDesc is the grpc.ServiceDesc for Healing service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Healing_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "keelson.peer.v1.Healing",
+	HandlerType: (*HealingServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "SoundRows",
+			Handler:    _Healing_SoundRows_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "peer.proto",
+}
