@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -144,7 +145,10 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 		if err := l.usable(ctx); err != nil {
 			return err
 		}
-		entries, next := l.store.slice(after, opts)
+		entries, next, err := l.store.slice(after, opts)
+		if err != nil {
+			return err
+		}
 		if len(entries) > 0 {
 			if err := fn(entries); err != nil {
 				return err
@@ -200,7 +204,8 @@ func (l *Log) next(after drivers.End) (*drivers.Batch, <-chan struct{}, error) {
 	if err := s.checkLocked(after); err != nil {
 		return nil, nil, err
 	}
-	return s.batchLocked(after.Position), s.moved, nil
+	batch, err := s.batchLocked(after.Position)
+	return batch, s.moved, err
 }
 
 // Values implements drivers.Log.
@@ -218,12 +223,24 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	s := l.store
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	var damaged []int64
 	for i, p := range positions {
 		r := s.at(p)
 		if r == nil {
 			return fmt.Errorf("values: position %d: %w", p, drivers.ErrScrubbed)
 		}
-		dst[i] = clone(r.value)
+		switch r.damage {
+		case BadMeta:
+			return r.corrupt()
+		case BadValue:
+			dst[i], damaged = nil, append(damaged, p)
+		default:
+			dst[i] = clone(r.value)
+		}
+	}
+	if len(damaged) > 0 {
+		slices.Sort(damaged)
+		return &drivers.DamagedValues{Positions: slices.Compact(damaged), Advice: advice}
 	}
 	return nil
 }

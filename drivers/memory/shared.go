@@ -14,6 +14,10 @@ var _ drivers.Shared = (*Log)(nil)
 
 // Load implements drivers.Shared.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
+	return l.load(ctx, drivers.ScanOptions{Values: values}, fn)
+}
+
+func (l *Log) load(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	f, err := l.applyFault(ctx, OpScan)
 	if err != nil {
 		return drivers.Bounds{}, err
@@ -23,9 +27,15 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 	bounds := drivers.Bounds{End: s.endLocked(), Scrubbed: s.scrubbed}
 	var entries []drivers.Entry
 	for _, r := range s.records {
-		if !r.gone {
-			entries = append(entries, r.entry(values))
+		if r.gone {
+			continue
 		}
+		e, err := r.read(opts)
+		if err != nil {
+			s.mu.Unlock()
+			return drivers.Bounds{}, err
+		}
+		entries = append(entries, e)
 	}
 	s.mu.Unlock()
 	for part := range slices.Chunk(entries, scanSlice) {

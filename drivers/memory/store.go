@@ -36,6 +36,7 @@ type record struct {
 	gone        bool // scrubbed
 	kind        uint8
 	meta, value []byte
+	damage      Damage
 	// last is set on the last entry of each batch.
 	last *closing
 }
@@ -180,22 +181,26 @@ func (s *Store) checkLocked(after drivers.End) error {
 }
 
 // batchLocked returns the batch that begins after the position, or nil.
-func (s *Store) batchLocked(after int64) *drivers.Batch {
+func (s *Store) batchLocked(after int64) (*drivers.Batch, error) {
 	if after == s.endLocked().Position {
-		return nil
+		return nil, nil
 	}
 	var entries []drivers.Entry
 	for p := after + 1; ; p++ {
 		r := s.at(p)
-		entries = append(entries, r.entry(true))
+		e, err := r.read(drivers.ScanOptions{Values: true})
+		if err != nil {
+			return nil, err
+		}
+		entries = append(entries, e)
 		if r.last != nil {
-			return &drivers.Batch{ID: r.last.id, Time: r.last.time, Server: r.last.server, Entries: entries}
+			return &drivers.Batch{ID: r.last.id, Time: r.last.time, Server: r.last.server, Entries: entries}, nil
 		}
 	}
 }
 
 // slice returns up to scanSlice entries in (after, opts.UpTo], and the last position that it visited.
-func (s *Store) slice(after int64, opts drivers.ScanOptions) ([]drivers.Entry, int64) {
+func (s *Store) slice(after int64, opts drivers.ScanOptions) ([]drivers.Entry, int64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var entries []drivers.Entry
@@ -204,14 +209,17 @@ func (s *Store) slice(after int64, opts drivers.ScanOptions) ([]drivers.Entry, i
 			break
 		}
 		if after = r.position; !r.gone {
-			e := r.entry(opts.Values)
+			e, err := r.read(opts)
+			if err != nil {
+				return nil, 0, err
+			}
 			if opts.Times && r.last != nil {
 				e.Written = r.last.time.UnixMilli()
 			}
 			entries = append(entries, e)
 		}
 	}
-	return entries, after
+	return entries, after, nil
 }
 
 func (s *Store) scrubLocked(positions []int64) error {
