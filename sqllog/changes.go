@@ -387,6 +387,9 @@ func (s *Store) fill(ctx context.Context, changes []Change) error {
 			}
 		}
 	}
+	if errors.Is(err, drivers.ErrCorrupt) {
+		return s.readDamaged(err, changes)
+	}
 	if err != nil {
 		return s.readFailed(ctx, err)
 	}

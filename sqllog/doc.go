@@ -23,6 +23,7 @@
 // commit loop, through a bounded [Cache], which several stores may share.
 // [Store.Prune] waits for running reads before it scrubs (deletes entries from the log), so those reads find their values. If a value is
 // gone anyway, a read of the current revision is retried, and a read of an older revision returns ErrCompacted.
+// A damaged value fails only the requests that need it (damage.go). [Store.Patrol] looks for such values (patrol.go).
 //
 // # Concurrency
 //

@@ -90,7 +90,11 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 }
 
 // scanAll calls fn with a consistent view of the whole log. It uses Load if other servers may delete entries during the scan.
+// An entry with a damaged value has Entry.Damaged set, if the log can read past it.
 func (s *Store) scanAll(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
+	if l, ok := s.followed.(drivers.DamageLoader); ok && values {
+		return l.LoadDamaged(ctx, fn)
+	}
 	if s.followed != nil {
 		return s.followed.Load(ctx, values, fn)
 	}
@@ -98,7 +102,7 @@ func (s *Store) scanAll(ctx context.Context, values bool, fn func([]drivers.Entr
 	if err != nil || bounds.End.Position == 0 {
 		return bounds, err
 	}
-	return bounds, s.log.Scan(ctx, drivers.ScanOptions{UpTo: bounds.End.Position, Values: values}, fn)
+	return bounds, s.log.Scan(ctx, drivers.ScanOptions{UpTo: bounds.End.Position, Values: values, Damaged: values}, fn)
 }
 
 // Follow applies the entries that other servers append, until ctx ends. It returns at once if only this server can append.
@@ -207,21 +211,31 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 		}
 		return nil
 	})
+	_, damaged := errors.AsType[*drivers.DamagedValues](err)
 	switch {
 	case errors.Is(err, errEnough):
 		s.publish(b, end)
 		return nil
 	case errors.Is(err, drivers.ErrScrubbed) && s.followed != nil:
-		return s.reload(ctx, err)
+		s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", err)
+		return s.reload(ctx)
+	case damaged:
+		// A load needs no values (rule G3 in damage.go).
+		s.opts.Logger.Warn("a new entry has a damaged value; reloading the log", "error", err)
+		if err := s.reload(ctx); err != nil {
+			return err
+		}
+		_ = s.readDamaged(err, nil) // only to list the value, whose key the index knows now
+		return nil
 	case errors.Is(err, drivers.ErrDiverged):
 		return s.markDiverged(err)
 	}
 	return err
 }
 
-// reload replaces the index by loading the log again. This is needed if entries were scrubbed (deleted) before this server read them.
-func (s *Store) reload(ctx context.Context, why error) error {
-	s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", why)
+// reload replaces the index by loading the log again. This is needed if entries were scrubbed (deleted) before this server read them,
+// or if their values are damaged.
+func (s *Store) reload(ctx context.Context) error {
 	old := s.index.Load()
 	dropped := false
 	ix, err := s.loadToServe(ctx, func(freed []mvcc.Freed) { dropped = dropped || len(freed) > 0 })

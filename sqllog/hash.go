@@ -3,6 +3,7 @@ package sqllog
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -62,6 +63,9 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 		}
 		at := cmp.Or(rev, ix.Rev)
 		sum, err := s.sum(ctx, ix, ix.NewHasher(at), func(context.Context) error { return nil })
+		if errors.Is(err, drivers.ErrCorrupt) {
+			return Hash{}, err
+		}
 		if err != nil {
 			return Hash{}, fmt.Errorf("%w: %w", ErrStorage, err)
 		}
@@ -79,15 +83,16 @@ func (s *Store) hash(ctx context.Context, ix *mvcc.Index, rev int64) (Hash, erro
 
 // sum adds the log's entries up to ix.End to h, and returns the hash. It calls pause() after each slice of entries.
 func (s *Store) sum(ctx context.Context, ix *mvcc.Index, h *mvcc.Hasher, pause func(context.Context) error) (uint32, error) {
+	var seen sighted
 	err := s.scan(ctx, ix, 1, func(entries []drivers.Entry) error {
 		for i := range entries {
-			if err := h.Add(&entries[i]); err != nil {
+			if err := seen.see(&entries[i], h.Add(&entries[i])); err != nil {
 				return err
 			}
 		}
 		return pause(ctx)
 	})
-	return h.Sum(), err
+	return h.Sum(), cmp.Or(s.scanFailed(err), s.settle(ctx, &seen))
 }
 
 // hashes holds the hashes of the latest compactions. As in etcd, the hashes are lost at a restart.
@@ -176,7 +181,8 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 			return ctx.Err()
 		}
 		s.hashes.finish(c, sum, err)
-		if err != nil {
+		// A damaged entry costs only the hash. The scrub must go on, because it may be what removes the entry.
+		if err != nil && !errors.Is(err, drivers.ErrCorrupt) {
 			return fmt.Errorf("hash the compaction at %d: %w", c.Revision, err)
 		}
 	}

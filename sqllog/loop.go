@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -104,6 +105,11 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	}
 	if err := r.Finish(s.readEnv(ctx)); err != nil {
 		// The write is durable, but the response is incomplete.
+		if d, ok := errors.AsType[*damage.Error](err); ok {
+			done := *d
+			done.Done = true
+			err = &done
+		}
 		return nil, fmt.Errorf("%w: values of the response: %w", drivers.ErrUncertain, err)
 	}
 	return r.Response, nil

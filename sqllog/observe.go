@@ -26,7 +26,7 @@ type UpdateKind int
 const (
 	// Committed: the index has applied one or more batches, of this server or of others.
 	Committed UpdateKind = iota + 1
-	// Reloaded: the store has loaded the log again, because entries were scrubbed before this server read them. The commits between the
+	// Reloaded: the store has loaded the log again, because entries were scrubbed or damaged before this server read them. The commits between the
 	// old index and the new one are not reported. Anything may have changed, so AuthAt, Members, Alarms and Compacted are all set.
 	Reloaded
 	// Diverged: the log has lost or replaced entries that this server has served. It is reported once.

@@ -130,6 +130,8 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 // History calls fn with the events in the revisions [from, ix.Rev], including their values, until fn returns false. It never splits a
 // revision between calls. Events freed by a concurrent compaction may be missing. The caller can detect this by checking
 // s.Index().Compact. That check also sees the compactions of other servers, because History updates s.Index() before each call of fn.
+//
+// History fails with drivers.ErrCorrupt at the first event whose value is damaged.
 func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) (err error) {
 	var herr error
 	h := history{ix: ix, from: from, fn: func(events []*mvcc.Event) bool {
@@ -142,23 +144,27 @@ func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func
 	if err == nil {
 		err = h.flush()
 	}
+	if damaged := s.settle(ctx, &h.seen); damaged != nil {
+		return damaged
+	}
 	switch {
 	case herr != nil:
 		return herr
 	case errors.Is(err, errEnough):
 		return nil
 	case err != nil:
-		return err
+		return s.scanFailed(err)
 	}
 	return s.refresh(ctx)
 }
 
-// scan calls fn with the log's entries, including their values. It starts at the given revision and stops at ix.End.
+// scan calls fn with the log's entries, including their values. It starts at the given revision and stops at ix.End. An entry with
+// a damaged value has Entry.Damaged set.
 func (s *Store) scan(ctx context.Context, ix *mvcc.Index, from int64, fn func([]drivers.Entry) error) error {
 	if ix.End.Position == 0 {
 		return nil // do not scan: UpTo 0 means no limit, and other servers may have appended after ix.End
 	}
-	return s.log.Scan(ctx, drivers.ScanOptions{After: ix.Before(from), UpTo: ix.End.Position, Values: true}, fn)
+	return s.log.Scan(ctx, drivers.ScanOptions{After: ix.Before(from), UpTo: ix.End.Position, Values: true, Damaged: true}, fn)
 }
 
 // refresh brings the index to the end of the log, if other servers may have appended. A replica uses the end of its own copy.
@@ -190,13 +196,14 @@ type history struct {
 	fn      func([]*mvcc.Event) bool
 	pending []*mvcc.Event
 	bytes   int
+	seen    sighted
 }
 
 func (h *history) add(entries []drivers.Entry) error {
 	for i := range entries {
 		events, err := h.ix.Events(&entries[i], h.from)
-		if err != nil {
-			return err
+		if _ = h.seen.see(&entries[i], err); err != nil {
+			return err // do not go on: the caller would miss this event
 		}
 		if len(events) == 0 {
 			continue

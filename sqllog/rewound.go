@@ -193,12 +193,25 @@ func (s *Store) stateAt(ctx context.Context, keys map[string]*changed, position 
 func (s *Store) rewound(ctx context.Context, all map[string]*changed, keys []string) ([]Rewound, error) {
 	then, now := make([]Change, len(keys)), make([]Change, len(keys))
 	for i, k := range keys {
-		then[i].Version = all[k].then
+		then[i].Key, then[i].Version = k, all[k].then
 		if c := all[k]; c.now.Size == c.then.Size && c.now.Lease == c.then.Lease && !c.now.Tombstone() {
-			now[i].Version = c.now
+			now[i].Key, now[i].Version = k, c.now
 		}
 	}
-	if err := errors.Join(s.fill(ctx, then), s.fill(ctx, now)); err != nil {
+	if err := s.fill(ctx, then); err != nil {
+		return nil, err
+	}
+	// A rewind may be meant to replace a damaged value. So such a value is no error here: it differs from every old value.
+	err := s.fill(ctx, now)
+	for bad, ok := errors.AsType[*drivers.DamagedValues](err); ok; bad, ok = errors.AsType[*drivers.DamagedValues](err) {
+		for i := range now {
+			if slices.Contains(bad.Positions, now[i].Position) {
+				now[i] = Change{}
+			}
+		}
+		err = s.fill(ctx, now)
+	}
+	if err != nil {
 		return nil, err
 	}
 	out := make([]Rewound, len(keys))

@@ -18,7 +18,7 @@ const snapshotAttempts = 5
 // must discard the earlier rows.
 //
 // Reads and writes continue during the call, but the deletion of compacted entries may be delayed. Memory use is bounded. As in etcd, no
-// leader or majority is needed.
+// leader or majority is needed. Snapshot fails with drivers.ErrCorrupt if a version that is not compacted has a damaged value.
 func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 	if err := s.divergedErr(); err != nil {
 		return nil, err
@@ -49,6 +49,7 @@ var errLostState = errors.New("the log was compacted, or replaced, while it was 
 func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Index, error) {
 	var d *mvcc.Dump
 	var ended error
+	var seen sighted
 	begin := func() error {
 		// Take the index only after the scan has started, so that the index covers all entries that the scan returns.
 		if d == nil {
@@ -63,19 +64,25 @@ func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Inde
 			return err
 		}
 		for i := range entries {
-			if err := d.Add(&entries[i], func(r *mvcc.Row) error { ended = row(r); return ended }); err != nil {
+			err := d.Add(&entries[i], func(r *mvcc.Row) error { ended = row(r); return ended })
+			if err := seen.see(&entries[i], err); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+	damaged := s.settle(ctx, &seen)
 	switch {
 	case ended != nil:
 		return nil, ended
 	case errors.Is(err, drivers.ErrEpoch):
 		return nil, fmt.Errorf("%w: %w", errLostState, err)
+	case errors.Is(err, drivers.ErrCorrupt):
+		return nil, s.readDamaged(err, nil)
 	case err != nil:
 		return nil, fmt.Errorf("%w: snapshot: %w", ErrStorage, err)
+	case damaged != nil:
+		return nil, damaged
 	}
 	if err := begin(); err != nil { // if the log is empty, the scan has not called begin
 		return nil, err

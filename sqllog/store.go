@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -37,6 +38,7 @@ type Store struct {
 	cache    *cacheShare
 	scrubber *scrubber
 	hashes   hashes
+	damages  damages
 
 	calls    chan *call
 	callPool sync.Pool // reuses *call values
@@ -72,6 +74,7 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 		edits:   make(chan edit),
 		stopped: make(chan struct{}),
 	}
+	s.damages.list = damage.NewList()
 	s.callPool.New = func() any { return &call{done: make(chan struct{}, 1)} }
 	s.followed, _ = s.log.(drivers.Followed)
 	s.shared, _ = s.log.(drivers.Shared)
@@ -178,6 +181,9 @@ func (s *Store) readFailed(ctx context.Context, err error) error {
 	if err == nil || errors.Is(err, drivers.ErrScrubbed) || isLeaderError(err) || ctx.Err() != nil {
 		return err // not a storage failure
 	}
+	if errors.Is(err, drivers.ErrCorrupt) {
+		return s.readDamaged(err, nil) // rule G2 in damage.go
+	}
 	if s.unreadable.Swap(&err) == nil {
 		s.readReminder.Over()
 	}
@@ -207,8 +213,8 @@ func (s *Store) Probe(ctx context.Context) error {
 		// Read the last entry of the log, because a scrub never deletes that one.
 		err = s.log.Values(ctx, []int64{bounds.End.Position}, make([][]byte, 1))
 	}
-	// ErrScrubbed means that the entry is no longer the last one. The read itself worked.
-	if err != nil && !errors.Is(err, drivers.ErrScrubbed) {
+	// ErrScrubbed means that the entry is no longer the last one. The read itself worked. So did a read that found damage.
+	if err != nil && !errors.Is(err, drivers.ErrScrubbed) && !errors.Is(err, drivers.ErrCorrupt) {
 		return s.readFailed(ctx, err)
 	}
 	s.unreadable.Store(nil)

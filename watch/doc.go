@@ -20,6 +20,8 @@
 //	W4  The events of a revision are queued together.
 //	W5  A catch-up queues no event above Hub.rev. The store's index may be ahead, with a change of rights that
 //	    Hub.Restrict has not seen yet.
+//	W6  A watcher that needs a damaged value gets no event of that revision or a later one, and is cancelled.
+//	    Other watchers go on.
 //
 // # Concurrency
 //

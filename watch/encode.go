@@ -8,6 +8,7 @@ import (
 )
 
 // Encode encodes the events of r with Event.Encode. If the error is drivers.ErrScrubbed, the caller must call Compacted.
+// It should pass any other error to Damaged.
 func (s *Stream) Encode(ctx context.Context, r *Response) ([][]byte, error) {
 	encoded := make([][]byte, len(r.Events))
 	for i, e := range r.Events {
@@ -38,7 +39,7 @@ func (s *Stream) PrevValue(ctx context.Context, e *Event) (value []byte, ok bool
 	case errors.Is(err, drivers.ErrScrubbed) && s.hub.store.Index().Compact <= e.Main:
 		return nil, false, nil
 	case err != nil:
-		return nil, false, err
+		return nil, false, aboutPrev(e, err)
 	}
 	return got[0], true, nil
 }

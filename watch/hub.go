@@ -3,6 +3,7 @@ package watch
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -11,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -390,6 +393,10 @@ func (h *Hub) scan(ctx context.Context, ix *mvcc.Index, upTo int64, group []*wat
 		}
 		return len(group) > 0
 	})
+	if errors.Is(err, drivers.ErrCorrupt) && h.past != nil {
+		// A scan cannot pass the damage. A lookup reads only the values that the watchers need.
+		return h.lookUp(ctx, ix, upTo, group)
+	}
 	if err != nil {
 		return err
 	}
@@ -419,7 +426,17 @@ func (h *Hub) deliver(group []*watcher, p *part) (rest []*watcher) {
 				wanted = append(wanted, e)
 			}
 		}
-		if len(wanted) > 0 && !w.stream.enqueue(w, wanted, h.rev.Load()) {
+		wanted, bad := p.soundPart(wanted)
+		header := h.rev.Load()
+		if bad != nil {
+			header = bad.Main - 1
+		}
+		if len(wanted) > 0 && !w.stream.enqueue(w, wanted, header) {
+			continue
+		}
+		if bad != nil {
+			delete(h.lagging, w)
+			w.stream.end(w, cancelDamaged(w, bad.Main, damage.Value{Key: bad.Key, Revision: bad.Main}))
 			continue
 		}
 		w.next = max(w.next, p.upTo+1)

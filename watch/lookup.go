@@ -17,7 +17,7 @@ import (
 //	L1  An index has every change from its compact revision on, tombstones included, and never changes. A lookup uses one index, and
 //	    serves only watchers whose next revision is not compacted in that index. So no compaction or reload can hide an event from it.
 //	L2  A part has every event that its watchers want, from their next revisions up to part.upTo. It is queued with all its values,
-//	    or not at all. A watcher's next revision advances only when its events of the part are queued, and then to part.upTo+1.
+//	    or not at all (but see W6). A watcher's next revision advances only when its events of the part are queued, and then to part.upTo+1.
 //	L3  A value is scrubbed only after a compaction above its revision. So if a value is gone, the store has a higher compact revision
 //	    than the lookup's index, and the watchers can be cancelled or served from a newer index. Otherwise their streams fail.
 //
@@ -25,7 +25,8 @@ import (
 
 // pastReader is a Store that allows lookups. With any other Store, the hub always scans the log.
 type pastReader interface {
-	// PastValues is like Store.Values. When it returns, Store.Index has the compactions of other servers too.
+	// PastValues is like Store.Values. When it returns, Store.Index has the compactions of other servers too. With
+	// *drivers.DamagedValues it returns the sound values.
 	PastValues(ctx context.Context, positions []int64) ([][]byte, error)
 }
 
@@ -84,7 +85,7 @@ func (h *Hub) lookUp(ctx context.Context, ix *mvcc.Index, upTo int64, group []*w
 	for len(group) > 0 {
 		size := len(group)
 		for p, events := range h.parts(ix, upTo, group) {
-			err := h.fetch(ctx, events)
+			err := h.fetch(ctx, p, events)
 			compact := h.store.Index().Compact
 			if errors.Is(err, drivers.ErrScrubbed) && compact > ix.Compact {
 				return nil // L3: the watchers still lag, so Hub.pick finds them again
@@ -128,8 +129,8 @@ func (h *Hub) parts(ix *mvcc.Index, upTo int64, group []*watcher) iter.Seq2[*par
 	}
 }
 
-// fetch sets the values of the events.
-func (h *Hub) fetch(ctx context.Context, events []*mvcc.Event) error {
+// fetch sets the values of the events of p, and notes in p which of them are damaged.
+func (h *Hub) fetch(ctx context.Context, p *part, events []*mvcc.Event) error {
 	var positions []int64
 	for _, e := range events {
 		if e.Size > 0 {
@@ -137,7 +138,9 @@ func (h *Hub) fetch(ctx context.Context, events []*mvcc.Event) error {
 		}
 	}
 	values, err := h.past.PastValues(ctx, positions)
-	if err != nil {
+	if bad, ok := errors.AsType[*drivers.DamagedValues](err); ok && values != nil {
+		p.damaged = bad.Positions
+	} else if err != nil {
 		return err
 	}
 	for _, e := range events {

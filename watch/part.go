@@ -7,6 +7,8 @@ type part struct {
 	// The part has every event that its watchers want, from their next revisions up to this one.
 	upTo   int64
 	events map[mvcc.Range][]*Event // ranges that overlap share their events
+	// damaged has the positions of the events that lack their values, in ascending order.
+	damaged []int64
 }
 
 func newPart() *part { return &part{events: make(map[mvcc.Range][]*Event)} }

@@ -48,7 +48,8 @@ type Response struct {
 	PrevKV   bool // the client wants prev_kv
 	Fragment bool // the response may be split into several messages
 
-	w *watcher // the watcher that Events are for
+	w    *watcher // the watcher that Events are for
+	ends *watcher // the watcher that this response cancels, unless the client asked for that
 }
 
 // watcher is one watch of a stream.
@@ -66,7 +67,7 @@ type watcher struct {
 	header        int64    // the header revision for past events; see Stream.enqueue
 	queued        bool     // the watcher is in Stream.queue
 	synced        bool     // false while lagging
-	ended         bool     // cancelled by a compaction or by its Guard
+	ended         bool     // cancelled by a compaction, by its Guard, or over a damaged value
 	notifyPending bool     // a progress notification must still be sent
 	active        bool     // events were sent since the last Notify
 }
@@ -238,7 +239,7 @@ func (s *Stream) end(w *watcher, r *Response) {
 	if w.ended || s.closed || s.watchers[w.ID] != w {
 		return
 	}
-	w.ended = true
+	w.ended, r.ends = true, w
 	s.queue = append(s.queue, queued{answer: r})
 	s.signal()
 }
@@ -254,16 +255,22 @@ func (s *Stream) Compacted(r *Response, rest []Response) []Response {
 	defer h.mu.Unlock()
 	s.mu.Lock()
 	known := s.watchers[w.ID] == w // false if w was cancelled, even if a new watcher now has the same id
-	if known {
-		s.drop(w)
-	}
-	rest = slices.DeleteFunc(rest, func(later Response) bool { return later.w == w || s.retryProgress(later) })
+	rest = s.withdraw(w, rest)
 	s.mu.Unlock()
 	if known {
 		h.detach(w)
 		s.compacted(w, h.store.Index().Compact)
 	}
 	return rest
+}
+
+// withdraw takes back all that w was still to get, from the stream and from the unsent responses. The caller must then end w.
+// An earlier end of w is taken back too: it came at a later revision, so it would hide the dropped events. s.mu must be held.
+func (s *Stream) withdraw(w *watcher, unsent []Response) []Response {
+	s.drop(w)
+	w.ended = false
+	s.queue = slices.DeleteFunc(s.queue, func(q queued) bool { return q.answer != nil && q.answer.ends == w })
+	return slices.DeleteFunc(unsent, func(r Response) bool { return r.w == w || r.ends == w || s.retryProgress(r) })
 }
 
 func (s *Stream) fail(err error) {

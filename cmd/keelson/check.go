@@ -100,6 +100,9 @@ func (c *checkCommand) run(ctx context.Context, p *program, log drivers.Log) err
 	out.bar.set("checking the database")
 	sum, err := verify.Walk(ctx, log, verify.Options{Report: out.finding, Progress: out.progress})
 	out.bar.clear()
+	if sum.Findings > 0 || errors.Is(err, drivers.ErrCorrupt) {
+		defer fmt.Fprintln(p.stderr, c.remedy())
+	}
 	if err != nil {
 		return errors.Join(err, out.err)
 	}
@@ -111,10 +114,21 @@ func (c *checkCommand) run(ctx context.Context, p *program, log drivers.Log) err
 	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
 		fmt.Fprintf(p.stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
 	}
+	if sum.Unchecked > 0 {
+		fmt.Fprintf(p.stderr, "warning: the entries up to position %d have no checksums yet, so changed bytes in them go unnoticed. A server of this version adds the checksums while it runs.\n", sum.Unchecked)
+	}
 	if out.err == nil && sum.Findings > 0 {
 		return errFindings
 	}
 	return out.err
+}
+
+// remedy says what to do about findings.
+func (c *checkCommand) remedy() string {
+	if c.opts.Datastore != "" {
+		return "The store is damaged. Overwrite or delete each key with a damaged value, and compact. For other damage see docs/damage.md."
+	}
+	return fmt.Sprintf("The store in %s is damaged. keelson repair shows the remedies, and changes nothing without --apply.", c.opts.DataDir)
 }
 
 // checkOutput prints the findings and the summary.

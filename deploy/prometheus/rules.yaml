@@ -1,5 +1,5 @@
-# Alerts for Prometheus: etcd's (etcd-mixin), as far as Keelson has their metrics, with the mixin's thresholds. docs/metrics.md says what each
-# means here. The job of the servers is to have "etcd" or "keelson" in its name.
+# Alerts for Prometheus: etcd's (etcd-mixin), as far as Keelson has their metrics, with the mixin's thresholds, and Keelson's own.
+# docs/metrics.md says what each means here. The job of the servers is to have "etcd" or "keelson" in its name.
 groups:
 - name: keelson
   rules:
@@ -139,3 +139,29 @@ groups:
     annotations:
       summary: Half of the store is free.
       description: '{{ $value | humanizePercentage }} of the store of {{ $labels.instance }} are in use: etcdctl defrag gives the rest back, while it serves.'
+  - alert: KeelsonDataDamaged
+    expr: |
+      keelson_damaged_entries{job=~".*etcd.*|.*keelson.*"} > 0
+    labels:
+      severity: critical
+    annotations:
+      summary: Stored data are damaged.
+      description: '{{ $labels.instance }} has {{ $value }} damaged entries. Requests that need them fail, and so may backups. Its log names the keys: see docs/damage.md.'
+  - alert: KeelsonDataHealed
+    expr: |
+      increase(keelson_damaged_entries_healed_total{job=~".*etcd.*|.*keelson.*"}[1d]) > 0
+    labels:
+      severity: warning
+    annotations:
+      summary: A disk has changed stored data.
+      description: '{{ $labels.instance }} has replaced damaged entries with those of other members. Nothing is lost, but examine its disk.'
+  - alert: KeelsonPatrolOverdue
+    expr: |
+      time() - (keelson_patrol_last_round_timestamp_seconds{job=~".*etcd.*|.*keelson.*"} > 0 or process_start_time_seconds{job=~".*etcd.*|.*keelson.*"})
+        > 2 * (keelson_patrol_interval_seconds{job=~".*etcd.*|.*keelson.*"} > 0)
+    for: 6h
+    labels:
+      severity: warning
+    annotations:
+      summary: The patrol does not finish.
+      description: '{{ $labels.instance }} has not read its whole store for {{ $value | humanizeDuration }}. Damage may go unnoticed.'

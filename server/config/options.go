@@ -37,6 +37,8 @@ type Options struct {
 	// HistoryRetention is how long old values stay available to "keelson history" and "keelson rewind", even after a compaction.
 	// The option exists only in Keelson.
 	HistoryRetention time.Duration `json:"history-retention"`
+	// PatrolInterval is how often the server reads the whole store in search of damage; 0 means never. The option exists only in Keelson.
+	PatrolInterval time.Duration `json:"patrol-interval"`
 
 	// BackupSchedule is a crontab(5) schedule; empty means no backups. The Backup options exist only in Keelson.
 	BackupSchedule string `json:"backup-schedule"`
@@ -276,6 +278,7 @@ func Default() Options {
 		TLSMinVersion:               tls12,
 		CORS:                        List{"*"},
 		HostWhitelist:               List{"*"},
+		PatrolInterval:              7 * 24 * time.Hour,
 		MaxTxnOps:                   128,
 		MaxRequestBytes:             1.5 * 1024 * 1024,
 		MaxConcurrentStreams:        math.MaxUint32,

@@ -53,6 +53,9 @@ func (o *Options) validateOwn() error {
 }
 
 func (o *Options) validateHistory() error {
+	if o.PatrolInterval != 0 && o.PatrolInterval < time.Second {
+		return fmt.Errorf("--patrol-interval must be 0 or at least 1s, such as 168h: %v", o.PatrolInterval)
+	}
 	if o.HistoryRetention < 0 {
 		return fmt.Errorf("--history-retention must not be negative: %v", o.HistoryRetention)
 	}

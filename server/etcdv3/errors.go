@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -107,10 +108,27 @@ func Explain(err error) string {
 	return storageFails
 }
 
+// dataLoss returns the answer to an error about damaged data, or nil. A write whose outcome is unknown keeps its usual error.
+//
+// etcd's clients pass an unknown text on, and do not retry this code. They would take the text of ErrGRPCCorrupt for the alarm CORRUPT.
+func dataLoss(err error) error {
+	d, ok := errors.AsType[*damage.Error](err)
+	if !ok {
+		d = new(damage.Error)
+	}
+	if !errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrUncertain) && !d.Done {
+		return nil
+	}
+	return status.Error(codes.DataLoss, d.Message())
+}
+
 // grpcError translates an error of a lower layer to etcd's code and text.
 func grpcError(err error) error {
 	if err == nil {
 		return nil
+	}
+	if answer := dataLoss(err); answer != nil {
+		return answer
 	}
 	// Check for context errors before errorTable: a read that the client canceled is not a storage failure.
 	if !errors.Is(err, drivers.ErrUncertain) {

@@ -90,7 +90,7 @@ func TestErrors(t *testing.T) {
 		// Storage errors with a cause.
 		{both(sqllog.ErrStorage, drivers.ErrNoSpace), codes.ResourceExhausted, noSpace},
 		{both(sqllog.ErrStorage, drivers.ErrClosed), codes.Unavailable, stopped},
-		{both(sqllog.ErrStorage, drivers.ErrCorrupt), codes.Unavailable, unhealthy},
+		{both(drivers.ErrUncertain, drivers.ErrCorrupt), codes.Unavailable, "etcdserver: request timed out"},
 		{both(sqllog.ErrStorage, drivers.ErrReadOnly), codes.Unavailable, unhealthy},
 		{both(sqllog.ErrStorage, drivers.ErrScrubbed), codes.Unavailable, unhealthy},
 		// An unknown outcome must never be reported as a definite failure.
@@ -197,5 +197,14 @@ func TestErrorsOfContexts(t *testing.T) {
 		if got := status.Code(grpcError(c.err)); got != c.want {
 			t.Errorf("%v becomes %v, want %v", c.err, got, c.want)
 		}
+	}
+}
+
+// Damage has a text of its own, which does not show the driver's error.
+func TestDamageIsDataLoss(t *testing.T) {
+	err := grpcError(fmt.Errorf("%w: /var/lib/keelson.db: %w", sqllog.ErrStorage, drivers.ErrCorrupt))
+	want := "keelson: stored data are damaged: the server's log names the place and the remedy"
+	if got := status.Convert(err); got.Code() != codes.DataLoss || got.Message() != want {
+		t.Errorf("got %v, want DataLoss with %q", err, want)
 	}
 }

@@ -283,6 +283,11 @@ func (s *Server) forward(ctx context.Context, leader Leader, method string, req 
 		return rpctypes.ErrGRPCTimeoutDueToConnectionLost
 	case err != nil:
 		return grpcError(err)
+	case status.Code(a.Err) == codes.DataLoss && !errors.Is(a.Err, rpctypes.ErrGRPCCorrupt):
+		// The request may have taken effect, and then the client must be able to read its write. The leader's error says more than a
+		// failed wait would.
+		_ = s.await(ctx, a.Position)
+		return a.Err
 	case a.Err != nil:
 		return a.Err
 	}

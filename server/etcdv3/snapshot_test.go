@@ -200,7 +200,7 @@ func TestSnapshotErrors(t *testing.T) {
 		{fmt.Errorf("snapshot: %w", full), codes.ResourceExhausted, "no space left on device", true},
 		{fmt.Errorf("snapshot: %w", &fs.PathError{Op: "write", Path: "db", Err: syscall.EDQUOT}), codes.ResourceExhausted, "quota", true},
 		{fmt.Errorf("snapshot: %w", &fs.PathError{Op: "mkdir", Path: "/snapshots", Err: syscall.EROFS}), codes.Internal, "read-only", true},
-		{fmt.Errorf("snapshot: %w: %w", sqllog.ErrStorage, drivers.ErrCorrupt), codes.Unavailable, "unhealthy", false},
+		{fmt.Errorf("snapshot: %w: %w", sqllog.ErrStorage, drivers.ErrCorrupt), codes.DataLoss, "damaged", false},
 		{fmt.Errorf("snapshot: %w", context.Canceled), codes.Canceled, "canceled", false},
 		{fmt.Errorf("snapshot: %w", sqllog.ErrStopped), codes.Unavailable, "server stopped", false},
 	} {

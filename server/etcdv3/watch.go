@@ -185,7 +185,10 @@ func (ws *watchStream) send(ctx context.Context) error {
 			case watch.IsScrubbed(err):
 				responses = ws.watches.Compacted(r, responses)
 			case err != nil:
-				return err
+				var damaged bool
+				if responses, damaged = ws.watches.Damaged(r, responses, err); !damaged {
+					return err
+				}
 			}
 		}
 	}

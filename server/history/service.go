@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -246,6 +247,9 @@ func version(v mvcc.Version, value []byte, written int64) *historypb.Change {
 }
 
 func grpcError(err error) error {
+	if d, ok := errors.AsType[*damage.Error](err); ok {
+		return status.Error(codes.DataLoss, d.Message())
+	}
 	switch {
 	case err == nil:
 		return nil

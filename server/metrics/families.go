@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/keelson-io/keelson/internal/base/budget"
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"
@@ -47,6 +48,8 @@ type Sources struct {
 	ServerVersion, ClusterVersion string
 	// Answers is the budget for large answers. It is nil if there is none.
 	Answers *budget.Budget
+	// Damage returns the figures on damaged entries. Optional.
+	Damage func() damage.Stats
 	// Guest omits the Go and process metrics, for a server embedded in another program.
 	Guest bool
 }
@@ -73,6 +76,7 @@ func (m *Metrics) Register(r prometheus.Registerer, s Sources) error {
 	m.disk.addTo(set, s)
 	m.sends.addTo(set)
 	addAnswers(set, s.Answers)
+	addDamage(set, s.Damage)
 	addFeatures(set, s.Features)
 	m.isLeader = s.IsLeader
 	m.rpcs(set)

@@ -37,6 +37,13 @@ func changesKeys(kind uint8) bool {
 	return kind == KindPut || kind == KindPutBy || kind == KindDelete || kind == KindDeleteBy
 }
 
+// lacksValue reports whether v, a change in the entry e, has lost its value. The meta alone tells that a value is empty.
+func lacksValue(e *drivers.Entry, v *Version) bool { return e.Damaged && v.Size > 0 }
+
+func errDamaged(e *drivers.Entry) error {
+	return &drivers.DamagedValues{Positions: []int64{e.Position}}
+}
+
 // Decode decodes an entry. It returns ErrBadEntry if the entry is malformed.
 func Decode(e *drivers.Entry) (Record, error) {
 	var r Record

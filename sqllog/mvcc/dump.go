@@ -34,6 +34,7 @@ func NewDump(index *Index) *Dump {
 }
 
 // Add converts the next entry, which must include its value. It calls fn for each row, in order. fn must not retain the row.
+// If Entry.Damaged is set and the dump needs the value, Add returns *drivers.DamagedValues.
 func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 	d.end.Position = e.Position
 	if !changesKeys(e.Kind) && e.Kind != KindMarker {
@@ -47,6 +48,9 @@ func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 	}
 	for i := range d.record.Changes {
 		c := &d.record.Changes[i]
+		if lacksValue(e, &c.Version) && d.index.dumped(c.Key, &c.Version) {
+			return errDamaged(e)
+		}
 		if err := d.change(c.Key, &c.Version, c.Value, fn); err != nil {
 			return err
 		}

@@ -60,7 +60,8 @@ func (h *Hasher) write(p []byte) {
 	h.sum = crc32.Update(h.sum, crc32.MakeTable(crc32.Castagnoli), p)
 }
 
-// Add hashes the next entry of the log. The entry must include its value.
+// Add hashes the next entry of the log. The entry must include its value, unless Entry.Damaged is set. If the hash needs
+// a damaged value, Add returns *drivers.DamagedValues.
 func (h *Hasher) Add(e *drivers.Entry) error {
 	if !changesKeys(e.Kind) && e.Kind != KindMarker {
 		return nil
@@ -70,6 +71,9 @@ func (h *Hasher) Add(e *drivers.Entry) error {
 	}
 	for i := range h.record.Changes {
 		if c := &h.record.Changes[i]; h.counts(c.Key, &c.Version) {
+			if lacksValue(e, &c.Version) {
+				return errDamaged(e)
+			}
 			h.change(c.Key, &c.Version, c.Value)
 		}
 	}

@@ -3,7 +3,7 @@ package mvcc
 import "github.com/keelson-io/keelson/drivers"
 
 // Events returns the key changes in the entry e. It returns none if the entry's revision is below the argument "from". It sets Event.Prev
-// if the index has the key's previous version.
+// if the index has the key's previous version. It returns *drivers.DamagedValues if a change lacks its value (Entry.Damaged).
 func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 	_, kind, meta, err := withoutUser(e)
 	if err != nil {
@@ -14,6 +14,9 @@ func (ix *Index) Events(e *drivers.Entry, from int64) ([]*Event, error) {
 		key, v, err := decodePut(meta)
 		if err != nil || v.Main < from {
 			return nil, err
+		}
+		if lacksValue(e, &v) {
+			return nil, errDamaged(e)
 		}
 		v.Position = e.Position
 		return []*Event{ix.event(key, v, e.Value)}, nil

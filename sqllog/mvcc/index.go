@@ -203,6 +203,22 @@ func (ix *Index) Count(r Range, rev int64) int64 {
 	return n
 }
 
+// Puts yields every version in the index that has a value, with its key. The versions of a key come newest first.
+func (ix *Index) Puts() iter.Seq2[string, *Version] {
+	return func(yield func(string, *Version) bool) {
+		for key, rec := range ix.keys.all(Everything) {
+			if !rec.Tombstone() && !yield(key, &rec.Version) {
+				return
+			}
+			for p := rec.older; p != nil; p = p.prev {
+				if !p.Tombstone() && !yield(key, &p.Version) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // Keys is the number of live keys.
 func (ix *Index) Keys() int64 { return int64(ix.keys.total()) }
 

@@ -3,9 +3,12 @@ package mvcc
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
 )
 
 // ReadOnly reports whether all operations of r are range requests. As in etcd, any nested transaction counts as a write.
@@ -189,6 +192,9 @@ func (ev *evaluator) prefetch(positions []int64) error {
 		return nil
 	}
 	got, err := ev.values(positions)
+	if errors.Is(err, drivers.ErrCorrupt) {
+		return nil // the transaction may not need the damaged value, so let it read one value at a time
+	}
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@
 //	I3  Sub-revisions count from 0 within a main revision. At or below the compact revision they may skip numbers too.
 //	I4  create_revision and version are consistent with the key's previous version. Only existing keys are deleted.
 //	I6  The index that a server loads has the same keys, versions and revisions as the log.
-//	I7  The value of every live key exists and has the recorded length. Compact revisions rise.
+//	I7  The value of every live key exists and has the recorded length. No value is damaged. Compact revisions rise.
 //	I8  Keys are attached to leases that exist, and leases list the keys attached to them.
 //	I11 Auth revisions never decrease. The index is at the newest one, and has the same users and roles as the log. A user's roles are
 //	    sorted and unique. Each of them, except root, must exist.

@@ -14,6 +14,9 @@ func (w *walk) entry(e *drivers.Entry) {
 		w.report("I1", e.Position, "the entry cannot be read: %v", err)
 		return
 	}
+	if e.Damaged {
+		w.damaged(e.Position, r.Changes)
+	}
 	for i := range r.Changes {
 		w.change(e, &r.Changes[i])
 	}
@@ -36,6 +39,19 @@ func (w *walk) entry(e *drivers.Entry) {
 	case e.Kind == mvcc.KindCompaction:
 		w.compaction(e.Position, r.Compact)
 	}
+}
+
+// damaged reports an entry whose value is not what was written (rule I7).
+func (w *walk) damaged(position int64, changes []mvcc.Event) {
+	if len(changes) == 0 || changes[0].Tombstone() {
+		w.report("I7", position, "the value of this entry is damaged; it belongs to no key")
+		return
+	}
+	c, which := &changes[0], "an old version"
+	if now := w.index.Get(c.Key, w.index.Rev); now != nil && now.Position == position {
+		which = "the current version"
+	}
+	w.report("I7", position, "the value of key %q at revision %d is damaged; it is %s", c.Key, c.Main, which)
 }
 
 // checkPosition checks that positions ascend, without gaps above the highest scrubbed position (rule I1).
@@ -73,7 +89,7 @@ func (w *walk) change(e *drivers.Entry, c *mvcc.Event) {
 		w.tombstone(c)
 		return
 	}
-	if len(e.Value) != int(c.Size) {
+	if !e.Damaged && len(e.Value) != int(c.Size) {
 		w.report("I7", c.Position, "the value of key %q has %s, but its entry says %d", c.Key, units.Count(len(e.Value), "byte"), c.Size)
 	}
 	w.generation(c)

@@ -447,3 +447,21 @@ func TestCompactionAtZeroIsValid(t *testing.T) {
 		t.Errorf("got %v, want no findings", findings)
 	}
 }
+
+func TestDamagedValues(t *testing.T) {
+	mem := memory.NewStore()
+	if _, err := mem.AppendForeign(&drivers.Batch{Entries: entries(t, put("a", "1"), put("a", "2"), put("b", "3"), del("b", ""))}); err != nil {
+		t.Fatal(err)
+	}
+	for _, position := range []int64{1, 2, 4} {
+		mem.Damage(position, memory.BadValue)
+	}
+	want := []Finding{
+		{"I7", 1, `the value of key "a" at revision 2 is damaged; it is an old version`},
+		{"I7", 2, `the value of key "a" at revision 3 is damaged; it is the current version`},
+		{"I7", 4, "the value of this entry is damaged; it belongs to no key"},
+	}
+	if got, _ := walkLog(t, mem.Open()); !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

@@ -50,6 +50,8 @@ type Summary struct {
 	AuthRevision int64 `json:"auth_revision"`
 	AuthEnabled  bool  `json:"auth_enabled"`
 	Findings     int64 `json:"findings"`
+	// Unchecked is the position up to which entries may lack checksums. Damage in their bytes may go unnoticed.
+	Unchecked int64 `json:"unchecked,omitempty"`
 }
 
 // Options configures a Walk.
@@ -93,6 +95,9 @@ func Walk(ctx context.Context, log drivers.Log, opts Options) (Summary, error) {
 	w.sum.Position, w.sum.Scrubbed = w.bounds.End.Position, w.bounds.Scrubbed
 	w.sum.Revision, w.sum.Compact = w.index.Rev, w.index.Compact
 	w.sum.Keys = w.index.Keys()
+	if c, ok := log.(drivers.Checksummed); ok {
+		w.sum.Unchecked = c.Integrity().Unchecked
+	}
 	for range w.index.Leases() {
 		w.sum.Leases++
 	}
@@ -171,7 +176,7 @@ func (w *walk) each(ctx context.Context, values bool, fn func([]drivers.Entry)) 
 	if w.bounds.End.Position == 0 {
 		return nil
 	}
-	opts := drivers.ScanOptions{UpTo: w.bounds.End.Position, Values: values}
+	opts := drivers.ScanOptions{UpTo: w.bounds.End.Position, Values: values, Damaged: values}
 	return w.log.Scan(ctx, opts, func(entries []drivers.Entry) error {
 		fn(entries)
 		return ctx.Err()

@@ -40,6 +40,9 @@ func (p *Process) storeOptions(tokens token.Provider) (store.Options, error) {
 		SnapshotDir:      p.snapshotDir,
 		GRPC:             p.grpcOptions(),
 	}
+	if !f.InMemory() {
+		o.PatrolInterval = f.PatrolInterval
+	}
 	for _, feature := range f.FeatureGates.Features() {
 		o.Reporting.Features = append(o.Reporting.Features, metrics.Feature(feature))
 	}

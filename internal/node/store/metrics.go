@@ -15,8 +15,8 @@ func (s *Store) registerMetrics() error {
 	m := metrics.Sources{
 		Index: s.Data.Index, Hub: s.hub.Stats, Pending: s.hub.Pending, Size: s.log.Size, Kept: s.Data.RetentionStats,
 		HasLeader: s.HasLeader, IsLearner: s.IsLearner, Members: s.memberIDs,
-		Answers: s.opts.Shared.Answers,
-		Guest:   r.Guest, Features: r.Features, Member: s.MemberID(), Quota: max(s.Limits.QuotaBytes, 0),
+		Answers: s.opts.Shared.Answers, Damage: s.Data.DamageStats,
+		Guest: r.Guest, Features: r.Features, Member: s.MemberID(), Quota: max(s.Limits.QuotaBytes, 0),
 		ServerVersion: version.Version, ClusterVersion: cluster[:strings.LastIndexByte(cluster, '.')],
 	}
 	if s.raft != nil {

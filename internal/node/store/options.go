@@ -48,6 +48,8 @@ type Options struct {
 	Reporting Reporting
 	// ProgressInterval is the time between progress notifications of idle watches. Default: 10 minutes, as in etcd.
 	ProgressInterval time.Duration
+	// PatrolInterval is how often the whole log is read in search of damage. Default: never.
+	PatrolInterval time.Duration
 	// GRPC has more options for the gRPC server, such as its credentials.
 	GRPC []grpc.ServerOption
 }

@@ -97,6 +97,7 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 	g.Go(func() error { return s.hub.Run(gctx) })
 	g.Go(func() error { return s.Lessor.Run(gctx) })
 	g.Go(func() error { return s.Compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) })
+	g.Go(func() error { return s.Data.Patrol(gctx, s.opts.PatrolInterval) })
 	s.Group.Launch(gctx, api, spawn)
 	g.Go(func() error { return s.serveClients(gctx, api, front) })
 	return g.Wait()

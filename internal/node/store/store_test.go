@@ -44,7 +44,12 @@ func (pipes) Ready()                                       {}
 // runInMemory runs a store on a log in memory, until stop is called or the test ends.
 func runInMemory(t *testing.T, shared *store.Shared) (c *clientv3.Client, stop func()) {
 	t.Helper()
-	log, logger := memory.NewDatastore(), slog.New(slog.DiscardHandler)
+	return runOn(t, memory.NewDatastore(), shared)
+}
+
+func runOn(t *testing.T, log *memory.Datastore, shared *store.Shared) (c *clientv3.Client, stop func()) {
+	t.Helper()
+	logger := slog.New(slog.DiscardHandler)
 	s := nt.Must[*store.Store](t)(store.Open(t.Context(), store.Options{
 		Log: log, Logger: logger, Shared: shared,
 		Group:  equals.New(equals.Options{Log: log, Logger: logger, Self: func() equals.Self { return equals.Self{Name: "default"} }}),

@@ -1,0 +1,190 @@
+package sqllog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Damage
+//
+// The driver notices damage (rule D7 in package drivers). The store keeps its effect small:
+//
+//	G1  A request fails over a damaged value only if it needs that value. Its error is a *damage.Error that names the key.
+//	G2  Damage that a read meets never changes Store.Failure. A restart mends nothing, and a server with a damaged meta cannot
+//	    load its log again. So the running server must go on with what it can still read.
+//	G3  A damaged value never stops a write, a compaction, a scrub, or the following of other servers.
+//	G4  A damaged entry is logged when it enters the list. It leaves the list only after a read has found it sound or scrubbed.
+
+// damages is what a store knows of damage in its log.
+type damages struct {
+	list *damage.List
+	// unplaced counts the reads that met damage at an unknown position. The first "placed" of them happened before the last complete
+	// round of the patrol began, so their damage is listed by now, or gone.
+	unplaced, placed atomic.Int64
+	reminder         reminder.Reminder
+	// interval and lastRound are the fields of damage.Stats.
+	interval, lastRound atomic.Int64
+}
+
+// readDamaged records an ErrCorrupt of a read, and returns the error for the request. The changes name the values that the read asked
+// for. They may be nil: the index then names the values.
+func (s *Store) readDamaged(err error, changes []Change) error {
+	if _, named := errors.AsType[*damage.Error](err); named {
+		return err
+	}
+	bad, ok := errors.AsType[*drivers.DamagedValues](err)
+	if !ok {
+		s.damages.unplaced.Add(1)
+		if s.damages.reminder.Due("damaged") {
+			s.opts.Logger.Error("a read has met damage in the log", "error", err)
+		}
+		return fmt.Errorf("%w: %w", ErrStorage, &damage.Error{Cause: err})
+	}
+	names := s.namesOf(bad.Positions, changes)
+	e := &damage.Error{Count: len(bad.Positions), Cause: err}
+	for _, position := range bad.Positions {
+		// A value without a name was pruned from the index during the read. The patrol lists it, unless a scrub comes first.
+		if v, ok := names[position]; ok {
+			e.Values = append(e.Values, v)
+			s.listValue(position, v, bad.Advice)
+		}
+	}
+	return fmt.Errorf("%w: %w", ErrStorage, e)
+}
+
+// namesOf returns the keys and revisions of the values at the given ascending positions. It asks the index, because the row of a value
+// may have vanished. That search visits every version, so the changes and the list are tried first.
+func (s *Store) namesOf(positions []int64, changes []Change) map[int64]damage.Value {
+	names := make(map[int64]damage.Value, len(positions))
+	name := func(key string, v *mvcc.Version) {
+		if _, wanted := slices.BinarySearch(positions, v.Position); wanted {
+			names[v.Position] = damage.Value{Key: key, Revision: v.Main}
+		}
+	}
+	for i := range changes {
+		name(changes[i].Key, &changes[i].Version)
+	}
+	for _, position := range positions {
+		if v, _ := s.damages.list.Get(position); v.Revision > 0 {
+			names[position] = v
+		}
+	}
+	if len(names) == len(positions) {
+		return names
+	}
+	for key, v := range s.Index().Puts() {
+		if name(key, v); len(names) == len(positions) {
+			break
+		}
+	}
+	return names
+}
+
+// listValue lists a damaged value, and logs it if it is new. v is zero if the entry is not a put.
+func (s *Store) listValue(position int64, v damage.Value, advice string) {
+	if !s.damages.list.Add(position, v) {
+		return
+	}
+	if v.Revision == 0 {
+		s.opts.Logger.Error("an entry's value is damaged, but no request needs it", "position", position, "advice", advice)
+		return
+	}
+	ix := s.Index()
+	now := ix.Get(v.Key, ix.Rev)
+	current := now != nil && now.Position == position
+	remedy := "a compaction above this revision removes the value; keelson repair can restore it from a snapshot"
+	if current {
+		remedy = "overwrite or delete the key and then compact, or stop the server and run keelson repair"
+	}
+	s.opts.Logger.Error("a stored value is damaged", "key", v.Key, "revision", v.Revision, "current", current, "position", position,
+		"remedy", remedy, "advice", advice)
+}
+
+// sighted collects the damaged values of a scan with ScanOptions.Damaged.
+type sighted struct {
+	changes []Change // at most damage.MaxListed; only Position is set for an entry that is not a put
+	needed  damage.Error
+}
+
+// see notes an entry if it is damaged. The argument err is what the reader of the entry returned. If the reader needed a damaged
+// value, see keeps that for Store.settle and returns nil, so that the scan finds all such values.
+func (d *sighted) see(e *drivers.Entry, err error) error {
+	if !e.Damaged {
+		return err
+	}
+	c := Change{Version: mvcc.Version{Position: e.Position}}
+	if r, err := mvcc.Decode(e); err == nil && len(r.Changes) > 0 && !r.Changes[0].Tombstone() {
+		c.Key, c.Version = r.Changes[0].Key, r.Changes[0].Version
+	}
+	if len(d.changes) < damage.MaxListed {
+		d.changes = append(d.changes, c)
+	}
+	if _, needed := errors.AsType[*drivers.DamagedValues](err); !needed {
+		return err
+	}
+	if d.needed.Count++; d.needed.Count <= damage.MaxListed {
+		d.needed.Values = append(d.needed.Values, damage.Value{Key: c.Key, Revision: c.Main})
+	}
+	return nil
+}
+
+// settle lists the damaged values that a scan has seen. It returns the request's error if the scan's reader needed any of them. Call it
+// after the scan, because it reads from the log.
+func (s *Store) settle(ctx context.Context, d *sighted) error {
+	d.needed.Cause = drivers.ErrCorrupt
+	for i, c := range d.changes {
+		if _, listed := s.damages.list.Get(c.Position); listed && (i > 0 || d.needed.Count == 0) {
+			continue
+		}
+		// A scan only marks the entry. The driver's advice comes with the error of a direct read.
+		err := s.log.Values(ctx, []int64{c.Position}, make([][]byte, 1))
+		if err == nil || errors.Is(err, drivers.ErrScrubbed) {
+			continue // healed or scrubbed meanwhile
+		}
+		advice := ""
+		if bad, ok := errors.AsType[*drivers.DamagedValues](err); ok {
+			advice = bad.Advice
+			d.needed.Cause = fmt.Errorf("%w. %s", drivers.ErrCorrupt, advice)
+		}
+		s.listValue(c.Position, damage.Value{Key: c.Key, Revision: c.Main}, advice)
+	}
+	if d.needed.Count == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", ErrStorage, &d.needed)
+}
+
+// scanFailed returns the request's error for a scan that has failed. Unlike readFailed, it records no failure for the health checks.
+func (s *Store) scanFailed(err error) error {
+	if errors.Is(err, drivers.ErrCorrupt) {
+		return s.readDamaged(err, nil)
+	}
+	return err
+}
+
+// DamageStats returns the figures on damage for metrics.
+func (s *Store) DamageStats() damage.Stats {
+	d := &s.damages
+	stats := damage.Stats{LastRound: d.lastRound.Load()}
+	stats.Damaged, stats.Found = d.list.Counts()
+	if d.unplaced.Load() > d.placed.Load() {
+		stats.Damaged = max(stats.Damaged, 1)
+	}
+	if s.patrols() {
+		stats.Interval = time.Duration(d.interval.Load())
+	}
+	if c, ok := s.log.(drivers.Checksummed); ok {
+		i := c.Integrity()
+		stats.Healed, stats.Unchecked = i.Healed, i.Unchecked
+	}
+	return stats
+}

@@ -1,0 +1,85 @@
+package watch
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
+)
+
+// A watcher that needs a damaged value gets all its events of earlier revisions, and is then cancelled (W6 in doc.go). The header of
+// the cancellation has the last revision that the watcher has in full.
+
+// cancelDamaged returns the response that ends w before the given revision.
+func cancelDamaged(w *watcher, before int64, bad damage.Value) *Response {
+	reason := (&damage.Error{Count: 1, Values: []damage.Value{bad}}).Message()
+	return &Response{ID: w.ID, Revision: before - 1, Canceled: true, Reason: reason, ends: w}
+}
+
+// below returns the events of the revisions below rev.
+func below(events []*Event, rev int64) []*Event {
+	if i := slices.IndexFunc(events, func(e *Event) bool { return e.Main >= rev }); i >= 0 {
+		return events[:i:i]
+	}
+	return events
+}
+
+// soundPart returns the events before the first revision with a damaged value, and the event with that value, if any.
+func (p *part) soundPart(events []*Event) (sound []*Event, bad *Event) {
+	if len(p.damaged) == 0 {
+		return events, nil
+	}
+	for _, e := range events {
+		if _, damaged := slices.BinarySearch(p.damaged, e.Position); damaged {
+			return below(events, e.Main), e
+		}
+	}
+	return events, nil
+}
+
+// damagedPrev is the error of Stream.PrevValue if the previous value of an event is damaged.
+type damagedPrev struct {
+	error
+	event *Event
+}
+
+func (d damagedPrev) Unwrap() error { return d.error }
+
+// aboutPrev marks an error from reading the previous value of e, if that value is damaged.
+func aboutPrev(e *Event, err error) error {
+	if errors.Is(err, drivers.ErrCorrupt) {
+		return damagedPrev{err, e}
+	}
+	return err
+}
+
+// Damaged ends the watcher of r if err, the error of Encode, is about a damaged previous value. Otherwise it reports false, and does
+// nothing.
+//
+// The second argument holds the unsent responses that follow r. Damaged returns the responses to send instead of r and these: the
+// events of r before the damage, the cancellation, and the rest as Compacted leaves it.
+func (s *Stream) Damaged(r *Response, rest []Response, err error) ([]Response, bool) {
+	bad, ok := errors.AsType[damagedPrev](err)
+	if !ok {
+		return rest, false
+	}
+	h, w, e := s.hub, r.w, bad.event
+	var first []Response
+	if sound := *r; r.Events[0].Main < e.Main {
+		sound.Events = below(r.Events, e.Main)
+		sound.Revision = sound.Events[len(sound.Events)-1].Main
+		first = append(first, sound)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rest = s.withdraw(w, rest)
+	if s.watchers[w.ID] == w { // otherwise the client has cancelled w, and gets a confirmation
+		h.detach(w)
+		w.ended = true
+		first = append(first, *cancelDamaged(w, e.Main, damage.Value{Key: e.Key, Revision: e.Prev.Main}))
+	}
+	return append(first, rest...), true
+}
