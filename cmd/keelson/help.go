@@ -25,6 +25,7 @@ Commands:
   keelson rewind     bring back what was there earlier
   keelson migrate    copy a store between etcd, Keelson and kine
   keelson check      examine the store of a stopped server, or a database
+  keelson downgrade  convert a stopped store back for an older version
   keelson completion print a script for bash, zsh or fish
   keelson version    print the versions
   keelson help       print this help, or that of a command

@@ -62,6 +62,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 		"del":              p.del,
 		"watch":            p.watch,
 		"check":            p.check,
+		"downgrade":        p.downgrade,
 		"snapshot":         p.snapshot,
 		"snapshot save":    p.snapshotSave,
 		"snapshot status":  p.snapshotStatus,

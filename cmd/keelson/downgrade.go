@@ -1,0 +1,141 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/kineserver/takeover"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/verify"
+)
+
+// downgradeCommand implements "keelson downgrade". It converts only the database: the Raft log has one format in all versions.
+type downgradeCommand struct {
+	opts config.Options // only the options for the store's location are used
+}
+
+const downgradeUsage = `Usage:
+
+  keelson downgrade [--data-dir DIR [--wal-dir DIR] | --datastore URL]
+
+Convert a store back, for the versions of Keelson that have no checksums. No write is lost, even if the server was killed.
+Stop the server first, or all servers of a database. In a cluster, stop and convert one member at a time.
+
+The command checks the store first, and refuses a damaged one: the older version would serve it as sound. You can
+interrupt the command, and run it again. If this version is started on the store afterwards, it converts the store forward.
+
+For the store of keelson kine or of an embedded server, name the directory that has state.db.keelson, or that directory
+itself. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in public.
+
+`
+
+func (p *program) downgrade(ctx context.Context, args []string) error {
+	c, err := p.parseDowngrade(args)
+	if err != nil {
+		return err
+	}
+	revision, err := c.verify(ctx, p)
+	if err != nil {
+		return err
+	}
+	if err := c.convert(ctx); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(p.stdout, "the store is ready for the older version, at revision %d. A start of this version would convert it forward again.\n", revision)
+	return err
+}
+
+func (p *program) parseDowngrade(args []string) (*downgradeCommand, error) {
+	c := &downgradeCommand{opts: config.Default()}
+	o := &c.opts
+	o.EnsureDefaults()
+	f := p.flags(downgradeUsage)
+	f.server("--data-dir DIR", "the server's data directory; "+o.DataDir+" if not given", &o.DataDir)
+	f.server("--wal-dir DIR", "the server's --wal-dir, if it has one", &o.WALDir)
+	f.server("--datastore URL", "convert a database. The URL is that of the server's --datastore", &o.Datastore)
+	f.server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
+	f.server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
+	if err := f.parseAlone(args); err != nil {
+		return nil, err
+	}
+	if f.given("data-dir") && !f.given("datastore") {
+		o.Datastore = "" // --data-dir overrides a datastore from the environment
+		if !f.given("datastore-password-file") {
+			o.DatastorePasswordFile = ""
+		}
+	}
+	if err := o.ValidateDatastore(); err != nil {
+		return nil, errUsage{err}
+	}
+	if o.Datastore != "" {
+		return c, nil
+	}
+	_, err := os.Stat(c.path())
+	if err != nil {
+		given := o.DataDir
+		o.DataDir = filepath.Join(given, "state.db"+takeover.Suffix)
+		if _, kine := os.Stat(c.path()); kine != nil {
+			return nil, fmt.Errorf("there is no store under %s: %w", given, err)
+		}
+	}
+	return c, nil
+}
+
+// path returns the path of the database in the data directory.
+func (c *downgradeCommand) path() string { return filepath.Join(c.opts.DataDir, "member", "keelson.db") }
+
+// verify reads the whole store without changing it, and returns its revision. It fails unless the store is sound.
+func (c *downgradeCommand) verify(ctx context.Context, p *program) (revision int64, err error) {
+	log, err := datastore.Open(ctx, c.opts, slog.New(slog.DiscardHandler), true)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, log.Close()) }()
+	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
+		return 0, errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
+	}
+	var first string
+	bar := newProgressLine(p.stderr)
+	sum, err := verify.Walk(ctx, log, verify.Options{
+		Report: func(f verify.Finding) {
+			if first == "" {
+				first = f.String()
+			}
+		},
+		Progress: func(done, total int64) {
+			if total != 0 && bar.due() {
+				bar.set(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
+			}
+		},
+	})
+	bar.clear()
+	if err != nil {
+		return 0, err
+	}
+	if sum.Findings > 0 {
+		where := c.path()
+		if c.opts.Datastore != "" {
+			where = "the schema " + c.opts.DatastoreName
+		}
+		return 0, fmt.Errorf("%s is damaged, and the older version would not notice it. Nothing was changed. keelson check lists the faults, and keelson repair the remedies. The first fault: %s", where, first)
+	}
+	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
+		fmt.Fprintf(p.stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
+	}
+	return sum.Revision, nil
+}
+
+func (c *downgradeCommand) convert(ctx context.Context) error {
+	o, logger := c.opts, slog.New(slog.DiscardHandler)
+	if o.Datastore != "" {
+		return postgres.Downgrade(ctx, postgres.Options{URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger})
+	}
+	return sqlite.Downgrade(ctx, sqlite.Options{Path: c.path(), Logger: logger})
+}
