@@ -49,7 +49,7 @@ func TestRefusalsNameFileAndRemedy(t *testing.T) {
 			t.Errorf("%s: no error", name)
 		}
 		for _, err := range errs {
-			if err != nil && (!strings.Contains(err.Error(), path) || strings.Count(err.Error(), "restore a snapshot") != 1) {
+			if err != nil && (!strings.Contains(err.Error(), path) || strings.Count(err.Error(), "keelson repair") != 1) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
@@ -57,7 +57,7 @@ func TestRefusalsNameFileAndRemedy(t *testing.T) {
 	for name, at := range map[string]int{
 		"magic": 0, "page size": 16, "WAL mode": 18, "stamp": counterAt, "page count": pagesAt, "schema format": 47, "schema version": 60,
 		"application": 68, "schema": 100, "column": bytes.Index(whole, []byte("scrubbed")), "table": bytes.Index(whole, []byte("CREATE")),
-		"head": 3 * 1024, "leaf": bytes.LastIndexByte(whole[:len(whole)/2], 0) / 1024 * 1024, "trailer": len(whole) - 5,
+		"head": 3 * 4096, "leaf": len(whole) / 2 / 4096 * 4096, "trailer": len(whole) - 5,
 	} {
 		check(name, func(path string) error {
 			data := bytes.Clone(whole)
@@ -72,12 +72,6 @@ func TestRefusalsNameFileAndRemedy(t *testing.T) {
 		"DELETE FROM head", "UPDATE head SET scrubbed = 1000", "DELETE FROM log WHERE position = 200", "PRAGMA user_version = 0",
 		"DELETE FROM log WHERE position = 400", "UPDATE log SET batch = x'00' WHERE position = 200",
 	} {
-		check(sql, func(path string) error {
-			c, err := connect(connOptions{path: path, cache: 1 << 20, vfs: "unix-excl"})
-			if err != nil {
-				return err
-			}
-			return errors.Join(c.exec(sql), c.close())
-		})
+		check(sql, func(path string) error { runSQL(t, path, sql); return nil })
 	}
 }

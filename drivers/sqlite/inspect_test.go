@@ -31,9 +31,7 @@ func leaveWAL(t *testing.T, path string) *model {
 	for range 10 {
 		appendTo(func(b []Marked) error { return l.AppendAll(t.Context(), g.end, b) })
 	}
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, l.Close(), Downgrade(t.Context(), Options{Path: made, PageSize: 1024}))
 	c, err := connect(connOptions{path: made, cache: 1 << 20, vfs: "unix-excl"})
 	if err != nil {
 		t.Fatal(err)
@@ -44,8 +42,13 @@ func leaveWAL(t *testing.T, path string) *model {
 	}
 	for range 3 {
 		appendTo(func(b []Marked) error {
-			_, err := w.insert(g.end.Position, b)
-			return errors.Join(err, w.commit.run())
+			must(t, w.beginClean())
+			first := b[0].Rows(g.end.Position)
+			for _, row := range append(first, b[1].Rows(g.end.Position+int64(len(first)))...) {
+				row.Checked = false
+				must(t, w.inserter.put(row))
+			}
+			return errors.Join(w.inserter.flush(), w.commit.run())
 		})
 	}
 	copyFiles(t, made, path, "", "-wal")

@@ -216,10 +216,8 @@ func schema1(t *testing.T) (path string, want *model) {
 		}
 		want.append(b)
 	}
-	// No batch has a Mark, so only the version number differs from schema 1.
-	if err := errors.Join(l.writer.conn.exec("PRAGMA user_version=1"), l.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, l.Close(), Downgrade(t.Context(), Options{Path: path}))
+	runSQL(t, path, "PRAGMA user_version=1") // no batch has a Mark, so only this number differs from schema 2
 	return path, want
 }
 

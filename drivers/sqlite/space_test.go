@@ -235,7 +235,7 @@ func TestSaveInterruptsCheck(t *testing.T) {
 		"too much in memory": func(l *Log) error { appendBatches(t, l, stopLimit, 1, 1100); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := openLog(t, Options{Lazy: true, CheckpointBytes: 1024})
+			l := openLog(t, Options{Lazy: true, CheckpointBytes: 1024, PageSize: 1024})
 			appendBatches(t, l, 1, 1, 100)
 			l.checking <- struct{}{} // simulate a page check
 			ended := make(chan struct{})

@@ -1,0 +1,77 @@
+package sqlite
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+func TestDowngradeAndUpgrade(t *testing.T) {
+	path, rows := sampleLog(t)
+	must(t, os.Chmod(path, 0o640))
+	l := openDamaged(t, path)
+	if err := Downgrade(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrLocked) {
+		t.Errorf("while the log is open: got %v, want ErrLocked", err)
+	}
+	must(t, l.Close(), Downgrade(t.Context(), Options{Path: path}), Downgrade(t.Context(), Options{Path: path}))
+	files, _ := filepath.Glob(path + "*")
+	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o640 || version(t, path) != 2 || len(files) != 1 {
+		t.Fatalf("got schema %d in the files %q, with %v, %v", version(t, path), files, info.Mode(), err)
+	}
+	// The ledger protects the old rows at once, and the checksums follow.
+	l = openDamaged(t, path)
+	if got := l.Integrity().Unchecked; got != sampleEnd || l.state.Load().has(3, true) || !l.state.Load().has(4, false) {
+		t.Errorf("the rows up to %d are unchecked, or the ledger is wrong", got)
+	}
+	if sound, err := l.SoundRows(t.Context(), []int64{1}); err != nil || len(sound) != 0 {
+		t.Errorf("a row without checksums counts as sound, or: %v", err)
+	}
+	l.sealer(t.Context())
+	must(t, l.Close())
+	l = openLog(t, Options{Path: path})
+	wantRows(t, l, rows)
+	if got := l.Integrity().Unchecked; got != 0 {
+		t.Errorf("the rows up to %d are still unchecked", got)
+	}
+}
+
+// Each step of adding checksums leaves a whole log, whatever is appended and scrubbed in between. The log hardly grows.
+func TestSealingInSteps(t *testing.T) {
+	l := openLog(t, Options{Lazy: true})
+	path, want := l.Path(), &model{}
+	for range 30 {
+		b := newBatch(100, make([]byte, 400))
+		must(t, l.Append(t.Context(), want.end, b))
+		want.append(b)
+	}
+	must(t, l.Close(), Downgrade(t.Context(), Options{Path: path, PageSize: 1024}))
+	before, steps := fileSize(t, path), int64(0)
+	for unchecked := want.end.Position; unchecked > 0; steps++ {
+		l = openLog(t, Options{Path: path, Lazy: true})
+		b, scrubbed := newBatch(2, nil), []int64{10 + steps, 2000 + steps, want.end.Position - 1}
+		must(t, l.Append(t.Context(), want.end, b), l.Scrub(t.Context(), scrubbed), l.sealRun(t.Context()))
+		want.append(b)
+		want.scrub(scrubbed)
+		unchecked = l.Integrity().Unchecked
+		must(t, want.compare(l), l.Close())
+	}
+	l = openLog(t, Options{Path: path})
+	if _, inUse, err := l.Size(t.Context()); err != nil || inUse > before*11/10 || steps < 4 {
+		t.Errorf("the log had %d bytes, and has %d after %d steps, or: %v", before, inUse, steps, err)
+	}
+}
+
+// A row that vanishes before it has checksums is noticed, and is not forgotten when the others get theirs.
+func TestSealingHidesNothing(t *testing.T) {
+	path, _ := sampleLog(t)
+	must(t, Downgrade(t.Context(), Options{Path: path}))
+	l := openDamaged(t, path)
+	must(t, l.transact(func(w *writer) error { return w.deleteOne.run(int64(41)) }))
+	if err := l.sealRun(t.Context()); !errors.Is(err, drivers.ErrCorrupt) {
+		t.Errorf("got %v, want ErrCorrupt", err)
+	}
+	wantDamagedValues(t, l.Values(t.Context(), []int64{41}, make([][]byte, 1)), 41)
+}
