@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -219,6 +220,11 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 	}
 	self := fmt.Sprintf("%x", c.memberID())
 	own, err := c.store.LocalHashKV(ctx, 0)
+	if d, ok := errors.AsType[*damage.Error](err); ok && d.Count > 0 {
+		// A damaged value is never served, and only a running member can heal or overwrite it.
+		c.logger.Warn("initial corruption checking is skipped, because a value is damaged", "member", self, "error", err)
+		return nil
+	}
 	if err != nil {
 		return fmt.Errorf("%s failed to fetch hash (%w)", self, err)
 	}
