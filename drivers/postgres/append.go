@@ -26,12 +26,13 @@ const (
 	//   - $4, $5, $6: the batch's ID, time and server, which are stored only with that entry.
 	//   - $7, $8, $9: the entries.
 	//   - $10: the expected fence, a counter in the head row that rejects delayed writes (rule P3).
-	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value)
-SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value
-FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[])) WITH ORDINALITY AS e (kind, meta, value, n)
+	//   - $11: the entries' checksums.
+	insertSQL = `INSERT INTO {schema}.log (position, kind, batch, written, server, meta, value{, sums})
+SELECT $1 + e.n, e.kind, CASE WHEN e.n = $3 THEN $4 END, CASE WHEN e.n = $3 THEN $5 END, CASE WHEN e.n = $3 THEN $6 END, e.meta, e.value{, e.sums}
+FROM ROWS FROM (unnest($7::smallint[]), unnest($8::bytea[]), unnest($9::bytea[]), unnest($11::bigint[])) WITH ORDINALITY AS e (kind, meta, value, sums, n)
 WHERE coalesce((SELECT max(position) FROM {schema}.log), 0) = $1
 AND ($1 = 0 OR EXISTS (SELECT FROM {schema}.log WHERE position = $1 AND batch IS NOT DISTINCT FROM $2))
-AND EXISTS (SELECT FROM {schema}.head WHERE id = 1 AND fence = $10)`
+AND EXISTS (SELECT FROM {head} WHERE h.id = 1 AND fence = $10)`
 )
 
 // These limits keep each INSERT small, so that it reaches the database quickly even on a slow network. If an INSERT took longer than
@@ -139,7 +140,7 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 func (a *appender) withoutTurn(ctx context.Context, c *pgconn.PgConn, fence int64) (found int64, err error) {
 	defer a.log.watchLockHolder(ctx)()
 	takeWarning(c)
-	first := append([]statement{{sql: beginSQL}, {sql: a.log.sql.lock}}, a.part(0, fence)...)
+	first := append([]statement{{sql: beginSQL}, {sql: a.log.sql.Load().lock}}, a.part(0, fence)...)
 	touched, err := pipeline(ctx, c, first, func(i int, row [][]byte) error {
 		if i == 1 {
 			cols := columns{row: row}
@@ -183,12 +184,13 @@ func (a *appender) part(i int, fence int64) []statement {
 		before = nullParam(oidUUID)
 	}
 	last := i == len(a.parts)-1
+	var closingBytes []byte
 	if last {
-		closing = int64(len(a.parts[i]))
+		closing, closingBytes = int64(len(a.parts[i])), closingOf(a.batch)
 	}
 	e := entryParams(a.parts[i])
-	insert := statement{a.log.sql.insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
-		int8Param(int64(a.batch.Server)), e[0], e[1], e[2], int8Param(fence)}}
+	insert := statement{a.log.sql.Load().insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
+		int8Param(int64(a.batch.Server)), e[0], e[1], e[2], int8Param(fence), sumsParam(base, a.parts[i], closingBytes)}}
 	if last {
 		return []statement{insert, {sql: commitSQL}}
 	}
@@ -306,14 +308,14 @@ func (t *turn) begin(ctx context.Context) error {
 	l.setUpSession(ctx, pc)
 	defer l.watchLockHolder(ctx)()
 	q := l.newHeadQuery(true)
-	err := q.run(ctx, pc, statement{sql: beginSQL}, statement{sql: l.sql.lock})
+	err := q.run(ctx, pc, statement{sql: beginSQL}, statement{sql: l.sql.Load().lock})
 	l.recordResult(pc, err)
 	if err != nil {
 		rollBack(ctx, pc)
 		t.conn.Release()
 		return err
 	}
-	t.bounds, t.fence = q.bounds, q.fence
+	t.bounds, t.fence = q.bounds, q.view.fence
 	q.publish()
 	return nil
 }

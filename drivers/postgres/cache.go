@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"sync"
 
@@ -176,32 +175,4 @@ func (s *tailCache) moved(than drivers.End) (bool, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.end != than && (s.end != s.own || than.Position >= s.own.Position), s.changed
-}
-
-// collector groups ordered rows into batches.
-type collector struct {
-	batches []*drivers.Batch // the complete batches
-	open    []drivers.Entry  // the entries of the incomplete last batch
-	last    int64            // the last row's position
-}
-
-// add decodes a row of sliceSQL.
-func (c *collector) add(row [][]byte) error {
-	cols := columns{row: row}
-	e := drivers.Entry{Position: cols.int8()}
-	kind := cols.int2()
-	e.Kind = uint8(kind)
-	id, closes := cols.uuid()
-	written, server := cols.time(), cols.int8()
-	e.Meta, e.Value = cols.bytes(), cols.bytes()
-	if cols.bad || kind < 0 || kind > 255 {
-		return fmt.Errorf("%w: the row at position %d is not Keelson's", drivers.ErrCorrupt, e.Position)
-	}
-	c.last = e.Position
-	c.open = append(c.open, e)
-	if closes {
-		c.batches = append(c.batches, &drivers.Batch{ID: id, Time: written, Server: uint64(server), Entries: c.open})
-		c.open = nil
-	}
-	return nil
 }

@@ -2,10 +2,12 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/units"
 )
 
@@ -19,8 +21,8 @@ const checkSQL = `SELECT count(*) FILTER (WHERE l.position > h.scrubbed), coales
 	(SELECT count(*) FROM {schema}.head)
 FROM {schema}.head h LEFT JOIN {schema}.log l ON true`
 
-// Check implements drivers.Checker. It checks the rules that SQL can verify. To check the database's files, use Postgres's tools
-// (pg_amcheck, checksums).
+// Check implements drivers.Checker. It checks the rules that SQL can verify, and then reads every row with its value. To check the
+// database's files, use Postgres's tools (pg_amcheck, checksums).
 func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	checking, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -56,8 +58,10 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	if err != nil {
 		return fmt.Errorf("check: %w", classify(err))
 	}
-	// ReadIndex returns ErrCorrupt if the log's last row does not end a batch.
-	if _, err := l.ReadIndex(ctx); err != nil {
+	_, err = l.load(checking, slice{opts: drivers.ScanOptions{Values: true}, report: report}, func([]drivers.Entry) error { return nil })
+	if errors.Is(err, drivers.ErrCorrupt) {
+		report(err.Error()) // the head row, the ledger or the last row is damaged, so the other rows cannot be judged
+	} else if err != nil {
 		return fmt.Errorf("check: %w", err)
 	}
 	return nil

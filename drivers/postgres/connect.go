@@ -142,13 +142,20 @@ type retrier struct {
 	log   *Log
 	begun time.Time
 	wait  time.Duration
+	sql   *statements // the log's statements before the last attempt
 }
 
-func (l *Log) newRetrier() *retrier { return &retrier{log: l, begun: time.Now(), wait: firstWait} }
+func (l *Log) newRetrier() *retrier {
+	return &retrier{log: l, begun: time.Now(), wait: firstWait, sql: l.sql.Load()}
+}
 
 // again reports whether the call should be retried after err. If so, the method waits before returning.
 func (t *retrier) again(ctx context.Context, err error) bool {
 	l := t.log
+	if l.outgrown(t.sql, err) {
+		t.sql = l.sql.Load()
+		return true
+	}
 	if ctx.Err() != nil || !isTransient(err) {
 		return false
 	}

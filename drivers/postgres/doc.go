@@ -17,13 +17,19 @@
 // P4. Every write sets synchronous_commit. It also sets client_min_messages, so that the database sends warnings. If the database warns
 // that a standby did not confirm the commit, the write's outcome is unknown. The driver never cancels a write.
 //
-// P5. A scrub deletes rows and raises the scrub mark in one transaction. A reader reads the rows first and then the mark. So if
-// a scrub has left a hole in the reader's result, that hole is at or below the mark that the reader saw.
+// P5. A scrub deletes rows, raises the scrub mark and changes the ledger in one transaction. A reader reports damage only if it has read
+// the rows, the head row and the ledger from one snapshot. So it never mistakes a scrub for damage.
 //
 // P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
 // applies its own settings. To detect a pooler, the driver sends a notification to itself. If the notification arrives, the sessions
 // are private: no pooler shares them. Only then does the driver use LISTEN and prepared statements.
 // A statement's name is derived from its SQL text, so one name always means the same statement.
+//
+// P7. In schema 2, every row above the head row's position "unchecked" has checksums, and the head row has a checksum of its own. In
+// schema 1 any row may lack checksums, and the ledger is not used. In both schemas, a checksum that exists is checked.
+//
+// P8. Older servers write no checksums and keep no ledger. In schema 2 they cannot append or scrub, because the database refuses their
+// statements. This does not depend on the list of servers.
 //
 // # Concurrency
 //

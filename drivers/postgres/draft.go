@@ -123,7 +123,7 @@ func (d *Draft) claimed(ctx context.Context, fn func(context.Context, *pgconn.Pg
 // remove drops the draft's schema, if it exists. If a killed process left a statement running in that schema, the DROP waits for it.
 func (d *Draft) remove(ctx context.Context) error {
 	return d.target.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-		row, err := queryRow(ctx, c, "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND r.relname NOT IN ('log', 'head', 'servers') AND n.nspname = "+quoteLiteral(d.opts.Name))
+		row, err := queryRow(ctx, c, "SELECT count(*)::text FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace WHERE r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND r.relname NOT IN ('log', 'head', 'servers', 'ledger') AND n.nspname = "+quoteLiteral(d.opts.Name))
 		switch {
 		case err != nil:
 			return err
@@ -151,6 +151,7 @@ func (d *Draft) Open(ctx context.Context, readOnly bool) (*Log, error) {
 const publishSQL = `ALTER TABLE {draft}.log SET SCHEMA {schema};
 ALTER TABLE {draft}.head SET SCHEMA {schema};
 ALTER TABLE {draft}.servers SET SCHEMA {schema};
+ALTER TABLE {draft}.ledger SET SCHEMA {schema};
 DROP SCHEMA {draft};
 COMMIT`
 

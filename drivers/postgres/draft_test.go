@@ -71,8 +71,8 @@ func TestDraftBouncer(t *testing.T) {
 func testDraft(t *testing.T, o Options) {
 	d := draft(t, o)
 	at := fill(t, d, 3)
-	if got := schemas(t, o); got != "X.restoring|3" {
-		t.Errorf("schemas before Publish: got %s, want X.restoring|3", got)
+	if got := schemas(t, o); got != "X.restoring|4" {
+		t.Errorf("schemas before Publish: got %s, want X.restoring|4", got)
 	}
 	if _, err := NewDraft(t.Context(), o); !errors.Is(err, ErrBusy) {
 		t.Errorf("a second draft: got %v, want ErrBusy", err)
@@ -87,8 +87,8 @@ func testDraft(t *testing.T, o Options) {
 	if err := errors.Join(inspected.Close(), d.Publish(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	if got := schemas(t, o); got != "X|3" {
-		t.Errorf("schemas after Publish: got %s, want X|3", got)
+	if got := schemas(t, o); got != "X|4" {
+		t.Errorf("schemas after Publish: got %s, want X|4", got)
 	}
 	if err := d.Discard(); err != nil {
 		t.Error(err)
@@ -104,8 +104,8 @@ func testDraft(t *testing.T, o Options) {
 	if _, err := NewDraft(t.Context(), o); !errors.Is(err, ErrExists) {
 		t.Errorf("a draft for an existing log: got %v, want ErrExists", err)
 	}
-	if got := schemas(t, o); got != "X|3" {
-		t.Errorf("final schemas: got %s, want X|3", got)
+	if got := schemas(t, o); got != "X|4" {
+		t.Errorf("final schemas: got %s, want X|4", got)
 	}
 }
 
@@ -129,8 +129,8 @@ func TestDraftDiscarded(t *testing.T) {
 		t.Fatal(err)
 	}
 	killed.end()
-	if got := schemas(t, o); got != "X.restoring|3" {
-		t.Errorf("schemas after a kill: got %s, want X.restoring|3", got)
+	if got := schemas(t, o); got != "X.restoring|4" {
+		t.Errorf("schemas after a kill: got %s, want X.restoring|4", got)
 	}
 	next := draft(t, o)
 	fill(t, next, 1)
@@ -158,8 +158,8 @@ func TestPublishKeepsLogCreatedMeanwhile(t *testing.T) {
 	if got := end(t, l); got != at {
 		t.Errorf("the server's log ends at %v, want %v", got, at)
 	}
-	if got := schemas(t, o); got != "X|3" {
-		t.Errorf("schemas: got %s, want X|3", got)
+	if got := schemas(t, o); got != "X|4" {
+		t.Errorf("schemas: got %s, want X|4", got)
 	}
 }
 
@@ -188,8 +188,8 @@ func TestPublishRacesWithOpen(t *testing.T) {
 		if err := errors.Join(l.Close(), d.Discard()); err != nil {
 			t.Error(err)
 		}
-		if got := schemas(t, o); got != "X|3" {
-			t.Errorf("schemas: got %s, want X|3", got)
+		if got := schemas(t, o); got != "X|4" {
+			t.Errorf("schemas: got %s, want X|4", got)
 		}
 	}
 }
@@ -324,8 +324,8 @@ func TestPublishAfterLostConnection(t *testing.T) {
 	if err := d.Publish(t.Context()); err == nil {
 		t.Error("Publish succeeded without the claim")
 	}
-	if got := schemas(t, o); got != "X.restoring|3" {
-		t.Errorf("schemas: got %s, want X.restoring|3", got)
+	if got := schemas(t, o); got != "X.restoring|4" {
+		t.Errorf("schemas: got %s, want X.restoring|4", got)
 	}
 	for _, done := range []bool{true, false} {
 		f := new(faults)
@@ -337,9 +337,9 @@ func TestPublishAfterLostConnection(t *testing.T) {
 		if err := d.Publish(t.Context()); (err == nil) != done {
 			t.Errorf("Publish: want success = %v, got error %v", done, err)
 		}
-		want := "X.restoring|3"
+		want := "X.restoring|4"
 		if done {
-			want = "X|3"
+			want = "X|4"
 		}
 		if got := schemas(t, o); got != want {
 			t.Errorf("done %v: schemas: %s", done, got)

@@ -68,7 +68,7 @@ var errRefused = errors.New("refused")
 // driver's own errors, and for invalid options.
 func isPermanent(err error) bool {
 	for _, e := range [...]error{
-		context.Canceled, errRefused, errNoRow, errFence, errPassword,
+		context.Canceled, errRefused, errNoRow, errStale, errPassword,
 		drivers.ErrConflict, drivers.ErrUncertain, drivers.ErrUnresolved, drivers.ErrScrubbed, drivers.ErrDiverged, drivers.ErrEpoch, drivers.ErrNoSpace,
 		drivers.ErrReadOnly, drivers.ErrCorrupt, drivers.ErrForeign, drivers.ErrNewer, drivers.ErrClosed,
 	} {

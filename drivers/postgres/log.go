@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
 	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
@@ -23,6 +23,8 @@ var (
 	_ drivers.Estimator    = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
 	_ drivers.Defragmenter = (*Log)(nil)
+	_ drivers.Checksummed  = (*Log)(nil)
+	_ drivers.DamageLoader = (*Log)(nil)
 )
 
 // Log is a log in a schema of a Postgres database. See the package's comment for the rules of concurrency.
@@ -30,7 +32,7 @@ type Log struct {
 	opts   Options
 	logger *slog.Logger
 	quoted string // the schema's name, quoted for SQL
-	sql    statements
+	sql    atomic.Pointer[statements]
 	// self identifies this process in notifications.
 	self drivers.BatchID
 
@@ -53,6 +55,11 @@ type Log struct {
 	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
 	// fence is the last known value of the fence, a counter in the head row that rejects delayed writes (rule P3).
 	fence atomic.Int64
+
+	// head is the head row as ReadIndex or Hold last read it. It is never nil.
+	head atomic.Pointer[head]
+	// ledger is the last whole ledger that was read or written, or nil. A read compares it with the head row before it trusts a hole.
+	ledger atomic.Pointer[ledger.Ledger]
 
 	flights flights
 	cache   tailCache
@@ -105,7 +112,8 @@ func newLog(opts Options) *Log {
 		opened:    time.Now(),
 		cache:     tailCache{changed: make(chan struct{})},
 	}
-	l.sql = l.newStatements()
+	l.sql.Store(l.newStatements(withoutSums))
+	l.head.Store(&head{version: 1})
 	_, _ = rand.Read(l.self[:]) // never fails
 	return l
 }
@@ -189,27 +197,4 @@ func (l *Log) Close() error {
 		}
 	})
 	return nil
-}
-
-// statements holds the SQL of appends, reads and scrubs, with the schema's name filled in. For other SQL, Log.q fills it in on each use.
-type statements struct {
-	lock, insert, head, slice, metas, times, check, fence, scrub, scrubOn, values string
-}
-
-func (l *Log) newStatements() statements {
-	return statements{
-		// The statements "lock", "check" and "values" look up rows by primary key.
-		lock:   l.q("SELECT fence, scrubbed FROM {schema}.head WHERE id = 1 FOR UPDATE"),
-		insert: l.q(insertSQL),
-		head:   l.q(headSQL),
-		slice:  l.q(sliceSQL),
-		metas:  l.q(metasSQL),
-		times:  l.q(timesSQL),
-		check:  l.q("SELECT batch FROM {schema}.log WHERE position = $1"),
-		fence:  l.q("UPDATE {schema}.head SET fence = fence + 1 WHERE id = 1 RETURNING fence"),
-		// The statement scrubOn checks the timeline; scrub does not.
-		scrub:   strings.ReplaceAll(l.q(scrubSQL), "{timeline}", "''"),
-		scrubOn: strings.ReplaceAll(l.q(scrubSQL), "{timeline}", timelineSQL),
-		values:  l.q("SELECT position, value FROM {schema}.log WHERE position = ANY($1)"),
-	}
 }

@@ -14,15 +14,20 @@ import (
 // disconnected. That is safe: after reconnecting, that server finds its tables gone and cannot write.
 func Rename(ctx context.Context, opts Options, to string) error {
 	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
-		row, err := queryRow(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))
-		if err != nil {
+		if err := l.checkUnused(ctx, c); err != nil {
 			return err
-		}
-		if row[0] != "0" {
-			return fmt.Errorf("%w: stop all of its servers. A killed server counts for %v", drivers.ErrLocked, drivers.PresenceTTL)
 		}
 		return run(ctx, c, l.q("ALTER SCHEMA {schema} RENAME TO ")+pgclient.Quote(to))
 	})
+}
+
+// checkUnused returns drivers.ErrLocked while a live server has the log open.
+func (l *Log) checkUnused(ctx context.Context, c *pgconn.PgConn) error {
+	row, err := queryRow(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))
+	if err == nil && row[0] != "0" {
+		err = fmt.Errorf("%w: stop all of its servers. A killed server counts for %v", drivers.ErrLocked, drivers.PresenceTTL)
+	}
+	return err
 }
 
 // Exists reports whether the database has a log with this name.

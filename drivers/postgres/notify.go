@@ -29,7 +29,8 @@ const (
 )
 
 // Run listens for other servers' appends, and notifies those servers of this log's appends. Run also polls, in case notifications are
-// lost or unavailable. Run returns when ctx ends or the log is closed. On a read-only log, Run only waits for ctx to end.
+// lost or unavailable, and adds missing checksums. Run returns when ctx ends or the log is closed. On a read-only log, Run only waits for
+// ctx to end.
 func (l *Log) Run(ctx context.Context) error {
 	if l.opts.ReadOnly {
 		<-ctx.Done()
@@ -41,6 +42,7 @@ func (l *Log) Run(ctx context.Context) error {
 	wg.Go(func() { b.listen(running) })
 	wg.Go(func() { b.poll(running) })
 	wg.Go(func() { b.notify(running) })
+	wg.Go(func() { l.maintain(running) })
 	select {
 	case <-l.closed:
 	case <-ctx.Done():

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
@@ -63,6 +64,8 @@ type Options struct {
 
 	// dial replaces the default dialer in tests.
 	dial pgconn.DialFunc
+	// settle is how long all servers must have supported schema 2 before Upgrade switches to it. Tests shorten it.
+	settle time.Duration
 }
 
 func (o Options) withDefaults() Options {
@@ -75,6 +78,7 @@ func (o Options) withDefaults() Options {
 	o.Answer = cmp.Or(o.Answer, 15*time.Second)
 	o.PollListening = cmp.Or(o.PollListening, time.Second)
 	o.PollAlone = cmp.Or(o.PollAlone, 50*time.Millisecond)
+	o.settle = cmp.Or(o.settle, drivers.PresenceTTL)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return o
 }

@@ -66,12 +66,9 @@ func (l *Log) announce(ctx context.Context, self drivers.Server, condition strin
 			if i != 3 {
 				return nil
 			}
-			cols := columns{row: row}
-			s := drivers.Server{ID: uint64(cols.int8())}
-			s.Instance, _ = cols.uuid()
-			s.Info, s.Position = cols.bytes(), cols.int8()
+			s, err := decodeServer(row)
 			alive = append(alive, s)
-			return cols.err("servers")
+			return err
 		})
 		return err
 	})
@@ -80,4 +77,13 @@ func (l *Log) announce(ctx context.Context, self drivers.Server, condition strin
 	}
 	l.hasPeers.Store(len(alive) > 1 || len(alive) == 1 && alive[0].ID != self.ID)
 	return alive, nil
+}
+
+// decodeServer decodes a row of aliveSQL.
+func decodeServer(row [][]byte) (drivers.Server, error) {
+	cols := columns{row: row}
+	s := drivers.Server{ID: uint64(cols.int8())}
+	s.Instance, _ = cols.uuid()
+	s.Info, s.Position = cols.bytes(), cols.int8()
+	return s, cols.err("servers")
 }

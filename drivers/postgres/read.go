@@ -3,11 +3,11 @@ package postgres
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
 )
 
 // read is like Log.exchange, but limits the number of concurrent reads.
@@ -68,69 +68,66 @@ func (l *Log) after(ctx context.Context, after drivers.End) ([]*drivers.Batch, e
 	if after.Position < 0 || after.Position == 0 && after.Batch != (drivers.BatchID{}) {
 		return nil, drivers.ErrDiverged
 	}
-	var begun []drivers.Entry // the first entries of a batch that needs several queries
-	for last := after.Position; ; {
-		q := headQuery{log: l, entries: true, known: after}
+	for got := (collector{last: after.Position}); ; {
+		var q followQuery
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-			q.rows = collector{}
-			return q.more(ctx, c, last)
+			q = followQuery{log: l, known: after}
+			return q.run(ctx, c, got.last)
 		})
 		if err != nil {
 			return nil, err
 		}
-		if err := q.checkFollow(); err != nil {
+		// Pass on the batches before any damage. The next call meets the damage again.
+		switch err := got.add(l, q.view.head, q.rows); {
+		case len(got.batches) > 0:
+			return got.batches, nil
+		case err != nil:
 			return nil, err
-		}
-		if len(q.rows.batches) > 0 {
-			first := q.rows.batches[0]
-			first.Entries = append(begun, first.Entries...)
-			return q.rows.batches, nil
-		}
-		if len(q.rows.open) == 0 {
-			if len(begun) > 0 {
-				return nil, fmt.Errorf("%w: the batch that begins at position %d has no end", drivers.ErrCorrupt, after.Position+1)
-			}
+		case len(q.rows) > 0: // the batch needs several queries
+		case len(got.open) > 0:
+			return nil, l.corrupt("log", "the batch that begins at position %d has no end", after.Position+1)
+		default:
 			return nil, nil
 		}
-		begun, last = append(begun, q.rows.open...), q.rows.last
 	}
 }
 
-// The method headQuery.more reads the rows after the given position. The first call must pass q.known.Position. If the rows do not
-// complete a batch, call the method again with the last row's position.
-func (q *headQuery) more(ctx context.Context, c *pgconn.PgConn, after int64) error {
-	l := q.log
-	q.follows = q.known.Position == 0
-	q.gone = q.known.Position > 0
-	_, err := pipeline(ctx, c, []statement{l.checkStatement(q.known), l.sliceStatement(after), {sql: l.sql.head}}, func(i int, row [][]byte) error {
-		cols := columns{row: row}
-		switch i {
-		case 0:
-			id, closes := cols.uuid()
-			q.follows, q.gone = closes && id == q.known.Batch, false
-		case 1:
-			return q.rows.add(row)
-		case 2:
-			q.bounds.Scrubbed, q.fence, q.bounds.End.Position = cols.int8(), cols.int8(), cols.int8()
-		}
-		return cols.err("log")
-	})
-	return err
+// followQuery reads rows that follow a known end.
+type followQuery struct {
+	log   *Log
+	known drivers.End
+
+	view *view
+	at   *row // the row at known.Position, or nil
+	rows []row
 }
 
-// checkFollow returns an error if the log cannot be followed from q.known.
-func (q *headQuery) checkFollow() error {
-	at, mark, end := q.known.Position, q.bounds.Scrubbed, q.bounds.End.Position
-	switch {
+// run reads the rows after a position, which is at or after q.known. It returns an error if the log cannot be followed from q.known.
+func (q *followQuery) run(ctx context.Context, c *pgconn.PgConn, after int64) (err error) {
+	l := q.log
+	q.view, q.rows, err = l.readSlice(ctx, c, &viewQuery{
+		above: nowhere, statements: []statement{l.checkStatement(q.known)},
+		rows: func(_ int, values [][]byte) error {
+			q.at = new(decodeRow(values))
+			return nil
+		},
+	}, after)
+	if err != nil {
+		return err
+	}
+	switch at, mark, end := q.known.Position, q.view.mark, q.view.last.Position; {
 	case end < at:
 		return fmt.Errorf("%w: it ends at %d", drivers.ErrDiverged, end)
 	case mark > at:
 		return fmt.Errorf("%w up to %d", drivers.ErrScrubbed, mark)
-	case q.gone && mark == at:
+	case at == 0:
+	case q.at == nil && mark == at:
 		return fmt.Errorf("%w up to it", drivers.ErrScrubbed)
-	case q.gone:
-		return fmt.Errorf("%w: there is no row at position %d", drivers.ErrCorrupt, at)
-	case !q.follows:
+	case q.at == nil:
+		return l.missingRow(at)
+	case !q.view.sound(q.at):
+		return l.badRow(at)
+	case !q.at.closes || q.at.batch != q.known.Batch:
 		return drivers.ErrDiverged
 	}
 	return nil
@@ -146,7 +143,11 @@ func (l *Log) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]driv
 		opts.UpTo = end
 	}
 	opts.After = max(opts.After, 0)
-	for s := (slice{opts: opts}); s.opts.After < s.opts.UpTo; s.opts.After = s.next {
+	s := slice{opts: opts}
+	if opts.After > 0 { // a scan from the start also checks the stored ledger
+		s.ledger = l.ledger.Load()
+	}
+	for ; s.opts.After < s.opts.UpTo; s.opts.After = s.next {
 		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return s.read(ctx, c, l) })
 		if err != nil {
 			return fmt.Errorf("scan: %w", classify(err))
@@ -166,45 +167,94 @@ type slice struct {
 	span    int64 // width of the next read's range, in positions (metaRows if span is smaller); unused if opts.Values is set
 	entries []drivers.Entry
 	next    int64 // the next slice starts after this position
+	// ledger is viewQuery.known for the next read.
+	ledger *ledger.Ledger
+	// report, if set, is told of all damage, and the scan goes on.
+	report func(finding string)
 }
 
 // metaRows is how many rows are read at once without their values.
 const metaRows = 20_000
 
-// metasSQL reads up to $3 rows in ($1, $2], without values. timesSQL also reads the batches' times. Without statistics the
-// planner may read and sort the whole range despite the LIMIT. So the caller keeps the range small (see slice.span).
-const (
-	metasSQL = "SELECT position, kind, meta FROM {schema}.log WHERE position > $1 AND position <= $2 ORDER BY position LIMIT $3"
-	timesSQL = "SELECT position, kind, meta, batch, written FROM {schema}.log WHERE position > $1 AND position <= $2 ORDER BY position LIMIT $3"
-)
+// metasSQL reads up to $3 rows in ($1, $2], without values. Without statistics the planner may read and sort the whole range despite
+// the LIMIT. So the caller keeps the range small (see slice.span).
+const metasSQL = "SELECT " + rowColumns + " FROM {schema}.log WHERE position > $1 AND position <= $2 ORDER BY position LIMIT $3"
 
-func (s *slice) read(ctx context.Context, c *pgconn.PgConn, l *Log) error {
-	s.entries, s.next = nil, s.opts.UpTo
-	if s.opts.Values {
-		var rows collector
-		err := query(ctx, c, l.sliceStatement(s.opts.After), rows.add)
-		for _, b := range rows.batches {
-			if s.opts.Times {
-				b.Entries[len(b.Entries)-1].Written = b.Time.UnixMilli()
-			}
-			s.entries = append(s.entries, b.Entries...)
-		}
-		if s.entries = append(s.entries, rows.open...); len(s.entries) > 0 {
-			s.next = rows.last // more rows may follow, so continue after the last row
-		}
-		s.cut()
-		return err
-	}
-	sql := l.sql.metas
-	if s.opts.Times {
-		sql = l.sql.times
-	}
+func (s *slice) read(ctx context.Context, c *pgconn.PgConn, l *Log) (err error) {
 	upTo, most := s.wanted()
-	err := query(ctx, c, statement{sql, []param{int8Param(s.opts.After), int8Param(upTo), int8Param(most)}}, s.add)
-	if err == nil {
-		s.advance(upTo, most)
+	q := viewQuery{above: s.opts.After, known: s.ledger}
+	var v *view
+	var rows []row
+	if s.opts.Values {
+		v, rows, err = l.readSlice(ctx, c, &q, s.opts.After)
+	} else {
+		q.statements = []statement{{l.sql.Load().metas, []param{int8Param(s.opts.After), int8Param(upTo), int8Param(most)}}}
+		q.rows = func(_ int, values [][]byte) error {
+			rows = append(rows, decodeRow(values))
+			return nil
+		}
+		v, err = l.readView(ctx, c, &q)
 	}
-	return err
+	switch {
+	case err != nil:
+		return err
+	case v.last.Position < s.opts.UpTo:
+		return fmt.Errorf("%w: it ends at %d", drivers.ErrDiverged, v.last.Position)
+	case !s.opts.Values:
+		s.advance(rows, upTo, most)
+	case len(rows) > 0:
+		s.next = min(rows[len(rows)-1].Position, s.opts.UpTo) // more rows may follow; sliceSQL has no upper bound
+	default:
+		s.next = s.opts.UpTo
+	}
+	s.ledger = q.known
+	return s.accept(l, v, rows)
+}
+
+// accept sets s.entries to the rows up to s.next. It returns an error if one of them is damaged or missing.
+func (s *slice) accept(l *Log, v *view, rows []row) error {
+	s.entries = make([]drivers.Entry, 0, len(rows))
+	var problems []error
+	var damaged []int64
+	last := s.opts.After
+	for i := 0; i < len(rows) && rows[i].Position <= s.next; i++ {
+		r := &rows[i]
+		if due := v.ledger.Next(last); due < r.Position {
+			problems = append(problems, l.missingRow(due))
+		}
+		switch {
+		case r.Position <= last:
+			return l.corrupt("log", "its index returns position %d after %d", r.Position, last)
+		case !v.lists(r.Position):
+			if s.report != nil {
+				s.report(fmt.Sprintf("table %s.log: the row at position %d was scrubbed, but exists: delete it", l.opts.Name, r.Position))
+			}
+		case !v.sound(r):
+			problems = append(problems, l.badRow(r.Position))
+		default:
+			if r.badValue {
+				r.Value, r.Damaged, damaged = nil, true, append(damaged, r.Position)
+			}
+			if s.opts.Times && r.closes {
+				r.Written = r.written.UnixMilli()
+			}
+			s.entries = append(s.entries, r.Entry)
+		}
+		last = r.Position
+	}
+	if due := v.ledger.Next(last); due <= s.next {
+		problems = append(problems, l.missingRow(due))
+	}
+	if len(damaged) > 0 && !s.opts.Damaged {
+		problems = append(problems, l.damagedValues(damaged))
+	}
+	for _, err := range problems {
+		if s.report == nil {
+			return err
+		}
+		s.report(err.Error())
+	}
+	return nil
 }
 
 // wanted returns the upper bound and the row limit of the next read.
@@ -216,64 +266,42 @@ func (s *slice) wanted() (upTo, most int64) {
 // advance sets the start (s.next) and the width (s.span) of the next read's range. The width adapts to the holes in the log:
 //   - If the last read reached its row limit, the width becomes the range of positions that its rows covered.
 //   - If the last read returned less than half of the limit, the width doubles, to cross large holes faster.
-func (s *slice) advance(upTo, most int64) {
-	n := int64(len(s.entries))
+func (s *slice) advance(rows []row, upTo, most int64) {
+	n := int64(len(rows))
 	s.next = upTo
 	if n == most {
-		s.next = s.entries[n-1].Position
+		s.next = rows[n-1].Position
 		s.span = s.next - s.opts.After
 	} else if n < most/2 {
 		s.span = 2 * max(s.span, metaRows)
 	}
 }
 
-// cut drops the entries after opts.UpTo, because sliceSQL has no upper bound.
-func (s *slice) cut() {
-	n := len(s.entries)
-	for n > 0 && s.entries[n-1].Position > s.opts.UpTo {
-		n--
-	}
-	s.entries = s.entries[:n]
-}
-
-// add decodes a row of metasSQL or timesSQL.
-func (s *slice) add(row [][]byte) error {
-	cols := columns{row: row}
-	e := drivers.Entry{Position: cols.int8()}
-	kind := cols.int2()
-	e.Kind, e.Meta = uint8(kind), cols.bytes()
-	if s.opts.Times {
-		if _, closes := cols.uuid(); closes {
-			e.Written = cols.time().UnixMilli()
-		}
-	}
-	if cols.bad || kind < 0 || kind > 255 {
-		return fmt.Errorf("%w: the row at position %d is not Keelson's", drivers.ErrCorrupt, e.Position)
-	}
-	s.entries = append(s.entries, e)
-	return nil
-}
-
 // Load implements drivers.Shared. It reads from one snapshot, so vacuum cannot remove dead rows until Load returns.
 func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
+	return l.load(ctx, slice{opts: drivers.ScanOptions{Values: values}}, fn)
+}
+
+// LoadDamaged implements drivers.DamageLoader.
+func (l *Log) LoadDamaged(ctx context.Context, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
+	return l.load(ctx, slice{opts: drivers.ScanOptions{Values: true, Damaged: true}}, fn)
+}
+
+// load scans the whole log in one snapshot.
+func (l *Log) load(ctx context.Context, s slice, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	if err := l.begin(ctx); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("load: %w", err)
 	}
 	defer l.end()
-	f, err := l.snapshot(ctx)
+	f, v, err := l.beginLoad(ctx)
 	if err != nil {
 		return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
 	}
 	defer f.close()
-	if err := l.readTimeline(ctx, f); err != nil {
-		return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
+	if v.version > 1 {
+		s.ledger = v.ledger
 	}
-	q := l.newHeadQuery(false)
-	if err := f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return q.run(ctx, c) }); err != nil {
-		return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
-	}
-	opts := drivers.ScanOptions{UpTo: q.bounds.End.Position, Values: values}
-	for s := (slice{opts: opts}); s.opts.After < s.opts.UpTo; s.opts.After = s.next {
+	for s.opts.UpTo = v.last.Position; s.opts.After < s.opts.UpTo; s.opts.After = s.next {
 		if err := f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return s.read(ctx, c, l) }); err != nil {
 			return drivers.Bounds{}, fmt.Errorf("load: %w", classify(err))
 		}
@@ -283,51 +311,29 @@ func (l *Log) Load(ctx context.Context, values bool, fn func([]drivers.Entry) er
 			}
 		}
 	}
-	return q.bounds, nil
+	return v.bounds(), nil
 }
 
-// valuesAtOnce is how many values one statement fetches.
-const valuesAtOnce = 5000
-
-// Values implements drivers.Log.
-func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error {
-	if len(dst) != len(positions) {
-		return fmt.Errorf("values: %w: %d positions but room for %d", errRefused, len(positions), len(dst))
-	}
-	wanted := make(map[int64][]int, len(positions))
-	for i, p := range positions {
-		wanted[p] = append(wanted[p], i)
-	}
-	order := slices.Clone(positions)
-	slices.Sort(order)
-	for some := range slices.Chunk(slices.Compact(order), valuesAtOnce) {
-		err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
-			found := 0
-			err := query(ctx, c, statement{l.sql.values, []param{int8ArrayParam(some)}}, func(row [][]byte) error {
-				cols := columns{row: row}
-				p, value := cols.int8(), cols.bytes()
-				for i, at := range wanted[p] {
-					if i > 0 {
-						value = slices.Clone(value) // a repeated position gets its own copy
-					}
-					dst[at] = value
-				}
-				found++
-				return cols.err("values")
+// beginLoad begins a snapshot, and reads its view with the whole ledger. The caller must close the snapshot.
+func (l *Log) beginLoad(ctx context.Context) (f *snapshotTx, v *view, err error) {
+	for {
+		sql := l.sql.Load()
+		if f, err = l.snapshot(ctx); err != nil {
+			return nil, nil, err
+		}
+		if err = l.readTimeline(ctx, f); err == nil {
+			err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) (err error) {
+				v, err = l.readView(ctx, c, &viewQuery{above: everywhere})
+				return err
 			})
-			if err == nil && found < len(some) {
-				err = drivers.ErrScrubbed
-			}
-			return err
-		})
-		if err != nil {
-			return fmt.Errorf("values: %w", classify(err))
+		}
+		if err == nil {
+			return f, v, nil
+		}
+		if f.close(); !l.outgrown(sql, err) {
+			return nil, nil, err
 		}
 	}
-	if len(positions) == 0 {
-		return l.usable(ctx)
-	}
-	return nil
 }
 
 // Size implements drivers.Sizer. inUse is estimated from Postgres' counts of live and dead rows. These counts do not show the space

@@ -41,7 +41,7 @@ func (c counted) Read(b []byte) (int, error) {
 // A scan without values fetches nothing beyond UpTo, and crosses large holes in few statements. Where there are no holes, a statement
 // covers at most metaRows positions. Only the first statement after a hole may cover more.
 func TestScanOfHoles(t *testing.T) {
-	o := place(t)
+	o := oldPlace(t)
 	first, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)

@@ -12,14 +12,10 @@ import (
 )
 
 const (
-	// headSQL reads the scrub mark, the fence and the last row, using primary keys.
-	headSQL = `SELECT h.scrubbed, h.fence, l.position, l.batch FROM {schema}.head h
-LEFT JOIN LATERAL (SELECT position, batch FROM {schema}.log ORDER BY position DESC LIMIT 1) l ON true WHERE h.id = 1`
-
 	// sliceSQL reads up to $2 rows after position $1. It stops early, after the row at which the total size reaches $3 bytes. There is
 	// no upper bound on the position, so that the planner uses the primary key. octet_length is cheap, because it does not read the
 	// value.
-	sliceSQL = `SELECT position, kind, batch, written, server, meta, value FROM (
+	sliceSQL = `SELECT ` + rowColumns + `, value FROM (
 	SELECT *, sum(octet_length(meta) + octet_length(value)) OVER (ORDER BY position) - octet_length(meta) - octet_length(value) AS before
 	FROM (SELECT * FROM {schema}.log WHERE position > $1 ORDER BY position LIMIT $2) rows
 ) slice WHERE before < $3 ORDER BY position`
@@ -38,13 +34,14 @@ type headQuery struct {
 	known   drivers.End // the query reads the entries that follow this end; usually tailCache.tailEnd
 	version uint64      // tailCache.version when the query was created
 
+	view   view // it has no ledger
 	bounds drivers.Bounds
-	fence  int64
-	// The field "follows" is set if q.known is still valid: the row at known.Position is the last row of the batch known.Batch.
+	// The field "follows" is set if q.known is still valid, and the rows after it are sound. q.known is valid if the row at
+	// known.Position is the last row of the batch known.Batch.
 	follows bool
-	// The field "gone" means that there is no row at known.Position. Only headQuery.more sets this field.
-	gone bool
-	rows collector
+	rows    collector
+	// unreadable is set if the database has refused to read the entries. The query then reads only the bounds.
+	unreadable bool
 }
 
 // newHeadQuery returns a query that starts after the last cached batch.
@@ -59,49 +56,59 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 	l := q.log
 	statements := before
 	check, slice := -1, -1
-	if q.entries {
+	if q.entries && !q.unreadable {
 		// Read the rows first, and the scrub mark after them. Then any hole among the rows is at or below that mark (rule P5).
 		check, slice = len(statements), len(statements)+1
 		statements = append(statements, l.checkStatement(q.known), l.sliceStatement(q.known.Position))
 	}
 	head := len(statements)
-	statements = append(statements, statement{sql: l.sql.head})
-	q.follows, q.rows = q.known.Position == 0, collector{}
-	_, err := pipeline(ctx, c, statements, func(i int, row [][]byte) error {
-		cols := columns{row: row}
+	statements = append(statements, statement{sql: l.sql.Load().head})
+	q.follows, q.rows, q.view = q.known.Position == 0 && !q.unreadable, collector{last: q.known.Position}, view{}
+	var rows []row
+	_, err := pipeline(ctx, c, statements, func(i int, values [][]byte) error {
 		switch i {
 		case check:
-			id, closes := cols.uuid()
-			q.follows = closes && id == q.known.Batch
-			return cols.err("log")
+			r := decodeRow(values)
+			q.follows = r.closes && r.batch == q.known.Batch
 		case slice:
-			return q.rows.add(row)
+			rows = append(rows, decodeRow(values))
 		case head:
-			q.bounds.Scrubbed, q.fence = cols.int8(), cols.int8()
-			q.bounds.End.Position = cols.int8()
-			q.bounds.End.Batch, _ = cols.uuid()
-			if cols.bad || q.bounds.End.Position > 0 && q.bounds.End.Batch == (drivers.BatchID{}) {
-				return fmt.Errorf("%w: the log's last row, at position %d, does not end a batch", drivers.ErrCorrupt, q.bounds.End.Position)
-			}
+			return q.view.decode(values)
 		}
 		return nil
 	})
-	return err
+	if unreadable(err) && q.entries && !q.unreadable {
+		rollBack(ctx, c)
+		q.unreadable = true
+		return q.run(ctx, c, before...)
+	}
+	if err != nil {
+		return err
+	}
+	// These statements may have seen different states, so a hole or a row without checksums proves no damage. Follow finds that out.
+	if q.rows.add(l, q.view.head, rows) != nil {
+		q.follows = false
+	}
+	q.bounds = q.view.bounds()
+	return l.verify(&q.view)
 }
 
 func (l *Log) checkStatement(at drivers.End) statement {
-	return statement{l.sql.check, []param{int8Param(at.Position)}}
+	return statement{l.sql.Load().check, []param{int8Param(at.Position)}}
 }
 
 func (l *Log) sliceStatement(after int64) statement {
-	return statement{l.sql.slice, []param{int8Param(after), int8Param(sliceRows), int8Param(sliceBytes)}}
+	return statement{l.sql.Load().slice, []param{int8Param(after), int8Param(sliceRows), int8Param(sliceBytes)}}
 }
 
 // publish stores the result in the cache, and wakes the waiting Follow calls.
 func (q *headQuery) publish() {
 	l := q.log
 	l.answeredAt.Store(int64(time.Since(l.opened)))
-	l.fence.Store(q.fence)
+	l.fence.Store(q.view.fence)
+	if h := q.view.head; h != *l.head.Load() {
+		l.head.Store(&h)
+	}
 	var batches []*drivers.Batch
 	// Cache the batches only if they directly follow q.known. They must also be above the scrub mark, because entries at or below the
 	// mark may be missing.
@@ -192,6 +199,9 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 		}
 		q.publish()
 		bounds = q.bounds
+		if l.frozen != nil {
+			return nil // read no entries, because an unreadable one would end the snapshot
+		}
 		news := l.cache.lacks(q.bounds.End)
 		if l.busy.Store(news || len(q.rows.batches) > 0); !news || q.entries || len(l.appending) > 0 {
 			return nil
@@ -213,7 +223,7 @@ func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx)()
 	doubt := l.unresolved.Load()
 	takeWarning(c)
-	_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: l.sql.fence}, {sql: commitSQL}}, nil)
+	_, err := pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: l.sql.Load().fence}, {sql: commitSQL}}, nil)
 	if err != nil {
 		return fmt.Errorf("find the outcome of a write: %w", err)
 	}

@@ -13,20 +13,19 @@ import (
 	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
-// migrations[n] upgrades version n to n+1. There are no downgrades, and a released migration must not change. {schema} stands
+// schema1SQL creates the tables of schema 1. It is released, and must not change. upgrade.go has the steps to schema 2. {schema} stands
 // for the quoted name of the log's Postgres schema.
 //
 // The table "log" has one row per entry, and no index except the primary key. Only a batch's last row sets the columns "batch",
 // "written" and "server" (a NULL costs one bit). Values over 2 kB go to TOAST, so reads without values skip them. Values are not
-// compressed, because that would take longer than the rest of an append. The column "meta" must hold up to 64 kB. Rows are never
+// compressed, because that would take longer than the rest of an append. The column "meta" must hold up to 64 kB. Rows are hardly
 // updated but often deleted, so autovacuum is tuned to start early and run fast.
 //
 // The table "head" has one row, with the scrub mark and the fence (rule P3). Appends lock that row but do not update it,
 // so they leave no dead row versions.
 //
 // The table "servers" lists the servers that have the log open. This table needs neither durability nor replication.
-var migrations = [...]string{
-	`CREATE TABLE {schema}.log (
+const schema1SQL = `CREATE TABLE {schema}.log (
 	position bigint PRIMARY KEY,
 	kind smallint NOT NULL,
 	batch uuid,
@@ -53,11 +52,14 @@ CREATE UNLOGGED TABLE {schema}.servers (
 	seen timestamptz NOT NULL
 ) WITH (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 COMMENT ON TABLE {schema}.log IS 'Keelson: the log of an etcd v3 server';
-INSERT INTO {schema}.head (id, version, scrubbed, fence) VALUES (1, 1, 0, 0)`,
-}
+INSERT INTO {schema}.head (id, version, scrubbed, fence) VALUES (1, 1, 0, 0)`
 
-// schemaVersion is the version that this code reads and writes.
-const schemaVersion = len(migrations)
+// schemaVersion is the version of a new log. This code also reads and writes version 1.
+const schemaVersion = 2
+
+func newerSchema(version int) error {
+	return fmt.Errorf("%w: %d, but this Keelson knows only %d: run the Keelson version that wrote it, or a newer one", drivers.ErrNewer, version, schemaVersion)
+}
 
 // SQLSTATE codes from appendix A of the PostgreSQL manual.
 const (
@@ -67,7 +69,7 @@ const (
 	codeInsufficientPrivilege = "42501"
 )
 
-// prepare creates or migrates the schema. It also checks that the server is writable, and warns if commits are not durable.
+// prepare creates or extends the tables. It also checks that the server is writable, and warns if commits are not durable.
 func (l *Log) prepare(ctx context.Context) error {
 	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 		if err := l.examineServer(ctx, c); err != nil {
@@ -81,13 +83,20 @@ func (l *Log) prepare(ctx context.Context) error {
 		case err != nil:
 			return err
 		case version > schemaVersion:
-			return fmt.Errorf("%w: %d, but this Keelson knows only %d: run the Keelson version that wrote it, or a newer one", drivers.ErrNewer, version, schemaVersion)
-		case version < schemaVersion && l.opts.ReadOnly:
-			return fmt.Errorf("the log has schema %d, but this Keelson reads only %d: start the server once to migrate it", version, schemaVersion)
-		case version < schemaVersion:
+			return newerSchema(version)
+		case version == 0:
 			if err := l.migrate(ctx, c); err != nil {
 				return fmt.Errorf("migrate schema %s to version %d: %w", l.opts.Name, schemaVersion, err)
 			}
+		}
+		extended, _, err := l.layout(ctx, c)
+		switch {
+		case err != nil:
+			return err
+		case extended:
+			l.useSums()
+		case !l.opts.ReadOnly:
+			l.upgradeFailed(ctx, l.extend(ctx, c))
 		}
 		return l.examineRights(ctx, c)
 	})
@@ -152,24 +161,26 @@ func (l *Log) migrateLocked(ctx context.Context, c *pgconn.PgConn) error {
 	if err != nil {
 		return err
 	}
-	version := 0
 	switch {
 	case row[1] != "0":
-		if version, err = l.version(ctx, c); err != nil {
-			return err
-		}
+		_, err := l.version(ctx, c) // another server was faster
+		return err
 	case row[0] == "0":
 		if err := run(ctx, c, l.q("CREATE SCHEMA {schema}")); err != nil {
 			return err
 		}
 	}
-	for ; version < schemaVersion; version++ {
-		if err := run(ctx, c, l.q(migrations[version])); err != nil {
-			return err
-		}
-		l.logger.Info("migrated the log's schema", "schema", l.opts.Name, "version", version+1)
+	if err := run(ctx, c, l.q(schema1SQL)); err != nil {
+		return err
 	}
-	return run(ctx, c, l.q(fmt.Sprintf("UPDATE {schema}.head SET version = %d WHERE version < %[1]d", schemaVersion)))
+	if err := l.alter(ctx, c, extendLogSQL+"; "+extendHeadSQL); err != nil {
+		return err
+	}
+	if err := l.setSchema2(ctx, c, head{}); err != nil {
+		return err
+	}
+	l.logger.Info("migrated the log's schema", "schema", l.opts.Name, "version", schemaVersion)
+	return nil
 }
 
 // examineRights returns an error if the role lacks a privilege that a server needs.
@@ -177,7 +188,11 @@ func (l *Log) examineRights(ctx context.Context, c *pgconn.PgConn) error {
 	if l.opts.ReadOnly {
 		return nil
 	}
-	row, err := queryRow(ctx, c, l.q(`SELECT (has_table_privilege(r.log, 'SELECT') AND has_table_privilege(r.log, 'INSERT') AND has_table_privilege(r.log, 'DELETE')
+	ledger := "true"
+	if l.sql.Load().sums {
+		ledger = "(SELECT bool_and(has_table_privilege('{schema}.ledger', p)) FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) p)"
+	}
+	row, err := queryRow(ctx, c, l.q(`SELECT (`+ledger+` AND has_table_privilege(r.log, 'SELECT') AND has_table_privilege(r.log, 'INSERT') AND has_table_privilege(r.log, 'DELETE')
 	AND has_table_privilege(r.head, 'SELECT') AND has_table_privilege(r.head, 'UPDATE')
 	AND has_table_privilege(r.servers, 'SELECT') AND has_table_privilege(r.servers, 'INSERT') AND has_table_privilege(r.servers, 'UPDATE') AND has_table_privilege(r.servers, 'DELETE'))::text,
 	current_user FROM (SELECT '{schema}.log'::regclass::oid AS log, '{schema}.head'::regclass::oid AS head, '{schema}.servers'::regclass::oid AS servers) r`))

@@ -4,32 +4,45 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
 )
 
-// scrubSQL deletes the rows at the positions $1, using primary keys. It also raises the scrub mark to $2, the highest of these
-// positions.
+// scrubSQL deletes the rows at the positions $1, using primary keys. $2 is the highest of these positions. The statement also
+// replaces the head row with $8, and stores the ledger's changed pages, $9 and $10.
 //
 // The server chose these rows based on its view of the log. If the log has since lost or replaced entries, the rows may still be needed.
 // So scrubSQL changes something only if all of these conditions hold:
 //   - The log still contains this server's last cached batch (last position $4, ID $5), or the scrub mark has reached $4.
 //   - The fence is $3 (rule P3), and the timeline is $6.
-//   - The log ends after $2.
+//   - The log ends after $2, and has the position that the new head row says it has reached.
+//   - The head row is still $7, from which $8 and the pages were computed.
 //
-// scrubSQL returns whether it scrubbed, the number of deleted rows, the fence, the last position and the timeline.
+// scrubSQL returns whether it scrubbed, the number of deleted rows, the last position and the timeline.
 const scrubSQL = `WITH mark AS (
-	UPDATE {schema}.head SET scrubbed = greatest(scrubbed, $2) WHERE id = 1 AND fence = $3
-	AND $2 < (SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1)
+	UPDATE {schema}.head SET {set head} WHERE fence = $3 AND ARRAY[{state}] = $7
+	AND greatest($2, ($8)[5] - 1) < (SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1)
 	AND ($4 = 0 OR $4 <= scrubbed OR EXISTS (SELECT FROM {schema}.log WHERE position = $4 AND batch = $5))
 	AND $6 = {timeline} RETURNING 1
 ), gone AS (
 	DELETE FROM {schema}.log WHERE position = ANY ($1) AND EXISTS (SELECT FROM mark) RETURNING 1
-)
-SELECT (SELECT count(*) FROM mark), (SELECT count(*) FROM gone), (SELECT fence FROM {schema}.head WHERE id = 1),
+){store pages}
+SELECT (SELECT count(*) FROM mark), (SELECT count(*) FROM gone),
 	(SELECT position FROM {schema}.log ORDER BY position DESC LIMIT 1), {timeline}`
+
+// storePagesSQL is a part of scrubSQL. It deletes the pages that have no data.
+const storePagesSQL = `, pages AS (
+	SELECT * FROM unnest($9::bigint[], $10::bytea[]) AS p (number, data) WHERE EXISTS (SELECT FROM mark)
+), emptied AS (
+	DELETE FROM {schema}.ledger WHERE number = ANY (ARRAY(SELECT number FROM pages WHERE octet_length(data) = 0))
+), stored AS (
+	INSERT INTO {schema}.ledger (number, data) SELECT * FROM pages WHERE octet_length(data) > 0
+	ON CONFLICT (number) DO UPDATE SET data = excluded.data
+)`
 
 // Scrub implements drivers.Log. It locks the head row, so appends wait until the scrub ends.
 func (l *Log) Scrub(ctx context.Context, positions []int64) error {
@@ -79,7 +92,7 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 			return l.scrubOnce(ctx, c, positions, timeline)
 		})
 		switch {
-		case errors.Is(err, errFence):
+		case errors.Is(err, errStale):
 			continue
 		case err == nil, errors.Is(err, drivers.ErrUncertain), errors.Is(err, errRefused), !retry.again(ctx, err):
 			return err
@@ -87,29 +100,56 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 	}
 }
 
-// errFence means that the fence in the head row (rule P3) has changed since this log last read it. Nothing was scrubbed.
-var errFence = errors.New("the fence was raised")
+// errStale means that the head row has changed since this log read it. Nothing was scrubbed.
+var errStale = errors.New("the head row has changed")
 
+// without returns the head row, the ledger and its changed pages after a scrub. The positions must be below the log's end.
+func (v *view) without(positions []int64) (head, *ledger.Ledger, []ledger.Page) {
+	h := v.head
+	h.mark = max(h.mark, positions[len(positions)-1])
+	if h.version == 1 {
+		return h, nil, nil
+	}
+	now, pages := v.ledger.Without(positions)
+	h.digest, h.reached = int64(now.Digest()), v.last.Position
+	return h.sealed(), now, pages
+}
+
+// scrubOnce takes two round trips, and holds the head row's lock only within the second.
 func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64, timeline string) error {
-	highest, fence := positions[len(positions)-1], l.fence.Load()
+	fence := l.fence.Load()
 	known, _ := l.cache.snapshot()
+	v, err := l.readView(ctx, c, &viewQuery{above: everywhere, known: l.ledger.Load()})
+	if err != nil {
+		return err
+	}
+	// Send even a scrub that is refused, because another timeline is the better explanation. No log ends after the largest position.
+	highest, limit := positions[len(positions)-1], int64(math.MaxInt64)
+	var next, locked head
+	var now *ledger.Ledger
+	var pages []ledger.Page
+	if highest < v.last.Position {
+		limit = highest
+		next, now, pages = v.without(positions)
+	}
 	var done, found, end int64
 	var on string
-	sql := l.sql.scrub
+	sql := l.sql.Load()
+	scrub := statement{sql.scrub, append([]param{
+		int8ArrayParam(positions), int8Param(limit), int8Param(fence), int8Param(known.Position), uuidParam(known.Batch), textParam(timeline),
+		v.param(), next.param(),
+	}, pageParams(pages)...)}
 	if timeline != "" {
-		sql = l.sql.scrubOn
+		scrub.sql = sql.scrubOn
 	}
 	takeWarning(c)
-	_, err := pipeline(ctx, c, []statement{
-		{sql: beginSQL},
-		{sql, []param{int8ArrayParam(positions), int8Param(highest), int8Param(fence), int8Param(known.Position), uuidParam(known.Batch), textParam(timeline)}},
-		{sql: commitSQL},
-	}, func(i int, row [][]byte) error {
-		if i != 1 {
-			return nil
-		}
+	_, err = pipeline(ctx, c, []statement{{sql: beginSQL}, {sql: sql.lock}, scrub, {sql: commitSQL}}, func(i int, row [][]byte) error {
 		cols := columns{row: row}
-		done, _, found, end, on = cols.int8(), cols.int8(), cols.int8(), cols.int8(), string(cols.bytes())
+		if i == 1 {
+			found, locked = cols.int8(), cols.head()
+		} else {
+			done, _, end, on = cols.int8(), cols.int8(), cols.int8(), string(cols.bytes())
+		}
 		return cols.err("head")
 	})
 	switch {
@@ -122,6 +162,7 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 		if w := takeWarning(c); w != "" {
 			return l.markUncertain(fmt.Errorf("warning from the database: %s", w))
 		}
+		l.ledger.Store(now)
 		l.cache.scrubbedTo(highest)
 		return nil
 	case on != timeline:
@@ -129,11 +170,11 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 		return fmt.Errorf("%w: the database's timeline is %s, and was %s", drivers.ErrEpoch, on, timeline)
 	case highest >= end:
 		return fmt.Errorf("%w: position %d is not below the log's last, %d", errRefused, highest, end)
-	case found == fence:
+	case found == fence && locked == v.head && limit == highest:
 		return fmt.Errorf("%w: nothing was scrubbed", drivers.ErrDiverged)
 	}
 	l.fence.Store(found)
-	return errFence
+	return errStale
 }
 
 func (s *tailCache) scrubbedTo(mark int64) {

@@ -16,7 +16,7 @@ type snapshotTx struct {
 }
 
 // snapshotSQL begins a snapshotTx. Its first SELECT takes the snapshot. The idle timeout is off, because the reader may pause.
-var snapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; " + tuneSQL + "; " + noIdleTimeoutSQL
+var snapshotSQL = beginReadSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL
 
 // snapshot begins a read-only transaction. The caller must close it.
 func (l *Log) snapshot(ctx context.Context) (*snapshotTx, error) {

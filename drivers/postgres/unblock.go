@@ -26,7 +26,7 @@ const (
 	// To find the lock's holder, the query uses the row's xmax: the transaction that last locked or updated the row. The query never finds
 	// a session whose commit waits for a synchronous standby, because that session is not waiting for its client.
 	unblockSQL = `SELECT a.pid::bigint, a.state_change, CASE WHEN a.pid = $2 AND a.state_change = $3 THEN pg_terminate_backend(a.pid) ELSE false END
-FROM {schema}.head h
+FROM {schema}.head h (id)
 JOIN pg_locks l ON l.locktype = 'transactionid' AND l.transactionid = h.xmax AND l.mode = 'ExclusiveLock' AND l.granted
 JOIN pg_stat_activity a ON a.pid = l.pid
 WHERE h.id = 1 AND a.usename = session_user AND a.wait_event IN ('ClientRead', 'ClientWrite')

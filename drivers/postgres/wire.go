@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
 )
 
 // The OIDs of the parameter types.
@@ -101,6 +102,16 @@ func entryParams(entries []drivers.Entry) [3]param {
 	return [3]param{{oidInt2Array, kind}, {oidByteaArray, meta}, {oidByteaArray, value}}
 }
 
+// pageParams encodes pages of the ledger as two arrays: numbers and data.
+func pageParams(pages []ledger.Page) []param {
+	numbers, data := make([]int64, len(pages)), arrayHeader(oidBytea, len(pages), 0)
+	for i, p := range pages {
+		numbers[i] = p.Number
+		data = append(binary.BigEndian.AppendUint32(data, uint32(len(p.Data))), p.Data...)
+	}
+	return []param{int8ArrayParam(numbers), {oidByteaArray, data}}
+}
+
 type statement struct {
 	sql    string
 	params []param
@@ -131,7 +142,7 @@ const preparedKey = "keelson.prepared"
 // prepare prepares s if needed, and returns its name. It returns "" if s should run unprepared.
 func prepare(ctx context.Context, c *pgconn.PgConn, s *statement, oids []uint32) (string, error) {
 	p, ok := c.CustomData()[preparedKey].(*prepared)
-	if !ok || !p.used || s.sql == beginSQL || s.sql == commitSQL {
+	if !ok || !p.used || s.sql == beginSQL || s.sql == commitSQL || s.sql == beginReadSQL || s.sql == endReadSQL {
 		return "", nil
 	}
 	name, ok := p.names[s.sql]
@@ -172,7 +183,9 @@ func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn 
 		tune = 1
 		statements = slices.Insert(slices.Clone(statements), tune, statement{sql: tuneWriteSQL})
 	case p == nil || !p.tuned:
-		tune = 0
+		if tune = 0; statements[0].sql == beginReadSQL {
+			tune = 1
+		}
 		statements = slices.Insert(slices.Clone(statements), tune, statement{sql: tuneSQL})
 	}
 	var b pgconn.Batch

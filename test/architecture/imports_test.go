@@ -50,7 +50,7 @@ var allowed = map[string]string{
 	"drivers/drivertest":      "drivers",
 	"drivers/internal/ledger": "drivers",
 	"drivers/memory":          "drivers",
-	"drivers/postgres":        "drivers",
+	"drivers/postgres":        "drivers drivers/internal/checksum drivers/internal/ledger",
 	"drivers/raft":            "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal",
 	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/memwal",
 

@@ -1,0 +1,177 @@
+package postgres
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/drivers/internal/checksum"
+)
+
+const (
+	// noteEvery is how often the head row learns where the log ends. Each time leaves a dead version of that row.
+	noteEvery = time.Minute
+	// lastNoteTimeout limits the note of a server that stops.
+	lastNoteTimeout = time.Second
+)
+
+// maintain extends the tables, adds missing checksums, and notes the log's end in the head row, until ctx ends.
+func (l *Log) maintain(ctx context.Context) {
+	for noted, tried := time.Now(), time.Now(); ctx.Err() == nil; sleep(ctx, l.opts.settle/8) {
+		switch {
+		case !l.sql.Load().sums && time.Since(tried) >= l.opts.settle:
+			tried = time.Now()
+			l.upgradeFailed(ctx, l.housekeep(ctx, l.extend))
+		case l.head.Load().unchecked > 0:
+			l.upgradeFailed(ctx, l.backfill(ctx))
+		}
+		if time.Since(noted) >= noteEvery {
+			noted = time.Now()
+			l.noteEnd(ctx)
+		}
+	}
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastNoteTimeout)
+	defer cancel()
+	l.noteEnd(last)
+}
+
+// replaceHeadSQL replaces the head row $1 with $2, if the log has the position that $2 says it has reached.
+var replaceHeadSQL = "UPDATE {schema}.head SET " + setHeadSQL("$2") + " WHERE ARRAY[" + stateColumns + "] = $1" +
+	" AND ($2)[5] <= (SELECT max(position) FROM {schema}.log)"
+
+// noteEnd records the log's end in the head row, so that the loss of the last rows is noticed even while no server runs. It ignores
+// errors, because the older note stays true.
+func (l *Log) noteEnd(ctx context.Context) {
+	if h := l.head.Load(); h.version == 1 || h.reached >= l.cache.position() {
+		return
+	}
+	_ = l.housekeep(ctx, func(answer context.Context, c *pgconn.PgConn) error {
+		answer, cancel := context.WithCancel(answer)
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)()
+		v, err := l.readView(answer, c, &viewQuery{above: nowhere})
+		if err != nil || v.version == 1 || v.reached == v.last.Position {
+			return err
+		}
+		next := v.head
+		next.reached = v.last.Position
+		_, err = pipeline(answer, c, []statement{
+			{sql: beginSQL}, {sql: asyncCommitSQL}, {l.q(replaceHeadSQL), []param{v.param(), next.sealed().param()}}, {sql: commitSQL},
+		}, nil)
+		return err
+	})
+}
+
+const (
+	// uncheckedSQL is like sliceSQL, but reads downwards from position $1.
+	uncheckedSQL = `SELECT ` + rowColumns + `, value FROM (
+	SELECT *, sum(octet_length(meta) + octet_length(value)) OVER (ORDER BY position DESC) - octet_length(meta) - octet_length(value) AS before
+	FROM (SELECT * FROM {schema}.log WHERE position BETWEEN 1 AND $1 ORDER BY position DESC LIMIT $2) rows
+) slice WHERE before < $3 ORDER BY position DESC`
+
+	// unreadableSQL reads the first row of uncheckedSQL, with a made-up value.
+	unreadableSQL = "SELECT " + rowColumns + ", 'unreadable'::bytea FROM {schema}.log WHERE position BETWEEN 1 AND $1 ORDER BY position DESC LIMIT $2"
+
+	// addSumsSQL gives the rows at the positions $1 the checksums $2.
+	addSumsSQL = "UPDATE {schema}.log SET sums = ($2)[array_position($1, position)] WHERE position = ANY ($1) AND sums IS NULL"
+
+	// backfillRows is how many rows get their checksums in one transaction. Appends wait while they are written.
+	backfillRows = 500
+	// backfillRest is the pause after a transaction, as a multiple of its duration.
+	backfillRest = 4
+	// toastBytes is about the size above which Postgres stores a value outside of its row. An update does not copy such a value.
+	toastBytes = 2000
+	// vacuumBytes is the least size of dead rows for which the backfill runs VACUUM.
+	vacuumBytes = 4 << 20
+)
+
+// backfill adds the missing checksums, from the top down. Each updated row leaves a dead one, and autovacuum may come too late to keep
+// the table below the quota. So backfill vacuums whenever it has rewritten a twentieth of the table.
+func (l *Log) backfill(ctx context.Context) error {
+	size, _, err := l.Size(ctx)
+	if err != nil {
+		return err
+	}
+	for dead := int64(0); ; {
+		var step backfillStep
+		began := time.Now()
+		if err := l.housekeep(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return step.run(ctx, c, l) }); err != nil {
+			return err
+		}
+		if step.done {
+			_, err := l.ReadIndex(ctx) // updates Integrity
+			return err
+		}
+		sleep(ctx, backfillRest*time.Since(began))
+		if dead += step.rewritten; dead >= max(vacuumBytes, size/20) {
+			dead = 0
+			// Autovacuum makes up for a failure. The callback's context would expire too early for a long log.
+			_ = l.housekeep(ctx, func(_ context.Context, c *pgconn.PgConn) error {
+				return run(ctx, c, l.q("VACUUM (SKIP_LOCKED, TRUNCATE false) {schema}.log"))
+			})
+		}
+	}
+}
+
+// backfillStep is one transaction of the backfill. It adds checksums, and lowers the position "unchecked" to match.
+type backfillStep struct {
+	done      bool  // no row is unchecked any more
+	rewritten int64 // the size of the updated rows
+}
+
+func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error {
+	if err := l.beginUpgrade(ctx, c); err != nil {
+		return err
+	}
+	v, err := l.readView(ctx, c, &viewQuery{above: nowhere})
+	if s.done = err == nil && v.unchecked == 0; err != nil || s.done {
+		return err
+	}
+	rows, err := l.readUnchecked(ctx, c, v.unchecked)
+	if err != nil {
+		return err
+	}
+	next := v.head
+	next.unchecked = 0
+	var positions, sums []int64
+	for i := range rows {
+		r := &rows[i]
+		if next.unchecked = r.Position - 1; !r.checked && !r.badMeta {
+			positions, sums = append(positions, r.Position), append(sums, int64(checksum.Of(r.Position, r.Kind, r.closing, r.Meta, r.Value)))
+			s.rewritten += int64(rowBytes + len(r.Meta) + min(len(r.Value), toastBytes))
+		}
+	}
+	// Lock the head row before the other rows, as a scrub does. If it has changed, the next step finds these rows checked.
+	touched, err := pipeline(ctx, c, []statement{
+		{sql: asyncCommitSQL},
+		{sql: l.sql.Load().lock},
+		{l.q(addSumsSQL), []param{int8ArrayParam(positions), int8ArrayParam(sums)}},
+		{l.q(replaceHeadSQL), []param{v.param(), next.sealed().param()}},
+		{sql: commitSQL},
+	}, nil)
+	if s.done = err == nil && touched[3] == 1 && next.unchecked == 0; s.done {
+		l.logger.Info("every entry of the log has checksums now", "schema", l.opts.Name)
+	}
+	return err
+}
+
+// readUnchecked returns the highest rows up to a position, in descending order. If the database cannot read the first row's value, that
+// row gets a made-up one. Its checksum then keeps the value damaged.
+func (l *Log) readUnchecked(ctx context.Context, c *pgconn.PgConn, upTo int64) (rows []row, err error) {
+	read := func(sql string, most int64) error {
+		s := statement{l.q(withSums.Replace(sql)), []param{int8Param(upTo), int8Param(most), int8Param(sliceBytes)}}
+		return query(ctx, c, s, func(values [][]byte) error {
+			rows = append(rows, decodeRow(values))
+			return nil
+		})
+	}
+	for _, most := range [...]int64{backfillRows, 1} {
+		// The rows that arrive before an unreadable one are good.
+		if ok, err := attempt(ctx, c, func() error { return read(uncheckedSQL, most) }); ok || err != nil || len(rows) > 0 {
+			return rows, err
+		}
+	}
+	err = read(unreadableSQL, 1)
+	return rows, err
+}
