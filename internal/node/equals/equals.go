@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -105,7 +106,7 @@ func (e *Group) Identify(ctx context.Context) (*mvcc.Member, error) {
 	fmt.Fprintf(h, "%d %q %q %q", cluster, host, self.Name, self.ClientURLs)
 	self.ID = binary.BigEndian.Uint64(h.Sum(nil))
 	e.seat = seat(o.Sockets)
-	info, err := encodeInfo(self, &equalspb.Traits{Authentication: true, Seat: e.seat})
+	info, err := encodeInfo(self, &equalspb.Traits{Authentication: true, Seat: e.seat, Checksums: true})
 	if err != nil {
 		return nil, err
 	}
@@ -135,6 +136,13 @@ func (e *Group) UpdateMember(ctx context.Context, peerURLs []string) error {
 func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) {
 	if e.link != nil {
 		spawn(e.link.run)
+	}
+	if db, ok := e.log.(*postgres.Log); ok {
+		spawn(func(ctx context.Context) error {
+			db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
+			<-ctx.Done()
+			return nil
+		})
 	}
 }
 

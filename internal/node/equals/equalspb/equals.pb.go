@@ -28,7 +28,9 @@ type Traits struct {
 	// The server supports authentication. Version 26e47f8 looks for the bytes of this field, so its encoding must not change.
 	Authentication bool `protobuf:"varint,51000,opt,name=authentication,proto3" json:"authentication,omitempty"`
 	// A hash of the sockets that the server has bound. Two running servers never have the same seat.
-	Seat          []byte `protobuf:"bytes,51001,opt,name=seat,proto3" json:"seat,omitempty"`
+	Seat []byte `protobuf:"bytes,51001,opt,name=seat,proto3" json:"seat,omitempty"`
+	// The server supports schema 2 of the log in Postgres: it writes checksums, and keeps the ledger.
+	Checksums     bool `protobuf:"varint,51002,opt,name=checksums,proto3" json:"checksums,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -77,14 +79,22 @@ func (x *Traits) GetSeat() []byte {
 	return nil
 }
 
+func (x *Traits) GetChecksums() bool {
+	if x != nil {
+		return x.Checksums
+	}
+	return false
+}
+
 var File_equals_proto protoreflect.FileDescriptor
 
 const file_equals_proto_rawDesc = "" +
 	"\n" +
-	"\fequals.proto\x12\x11keelson.equals.v1\"P\n" +
+	"\fequals.proto\x12\x11keelson.equals.v1\"p\n" +
 	"\x06Traits\x12(\n" +
 	"\x0eauthentication\x18\xb8\x8e\x03 \x01(\bR\x0eauthentication\x12\x14\n" +
-	"\x04seat\x18\xb9\x8e\x03 \x01(\fR\x04seatJ\x06\b\x01\x10\xb8\x8e\x03B=Z;github.com/keelson-io/keelson/internal/node/equals/equalspbb\x06proto3"
+	"\x04seat\x18\xb9\x8e\x03 \x01(\fR\x04seat\x12\x1e\n" +
+	"\tchecksums\x18\xba\x8e\x03 \x01(\bR\tchecksumsJ\x06\b\x01\x10\xb8\x8e\x03B=Z;github.com/keelson-io/keelson/internal/node/equals/equalspbb\x06proto3"
 
 var (
 	file_equals_proto_rawDescOnce sync.Once
