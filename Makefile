@@ -173,10 +173,11 @@ $(RELEASED:%=$(BIN)/keelson-%): $(BIN)/keelson-%:
 	test/tools/released $* $@
 
 .PHONY: test-versions
-test-versions: build released ## Run each released version and this version in turn on one store, and kill each under load.
+test-versions: build released postgres ## Run each released version and this version in turn on one store, and kill each under load.
 	cd test/crash && for version in $(RELEASED); do \
 		echo "with $$version:"; \
 		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version || exit; \
+		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
 	done
 
 .PHONY: test-shared
