@@ -1,0 +1,233 @@
+package wal
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/salvage"
+)
+
+// Salvaged is what the valid frames of a damaged log say.
+type Salvaged struct {
+	Identity Identity
+	Commit   uint64
+	// Snapshots has every snapshot that was found, oldest first.
+	Snapshots []*raftpb.Snapshot
+	// Entries ascend, and may have gaps. They include compacted ones. An entry before a gap may have been overwritten in that gap.
+	Entries []*raftpb.Entry
+	// Whole is set if no frame can be missing after the last entry.
+	Whole bool
+	// Progress is that of the stop note, or 0 if the newest segment has none.
+	Progress uint64
+}
+
+// wreck is a segment that may be damaged anywhere.
+type wreck struct {
+	header // only header.seal and header.number are certain to be set
+	data   []byte
+	frames []frame
+}
+
+// Salvage reads every valid frame in the log's directory, also after damage, in garbage and in the spare file. It changes nothing.
+func Salvage(o Options) (*Salvaged, error) {
+	o = o.withDefaults()
+	wrecks, newest, err := readWrecks(o.Dir)
+	if err != nil {
+		return nil, err
+	}
+	frames := map[uint64]frame{}
+	for i, w := range wrecks {
+		for _, f := range w.frames {
+			if i+1 == len(wrecks) || wrecks[i+1].first == 0 || f.seq < wrecks[i+1].first { // W5
+				frames[f.seq] = f
+			}
+		}
+	}
+	s, last := new(Salvaged), uint64(0)
+	var st state
+	for _, seq := range slices.Sorted(maps.Keys(frames)) {
+		before := st.snap
+		hasEntries, err := s.add(frames[seq].records)
+		if err = errors.Join(err, st.learn(frames[seq].records)); err != nil {
+			s.Whole = false
+			continue
+		}
+		if st.snap != before {
+			s.Snapshots = append(s.Snapshots, st.snap)
+		}
+		s.Whole = hasEntries || seq == 1 || s.Whole && seq == last+1
+		last = seq
+	}
+	s.Identity, s.Commit = st.id, st.hard.GetCommit()
+	if len(wrecks) == 0 || wrecks[len(wrecks)-1].number != newest {
+		s.Whole = false
+		return s, nil
+	}
+	s.judgeEnd(wrecks[len(wrecks)-1], &st, o)
+	return s, nil
+}
+
+// add adds the entries of a frame, and reports whether it has any.
+func (s *Salvaged) add(records []byte) (found bool, err error) {
+	err = eachRecord(records, func(kind byte, _ int, body []byte) error {
+		if kind != recEntry {
+			return nil
+		}
+		e := new(raftpb.Entry)
+		if err := proto.Unmarshal(body, e); err != nil {
+			return err
+		}
+		for n := len(s.Entries); n > 0 && s.Entries[n-1].GetIndex() >= e.GetIndex(); n-- {
+			s.Entries = s.Entries[:n-1]
+		}
+		s.Entries, found = append(s.Entries, e), true
+		return nil
+	})
+	return found, err
+}
+
+// judgeEnd reads the stop note of the newest segment, and applies W14 and W15 to the bytes after its last valid frame.
+func (s *Salvaged) judgeEnd(w wreck, st *state, o Options) {
+	m := remains{segment: &segment{header: w.header}, id: st.id, data: w.data, unused: st.cutPoint.segment == 1}
+	if at := len(w.data) - stopBytes; at >= 0 {
+		progress := binary.LittleEndian.Uint64(w.data[at+16:])
+		if m.stopped = slices.Equal(w.data[at:], m.stopNote(progress)); m.stopped {
+			s.Progress = progress
+		}
+	}
+	if len(w.frames) == 0 {
+		s.Whole = false
+		return
+	}
+	last := w.frames[len(w.frames)-1]
+	m.off, m.seq = last.end, last.seq+1
+	if m.stopped {
+		m.data = w.data[:max(m.off, int64(len(w.data))-stopBytes)]
+	}
+	m.full = slices.ContainsFunc(w.frames, func(f frame) bool { return m.off+f.end-f.off > o.SegmentBytes })
+	s.Whole = s.Whole && m.off >= w.initialSize && m.damage() == "" && m.doubt() == ""
+}
+
+// readWrecks returns the segments whose salt is known, in order, and the highest number of any segment file.
+func readWrecks(dir string) (wrecks []wreck, newest uint64, _ error) {
+	files, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		dir += oldSuffix // W10
+		files, err = os.ReadDir(dir)
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, file := range files {
+		if !IsSegment(file.Name()) {
+			continue
+		}
+		number, named := segmentNumber(file.Name())
+		newest = max(newest, number)
+		path := filepath.Join(dir, file.Name())
+		data, err := readPastErrors(path)
+		if err != nil {
+			return nil, 0, err
+		}
+		h, err := decodeHeader(path, data)
+		switch {
+		case errors.Is(err, drivers.ErrNewer):
+			return nil, 0, err
+		case err == nil:
+			wrecks = append(wrecks, wreck{h, data, h.seal.carve(data)})
+		case named:
+			if w, ok := withoutHeader(number, data); ok {
+				wrecks = append(wrecks, w)
+			}
+		}
+	}
+	slices.SortFunc(wrecks, func(a, b wreck) int { return cmp.Compare(a.number, b.number) })
+	return wrecks, newest, nil
+}
+
+// readPastErrors reads a file. It returns zeros for the blocks that the disk cannot read.
+func readPastErrors(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	data := make([]byte, info.Size())
+	if _, err := f.ReadAt(data, 0); err != nil {
+		for at := 0; at < len(data); at += blockBytes {
+			_, _ = f.ReadAt(data[at:min(at+blockBytes, len(data))], int64(at))
+		}
+	}
+	return data, nil
+}
+
+// withoutHeader reads a segment with a damaged header. It tries the salt of the stop note, and that of the header with up to one bit
+// flipped. Only the right salt makes a frame valid.
+func withoutHeader(number uint64, data []byte) (wreck, bool) {
+	if len(data) < fileHeader+frameHeader {
+		return wreck{}, false
+	}
+	salt := binary.LittleEndian.Uint64(data[16:])
+	for bit := range 64 {
+		if _, ok := newSeal(salt^1<<bit).decode(data, fileHeader); ok {
+			salt ^= 1 << bit
+			break
+		}
+	}
+	w := wreck{header: header{number: number, seal: newSeal(salt)}, data: data}
+	if w.frames = w.seal.carve(data); len(w.frames) > 0 {
+		return w, true
+	}
+	note := data[len(data)-stopBytes:]
+	if string(note[:len(stopMagic)]) != stopMagic {
+		return wreck{}, false
+	}
+	w.seal = newSeal(binary.LittleEndian.Uint64(note[len(stopMagic):]))
+	w.frames = w.seal.carve(data)
+	return w, true
+}
+
+// carve returns the valid frames anywhere in a segment. It undoes one flipped bit in a short frame that follows a valid one.
+func (s seal) carve(data []byte) (frames []frame) {
+	for off := int64(fileHeader); off+frameHeader <= int64(len(data)); off += frameAlign {
+		f, ok := s.decode(data, off)
+		if !ok && off == endOf(frames) {
+			f, ok = s.mend(data, off)
+		}
+		if ok {
+			frames, off = append(frames, f), f.end-frameAlign
+		}
+	}
+	return frames
+}
+
+// mend looks for one bit that makes the frame at off valid, and flips it in data.
+func (s seal) mend(data []byte, off int64) (frame, bool) {
+	b := data[off:min(off+salvage.MendBytes, int64(len(data)))]
+	size := frameHeader
+	if n := frameSize(uint64(binary.LittleEndian.Uint32(b[8:]))); n <= int64(len(b)) {
+		size = int(n)
+	}
+	for bit := range 8 * size {
+		b[bit/8] ^= 1 << (bit % 8)
+		if _, ok := s.decode(b, 0); ok {
+			return s.decode(data, off)
+		}
+		b[bit/8] ^= 1 << (bit % 8)
+	}
+	return frame{}, false
+}

@@ -1,0 +1,366 @@
+package sqlite
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/internal/salvage"
+)
+
+// Salvage reads what remains of the log at path, however damaged it is. It changes nothing, and is meant for keelson repair. Until the
+// result is closed, no server can open the file.
+//
+// The content of a position never changes. So a row that matches its checksums is right wherever it lies, even on a free page. Only
+// the ledger can tell whether such a row was scrubbed. A row without checksums is taken only from its place in the table.
+func Salvage(ctx context.Context, path string) (*salvage.Database, error) {
+	db := &salvage.Database{Ends: map[int64]salvage.End{}, Close: func() error { return nil }}
+	f, err := lockFile(path, true)
+	if errors.Is(err, fs.ErrNotExist) {
+		db.Faults = []string{"the file is missing"}
+		return db, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", path, err)
+	}
+	s := &salvaging{pageFile: pageFile{file: f, restored: map[uint32]int64{}}, db: db, rows: map[int64]salvagedRow{}, unchecked: math.MaxInt64}
+	db.Close = func() error {
+		_ = s.journal.Close() // may be nil
+		return f.Close()
+	}
+	if err := s.run(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), db.Close())
+	}
+	return db, nil
+}
+
+// The root pages of the tables. With auto_vacuum, SQLite keeps them at the start of the file, in the order in which the tables were
+// made. So Salvage does not need the stored schema, which may be damaged.
+const (
+	logRoot = 3 + iota
+	headRoot
+	ledgerRoot
+)
+
+type salvagedRow struct {
+	salvage.Row
+	page uint32
+}
+
+type salvaging struct {
+	pageFile
+	db   *salvage.Database
+	rows map[int64]salvagedRow
+
+	// hasHead is set if the head is sound, and hasDigest if it is also of a schema with a ledger.
+	hasHead, hasDigest bool
+	unchecked, digest  int64
+
+	seen     map[uint32]bool // the pages of the table "log"
+	suspects []uint32        // pages that may have rows to which no pointer leads
+	broken   int             // the number of unreadable pages of the table
+	badCells []int64         // what the unreadable cells of the table claim to be their positions
+	last     int64           // the table's highest sound position
+}
+
+func (s *salvaging) run(ctx context.Context) error {
+	if err := s.open(); err != nil {
+		return err
+	}
+	s.readHead(headRoot)
+	// A flipped bit in the version must not prevent a repair. It shows in a distant version, above a head that this Keelson can check.
+	if h := s.read(1)[:headerBytes]; isSQLite(h) {
+		if v := int64(binary.BigEndian.Uint32(h[60:])); v > schemaVersion && (v <= schemaVersion+3 || !s.hasDigest) {
+			return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it", drivers.ErrNewer, v, schemaVersion)
+		}
+	}
+	s.readTable(ctx, logRoot)
+	list := s.readList(ledgerRoot)
+	if s.broken+len(s.badCells) > 0 || !s.db.EndKnown || s.lacks(list) {
+		s.search(ctx, list)
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return s.finish(list)
+}
+
+// open finds the page size, and the pages of the journal.
+func (s *salvaging) open() error {
+	info, err := s.file.Stat()
+	if err != nil {
+		return err
+	}
+	header := make([]byte, headerBytes)
+	if _, _ = s.file.ReadAt(header, 0); isBolt(header) {
+		return fmt.Errorf("%w: it is a snapshot, or a database of etcd: see keelson snapshot restore", drivers.ErrForeign)
+	}
+	if s.size = int64(binary.BigEndian.Uint16(header[16:])); s.size < 512 || s.size&(s.size-1) != 0 || !isSQLite(header) {
+		s.guessPageSize(info.Size())
+	}
+	s.count = uint32((info.Size() + s.size - 1) / s.size)
+	u, err := readUndo(s.file.Name() + "-journal")
+	if err != nil {
+		return err
+	}
+	if err := checkStamps(s.file, u); err != nil {
+		s.db.Faults = append(s.db.Faults, "its header, its end and its journal are not of the same save")
+		return nil
+	}
+	return s.readJournal()
+}
+
+// guessPageSize chooses the size with which the most pages at the start of the file begin with a row.
+func (s *salvaging) guessPageSize(fileSize int64) {
+	best, most := int64(blockBytes), 0
+	for s.size = 512; s.size <= maxPageSize; s.size *= 2 {
+		found := 0
+		for n := uint32(2); int64(n)*s.size <= min(fileSize, 16<<20); n++ {
+			page := s.read(n)
+			if kind, offsets, _ := cellsOf(n, page); kind == leafPage && len(offsets) > 0 {
+				if r, _, ok := s.row(page[offsets[0]:]); ok && r.metaSound() && r.valueSound() {
+					found++
+				}
+			}
+		}
+		if found > most {
+			best, most = s.size, found
+		}
+	}
+	s.size = best
+}
+
+func (s *salvaging) readHead(root uint32) {
+	rows, _ := s.records(root)
+	if len(rows) == 1 {
+		switch c := rows[0].columns; len(c) {
+		case 3:
+			s.hasHead, s.db.Scrubbed = true, asInt(c[1])
+		case 7:
+			h := head{scrubbed: asInt(c[1]), unchecked: asInt(c[3]), reached: asInt(c[4])}
+			if h.sum(asInt(c[5])) == asInt(c[6]) {
+				s.hasHead, s.hasDigest, s.digest = true, true, asInt(c[5])
+				s.db.Scrubbed, s.unchecked, s.db.Reach = h.scrubbed, h.unchecked, h.reached
+			}
+		}
+	}
+	if !s.hasHead {
+		s.db.Faults = append(s.db.Faults, "its head row is damaged")
+	}
+}
+
+// readTable reads the rows that the table "log" leads to.
+func (s *salvaging) readTable(ctx context.Context, root uint32) {
+	s.seen, s.db.EndKnown = map[uint32]bool{}, true
+	w := treeWalk{pageFile: &s.pageFile, seen: s.seen}
+	w.broken = func(page uint32) {
+		s.broken++
+		s.suspects, s.db.EndKnown = append(s.suspects, page), false
+	}
+	read := s.read
+	w.cell = func(page uint32, cell []byte) {
+		if ctx.Err() != nil {
+			return
+		}
+		r, _, ok := s.row(cell)
+		ok = ok && r.metaSound() && (r.Checked || r.Position > s.last && r.Position <= s.unchecked)
+		if !ok || !r.valueSound() {
+			if mended, is := s.mendCell(cell); is {
+				row := salvaged(&mended, func() ([]byte, error) { return mended.Value, nil })
+				row.Mended = true
+				s.add(row, page)
+				s.last, s.db.EndKnown = max(s.last, row.Position), row.Closing != nil
+				return
+			}
+		}
+		if s.db.EndKnown = ok && r.Closing != nil; !ok {
+			s.suspects, s.badCells = append(s.suspects, page), append(s.badCells, r.Position)
+			return
+		}
+		s.add(salvaged(&r, s.valueAt(read, page, len(cell))), page)
+		s.last = max(s.last, r.Position)
+	}
+	w.walk(root, 0)
+	s.db.EndKnown = s.db.EndKnown && s.last >= s.db.Reach
+	if s.broken > 0 {
+		s.db.Faults = append(s.db.Faults, fmt.Sprintf("%d of the pages of its rows cannot be read, beginning with page %d", s.broken, s.suspects[0]))
+	}
+}
+
+// add keeps the best copy of a row.
+func (s *salvaging) add(r salvage.Row, page uint32) {
+	if old, ok := s.rows[r.Position]; !ok || old.BadValue && !r.BadValue {
+		s.rows[r.Position] = salvagedRow{r, page}
+	}
+}
+
+// rowList says which positions must have a row, as far as that is known.
+type rowList struct {
+	*ledger.Ledger
+	// pages has the numbers of the ledger's sound pages. It is nil if the whole ledger is known.
+	pages map[int64]bool
+	// open is set if the scrub mark may be above that of the ledger.
+	open bool
+}
+
+func (l rowList) knows(position int64) bool {
+	if position > l.Mark() {
+		return !l.open
+	}
+	return l.pages == nil || l.pages[position/ledger.Span]
+}
+
+// readList reads the ledger. It rebuilds damaged pages from the table, and uses the result if the head's digest confirms it.
+func (s *salvaging) readList(root uint32) rowList {
+	var present ledger.Builder
+	positions := slices.Sorted(maps.Keys(s.rows))
+	tableWhole := s.broken+len(s.badCells) == 0
+	for _, p := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(positions, s.badCells)))) {
+		if p > 0 {
+			present.Add(p)
+		}
+	}
+	if s.hasHead && !s.hasDigest && (tableWhole || s.db.Scrubbed == 0) {
+		return rowList{Ledger: present.Ledger(s.db.Scrubbed)}
+	}
+	records, whole := s.records(root)
+	pages, sound, listed := map[int64]ledger.Page{}, map[int64]bool{}, int64(0)
+	for _, r := range records {
+		var data []byte
+		if len(r.columns) == 2 {
+			data, _ = r.columns[1].([]byte)
+		}
+		page := ledger.Page{Number: r.rowid, Data: data}
+		l, err := ledger.Decode(math.MaxInt64/2, []ledger.Page{page})
+		if whole = whole && err == nil; err == nil {
+			pages[r.rowid], sound[r.rowid] = page, true
+			for p := l.Next(0); p <= l.Mark(); p = l.Next(p) {
+				listed = max(listed, p)
+			}
+		}
+	}
+	decode := func(mark int64) (*ledger.Ledger, error) {
+		byNumber := func(a, b ledger.Page) int { return cmp.Compare(a.Number, b.Number) }
+		return ledger.Decode(mark, slices.SortedFunc(maps.Values(pages), byNumber))
+	}
+	if !s.hasHead {
+		// The rows above the mark begin with the first one that the ledger does not reach.
+		s.db.Scrubbed = listed
+		if i, _ := slices.BinarySearch(positions, listed+1); i < len(positions) && tableWhole {
+			s.db.Scrubbed = positions[i] - 1
+		}
+	}
+	stored, err := decode(s.db.Scrubbed)
+	switch {
+	case err != nil:
+		stored, sound = new(ledger.Builder).Ledger(s.db.Scrubbed), map[int64]bool{}
+	case s.hasDigest && int64(stored.Digest()) == s.digest, !s.hasHead && whole && tableWhole:
+		return rowList{Ledger: stored}
+	}
+	s.db.Faults = append(s.db.Faults, "the list of its rows is damaged or missing")
+	for _, page := range present.Ledger(s.db.Scrubbed).Pages() {
+		if !sound[page.Number] {
+			pages[page.Number] = page
+		}
+	}
+	if rebuilt, err := decode(s.db.Scrubbed); err == nil && s.hasDigest && int64(rebuilt.Digest()) == s.digest {
+		return rowList{Ledger: rebuilt}
+	}
+	return rowList{Ledger: stored, pages: sound, open: !s.hasHead}
+}
+
+// lacks reports whether a row or a value is known to be missing.
+func (s *salvaging) lacks(list rowList) bool {
+	for p := list.Next(0); p <= s.last; p = list.Next(p) {
+		if r, ok := s.rows[p]; !ok || r.BadValue {
+			return true
+		}
+	}
+	return false
+}
+
+// search looks for rows that the table does not lead to: on all other leaves, and at every offset of the pages near the damage.
+func (s *salvaging) search(ctx context.Context, list rowList) {
+	take := func(read func(uint32) []byte, page uint32, cell []byte) (size int) {
+		r, size, ok := s.row(cell)
+		if !ok || !r.Checked || !r.metaSound() {
+			return 1
+		}
+		_, inTable := s.rows[r.Position]
+		wanted := list.Has(r.Position)
+		if !list.knows(r.Position) {
+			wanted = inTable || s.broken+len(s.badCells) > 0
+		}
+		if wanted && (r.Position <= s.last || !s.db.EndKnown) {
+			s.add(salvaged(&r, s.valueAt(read, page, len(cell))), page)
+		}
+		return size
+	}
+	for n := uint32(2); n <= s.count && ctx.Err() == nil; n++ {
+		for i, read := range []func(uint32) []byte{s.read, s.readStored} {
+			if i == 0 && s.seen[n] || i == 1 && s.restored[n] == 0 {
+				continue
+			}
+			page := read(n)
+			if kind, offsets, _ := cellsOf(n, page); kind == leafPage {
+				for _, at := range offsets {
+					take(read, n, page[at:])
+				}
+			}
+		}
+	}
+	for p, r := range s.rows {
+		if _, ok := s.rows[list.Next(p)]; !ok {
+			s.suspects = append(s.suspects, r.page)
+		}
+	}
+	for _, n := range slices.Compact(slices.Sorted(slices.Values(s.suspects))) {
+		for page, at := s.read(n), 0; at < len(page) && ctx.Err() == nil; {
+			at += take(s.read, n, page[at:])
+		}
+	}
+}
+
+// maxMissing limits the memory for a file whose numbers are absurd.
+const maxMissing = 1 << 26
+
+func (s *salvaging) finish(list rowList) error {
+	db := s.db
+	for _, p := range slices.Sorted(maps.Keys(s.rows)) {
+		r := s.rows[p].Row
+		if list.pages == nil && !list.Has(p) {
+			continue
+		}
+		db.Rows, db.Reach = append(db.Rows, r), max(db.Reach, p)
+		if c, err := decodeClosing(r.Closing); err == nil {
+			db.Last = salvage.End{End: drivers.End{Position: p, Batch: c.id}, Mark: c.mark}
+			db.Ends[p] = db.Last
+		}
+	}
+	if db.Scrubbed > 0 && db.Scrubbed >= db.Reach {
+		db.Reach, db.EndKnown = db.Scrubbed+1, false
+	}
+	for p := list.Next(0); p <= db.Reach && !(list.open && p > list.Mark()); p = list.Next(p) {
+		if _, ok := s.rows[p]; !ok {
+			db.Missing = append(db.Missing, p)
+		}
+		if len(db.Missing) > maxMissing {
+			return fmt.Errorf("%w: too little is left of it: restore a snapshot", drivers.ErrCorrupt)
+		}
+	}
+	switch {
+	case list.open:
+		db.Unlisted = db.Reach
+	case list.pages != nil:
+		db.Unlisted = db.Scrubbed
+	}
+	return nil
+}

@@ -1,0 +1,239 @@
+package sqlite
+
+import (
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"os"
+)
+
+// This file reads SQLite's file format without SQLite (https://sqlite.org/fileformat2.html). It trusts no byte, and writes none.
+
+// The types of a table's pages.
+const (
+	interiorPage = 5
+	leafPage     = 13
+)
+
+// pageFile is a database as it would be after the roll-back of its journal, except that it is not shortened.
+type pageFile struct {
+	file, journal *os.File
+	size          int64            // of a page
+	count         uint32           // the number of pages, with a last one that is cut off
+	restored      map[uint32]int64 // the offsets of the pages in the journal
+}
+
+// read returns a page. Bytes that cannot be read are zero.
+func (p *pageFile) read(number uint32) []byte {
+	if at, ok := p.restored[number]; ok {
+		page := make([]byte, p.size)
+		_, _ = p.journal.ReadAt(page, at)
+		return page
+	}
+	return p.readStored(number)
+}
+
+// readStored is like read, but ignores the journal.
+func (p *pageFile) readStored(number uint32) []byte {
+	page := make([]byte, p.size)
+	if number > 0 {
+		_, _ = p.file.ReadAt(page, int64(number-1)*p.size)
+	}
+	return page
+}
+
+// readJournal finds the pages that a roll-back would restore. Unlike SQLite, it goes on after a page with a wrong checksum.
+func (p *pageFile) readJournal() (err error) {
+	if p.journal, err = os.Open(p.file.Name() + "-journal"); err != nil {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return err
+	}
+	for at := int64(0); ; at = roundUp(at, journalSector) {
+		var h [28]byte
+		if _, err := p.journal.ReadAt(h[:], at); err != nil || string(h[:len(journalMagic)]) != journalMagic {
+			return nil
+		}
+		at += journalSector
+		for range binary.BigEndian.Uint32(h[8:]) {
+			if _, err := p.journal.ReadAt(h[:4], at); err != nil {
+				return nil
+			}
+			if number := binary.BigEndian.Uint32(h[:]); p.restored[number] == 0 {
+				p.restored[number] = at + 4
+			}
+			at += p.size + 8
+		}
+	}
+}
+
+// cellsOf returns the type of a page and the offsets of its cells. The type is 0 if the page is no page of a table.
+func cellsOf(number uint32, page []byte) (kind byte, offsets []int, rightChild uint32) {
+	h, pointers := page, 8
+	if number == 1 {
+		h = page[headerBytes:]
+	}
+	if h[0] == interiorPage {
+		pointers, rightChild = 12, binary.BigEndian.Uint32(h[8:])
+	} else if h[0] != leafPage {
+		return 0, nil, 0
+	}
+	n := int(binary.BigEndian.Uint16(h[3:]))
+	if pointers+2*n > len(h) {
+		return 0, nil, 0
+	}
+	for i := range n {
+		offsets = append(offsets, min(int(binary.BigEndian.Uint16(h[pointers+2*i:])), len(page)))
+	}
+	return h[0], offsets, rightChild
+}
+
+// treeWalk visits the cells of a table in order.
+type treeWalk struct {
+	*pageFile
+	seen map[uint32]bool
+	// cell is called for each cell, with the rest of its page. broken is called for a page that cannot be part of the table.
+	cell   func(page uint32, cell []byte)
+	broken func(page uint32)
+}
+
+// maxDepth is SQLite's limit for the depth of a table.
+const maxDepth = 20
+
+func (w *treeWalk) walk(number uint32, depth int) {
+	page := w.read(number)
+	kind, offsets, right := cellsOf(number, page)
+	if kind == 0 || w.seen[number] || depth > maxDepth || depth > 0 && len(offsets) == 0 {
+		w.broken(number)
+		return
+	}
+	w.seen[number] = true
+	for _, at := range offsets {
+		switch {
+		case kind == leafPage:
+			w.cell(number, page[at:])
+		case at+4 <= len(page):
+			w.walk(binary.BigEndian.Uint32(page[at:]), depth+1)
+		default:
+			w.broken(number)
+		}
+	}
+	if kind == interiorPage {
+		w.walk(right, depth+1)
+	}
+}
+
+// records returns the rows of a small table, and reports whether all could be read.
+func (p *pageFile) records(root uint32) (all []record, whole bool) {
+	whole = true
+	w := treeWalk{pageFile: p, seen: map[uint32]bool{}, broken: func(uint32) { whole = false }}
+	w.cell = func(_ uint32, cell []byte) {
+		r, ok := p.record(cell)
+		if whole = whole && ok; ok {
+			all = append(all, r)
+		}
+	}
+	w.walk(root, 0)
+	return all, whole
+}
+
+// record is a decoded cell of a leaf.
+type record struct {
+	rowid   int64
+	columns []any // nil, int64 or []byte
+	size    int   // of the cell on its page
+	torn    bool  // the chain of overflow pages ends too early
+}
+
+// maxColumns is the number of columns in the widest table.
+const maxColumns = 7
+
+// record decodes a cell. If overflow pages are unreadable, their bytes are zero.
+func (p *pageFile) record(cell []byte) (r record, ok bool) {
+	length, a := sqliteVarint(cell)
+	rowid, b := sqliteVarint(cell[a:])
+	r.rowid, r.size = rowid, a+b
+	local := length
+	if local > p.size-35 {
+		least := (p.size-12)*32/255 - 23
+		if local = least + (length-least)%(p.size-4); local > p.size-35 {
+			local = least
+		}
+		r.size += 4
+	}
+	if r.size += int(local); a == 0 || b == 0 || length < 0 || length > 1<<31 || r.size > len(cell) {
+		return r, false
+	}
+	payload := cell[a+b : a+b+int(local) : a+b+int(local)]
+	types, at, ok := columnTypes(payload, length)
+	if !ok {
+		return r, false
+	}
+	if local < length {
+		payload = append(make([]byte, 0, length), payload...)
+		for next := binary.BigEndian.Uint32(cell[r.size-4:]); int64(len(payload)) < length; {
+			page := p.read(next)
+			r.torn = r.torn || next == 0 || next > p.count && p.restored[next] == 0
+			next, payload = binary.BigEndian.Uint32(page), append(payload, page[4:min(p.size, 4+length-int64(len(payload)))]...)
+		}
+	}
+	for _, t := range types {
+		end := at + columnSize(t)
+		r.columns, at = append(r.columns, columnOf(t, payload[at:end:end])), end
+	}
+	return r, true
+}
+
+// columnTypes decodes a record's header, and returns its size. The header is valid if its columns add up to the record's length.
+func columnTypes(payload []byte, length int64) (types []int64, size int64, ok bool) {
+	size, at := sqliteVarint(payload)
+	if at == 0 || size < int64(at) || size > int64(len(payload)) {
+		return nil, 0, false
+	}
+	sum := size
+	for rest := payload[at:size]; len(rest) > 0; rest = rest[at:] {
+		var t int64
+		if t, at = sqliteVarint(rest); at == 0 || t < 0 || columnSize(t) > length || len(types) == maxColumns {
+			return nil, 0, false
+		}
+		types, sum = append(types, t), sum+columnSize(t)
+	}
+	return types, size, sum == length
+}
+
+func columnSize(t int64) int64 {
+	if t >= 12 {
+		return (t - 12) / 2
+	}
+	return [...]int64{0, 1, 2, 3, 4, 6, 8, 8, 0, 0, 0, 0}[t]
+}
+
+func columnOf(t int64, b []byte) any {
+	switch {
+	case t >= 12:
+		return b
+	case t == 8, t == 9:
+		return t - 8
+	case len(b) == 0:
+		return nil
+	}
+	n := int64(int8(b[0]))
+	for _, c := range b[1:] {
+		n = n<<8 | int64(c)
+	}
+	return n
+}
+
+// sqliteVarint decodes a number, and returns its size. The size is 0 if b is too short.
+func sqliteVarint(b []byte) (n int64, size int) {
+	for i, c := range b {
+		if i == 8 {
+			return n<<8 | int64(c), 9
+		}
+		if n = n<<7 | int64(c&0x7f); c < 0x80 {
+			return n, i + 1
+		}
+	}
+	return 0, 0
+}
