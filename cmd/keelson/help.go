@@ -26,6 +26,7 @@ Commands:
   keelson migrate    copy a store between etcd, Keelson and kine
   keelson check      examine the store of a stopped server, or a database
   keelson downgrade  convert a stopped store back for an older version
+  keelson repair     mend the damaged files of a stopped server
   keelson completion print a script for bash, zsh or fish
   keelson version    print the versions
   keelson help       print this help, or that of a command

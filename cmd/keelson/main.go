@@ -63,6 +63,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 		"watch":            p.watch,
 		"check":            p.check,
 		"downgrade":        p.downgrade,
+		"repair":           p.repair,
 		"snapshot":         p.snapshot,
 		"snapshot save":    p.snapshotSave,
 		"snapshot status":  p.snapshotStatus,

@@ -18,6 +18,12 @@ const databaseName = "keelson.db"
 // Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
 const Restoring = "restoring"
 
+// Repairing is the name of a file in <data directory>/member. It exists while a repair exchanges the store's files.
+const Repairing = "repairing"
+
+// DatabaseIn returns the path of the database in a data directory. It makes no checks.
+func DatabaseIn(dataDir string) string { return filepath.Join(dataDir, "member", databaseName) }
+
 // DatabasePath returns the path of the database and creates the directory for that file.
 // It refuses a data directory that holds etcd's data or an unfinished restore.
 func DatabasePath(dataDir string) (string, error) {
@@ -44,6 +50,9 @@ func DatabasePath(dataDir string) (string, error) {
 // findDatabase is like DatabasePath, but creates nothing.
 func findDatabase(dataDir string) (string, error) {
 	dir := filepath.Join(dataDir, "member")
+	if _, err := os.Lstat(filepath.Join(dir, Repairing)); err == nil {
+		return "", fmt.Errorf("a repair of the data directory %s is running or was interrupted: wait for it, or run keelson repair --apply again", dataDir)
+	}
 	if _, err := os.Stat(filepath.Join(dir, databaseName)); err != nil {
 		if taken := filepath.Join(dataDir, "state.db.keelson"); isDir(taken) {
 			return "", fmt.Errorf("%s is kine's directory: Keelson's data directory is %s", dataDir, taken)

@@ -17,7 +17,7 @@ const module = "github.com/keelson-io/keelson/"
 // The two folders of embed in the lowest layer have only types. They cannot move, because their import paths are released.
 var layers = [][]string{
 	{"internal/base", "embed/kine/tls", "embed/kine/drivers"},
-	{"drivers", "etcdfile", "backup"},
+	{"drivers", "etcdfile", "backup", "internal/salvage"},
 	{"sqllog", "watch", "compact"},
 	{"server/", "internal"},
 	{"internal/node"},
@@ -51,8 +51,9 @@ var allowed = map[string]string{
 	"drivers/internal/ledger": "drivers",
 	"drivers/memory":          "drivers",
 	"drivers/postgres":        "drivers drivers/internal/checksum drivers/internal/ledger",
-	"drivers/raft":            "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal",
-	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/memwal",
+	"drivers/raft":            "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/salvage",
+	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/memwal internal/salvage",
+	"internal/salvage":        "drivers",
 
 	"compact":       "sqllog/mvcc",
 	"sqllog":        "drivers sqllog/mvcc",
@@ -64,6 +65,7 @@ var allowed = map[string]string{
 	"internal/discovery":  "server/config server/membership",
 	"internal/etcdclient": "etcdfile",
 	"internal/locks":      "internal/token",
+	"internal/repair":     "drivers drivers/raft drivers/sqlite etcdfile internal/datastore internal/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/token":      "sqllog sqllog/mvcc",
 	"server/config":       "server/membership",
 	"server/etcdv3":       "drivers etcdfile internal/token server/membership sqllog sqllog/lessor sqllog/mvcc watch",
@@ -101,7 +103,7 @@ var allowed = map[string]string{
 		migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
 
 	"cmd": `backup drivers etcdfile internal/etcdclient internal/kineserver internal/node/process migrate server server/config
-		server/history/historypb server/restore sqllog/verify`,
+		internal/repair server/history/historypb server/restore sqllog/verify`,
 }
 
 func rule(pkg string) ([]string, bool) {

@@ -1,0 +1,174 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/repair"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/verify"
+)
+
+// repairCommand implements "keelson repair".
+type repairCommand struct {
+	opts        config.Options // only the options for the store's location and for S3 are used
+	from        string
+	apply, json bool
+}
+
+const repairUsage = `Usage:
+
+  keelson repair [--data-dir DIR [--wal-dir DIR] | --datastore URL] [--from SNAPSHOT] [--apply] [--json]
+
+Mend the damaged files of a stopped server. Run it first without --apply: it then changes nothing, and lists what is
+damaged and what the repair would lose. If something would be lost, try again with the newest backup as --from.
+
+With --apply it writes new files, checks them, and keeps the old ones in a folder that it names. It needs free space for
+one more database. After a loss it raises the revision, so that all clients list again.
+
+A member of a cluster is repaired only if nothing is lost. The damage of a --datastore is only listed.
+
+The exit code is 0 if the store is sound or was repaired, 1 if it is still damaged or could not be read, and 2 for wrong
+usage.
+
+`
+
+func (p *program) repair(ctx context.Context, args []string) error {
+	c, err := p.parseRepair(args)
+	if err != nil {
+		return err
+	}
+	if c.opts.Datastore != "" {
+		return c.refuseDatastore(ctx, p)
+	}
+	out := printer{json: c.json, stdout: p.stdout, bar: newProgressLine(p.stderr)}
+	defer out.bar.clear()
+	o := repair.Options{DataDir: c.opts.DataDir, WALDir: c.opts.WALDir, Apply: c.apply, Progress: out.bar.set}
+	if c.from != "" {
+		f, err := (&restoreCommand{opts: c.opts, file: c.from}).open(ctx, p, out.bar)
+		if err != nil {
+			return fmt.Errorf("--from: %w", err)
+		}
+		defer f.Close()
+		o.From = f
+	}
+	report, err := repair.Run(ctx, o)
+	c.printItems(&out, report.Items)
+	if err != nil {
+		return err
+	}
+	c.printSummary(&out, report)
+	if report.EndUncertain {
+		fmt.Fprintf(p.stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", report.Store.Revision)
+	}
+	if !report.Sound && !report.Applied {
+		return cmp.Or(out.err, errFindings)
+	}
+	return out.err
+}
+
+func (p *program) parseRepair(args []string) (*repairCommand, error) {
+	c := &repairCommand{opts: config.Default()}
+	o := &c.opts
+	o.EnsureDefaults()
+	f := p.flags(repairUsage)
+	f.server("--data-dir DIR", "the server's data directory; "+o.DataDir+" if not given", &o.DataDir)
+	f.server("--wal-dir DIR", "the server's --wal-dir, if it has one", &o.WALDir)
+	f.server("--datastore URL", "list the damage of a database. The URL is that of the server's --datastore", &o.Datastore)
+	f.server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
+	f.server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
+	f.own("--from SNAPSHOT", "take lost values from a snapshot or backup of this store: a file, or s3://", &c.from)
+	f.own("--apply", "make the changes", &c.apply)
+	f.server("--backup-s3-endpoint URL", "the store of s3://. --backup-s3-region, -credentials-file", &o.BackupS3Endpoint)
+	f.own("", "and -trusted-ca-file are as for the server")
+	defineS3(f, o)
+	f.json("print JSON: an object for each line, and one for the summary", &c.json)
+	if err := f.parseAlone(args); err != nil {
+		return nil, err
+	}
+	if f.given("data-dir") && !f.given("datastore") {
+		o.Datastore = "" // --data-dir overrides a datastore from the environment
+		if !f.given("datastore-password-file") {
+			o.DatastorePasswordFile = ""
+		}
+	}
+	if err := o.ValidateDatastore(); err != nil {
+		return nil, errUsage{err}
+	}
+	return c, nil
+}
+
+// refuseDatastore lists the damage as keelson check does, and names the remedies.
+func (c *repairCommand) refuseDatastore(ctx context.Context, p *program) error {
+	check := checkCommand{opts: c.opts, json: c.json}
+	log, err := check.open(ctx)
+	if err == nil {
+		err = errors.Join(check.run(ctx, p, log), log.Close())
+	}
+	if !errors.Is(err, errFindings) && !errors.Is(err, drivers.ErrCorrupt) {
+		return err
+	}
+	return fmt.Errorf(`%s
+This command does not change a --datastore. If only values are damaged, put or delete their keys again, and compact.
+Otherwise recover the database with the tools of PostgreSQL, or restore a snapshot under a new --datastore-name:
+  keelson snapshot restore FILE --datastore URL --datastore-name NEW --bump-revision 1000000000 --mark-compacted`, err.Error())
+}
+
+// printItems prints each item. As text, the number of mended keys is limited, but every loss is shown.
+func (c *repairCommand) printItems(out *printer, items []repair.Item) {
+	mended := 0
+	for _, item := range items {
+		line := string(item.Outcome) + ": "
+		if item.Key != "" {
+			line += "key " + printable(item.Key) + ": "
+		}
+		if item.Outcome == repair.Mended && item.Key != "" && !c.json {
+			if mended++; mended > maxShown {
+				continue
+			}
+		}
+		out.print(struct {
+			Outcome   repair.Outcome `json:"outcome"`
+			Key       string         `json:"key,omitempty"`
+			KeyBase64 []byte         `json:"key_base64,omitempty"`
+			Revision  int64          `json:"revision,omitempty"`
+			Until     int64          `json:"until_revision,omitempty"`
+			Text      string         `json:"text"`
+		}{item.Outcome, item.Key, binaryKey([]byte(item.Key)), item.Revision, item.Until, item.Text}, line+escapeControls(item.Text))
+	}
+	if mended > maxShown {
+		out.print(nil, fmt.Sprintf("mended: ... and %d more", mended-maxShown))
+	}
+}
+
+func (c *repairCommand) printSummary(out *printer, r repair.Report) {
+	store := fmt.Sprintf("revision %d, %s, %s", r.Store.Revision, units.Count(r.Store.Keys, "key"), units.Count(r.Store.Leases, "lease"))
+	verdict, lines := "repairable", []string{"", "Nothing was changed. The repair would lose nothing, and leave " + store + "."}
+	switch {
+	case r.Sound:
+		verdict, lines = "sound", []string{"sound: there is nothing to repair: " + store}
+	case r.Applied:
+		verdict, lines = "repaired", []string{"", "The store is repaired and checked: " + store + ".",
+			"The old files are in " + strings.Join(r.Kept, " and ") + ". Delete them when all is well.",
+			"Start the server with its usual flags. Then make a backup, and examine the disk."}
+	case r.Loses:
+		lines[1] = "Nothing was changed. The repair would lose what is listed above, and leave " + store + "."
+		if c.from == "" {
+			lines = append(lines, "A backup may save more: add --from SNAPSHOT.")
+		}
+		fallthrough
+	default:
+		lines = append(lines, "To repair, run the same command with --apply.")
+	}
+	out.print(struct {
+		Verdict string         `json:"verdict"`
+		Loses   bool           `json:"loses_data"`
+		Kept    []string       `json:"old_files,omitempty"`
+		Store   verify.Summary `json:"store"`
+	}{verdict, r.Loses, r.Kept, r.Store}, lines...)
+}

@@ -1,0 +1,150 @@
+package repair
+
+import (
+	"errors"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/authpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file keeps P5. A lost entry may have turned authentication on, or taken a right away.
+
+// authTraces is what the surviving entries show of authentication. The numbers are the positions of the last such entries.
+type authTraces struct {
+	users, roles map[string]int64
+	switched     int64 // authentication was turned on or off
+	named        int64 // a change has the name of a user, so authentication was on
+	unnamed      int64 // a put has none, so authentication was off
+}
+
+func (a *authTraces) visit(e *drivers.Entry, r *mvcc.Record) {
+	if a.users == nil {
+		a.users, a.roles = map[string]int64{}, map[string]int64{}
+	}
+	switch {
+	case r.User != nil:
+		a.users[string(r.User.Name)] = e.Position
+	case r.Role != nil:
+		a.roles[string(r.Role.Name)] = e.Position
+	case r.Auth != nil:
+		a.switched = e.Position
+	case r.By != "":
+		a.named = e.Position
+	case e.Kind == mvcc.KindPut:
+		a.unnamed = e.Position
+	}
+}
+
+// visitLost takes note of an entry that can be read, but is dropped.
+func (a *authTraces) visitLost(r *mvcc.Record) {
+	if r.By != "" || r.Auth != nil && r.Auth.Enabled {
+		a.named = unbounded
+	}
+}
+
+// lastSuspect returns the last position at which an entry about users, roles or authentication may be lost, or 0.
+func (p *plan) lastSuspect() (position int64) {
+	m := p.source.meta
+	for _, g := range p.gaps {
+		// A source from after the gap proves that no such entry is lost, if it has the same state.
+		if !g.onlyKeys && (m == nil || m.Revision <= g.to || !p.sameAuth(m.Auth.Users, m.Auth.Roles) || m.Auth.Enabled != p.ix.AuthEnabled()) {
+			position = g.last
+		}
+	}
+	return position
+}
+
+func (p *plan) sameAuth(users []*authpb.User, roles []*authpb.Role) bool {
+	own := p.ix.Metadata()
+	return slices.EqualFunc(own.Users, users, func(a, b *authpb.User) bool { return proto.Equal(a, b) }) &&
+		slices.EqualFunc(own.Roles, roles, func(a, b *authpb.Role) bool { return proto.Equal(a, b) })
+}
+
+// mayHaveBeenOn reports whether authentication was on, or may have been turned on by a lost entry.
+func (p *plan) mayHaveBeenOn(suspect int64) bool {
+	a, root := &p.auth, p.ix.User(mvcc.RootName)
+	switch {
+	case p.ix.AuthEnabled():
+		return true
+	case suspect <= a.switched:
+		return false
+	case a.named > max(a.switched, a.unnamed):
+		return true
+	case a.unnamed > suspect && a.unnamed > p.restoredUpTo():
+		return false
+	}
+	return root != nil || p.source.meta != nil && p.source.meta.Auth.Enabled
+}
+
+// restoredUpTo returns the position before which puts may come from a restore. Those have no user's name, even with authentication.
+func (p *plan) restoredUpTo() int64 {
+	for i := range p.rows {
+		if kind := p.rows[i].Kind; kind == mvcc.KindMember || kind == mvcc.KindJoined {
+			return p.rows[i].Position
+		}
+	}
+	return unbounded
+}
+
+var errNoRoot = errors.New("authentication was on, and the user root is lost. A repair would open the store or lock everybody out. Give a snapshot with --from, or restore one")
+
+// secure returns the users to write again, and whether to turn authentication on.
+func (p *plan) secure() (*mvcc.Metadata, error) {
+	suspect, m := p.lastSuspect(), new(mvcc.Metadata)
+	on := p.mayHaveBeenOn(suspect)
+	for name, u := range p.ix.Users() {
+		outdated := on && p.auth.users[name] < suspect
+		var kept, taken []string
+		for _, role := range u.Roles {
+			switch isRoot := role == mvcc.RootName; {
+			case isRoot && name == mvcc.RootName, !outdated && (isRoot || p.ix.Role(role) != nil && !(on && p.auth.roles[role] < suspect)):
+				kept = append(kept, role)
+			default:
+				taken = append(taken, role)
+			}
+		}
+		if outdated {
+			p.say(Unknown, "user %q may have been deleted, or may have had a newer password", name)
+		}
+		if len(taken) > 0 {
+			p.say(Changed, "user %q loses the roles %s, because a lost entry may have restricted them. Check each, and grant it again: etcdctl user grant-role", name, strings.Join(taken, ", "))
+			m.Users = append(m.Users, &authpb.User{Name: u.Name, Password: u.Password, Options: u.Options, Roles: kept})
+		}
+	}
+	if root := p.ix.User(mvcc.RootName); on && (root == nil || !root.Has(mvcc.RootName)) {
+		user, err := p.rootAgain(root)
+		if err != nil {
+			return nil, err
+		}
+		m.Users = append(m.Users, user)
+	}
+	if on && !p.ix.AuthEnabled() {
+		p.say(Changed, "authentication is turned on, because a lost entry may have done so. The user root can turn it off: etcdctl auth disable")
+	}
+	if len(m.Users) > 0 || on && suspect > 0 {
+		m.AuthRev, m.AuthEnabled = p.ix.AuthRev+1, on // a new token key makes every client log in again
+	}
+	return m, nil
+}
+
+// rootAgain returns a user root with the role root. The argument is the surviving user, or nil.
+func (p *plan) rootAgain(root *mvcc.User) (*authpb.User, error) {
+	if root != nil {
+		p.say(Changed, "the user root gets the role root, which authentication requires")
+		return &authpb.User{Name: root.Name, Password: root.Password, Options: root.Options, Roles: []string{mvcc.RootName}}, nil
+	}
+	if p.source.meta != nil {
+		for _, u := range p.source.meta.Auth.Users {
+			if string(u.Name) == mvcc.RootName {
+				p.say(Changed, "the user root is taken from the snapshot, with the password that it had then")
+				return &authpb.User{Name: u.Name, Password: u.Password, Options: u.Options, Roles: []string{mvcc.RootName}}, nil
+			}
+		}
+	}
+	return nil, errNoRoot
+}
