@@ -3,9 +3,7 @@ package raft
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
-	"strings"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -17,32 +15,20 @@ import (
 
 // withRemedy adds the paths and a remedy to an error about damage in the Raft log. It returns other errors unchanged.
 func (l *Log) withRemedy(err error) error {
-	end, atEnd := errors.AsType[*wal.DamagedEnd](err)
 	switch {
 	case !errors.Is(err, drivers.ErrCorrupt):
 		return err
 	case errors.Is(err, errForeign):
 		return fmt.Errorf("%w (%s). Check --data-dir and --wal-dir", err, l.paths())
 	case errors.Is(err, errGap):
-		return fmt.Errorf("%w (%s). %s %s", err, l.paths(), goBackToCopy, joinAgain)
+		return fmt.Errorf("%w (%s). %s Otherwise the database was cut off. %s %s", err, l.paths(), goBackToCopy, runRepair, joinAgain)
 	case errors.Is(err, wal.ErrMixed):
 		return fmt.Errorf("%w (%s). %s %s %s", err, l.paths(), goBackToCopy, keepNewer, joinAgain)
-	case atEnd:
-		return fmt.Errorf("%w. A single server can go on without the writes from there on: copy the file elsewhere, run `truncate -s %d %s`, and start again. %s",
-			err, end.Offset, shellWord(end.Path), joinAgain)
 	}
-	// The message gives the new name, because a directory with the suffix .old would still count as the Raft log.
-	return fmt.Errorf("%w. A single server can go on with the data of %s: rename %s to %[3]s.damaged, and start once with --force-new-cluster. Unless the server had stopped cleanly, that loses up to six minutes of writes. %[4]s",
-		err, l.opts.Database.Path, l.opts.Dir, joinAgain)
+	return fmt.Errorf("%w. %s %s", err, runRepair, joinAgain)
 }
 
-// shellWord quotes a path if a shell would split or expand it.
-func shellWord(path string) string {
-	if regexp.MustCompile(`^[\w./-]+$`).MatchString(path) {
-		return path
-	}
-	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
-}
+const runRepair = "Run keelson repair with this --data-dir and --wal-dir: it says what can be saved, and changes nothing without --apply."
 
 func (l *Log) paths() string {
 	return fmt.Sprintf("the database is %s, and the Raft log is in %s", l.opts.Database.Path, l.opts.Dir)

@@ -9,9 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -19,7 +17,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/test/await"
 )
@@ -152,37 +149,20 @@ func TestDamagedRaftLog(t *testing.T) {
 	}
 }
 
-// A flipped bit in the last write is refused. The remedy in the message loses only that write.
+// A flipped bit in the last write is refused. The message names the file and the remedy.
 func TestRemedyForDamagedEnd(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
 	c.putText("first")
-	end := c.putText("second")
+	c.putText("second")
 	c.putText("third")
 	c.kill(1)
 	path, data := c.newestFile(1)
 	data[bytes.Index(data, []byte("third"))] ^= 1
 	c.write(path, data)
 	_, err := Open(t.Context(), c.options(1))
-	command := regexp.MustCompile(`truncate -s (\d+) (\S+\.seg)`).FindStringSubmatch(fmt.Sprint(err))
-	if command == nil {
-		t.Fatalf("got %v, want a refusal with a command", err)
-	}
-	size, _ := strconv.ParseInt(command[1], 10, 64)
-	if err := os.Truncate(command[2], size); err != nil {
-		t.Fatal(err)
-	}
-	c.opensAt(1, end)
-	if !c.log(1).EndUncertain() {
-		t.Error("the shortened log counts as certain")
-	}
-}
-
-// The command in the message has one argument for the file, whatever its name.
-func TestRemedyQuotesPath(t *testing.T) {
-	err := new(Log).withRemedy(&wal.DamagedEnd{Path: "/srv/Bob's data/1.seg", Offset: 8})
-	if want := `truncate -s 8 '/srv/Bob'\''s data/1.seg'`; !strings.Contains(err.Error(), want) {
-		t.Errorf("got %v, want %s", err, want)
+	if text := fmt.Sprint(err); !strings.Contains(text, path) || !strings.Contains(text, "keelson repair") {
+		t.Errorf("got %v, want a refusal with the file and the remedy", err)
 	}
 }
 

@@ -22,17 +22,6 @@ type Doubt struct {
 // Doubt returns nil if the end of the log was certain when the log was opened.
 func (w *WAL) Doubt() *Doubt { return w.doubt }
 
-// DamagedEnd is the error for a damaged frame that was appended to the last segment, if the log has no stop note. The log can be opened
-// again after the file is cut at Offset. That drops the frame and all later ones.
-type DamagedEnd struct {
-	Path   string
-	Offset int64
-	what   string
-}
-
-func (e *DamagedEnd) Error() string { return e.Unwrap().Error() }
-func (e *DamagedEnd) Unwrap() error { return corrupt(e.Path, e.Offset, e.what) }
-
 // remains are the bytes after the last valid frame.
 type remains struct {
 	*segment
@@ -57,11 +46,8 @@ func (r *recovery) judgeEnd(s *segment, data []byte) error {
 	}
 	m.unused = r.state.cutPoint.segment == 1 // no segment was ever dropped
 	m.full = slices.ContainsFunc(r.frames, func(f frame) bool { return m.off+f.end-f.off > r.o.SegmentBytes })
-	switch what := m.damage(); {
-	case what != "" && stopped:
+	if what := m.damage(); what != "" {
 		return corrupt(s.path, m.off, what)
-	case what != "":
-		return &DamagedEnd{s.path, m.off, what}
 	}
 	if why := m.doubt(); why != "" {
 		r.doubt = &Doubt{s.path, m.off, why}
