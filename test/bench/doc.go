@@ -18,7 +18,8 @@
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.
 //
-//	bench -root ../..                                    everything
+//	bench -root ../..                                    all that the page shows
+//	bench -root ../.. -all                               also the other loads and servers, which takes hours
 //	bench -root ../.. -table postgres                    one complete table
 //	bench -root ../.. -table raft -only failover -rounds 1
 //	bench -root ../.. -only envtest -rounds 1            20 envtest control planes on each server

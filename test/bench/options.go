@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -16,14 +17,11 @@ import (
 
 var errUsage = errors.New("wrong usage")
 
-// fullRounds is the number of rounds that a published table needs.
-const fullRounds = 3
-
 // options holds the parsed command line.
 type options struct {
 	// root is the repository's root. The paths of binaries (.build/bin), results (.build/bench) and the page are relative to it.
 	root string
-	// rounds is the number of rounds. Each round runs every load on every server.
+	// rounds is the number of rounds. Each round runs every load on every server. 0: as many as the page needs of each table.
 	rounds int
 	// scale multiplies durations and numbers of keys.
 	scale float64
@@ -33,7 +31,7 @@ type options struct {
 	profile string
 	// tables are the selected tables, reduced to the selected loads and servers. Empty tables are dropped.
 	tables []report.Table
-	// complete is true if each selected table runs with all its loads and servers, the default settings, and at least fullRounds rounds.
+	// complete is true if each selected table runs with the default settings, and with at least the page's loads, servers and rounds.
 	// Only a complete run updates the page.
 	complete bool
 }
@@ -41,23 +39,28 @@ type options struct {
 // page returns the path of the documentation page that shows the tables.
 func (o options) page() string { return filepath.Join(o.root, report.Page) }
 
+func (o options) roundsOf(t report.Table) int { return cmp.Or(o.rounds, t.Rounds()) }
+
 func parse(args []string) (options, error) {
 	var o options
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.StringVar(&o.root, "root", ".", "the repository's root")
-	flags.IntVar(&o.rounds, "rounds", fullRounds, "how often each load runs on each server")
+	flags.IntVar(&o.rounds, "rounds", 0, "how often each load runs on each server (default 3, and 1 in the tables large and kube)")
+	all := flags.Bool("all", false, "also run the loads and servers that the page does not show")
 	flags.Float64Var(&o.scale, "scale", 1, "multiplies durations and numbers of keys, for a quick look")
 	flags.IntVar(&o.connections, "connections", load.Connections, "how many connections the clients of a load share")
 	flags.StringVar(&o.profile, "profile", "", "directory for CPU profiles of etcd and keelson during each load")
 	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk, start and objects (default all)")
 	keelson := flags.String("keelson", "", "another executable than .build/bin/keelson to measure as Keelson")
 	against := flags.String("against", "", "a second keelson executable: compare Keelson with it, and with no other server")
-	only := flags.String("only", "", "comma-separated loads (default all)")
-	servers := flags.String("servers", "", "comma-separated servers (default all)")
+	only := flags.String("only", "", "comma-separated loads (default those of the page)")
+	servers := flags.String("servers", "", "comma-separated servers (default those of the page)")
 	if err := flags.Parse(args); err != nil {
 		return o, err
 	}
-	if flags.NArg() > 0 || o.rounds < 1 || o.scale <= 0 || o.connections < 1 {
+	noRounds := false
+	flags.Visit(func(f *flag.Flag) { noRounds = noRounds || f.Name == "rounds" && o.rounds < 1 })
+	if flags.NArg() > 0 || noRounds || o.scale <= 0 || o.connections < 1 {
 		return o, fmt.Errorf("%w: no arguments, at least one round and one connection, and a scale above 0", errUsage)
 	}
 	var err error
@@ -83,10 +86,20 @@ func parse(args []string) (options, error) {
 	if err := o.compareWith(*against); err != nil {
 		return o, err
 	}
+	for i := range o.tables {
+		t := &o.tables[i]
+		if !*all && *only == "" {
+			t.KeepShownLoads()
+		}
+		if !*all && *servers == "" && *against == "" {
+			t.KeepShownServers()
+		}
+	}
 	if err := o.narrow(*only, *servers); err != nil {
 		return o, err
 	}
-	o.complete = *only == "" && *servers == "" && o.scale == 1 && o.rounds >= fullRounds && o.profile == "" &&
+	tooFew := slices.ContainsFunc(o.tables, func(t report.Table) bool { return o.roundsOf(t) < t.Rounds() })
+	o.complete = *only == "" && *servers == "" && o.scale == 1 && !tooFew && o.profile == "" &&
 		o.connections == load.Connections && *keelson == "" && *against == ""
 	return o, nil
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestParse(t *testing.T) {
-	o, err := parse(nil)
+	o, err := parse([]string{"-all"})
 	if err != nil || !o.complete || len(o.tables) != 8 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
@@ -19,7 +19,11 @@ func TestParse(t *testing.T) {
 		len(o.tables[5].Loads) != len(load.WayToDisk()) || len(o.tables[5].Servers) != 4 ||
 		len(o.tables[6].Loads) != len(load.Start("")) || len(o.tables[6].Servers) != 5 ||
 		len(o.tables[7].Loads) != len(load.Objects()) || len(o.tables[7].Servers) != 2 {
-		t.Errorf("without flags: %+v, %v, want everything", o, err)
+		t.Errorf("with -all: %+v, %v, want everything", o, err)
+	}
+	if o, err = parse([]string{"-table=raft,kube"}); err != nil || !o.complete || o.roundsOf(o.tables[0]) != 3 || o.roundsOf(o.tables[1]) != 1 ||
+		chosen(o) != "raft: create-100 create-100-all create-1 get-100 get-100-follower watch-10 failover on etcd-raft keelson-raft; kube: kube-pods on etcd keelson;" {
+		t.Errorf("without -all: %s, %v, want what the page shows", chosen(o), err)
 	}
 	for _, args := range [][]string{{"-scale=0.1"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}, {"-against=other"}} {
 		if o, err := parse(args); err != nil || o.complete {
@@ -38,7 +42,7 @@ func TestParse(t *testing.T) {
 		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft; disk: create-1 on etcd; objects: create-1 on etcd;"},
 		{[]string{"-only=list", "-servers=etcd,keelson-postgres"}, "sqlite: list on etcd; postgres: list on keelson-postgres;"},
 	} {
-		o, err := parse(c.args)
+		o, err := parse(append(c.args, "-all"))
 		if got := chosen(o); err != nil || got != c.want {
 			t.Errorf("%v: %q, %v, want %q", c.args, got, err, c.want)
 		}
@@ -55,7 +59,7 @@ func TestParse(t *testing.T) {
 }
 
 func TestKeelsonFlagReplacesBinary(t *testing.T) {
-	o, err := parse([]string{"-keelson=/other/one"})
+	o, err := parse([]string{"-keelson=/other/one", "-all"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -54,7 +54,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 		}
 	}
 	s.results = report.New(table)
-	s.results.Date, s.results.Rounds, s.results.Scale = time.Now().UTC(), opts.rounds, opts.scale
+	s.results.Date, s.results.Rounds, s.results.Scale = time.Now().UTC(), opts.roundsOf(table), opts.scale
 	return s, s.describe(ctx)
 }
 
@@ -87,7 +87,7 @@ func (s *session) run(ctx context.Context) error {
 			return err
 		}
 	}
-	for round := range s.opts.rounds {
+	for round := range s.results.Rounds {
 		for _, l := range s.table.Loads {
 			if l.Elsewhere() {
 				continue

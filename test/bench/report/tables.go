@@ -2,6 +2,7 @@ package report
 
 import (
 	"path/filepath"
+	"slices"
 
 	"github.com/keelson-io/keelson/test/bench/load"
 	"github.com/keelson-io/keelson/test/bench/server"
@@ -39,6 +40,30 @@ type Table struct {
 	Note string
 	// Excerpt is the part of the table that the page shows.
 	Excerpt Excerpt
+	// Slow is set if a round takes so long that the page shows only one.
+	Slow bool
+}
+
+// Rounds returns how many rounds the page needs.
+func (t Table) Rounds() int {
+	if t.Slow {
+		return 1
+	}
+	return 3
+}
+
+// KeepShownLoads drops the loads that have no row in the page.
+func (t *Table) KeepShownLoads() {
+	t.Loads = slices.DeleteFunc(slices.Clone(t.Loads), func(l load.Load) bool {
+		return !slices.ContainsFunc(l.Measures, func(m load.Measure) bool { return slices.Contains(t.Excerpt.Measures, m.ID) })
+	})
+}
+
+// KeepShownServers drops the servers that have no column in the page, and the floors that need them.
+func (t *Table) KeepShownServers() {
+	hidden := func(name string) bool { return name != "" && !slices.Contains(t.Excerpt.Servers, name) }
+	t.Servers = slices.DeleteFunc(slices.Clone(t.Servers), func(s server.Spec) bool { return hidden(s.Name) })
+	t.Floors = slices.DeleteFunc(slices.Clone(t.Floors), func(f Floor) bool { return hidden(f.Of) || hidden(f.Against) })
 }
 
 // Excerpt selects columns and rows of a table. They keep the table's order.
@@ -80,12 +105,12 @@ func Tables(bin, self string) []Table {
 				Servers: []string{server.EtcdRaft, server.KeelsonRaft},
 				Measures: []string{
 					"create-100.rate", "create-100-all.rate", "create-1.rate", "get-100.rate", "get-100-follower.rate",
-					"watch-10.events", "failover.gap", "memory.1m-largest", "memory.1m-anonymous",
+					"watch-10.events", "failover.gap",
 				},
 			},
 		},
 		{
-			Name: Large, Marker: "bench-large", Servers: server.LargeSpecs(bin), Loads: load.Large(), Floors: largeFloors(),
+			Name: Large, Marker: "bench-large", Servers: server.LargeSpecs(bin), Loads: load.Large(), Floors: largeFloors(), Slow: true,
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The store has 300,000 objects of 10 kB, each overwritten once. One client puts a small value every 5 ms, and the longest put counts.",
 			Excerpt: Excerpt{
@@ -97,7 +122,7 @@ func Tables(bin, self string) []Table {
 			},
 		},
 		{
-			Name: Kube, Marker: "bench-kube", Servers: server.KubeSpecs(bin), Loads: load.Kube(filepath.Join(bin, "kube-bench")), Floors: kubeFloors(),
+			Name: Kube, Marker: "bench-kube", Servers: server.KubeSpecs(bin), Loads: load.Kube(filepath.Join(bin, "kube-bench")), Floors: kubeFloors(), Slow: true,
 			Ours: server.Keelson, Reference: server.Etcd,
 			Note: " The control plane is kube-apiserver, kube-controller-manager and kube-scheduler; kwok plays the nodes. Each component may send 500 requests a second.",
 			Excerpt: Excerpt{
@@ -123,7 +148,7 @@ func Tables(bin, self string) []Table {
 			Note: " A round's time to the first write is the median of 15 starts. The servers take turns start by start, and control plane by control plane. envtest runs etcd without fsync.",
 			Excerpt: Excerpt{
 				Servers:  []string{server.Etcd, server.Kine, server.Keelson, server.KeelsonMemory},
-				Measures: []string{"start.write", "idle.memory", "idle.anonymous", "binary.stripped", "envtest.total"},
+				Measures: []string{"start.write", "idle.memory", "idle.anonymous", "binary.stripped"},
 			},
 		},
 		{
