@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -22,7 +23,7 @@ func TestVersions(t *testing.T) {
 	c := newCrasher(t, *seed, "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
 	binaries := []string{*released, c.srv.binary}
 	for c.round = 1; c.round <= *rounds; c.round++ {
-		c.srv.binary = binaries[(c.round-1)%2]
+		c.srv.switchTo(t, binaries[(c.round-1)%2])
 		end := c.srv.kill
 		if c.round%3 == 0 {
 			end = c.srv.terminate
@@ -66,7 +67,8 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 func TestVersionsWithWALDir(t *testing.T) {
 	s, walDir := newServer(t, t.TempDir()), t.TempDir()
 	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {
-		s.binary, s.flags = binary, []string{"--wal-dir=" + walDir}
+		s.switchTo(t, binary)
+		s.flags = []string{"--wal-dir=" + walDir}
 		if strings.HasSuffix(*released, "20a2900") {
 			walDir = t.TempDir()
 			if round > 0 && binary == *released {
@@ -102,8 +104,30 @@ func TestVersionsInCluster(t *testing.T) {
 		for _, s := range members {
 			succeed(t, s.kill())
 		}
-		members[round%3].binary = binaries[round/3%2]
+		members[round%3].switchTo(t, binaries[round/3%2])
 	}
+}
+
+// switchTo changes the program of a stopped server. If it goes back to the released version, it converts the store first.
+func (s *server) switchTo(t *testing.T, binary string) {
+	t.Helper()
+	if s.cmd != nil && s.binary != *released && binary == *released {
+		if out, err := s.tool(t, "downgrade").CombinedOutput(); err != nil {
+			t.Fatalf("keelson downgrade: %v\n%s", err, out)
+		}
+	}
+	s.binary = binary
+}
+
+// tool returns a subcommand of the server's program, for its directories.
+func (s *server) tool(t *testing.T, name string) *exec.Cmd {
+	args := []string{name, "--data-dir=" + s.data}
+	for _, flag := range s.flags {
+		if strings.HasPrefix(flag, "--wal-dir=") {
+			args = append(args, flag)
+		}
+	}
+	return exec.CommandContext(t.Context(), s.binary, args...)
 }
 
 // addKeys checks that the server has exactly the keys that earlier calls of addKeys wrote. Then it adds more keys.

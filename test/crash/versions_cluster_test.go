@@ -1,0 +1,232 @@
+//go:build released
+
+package crash
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/test/await"
+)
+
+// joiner is a server that was added to a cluster.
+type joiner struct {
+	*server
+	id uint64
+}
+
+// join adds a learner by way of a member, and launches it. An empty binary stands for this version.
+func join(t *testing.T, member *server, name, binary string) joiner {
+	t.Helper()
+	j := joiner{server: newServer(t, t.TempDir(), "--name="+name, "--initial-cluster-state=existing")}
+	if binary != "" {
+		j.binary = binary
+	}
+	ctx, client := connect(t, member)
+	var peers []string
+	await.Until(t, "the new member", func() bool {
+		// The call is refused while a member has not been connected for long. The list shows whether any call has worked.
+		_, _ = client.MemberAddAsLearner(ctx, []string{"http://" + j.peer})
+		list, err := client.MemberList(ctx)
+		if err != nil {
+			return false
+		}
+		peers = nil
+		for _, m := range list.Members {
+			if m.PeerURLs[0] == "http://"+j.peer {
+				j.id, m.Name = m.ID, name
+			}
+			peers = append(peers, m.Name+"="+m.PeerURLs[0])
+		}
+		return j.id != 0
+	})
+	j.flags = append(j.flags, "--initial-cluster="+strings.Join(peers, ","))
+	succeed(t, j.launch())
+	return j
+}
+
+// change repeats a change of the members until the member's list has the given number of voters, and no learner.
+func change(t *testing.T, member *server, voters int, do func(context.Context, *clientv3.Client)) {
+	t.Helper()
+	ctx, client := connect(t, member)
+	await.Until(t, "the change of the members", func() bool {
+		do(ctx, client)
+		list, err := client.MemberList(ctx)
+		if err != nil {
+			return false
+		}
+		for _, m := range list.Members {
+			if m.IsLearner {
+				return false
+			}
+		}
+		return len(list.Members) == voters
+	})
+}
+
+func (j joiner) promote(t *testing.T, member *server, voters int) {
+	t.Helper()
+	change(t, member, voters, func(ctx context.Context, c *clientv3.Client) { _, _ = c.MemberPromote(ctx, j.id) })
+}
+
+func (j joiner) remove(t *testing.T, member *server, voters int) {
+	t.Helper()
+	change(t, member, voters, func(ctx context.Context, c *clientv3.Client) { _, _ = c.MemberRemove(ctx, j.id) })
+	succeed(t, j.kill())
+}
+
+func awaitLine(t *testing.T, s *server, text string) {
+	t.Helper()
+	await.Until(t, "the log line "+text, func() bool {
+		logged, err := os.ReadFile(s.log)
+		succeed(t, err)
+		return strings.Contains(string(logged), text)
+	})
+}
+
+// awaitCopy waits until a new member has fetched a copy, and has the expected keys.
+func (e expected) awaitCopy(t *testing.T, s *server) {
+	t.Helper()
+	awaitLine(t, s, "fetching a copy of the database")
+	awaitLine(t, s, readyLine)
+	ctx, client := connect(t, s)
+	await.Until(t, "the keys of the copy", func() bool { return e.compare(ctx, client, clientv3.WithSerializable()) == nil })
+}
+
+// keepWriting writes new keys through all members, until the returned function is called. That function checks that each member has
+// each acknowledged key.
+func keepWriting(t *testing.T, members []*server) (acks *atomic.Int64, check func()) {
+	acks = new(atomic.Int64)
+	ctx, stop := context.WithCancel(t.Context())
+	var writers sync.WaitGroup
+	var acknowledged sync.Map
+	for i, s := range members {
+		_, client := connect(t, s)
+		writers.Go(func() {
+			for n, pace := 0, time.Tick(5*time.Millisecond); ctx.Err() == nil; n++ {
+				key := fmt.Sprintf("load/%d/%d", i, n)
+				if _, err := client.Put(ctx, key, key); err == nil {
+					acknowledged.Store(key, true)
+					acks.Add(1)
+				}
+				<-pace
+			}
+		})
+	}
+	t.Cleanup(writers.Wait)
+	return acks, func() {
+		t.Helper()
+		stop()
+		writers.Wait()
+		for _, s := range members {
+			ctx, client := connect(t, s)
+			resp, err := client.Get(ctx, "load/", clientv3.WithPrefix())
+			succeed(t, err)
+			has := map[any]bool{}
+			for _, kv := range resp.Kvs {
+				has[string(kv.Key)] = string(kv.Key) == string(kv.Value)
+			}
+			for key := range acknowledged.Range {
+				if !has[key] {
+					t.Fatalf("%s has lost %s", s.client, key)
+				}
+			}
+		}
+	}
+}
+
+// TestVersionsRolling upgrades a cluster one member at a time, under load, and takes it back in the same way. A member of this version
+// fetches a copy from the old cluster, and an old member fetches one from the upgraded cluster.
+func TestVersionsRolling(t *testing.T) {
+	var members []*server
+	var peers []string
+	for i := range 3 {
+		s := newServer(t, t.TempDir(), fmt.Sprintf("--name=m%d", i), "--strict-reconfig-check=false")
+		members, peers = append(members, s), append(peers, fmt.Sprintf("m%d=http://%s", i, s.peer))
+	}
+	newer := members[0].binary
+	for _, s := range members {
+		s.binary, s.flags = *released, append(s.flags, "--initial-cluster="+strings.Join(peers, ","))
+		succeed(t, s.launch())
+	}
+	for _, s := range members {
+		awaitLine(t, s, readyLine)
+	}
+	e := expected{}
+	e.write(t, members[0], 500, "old")
+	acks, check := keepWriting(t, members)
+	for trip, binary := range []string{newer, *released} {
+		j := join(t, members[0], fmt.Sprint("learner", trip), binary)
+		e.awaitCopy(t, j.server)
+		j.remove(t, members[0], 3)
+		for _, s := range members {
+			succeed(t, s.terminate())
+			s.switchTo(t, binary)
+			e.serve(t, s)
+			before := acks.Load()
+			await.Until(t, "more writes", func() bool { return acks.Load() > before+30 })
+		}
+	}
+	check()
+}
+
+// TestVersionsHeal changes a byte on one of three members. That member got the value in a copy, so its Raft log cannot help. Neither can
+// the member of the released version.
+func TestVersionsHeal(t *testing.T) {
+	old, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
+	old.binary = *released
+	succeed(t, old.start(t.Context()))
+	e.write(t, old, 10, "old")
+	var last joiner
+	for voters := 2; voters <= 3; voters++ {
+		last = join(t, old, fmt.Sprint("m", voters), "")
+		e.awaitCopy(t, last.server)
+		last.promote(t, old, voters)
+	}
+	succeed(t, last.terminate())
+	spoil(t, last.server)
+	if out, err := last.tool(t, "check").CombinedOutput(); err == nil {
+		t.Fatalf("keelson check does not notice the changed byte:\n%s", out)
+	}
+	e.serve(t, last.server)
+	succeed(t, last.terminate())
+	succeed(t, checkStore(t.Context(), last.server))
+}
+
+// TestVersionsCopyOfDamage damages a value that nobody can heal. A member of the released version is refused a copy. A member of this
+// version joins, and knows that the value is damaged.
+func TestVersionsCopyOfDamage(t *testing.T) {
+	s, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
+	succeed(t, s.start(t.Context()))
+	e.write(t, s, 10, "new")
+	j := join(t, s, "first", "") // the copy moves the marker, so the Raft log no longer heals the value
+	e.awaitCopy(t, j.server)
+	j.remove(t, s, 1)
+	succeed(t, s.terminate())
+	spoil(t, s)
+	succeed(t, s.start(t.Context()))
+
+	j = join(t, s, "old", *released)
+	awaitLine(t, s, "would serve it as sound")
+	j.remove(t, s, 1)
+
+	j = join(t, s, "new", "")
+	awaitLine(t, j.server, readyLine)
+	ctx, client := connect(t, j.server)
+	if resp, err := client.Get(ctx, "/precious", clientv3.WithSerializable()); status.Code(err) != codes.DataLoss {
+		t.Errorf("the damaged value is read as %v, %v", resp, err)
+	}
+	if resp, err := client.Get(ctx, "/0", clientv3.WithSerializable()); err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Value) != e["/0"] {
+		t.Errorf("a sound value is read as %v, %v", resp, err)
+	}
+}
