@@ -298,3 +298,15 @@ func TestUncertainMemberCatchesUp(t *testing.T) {
 		t.Errorf("EndUncertain = %t, Failure = %v", l.EndUncertain(), l.Failure())
 	}
 }
+
+// Only a voter is told that it takes part in elections.
+func TestLearnerAbstainsInSilence(t *testing.T) {
+	for id, warned := range map[uint64]bool{3: true, 4: false} {
+		var logged bytes.Buffer
+		n := &node{id: id, abstaining: 1, logger: slog.New(slog.NewTextHandler(&logged, nil))}
+		n.conf.Store(&raftpb.ConfState{Voters: []uint64{1, 2, 3}, Learners: []uint64{4}})
+		if n.tickAbstaining(); strings.Contains(logged.String(), "takes part in elections") != warned {
+			t.Errorf("member %d has logged %q", id, &logged)
+		}
+	}
+}
