@@ -6,13 +6,12 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"log/slog"
+	"os/exec"
 	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/pg"
@@ -70,7 +69,9 @@ func TestVersionsOnPostgres(t *testing.T) {
 	v.ok(current.Stop())
 
 	v.query("DELETE FROM keelson.servers") // saves the wait for the killed server
-	v.ok(postgres.Downgrade(t.Context(), postgres.Options{URL: v.database.URL(database), Logger: slog.New(slog.DiscardHandler)}))
+	if out, err := exec.CommandContext(t.Context(), binary(t, "keelson"), "downgrade", "--datastore="+v.database.URL(database)).CombinedOutput(); err != nil {
+		t.Fatalf("keelson downgrade: %v\n%s", err, out)
+	}
 	old = v.start(*released)
 	v.write(old)
 	v.ok(old.Stop())
