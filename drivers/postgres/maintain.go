@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -96,10 +97,13 @@ func (l *Log) backfill(ctx context.Context) error {
 	for dead := int64(0); ; {
 		var step backfillStep
 		began := time.Now()
-		if err := l.housekeep(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return step.run(ctx, c, l) }); err != nil {
+		switch err := l.housekeep(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return step.run(ctx, c, l) }); {
+		case errors.Is(err, errLater), code(err) == codeLockNotAvailable:
+			sleep(ctx, l.opts.settle/8) // stay in the loop, which counts the dead rows
+			continue
+		case err != nil:
 			return err
-		}
-		if step.done {
+		case step.done:
 			_, err := l.ReadIndex(ctx) // updates Integrity
 			return err
 		}
