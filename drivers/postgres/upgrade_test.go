@@ -24,6 +24,7 @@ func oldPlace(t *testing.T) Options {
 	o := place(t)
 	o.settle = 40 * time.Millisecond
 	sql(t, o, "CREATE SCHEMA {s}; "+strings.ReplaceAll(schema1SQL, "{schema}", "{s}"))
+	sql(t, o, "ALTER TABLE {s}.log SET (autovacuum_enabled = off)") // its lock would postpone the upgrade
 	return o
 }
 
@@ -261,13 +262,13 @@ func TestUpgradeUnderLoad(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				sleep(ctx, pause) // lets the switch get its lock
+				sleep(ctx, time.Duration(round)*pause) // grows until the switch fits in, however slow the machine is
 			}
 		})
 	}
-	repeat(50*time.Millisecond, func(round int64) error { return l.Scrub(ctx, []int64{2 * (round%(rows/2-1) + 1)}) })
-	repeat(20*time.Millisecond, func(int64) error { return reader.Scan(ctx, drivers.ScanOptions{After: 1, Values: true}, ignore) })
-	repeat(time.Millisecond, func(int64) error { return reader.Values(ctx, []int64{1, 701, 1401}, make([][]byte, 3)) })
+	repeat(10*time.Millisecond, func(round int64) error { return l.Scrub(ctx, []int64{2 * (round%(rows/2-1) + 1)}) })
+	repeat(5*time.Millisecond, func(int64) error { return reader.Scan(ctx, drivers.ScanOptions{After: 1, Values: true}, ignore) })
+	repeat(100*time.Microsecond, func(int64) error { return reader.Values(ctx, []int64{1, 701, 1401}, make([][]byte, 3)) })
 	upgrade(t, o, l.Log)
 	addPairs(t, reader.Log, 5)
 	awaitChecked(t, o, l)
