@@ -130,6 +130,13 @@ type Log interface {
 	Scrub(ctx context.Context, positions []int64) error
 }
 
+// Filler is a Log that can read values into the caller's memory.
+type Filler interface {
+	// Fill copies the value at positions[i] into slots[i], and reports whether that worked for all of them. Each slot must be exactly
+	// as long as its value. After false the slots are undefined. The caller must then call Values, which handles every special case.
+	Fill(ctx context.Context, positions []int64, slots [][]byte) bool
+}
+
 // Sizer is a Log that knows its size on disk.
 type Sizer interface {
 	// Size returns the database's size on disk, and how much of that is in use. The call is cheap: it does not scan.

@@ -125,6 +125,18 @@ func (c *cacheShare) put(position int64, value []byte) {
 	s.used += cost
 }
 
+// suits reports whether the values of one read are worth caching: each one fits, and together they take at most a sixteenth of the cache.
+func (c *cacheShare) suits(values [][]byte) bool {
+	limit, total := c.cache.shards[0].limit, 0
+	for _, v := range values {
+		cost := len(v) + entryOverhead
+		if total += cost; cost > limit/8 || total > limit {
+			return false
+		}
+	}
+	return true
+}
+
 func (c *cacheShare) drop(position int64) {
 	s, values := c.shard(position)
 	s.mu.Lock()

@@ -22,6 +22,7 @@ import (
 
 var (
 	_ drivers.Replica      = (*Log)(nil)
+	_ drivers.Filler       = (*Log)(nil)
 	_ drivers.Sizer        = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
 	_ drivers.Defragmenter = (*Log)(nil)
@@ -439,6 +440,25 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 		dst[at[i]] = v
 	}
 	return err
+}
+
+// Fill implements drivers.Filler.
+func (l *Log) Fill(ctx context.Context, positions []int64, slots [][]byte) bool {
+	var missing []int64
+	var empty [][]byte
+	for i, p := range positions {
+		if e, ok := l.tail.entry(p); ok && len(e.Value) == len(slots[i]) {
+			copy(slots[i], e.Value)
+		} else {
+			missing, empty = append(missing, p), append(empty, slots[i])
+		}
+	}
+	filled := false
+	_ = l.withDBLocked(func(f *sqlite.Log) error {
+		filled = f.Fill(ctx, missing, empty)
+		return nil
+	})
+	return filled && l.usable(ctx) == nil
 }
 
 // Scrub implements drivers.Log. Each member scrubs its own database. A crash may undo the scrubs since the last save.

@@ -277,3 +277,31 @@ func TestFlippedBits(t *testing.T) {
 		t.Errorf("only %d flips have hit something", noticed)
 	}
 }
+
+// Fill succeeds only where Values would, and only if each slot fits.
+func TestFill(t *testing.T) {
+	for _, older := range []bool{false, true} {
+		path, rows := sampleLog(t)
+		if older {
+			must(t, Downgrade(t.Context(), Options{Path: path}))
+		} else {
+			runSQL(t, path, "UPDATE log SET value = CAST('value 9;' AS BLOB) WHERE position = 1")
+		}
+		l := openDamaged(t, path)
+		var positions []int64
+		var slots [][]byte
+		for _, row := range slices.Backward(rows[1:]) {
+			positions, slots = append(positions, row.Position), append(slots, make([]byte, len(row.Value)))
+		}
+		ok := l.Fill(t.Context(), positions, slots)
+		if slices.Reverse(slots); !ok || !slices.EqualFunc(slots, rows[1:], func(slot []byte, r Row) bool { return bytes.Equal(slot, r.Value) }) {
+			t.Errorf("the slots do not have the values; Fill says %v", ok)
+		}
+		fills := func(position int64, size int) bool {
+			return l.Fill(t.Context(), []int64{position}, [][]byte{make([]byte, size)})
+		}
+		if fills(2, 7) || fills(2, 9) || fills(3, 8) || fills(sampleEnd+1, 0) || fills(1, 8) != older {
+			t.Error("Fill takes a slot of another size, a row that is not there, or a changed value")
+		}
+	}
+}

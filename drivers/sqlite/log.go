@@ -19,6 +19,7 @@ import (
 
 var (
 	_ drivers.Log          = (*Log)(nil)
+	_ drivers.Filler       = (*Log)(nil)
 	_ drivers.Sizer        = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
 	_ drivers.Defragmenter = (*Log)(nil)

@@ -3,9 +3,13 @@ package sqlite
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
+	sqlite3 "github.com/mattn/go-sqlite3"
+
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/sqlite/internal/borrow"
 )
 
 // reader is a pooled read connection. Only one goroutine uses it at a time.
@@ -14,12 +18,16 @@ type reader struct {
 
 	begin, rollback *stmt
 	value           *stmt
+	borrowed        borrow.Query // the same query
 	scan, scanAll   *stmt
 	meta, row       *stmt
 	space, sizes    *stmt
 }
 
-const inRange = " WHERE position > ?1 AND position <= ?2 ORDER BY position"
+const (
+	inRange     = " WHERE position > ?1 AND position <= ?2 ORDER BY position"
+	selectValue = "SELECT batch, value FROM log WHERE position = ?1"
+)
 
 func newReader(o connOptions) (*reader, error) {
 	c, err := connect(o)
@@ -27,11 +35,13 @@ func newReader(o connOptions) (*reader, error) {
 		return nil, err
 	}
 	r := &reader{conn: c}
+	var borrowed *stmt
 	err = c.prepareAll([]statement{
+		{&borrowed, 2, selectValue},
 		{&r.begin, 0, "BEGIN"},
 		{&r.rollback, 0, "ROLLBACK"}, // after SQLite has met damage, it refuses a COMMIT
 		// All queries of the log use the primary key.
-		{&r.value, 2, "SELECT batch, value FROM log WHERE position = ?1"},
+		{&r.value, 2, selectValue},
 		{&r.scan, 4, selectMeta + inRange},
 		{&r.scanAll, 5, selectRow + inRange},
 		{&r.meta, 4, selectMeta + " WHERE position = ?1"},
@@ -39,8 +49,11 @@ func newReader(o connOptions) (*reader, error) {
 		{&r.sizes, 2, selectSizes + inRange},
 		{&r.space, 3, "SELECT page_count, freelist_count, page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"},
 	})
+	if err == nil {
+		r.borrowed, err = borrow.From(borrowed.s.(*sqlite3.SQLiteStmt))
+	}
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, c.close())
 	}
 	return r, nil
 }

@@ -53,16 +53,21 @@ func (r *Row) appendBatchColumn(to []byte) []byte {
 	return append(to, r.Closing...)
 }
 
-// setBatchColumn decodes the column "batch", and reports whether it is valid. Its length tells what it has.
+// setBatchColumn decodes the column "batch", and reports whether it is valid.
 func (r *Row) setBatchColumn(column driver.Value) bool {
 	b, ok := column.([]byte)
+	return column == nil || ok && r.setBatch(b)
+}
+
+// setBatch is like setBatchColumn, for a column that is a blob. Its length tells what it has.
+func (r *Row) setBatch(b []byte) bool {
 	if n := len(b) - sumsBytes; n == 0 || n == closingSize || n == markedSize {
 		r.Sums, r.Checked, b = binary.BigEndian.Uint64(b), true, b[sumsBytes:]
 	}
 	if len(b) > 0 {
 		r.Closing = b
 	}
-	return column == nil || ok && (r.Checked || len(b) == closingSize || len(b) == markedSize)
+	return r.Checked || len(b) == closingSize || len(b) == markedSize
 }
 
 // These are the columns that rowOf decodes, without and with the value.

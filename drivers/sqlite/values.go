@@ -15,20 +15,17 @@ func (l *Log) Values(ctx context.Context, positions []int64, dst [][]byte) error
 	if len(dst) != len(positions) {
 		return fmt.Errorf("values: %d positions but room for %d", len(positions), len(dst))
 	}
-	f := valueFetch{log: l, positions: positions, dst: dst, order: make([]int32, len(positions))}
-	for i := range f.order {
-		f.order[i] = int32(i)
+	f := valueFetch{log: l, positions: positions, dst: dst}
+	if err := f.run(ctx); err != nil || len(f.damaged) == 0 {
+		return err
 	}
-	slices.SortFunc(f.order, func(a, b int32) int { return cmp.Compare(positions[a], positions[b]) })
-	for len(f.order) > 0 {
-		if err := l.read(ctx, f.slice); err != nil {
-			return err
-		}
-	}
-	if len(f.damaged) > 0 {
-		return f.heal(ctx)
-	}
-	return nil
+	return f.heal(ctx)
+}
+
+// Fill implements drivers.Filler.
+func (l *Log) Fill(ctx context.Context, positions []int64, slots [][]byte) bool {
+	f := valueFetch{log: l, positions: positions, dst: slots, fill: true}
+	return len(slots) == len(positions) && f.run(ctx) == nil && len(f.damaged) == 0
 }
 
 // valueFetch fetches many values in the order of their positions.
@@ -36,8 +33,23 @@ type valueFetch struct {
 	log       *Log
 	positions []int64
 	dst       [][]byte
+	fill      bool // copy into f.dst, instead of setting it
 	// These are indexes into f.positions, sorted by position: the values that are still to fetch, and those that are damaged.
 	order, damaged []int32
+}
+
+func (f *valueFetch) run(ctx context.Context) error {
+	f.order = make([]int32, len(f.positions))
+	for i := range f.order {
+		f.order[i] = int32(i)
+	}
+	slices.SortFunc(f.order, func(a, b int32) int { return cmp.Compare(f.positions[a], f.positions[b]) })
+	for len(f.order) > 0 {
+		if err := f.log.read(ctx, f.slice); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // slice fetches the next values in one read transaction, so that each page is read once.
@@ -58,28 +70,49 @@ func (f *valueFetch) slice(r *reader) error {
 
 func (f *valueFetch) fetch(r *reader) error {
 	unchecked := f.log.state.Load().unchecked // before the snapshot begins, as in slice.fill
-	defer clear(r.value.row)
+	defer r.borrowed.Release()
 	for rows, bytes := 0, 0; len(f.order) > 0 && rows < sliceRows && bytes < sliceBytes; rows++ {
 		i := f.order[0]
-		row := Row{Position: f.positions[i]}
-		found, err := r.value.queryRow(row.Position)
+		value, sound, err := f.log.value(r, f.positions[i], unchecked)
 		switch {
-		case err != nil && !errors.Is(classify(err), drivers.ErrCorrupt):
-			return fmt.Errorf("value at %d: %w", row.Position, err)
-		case !f.log.state.Load().has(row.Position, found || err != nil):
-			return fmt.Errorf("value at %d: %w", row.Position, drivers.ErrScrubbed)
-		case found:
-			row.Value, found = r.value.row[1].([]byte)
+		case err != nil:
+			return fmt.Errorf("value at %d: %w", f.positions[i], err)
+		case !sound, f.fill && len(value) != len(f.dst[i]):
+			f.damaged = append(f.damaged, i)
+		case f.fill:
+			copy(f.dst[i], value)
+		default:
+			f.dst[i] = slices.Clone(value)
 		}
-		if found && row.setBatchColumn(r.value.row[0]) && (row.Checked || row.Position <= unchecked) && row.valueSound() {
-			f.dst[i] = row.Value
-		} else {
-			f.dst[i], f.damaged = nil, append(f.damaged, i)
-		}
-		bytes += len(row.Value)
+		bytes += len(value)
 		f.order = f.order[1:]
 	}
 	return nil
+}
+
+// value reads and checks one value. The bytes are valid until the next use of r.borrowed.
+func (l *Log) value(r *reader, position, unchecked int64) (value []byte, sound bool, err error) {
+	row := Row{Position: position}
+	batch, value, found := r.borrowed.Row(position)
+	exists := found
+	if found {
+		sound = row.setBatch(batch)
+	} else { // the row has no checksums yet, or something is wrong
+		r.borrowed.Release()
+		defer clear(r.value.row)
+		if found, err = r.value.queryRow(position); err != nil && !errors.Is(classify(err), drivers.ErrCorrupt) {
+			return nil, false, err
+		}
+		if exists = found || err != nil; found {
+			value, sound = r.value.row[1].([]byte)
+			sound = sound && row.setBatchColumn(r.value.row[0])
+		}
+	}
+	if !l.state.Load().has(position, exists) {
+		return nil, false, drivers.ErrScrubbed
+	}
+	row.Value = value
+	return value, sound && (row.Checked || position <= unchecked) && row.valueSound(), nil
 }
 
 // heal fills in the damaged values as far as possible, and returns the error for the rest.

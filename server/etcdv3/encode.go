@@ -50,20 +50,28 @@ const (
 // chunkSize is the size of the pooled buffers that long answers are encoded into.
 const chunkSize = 256 << 10
 
-func (s *Server) encodeRange(sel *mvcc.Selection, values [][]byte) *encoded {
-	m := &encoded{kvs: sel.Len()}
-	buf := s.appendHeader(m.buffer(64+sel.Size(chunkSize)), sel.Rev)
+// endSize is room for the fields after the keys. A buffer with slots must not grow, because the slots would stay behind.
+const endSize = 16
+
+// layOutRange encodes an answer without its values, and returns the slots for them.
+func (s *Server) layOutRange(sel *mvcc.Selection) (m *encoded, slots [][]byte) {
+	m, slots = &encoded{kvs: sel.Len()}, sel.Slots()
+	buf := s.appendHeader(m.buffer(64+sel.Size(chunkSize-64)), sel.Rev)
 	for next, need := 0, 0; ; {
-		if buf, next, need = sel.Append(buf, next, values); need == 0 {
+		if buf, next, need = sel.LayOut(buf, next, slots); need == 0 {
 			break
 		}
 		m.addPooled(buf)
 		buf = m.buffer(max(need, chunkSize))
 	}
+	if cap(buf)-len(buf) < endSize {
+		m.addPooled(buf)
+		buf = m.buffer(endSize)
+	}
 	buf = appendBool(buf, tagMore, sel.More)
 	buf = appendUint(buf, tagCount, uint64(sel.Count))
 	m.addPooled(buf)
-	return m
+	return m, slots
 }
 
 // appendHeader appends a ResponseHeader as the first field of a response.
@@ -111,11 +119,11 @@ func (m *encoded) add(piece []byte) {
 
 // buffer returns an empty pooled buffer with room for at least size bytes. Fill the buffer, then pass it to addPooled.
 func (m *encoded) buffer(size int) []byte {
-	return (*mem.DefaultBufferPool().Get(size))[:0]
+	return (*answerBuffers.Get(size))[:0]
 }
 
 // addPooled appends a filled buffer. After sending the data, gRPC returns the buffer to the pool.
 func (m *encoded) addPooled(buf []byte) {
-	m.pieces = append(m.pieces, mem.NewBuffer(&buf, mem.DefaultBufferPool()))
+	m.pieces = append(m.pieces, mem.NewBuffer(&buf, &answerBuffers))
 	m.size += len(buf)
 }

@@ -58,7 +58,11 @@ func (h *history) encodeAnswer(s *Server, r *pb.RangeRequest) *encoded {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	return s.encodeRange(sel, values)
+	m, slots := s.layOutRange(sel)
+	for i := range values {
+		copy(slots[i], values[i])
+	}
+	return m
 }
 
 func (h *history) cluster() *Server {

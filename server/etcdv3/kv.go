@@ -25,11 +25,15 @@ func (s *kvServer) rangeEncoded(ctx context.Context, r *pb.RangeRequest) (*encod
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
-	sel, values, err := s.opts.Store.Range(ctx, r)
+	var answer *encoded
+	err := s.opts.Store.RangeInto(ctx, r, func(sel *mvcc.Selection) (slots [][]byte) {
+		answer, slots = s.layOutRange(sel)
+		return slots
+	})
 	if err != nil {
 		return nil, grpcError(err)
 	}
-	return s.encodeRange(sel, values), nil
+	return answer, nil
 }
 
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream pb.KV_RangeStreamServer) error {

@@ -18,6 +18,11 @@ const (
 
 // AppendKeyValue appends a KeyValue in protobuf encoding. Fields are in numeric order, and zero fields are omitted.
 func AppendKeyValue(buf []byte, key string, v *Version, value []byte) []byte {
+	return appendField(append(appendBeforeValue(buf, key, v, len(value)), value...), tagLease, v.Lease)
+}
+
+// appendBeforeValue appends the part of a KeyValue that comes before the bytes of a value of the given size.
+func appendBeforeValue(buf []byte, key string, v *Version, size int) []byte {
 	if key != "" {
 		buf = append(buf, tagKey)
 		buf = binary.AppendUvarint(buf, uint64(len(key)))
@@ -26,12 +31,10 @@ func AppendKeyValue(buf []byte, key string, v *Version, value []byte) []byte {
 	buf = appendField(buf, tagCreate, v.Create)
 	buf = appendField(buf, tagMod, v.Main)
 	buf = appendField(buf, tagCount, v.Count)
-	if len(value) > 0 {
-		buf = append(buf, tagValue)
-		buf = binary.AppendUvarint(buf, uint64(len(value)))
-		buf = append(buf, value...)
+	if size > 0 {
+		buf = binary.AppendUvarint(append(buf, tagValue), uint64(size))
 	}
-	return appendField(buf, tagLease, v.Lease)
+	return buf
 }
 
 func appendField(buf []byte, tag byte, v int64) []byte {

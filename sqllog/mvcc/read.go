@@ -159,21 +159,54 @@ func (sel *Selection) Fetch(values Values) ([][]byte, error) {
 	if sel.r.KeysOnly || len(sel.items) == 0 {
 		return nil, nil
 	}
-	size := int64(0)
-	for i := range sel.items {
-		size += int64(sel.items[i].v.Size)
-	}
-	if size > maxAnswer {
+	if sel.tooLarge() {
 		return nil, ErrAnswerTooLarge
 	}
 	return fetchItems(sel.items, values)
 }
 
-func fetchItems(items []item, values Values) ([][]byte, error) {
+// FetchInto is like Fetch, but copies the values into the slots that layOut returns. It first tries the shortcut "direct", which reports
+// whether it has filled all slots.
+func (sel *Selection) FetchInto(layOut func(*Selection) [][]byte, direct func(positions []int64, slots [][]byte) bool, values Values) error {
+	if !sel.r.KeysOnly && sel.tooLarge() {
+		return ErrAnswerTooLarge
+	}
+	slots := layOut(sel)
+	if sel.r.KeysOnly || len(sel.items) == 0 {
+		return nil
+	}
+	positions := positionsOf(sel.items)
+	if direct(positions, slots) {
+		return nil
+	}
+	got, err := fetchAt(positions, sel.items, values)
+	for i := range got {
+		copy(slots[i], got[i])
+	}
+	return err
+}
+
+func (sel *Selection) tooLarge() bool {
+	size := int64(0)
+	for i := range sel.items {
+		size += int64(sel.items[i].v.Size)
+	}
+	return size > maxAnswer
+}
+
+func positionsOf(items []item) []int64 {
 	positions := make([]int64, len(items))
 	for i := range items {
 		positions[i] = items[i].v.Position
 	}
+	return positions
+}
+
+func fetchItems(items []item, values Values) ([][]byte, error) {
+	return fetchAt(positionsOf(items), items, values)
+}
+
+func fetchAt(positions []int64, items []item, values Values) ([][]byte, error) {
 	got, err := values(positions)
 	if err != nil {
 		return nil, err
@@ -191,6 +224,24 @@ func fetchItems(items []item, values Values) ([][]byte, error) {
 // the next key does not fit into buf's capacity. Append returns the index of that key, and the number of bytes that the key needs. The
 // values must come from sel.Fetch.
 func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, next, need int) {
+	return sel.encode(buf, i, func(i int, slot []byte) { copy(slot, values[i]) })
+}
+
+// Slots returns an empty list for LayOut. It is nil if the answer has no values.
+func (sel *Selection) Slots() [][]byte {
+	if sel.r.KeysOnly {
+		return nil
+	}
+	return make([][]byte, len(sel.items))
+}
+
+// LayOut is like Append, but only leaves room for the values. It sets slots[i] to the room for key i, and does not clear that room.
+func (sel *Selection) LayOut(buf []byte, i int, slots [][]byte) (out []byte, next, need int) {
+	return sel.encode(buf, i, func(i int, slot []byte) { slots[i] = slot })
+}
+
+// encode is like LayOut, but passes the room for each value that is not empty to a callback.
+func (sel *Selection) encode(buf []byte, i int, value func(i int, slot []byte)) (out []byte, next, need int) {
 	keysOnly, noLease := sel.r.KeysOnly, KeysOnly(sel.r)
 	for ; i < len(sel.items); i++ {
 		it := &sel.items[i]
@@ -205,12 +256,12 @@ func (sel *Selection) Append(buf []byte, i int, values [][]byte) (out []byte, ne
 		if need = 1 + protowire.SizeBytes(n); cap(buf)-len(buf) < need {
 			return buf, i, need
 		}
-		buf = binary.AppendUvarint(append(buf, tagKvs), uint64(n))
-		if keysOnly {
-			buf = AppendKeyValue(buf, it.key, v, nil)
-		} else {
-			buf = AppendKeyValue(buf, it.key, v, values[i])
+		buf = appendBeforeValue(binary.AppendUvarint(append(buf, tagKvs), uint64(n)), it.key, v, size)
+		if size > 0 {
+			buf = buf[:len(buf)+size]
+			value(i, buf[len(buf)-size:])
 		}
+		buf = appendField(buf, tagLease, v.Lease)
 	}
 	return buf, i, 0
 }

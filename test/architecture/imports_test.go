@@ -52,7 +52,7 @@ var allowed = map[string]string{
 	"drivers/memory":          "drivers",
 	"drivers/postgres":        "drivers drivers/internal/checksum drivers/internal/ledger",
 	"drivers/raft":            "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/salvage",
-	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/memwal internal/salvage",
+	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/salvage",
 	"internal/salvage":        "drivers",
 
 	"compact":       "sqllog/mvcc",

@@ -17,6 +17,7 @@ enum {
 typedef struct {
 	sqlite3_int64 number; // the window's index in the file, counted from 1; 0 if the window is unused
 	int misses, loaded;
+	int served; // the bytes that were read from this window
 	char *bytes;
 } window;
 
@@ -48,9 +49,12 @@ static window *reader_enter(reader *r, sqlite3_int64 number) {
 		if (reader_find(r, number + step) && reader_find(r, number + 2 * step))
 			posix_fadvise(r->fd, (number - 2 * STRIDE) * WINDOW, 4 * STRIDE * WINDOW, POSIX_FADV_WILLNEED);
 #endif
+	// Load the window at once if most of the one before it was read, as in a large value or a scan.
+	window *before = reader_find(r, number - 1);
+	int misses = number > 1 && before && before->served > WINDOW / 2 ? MISSES : 0;
 	window *w = &r->windows[r->oldest];
 	r->oldest = (r->oldest + 1) % WINDOWS;
-	*w = (window){.number = number, .bytes = w->bytes};
+	*w = (window){.number = number, .misses = misses, .bytes = w->bytes};
 	return w;
 }
 
@@ -59,6 +63,7 @@ static int reader_read(reader *r, sqlite3_file *f, void *p, int n, sqlite3_int64
 	window *w = reader_find(r, at / WINDOW + 1);
 	if (!w) w = reader_enter(r, at / WINDOW + 1);
 	int offset = at % WINDOW;
+	if (w->served < WINDOW) w->served += n;
 	if (w->misses <= MISSES && w->misses++ == MISSES) {
 		if (!w->bytes) w->bytes = malloc(WINDOW);
 		w->loaded = w->bytes && f->pMethods->xRead(f, w->bytes, WINDOW, at - offset) == SQLITE_OK;
