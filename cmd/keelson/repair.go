@@ -3,11 +3,9 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/repair"
 	"github.com/keelson-io/keelson/server/config"
@@ -31,7 +29,8 @@ damaged and what the repair would lose. If something would be lost, try again wi
 With --apply it writes new files, checks them, and keeps the old ones in a folder that it names. It needs free space for
 one more database. After a loss it raises the revision, so that all clients list again.
 
-A member of a cluster is repaired only if nothing is lost. The damage of a --datastore is only listed.
+A member of a cluster is repaired only if nothing is lost. In a --datastore only values are mended, from
+--from. Its servers may go on.
 
 The exit code is 0 if the store is sound or was repaired, 1 if it is still damaged or could not be read, and 2 for wrong
 usage.
@@ -42,9 +41,6 @@ func (p *program) repair(ctx context.Context, args []string) error {
 	c, err := p.parseRepair(args)
 	if err != nil {
 		return err
-	}
-	if c.opts.Datastore != "" {
-		return c.refuseDatastore(ctx, p)
 	}
 	out := printer{json: c.json, stdout: p.stdout, bar: newProgressLine(p.stderr)}
 	defer out.bar.clear()
@@ -57,7 +53,7 @@ func (p *program) repair(ctx context.Context, args []string) error {
 		defer f.Close()
 		o.From = f
 	}
-	report, err := repair.Run(ctx, o)
+	report, err := c.run(ctx, o)
 	c.printItems(&out, report.Items)
 	if err != nil {
 		return err
@@ -79,7 +75,7 @@ func (p *program) parseRepair(args []string) (*repairCommand, error) {
 	f := p.flags(repairUsage)
 	f.server("--data-dir DIR", "the server's data directory; "+o.DataDir+" if not given", &o.DataDir)
 	f.server("--wal-dir DIR", "the server's --wal-dir, if it has one", &o.WALDir)
-	f.server("--datastore URL", "list the damage of a database. The URL is that of the server's --datastore", &o.Datastore)
+	f.server("--datastore URL", "mend values in a database. The URL is that of the server's --datastore", &o.Datastore)
 	f.server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
 	f.server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
 	f.own("--from SNAPSHOT", "take lost values from a snapshot or backup of this store: a file, or s3://", &c.from)
@@ -103,20 +99,11 @@ func (p *program) parseRepair(args []string) (*repairCommand, error) {
 	return c, nil
 }
 
-// refuseDatastore lists the damage as keelson check does, and names the remedies.
-func (c *repairCommand) refuseDatastore(ctx context.Context, p *program) error {
-	check := checkCommand{opts: c.opts, json: c.json}
-	log, err := check.open(ctx)
-	if err == nil {
-		err = errors.Join(check.run(ctx, p, log), log.Close())
+func (c *repairCommand) run(ctx context.Context, o repair.Options) (repair.Report, error) {
+	if c.opts.Datastore != "" {
+		return repair.Datastore(ctx, c.opts, o)
 	}
-	if !errors.Is(err, errFindings) && !errors.Is(err, drivers.ErrCorrupt) {
-		return err
-	}
-	return fmt.Errorf(`%s
-This command does not change a --datastore. If only values are damaged, put or delete their keys again, and compact.
-Otherwise recover the database with the tools of PostgreSQL, or restore a snapshot under a new --datastore-name:
-  keelson snapshot restore FILE --datastore URL --datastore-name NEW --bump-revision 1000000000 --mark-compacted`, err.Error())
+	return repair.Run(ctx, o)
 }
 
 // printItems prints each item. As text, the number of mended keys is limited, but every loss is shown.
@@ -152,6 +139,8 @@ func (c *repairCommand) printSummary(out *printer, r repair.Report) {
 	switch {
 	case r.Sound:
 		verdict, lines = "sound", []string{"sound: there is nothing to repair: " + store}
+	case r.Applied && len(r.Kept) == 0:
+		verdict, lines = "repaired", []string{"", "The store is repaired and checked: " + store + "."}
 	case r.Applied:
 		verdict, lines = "repaired", []string{"", "The store is repaired and checked: " + store + ".",
 			"The old files are in " + strings.Join(r.Kept, " and ") + ". Delete them when all is well.",

@@ -86,7 +86,7 @@ func (l *Log) missingRow(position int64) error {
 func (l *Log) damagedValues(positions []int64) error {
 	return &drivers.DamagedValues{
 		Positions: positions,
-		Advice:    fmt.Sprintf("The damage is in the table %s.log. Overwrite or delete the key, or restore a backup", l.opts.Name),
+		Advice:    fmt.Sprintf("The damage is in the table %s.log. Overwrite or delete the key, or run keelson repair with a backup", l.opts.Name),
 	}
 }
 

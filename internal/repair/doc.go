@@ -21,5 +21,7 @@
 // P7. After a kill at any moment the store has its old files, or its new ones, or it refuses to start until the next repair has ended
 // the exchange. The old files are never deleted.
 //
+// A log in Postgres gets only the repairs that change no more than damaged values (Datastore).
+//
 // A repair uses one goroutine. It needs memory for the metas of all rows, and for the Raft log.
 package repair

@@ -65,7 +65,7 @@ var allowed = map[string]string{
 	"internal/discovery":  "server/config server/membership",
 	"internal/etcdclient": "etcdfile",
 	"internal/locks":      "internal/token",
-	"internal/repair":     "drivers drivers/raft drivers/sqlite etcdfile internal/datastore internal/salvage server/config sqllog/mvcc sqllog/verify",
+	"internal/repair":     "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/datastore internal/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/token":      "sqllog sqllog/mvcc",
 	"server/config":       "server/membership",
 	"server/etcdv3":       "drivers etcdfile internal/token server/membership sqllog sqllog/lessor sqllog/mvcc watch",
