@@ -51,6 +51,9 @@ func (a *authTraces) visitLost(r *mvcc.Record) {
 func (p *plan) lastSuspect() (position int64) {
 	m := p.source.meta
 	for _, g := range p.gaps {
+		if g.last == unbounded && p.raftLogFits() {
+			continue // no entry is known to be lost, and a server would start with the same doubt
+		}
 		// A source from after the gap proves that no such entry is lost, if it has the same state.
 		if !g.onlyKeys && (m == nil || m.Revision <= g.to || !p.sameAuth(m.Auth.Users, m.Auth.Roles) || m.Auth.Enabled != p.ix.AuthEnabled()) {
 			position = g.last

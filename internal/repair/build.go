@@ -139,7 +139,7 @@ func (p *plan) build(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("the repaired store has a fault: %w", err)
 	}
-	p.report.Store, p.report.EndUncertain = found.Summary, found.endUncertain && p.newRaftLog == nil
+	p.report.Store = found.Summary
 	return p.inherit(database, p.database)
 }
 

@@ -167,7 +167,10 @@ func (p *plan) takeFromRaftLog() error {
 	}
 	p.lostTail = !db.EndKnown
 	if p.hadRaftLog() {
-		p.lostTail = !p.raftLogFits() && !(r.Certain && r.End.Position == p.end)
+		// A server only warns of an uncertain end, because a crash is the likely cause. But this disk has already lost other bytes. A
+		// member gets such writes back from its leader.
+		p.lostTail = !(r.Certain && r.End.Position == p.end) && !(r.Shared && p.raftLogFits())
+		p.report.EndUncertain = !r.Certain && !p.lostTail
 	}
 	return nil
 }
@@ -255,11 +258,7 @@ func (p *plan) chooseRaftLog(appends bool) error {
 	} else if r.Member == 0 {
 		return errors.New("neither the database nor the Raft log says any more which server this is. " + restoreInstead)
 	}
-	switch {
-	case p.raftLogFits() && !r.Certain:
-		p.sayOf(Item{Outcome: Unknown, Revision: p.ix.Rev + 1},
-			"the end of the Raft log is uncertain: writes after revision %d may be missing. A crash alone loses no acknowledged write, but a failing disk can", p.ix.Rev)
-	case !p.raftLogFits() && !p.lostTail:
+	if !p.raftLogFits() && !p.lostTail {
 		p.say(Mended, "the Raft log provably has no write after revision %d. The server gets a new one, and keeps its identity", p.ix.Rev)
 	}
 	return nil

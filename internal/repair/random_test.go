@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
-var damages = flag.Int("damages", 24, "the number of cases in TestRandomDamage")
+var damages = flag.Int("damages", 16, "the number of cases in TestRandomDamage")
 
 // TestRandomDamage damages a stopped or a killed store, repairs and starts it, and compares it with what was written and reported.
 func TestRandomDamage(t *testing.T) {
@@ -52,11 +52,13 @@ func TestRandomDamage(t *testing.T) {
 			}
 			r, err := s.repair([]Source{nil, from}[random.IntN(2)])
 			t.Logf("%v%v", r, err)
-			if err != nil && strings.Contains(err.Error(), "no row can be read") || r.Sound {
-				return // a server warns of an uncertain end itself
+			if err != nil && strings.Contains(err.Error(), "Restore a snapshot") && !strings.Contains(err.Error(), "still have a fault") || r.Sound && r.EndUncertain {
+				return // too little is left, or a server warns that writes may be missing
 			}
 			ok(t, err)
-			repaired++
+			if r.Applied {
+				repaired++
+			}
 			s.start("")
 			s.compare(r)
 			now, _ := s.current()

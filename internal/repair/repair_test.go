@@ -2,6 +2,7 @@ package repair
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -74,7 +75,15 @@ func TestRaftLogOfKilledServer(t *testing.T) {
 	t.Run("one bit", func(t *testing.T) {
 		s := base.clone(t)
 		s.replace(s.segment(), "value-two", "value-twn")
-		s.wantLoss(s.repaired(nil, ""), false)
+		s.repaired(nil, "")
+		s.want("key-two", "value-two")
+		s.want("key-three", "value-three")
+	})
+	t.Run("shortened, beside other damage", func(t *testing.T) {
+		s := base.clone(t)
+		s.edit(s.segment(), func(b []byte) []byte { return b[:bytes.Index(b, []byte("value-three"))] })
+		s.edit(s.database(), func(b []byte) []byte { clear(b[:100]); return b })
+		s.wantLoss(s.repaired(nil, "", "revision 3 is the last certain one"), true)
 	})
 	t.Run("a frame", func(t *testing.T) {
 		s := base.clone(t)
@@ -248,7 +257,7 @@ func TestLostMeta(t *testing.T) {
 	t.Run("with a lease", func(t *testing.T) {
 		s := base.clone(t)
 		s.ruin(s.database(), "key-three")
-		s.ruin(s.database(), "\xff\x7f\x00") // the lease's TTL
+		s.ruin(s.database(), string(binary.AppendUvarint(binary.AppendUvarint(nil, uint64(lease)), 0x3fff))) // its ID and TTL
 		s.wantLoss(s.repaired(from, "", `"key-three": it gets the snapshot's value`, `"leased": it is deleted`), true)
 		s.want("key-three", "value-three")
 	})
