@@ -105,8 +105,11 @@ type pace struct {
 	owed int
 }
 
+func (p *pace) due() bool { return float64(p.owed) >= p.rate }
+
+// spend counts bytes, and pauses if that is due.
 func (p *pace) spend(ctx context.Context, bytes int) error {
-	if p.owed += bytes; float64(p.owed) < p.rate {
+	if p.owed += bytes; !p.due() {
 		return ctx.Err()
 	}
 	pause := time.Duration(float64(p.owed) / p.rate * float64(time.Second))
@@ -153,7 +156,8 @@ func (p *patroller) read(ctx context.Context, after, upTo int64) error {
 	return nil
 }
 
-// scan reads the positions in (after, upTo], and lists the damaged values. It returns the position up to which it has read.
+// scan reads the positions in (after, upTo], until a pause is due, and lists the damaged values. It returns the position up to which it
+// has read.
 func (p *patroller) scan(ctx context.Context, after, upTo int64) (reached int64, err error) {
 	if err := p.pace.spend(ctx, scanCost); err != nil {
 		return after, err
@@ -166,11 +170,11 @@ func (p *patroller) scan(ctx context.Context, after, upTo int64) (reached int64,
 			_ = seen.see(e, nil) // returns its second argument
 			after, bytes = e.Position, bytes+len(e.Meta)+len(e.Value)+rowCost
 		}
-		if p.entries += len(entries); len(seen.changes) > 0 {
-			p.pace.owed += bytes
-			return errEnough // report the damage now: the rest of the scan may take hours
+		p.entries += len(entries)
+		if p.pace.owed += bytes; p.pace.due() {
+			return errEnough // pause between two scans, because a running scan delays the replacement of a member's database
 		}
-		return p.pace.spend(ctx, bytes)
+		return nil
 	})
 	_ = p.store.settle(ctx, &seen) // fails only if a value was needed
 	switch {

@@ -24,6 +24,7 @@ const week = 7 * 24 * time.Hour
 type patrolled struct {
 	drivers.Log
 	uncached, scans atomic.Int64
+	slowest         atomic.Int64 // the longest time that a callback has taken
 	away            atomic.Bool  // all scans fail
 	badSector       atomic.Int64 // a position whose scan fails with an error other than ErrCorrupt
 }
@@ -39,7 +40,10 @@ func (l *patrolled) Scan(ctx context.Context, opts drivers.ScanOptions, fn func(
 	}
 	return l.Log.Scan(ctx, opts, func(entries []drivers.Entry) error {
 		for i := range entries {
-			if err := fn(entries[i : i+1]); err != nil {
+			began := time.Now()
+			err := fn(entries[i : i+1])
+			l.slowest.Store(max(l.slowest.Load(), int64(time.Since(began))))
+			if err != nil {
 				return err
 			}
 		}
@@ -120,7 +124,8 @@ func TestPatrolFindsDamage(t *testing.T) {
 func TestPatrolPace(t *testing.T) {
 	for _, c := range []struct{ interval, least, most time.Duration }{{week, 19 * time.Second, 21 * time.Second}, {10 * time.Second, 7 * time.Second, 10 * time.Second}} {
 		synctest.Test(t, func(t *testing.T) {
-			s := start(t, memory.NewStore(), new(patrolled).option)
+			var log patrolled
+			s := start(t, memory.NewStore(), log.option)
 			s.putMany(80, 256<<10)
 			began := time.Now()
 			if err := s.round(t.Context(), c.interval); err != nil {
@@ -128,6 +133,9 @@ func TestPatrolPace(t *testing.T) {
 			}
 			if took := time.Since(began); took < c.least || took > c.most {
 				t.Errorf("with the interval %v, 20 MiB took %v", c.interval, took)
+			}
+			if d := time.Duration(log.slowest.Load()); d > 0 {
+				t.Errorf("the patrol has paused for %v within a scan", d)
 			}
 		})
 	}
