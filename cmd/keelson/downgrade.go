@@ -5,20 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
 
-	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/kineserver/takeover"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// downgradeCommand implements "keelson downgrade". It converts only the database: the Raft log has one format in all versions.
+// downgradeCommand implements "keelson downgrade".
 type downgradeCommand struct {
-	opts config.Options // only the options for the store's location are used
+	opts  config.Options // only the options for the store's location are used
+	where string         // names the database in messages
 }
 
 const downgradeUsage = `Usage:
@@ -45,7 +41,7 @@ func (p *program) downgrade(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if err := c.convert(ctx); err != nil {
+	if err := datastore.Downgrade(ctx, c.opts, slog.New(slog.DiscardHandler)); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(p.stdout, "the store is ready for the older version, at revision %d. A start of this version would convert it forward again.\n", revision)
@@ -75,21 +71,13 @@ func (p *program) parseDowngrade(args []string) (*downgradeCommand, error) {
 		return nil, errUsage{err}
 	}
 	if o.Datastore != "" {
+		c.where = "the schema " + o.DatastoreName
 		return c, nil
 	}
-	_, err := os.Stat(c.path())
-	if err != nil {
-		given := o.DataDir
-		o.DataDir = filepath.Join(given, "state.db"+takeover.Suffix)
-		if _, kine := os.Stat(c.path()); kine != nil {
-			return nil, fmt.Errorf("there is no store under %s: %w", given, err)
-		}
-	}
-	return c, nil
+	var err error
+	o.DataDir, c.where, err = datastore.Locate(o.DataDir)
+	return c, err
 }
-
-// path returns the path of the database in the data directory.
-func (c *downgradeCommand) path() string { return filepath.Join(c.opts.DataDir, "member", "keelson.db") }
 
 // verify reads the whole store without changing it, and returns its revision. It fails unless the store is sound.
 func (c *downgradeCommand) verify(ctx context.Context, p *program) (revision int64, err error) {
@@ -120,22 +108,10 @@ func (c *downgradeCommand) verify(ctx context.Context, p *program) (revision int
 		return 0, err
 	}
 	if sum.Findings > 0 {
-		where := c.path()
-		if c.opts.Datastore != "" {
-			where = "the schema " + c.opts.DatastoreName
-		}
-		return 0, fmt.Errorf("%s is damaged, and the older version would not notice it. Nothing was changed. keelson check lists the faults, and keelson repair the remedies. The first fault: %s", where, first)
+		return 0, fmt.Errorf("%s is damaged, and the older version would not notice it. Nothing was changed. keelson check lists the faults, and keelson repair the remedies. The first fault: %s", c.where, first)
 	}
 	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
 		fmt.Fprintf(p.stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
 	}
 	return sum.Revision, nil
-}
-
-func (c *downgradeCommand) convert(ctx context.Context) error {
-	o, logger := c.opts, slog.New(slog.DiscardHandler)
-	if o.Datastore != "" {
-		return postgres.Downgrade(ctx, postgres.Options{URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger})
-	}
-	return sqlite.Downgrade(ctx, sqlite.Options{Path: c.path(), Logger: logger})
 }

@@ -47,7 +47,7 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin,
 		Removed: c.removed, HadEntries: c.hasPublished,
 		Count: c.peerCounter, Logger: c.logger,
-		Seen:  c.connections().Retry,
+		Seen: c.connections().Retry,
 	})
 	// A nil LeaderFinder keeps a request from being forwarded twice. If this server is not the leader, it answers a forwarded
 	// write with NotLeader. The member that sent the write then looks for the leader again.
