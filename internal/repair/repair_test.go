@@ -384,3 +384,33 @@ func TestKilledAtEachStep(t *testing.T) {
 		s.stop()
 	}
 }
+
+// TestScrubbedRowsStayOut puts pages from before a scrub at the end of the file, and destroys the table's root. The scan of all pages
+// then finds the puts of deleted keys, without their tombstones.
+func TestScrubbedRowsStayOut(t *testing.T) {
+	s := newStore(t)
+	for txn := range 50 { // more positions than one page of the ledger has
+		var puts []clientv3.Op
+		for i := range 100 {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint(txn%2, "/", txn, "/", i), "value"))
+		}
+		rev := must(s.client.Txn(t.Context()).Then(puts...).Commit()).Header.Revision
+		for _, put := range puts[:txn%2*100] {
+			s.written[string(put.KeyBytes())] = state{"value", rev}
+		}
+	}
+	s.stop()
+	old := must(os.ReadFile(s.database()))
+	s.start("")
+	must(s.client.Delete(t.Context(), "0/", clientv3.WithPrefix()))
+	must(s.client.Compact(t.Context(), s.put("last", "put"), clientv3.WithCompactPhysical()))
+	s.age()
+	s.edit(s.database(), func(b []byte) []byte {
+		clear(b[2*4096:][:4096])
+		return append(b[:len(b)/4096*4096], old[5*4096:len(old)/4096*4096]...)
+	})
+	s.wantLoss(s.repaired(nil, ""), false)
+	if r := s.node.Data.Index().Keys(); r != 2501 {
+		t.Errorf("the store has %d keys, want 2501", r)
+	}
+}
