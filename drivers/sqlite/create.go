@@ -86,14 +86,14 @@ func initialise(c *conn, o Options, version int64) error {
 	return migrate(c, version)
 }
 
-// removeLeftovers deletes the temporary files that remain after a crash during the creation of a log. The caller has locked the
-// database, so the database exists. If another process is still trying to create it, that process cannot succeed, and its temporary
+// removeLeftovers deletes the temporary files that remain after a crash during the creation or a Downgrade of a log. The caller has locked
+// the database, so the database exists. If another process is still trying to create it, that process cannot succeed, and its temporary
 // file may be deleted too.
 func removeLeftovers(path string) {
 	dir, prefix := filepath.Dir(path), filepath.Base(path)+tmpInfix
 	entries, _ := os.ReadDir(dir) // if this or a removal fails, the next Open tries again
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), prefix) {
+		if strings.HasPrefix(e.Name(), prefix) || e.Name() == filepath.Base(path)+downgradeSuffix {
 			_ = os.Remove(filepath.Join(dir, e.Name()))
 		}
 	}

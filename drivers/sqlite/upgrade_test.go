@@ -12,7 +12,11 @@ import (
 func TestDowngradeAndUpgrade(t *testing.T) {
 	path, rows := sampleLog(t)
 	must(t, os.Chmod(path, 0o640))
+	must(t, os.WriteFile(path+downgradeSuffix, []byte("of a killed downgrade"), 0o600))
 	l := openDamaged(t, path)
+	if _, err := os.Stat(path + downgradeSuffix); err == nil {
+		t.Error("Open has left an unfinished downgrade")
+	}
 	if err := Downgrade(t.Context(), Options{Path: path}); !errors.Is(err, drivers.ErrLocked) {
 		t.Errorf("while the log is open: got %v, want ErrLocked", err)
 	}
