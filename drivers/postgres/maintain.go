@@ -3,10 +3,12 @@ package postgres
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/checksum"
 )
 
@@ -15,17 +17,24 @@ const (
 	noteEvery = time.Minute
 	// lastNoteTimeout limits the note of a server that stops.
 	lastNoteTimeout = time.Second
+	// backfillAgain is the pause after a backfill that has met damage. The next one reads all rows below the damage again.
+	backfillAgain = time.Hour
 )
 
 // maintain extends the tables, adds missing checksums, and notes the log's end in the head row, until ctx ends.
 func (l *Log) maintain(ctx context.Context) {
+	var resume time.Time
 	for noted, tried := time.Now(), time.Now(); ctx.Err() == nil; sleep(ctx, l.opts.settle/8) {
 		switch {
 		case !l.sql.Load().sums && time.Since(tried) >= l.opts.settle:
 			tried = time.Now()
 			l.upgradeFailed(ctx, l.housekeep(ctx, l.extend))
-		case l.head.Load().unchecked > 0:
-			l.upgradeFailed(ctx, l.backfill(ctx))
+		case l.head.Load().unchecked > 0 && time.Now().After(resume):
+			err := l.backfill(ctx)
+			if _, damaged := errors.AsType[*drivers.DamagedValues](err); damaged {
+				resume = time.Now().Add(backfillAgain)
+			}
+			l.upgradeFailed(ctx, err)
 		}
 		if time.Since(noted) >= noteEvery {
 			noted = time.Now()
@@ -71,8 +80,8 @@ const (
 	FROM (SELECT * FROM {schema}.log WHERE position BETWEEN 1 AND $1 ORDER BY position DESC LIMIT $2) rows
 ) slice WHERE before < $3 ORDER BY position DESC`
 
-	// unreadableSQL reads the first row of uncheckedSQL, with a made-up value.
-	unreadableSQL = "SELECT " + rowColumns + ", 'unreadable'::bytea FROM {schema}.log WHERE position BETWEEN 1 AND $1 ORDER BY position DESC LIMIT $2"
+	// unreadableSQL reads the first row of uncheckedSQL, without its value.
+	unreadableSQL = "SELECT " + rowColumns + " FROM {schema}.log WHERE position BETWEEN 1 AND $1 ORDER BY position DESC LIMIT $2"
 
 	// addSumsSQL gives the rows at the positions $1 the checksums $2.
 	addSumsSQL = "UPDATE {schema}.log SET sums = ($2)[array_position($1, position)] WHERE position = ANY ($1) AND sums IS NULL"
@@ -89,13 +98,16 @@ const (
 
 // backfill adds the missing checksums, from the top down. Each updated row leaves a dead one, and autovacuum may come too late to keep
 // the table below the quota. So backfill vacuums whenever it has rewritten a twentieth of the table.
+//
+// A value that the database cannot read gets no checksum, because it may become readable again. The position "unchecked" then stays at
+// the highest such row. The other rows get their checksums, and the error is a *drivers.DamagedValues.
 func (l *Log) backfill(ctx context.Context) error {
 	size, _, err := l.Size(ctx)
 	if err != nil {
 		return err
 	}
+	var step backfillStep
 	for dead := int64(0); ; {
-		var step backfillStep
 		began := time.Now()
 		switch err := l.housekeep(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return step.run(ctx, c, l) }); {
 		case errors.Is(err, errLater), code(err) == codeLockNotAvailable:
@@ -104,8 +116,11 @@ func (l *Log) backfill(ctx context.Context) error {
 		case err != nil:
 			return err
 		case step.done:
-			_, err := l.ReadIndex(ctx) // updates Integrity
-			return err
+			if _, err := l.ReadIndex(ctx); err != nil || len(step.unreadable) == 0 { // ReadIndex updates Integrity
+				return err
+			}
+			slices.Reverse(step.unreadable)
+			return l.damagedValues(step.unreadable)
 		}
 		sleep(ctx, backfillRest*time.Since(began))
 		if dead += step.rewritten; dead >= max(vacuumBytes, size/20) {
@@ -120,8 +135,11 @@ func (l *Log) backfill(ctx context.Context) error {
 
 // backfillStep is one transaction of the backfill. It adds checksums, and lowers the position "unchecked" to match.
 type backfillStep struct {
-	done      bool  // no row is unchecked any more
+	done      bool  // no row is left that can get checksums
 	rewritten int64 // the size of the updated rows
+	// unreadable lists the rows that the steps so far had to skip, in descending order. If there are any, the next step begins at "next".
+	unreadable []int64
+	next       int64
 }
 
 func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error {
@@ -132,19 +150,35 @@ func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error 
 	if s.done = err == nil && v.unchecked == 0; err != nil || s.done {
 		return err
 	}
-	rows, err := l.readUnchecked(ctx, c, v.unchecked)
+	from := v.unchecked
+	if len(s.unreadable) > 0 {
+		from = s.next
+	}
+	rows, readable, err := l.readUnchecked(ctx, c, from)
 	if err != nil {
 		return err
 	}
-	next := v.head
-	next.unchecked = 0
-	var positions, sums []int64
+	var below int64
+	var positions, sums, skipped []int64
+	s.rewritten = 0
 	for i := range rows {
 		r := &rows[i]
-		if next.unchecked = r.Position - 1; !r.checked && !r.badMeta {
+		switch below = r.Position - 1; {
+		case r.checked, r.badMeta:
+		case !readable:
+			skipped = append(skipped, r.Position)
+		default:
 			positions, sums = append(positions, r.Position), append(sums, int64(checksum.Of(r.Position, r.Kind, r.closing, r.Meta, r.Value)))
 			s.rewritten += int64(rowBytes + len(r.Meta) + min(len(r.Value), toastBytes))
 		}
+	}
+	next := v.head
+	switch {
+	case len(s.unreadable) > 0:
+	case len(skipped) > 0:
+		next.unchecked = skipped[0]
+	default:
+		next.unchecked = below
 	}
 	// Lock the head row before the other rows, as a scrub does. If it has changed, the next step finds these rows checked.
 	touched, err := pipeline(ctx, c, []statement{
@@ -154,15 +188,20 @@ func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error 
 		{l.q(replaceHeadSQL), []param{v.param(), next.sealed().param()}},
 		{sql: commitSQL},
 	}, nil)
-	if s.done = err == nil && touched[3] == 1 && next.unchecked == 0; s.done {
+	if err != nil {
+		return err
+	}
+	if s.unreadable, s.next = append(s.unreadable, skipped...), below; len(s.unreadable) > 0 {
+		s.done = below == 0
+	} else if s.done = touched[3] == 1 && below == 0; s.done {
 		l.logger.Info("every entry of the log has checksums now", "schema", l.opts.Name)
 	}
-	return err
+	return nil
 }
 
-// readUnchecked returns the highest rows up to a position, in descending order. If the database cannot read the first row's value, that
-// row gets a made-up one. Its checksum then keeps the value damaged.
-func (l *Log) readUnchecked(ctx context.Context, c *pgconn.PgConn, upTo int64) (rows []row, err error) {
+// readUnchecked returns the highest rows up to a position, in descending order. If the database cannot read the first row's value, it
+// returns only that row, and readable is false.
+func (l *Log) readUnchecked(ctx context.Context, c *pgconn.PgConn, upTo int64) (rows []row, readable bool, err error) {
 	read := func(sql string, most int64) error {
 		s := statement{l.q(withSums.Replace(sql)), []param{int8Param(upTo), int8Param(most), int8Param(sliceBytes)}}
 		return query(ctx, c, s, func(values [][]byte) error {
@@ -173,9 +212,9 @@ func (l *Log) readUnchecked(ctx context.Context, c *pgconn.PgConn, upTo int64) (
 	for _, most := range [...]int64{backfillRows, 1} {
 		// The rows that arrive before an unreadable one are good.
 		if ok, err := attempt(ctx, c, func() error { return read(uncheckedSQL, most) }); ok || err != nil || len(rows) > 0 {
-			return rows, err
+			return rows, true, err
 		}
 	}
 	err = read(unreadableSQL, 1)
-	return rows, err
+	return rows, false, err
 }

@@ -233,16 +233,24 @@ func TestBackfillIsCut(t *testing.T) {
 	wantEntries(t, l, rows)
 }
 
-// An unreadable value does not stop the backfill.
+// An unreadable value does not stop the backfill. It gets no checksum, because it may become readable again, for example by a REINDEX.
 func TestBackfillPassesUnreadableValue(t *testing.T) {
-	o := oldPlace(t)
+	o, ctx := oldPlace(t), t.Context()
 	oldRows(t, o, 1, 9)
-	sql(t, o, "UPDATE {s}.log SET value = repeat('x', 9000)::bytea WHERE position = 5")
+	const writeLarge = "UPDATE {s}.log SET value = repeat('x', 9000)::bytea WHERE position IN (3, 5)"
+	sql(t, o, writeLarge)
 	sql(t, o, loseLargeValues)
-	l := open(t, o)
-	upgrade(t, o, l.Log)
+	l := idle(t, o)
+	upgrade(t, o, l)
+	wantDamaged(t, "the backfill", l.backfill(ctx), 3, 5)
+	kt.Equal(t, sql(t, o, "SELECT count(*) FROM {s}.log WHERE sums IS NULL"), "2")
+	wantDamaged(t, "Scan", l.Scan(ctx, drivers.ScanOptions{Values: true}, ignore), 3, 5)
+	kt.Equal(t, l.Integrity().Unchecked, 5)
+
+	sql(t, o, writeLarge)
+	kt.OK(t, l.backfill(ctx))
 	awaitChecked(t, o, l)
-	wantDamaged(t, "Scan", l.Scan(t.Context(), drivers.ScanOptions{Values: true}, ignore), 5)
+	kt.Equal(t, findings(t, l), "")
 }
 
 // Reads see no damage while the log is upgraded, appended to and scrubbed.
