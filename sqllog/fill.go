@@ -43,5 +43,12 @@ func (s *Store) fillDirectly(ctx context.Context, positions []int64, slots [][]b
 			missing, empty = append(missing, p), append(empty, slots[i])
 		}
 	}
-	return len(missing) == 0 || log.Fill(ctx, missing, empty)
+	if len(missing) == 0 {
+		return true
+	}
+	filled := log.Fill(ctx, missing, empty)
+	if filled && s.unreadable.Load() != nil {
+		s.unreadable.Store(nil)
+	}
+	return filled
 }

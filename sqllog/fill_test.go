@@ -2,6 +2,7 @@ package sqllog
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -66,6 +67,13 @@ func TestRangeInto(t *testing.T) {
 	large, again, small, later := read(50), read(50), read(4), read(50)
 	if large == 0 || again != large || small != 0 || later >= large {
 		t.Errorf("the log has filled %d, %d, %d and %d slots", large, again, small, later)
+	}
+	_ = s.readFailed(t.Context(), errors.New("the disk is away"))
+	if s.Failure() == nil {
+		t.Fatal("a failed read is not reported")
+	}
+	if read(50); s.Failure() != nil {
+		t.Errorf("after a successful read, the store still reports: %v", s.Failure())
 	}
 	if log.fails = true; read(50) == 0 {
 		t.Error("the log was not asked")
