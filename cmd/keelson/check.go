@@ -19,6 +19,8 @@ import (
 type checkCommand struct {
 	opts config.Options // only the options for the store's location are used
 	json bool
+	// database is the path of the database file. It is set by open, unless there is a --datastore.
+	database string
 }
 
 const checkUsage = `Usage:
@@ -89,8 +91,9 @@ func (c *checkCommand) open(ctx context.Context) (server.Datastore, error) {
 			return nil, err
 		}
 		if _, err := os.Stat(path); err != nil {
-			return nil, fmt.Errorf("there is no store under %s: %w", c.opts.DataDir, err)
+			return nil, fmt.Errorf("there is no store under %s: %w. If a server has used this directory, its database is lost. %s", c.opts.DataDir, err, repairAdvice)
 		}
+		c.database = path
 	}
 	return server.OpenDatastore(ctx, c.opts, slog.New(slog.DiscardHandler), true)
 }
@@ -128,8 +131,10 @@ func (c *checkCommand) remedy() string {
 	if c.opts.Datastore != "" {
 		return "The store is damaged. Overwrite or delete each key with a damaged value, and compact. For other damage see docs/damage.md."
 	}
-	return fmt.Sprintf("The store in %s is damaged. keelson repair shows the remedies, and changes nothing without --apply.", c.opts.DataDir)
+	return fmt.Sprintf("The store in %s is damaged. %s", c.database, repairAdvice)
 }
+
+const repairAdvice = "keelson repair shows the remedies, and changes nothing without --apply."
 
 // checkOutput prints the findings and the summary.
 type checkOutput struct {
