@@ -93,7 +93,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-system-sqlite test-bench test-crash test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
+test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-system-sqlite test-bench test-crash test-damage test-versions test-shared test-cluster test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -161,7 +161,11 @@ test-bench: build peers postgres ## Run the benchmark's own tests.
 
 .PHONY: test-crash
 test-crash: build ## Kill the server under load for a minute, and break its disk. CRASH takes flags, as in CRASH="-seed 7".
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v . $(CRASH)
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^TestDamage$$' . $(CRASH)
+
+.PHONY: test-damage
+test-damage: build ## Damage the files of stopped and killed servers in some hundred ways. DAMAGE takes flags, as in DAMAGE="-times 10".
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestDamage$$' . $(DAMAGE)
 
 # The released versions, oldest first. Every later version must open their stores.
 RELEASED := 20a2900 26e47f8

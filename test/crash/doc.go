@@ -12,4 +12,6 @@
 //   - A resumed watcher sees each event once and in order. A new watcher that replays the history sees the same events.
 //
 // The ledger's checks depend only on their input. TestLedger shows that they detect each kind of violation.
+//
+// TestDamage damages the files of stopped and killed servers, and checks that no answer is wrong.
 package crash
