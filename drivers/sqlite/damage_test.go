@@ -245,3 +245,16 @@ func TestReadOnlyDirectory(t *testing.T) {
 		t.Errorf("files in the directory: got %v, error %v, want only the database", names, err)
 	}
 }
+
+// SQLite itself takes a file that ends inside its last page for whole, until it reads that page.
+func TestCutInsideLastPage(t *testing.T) {
+	path := writtenFile(t)
+	if err := os.Truncate(path, int64(len(readFile(t, path)))-trailerBytes-8); err != nil {
+		t.Fatal(err)
+	}
+	for _, readOnly := range []bool{true, false} {
+		if err := readAll(t, path, readOnly); !errors.Is(err, drivers.ErrCorrupt) || !strings.Contains(err.Error(), "8 bytes shorter") {
+			t.Errorf("read-only %t: got %v, want ErrCorrupt with the missing bytes", readOnly, err)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -31,7 +32,25 @@ func checkFiles(db *os.File) error {
 	if err := checkHeader(header, db.Name()); err != nil {
 		return err
 	}
+	if err := checkLength(db.Name(), header, info.Size()); err != nil {
+		return err
+	}
 	return checkStamps(db, u)
+}
+
+// checkLength refuses a database that ends inside its last page. SQLite notices only the loss of whole pages.
+func checkLength(path string, header []byte, size int64) error {
+	if other, err := findJournalOrWAL(path); other != "" || err != nil {
+		return err // the recovery sets the length
+	}
+	pageSize := int64(binary.BigEndian.Uint16(header[16:]))
+	if pageSize == 1 {
+		pageSize = maxPageSize
+	}
+	if missing := int64(binary.BigEndian.Uint32(header[pagesAt:]))*pageSize - size; missing > 0 && missing < pageSize {
+		return fmt.Errorf("%w: the file is %d bytes shorter than its header says", drivers.ErrCorrupt, missing)
+	}
+	return nil
 }
 
 // isBolt reports whether a header is that of a bbolt file. Of all foreign files, that is the one most likely to be put in a log's place.
