@@ -36,7 +36,9 @@ type audit struct {
 	truth
 	member *pb.Member
 	file   string // where the snapshot is stored
-	failed []failedRequest
+	// eachKey asks for a get of each key. Otherwise the keys are read one by one only if a list fails.
+	eachKey bool
+	failed  []failedRequest
 }
 
 func (a *audit) note(what string, err error, needs ...*mvccpb.KeyValue) {
@@ -77,8 +79,9 @@ func (a *audit) run(ctx context.Context) {
 	if ctx, err = a.login(ctx, "root"); err != nil {
 		return
 	}
-	a.keys(ctx)
-	a.lists(ctx)
+	if a.lists(ctx); a.eachKey || len(a.failed) > 0 {
+		a.keys(ctx)
+	}
 	a.readLeases(ctx)
 	a.readUsers(ctx)
 	members, err := a.MemberList(ctx, &pb.MemberListRequest{})

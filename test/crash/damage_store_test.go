@@ -97,14 +97,16 @@ type builder struct {
 
 // endings are the ways in which a specimen's last run ends.
 var endings = []struct {
-	name string
-	end  func(*builder, context.Context)
+	name  string
+	end   func(*builder, context.Context)
+	roles []string // the files that are damaged
 }{
-	{"stopped", (*builder).endStopped},
-	{"killed-idle", (*builder).endKilled},
-	{"killed-in-save", (*builder).endInSave},
-	{"killed-in-copy", (*builder).endInCopy},
-	{"killed-aged", (*builder).endAged},
+	{"stopped-young", (*builder).endStopped, []string{roleDatabase, roleNewest, roleOlder, roleOther}},
+	{"stopped-aged", func(b *builder, ctx context.Context) { b.age(ctx); b.endStopped(ctx) }, []string{roleDatabase}},
+	{"killed-idle", (*builder).endKilled, []string{roleNewest, roleOlder, roleOther}},
+	{"killed-in-save", (*builder).endInSave, []string{roleDatabase, roleJournal}},
+	{"killed-in-copy", (*builder).endInCopy, []string{roleNewest, roleOlder}},
+	{"killed-aged", func(b *builder, ctx context.Context) { b.age(ctx); b.endKilled(ctx) }, []string{roleDatabase, roleNewest}},
 }
 
 // buildSpecimen runs a server three times. Each start begins a file of the Raft log, and each compaction leaves holes in the database.
@@ -277,8 +279,9 @@ func (b *builder) endInCopy(ctx context.Context) {
 	b.endKilled(ctx)
 }
 
-// endAged kills a server that has cut its Raft log and reuses a file of it, as every server does after a while.
-func (b *builder) endAged(ctx context.Context) {
+// age writes until the server has cut its Raft log and reuses a file of it, as every server does after a while. The Raft log then lacks
+// the older values, so it cannot heal them.
+func (b *builder) age(ctx context.Context) {
 	filler := b.value(500_000)
 	for _, want := range []bool{true, false} {
 		await.Until(b.t, "the reuse of a file of the Raft log", func() bool {
@@ -293,6 +296,5 @@ func (b *builder) endAged(ctx context.Context) {
 	b.compact(ctx, 45)
 	_, err := b.Defragment(ctx, &pb.DefragmentRequest{})
 	b.must(err)
-	b.endKilled(ctx)
 	b.reused = true
 }

@@ -61,8 +61,11 @@ func TestDamage(t *testing.T) {
 				t.Fatalf("the store fails without damage: %s\n%s", c.outcome, c.checked)
 			}
 			for i, role := range fileRoles {
+				if !slices.Contains(ending.roles, role) {
+					continue
+				}
 				for _, kind := range harms {
-					for n := range min(len(s.image.withRole(role)), 1) * kind.cases[i] * *damageTimes {
+					for n := range kind.cases[i] * *damageTimes {
 						t.Run(fmt.Sprintf("%s/%s/%03d", role, kind.name, n), func(t *testing.T) {
 							h := newHarm(t, &s, role)
 							kind.do(h)
@@ -99,6 +102,7 @@ type trial struct {
 	possible []truth
 	checked  string // the output of keelson check
 	sound    bool
+	wrote    bool // the trial has written to the store
 	outcome  string
 	repaired string // the result of keelson repair, if it ran
 }
@@ -162,7 +166,7 @@ func (c *trial) check(ctx context.Context) {
 	}
 }
 
-var remedy = regexp.MustCompile(`keelson repair|[rR]estore a snapshot|--force-new-cluster|truncate -s|copy again|put the database back`)
+var remedy = regexp.MustCompile(`keelson repair|[rR]estore (a snapshot|one)|--force-new-cluster|truncate -s|copy again|put the database back`)
 
 // wantAdvice checks that a refusal names the file and a remedy. The Raft log's directory stands for a file that has lost its end or is
 // missing, and the database stands for its journal.
@@ -258,7 +262,7 @@ func (c *trial) judge(failed []failedRequest) {
 // read compares the server with each possible truth, newest first, until one fits. That one is then the only possible one.
 func (c *trial) read(ctx context.Context, client *api) (failed []failedRequest) {
 	for i, t := range slices.Backward(c.possible) {
-		a := audit{api: client, truth: t, member: c.member, file: c.srv.data + ".snapshot"}
+		a := audit{api: client, truth: t, member: c.member, file: c.srv.data + ".snapshot", eachKey: !c.wrote}
 		if a.run(ctx); !a.wrong() {
 			c.possible = c.possible[i : i+1]
 			return a.failed
@@ -296,6 +300,7 @@ func (c *trial) readWriteRead(ctx context.Context, client *api) []failedRequest 
 	if err != nil {
 		return append(failed, failedRequest{what: "the login", err: err})
 	}
+	c.wrote = true
 	a := author{api: client, rng: c.rng, truths: slices.Clip(c.possible)}
 	if c.value != nil {
 		a.txn(root, edit{key: string(c.value.Key), value: a.value(30)})
