@@ -19,7 +19,6 @@ type authTraces struct {
 	users, roles map[string]int64
 	switched     int64 // authentication was turned on or off
 	named        int64 // a change has the name of a user, so authentication was on
-	unnamed      int64 // a put has none, so authentication was off
 }
 
 func (a *authTraces) visit(e *drivers.Entry, r *mvcc.Record) {
@@ -35,8 +34,6 @@ func (a *authTraces) visit(e *drivers.Entry, r *mvcc.Record) {
 		a.switched = e.Position
 	case r.By != "":
 		a.named = e.Position
-	case e.Kind == mvcc.KindPut:
-		a.unnamed = e.Position
 	}
 }
 
@@ -68,33 +65,24 @@ func (p *plan) sameAuth(users []*authpb.User, roles []*authpb.Role) bool {
 		slices.EqualFunc(own.Roles, roles, func(a, b *authpb.Role) bool { return proto.Equal(a, b) })
 }
 
-// mayHaveBeenOn reports whether authentication was on, or may have been turned on by a lost entry.
+// mayHaveBeenOn reports whether authentication was on, or may have been turned on by a lost entry. A put without a user's name does not
+// show that it was off: a restore, a repair and an older Keelson write such puts in any case.
 func (p *plan) mayHaveBeenOn(suspect int64) bool {
-	a, root := &p.auth, p.ix.User(mvcc.RootName)
 	switch {
 	case p.ix.AuthEnabled():
 		return true
-	case suspect <= a.switched:
+	case suspect <= p.auth.switched:
 		return false
-	case a.named > max(a.switched, a.unnamed):
+	case p.auth.named > p.auth.switched, p.ix.User(mvcc.RootName) != nil:
 		return true
-	case a.unnamed > suspect && a.unnamed > p.restoredUpTo():
-		return false
+	case p.source.meta != nil:
+		return p.source.meta.Auth.Enabled
 	}
-	return root != nil || p.source.meta != nil && p.source.meta.Auth.Enabled
+	// The entries of root and of the switch are often neighbours, so one lost page can take both. Other users then remain as a trace.
+	return suspect != unbounded && len(p.ix.Metadata().Users) > 0
 }
 
-// restoredUpTo returns the position before which puts may come from a restore. Those have no user's name, even with authentication.
-func (p *plan) restoredUpTo() int64 {
-	for i := range p.rows {
-		if kind := p.rows[i].Kind; kind == mvcc.KindMember || kind == mvcc.KindJoined {
-			return p.rows[i].Position
-		}
-	}
-	return unbounded
-}
-
-var errNoRoot = errors.New("authentication was on, and the user root is lost. A repair would open the store or lock everybody out. Give a snapshot with --from, or restore one")
+var errNoRoot = errors.New("authentication may have been on, and the user root is lost. A repair would open the store or lock everybody out. Give a snapshot with --from, or restore one")
 
 // secure returns the users to write again, and whether to turn authentication on.
 func (p *plan) secure() (*mvcc.Metadata, error) {

@@ -414,3 +414,54 @@ func TestScrubbedRowsStayOut(t *testing.T) {
 		t.Errorf("the store has %d keys, want 2501", r)
 	}
 }
+
+// TestPutWithoutNameProvesNothing loses the entry that has turned authentication on. The last put is from a repair, and has no user's name.
+func TestPutWithoutNameProvesNothing(t *testing.T) {
+	s := threeKeys(t)
+	from := s.snapshot()
+	s.put("key-two", "the-second-value")
+	nt.Users(t, s.node.Address())
+	tokenKey := string(s.node.Data.Index().TokenKey())
+	s.age()
+	s.ruin(s.database(), "the-second-value")
+	s.repaired(from, "root", "goes back")
+	s.written, _ = s.current()
+	s.age()
+	s.ruin(s.database(), tokenKey)
+	if r, err := s.repair(nil); err != nil || !r.Store.AuthEnabled {
+		t.Errorf("got %v and %+v, want authentication on:\n%v", err, r.Store, r)
+	}
+}
+
+// TestRootAndSwitchLostTogether leaves only another user as a trace of authentication.
+func TestRootAndSwitchLostTogether(t *testing.T) {
+	s := threeKeys(t)
+	nt.Users(t, s.node.Address(), "alice")
+	ix := s.node.Data.Index()
+	s.age()
+	s.ruin(s.database(), string(ix.TokenKey()))
+	s.ruin(s.database(), string(ix.User("root").Password))
+	s.wantRefusal(nil, "the user root is lost")
+}
+
+func TestEmptyValueCannotBeLost(t *testing.T) {
+	s := threeKeys(t)
+	s.put("key-empty", "")
+	s.age()
+	db := must(sqlite.Salvage(t.Context(), s.database()))
+	ok(t, db.Close())
+	for _, row := range db.Rows {
+		if bytes.Contains(row.Meta, []byte("key-empty")) {
+			damaged := stored(&row, nil)
+			damaged.Sums ^= 0xffff
+			if meta, _ := damaged.Sound(); !meta { // that half is the meta's checksum
+				damaged.Sums = row.Sums ^ 0xffff<<32
+			}
+			s.replace(s.database(), string(binary.BigEndian.AppendUint64(nil, row.Sums)), string(binary.BigEndian.AppendUint64(nil, damaged.Sums)))
+		}
+	}
+	s.wantLoss(s.repaired(nil, ""), false)
+	if now, _ := s.current(); now["key-empty"].rev == 0 {
+		t.Error("the key is gone")
+	}
+}

@@ -82,10 +82,10 @@ func (p *plan) takeStock() error {
 			}
 			p.newest[c.Key] = c.Version
 		}
+		if row.BadValue && (!isPut || r.Changes[0].Size == 0) {
+			setValue(row, nil) // only a put needs its value, and the meta alone tells that a value is empty
+		}
 		if !isPut {
-			if row.BadValue {
-				setValue(row, nil) // only a put needs its value
-			}
 			continue
 		}
 		c := r.Changes[0]
