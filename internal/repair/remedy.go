@@ -142,7 +142,9 @@ func (p *plan) changesFromSource() changes {
 		}
 	}
 	for key, v := range p.ix.Scan(mvcc.Everything, p.ix.Rev) {
-		if _, live := p.source.live[key]; !live && v.Main <= p.source.meta.Revision {
+		// If no gap can hold the deletion, the source is of a history that the store has left, as after a restore.
+		fits := func(g *gap) bool { return g.to >= v.Main && g.from <= p.source.meta.Revision }
+		if _, live := p.source.live[key]; !live && v.Main <= p.source.meta.Revision && slices.ContainsFunc(p.gaps, fits) {
 			p.sayOf(Item{Outcome: Changed, Key: key, Revision: v.Main}, "it is deleted, because the snapshot shows that its deletion was lost")
 			c[key] = nil
 		}

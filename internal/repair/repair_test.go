@@ -465,3 +465,36 @@ func TestEmptyValueCannotBeLost(t *testing.T) {
 		t.Error("the key is gone")
 	}
 }
+
+// TestDeletionMustFitAGap gives a snapshot from a history that the store has left, as after a restore.
+func TestDeletionMustFitAGap(t *testing.T) {
+	left := threeKeys(t)
+	s := left.clone(t)
+	left.del("key-one")
+	from := left.snapshot()
+	s.start("")
+	s.del("key-two")
+	for _, key := range []string{"key-before", "key-lost", "key-after"} {
+		s.put(key, "value")
+	}
+	s.age()
+	s.ruin(s.database(), "key-lost")
+	s.repaired(from, "")
+	s.want("key-one", "value-one")
+}
+
+func TestLostDeletion(t *testing.T) {
+	s := threeKeys(t)
+	s.del("key-one")
+	must(s.client.Grant(t.Context(), 1000)) // it is lost too, so the snapshot cannot supply the rows
+	from := s.snapshot()
+	s.put("key-after", "value")
+	s.age()
+	db := must(sqlite.Salvage(t.Context(), s.database()))
+	ok(t, db.Close())
+	for _, row := range db.Rows[len(db.Rows)-3:][:2] {
+		s.ruin(s.database(), string(binary.BigEndian.AppendUint64(nil, row.Sums)))
+	}
+	s.repaired(from, "", "its deletion was lost")
+	s.want("key-one", "")
+}
