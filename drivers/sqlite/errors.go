@@ -70,7 +70,7 @@ func (l *Log) explain(err error) error {
 
 // valuesError returns the error for damaged values at the given ascending positions.
 func (l *Log) valuesError(positions []int64) error {
-	return &drivers.DamagedValues{Positions: positions, Advice: "The file is " + l.opts.Path + ". Write the key again, or stop the server and run keelson repair"}
+	return &drivers.DamagedValues{Positions: positions, Advice: "The file is " + l.opts.Path + ". Write the key again and compact, or stop the server and run keelson repair"}
 }
 
 // explainRefusal classifies an error that keeps a log from opening. The caller names the file.
