@@ -76,7 +76,7 @@ func (l *Log) sealer(ctx context.Context) {
 
 // sealRun adds checksums to the highest rows that lack them. It rewrites them as Defragment does. An UPDATE would split the full pages.
 func (l *Log) sealRun(ctx context.Context) error {
-	if err := l.lockWriter(ctx); err != nil {
+	if err := l.lockWriterAfterCheck(ctx); err != nil {
 		return err
 	}
 	defer l.unlockWriter()
