@@ -103,15 +103,22 @@ func TestChangedByte(t *testing.T) {
 	}
 	wantDataLoss(t, "snapshot", snapshot())
 
-	// etcd's Go client closes the channel of a cancelled watch.
+	// Use a plain stream. At a cancellation, etcd's Go client drops the reason, and the events that it has not passed on yet.
+	watch := nt.Must[pb.Watch_WatchClient](t)(pb.NewWatchClient(c.ActiveConnection()).Watch(ctx))
+	create := &pb.WatchCreateRequest{Key: []byte("app/"), RangeEnd: []byte("app0"), StartRevision: 2}
+	if err := watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
+		t.Fatal(err)
+	}
 	var values []string
-	for r := range c.Watch(ctx, "app/", clientv3.WithPrefix(), clientv3.WithRev(2)) {
-		for _, e := range r.Events {
+	var last *pb.WatchResponse
+	for !last.GetCanceled() {
+		last = nt.Must[*pb.WatchResponse](t)(watch.Recv())
+		for _, e := range last.Events {
 			values = append(values, string(e.Kv.Value))
 		}
 	}
-	if got := strings.Join(values, " "); got != "replicas=2" || ctx.Err() != nil {
-		t.Errorf("the watch got %q, %v", got, ctx.Err())
+	if got := strings.Join(values, " "); got != "replicas=2" || !strings.Contains(last.CancelReason, aboutWeb) {
+		t.Errorf("the watch got %q, and ended with %q", got, last.CancelReason)
 	}
 
 	body := func(r *http.Response, err error) string {
