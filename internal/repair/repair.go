@@ -115,6 +115,9 @@ func Run(ctx context.Context, o Options) (Report, error) {
 	if fault == nil || ctx.Err() != nil {
 		return Report{Sound: fault == nil, Store: found.Summary, EndUncertain: found.endUncertain}, ctx.Err()
 	}
+	if errors.Is(fault, errNoCopy) {
+		return Report{}, fault
+	}
 	if info, err := os.Stat(f.database + "-wal"); err == nil && info.Size() > 0 {
 		return Report{}, fmt.Errorf("%w. A repair cannot read %s-wal, which an old Keelson has left: restore a snapshot", fault, f.database)
 	}
@@ -175,8 +178,11 @@ func (f files) checkUnchanged(ctx context.Context) (checked, error) {
 			return check(ctx, path, f.raftDir)
 		}
 	}
-	return checked{}, fmt.Errorf("the database has a journal, and no copy could be made to check it: %w", err)
+	return checked{}, fmt.Errorf("%w: %w. Set TMPDIR to a directory with room for the database", errNoCopy, err)
 }
+
+// errNoCopy says nothing about the store.
+var errNoCopy = errors.New("the database has a journal, and no copy could be made to check it")
 
 func copyFile(from, to string) error {
 	in, err := os.Open(from)

@@ -173,6 +173,12 @@ func TestJournal(t *testing.T) {
 			t.Errorf("want a sound store, got %v", r)
 		}
 	})
+	t.Run("no room for a copy", func(t *testing.T) {
+		s := base.clone(t)
+		interrupt(s)
+		t.Setenv("TMPDIR", s.dir+"/missing")
+		s.wantRefusal(nil, "TMPDIR")
+	})
 	t.Run("damaged", func(t *testing.T) {
 		s := base.clone(t)
 		interrupt(s)
