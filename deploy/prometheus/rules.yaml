@@ -154,7 +154,7 @@ groups:
       severity: warning
     annotations:
       summary: A disk has changed stored data.
-      description: '{{ $labels.instance }} has replaced damaged entries with those of other members. Nothing is lost, but examine its disk.'
+      description: '{{ $labels.instance }} has replaced damaged entries with sound copies. Nothing is lost, but examine its disk.'
   - alert: KeelsonPatrolOverdue
     expr: |
       time() - (keelson_patrol_last_round_timestamp_seconds{job=~".*etcd.*|.*keelson.*"} > 0 or process_start_time_seconds{job=~".*etcd.*|.*keelson.*"})
