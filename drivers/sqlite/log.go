@@ -68,7 +68,7 @@ type Log struct {
 
 	source       atomic.Pointer[func(context.Context, []int64) []Row] // see HealFrom
 	healed       atomic.Int64
-	healReminder reminder.Reminder
+	healReminder *reminder.Reminder
 
 	closed    chan struct{}
 	closeOnce sync.Once
@@ -112,6 +112,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 		checking:       make(chan struct{}, 1),
 		interruptCheck: make(chan struct{}),
 		freed:          make(chan struct{}, 1),
+		healReminder:   new(reminder.Reminder),
 	}
 	if err := l.open(); err != nil {
 		err = explainRefusal(err)
