@@ -2,7 +2,6 @@ package corrupt
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"flag"
 	"fmt"
@@ -14,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	_ "github.com/mattn/go-sqlite3" // driver
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
@@ -191,43 +190,47 @@ func (c *cluster) health(m *member) (code int, body string) {
 	return resp.StatusCode, string(b)
 }
 
-// alter stops a member and changes its database.
-func (c *cluster) alter(m *member, fn func(*sql.DB) error) {
+// alter stops a member and changes the rows of its database. They get valid checksums, as if the member had computed something else
+// than the others. It would heal a change of the file alone.
+func (c *cluster) alter(m *member, change func([]sqlite.Row) error) {
 	c.t.Helper()
-	if err := m.Stop(); err != nil {
-		c.t.Fatal(err)
+	must := func(errs ...error) {
+		c.t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			c.t.Fatal(err)
+		}
 	}
-	db, err := sql.Open("sqlite3", "file:"+filepath.Join(m.dir, "data", "member", "keelson.db"))
-	if err == nil {
-		err = errors.Join(fn(db), db.Close())
+	must(m.Stop())
+	path := filepath.Join(m.dir, "data", "member", "keelson.db")
+	log, err := sqlite.Open(c.t.Context(), sqlite.Options{Path: path, ReadOnly: true})
+	must(err)
+	bounds := log.Bounds()
+	var rows []sqlite.Row
+	must(log.Rows(c.t.Context(), 0, bounds.End.Position, func(part []sqlite.Row) error { rows = append(rows, part...); return nil }), log.Close())
+	must(change(rows))
+	for i := range rows {
+		rows[i].Checked = false
 	}
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	altered, err := sqlite.NewCopy(path+".altered", sqlite.Options{})
+	must(err)
+	must(altered.Write(rows), altered.Finish(bounds.Scrubbed, bounds.End), sqlite.Swap(path, path+".altered"))
 }
 
-// replaceValue returns a function that replaces one value in a database. The old and the new value must have the same size.
-func replaceValue(from, to string) func(*sql.DB) error {
-	return func(db *sql.DB) error {
-		r, err := db.Exec("UPDATE log SET value = ? WHERE value = ?", []byte(to), []byte(from))
-		if err != nil {
-			return err
+// replaceValue returns a function that replaces one value. The old and the new value must have the same size.
+func replaceValue(from, to string) func([]sqlite.Row) error {
+	return func(rows []sqlite.Row) error {
+		i := slices.IndexFunc(rows, func(r sqlite.Row) bool { return string(r.Value) == from })
+		if i < 0 {
+			return fmt.Errorf("no row has the value %s", from)
 		}
-		if n, err := r.RowsAffected(); n != 1 || err != nil {
-			return fmt.Errorf("%d rows have the value %s: %w", n, from, err)
-		}
+		rows[i].Value = []byte(to)
 		return nil
 	}
 }
 
 // corruptLogHash changes the log hash that is stored in the last row.
-func corruptLogHash(db *sql.DB) error {
-	var position int64
-	var batch []byte
-	if err := db.QueryRow("SELECT position, batch FROM log ORDER BY position DESC LIMIT 1").Scan(&position, &batch); err != nil {
-		return err
-	}
-	batch[len(batch)-1]++
-	_, err := db.Exec("UPDATE log SET batch = ? WHERE position = ?", batch, position)
-	return err
+func corruptLogHash(rows []sqlite.Row) error {
+	closing := rows[len(rows)-1].Closing
+	closing[len(closing)-1]++
+	return nil
 }
