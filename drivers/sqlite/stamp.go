@@ -49,6 +49,10 @@ func (s *saver) stampEnd(pages uint32) error {
 	if err := s.writeTrailer(pages); err != nil || pages == s.length {
 		return err
 	}
+	// The trailer must be durable before the truncation. An outdated one may still lie there, and Open would refuse it.
+	if err := s.file.Sync(); err != nil {
+		return err
+	}
 	return s.file.Truncate(int64(pages)*s.pageSize + trailerBytes)
 }
 
