@@ -302,7 +302,7 @@ node: ## Install node and npm for the test of a JavaScript client, if they are m
 	@test/tools/node $(BIN)/../node
 
 .PHONY: bench
-bench: build peers postgres kube-components released ## Benchmark keelson against etcd and kine. About an hour. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components released ## Benchmark keelson against etcd and kine. About 45 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)
