@@ -53,22 +53,9 @@ func (p *program) parseDowngrade(args []string) (*downgradeCommand, error) {
 	o := &c.opts
 	o.EnsureDefaults()
 	f := p.flags(downgradeUsage)
-	f.server("--data-dir DIR", "the server's data directory; "+o.DataDir+" if not given", &o.DataDir)
-	f.server("--wal-dir DIR", "the server's --wal-dir, if it has one", &o.WALDir)
-	f.server("--datastore URL", "convert a database. The URL is that of the server's --datastore", &o.Datastore)
-	f.server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
-	f.server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
-	if err := f.parseAlone(args); err != nil {
+	defineLocation(f, o, "convert")
+	if err := parseWithLocation(f, o, args); err != nil {
 		return nil, err
-	}
-	if f.given("data-dir") && !f.given("datastore") {
-		o.Datastore = "" // --data-dir overrides a datastore from the environment
-		if !f.given("datastore-password-file") {
-			o.DatastorePasswordFile = ""
-		}
-	}
-	if err := o.ValidateDatastore(); err != nil {
-		return nil, errUsage{err}
 	}
 	if o.Datastore != "" {
 		c.where = "the schema " + o.DatastoreName

@@ -73,28 +73,15 @@ func (p *program) parseRepair(args []string) (*repairCommand, error) {
 	o := &c.opts
 	o.EnsureDefaults()
 	f := p.flags(repairUsage)
-	f.server("--data-dir DIR", "the server's data directory; "+o.DataDir+" if not given", &o.DataDir)
-	f.server("--wal-dir DIR", "the server's --wal-dir, if it has one", &o.WALDir)
-	f.server("--datastore URL", "mend values in a database. The URL is that of the server's --datastore", &o.Datastore)
-	f.server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
-	f.server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
+	defineLocation(f, o, "mend values in")
 	f.own("--from SNAPSHOT", "take lost values from a snapshot or backup of this store: a file, or s3://", &c.from)
 	f.own("--apply", "make the changes", &c.apply)
 	f.server("--backup-s3-endpoint URL", "the store of s3://. --backup-s3-region, -credentials-file", &o.BackupS3Endpoint)
 	f.own("", "and -trusted-ca-file are as for the server")
 	defineS3(f, o)
 	f.json("print JSON: an object for each line, and one for the summary", &c.json)
-	if err := f.parseAlone(args); err != nil {
+	if err := parseWithLocation(f, o, args); err != nil {
 		return nil, err
-	}
-	if f.given("data-dir") && !f.given("datastore") {
-		o.Datastore = "" // --data-dir overrides a datastore from the environment
-		if !f.given("datastore-password-file") {
-			o.DatastorePasswordFile = ""
-		}
-	}
-	if err := o.ValidateDatastore(); err != nil {
-		return nil, errUsage{err}
 	}
 	return c, nil
 }
