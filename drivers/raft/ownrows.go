@@ -30,7 +30,7 @@ type replayedLog struct {
 }
 
 // searchRaftLog offers the wanted rows that committed commands have made. It repeats the decisions of applyToTail from the marker on,
-// because a command alone does not show whether it was skipped. It gives up in silence at an entry that it cannot read.
+// because a command alone does not show whether it was skipped. It stops at an entry that it cannot read. The read then reports its damage.
 func (l *Log) searchRaftLog(ctx context.Context, s *search) {
 	w := l.replayed.Load()
 	if w == nil || len(s.wanted) == 0 {
