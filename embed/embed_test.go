@@ -90,7 +90,7 @@ func TestLifeCycle(t *testing.T) {
 			kt.Fails(t, err, "member")
 			kt.Equal(t, listeners(), sockets+1)
 			kt.Equal(t, globals(), before)
-			kt.OK(t, log.Has("ready to serve"))
+			kt.Await(t, func() error { return log.Has("ready to serve") })
 			metrics, err := registry.Gather()
 			kt.OK(t, err)
 			kt.Equal(t, strings.Contains(fmt.Sprint(metrics), "etcd_mvcc_put_total"), true)
