@@ -13,7 +13,10 @@ tool (
 	sigs.k8s.io/kwok/cmd/kwok
 )
 
+replace github.com/keelson-io/keelson => ../..
+
 require (
+	github.com/keelson-io/keelson v0.0.0
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/pkg/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4
@@ -260,4 +263,27 @@ replace (
 	k8s.io/sample-cli-plugin => k8s.io/sample-cli-plugin v0.37.3
 	k8s.io/sample-controller => k8s.io/sample-controller v0.37.3
 	k8s.io/streaming => k8s.io/streaming v0.37.3
+)
+
+// Keelson's module asks for these newer versions. They are excluded, so that Kubernetes keeps its own dependencies.
+// The tests here import only packages of Keelson that need no other module. If go mod tidy raises a version, exclude that one too.
+exclude (
+	github.com/golang-jwt/jwt/v5 v5.4.0
+	github.com/grpc-ecosystem/grpc-gateway/v2 v2.34.0
+	github.com/prometheus/client_golang v1.25.0
+	github.com/prometheus/client_model v0.6.3
+	github.com/prometheus/common v0.72.0
+	github.com/prometheus/procfs v0.22.0
+	go.etcd.io/bbolt v1.5.1
+	go.opentelemetry.io/otel v1.47.0
+	go.opentelemetry.io/otel/metric v1.47.0
+	go.opentelemetry.io/otel/sdk v1.47.0
+	go.opentelemetry.io/otel/trace v1.47.0
+	go.yaml.in/yaml/v3 v3.0.5
+	golang.org/x/sync v0.25.0
+	golang.org/x/text v0.44.0
+	google.golang.org/genproto/googleapis/api v0.0.0-20261110000943-09e21b237f2c
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20261104224025-d1e00e9f33ab
+	google.golang.org/grpc v1.86.0
+	google.golang.org/protobuf v1.36.12
 )
