@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
@@ -31,7 +32,7 @@ const crashRounds = 12
 // With Harness.Lazy the rule is weaker: the log may fall back to any state that it has had since the last save.
 func testCrash(t *testing.T, h Harness) {
 	f := newFixture(t, h)
-	for round := range crashRounds {
+	for round := range sweep.Count(crashRounds) {
 		if err := f.l.Close(); err != nil {
 			t.Fatal(err)
 		}

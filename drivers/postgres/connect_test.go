@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -20,6 +21,7 @@ import (
 
 // A log notices other servers' appends by itself: through notifications if they work, and otherwise by polling.
 func TestSignals(t *testing.T) {
+	t.Parallel()
 	s := sharedServer(t)
 	b, err := pg.StartBouncer(t.Context(), s, pg.BouncerOptions{})
 	if err != nil {
@@ -37,7 +39,7 @@ func TestSignals(t *testing.T) {
 			a := open(t, o)
 			log.await(t, says)
 			other := open(t, o)
-			for i := range 20 {
+			for i := range sweep.Count(20) {
 				seen := end(t, a)
 				put(t, other, byte(i+1))
 				if err := a.Moved(t.Context(), seen); err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/keelson-io/keelson/drivers/drivertest"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -94,6 +95,7 @@ func TestContract(t *testing.T) { runContract(t, place, childrenThere) }
 
 // The contract also holds for logs that share a Database.
 func TestContractDatabase(t *testing.T) {
+	sweep.Repeats(t, "TestContract")
 	f := new(faults)
 	o := place(t)
 	o.dial = f.dial
@@ -116,6 +118,7 @@ func TestContractDatabase(t *testing.T) {
 
 // The contract also holds behind pgbouncer in transaction mode, in a database with the worst possible defaults.
 func TestContractBouncer(t *testing.T) {
+	sweep.Repeats(t, "TestContract")
 	var mu sync.Mutex
 	var bouncer *pg.Bouncer
 	database := fmt.Sprintf("hostile_%d", shared.n.Add(1))

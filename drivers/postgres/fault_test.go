@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
 )
@@ -175,14 +176,13 @@ func TestNothingLeaks(t *testing.T) {
 	if err := s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'keelson'", "0"); err != nil {
 		t.Error(err)
 	}
-	deadline := time.Now().Add(10 * time.Second)
-	for runtime.NumGoroutine() > before+2 && time.Now().Before(deadline) {
-		runtime.Gosched()
-	}
-	if n := runtime.NumGoroutine(); n > before+2 {
-		buf := make([]byte, 1<<16)
-		t.Errorf("%d goroutines before, %d after\n%s", before, n, buf[:runtime.Stack(buf, true)])
-	}
+	await.Success(t, "the end of the goroutines", func(context.Context) error {
+		if n := runtime.NumGoroutine(); n > before+2 {
+			buf := make([]byte, 1<<16)
+			return fmt.Errorf("%d goroutines before, %d after\n%s", before, n, buf[:runtime.Stack(buf, true)])
+		}
+		return nil
+	})
 }
 
 // Open refuses an unusable configuration, and the error says what to do.
@@ -457,43 +457,25 @@ func TestConnections(t *testing.T) {
 }
 
 type lockedBuffer struct {
-	mu      sync.Mutex
-	b       bytes.Buffer
-	written chan struct{} // signalled by each write
+	mu sync.Mutex
+	b  bytes.Buffer
 }
 
 func (b *lockedBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	select {
-	case b.signal() <- struct{}{}:
-	default:
-	}
 	return b.b.Write(p)
-}
-
-// signal returns b.written. The caller must hold mu.
-func (b *lockedBuffer) signal() chan struct{} {
-	if b.written == nil {
-		b.written = make(chan struct{}, 1)
-	}
-	return b.written
 }
 
 // await waits until the buffer contains the given text.
 func (b *lockedBuffer) await(t *testing.T, text string) {
 	t.Helper()
-	b.mu.Lock()
-	written := b.signal()
-	b.mu.Unlock()
-	timeout := time.After(time.Minute)
-	for !strings.Contains(b.String(), text) {
-		select {
-		case <-written:
-		case <-timeout:
-			t.Fatalf("%q was not written:\n%s", text, b.String())
+	await.Success(t, strconv.Quote(text), func(context.Context) error {
+		if log := b.String(); !strings.Contains(log, text) {
+			return fmt.Errorf("the log has:\n%s", log)
 		}
-	}
+		return nil
+	})
 }
 
 func (b *lockedBuffer) String() string {

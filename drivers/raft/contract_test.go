@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/drivertest"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // running is a Log whose Run is active. A test can make its next write return ErrUncertain.
@@ -65,6 +66,9 @@ func (r *running) uncertain(do func() error) error {
 func TestContract(t *testing.T) {
 	for _, member := range []bool{false, true} {
 		t.Run(map[bool]string{false: "WithoutStart", true: "Started"}[member], func(t *testing.T) {
+			if !member {
+				sweep.Repeats(t, "Started")
+			}
 			options := func(place string) Options {
 				return Options{
 					Database: sqlite.Options{Path: filepath.Join(place, "keelson.db")}, Dir: filepath.Join(place, "raft"),

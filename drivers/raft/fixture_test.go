@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // fabric connects the members of a cluster in one process.
@@ -207,20 +208,19 @@ func (c *cluster) log(id uint64) *Log {
 }
 
 // leader waits for a leader other than the given member.
-func (c *cluster) leader(not uint64) (uint64, *Log) {
+func (c *cluster) leader(not uint64) (id uint64, l *Log) {
 	c.t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+	await.Until(c.t, "a leader", func() bool {
 		c.fabric.mu.Lock()
-		for id, l := range c.fabric.logs {
+		defer c.fabric.mu.Unlock()
+		for id, l = range c.fabric.logs {
 			if _, _, leading, _ := l.Leader(); leading && id != not {
-				c.fabric.mu.Unlock()
-				return id, l
+				return true
 			}
 		}
-		c.fabric.mu.Unlock()
-	}
-	c.t.Fatal("no member leads")
-	return 0, nil
+		return false
+	})
+	return id, l
 }
 
 // put appends one batch on the current leader, and returns the new end.

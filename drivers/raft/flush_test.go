@@ -2,6 +2,7 @@ package raft
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // Batches stay in memory (Log.tail) while the database is being replaced.
@@ -267,11 +269,7 @@ func TestWritesRefusedWhileSaveFails(t *testing.T) {
 func awaitFailure(t *testing.T, l *Log, fails bool) {
 	t.Helper()
 	for _, _, _, changed := l.Leader(); (l.Failure() != nil) != fails; _, _, _, changed = l.Leader() {
-		select {
-		case <-changed:
-		case <-time.After(time.Minute):
-			t.Fatalf("the failure is still %v", l.Failure())
-		}
+		await.Value(t, fmt.Sprintf("a change of the failure %v", l.Failure()), changed)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/drivertest"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // running is a log whose Run method is active.
@@ -45,6 +46,9 @@ func TestContract(t *testing.T) {
 		"SmallLazy": {PageSize: 512, CheckpointBytes: 16 << 10, Readers: 2, WriterCache: 16 << 10, ReaderCache: 16 << 10, FreePages: 1, Lazy: true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "Small" { // the contract of package raft runs on a Lazy log
+				sweep.Repeats(t, "Small")
+			}
 			drivertest.Run(t, drivertest.Harness{
 				Durable: true,
 				Lazy:    opts.Lazy,

@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
@@ -304,6 +305,9 @@ func TestOneFault(t *testing.T) {
 	for _, lazy := range []bool{false, true} {
 		t.Run(fmt.Sprintf("Lazy=%v", lazy), func(t *testing.T) {
 			for at, more := 0, true; more; at++ {
+				if !sweep.Takes(at) {
+					continue
+				}
 				n := 0 // operations so far
 				disk := &faultfs.Disk{Fail: func(op faultfs.Op) faultfs.Verdict {
 					if n++; n == at+1 {
@@ -425,7 +429,7 @@ func (i *interloper) Before(op faultfs.Op) faultfs.Verdict {
 // TestManyFaults combines random power losses, random I/O errors, and reads in the middle of saves.
 func TestManyFaults(t *testing.T) {
 	first := testseed.For(t)
-	for i := range 40 {
+	for i := range sweep.Count(40) {
 		seed := first + uint64(i)
 		r := rand.New(rand.NewPCG(seed, 2))
 		errnos := []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EDQUOT}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // copier copies a database piece by piece, and then its journal.
@@ -88,7 +89,7 @@ func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ erro
 }
 
 func TestFileCopyIsValidWhileSavesArePaused(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range sweep.Count(uint64(60)) {
 		if _, err := copyDuringSaves(t, seed, true); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
@@ -97,7 +98,7 @@ func TestFileCopyIsValidWhileSavesArePaused(t *testing.T) {
 
 func TestMixedCopiesAreRefused(t *testing.T) {
 	refusals := 0
-	for seed := range uint64(60) {
+	for seed := range sweep.Count(uint64(60)) {
 		if refused, err := copyDuringSaves(t, seed, false); refused {
 			refusals++
 		} else if err != nil {

@@ -203,11 +203,7 @@ func TestSaveEvery(t *testing.T) {
 	r := runLog(l)
 	defer r.Close()
 	want := appendBatches(t, l, 1, 1, 10)
-	select {
-	case <-saved:
-	case <-time.After(time.Minute):
-		t.Fatal("nothing is saved")
-	}
+	await.Value(t, "a save", saved)
 	if end, _ := l.Saved(); end != want {
 		t.Errorf("saved up to %v, want %v", end, want)
 	}

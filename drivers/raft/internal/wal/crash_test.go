@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 var (
@@ -136,7 +137,7 @@ func (l *simulation) fatal(t *testing.T, seed uint64, err error) {
 
 // TestPowerLoss runs random actions and cuts the power at random moments, including during Open and Replace.
 func TestPowerLoss(t *testing.T) {
-	for seed := *seedFlag; seed < *seedFlag+*seedsFlag; seed++ {
+	for seed := *seedFlag; seed < *seedFlag+sweep.Count(*seedsFlag); seed++ {
 		l := newSimulation(seed)
 		for range 8 {
 			at := l.d.ops + 1 + l.d.r.IntN(150)
@@ -194,7 +195,7 @@ func isBad(err error) bool { return !errors.Is(err, errPower) }
 // TestManyFaults is like TestPowerLoss, but disk operations also fail, once or for a while.
 func TestManyFaults(t *testing.T) {
 	broken, failed := 0, 0
-	for seed := *seedFlag; seed < *seedFlag+*seedsFlag; seed++ {
+	for seed := *seedFlag; seed < *seedFlag+sweep.Count(*seedsFlag); seed++ {
 		l := newSimulation(seed)
 		if err := l.open(); err != nil {
 			l.fatal(t, seed, err)
@@ -226,7 +227,7 @@ func TestManyFaults(t *testing.T) {
 			}
 		}
 	}
-	if broken < int(*seedsFlag/100) || failed < int(*seedsFlag/10) {
+	if seeds := int(sweep.Count(*seedsFlag)); broken < max(1, seeds/100) || failed < seeds/10 {
 		t.Errorf("only %d calls failed and %d broke the log, want more injected faults", failed, broken)
 	}
 }

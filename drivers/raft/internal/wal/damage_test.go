@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // damaged returns a synced log of several segments, for a test to damage.
@@ -89,6 +90,9 @@ func TestFlippedBits(t *testing.T) {
 				from, end = l.tailOf(t, name)
 			}
 			for off := int64(0); off < min(size, end+40); off++ {
+				if !sweep.Takes(off) {
+					continue
+				}
 				c := l.copyOf()
 				c.files()[name].data[off] ^= 1 << (off % 8)
 				before := fmt.Sprint(c.contents())

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // ending is a log whose last segment a test tears or damages.
@@ -69,7 +70,7 @@ func (e *ending) openWith(data []byte) (*WAL, error) {
 
 func eachEnding(t *testing.T, seeds uint64, test func(t *testing.T, kind string, e *ending)) {
 	for _, kind := range []string{"new", "reused", "held"} {
-		for seed := *seedFlag; seed < *seedFlag+seeds; seed++ {
+		for seed := *seedFlag; seed < *seedFlag+sweep.Count(seeds); seed++ {
 			t.Run(fmt.Sprint(kind, seed), func(t *testing.T) { test(t, kind, newEnding(kind, seed)) })
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // script returns steps that use every operation and span several segments.
@@ -65,6 +66,9 @@ func TestOneFault(t *testing.T) {
 	reached := map[string]int{}
 	for _, errno := range []error{syscall.EIO, syscall.ENOSPC} {
 		for at := 1; ; at++ {
+			if !sweep.Takes(at) {
+				continue
+			}
 			hit := false
 			for variant := range uint64(3) {
 				l := newSimulation(variant)
@@ -88,7 +92,7 @@ func TestOneFault(t *testing.T) {
 		}
 	}
 	for _, what := range []string{"create", "mkdir", "rename", "remove", "syncdir", "write", "truncate", "allocate", "sync", "datasync"} {
-		if reached[what] < 3 {
+		if reached[what] < 3 && !testing.Short() { // a sample can miss a rare operation
 			t.Errorf("%s failed %d times, want at least 3", what, reached[what])
 		}
 	}
@@ -129,6 +133,9 @@ func (l *simulation) runOneFault(r *rand.Rand, errno error) error {
 // TestCrashAtEachStep cuts the power at each disk operation of the script, with several random outcomes.
 func TestCrashAtEachStep(t *testing.T) {
 	for at := 1; ; at++ {
+		if !sweep.Takes(at) {
+			continue
+		}
 		hit := false
 		for variant := range uint64(8) {
 			l := newSimulation(variant)
