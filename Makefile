@@ -10,9 +10,29 @@ GO_WANTED := $(shell sed -n 's/^go //p' go.mod)
 
 .DEFAULT_GOAL := help
 
-.PHONY: help
-help: ## Show this list.
-	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+# The targets that a newcomer needs first.
+FIRST := run build test lint fuzz kube kube-down bench docs release image clean
+
+# The targets that have a description, and the suites among them.
+TARGETS = $(shell sed -nE 's/^([a-z][a-z0-9-]*):.*\#\# .*/\1/p' Makefile)
+SUITES  = $(filter test-%,$(TARGETS))
+
+describe = for target in $(1); do awk -F ':.*\#\# ' -v t=$$target '$$1 == t { printf "  make %-20s %s\n", t, $$2 }' Makefile; done
+
+.PHONY: help help-all
+help:
+	@echo "Start here:"
+	@$(call describe,$(FIRST))
+	@echo; echo "Suites (CONTRIBUTING.md says which one tests your change):"
+	@echo $(sort $(SUITES)) | fold -s -w 110 | sed 's/^/  /'
+	@echo; echo "make help-all describes the suites, and the targets that build and install their tools."
+help-all:
+	@echo "Start here:"
+	@$(call describe,$(FIRST))
+	@echo; echo "Suites:"
+	@$(call describe,$(sort $(SUITES)))
+	@echo; echo "Tools:"
+	@$(call describe,$(filter-out $(FIRST) $(SUITES),$(TARGETS)))
 
 .PHONY: tools
 tools: ## Check that a Go toolchain and a C compiler are installed.
@@ -86,10 +106,15 @@ docs: tools ## Regenerate docs/flags.md and docs/own-flags.md from the flags.
 ARCHES ?= amd64 arm64
 IMAGE  ?= keelson/etcd:latest
 
-# -count=1: the tests run prebuilt programs, and the cache of go test does not notice when these change.
 # -vet=off: make lint runs vet. The vet of go test would analyze all dependencies once more.
-TIMEOUT    ?= 20m
-TEST_FLAGS  = -count=1 -vet=off -timeout $(TIMEOUT)
+# -count=1 turns the cache of go test off. It is for tests that run prebuilt programs, whose changes the cache can miss.
+TIMEOUT      ?= 20m
+CACHED_FLAGS  = -vet=off -timeout $(TIMEOUT)
+TEST_FLAGS    = -count=1 $(CACHED_FLAGS)
+
+# The tests of the product packages wait about as long as they compute. So twice as many run at once as there are cores.
+JOBS    ?= $(shell echo $$((2 * $$(nproc))))
+OVERLAP  = -p $(JOBS) -parallel $(JOBS)
 
 # Where the tests keep their temporary files.
 test: export TMPDIR = $(shell test/tools/tmpdir)
@@ -99,16 +124,30 @@ test-%: export TMPDIR = $(shell test/tools/tmpdir)
 PRODUCT = $$($(GO) list ./... | grep -v /test/)
 
 .PHONY: test
-test: lint build postgres ## Lint, test every product package, and compare the server's answers with etcd's recorded ones. Twelve minutes on two cores.
-	$(GO) test $(TEST_FLAGS) $(PRODUCT) ./test/architecture
+test: build postgres ## Test every product package, and compare the server's answers with etcd's recorded ones. Four minutes on two cores.
+	$(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(PRODUCT) ./test/architecture
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
+
+.PHONY: test-full
+test-full: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Run what make test samples or leaves out: whole sweeps of faults, all settings of the drivers, tests that need etcd or an S3 server.
+	$(GO) test -tags peers $(TEST_FLAGS) $$(GO=$(GO) test/tools/packages full)
+
+TIME ?= 10m
+
+.PHONY: fuzz
+fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. FUZZ selects some, as in FUZZ=archive.
+	GO=$(GO) test/tools/fuzz "$(TIME)" "$(FUZZ)"
+
+.PHONY: test-fuzz
+test-fuzz: tools ## Run each fuzzer for a moment.
+	GO=$(GO) test/tools/fuzz 1m
 
 # Random tests have a fixed seed, unless TEST_SEED names another. Only test-all takes a new one.
 NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-shared test-cluster test-self-managed test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-shared test-cluster test-self-managed test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -118,7 +157,7 @@ EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 .PHONY: compile-own
 compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) ./...
-	$(EXPORT) -race -tags peers $$(GO=$(GO) test/tools/race-packages)
+	$(EXPORT) -race $$(GO=$(GO) test/tools/packages race)
 	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear
 
 .PHONY: compile-others
@@ -149,12 +188,9 @@ SEQUENTIAL := ^Test(PowerLoss|ManyFaults|OneFault|CrashAtEachStep|Flipped.*|Trun
 SEQUENTIAL := $(SEQUENTIAL)|^Test(EstimateSize|Memory|BadObjects|FoldHoldsFewLines|MixedCopiesAreRefused|DamagedEndIsNeverHidden|ChangesOfManyKeys)$$
 SEQUENTIAL := $(SEQUENTIAL)|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch|Crash)$$
 
-# These repeat a driver's contract with other settings. The race detector sees the same goroutines in the remaining runs.
-REPEATED := ^TestContractBouncer$$|^TestContract$$/^(Default|WithoutStart)$$
-
 .PHONY: test-race
-test-race: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Test the packages with concurrency under the race detector, and run the tests that need etcd or an S3 server.
-	$(GO) test -race -tags peers $(TEST_FLAGS) -skip '$(SEQUENTIAL)|$(REPEATED)' $$(GO=$(GO) test/tools/race-packages)
+test-race: postgres ## Run the tests with concurrency under the race detector.
+	$(GO) test -race -short $(TEST_FLAGS) -skip '$(SEQUENTIAL)' $$(GO=$(GO) test/tools/packages race)
 
 # These tests under test/ need programs that nothing else needs. Each group has a target of its own.
 OLD_TOOLS  := ^TestOldTools$$
@@ -424,7 +460,7 @@ kube-idle: build peers $(BIN)/kube-apiserver ## Measure the resident and anonymo
 	cd test/kube && $(GO) run ./cmd/kube-idle etcd keelson
 
 .PHONY: release
-release: tools ## Build static Linux binaries, the image, the chart and SHA256SUMS into .build/release. ARCHES selects the architectures (default: amd64 arm64), and REPOSITORY names the image.
+release: tools ## Build static binaries, the image and the chart into .build/release. See docs/install.md for ARCHES and REPOSITORY.
 	GO=$(GO) deploy/tools/release $(ARCHES)
 
 .PHONY: image
