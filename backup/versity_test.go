@@ -5,15 +5,8 @@ package backup
 import (
 	"bytes"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"io"
-	"math/big"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,6 +17,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // versity starts a real S3 server with a bucket.
@@ -275,28 +269,6 @@ func TestS3Credentials(t *testing.T) {
 	}
 }
 
-// authority returns a self-signed certificate for 127.0.0.1.
-func authority(t *testing.T) (cert, key []byte) {
-	t.Helper()
-	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b, err := x509.MarshalPKCS8PrivateKey(private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: b})
-}
-
 // TestS3Authority checks that a changed CA file takes effect without a restart.
 func TestS3Authority(t *testing.T) {
 	dir := t.TempDir()
@@ -307,10 +279,14 @@ func TestS3Authority(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	first, firstKey := authority(t)
-	write(cert, first)
-	write(key, firstKey)
-	write(trusted, first)
+	// renew gives the server a new self-signed certificate, and returns it.
+	renew := func() []byte {
+		c := testcert.SelfSigned("s3", testcert.Hosts("127.0.0.1"))
+		write(cert, []byte(c.PEM()))
+		write(key, []byte(c.KeyPEM()))
+		return []byte(c.PEM())
+	}
+	write(trusted, renew())
 	server := versityWith(t, s3.Options{CertFile: cert, KeyFile: key})
 	target := bucketOf(t, server, func(o *S3Options) { o.CAFile = trusted })
 	store := func(revision int64) error {
@@ -323,9 +299,7 @@ func TestS3Authority(t *testing.T) {
 	if err := server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	second, secondKey := authority(t)
-	write(cert, second)
-	write(key, secondKey)
+	second := renew()
 	if err := server.Run(t.Context()); err != nil {
 		t.Fatal(err)
 	}

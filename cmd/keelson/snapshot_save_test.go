@@ -3,20 +3,13 @@ package main
 import (
 	"bytes"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
-	"math/big"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -24,6 +17,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // fakeSource is a fake server. It sends blob as a snapshot, in chunks, and then returns err.
@@ -272,47 +267,12 @@ func TestCreatePart(t *testing.T) {
 	}
 }
 
-// certificate writes a self-signed certificate, valid for clients and for a server at 127.0.0.1.
-func certificate(t *testing.T) (cert, key string) {
-	t.Helper()
-	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b, err := x509.MarshalECPrivateKey(private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	cert, key = filepath.Join(dir, "cert"), filepath.Join(dir, "key")
-	err = errors.Join(os.WriteFile(cert, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600),
-		os.WriteFile(key, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: b}), 0o600))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return cert, key
-}
-
 // TestSnapshotSaveTLS checks mutual TLS. The save must fail if either the CA or the client certificate is missing.
 func TestSnapshotSaveTLS(t *testing.T) {
-	cert, key := certificate(t)
-	pair, err := tls.LoadX509KeyPair(cert, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(contents(t, cert))
+	own := testcert.SelfSigned("both", testcert.BothUses, testcert.Hosts("127.0.0.1"))
+	cert, key := tempFile(t, []byte(own.PEM())), tempFile(t, []byte(own.KeyPEM()))
 	address := serveSource(t, &fakeSource{blob: contents(t, snapshotFile(t, 10, plain()))}, grpc.Creds(credentials.NewTLS(&tls.Config{
-		Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool,
+		Certificates: []tls.Certificate{own.TLS()}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: own.Pool(),
 	})))
 	path := filepath.Join(t.TempDir(), "saved.db")
 	for _, args := range [][]string{
@@ -335,22 +295,20 @@ func TestSnapshotSaveTLS(t *testing.T) {
 
 // TestClientCertificate checks that a running command uses a renewed certificate for its next connection.
 func TestClientCertificate(t *testing.T) {
-	cert, key := certificate(t)
+	dir := testcert.NewDir(t, t.TempDir())
+	dir.Issue("client")
+	cert, key := dir.File("client.crt"), dir.File("client.key")
 	c, err := (&clientOptions{certFile: cert, keyFile: key}).tls()
 	if err != nil {
 		t.Fatal(err)
 	}
-	newCert, newKey := certificate(t)
-	if err := errors.Join(os.Rename(newCert, cert), os.Rename(newKey, key)); err != nil {
-		t.Fatal(err)
-	}
+	want := dir.Issue("client")
 	got, err := c.GetClientCertificate(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want, err := tls.LoadX509KeyPair(cert, key)
-	if err != nil || !bytes.Equal(got.Certificate[0], want.Certificate[0]) {
-		t.Errorf("got the old certificate, want the renewed one (%v)", err)
+	if !bytes.Equal(got.Certificate[0], want.Raw) {
+		t.Error("got the old certificate, want the renewed one")
 	}
 	if _, err := (&clientOptions{certFile: cert + "x", keyFile: key}).tls(); err == nil {
 		t.Error("got no error for a missing file")

@@ -289,7 +289,6 @@ func TestSettings(t *testing.T) {
 		_, err := w.Set(ctx, &adminpb.StoreSetRequest{Name: "blue", Settings: s, Fields: fields})
 		return err
 	}
-	old := func(c *testcert.Cert) { c.NotAfter = time.Now().Add(-time.Minute) }
 	for i, c := range []struct {
 		err  error
 		want string
@@ -298,7 +297,7 @@ func TestSettings(t *testing.T) {
 		{create("blue", &adminpb.StoreSettings{ClientCa: ca.PEM(), ClientNames: []string{"b", "a"}}), "<nil>"},
 		{create("blue", &adminpb.StoreSettings{ClientCa: ca.PEM(), ClientNames: []string{"a", "b"}, Quota: 5}), "--quota from 0 to 5"},
 		{create("green", &adminpb.StoreSettings{ClientCa: ca.PEM(), ClientNames: []string{"a"}}), "already admits"},
-		{create("green", &adminpb.StoreSettings{ClientCa: testcert.Root("old", old).PEM()}), "expired"},
+		{create("green", &adminpb.StoreSettings{ClientCa: testcert.Root("old", testcert.Expired).PEM()}), "expired"},
 		{create("green", nil), "no clients"},
 		{set(nil, "client-ca", "client-name"), "no clients"},
 		{set(nil, "colour"), "does not know"},

@@ -52,8 +52,6 @@ func reach(t *testing.T, r *Router, certs ...*cert) string {
 	return route.Store.Name
 }
 
-func expired(c *cert) { c.NotAfter = time.Now().Add(-time.Minute) }
-
 func TestRoute(t *testing.T) {
 	host, admin, blueCA, other := testcert.Root("host"), testcert.Root("admin"), testcert.Root("blue"), testcert.Root("other")
 	red, blue := entry("red", nil, "red"), entry("blue", blueCA)
@@ -76,7 +74,7 @@ func TestRoute(t *testing.T) {
 		{"administrator with a store's name", []*Store{red}, certs{admin.Client("red")}, "admin"},
 		{"blue signs red", []*Store{red, blue}, certs{blueCA.Client("red")}, "blue"},
 		{"unknown authority", []*Store{red, blue}, certs{other.Client("red"), other}, "none"},
-		{"expired", []*Store{red}, certs{host.Client("red", expired)}, "none"},
+		{"expired", []*Store{red}, certs{host.Client("red", testcert.Expired)}, "none"},
 		{"server's certificate", []*Store{red}, certs{host.Server("red")}, "none"},
 		{"signed by a client", []*Store{red}, func() certs { c := host.Client("x"); return certs{c.Client("red"), c} }(), "none"},
 		{"another's certificate appended", []*Store{red, blue}, certs{blueCA.Client("x"), host.Client("red"), admin.Client("a"), admin}, "blue"},
@@ -102,7 +100,7 @@ func TestRoute(t *testing.T) {
 		{"host's authority as --client-ca", []*Store{red, entry("blue", host, "blue")}, certs{host.Client("blue")}, "blue"},
 		{"rules have come to overlap", []*Store{red, entry("blue", host)}, certs{host.Client("red")}, "ambiguous"},
 		{"one key in two certificates", []*Store{red, entry("blue", testcert.Root("host", testcert.Like(host)))}, certs{host.Client("red")}, "ambiguous"},
-		{"expired copy of the key", []*Store{red, entry("blue", testcert.Root("host", testcert.Like(host), expired), "blue")}, certs{host.Client("blue")}, "none"},
+		{"expired copy of the key", []*Store{red, entry("blue", testcert.Root("host", testcert.Like(host), testcert.Expired), "blue")}, certs{host.Client("blue")}, "none"},
 		{"rotation", []*Store{with(entry("blue", blueCA), func(s *Store) { s.ClientCA += other.PEM() })},
 			certs{other.Client("x"), blueCA.Authority("other", testcert.Like(other))}, "blue"},
 		{"too many certificates", []*Store{red}, certs{host.Client("red"), low, low, low, low, low, low, low, low, low, low}, "none"},

@@ -10,9 +10,9 @@ import (
 func TestClientTLSFollowsFiles(t *testing.T) {
 	a := newAuthority(t)
 	o := a.options()
-	server := a.issue("server", "127.0.0.1")
-	o.TrustedCAFile, o.CRLFile = a.file("ca.crt"), a.file("crl")
-	a.revoke(o.CRLFile)
+	server := a.Issue("server", "127.0.0.1")
+	o.TrustedCAFile, o.CRLFile = a.File("ca.crt"), a.File("crl")
+	a.Revoke()
 	listeners := open(t, Options{TLS: a.tls(TLSOptions{CertFile: o.CertFile, KeyFile: o.KeyFile})}, "https://127.0.0.1:0")
 	serve(t, listeners, nil)
 	config, err := NewClientTLS(o, false)
@@ -29,15 +29,15 @@ func TestClientTLSFollowsFiles(t *testing.T) {
 	if err := dial(); err != nil {
 		t.Error(err)
 	}
-	a.revoke(o.CRLFile, server.SerialNumber)
+	a.Revoke(server)
 	if err := dial(); err == nil {
 		t.Error("a revoked certificate is accepted")
 	}
-	a.revoke(o.CRLFile)
+	a.Revoke()
 	if err := dial(); err != nil {
 		t.Error(err)
 	}
-	if err := os.Rename(newAuthority(t).file("ca.crt"), o.TrustedCAFile); err != nil {
+	if err := os.Rename(newAuthority(t).File("ca.crt"), o.TrustedCAFile); err != nil {
 		t.Fatal(err)
 	}
 	if err := dial(); err == nil {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // logLines returns a logger, and a function that waits for its next line.
@@ -30,22 +32,22 @@ func logLines(t *testing.T) (*slog.Logger, func() map[string]any) {
 // TestRejectedConnections checks that rejected connections are logged with etcd's messages. Scripts search for these texts.
 func TestRejectedConnections(t *testing.T) {
 	a := newAuthority(t)
-	a.issue("elsewhere", "192.0.2.1", "nowhere.invalid")
-	a.issue("nobody")
-	gone := a.issue("gone", "127.0.0.1")
+	a.Issue("elsewhere", "192.0.2.1", "nowhere.invalid")
+	a.Issue("nobody")
+	gone := a.Issue("gone", "127.0.0.1")
 	b := newAuthority(t)
-	b.issue("foreign", "127.0.0.1")
+	b.Issue("foreign", "127.0.0.1")
 	foreign := a.client("")
 	foreign.Certificates = b.client("foreign").Certificates
 	old := newAuthority(t)
-	old.issue("old", "127.0.0.1")
-	old.expire()
+	old.Issue("old", "127.0.0.1")
+	old.Save("ca", testcert.Root("ca", testcert.Like(old.CA), testcert.Expired))
 	late := a.client("")
 	late.Certificates = old.client("old").Certificates
 	o := a.options()
-	o.TrustedCAFile, o.CRLFile, o.CheckRemoteSAN = a.file("ca.crt"), a.file("crl"), true
-	a.revoke(o.CRLFile, gone.SerialNumber)
-	if err := os.WriteFile(o.TrustedCAFile, append(content(t, old.file("ca.crt")), content(t, o.TrustedCAFile)...), 0o600); err != nil {
+	o.TrustedCAFile, o.CRLFile, o.CheckRemoteSAN = a.File("ca.crt"), a.File("crl"), true
+	a.Revoke(gone)
+	if err := os.WriteFile(o.TrustedCAFile, append(content(t, old.File("ca.crt")), content(t, o.TrustedCAFile)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {

@@ -15,10 +15,10 @@ func TestHalfWrittenFiles(t *testing.T) {
 	a, other := newAuthority(t), newAuthority(t)
 	var log bytes.Buffer
 	o := a.options()
-	o.TrustedCAFile, o.CRLFile, o.Log = a.file("ca.crt"), a.file("crl"), slog.New(slog.NewTextHandler(&log, nil))
-	a.revoke(o.CRLFile)
+	o.TrustedCAFile, o.CRLFile, o.Log = a.File("ca.crt"), a.File("crl"), slog.New(slog.NewTextHandler(&log, nil))
+	a.Revoke()
 	// Put two CAs in the file, so that it can be truncated and still contain one complete certificate.
-	authorities := append(content(t, a.file("ca.crt")), content(t, other.file("ca.crt"))...)
+	authorities := append(content(t, a.File("ca.crt")), content(t, other.File("ca.crt"))...)
 	if err := os.WriteFile(o.TrustedCAFile, authorities, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func TestDamagedFromTheStart(t *testing.T) {
 	a := newAuthority(t)
 	var log bytes.Buffer
 	o := a.options()
-	o.TrustedCAFile, o.Log = a.file("ca.crt"), slog.New(slog.NewTextHandler(&log, nil))
+	o.TrustedCAFile, o.Log = a.File("ca.crt"), slog.New(slog.NewTextHandler(&log, nil))
 	ca := content(t, o.TrustedCAFile)
 	if err := os.WriteFile(o.TrustedCAFile, append(ca, ca[:99]...), 0o600); err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestDamagedFromTheStart(t *testing.T) {
 		t.Errorf("the log has no warning about the truncated file: %s", log.String())
 	}
 	before := server.files.current()
-	a.issue("server", "127.0.0.1")
+	a.Issue("server", "127.0.0.1")
 	if server.files.current() == before {
 		t.Errorf("the certificate is not renewed: %s", log.String())
 	}

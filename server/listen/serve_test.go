@@ -246,8 +246,8 @@ func TestOneProtocolOnly(t *testing.T) {
 func TestAuthInfo(t *testing.T) {
 	a := newAuthority(t)
 	o := a.options()
-	o.TrustedCAFile = a.file("ca.crt")
-	a.issue("alice")
+	o.TrustedCAFile = a.File("ca.crt")
+	a.Issue("alice")
 	listeners := open(t, Options{TLS: a.tls(o)}, "https://127.0.0.1:0", "http://127.0.0.1:0")
 	r := serve(t, listeners, nil)
 	if err := check(t, listeners[0], a.client("alice")); err != nil {

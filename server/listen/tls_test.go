@@ -28,7 +28,7 @@ func TestCertificateReload(t *testing.T) {
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")
 	serve(t, listeners, nil)
 	for range 3 {
-		fresh := a.issue("server", "127.0.0.1", "localhost")
+		fresh := a.Issue("server", "127.0.0.1", "localhost")
 		if got := served(t, listeners[0]); got.SerialNumber.Cmp(fresh.SerialNumber) != 0 {
 			t.Errorf("serial number %v, want %v", got.SerialNumber, fresh.SerialNumber)
 		}
@@ -36,16 +36,16 @@ func TestCertificateReload(t *testing.T) {
 	}
 	before := served(t, listeners[0])
 	for what, spoil := range map[string]func(){
-		"a key that does not fit": func() { a.issue("another"); os.Rename(a.file("another.key"), a.file("server.key")) },
-		"no key":                  func() { os.Remove(a.file("server.key")) },
-		"nonsense":                func() { os.WriteFile(a.file("server.crt"), []byte("nonsense"), 0o600) },
+		"a key that does not fit": func() { a.Issue("another"); os.Rename(a.File("another.key"), a.File("server.key")) },
+		"no key":                  func() { os.Remove(a.File("server.key")) },
+		"nonsense":                func() { os.WriteFile(a.File("server.crt"), []byte("nonsense"), 0o600) },
 	} {
 		spoil()
 		if got := served(t, listeners[0]); !got.Equal(before) {
 			t.Errorf("with %s: another certificate than before", what)
 		}
 	}
-	fresh := a.issue("server", "127.0.0.1", "localhost")
+	fresh := a.Issue("server", "127.0.0.1", "localhost")
 	if got := served(t, listeners[0]); got.SerialNumber.Cmp(fresh.SerialNumber) != 0 {
 		t.Error("the repaired certificate was not reloaded")
 	}
@@ -57,13 +57,13 @@ func TestRewrittenInPlace(t *testing.T) {
 	listeners := open(t, Options{TLS: a.tls(a.options())}, "https://127.0.0.1:0")
 	serve(t, listeners, nil)
 	for range 5 {
-		fresh := a.issue("fresh", "127.0.0.1")
+		fresh := a.Issue("fresh", "127.0.0.1")
 		for _, kind := range []string{".key", ".crt"} {
-			data, err := os.ReadFile(a.file("fresh" + kind))
+			data, err := os.ReadFile(a.File("fresh" + kind))
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := os.WriteFile(a.file("server"+kind), data, 0o600); err != nil {
+			if err := os.WriteFile(a.File("server"+kind), data, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -77,11 +77,11 @@ func TestRewrittenInPlace(t *testing.T) {
 func TestAuthorityReload(t *testing.T) {
 	a, b := newAuthority(t), newAuthority(t)
 	o := a.options()
-	o.TrustedCAFile, o.ClientCertAuth = a.file("ca.crt"), true
+	o.TrustedCAFile, o.ClientCertAuth = a.File("ca.crt"), true
 	listeners := open(t, Options{TLS: a.tls(o)}, "https://127.0.0.1:0")
 	serve(t, listeners, nil)
-	a.issue("old")
-	b.issue("new")
+	a.Issue("old")
+	b.Issue("new")
 	withNew := a.client("old")
 	withNew.Certificates = b.client("new").Certificates
 
@@ -92,7 +92,7 @@ func TestAuthorityReload(t *testing.T) {
 	if _, err := get(t, listeners[0], 1, a.client("")); err == nil {
 		t.Error("accepted without a certificate")
 	}
-	if err := os.Rename(b.file("ca.crt"), o.TrustedCAFile); err != nil {
+	if err := os.Rename(b.File("ca.crt"), o.TrustedCAFile); err != nil {
 		t.Fatal(err)
 	}
 	checkAll(t, listeners[0], withNew)
@@ -104,16 +104,16 @@ func TestAuthorityReload(t *testing.T) {
 func TestRevocation(t *testing.T) {
 	a := newAuthority(t)
 	o := a.options()
-	o.TrustedCAFile, o.CRLFile = a.file("ca.crt"), a.file("crl")
-	good, bad := a.issue("good"), a.issue("bad")
-	a.revoke(o.CRLFile, bad.SerialNumber)
+	o.TrustedCAFile, o.CRLFile = a.File("ca.crt"), a.File("crl")
+	good, bad := a.Issue("good"), a.Issue("bad")
+	a.Revoke(bad)
 	listeners := open(t, Options{TLS: a.tls(o)}, "https://127.0.0.1:0")
 	serve(t, listeners, nil)
 	checkAll(t, listeners[0], a.client("good"))
 	if _, err := get(t, listeners[0], 1, a.client("bad")); err == nil {
 		t.Error("accepted with a revoked certificate")
 	}
-	a.revoke(o.CRLFile, good.SerialNumber)
+	a.Revoke(good)
 	checkAll(t, listeners[0], a.client("bad"))
 	if _, err := get(t, listeners[0], 1, a.client("good")); err == nil {
 		t.Error("accepted with a certificate that was revoked since")
@@ -122,10 +122,10 @@ func TestRevocation(t *testing.T) {
 
 func TestAllowed(t *testing.T) {
 	a := newAuthority(t)
-	a.issue("alice", "a.test")
-	a.issue("bob", "b.test", "*.c.test")
-	a.issue("alice-here", "127.0.0.1", "::1")
-	a.issue("bob-elsewhere", "192.0.2.1")
+	a.Issue("alice", "a.test")
+	a.Issue("bob", "b.test", "*.c.test")
+	a.Issue("alice-here", "127.0.0.1", "::1")
+	a.Issue("bob-elsewhere", "192.0.2.1")
 	for _, c := range []struct {
 		what, in, out string
 		change        func(*TLSOptions)
@@ -135,7 +135,7 @@ func TestAllowed(t *testing.T) {
 		{"remote hosts", "alice-here", "bob-elsewhere", func(o *TLSOptions) { o.CheckRemoteSAN = true }},
 	} {
 		o := a.options()
-		o.TrustedCAFile = a.file("ca.crt")
+		o.TrustedCAFile = a.File("ca.crt")
 		c.change(&o)
 		listeners := open(t, Options{TLS: a.tls(o)}, "https://127.0.0.1:0")
 		serve(t, listeners, nil)
@@ -204,10 +204,10 @@ func TestTLSOptionErrors(t *testing.T) {
 	for want, change := range map[string]func(*TLSOptions){
 		"KeyFile and CertFile must both be present": func(o *TLSOptions) { o.KeyFile = "" },
 		"no such file":       func(o *TLSOptions) { o.CertFile = "/nonexistent" },
-		"private key does":   func(o *TLSOptions) { a.issue("other"); o.KeyFile = a.file("other.key") },
+		"private key does":   func(o *TLSOptions) { a.Issue("other"); o.KeyFile = a.File("other.key") },
 		"mutually exclusive": func(o *TLSOptions) { o.AllowedCNs, o.AllowedHostnames = []string{"a"}, []string{"b"} },
 		"no certificates":    func(o *TLSOptions) { o.TrustedCAFile = good.KeyFile },
-		"no revocation list": func(o *TLSOptions) { o.CRLFile, o.TrustedCAFile = good.KeyFile, a.file("ca.crt") },
+		"no revocation list": func(o *TLSOptions) { o.CRLFile, o.TrustedCAFile = good.KeyFile, a.File("ca.crt") },
 	} {
 		o := good
 		change(&o)

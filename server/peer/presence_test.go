@@ -24,16 +24,13 @@ func logged(t *testing.T, config func() *tls.Config, url string) (*Network, *lin
 // The reason why a member is unreachable is logged repeatedly.
 func TestOutageReasonsAreLogged(t *testing.T) {
 	t.Parallel()
-	a, b := newAuthority(t), newAuthority(t)
-	a.issue(t, "server")
-	a.issue(t, "client")
-	b.issue(t, "client")
-	secure := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, a.options("server"))}).url
-	blind := b.options("client") // the server trusts this client, but the client does not trust the server
-	blind.CertFile, blind.KeyFile = a.file("client.crt"), a.file("client.key")
+	a, b := authority(t, "server", "client"), authority(t, "client")
+	secure := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server"))}).url
+	blind := tlsOptions(b, "client") // the server trusts this client, but the client does not trust the server
+	blind.CertFile, blind.KeyFile = a.File("client.crt"), a.File("client.key")
 	late := func() *tls.Config {
-		c := clientTLS(t, a.options("client"), false)()
-		c.Time = func() time.Time { return time.Now().Add(24 * time.Hour) }
+		c := clientTLS(t, tlsOptions(a, "client"), false)()
+		c.Time = func() time.Time { return time.Now().AddDate(1, 0, 0) }
 		return c
 	}
 	for what, c := range map[string]struct {

@@ -1,90 +1,29 @@
 package peer
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
-	"math/big"
 	"net"
 	"net/netip"
 	"net/url"
 	"os"
-	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
-// authority signs members' certificates.
-type authority struct {
-	dir  string
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-}
-
-func (a *authority) file(name string) string { return filepath.Join(a.dir, name) }
-
-func newAuthority(t *testing.T) *authority {
+// authority returns a new CA with certificates of these names, for 127.0.0.1 and localhost.
+func authority(t *testing.T, names ...string) *testcert.Dir {
 	t.Helper()
-	a := &authority{dir: t.TempDir()}
-	a.cert, a.key = a.sign(t, "ca", &x509.Certificate{IsCA: true, KeyUsage: x509.KeyUsageCertSign})
+	a := testcert.NewDir(t, t.TempDir())
+	for _, name := range names {
+		a.Issue(name, "127.0.0.1", "localhost")
+	}
 	return a
 }
 
-// issue makes a certificate for 127.0.0.1 and localhost, with this common name.
-func (a *authority) issue(t *testing.T, name string) *x509.Certificate {
-	t.Helper()
-	cert, _ := a.sign(t, name, &x509.Certificate{
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, DNSNames: []string{"localhost"},
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	})
-	return cert
-}
-
-// sign writes name.crt and name.key.
-func (a *authority) sign(t *testing.T, name string, template *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template.SerialNumber, template.Subject.CommonName = big.NewInt(time.Now().UnixNano()), name
-	template.Subject = pkix.Name{CommonName: name}
-	template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
-	template.BasicConstraintsValid = true
-	parent, signer := a.cert, a.key
-	if parent == nil {
-		parent, signer = template, key
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, parent, &key.PublicKey, signer)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cert, err := x509.ParseCertificate(der)
-	if err != nil {
-		t.Fatal(err)
-	}
-	keyDER, err := x509.MarshalECPrivateKey(key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for file, block := range map[string]*pem.Block{
-		name + ".key": {Type: "EC PRIVATE KEY", Bytes: keyDER}, name + ".crt": {Type: "CERTIFICATE", Bytes: der},
-	} {
-		if err := os.WriteFile(a.file(file), pem.EncodeToMemory(block), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return cert, key
-}
-
-func (a *authority) options(name string) listen.TLSOptions {
-	return listen.TLSOptions{CertFile: a.file(name + ".crt"), KeyFile: a.file(name + ".key"), TrustedCAFile: a.file("ca.crt"), ClientCertAuth: true, CheckRemoteSAN: true}
+func tlsOptions(a *testcert.Dir, name string) listen.TLSOptions {
+	return listen.TLSOptions{CertFile: a.File(name + ".crt"), KeyFile: a.File(name + ".key"), TrustedCAFile: a.File("ca.crt"), ClientCertAuth: true, CheckRemoteSAN: true}
 }
 
 func serverTLS(t *testing.T, o listen.TLSOptions) *listen.TLS {
@@ -107,25 +46,22 @@ func clientTLS(t *testing.T, o listen.TLSOptions, unverified bool) func() *tls.C
 
 // Members connect only if each trusts the other's certificate.
 func TestTLS(t *testing.T) {
-	a, b := newAuthority(t), newAuthority(t)
-	a.issue(t, "server")
-	a.issue(t, "client")
-	b.issue(t, "client")
-	mixed := a.options("client") // the server does not trust this client
-	mixed.CertFile, mixed.KeyFile = b.file("client.crt"), b.file("client.key")
-	blind := b.options("client") // this client does not trust the server
-	blind.CertFile, blind.KeyFile = a.file("client.crt"), a.file("client.key")
-	nothing := listen.TLSOptions{TrustedCAFile: a.file("ca.crt")}
-	named := a.options("client")
+	a, b := authority(t, "server", "client"), authority(t, "client")
+	mixed := tlsOptions(a, "client") // the server does not trust this client
+	mixed.CertFile, mixed.KeyFile = b.File("client.crt"), b.File("client.key")
+	blind := tlsOptions(b, "client") // this client does not trust the server
+	blind.CertFile, blind.KeyFile = a.File("client.crt"), a.File("client.key")
+	nothing := listen.TLSOptions{TrustedCAFile: a.File("ca.crt")}
+	named := tlsOptions(a, "client")
 	named.AllowedCNs = []string{"server", "x"}
-	others := a.options("client")
+	others := tlsOptions(a, "client")
 	others.AllowedCNs = []string{"client"}
-	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, a.options("server"))})
+	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server"))})
 	for what, c := range map[string]struct {
 		config func() *tls.Config
 		good   bool
 	}{
-		"one authority":       {clientTLS(t, a.options("client"), false), true},
+		"one authority":       {clientTLS(t, tlsOptions(a, "client"), false), true},
 		"allowed name":        {clientTLS(t, named, false), true},
 		"the server's name":   {clientTLS(t, others, false), false},
 		"not trusted":         {clientTLS(t, mixed, false), false},
@@ -154,23 +90,19 @@ func TestTLS(t *testing.T) {
 
 // After the certificate authority is replaced, new connections use the new certificates.
 func TestRotation(t *testing.T) {
-	a := newAuthority(t)
-	a.issue(t, "server")
-	a.issue(t, "client")
-	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, a.options("server"))})
-	n, r := network(t, clientTLS(t, a.options("client"), false), m.url)
+	a := authority(t, "server", "client")
+	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server"))})
+	n, r := network(t, clientTLS(t, tlsOptions(a, "client"), false), m.url)
 	reach(t, n, m, 1)
-	fresh := newAuthority(t)
-	fresh.issue(t, "server")
-	fresh.issue(t, "client")
+	fresh := authority(t, "server", "client")
 	for _, name := range []string{"ca.crt", "server.crt", "server.key", "client.crt", "client.key"} {
-		if err := os.Rename(fresh.file(name), a.file(name)); err != nil {
+		if err := os.Rename(fresh.File(name), a.File(name)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	m.stop()
 	await(t, r.unreachable, "the break")
-	m = start(t, memberOptions{url: m.url, tls: serverTLS(t, a.options("server"))})
+	m = start(t, memberOptions{url: m.url, tls: serverTLS(t, tlsOptions(a, "server"))})
 	reach(t, n, m, 2)
 }
 
@@ -190,18 +122,17 @@ func TestSelfSigned(t *testing.T) {
 
 // A member connects from the address in its certificate, although the system would choose 127.0.0.1.
 func TestCertifiedSource(t *testing.T) {
-	a := newAuthority(t)
-	a.issue(t, "server")
-	a.sign(t, "client", &x509.Certificate{IPAddresses: []net.IP{net.ParseIP("192.0.2.1"), net.ParseIP("2001:db8::1"), net.IPv4(127, 0, 0, 2)}})
-	a.sign(t, "elsewhere", &x509.Certificate{IPAddresses: []net.IP{net.ParseIP("192.0.2.1")}})
-	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, a.options("server"))})
-	config := clientTLS(t, a.options("client"), false)
+	a := authority(t, "server")
+	a.Issue("client", "192.0.2.1", "2001:db8::1", "127.0.0.2")
+	a.Issue("elsewhere", "192.0.2.1")
+	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server"))})
+	config := clientTLS(t, tlsOptions(a, "client"), false)
 	n, _ := network(t, config, m.url)
 	reach(t, n, m, 1)
 	if _, err := (Dialing{TLS: config}).Members(t.Context(), []string{m.url}); err != nil {
 		t.Error(err)
 	}
-	lost, r := network(t, clientTLS(t, a.options("elsewhere"), false), m.url)
+	lost, r := network(t, clientTLS(t, tlsOptions(a, "elsewhere"), false), m.url)
 	await(t, r.unreachable, "a certificate for an address of another machine to be refused")
 	lost.Close()
 }
@@ -225,12 +156,11 @@ func TestLocalAddr(t *testing.T) {
 }
 
 func TestUnixSockets(t *testing.T) {
-	a := newAuthority(t)
-	a.issue(t, "server")
+	a := authority(t, "server")
 	t.Chdir(t.TempDir())
-	for _, where := range []string{"unix://" + a.file("s"), "unix://relative:1", "unixs://" + a.file("t"), "unixs://localhost:2"} {
-		m := start(t, memberOptions{url: where, tls: serverTLS(t, a.options("server"))})
-		n, _ := network(t, clientTLS(t, a.options("server"), false), where)
+	for _, where := range []string{"unix://" + a.File("s"), "unix://relative:1", "unixs://" + a.File("t"), "unixs://localhost:2"} {
+		m := start(t, memberOptions{url: where, tls: serverTLS(t, tlsOptions(a, "server"))})
+		n, _ := network(t, clientTLS(t, tlsOptions(a, "server"), false), where)
 		reach(t, n, m, 1)
 		n.Close()
 		m.stop()
@@ -239,10 +169,9 @@ func TestUnixSockets(t *testing.T) {
 
 // The function Members skips URLs that are invalid or do not answer.
 func TestMembers(t *testing.T) {
-	a := newAuthority(t)
-	a.issue(t, "server")
-	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, a.options("server")), GuardOptions: GuardOptions{Origin: 0xd1}})
-	config := clientTLS(t, a.options("server"), false)
+	a := authority(t, "server")
+	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server")), GuardOptions: GuardOptions{Origin: 0xd1}})
+	config := clientTLS(t, tlsOptions(a, "server"), false)
 	known, err := Members(t.Context(), []string{"nonsense", closedPort(t), silent(t), m.url}, config)
 	if err != nil || known.Cluster != testCluster || known.Origin != 0xd1 || len(known.Members) != 1 || known.Members[0].ID != other {
 		t.Errorf("Members = %+v, %v, want the test cluster with origin d1 and one member", known, err)

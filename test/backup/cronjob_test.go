@@ -1,14 +1,6 @@
 package backup
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
-	"math/big"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,54 +14,8 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/testcert"
 )
-
-// writeCertificates writes certificates like kubeadm's into dir.
-func writeCertificates(t *testing.T, dir string) {
-	t.Helper()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	key := func() *ecdsa.PrivateKey {
-		k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-		must(err)
-		return k
-	}
-	save := func(name, kind string, der []byte) {
-		must(os.WriteFile(filepath.Join(dir, name), pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600))
-	}
-	from, to := time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
-	ca := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "etcd-ca"}, NotBefore: from, NotAfter: to,
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
-	}
-	caKey := key()
-	der, err := x509.CreateCertificate(rand.Reader, ca, ca, caKey.Public(), caKey)
-	must(err)
-	save("ca.crt", "CERTIFICATE", der)
-	for i, c := range []struct {
-		name  string
-		usage []x509.ExtKeyUsage
-	}{
-		{"server", []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}},
-		{"healthcheck-client", []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}},
-	} {
-		k := key()
-		leaf := &x509.Certificate{
-			SerialNumber: big.NewInt(int64(i + 2)), Subject: pkix.Name{CommonName: c.name}, NotBefore: from, NotAfter: to,
-			ExtKeyUsage: c.usage, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		}
-		der, err := x509.CreateCertificate(rand.Reader, leaf, ca, k.Public(), caKey)
-		must(err)
-		save(c.name+".crt", "CERTIFICATE", der)
-		der, err = x509.MarshalECPrivateKey(k)
-		must(err)
-		save(c.name+".key", "EC PRIVATE KEY", der)
-	}
-}
 
 // container holds the fields of a Kubernetes container that the test reads.
 type container struct {
@@ -112,7 +58,9 @@ func TestCronJob(t *testing.T) {
 		volumes[v.Name] = t.TempDir()
 	}
 	certs, backups := volumes["certs"], volumes["backup"]
-	writeCertificates(t, certs)
+	kubeadm := testcert.NewDir(t, certs)
+	kubeadm.Issue("server", "127.0.0.1")
+	kubeadm.Save("healthcheck-client", kubeadm.CA.Client("healthcheck-client", testcert.Hosts("127.0.0.1")))
 	address := ports.Address(t)
 	process, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, "keelson"), Dir: t.TempDir(), Flags: []string{
 		"--listen-client-urls=https://" + address, "--advertise-client-urls=https://" + address, "--client-cert-auth",

@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -133,7 +132,7 @@ func (s *Site) File(name string) string { return filepath.Join(s.dir, name) }
 
 // Save writes a certificate and its key to the files name.crt and name.key.
 func (s *Site) Save(name string, c *testcert.Cert) error {
-	return errors.Join(os.WriteFile(s.File(name+".crt"), []byte(c.PEM()), 0o600), os.WriteFile(s.File(name+".key"), []byte(c.KeyPEM()), 0o600))
+	return c.Write(s.File(name))
 }
 
 // Create makes a store for the clients of CA that have the store's name. It returns the certificate of one.
@@ -157,14 +156,13 @@ func (s *Site) Command(ctx context.Context, args ...string) (string, error) {
 
 // TLS returns the settings of a client that trusts CA. The client shows its certificate whatever the host asks for. nil shows none.
 func (s *Site) TLS(client *testcert.Cert) *tls.Config {
-	roots, shown := x509.NewCertPool(), new(tls.Certificate)
-	roots.AddCert(s.CA.Certificate)
+	var shown tls.Certificate
 	if client != nil {
-		shown.Certificate, shown.PrivateKey = [][]byte{client.Raw}, client.Key
+		shown = client.TLS()
 	}
 	return &tls.Config{
-		RootCAs: roots, ServerName: "localhost",
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return shown, nil },
+		RootCAs: s.CA.Pool(), ServerName: "localhost",
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &shown, nil },
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -276,7 +275,7 @@ func TestHostedCertificates(t *testing.T) {
 			"an unknown name":                  s.as(s.CA.Client(strings.ToUpper(red)), toRed),
 			"red's name, signed by a client":   s.as(belowRed.Client(red), sending(belowRed)),
 			"red's certificate without key":    s.as(&testcert.Cert{Certificate: redCert.Certificate, Key: blueCert.Key}),
-			"red's expired certificate":        s.as(s.CA.Client(red, func(c *testcert.Cert) { c.NotAfter = time.Now().Add(-time.Minute) })),
+			"red's expired certificate":        s.as(s.CA.Client(red, testcert.Expired)),
 			"a server's certificate":           s.as(s.CA.Server(red)),
 			"a former client's TLS1.2 session": s.as(formerCert, resuming(formerCert, tls.VersionTLS12)),
 			"a former client's TLS1.3 session": s.as(formerCert, resuming(formerCert, tls.VersionTLS13)),

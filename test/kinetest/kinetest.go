@@ -5,13 +5,9 @@ package kinetest
 import (
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
-	"crypto/x509"
 	"database/sql"
-	"encoding/pem"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -25,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/kinetable"
 	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // OK ends the test if err is not nil.
@@ -194,21 +191,12 @@ func Get(t testing.TB, c *clientv3.Client, key string) string {
 
 // Certificate writes a self-signed certificate for use as server, client and CA. It returns the paths of the certificate and the key.
 func Certificate(t testing.TB) (cert, key string) {
-	public, private, err := ed25519.GenerateKey(nil)
+	_, private, err := ed25519.GenerateKey(nil)
 	OK(t, err)
-	c := &x509.Certificate{
-		NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true,
-		DNSNames: []string{"kine.sock", "keelson.sock"}, IPAddresses: []net.IP{{127, 0, 0, 1}},
-	}
-	c.Subject.CommonName = "test"
-	certDER, err := x509.CreateCertificate(rand.Reader, c, c, public, private)
-	OK(t, err)
-	keyDER, err := x509.MarshalPKCS8PrivateKey(private)
-	OK(t, err)
-	dir := Dir(t)
-	OK(t, os.WriteFile(dir+"/cert", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER}), 0o600))
-	OK(t, os.WriteFile(dir+"/key", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}), 0o600))
-	return dir + "/cert", dir + "/key"
+	c := testcert.SelfSigned("test", testcert.Key(private), testcert.Hosts("kine.sock", "keelson.sock", "127.0.0.1"))
+	path := filepath.Join(Dir(t), "test")
+	OK(t, c.Write(path))
+	return path + ".crt", path + ".key"
 }
 
 // Log collects output. It is safe for concurrent use.

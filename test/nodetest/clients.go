@@ -2,16 +2,8 @@ package nodetest
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
-	"math/big"
-	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -25,6 +17,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // ClientAs returns a client that is logged in as user. The password equals the name. If user is empty, the client does not log in.
@@ -84,21 +78,12 @@ func ReadWith(t *testing.T, address, token string) error {
 // CertificateOf writes a certificate and its key into one file. The certificate is its own authority.
 func CertificateOf(t *testing.T, name string, hosts ...string) (file string, config *tls.Config) {
 	t.Helper()
-	key := Must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	c := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(time.Hour),
-		IsCA: true, BasicConstraintsValid: true, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, DNSNames: hosts,
-	}
-	text := append(
-		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: Must[[]byte](t)(x509.CreateCertificate(rand.Reader, c, c, key.Public(), key))}),
-		pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: Must[[]byte](t)(x509.MarshalECPrivateKey(key))})...)
+	c := testcert.SelfSigned(name, testcert.Hosts("127.0.0.1"), testcert.Hosts(hosts...))
 	file = filepath.Join(t.TempDir(), "both.pem")
-	if err := os.WriteFile(file, text, 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(c.PEM()+c.KeyPEM()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	config = &tls.Config{Certificates: []tls.Certificate{Must[tls.Certificate](t)(tls.X509KeyPair(text, text))}, RootCAs: x509.NewCertPool()}
-	config.RootCAs.AppendCertsFromPEM(text)
-	return file, config
+	return file, &tls.Config{Certificates: []tls.Certificate{c.TLS()}, RootCAs: c.Pool()}
 }
 
 // Page returns the samples of the server's /metrics.

@@ -2,21 +2,14 @@ package pg
 
 import (
 	"context"
-	"crypto"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
-	"net"
 	"net/url"
 	"os"
 	"path/filepath"
-	"time"
+
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // TLSUser is a superuser who logs in with a client certificate instead of a password. The user exists only with Options.TLS.
@@ -69,60 +62,15 @@ func (w *workspace) makeTLS(name string) (TLSFiles, error) {
 	files := TLSFiles{CA: path("ca.crt"), Cert: path("client.crt"), Key: path("client.key"),
 		serverCert: path("server.crt"), serverKey: path("server.key")}
 
-	ca := certificate(1, "Keelson test CA")
-	ca.IsCA, ca.BasicConstraintsValid, ca.KeyUsage = true, true, x509.KeyUsageCertSign
-	caKey, err := w.issue(ca, issuer{cert: ca}, files.CA, path("ca.key"))
-	if err != nil {
-		return TLSFiles{}, err
+	ca := testcert.Root("Keelson test CA")
+	server, client := ca.Server("localhost", testcert.Hosts("127.0.0.1")), ca.Client(TLSUser)
+	for file, text := range map[string]string{
+		files.CA: ca.PEM(), files.Cert: client.PEM(), files.Key: client.KeyPEM(),
+		files.serverCert: server.PEM(), files.serverKey: server.KeyPEM(),
+	} {
+		if err := w.writeFile(file, []byte(text)); err != nil {
+			return TLSFiles{}, err
+		}
 	}
-	by := issuer{cert: ca, key: caKey}
-	server := certificate(2, "localhost")
-	server.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
-	server.DNSNames, server.IPAddresses = []string{"localhost"}, []net.IP{net.IPv4(127, 0, 0, 1)}
-	if _, err := w.issue(server, by, files.serverCert, files.serverKey); err != nil {
-		return TLSFiles{}, err
-	}
-	client := certificate(3, TLSUser)
-	client.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-	_, err = w.issue(client, by, files.Cert, files.Key)
-	return files, err
-}
-
-func certificate(serial int64, name string) *x509.Certificate {
-	return &x509.Certificate{
-		SerialNumber: big.NewInt(serial),
-		Subject:      pkix.Name{CommonName: name},
-		NotBefore:    time.Now().Add(-time.Hour),
-		NotAfter:     time.Now().Add(24 * time.Hour),
-		KeyUsage:     x509.KeyUsageDigitalSignature,
-	}
-}
-
-// issuer is the CA that signs a new certificate. If key is nil, the new certificate is self-signed.
-type issuer struct {
-	cert *x509.Certificate
-	key  crypto.Signer
-}
-
-// issue creates a key and a signed certificate, and writes both to files.
-func (w *workspace) issue(cert *x509.Certificate, by issuer, certPath, keyPath string) (crypto.Signer, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, err
-	}
-	if by.key == nil {
-		by.key = key
-	}
-	signed, err := x509.CreateCertificate(rand.Reader, cert, by.cert, key.Public(), by.key)
-	if err != nil {
-		return nil, err
-	}
-	encoded, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		return nil, err
-	}
-	if err := w.writeFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed})); err != nil {
-		return nil, err
-	}
-	return key, w.writeFile(keyPath, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: encoded}))
+	return files, nil
 }

@@ -3,22 +3,20 @@ package pemfile
 import (
 	"bytes"
 	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/asn1"
 	"encoding/pem"
 	"errors"
-	"math/big"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 	"unicode/utf16"
+
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // forms returns variants of a PEM file, as different editors and systems save it.
@@ -69,28 +67,6 @@ func block(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
-// signed returns a self-signed certificate and its key.
-func signed(t *testing.T, name string) (*x509.Certificate, *ecdsa.PrivateKey) {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, IsCA: true, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageCRLSign | x509.KeyUsageCertSign, SubjectKeyId: []byte(name), NotAfter: time.Now().Add(time.Hour),
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cert, err := x509.ParseCertificate(der)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return cert, key
-}
-
 // trusts loads data as a CA file, and reports for each certificate whether it chains to one of those CAs.
 func trusts(t *testing.T, data []byte, use x509.ExtKeyUsage, certs ...*x509.Certificate) []bool {
 	t.Helper()
@@ -108,8 +84,8 @@ func trusts(t *testing.T, data []byte, use x509.ExtKeyUsage, certs ...*x509.Cert
 
 // TestAuthorities reads two certificates in every form, with other blocks among them.
 func TestAuthorities(t *testing.T) {
-	a, _ := signed(t, "a")
-	b, _ := signed(t, "b")
+	a := testcert.Root("a").Certificate
+	b := testcert.Root("b").Certificate
 	one, two := block("CERTIFICATE", a.Raw), block("CERTIFICATE", b.Raw)
 	both := slices.Concat(one, two)
 	for what, data := range forms(t, both) {
@@ -140,7 +116,7 @@ func TestAuthorities(t *testing.T) {
 
 // TestTrustData checks that OpenSSL's trust data are obeyed. The bundles of Linux distributions contain distrusted CAs.
 func TestTrustData(t *testing.T) {
-	a, _ := signed(t, "a")
+	a := testcert.Root("a").Certificate
 	server, client, mail := useID(x509.ExtKeyUsageServerAuth), useID(x509.ExtKeyUsageClientAuth), asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 3, 4}
 	type ids = []asn1.ObjectIdentifier
 	for what, c := range map[string]struct {
@@ -171,12 +147,12 @@ func TestTrustData(t *testing.T) {
 
 // TestKeyPair reads a certificate and its key in every form.
 func TestKeyPair(t *testing.T) {
-	cert, key := signed(t, "a")
-	sec1, err := x509.MarshalECPrivateKey(key)
+	cert := testcert.Root("a")
+	sec1, err := x509.MarshalECPrivateKey(cert.Key.(*ecdsa.PrivateKey))
 	if err != nil {
 		t.Fatal(err)
 	}
-	pkcs8, err := x509.MarshalPKCS8PrivateKey(key)
+	pkcs8, err := x509.MarshalPKCS8PrivateKey(cert.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -202,11 +178,7 @@ func TestKeyPair(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	der, err := x509.CreateCertificate(rand.Reader, cert, cert, old.Public(), key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pkcs1 := slices.Concat(block("RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(old)), block("CERTIFICATE", der))
+	pkcs1 := slices.Concat(block("RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(old)), []byte(cert.Client("old", testcert.Key(old)).PEM()))
 	if _, err := KeyPair(read(t, pkcs1), read(t, pkcs1)); err != nil {
 		t.Errorf("PKCS #1: %v", err)
 	}
@@ -214,8 +186,8 @@ func TestKeyPair(t *testing.T) {
 
 // TestMessages checks that the error for an unusable file names the file and the problem.
 func TestMessages(t *testing.T) {
-	cert, key := signed(t, "a")
-	pkcs8, err := x509.MarshalPKCS8PrivateKey(key)
+	cert := testcert.Root("a")
+	pkcs8, err := x509.MarshalPKCS8PrivateKey(cert.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -232,7 +204,7 @@ func TestMessages(t *testing.T) {
 		{"switched", string(keyPEM), string(certPEM), "no certificates: it has PRIVATE KEY"},
 		{"PKCS #7", string(block("PKCS7", []byte("x"))), string(keyPEM), "it has PKCS7"},
 		{"cut off", string(certPEM[:99]), string(keyPEM), "cut off"},
-		{"another's", string(certPEM), string(block("PRIVATE KEY", otherKey(t))), "does not match"},
+		{"another's", string(certPEM), testcert.Root("b").KeyPEM(), "does not match"},
 	} {
 		_, err := KeyPair(read(t, []byte(c.cert)), read(t, []byte(c.key)))
 		if err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "file.pem") {
@@ -244,37 +216,20 @@ func TestMessages(t *testing.T) {
 	}
 }
 
-func otherKey(t *testing.T) []byte {
-	_, key := signed(t, "b")
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return der
-}
-
 // TestRevoked checks that all revocation lists in a file are read.
 func TestRevoked(t *testing.T) {
-	cert, key := signed(t, "a")
-	list := func(serial int64) []byte {
-		der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
-			Number: big.NewInt(1), ThisUpdate: time.Now(), NextUpdate: time.Now().Add(time.Hour),
-			RevokedCertificateEntries: []x509.RevocationListEntry{{SerialNumber: big.NewInt(serial), RevocationTime: time.Now()}},
-		}, cert, key)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return der
-	}
-	two := slices.Concat(block("X509 CRL", list(1)), block("CERTIFICATE", cert.Raw), block("X509 CRL", list(2)))
-	for what, data := range forms(t, two) {
+	cert := testcert.Root("a")
+	one, two, three := cert.Client("1"), cert.Client("2"), cert.Client("3")
+	first := cert.RevocationList(one.Certificate)
+	for what, data := range forms(t, []byte(first+cert.PEM()+cert.RevocationList(two.Certificate))) {
 		r, err := read(t, data).Revoked()
-		if err != nil || !r.Has(big.NewInt(1)) || !r.Has(big.NewInt(2)) || r.Has(big.NewInt(3)) {
-			t.Errorf("%s: Revoked() = %v, %v; want serial numbers 1 and 2", what, r, err)
+		if err != nil || !r.Has(one.SerialNumber) || !r.Has(two.SerialNumber) || r.Has(three.SerialNumber) {
+			t.Errorf("%s: Revoked() = %v, %v; want certificates 1 and 2", what, r, err)
 		}
 	}
-	if r, err := read(t, list(1)).Revoked(); err != nil || !r.Has(big.NewInt(1)) {
-		t.Errorf("in DER: Revoked() = %v, %v; want serial number 1", r, err)
+	der, _ := pem.Decode([]byte(first))
+	if r, err := read(t, der.Bytes).Revoked(); err != nil || !r.Has(one.SerialNumber) {
+		t.Errorf("in DER: Revoked() = %v, %v; want certificate 1", r, err)
 	}
 	for _, data := range [][]byte{nil, block("CERTIFICATE", cert.Raw), block("X509 CRL", []byte("x")), cert.Raw} {
 		if r, err := read(t, data).Revoked(); err == nil {

@@ -2,13 +2,9 @@ package pgclient_test
 
 import (
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
-	"math/big"
 	"net"
 	"os"
 	"os/user"
@@ -23,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/pgclient"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 func connect(t *testing.T, source string) (*pgconn.PgConn, error) {
@@ -109,8 +106,8 @@ func TestLibpqParameters(t *testing.T) {
 		kt.Equal(t, state.Version, tls.VersionTLS12)
 		_ = mustConnect(t, plain+"&sslmode=allow&requiressl=1").Conn().(*tls.Conn)
 		cert := state.PeerCertificates[0]
-		mustConnect(t, secure+"&sslcrl="+revoke(t, cert, big.NewInt(999)))
-		file := revoke(t, cert, cert.SerialNumber)
+		mustConnect(t, secure+"&sslcrl="+revoke(t, cert, testcert.SelfSigned("another").Certificate))
+		file := revoke(t, cert, cert)
 		for _, p := range []string{"&sslcrl=" + file, "&sslcrldir=" + filepath.Dir(file)} {
 			_, err := connect(t, secure+p)
 			kt.Fails(t, err, "is revoked")
@@ -157,14 +154,8 @@ func socketOptions(t *testing.T, c net.Conn) string {
 }
 
 // revoke writes a revocation list in the name of the certificate's issuer, and returns its path.
-func revoke(t *testing.T, cert *x509.Certificate, serial *big.Int) string {
-	_, key, err := ed25519.GenerateKey(rand.Reader)
-	kt.OK(t, err)
-	list := &x509.RevocationList{Number: big.NewInt(1), ThisUpdate: cert.NotBefore, NextUpdate: cert.NotAfter,
-		RevokedCertificateEntries: []x509.RevocationListEntry{{SerialNumber: serial, RevocationTime: cert.NotBefore}}}
-	der, err := x509.CreateRevocationList(rand.Reader, list, &x509.Certificate{RawSubject: cert.RawIssuer, SubjectKeyId: []byte{1}, KeyUsage: x509.KeyUsageCRLSign}, key)
-	kt.OK(t, err)
+func revoke(t *testing.T, cert, listed *x509.Certificate) string {
 	file := filepath.Join(t.TempDir(), "0123abcd.r0")
-	kt.OK(t, os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der}), 0o600))
+	kt.OK(t, os.WriteFile(file, []byte(testcert.Root(cert.Issuer.CommonName).RevocationList(listed)), 0o600))
 	return file
 }

@@ -3,10 +3,8 @@ package host
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"log/slog"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -108,9 +106,7 @@ func (f *fixture) as(cert *testcert.Cert) *grpc.ClientConn {
 }
 
 func (f *fixture) tlsConfig(cert *testcert.Cert) *tls.Config {
-	roots := x509.NewCertPool()
-	roots.AddCert(f.clientCA.Certificate)
-	return &tls.Config{RootCAs: roots, ServerName: "localhost", Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: cert.Key}}}
+	return &tls.Config{RootCAs: f.clientCA.Pool(), ServerName: "localhost", Certificates: []tls.Certificate{cert.TLS()}}
 }
 
 func (f *fixture) must(r *adminpb.StoreChangeResponse, err error) *adminpb.StoreInfo {
@@ -331,7 +327,7 @@ func TestFailingBackupShows(t *testing.T) {
 
 func TestMetricsAdmitAdministrators(t *testing.T) {
 	f := newFixture(t, "--listen-metrics-urls=https://127.0.0.1:0")
-	named := f.admins.Client("admin", func(c *testcert.Cert) { c.IPAddresses = []net.IP{{127, 0, 0, 2}} })
+	named := f.admins.Client("admin", testcert.Hosts("127.0.0.2"))
 	for cert, admitted := range map[*testcert.Cert]bool{named: true, f.create("red"): false} {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: f.tlsConfig(cert), DisableKeepAlives: true}}
 		resp, err := client.Get("https://" + f.metrics[0].Addr().String() + "/metrics")

@@ -4,12 +4,9 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"crypto/x509"
 	"encoding/hex"
-	"encoding/pem"
 	"errors"
 	"log/slog"
-	"math/big"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -123,13 +120,8 @@ func TestRevocationHoldsWhereStoreNamesHostsAuthority(t *testing.T) {
 	f := newFixture(t)
 	f.must(f.stores.Create(nt.Patient(t), &adminpb.StoreCreateRequest{Name: "red", Settings: &adminpb.StoreSettings{ClientCa: f.clientCA.PEM()}}))
 	f.stop()
-	good, revoked, issuer := f.clientCA.Client("good"), f.clientCA.Client("revoked"), *f.clientCA.Certificate
-	issuer.KeyUsage |= x509.KeyUsageCRLSign
-	issuer.SubjectKeyId = []byte{1}
-	list := nt.Must[[]byte](t)(x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
-		Number: big.NewInt(1), RevokedCertificateEntries: []x509.RevocationListEntry{{SerialNumber: revoked.SerialNumber, RevocationTime: time.Now()}},
-	}, &issuer, f.clientCA.Key))
-	f.write("crl", string(pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: list})))
+	good, revoked := f.clientCA.Client("good"), f.clientCA.Client("revoked")
+	f.write("crl", f.clientCA.RevocationList(revoked.Certificate))
 	f.start("--client-crl-file=" + f.dir + "/crl")
 	f.wantOwner(good, "an empty store")
 	f.wantOwner(revoked, "")

@@ -8,49 +8,23 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
-	"fmt"
 	"io/fs"
-	"math/big"
 	"net"
 	"os"
-	"time"
+
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
-const certificateLife = 365 * 24 * time.Hour
-
 // authority signs the certificates of one cluster.
-type authority struct {
-	certificate *x509.Certificate
-	key         *ecdsa.PrivateKey
-}
+type authority struct{ ca *testcert.Cert }
 
 // keyPair is a certificate and its key, as PEM.
 type keyPair struct{ certificate, key []byte }
 
-func newAuthority() (*authority, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, err
-	}
-	template := certificateTemplate("kubernetes")
-	template.IsCA = true
-	template.BasicConstraintsValid = true
-	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		return nil, err
-	}
-	certificate, err := x509.ParseCertificate(der)
-	if err != nil {
-		return nil, err
-	}
-	return &authority{certificate: certificate, key: key}, nil
-}
+func newAuthority() (*authority, error) { return &authority{testcert.Root("kubernetes")}, nil }
 
 // pem returns the authority's own certificate.
-func (a *authority) pem() []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.certificate.Raw})
-}
+func (a *authority) pem() []byte { return []byte(a.ca.PEM()) }
 
 // server issues a certificate for loopback and for the cluster's kubernetes service.
 func (a *authority) server() (keyPair, error) {
@@ -69,43 +43,17 @@ func (a *authority) client(user string, groups ...string) (keyPair, error) {
 	return a.issue(template)
 }
 
+// issue signs a certificate with the template's subject, uses and addresses.
 func (a *authority) issue(template *x509.Certificate) (keyPair, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return keyPair{}, err
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.certificate, key.Public(), a.key)
-	if err != nil {
-		return keyPair{}, err
-	}
-	keyPEM, err := encodeKey(key)
-	if err != nil {
-		return keyPair{}, err
-	}
-	return keyPair{certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), key: keyPEM}, nil
+	c := a.ca.Client(template.Subject.CommonName, func(c *testcert.Cert) {
+		c.Subject, c.ExtKeyUsage = template.Subject, template.ExtKeyUsage
+		c.DNSNames, c.IPAddresses = template.DNSNames, template.IPAddresses
+	})
+	return keyPair{certificate: []byte(c.PEM()), key: []byte(c.KeyPEM())}, nil
 }
 
 func certificateTemplate(commonName string) *x509.Certificate {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
-	if err != nil {
-		panic(fmt.Sprintf("crypto/rand never fails: %v", err))
-	}
-	now := time.Now()
-	return &x509.Certificate{
-		SerialNumber: serial,
-		Subject:      pkix.Name{CommonName: commonName},
-		NotBefore:    now.Add(-time.Hour),
-		NotAfter:     now.Add(certificateLife),
-		KeyUsage:     x509.KeyUsageDigitalSignature,
-	}
-}
-
-func encodeKey(key *ecdsa.PrivateKey) ([]byte, error) {
-	der, err := x509.MarshalECPrivateKey(key)
-	if err != nil {
-		return nil, err
-	}
-	return pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der}), nil
+	return &x509.Certificate{Subject: pkix.Name{CommonName: commonName}}
 }
 
 // ensureKey writes a new key unless the file exists. The signing key for service account tokens must survive a restart.
@@ -117,9 +65,9 @@ func ensureKey(file string) error {
 	if err != nil {
 		return err
 	}
-	b, err := encodeKey(key)
+	der, err := x509.MarshalECPrivateKey(key)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(file, b, 0o600)
+	return os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der}), 0o600)
 }
