@@ -20,6 +20,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/embed"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
@@ -90,7 +91,7 @@ func TestLifeCycle(t *testing.T) {
 			kt.Fails(t, err, "member")
 			kt.Equal(t, listeners(), sockets+1)
 			kt.Equal(t, globals(), before)
-			kt.Await(t, func() error { return log.Has("ready to serve") })
+			await.Success(t, "the log to say that the server is ready", func(context.Context) error { return log.Has("ready to serve") })
 			metrics, err := registry.Gather()
 			kt.OK(t, err)
 			kt.Equal(t, strings.Contains(fmt.Sprint(metrics), "etcd_mvcc_put_total"), true)
@@ -104,7 +105,7 @@ func TestLifeCycle(t *testing.T) {
 			kt.Equal(t, listeners(), sockets)
 			kt.Equal(t, stray.String(), "")
 			stacks := make([]byte, 1<<16)
-			kt.Await(t, func() error {
+			await.Success(t, "the server's goroutines to end", func(context.Context) error {
 				if runtime.NumGoroutine() > goroutines {
 					return fmt.Errorf("goroutines are left:\n%s", stacks[:runtime.Stack(stacks, true)])
 				}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -83,7 +84,7 @@ func TestChangedByte(t *testing.T) {
 
 	n, stop := m.StartOne(t, 0, "--patrol-interval=1s", "--feature-gates=InitialCorruptCheck=true")
 	nt.AwaitReady(t, n)
-	nt.Until(t, func() bool { return n.Page(t)["keelson_patrol_last_round_timestamp_seconds"] > 0 })
+	await.Until(t, "the first round of the patrol", func() bool { return n.Page(t)["keelson_patrol_last_round_timestamp_seconds"] > 0 })
 	if got := n.Page(t)["keelson_damaged_entries"]; got != 1 {
 		t.Errorf("the patrol has found %v damaged entries, want 1", got)
 	}
@@ -154,7 +155,7 @@ func TestChangedByteOnAllMembers(t *testing.T) {
 	for _, n := range nodes {
 		nt.AwaitReady(t, n)
 		c := nt.ClientAs(t, "", n.Address())
-		nt.Until(t, func() bool { // an election can delay the answer
+		await.Until(t, "an answer from the member", func() bool { // an election can delay the answer
 			_, err := c.Put(nt.Patient(t), "app/web", "", clientv3.WithIgnoreValue())
 			if err == nil || status.Code(err) == codes.DataLoss {
 				wantDataLoss(t, "put that keeps the value", err)

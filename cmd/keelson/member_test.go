@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/selfmanage/sizepb"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -115,7 +117,7 @@ func TestMemberCommands(t *testing.T) {
 	// eventually repeats a command that an election may disturb.
 	eventually := func(args, pattern string) {
 		t.Helper()
-		nt.Until(t, func() bool {
+		await.Until(t, fmt.Sprintf("%q to print %s", args, pattern), func() bool {
 			got := member(args)
 			return regexp.MustCompile(pattern).MatchString(got.stdout + got.stderr)
 		})
@@ -141,7 +143,7 @@ func TestMemberCommands(t *testing.T) {
 	eventually("list --endpoints="+m.Clients[1]+root, m.Clients[1]+"\n") // a learner answers
 	eventually("promote n1"+root, "promoted the member n1|has a vote already")
 	stop()
-	nt.Until(t, func() bool { return first.Group.LeaderID() == 0 })
+	await.Until(t, "the first member to lose its leader", func() bool { return first.Group.LeaderID() == 0 })
 	expect("list"+root, 1, "nobody can log in, because the cluster has no leader")
 }
 

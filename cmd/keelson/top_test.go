@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,7 +17,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/top"
 	"github.com/keelson-io/keelson/test/await"
-	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -103,9 +103,9 @@ func TestTopAddsUpACluster(t *testing.T) {
 	}
 	stops[2]()
 	// Without a leader, the quotas are unknown too. That would make a second note.
-	kt.Await(t, func() error {
-		_, err := nodes[0].Data.Linearizable(kt.Context(t))
-		_, other := nodes[1].Data.Linearizable(kt.Context(t))
+	await.Success(t, "a linearizable read on both members", func(ctx context.Context) error {
+		_, err := nodes[0].Data.Linearizable(ctx)
+		_, other := nodes[1].Data.Linearizable(ctx)
 		return errors.Join(err, other)
 	})
 	if r := topReport(t, twice); watches(r) != 2 || len(r.Notes) != 1 || !strings.Contains(r.Notes[0], "server n2") {

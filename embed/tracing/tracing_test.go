@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/embed"
 	_ "github.com/keelson-io/keelson/embed/tracing"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/collector"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -165,7 +166,7 @@ func TestHangingCollector(t *testing.T) {
 	n, stop := nt.NewMembers(t, 1).StartOne(t, 0, flags(c)...)
 	client := nt.ClientAs(t, "", n.Address())
 	tracedPut(t, client, "k")
-	nt.Until(t, func() bool { return c.Exports.Load() > 0 })
+	await.Until(t, "the first export", func() bool { return c.Exports.Load() > 0 })
 	for range 20 {
 		tracedPut(t, client, "k")
 	}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -32,7 +33,7 @@ func serve(t *testing.T, args ...string) (c *clientv3.Client, log *kt.Log, stop 
 		kt.Equal(t, <-done, nil)
 	})
 	t.Cleanup(stop)
-	kt.Await(t, func() error {
+	await.Success(t, "the server to start", func(context.Context) error {
 		if len(done) > 0 {
 			t.Fatal(log)
 		}
@@ -169,8 +170,8 @@ func TestCompaction(t *testing.T) {
 	for i := range 20 {
 		rev = kt.Create(t, c, fmt.Sprint(i), "v")
 	}
-	kt.Await(t, func() error {
-		_, err := c.Get(t.Context(), "0", clientv3.WithRev(rev-6))
+	await.Success(t, "the compaction", func(ctx context.Context) error {
+		_, err := c.Get(ctx, "0", clientv3.WithRev(rev-6))
 		if err == nil {
 			return errors.New("the history is not compacted")
 		}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 const createWatch = `{"create_request":{"key":"Zm9v"}}`
@@ -78,10 +80,6 @@ func TestClientLeavesAfterMalformedMessage(t *testing.T) {
 		}
 	}
 	conn.Close()
-	select {
-	case <-ended:
-		web.Close()
-	case <-time.After(20 * time.Second):
-		t.Error("the watch outlives its client")
-	}
+	await.Value(t, "the watch to end after its client has left", ended)
+	web.Close()
 }

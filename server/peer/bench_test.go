@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 func cpu(b *testing.B) int64 {
@@ -29,7 +31,7 @@ func BenchmarkMessages(b *testing.B) {
 				n, _ := network(b, nil, m.url)
 				message := appendOf(1, size)
 				n.Send([]*raftpb.Message{message})
-				await(b, m.got, "the first message")
+				await.Value(b, "the first message", m.got)
 				b.SetBytes(int64(size))
 				before := cpu(b)
 				b.ResetTimer()

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // Members of different versions must agree on the checksum. The number is from an independent, bitwise implementation.
@@ -87,7 +88,7 @@ func TestEntriesAreSentWithChecksum(t *testing.T) {
 	reach(t, n, m, 1)
 	for {
 		n.Send([]*raftpb.Message{appendOf(1, 10), heartbeat(1)}) // the heartbeat arrives even if the other link is not up yet
-		if message := await(t, got, "a message"); len(message.GetRaft()[0].GetEntries()) > 0 {
+		if message := await.Value(t, "a message", got); len(message.GetRaft()[0].GetEntries()) > 0 {
 			if message.Checksum == nil {
 				t.Error("entries were sent without a checksum")
 			}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -209,18 +210,6 @@ func network(t testing.TB, config func() *tls.Config, urls ...string) (*Network,
 	return n, r
 }
 
-// await receives from c, or fails the test after a timeout.
-func await[T any](t testing.TB, c <-chan T, what string) T {
-	t.Helper()
-	select {
-	case v := <-c:
-		return v
-	case <-time.After(testTimeout):
-		t.Fatalf("timed out waiting for %s", what)
-		panic("unreachable")
-	}
-}
-
 func heartbeat(term uint64) *raftpb.Message {
 	return &raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(self)), To: new(uint64(other)), Term: &term}
 }
@@ -236,21 +225,19 @@ func appendOf(index uint64, bytes int) *raftpb.Message {
 // reach sends heartbeats with the given term until m receives one.
 func reach(t testing.TB, n *Network, m *member, term uint64) {
 	t.Helper()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	deadline := time.After(testTimeout)
-	for {
+	await.Until(t, "a heartbeat to reach the member", func() bool {
 		n.Send([]*raftpb.Message{heartbeat(term)})
-		select {
-		case got := <-m.got:
-			if got.GetTerm() == term {
-				return
+		for resend := time.After(10 * time.Millisecond); ; {
+			select {
+			case got := <-m.got:
+				if got.GetTerm() == term {
+					return true
+				}
+			case <-resend:
+				return false
 			}
-		case <-tick.C:
-		case <-deadline:
-			t.Fatal("the member cannot be reached")
 		}
-	}
+	})
 }
 
 // silent returns a URL that accepts connections but never reads or writes.

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // GiveUp fails a pending call at once, and the connection still serves the next call.
@@ -25,9 +26,9 @@ func TestGiveUp(t *testing.T) {
 		_, err := n.Forward(context.Background(), other, "slow", nil)
 		lost <- err
 	}()
-	await(t, asked, "the call")
+	await.Value(t, "the call", asked)
 	n.GiveUp(other)
-	if err := await(t, lost, "the end of the call"); !errors.Is(err, ErrLost) {
+	if err := await.Value(t, "the end of the call", lost); !errors.Is(err, ErrLost) {
 		t.Error(err)
 	}
 	n.GiveUp(self) // an unknown peer is ignored

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // awaitCall sends a Renew request, waiting for the connection if necessary, and checks the answer.
@@ -98,10 +99,10 @@ func TestRefused(t *testing.T) {
 				t.Errorf("stream: got %v, want the Guard's refusal", err)
 			}
 		}
-		await(t, r.unreachable, "a report")
+		await.Value(t, "a report", r.unreachable)
 		if errors.Is(c.want, ErrRemoved) {
 			for range 2 { // the report is repeated
-				if by := await(t, r.removed, "the removal"); by != other {
+				if by := await.Value(t, "the removal", r.removed); by != other {
 					t.Errorf("removed by %x", by)
 				}
 			}
@@ -123,12 +124,12 @@ func TestRemovedLater(t *testing.T) {
 	}})
 	n, r := network(t, nil, m.url)
 	reach(t, n, m, 1)
-	if id := await(t, seen, "the member to be seen"); id != self {
+	if id := await.Value(t, "the member to be seen", seen); id != self {
 		t.Errorf("Seen was called with %x, want the caller's ID", id)
 	}
 	removed.Store(true)
 	n.Send([]*raftpb.Message{heartbeat(2)})
-	await(t, r.removed, "the removal")
+	await.Value(t, "the removal", r.removed)
 	for len(m.got) > 0 {
 		if got := <-m.got; got.GetTerm() == 2 {
 			t.Error("delivered after the removal")
@@ -164,7 +165,7 @@ func TestRefusesMemberThatLostData(t *testing.T) {
 		_, err := client(t, n).Hashes(t.Context(), &peerpb.HashesRequest{}, grpc.WaitForReady(true))
 		if refused := c.noEntries && c.hadEntries; refused && !errors.Is(err, ErrLostData) || !refused && err != nil {
 			t.Errorf("%+v: Hashes = %v, want ErrLostData if both are set, else nil", c, err)
-		} else if refused && await(t, reported, "the report") != other {
+		} else if refused && await.Value(t, "the report", reported) != other {
 			t.Error("LostData was called with the wrong member")
 		}
 	}

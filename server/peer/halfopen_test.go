@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // relay is a TCP proxy. After a call of relay.blackhole, the existing connections stay open but pass no data.
@@ -93,7 +95,7 @@ func TestHalfOpen(t *testing.T) {
 	reach(t, n, m, 1)
 	r.blackhole()
 	began := time.Now()
-	await(t, reports.unreachable, "the loss to be noticed")
+	await.Value(t, "the loss to be noticed", reports.unreachable)
 	reach(t, n, m, 2)
 	t.Logf("reached again after %v", time.Since(began))
 }

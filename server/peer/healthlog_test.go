@@ -11,18 +11,19 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // lines is a slog.Handler that records each message and its error.
 type lines struct {
 	slog.Handler
-	mu   sync.Mutex
-	all  []string
-	more chan struct{} // signaled after each line
+	mu  sync.Mutex
+	all []string
 }
 
 func newLines() *lines {
-	return &lines{Handler: slog.DiscardHandler, more: make(chan struct{}, 1)}
+	return &lines{Handler: slog.DiscardHandler}
 }
 
 func (l *lines) Enabled(context.Context, slog.Level) bool { return true }
@@ -38,10 +39,6 @@ func (l *lines) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = append(l.all, text)
-	select {
-	case l.more <- struct{}{}:
-	default:
-	}
 	return nil
 }
 
@@ -57,7 +54,7 @@ func (l *lines) drain() []string {
 // await waits for n lines that contain text, and returns all lines so far.
 func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 	t.Helper()
-	for {
+	await.Success(t, fmt.Sprintf("%d lines with %q", n, text), func(context.Context) error {
 		all = append(all, l.drain()...)
 		found := 0
 		for _, line := range all {
@@ -65,11 +62,12 @@ func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 				found++
 			}
 		}
-		if found >= n {
-			return all
+		if found < n {
+			return fmt.Errorf("the log has %q", all)
 		}
-		await(t, l.more, fmt.Sprintf("%d lines with %q, after %q", n, text, all))
-	}
+		return nil
+	})
+	return all
 }
 
 // Each reason for an outage is logged at once and then once a minute, up to maxReasons reasons a minute. The recovery is logged once.

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // MsgApps arrive in order, and so do heartbeats.
@@ -33,7 +34,7 @@ func TestOrder(t *testing.T) {
 			n.Send([]*raftpb.Message{appendOf(uint64(round*each+i+1), size), heartbeat(uint64(round*each + i + 2))})
 		}
 		for seen := 0; seen < 2*each; {
-			got := await(t, m.got, "a message")
+			got := await.Value(t, "a message", m.got)
 			switch {
 			case got.GetType() == raftpb.MsgApp && got.GetIndex() == apps+1:
 				apps++
@@ -57,7 +58,7 @@ func TestBeforeConnected(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, _ := network(t, nil, m.url)
 	n.Send([]*raftpb.Message{heartbeat(1)})
-	await(t, m.got, "the message")
+	await.Value(t, "the message", m.got)
 }
 
 // A new stream carries messages even if a failed attempt has closed the queue.
@@ -77,11 +78,9 @@ func TestNewStreamReopensQueue(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- l.stream(ctx) }()
-	for deadline := time.Now().Add(testTimeout); l.active.Load() == 0 && time.Now().Before(deadline); {
-		time.Sleep(time.Millisecond)
-	}
+	await.Until(t, "the stream to open", func() bool { return l.active.Load() != 0 })
 	l.send(heartbeat(1))
-	await(t, m.got, "the message")
+	await.Value(t, "the message", m.got)
 	cancel()
 	<-ended
 }
@@ -96,11 +95,11 @@ func TestSendToUnreachable(t *testing.T) {
 		for i := range 100 {
 			n.Send([]*raftpb.Message{appendOf(uint64(i), 1<<20), heartbeat(1)})
 		}
-		if id := await(t, r.unreachable, what); id != other {
+		if id := await.Value(t, "the report of a loss: "+what, r.unreachable); id != other {
 			t.Errorf("%s: member %x was reported, want the recipient", what, id)
 		}
 		n.Send([]*raftpb.Message{{Type: raftpb.MsgSnap.Enum(), From: new(uint64(self)), To: new(uint64(other))}})
-		if id := await(t, r.snapshots, what); id != other {
+		if id := await.Value(t, "the report of a failed snapshot: "+what, r.snapshots); id != other {
 			t.Errorf("%s: member %x was reported, want the recipient", what, id)
 		}
 		n.Close()
@@ -110,7 +109,7 @@ func TestSendToUnreachable(t *testing.T) {
 // A member that stays down is reported as unreachable once per stream, not once per message.
 func TestReportedOnce(t *testing.T) {
 	n, r := network(t, nil, closedPort(t))
-	await(t, r.unreachable, "a report")
+	await.Value(t, "a report", r.unreachable)
 	for range 1000 {
 		n.Send([]*raftpb.Message{appendOf(1, 1), heartbeat(1)})
 	}
@@ -133,15 +132,15 @@ func TestHeartbeatsPass(t *testing.T) {
 	for i := range 200 {
 		n.Send([]*raftpb.Message{appendOf(uint64(i), 1<<20)})
 	}
-	await(t, r.unreachable, "the report that the queue is full")
+	await.Value(t, "the report that the queue is full", r.unreachable)
 	for term := range uint64(100) {
 		n.Send([]*raftpb.Message{heartbeat(term + 2)})
-		for await(t, m.got, "a heartbeat").GetTerm() != term+2 {
+		for await.Value(t, "a heartbeat", m.got).GetTerm() != term+2 {
 		}
 	}
 	close(release)
 	for index := uint64(0); index < 63; { // the queue holds at least 63 messages of just over 1 MiB
-		got := await(t, m.got, "a MsgApp")
+		got := await.Value(t, "a MsgApp", m.got)
 		if got.GetType() != raftpb.MsgApp {
 			continue
 		}
@@ -159,7 +158,7 @@ func TestReconnect(t *testing.T) {
 	reach(t, n, m, 1)
 	for range 3 {
 		m.stop()
-		await(t, r.unreachable, "a report of the break")
+		await.Value(t, "a report of the break", r.unreachable)
 		n.Send([]*raftpb.Message{heartbeat(2)})
 		m = start(t, memberOptions{url: m.url})
 		began := time.Now()
@@ -179,11 +178,11 @@ func TestSnapshotOnBrokenStream(t *testing.T) {
 	m := start(t, memberOptions{})
 	n, r := network(t, nil, m.url)
 	n.Send([]*raftpb.Message{{Type: raftpb.MsgSnap.Enum(), From: new(uint64(self)), To: new(uint64(other)), Snapshot: &raftpb.Snapshot{Data: []byte("s")}}})
-	if got := await(t, m.got, "the snapshot"); string(got.GetSnapshot().GetData()) != "s" {
+	if got := await.Value(t, "the snapshot", m.got); string(got.GetSnapshot().GetData()) != "s" {
 		t.Errorf("got %v, want the snapshot that was sent", got)
 	}
 	m.stop()
-	await(t, r.snapshots, "a report")
+	await.Value(t, "a report", r.snapshots)
 }
 
 // A member is reachable even if only one of its URLs works.
@@ -225,7 +224,7 @@ func TestMoveWhileReconnecting(t *testing.T) {
 	n, _ := network(t, nil, a.url)
 	reach(t, n, a, 1)
 	p := n.peer(other)
-	until(t, "all links to be active", func() bool {
+	await.Until(t, "all links to be active", func() bool {
 		return !slices.ContainsFunc(p.links(), func(l *link) bool { return l.active.Load() == 0 })
 	})
 	p.control.active.Store(0)
@@ -251,7 +250,7 @@ func TestSetPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	reach(t, n, a, 1)
-	until(t, "the connection", func() bool { return n.peer(other).connected() })
+	await.Until(t, "the connection", func() bool { return n.peer(other).connected() })
 	n.SetPeers(map[uint64][]string{other: {b.url}, 0xd: {third.url}})
 	reach(t, n, a, 2)
 	a.stop()
@@ -264,7 +263,7 @@ func TestSetPeers(t *testing.T) {
 		<-r.unreachable
 	}
 	n.Send([]*raftpb.Message{heartbeat(9)})
-	await(t, r.unreachable, "a report of a member that is gone")
+	await.Value(t, "a report of a member that is gone", r.unreachable)
 	if _, err := n.Conn(other); !errors.Is(err, ErrUnknownPeer) {
 		t.Errorf("Conn = %v, want ErrUnknownPeer", err)
 	}
@@ -277,20 +276,20 @@ func TestLocated(t *testing.T) {
 	reach(t, n, m, 1)
 	n.Located([]string{"nowhere"}, 3)
 	n.Located([]string{"http://a:1", "http://b:1"}, 5)
-	await := func(m *member) {
+	located := func(m *member) {
 		t.Helper()
-		if got, want := await(t, m.located, "where it is"), (place{self, "http://a:1 http://b:1", 5}); got != want {
+		if got, want := await.Value(t, "the announced URLs", m.located), (place{self, "http://a:1 http://b:1", 5}); got != want {
 			t.Errorf("%+v, want %+v", got, want)
 		}
 	}
-	await(m)
+	located(m)
 	n.Located([]string{"http://c:1"}, 4)
 	m.stop()
 	m = start(t, memberOptions{url: m.url})
-	await(m)
+	located(m)
 	third := start(t, memberOptions{GuardOptions: GuardOptions{Self: 0xd}})
 	n.SetPeers(map[uint64][]string{other: {m.url}, 0xd: {third.url}})
-	await(third)
+	located(third)
 }
 
 // Close leaves no goroutine, whatever state the connections are in.
@@ -303,7 +302,7 @@ func TestClose(t *testing.T) {
 	for range 200 {
 		n.Send([]*raftpb.Message{appendOf(1, 1<<20), heartbeat(1)})
 	}
-	await(t, r.unreachable, "a loss")
+	await.Value(t, "a loss", r.unreachable)
 	n.Close()
 	var stacks bytes.Buffer
 	if err := pprof.Lookup("goroutine").WriteTo(&stacks, 1); err != nil {

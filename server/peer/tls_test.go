@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -74,7 +75,7 @@ func TestTLS(t *testing.T) {
 		if c.good {
 			reach(t, n, m, 1)
 		} else {
-			await(t, r.unreachable, what)
+			await.Value(t, "the refusal: "+what, r.unreachable)
 		}
 		n.Close()
 		for len(m.got) > 0 {
@@ -84,7 +85,7 @@ func TestTLS(t *testing.T) {
 		}
 	}
 	plain, r := network(t, nil, "http"+m.url[len("https"):])
-	await(t, r.unreachable, "a plaintext connection to fail")
+	await.Value(t, "a plaintext connection to fail", r.unreachable)
 	plain.Close()
 }
 
@@ -101,7 +102,7 @@ func TestRotation(t *testing.T) {
 		}
 	}
 	m.stop()
-	await(t, r.unreachable, "the break")
+	await.Value(t, "the break", r.unreachable)
 	m = start(t, memberOptions{url: m.url, tls: serverTLS(t, tlsOptions(a, "server"))})
 	reach(t, n, m, 2)
 }
@@ -116,7 +117,7 @@ func TestSelfSigned(t *testing.T) {
 	n, _ := network(t, clientTLS(t, o, true), m.url)
 	reach(t, n, m, 1)
 	strict, r := network(t, clientTLS(t, o, false), m.url)
-	await(t, r.unreachable, "a connection to fail that wants more")
+	await.Value(t, "a connection to fail that wants more", r.unreachable)
 	strict.Close()
 }
 
@@ -133,7 +134,7 @@ func TestCertifiedSource(t *testing.T) {
 		t.Error(err)
 	}
 	lost, r := network(t, clientTLS(t, tlsOptions(a, "elsewhere"), false), m.url)
-	await(t, r.unreachable, "a certificate for an address of another machine to be refused")
+	await.Value(t, "a certificate for an address of another machine to be refused", r.unreachable)
 	lost.Close()
 }
 

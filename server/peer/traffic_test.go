@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // tally is a Counter for tests.
@@ -22,16 +24,6 @@ func (c *tally) SendFailed(messages int) { c.sendFailed.Add(int64(messages)) }
 func (c *tally) ReceiveFailed()          { c.receiveFailed.Add(1) }
 func (c *tally) Disconnected()           { c.disconnected.Add(1) }
 func (c *tally) RoundTrip(time.Duration) { c.trips.Add(1) }
-
-// until waits for a condition, or fails the test after a timeout.
-func until(t *testing.T, what string, so func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(testTimeout); !so(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
 
 // Both ends count bytes, and neither receives more than the other sent. Dropped messages and broken connections are counted too.
 func TestTraffic(t *testing.T) {
@@ -53,26 +45,26 @@ func TestTraffic(t *testing.T) {
 	reach(t, n, m, 1)
 	const size = 1 << 20
 	n.Send([]*raftpb.Message{appendOf(1, size)})
-	for await(t, m.got, "the message").GetType() != raftpb.MsgApp {
+	for await.Value(t, "the message", m.got).GetType() != raftpb.MsgApp {
 	}
-	until(t, "a round trip and the connection for calls", func() bool { return here.trips.Load() > 0 && !n.ActiveSince(other).IsZero() })
+	await.Until(t, "a round trip and the connection for calls", func() bool { return here.trips.Load() > 0 && !n.ActiveSince(other).IsZero() })
 	if here.sent.Load() < size || here.received.Load() == 0 {
 		t.Errorf("%d bytes sent and %d received", here.sent.Load(), here.received.Load())
 	}
 	failed := here.sendFailed.Load()
 	m.stop()
-	until(t, "the break", func() bool { return n.ActiveSince(other).IsZero() })
-	until(t, "its count", func() bool { return here.disconnected.Load() > 0 })
+	await.Until(t, "the break", func() bool { return n.ActiveSince(other).IsZero() })
+	await.Until(t, "the count of the break", func() bool { return here.disconnected.Load() > 0 })
 	if there.received.Load() < size {
 		t.Errorf("%d bytes sent, of which %d came", here.sent.Load(), there.received.Load())
 	}
 	// Allow for uncounted bytes: package listen sends an empty SETTINGS frame (9 bytes) on each of the 3 connections.
 	const greetings = 3 * 9
 	// Poll instead of checking once. The sender counts bytes only after Write returns, so the receiver may count them first.
-	until(t, "no more bytes received than sent", func() bool {
+	await.Until(t, "no more bytes received than sent", func() bool {
 		return there.received.Load() <= here.sent.Load() && here.received.Load() <= there.sent.Load()+greetings
 	})
-	until(t, "messages that are dropped", func() bool {
+	await.Until(t, "messages that are dropped", func() bool {
 		n.Send([]*raftpb.Message{heartbeat(2)})
 		return here.sendFailed.Load() > failed
 	})
@@ -93,7 +85,7 @@ func TestReceiveFailed(t *testing.T) {
 	var there tally
 	m := start(t, memberOptions{GuardOptions: GuardOptions{Count: func(uint64) Counter { return &there }}, busy: true})
 	n, _ := network(t, nil, m.url)
-	until(t, "a message that fails", func() bool {
+	await.Until(t, "a message that fails", func() bool {
 		n.Send([]*raftpb.Message{heartbeat(1)})
 		return there.receiveFailed.Load() > 0
 	})

@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/ports"
 )
@@ -53,13 +55,13 @@ func TestClusterRestoredWithAuthentication(t *testing.T) {
 		t.Cleanup(func() { kt.OK(t, <-ended) })
 	}
 	for _, endpoint := range endpoints {
-		kt.Await(t, func() error {
+		await.Success(t, "a put as root on "+endpoint, func(ctx context.Context) error {
 			c, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Username: "root", Password: "secret", DialTimeout: 10 * time.Second})
 			if err != nil {
 				return err
 			}
 			defer c.Close()
-			_, err = c.Put(kt.Context(t), "a", "v")
+			_, err = c.Put(ctx, "a", "v")
 			return err
 		})
 	}

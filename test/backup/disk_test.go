@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
@@ -58,9 +59,9 @@ func TestFullDisk(t *testing.T) {
 	})
 	p := place{target: backup.NewReadDir(dir), flags: []string{"--backup-dir=" + dir}}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=1")})[0]
-	until(t, "a backup is made", func() bool { return n.metric(t, made) >= 1 })
+	await.Until(t, "a backup", func() bool { return n.metric(t, made) >= 1 })
 	stop := load(t, n)
-	until(t, "backups fail", func() bool { return n.metric(t, failed) >= 2 })
+	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
 	stop()
 	if all := p.validBackups(t); len(all) != 1 {
 		t.Errorf("found %+v, want the last good one", all)
@@ -72,7 +73,7 @@ func TestFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := n.metric(t, made)
-	until(t, "a backup is made again", func() bool { return n.metric(t, made) > before })
+	await.Until(t, "another backup", func() bool { return n.metric(t, made) > before })
 	p.validBackups(t)
 }
 
@@ -93,9 +94,9 @@ func TestNoSpaceForSnapshot(t *testing.T) {
 	})
 	p := directory(t)
 	n := start(t, launch.Options{Flags: append(p.flags, "--snapshot-dir="+temp, "--backup-schedule=@every 1s")})[0]
-	until(t, "a backup is made", func() bool { return n.metric(t, made) >= 1 })
+	await.Until(t, "a backup", func() bool { return n.metric(t, made) >= 1 })
 	stop := load(t, n)
-	until(t, "a backup is refused for lack of space", func() bool { return strings.Contains(n.LogTail(), "not enough disk space") })
+	await.Until(t, "the refusal of a backup for lack of space", func() bool { return strings.Contains(n.LogTail(), "not enough disk space") })
 	stop()
 	if n.metric(t, "keelson_backup_last_result") != 0 {
 		t.Error("the metrics do not show the failure")
@@ -104,6 +105,6 @@ func TestNoSpaceForSnapshot(t *testing.T) {
 	if err := unix.Mount("tmpfs", temp, "tmpfs", unix.MS_REMOUNT, "size=64m"); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "a backup is made again", func() bool { return n.metric(t, made) > before })
+	await.Until(t, "another backup", func() bool { return n.metric(t, made) > before })
 	p.validBackups(t)
 }

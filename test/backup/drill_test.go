@@ -26,6 +26,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
 	"github.com/keelson-io/keelson/test/s3"
@@ -183,10 +184,8 @@ const (
 // hang pauses the S3 server at a moment when n is making a backup, so that the backup hangs.
 func (p place) hang(t *testing.T, n node) {
 	t.Helper()
-	until(t, "the store hangs while a backup is made", func() bool {
-		if n.metric(t, inProgress) != 1 {
-			return false
-		}
+	await.Until(t, "the store to hang during a backup", func() bool {
+		catchBackup(t, n)
 		if err := p.server.Pause(); err != nil {
 			t.Fatal(err)
 		}
@@ -200,13 +199,12 @@ func (p place) hang(t *testing.T, n node) {
 	})
 }
 
-func until(t *testing.T, what string, is func() bool) {
+// catchBackup waits until n is making a backup. A backup is so brief that the growing pauses of package await would miss it.
+func catchBackup(t *testing.T, n node) {
 	t.Helper()
-	for timeout := time.After(5 * time.Minute); !is(); {
-		select {
-		case <-timeout:
-			t.Fatalf("gave up waiting until %s", what)
-		case <-time.After(5 * time.Millisecond):
+	for deadline := time.Now().Add(await.Limit); n.metric(t, inProgress) != 1; time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("waited %v for a backup in progress", await.Limit)
 		}
 	}
 }
@@ -331,13 +329,13 @@ func TestDrill(t *testing.T) {
 			n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=3"), Env: p.environ})[0]
 			stop := load(t, n)
 			for round := range 4 {
-				until(t, "two backups are made", func() bool { return n.metric(t, made) >= 2 })
+				await.Until(t, "two backups", func() bool { return n.metric(t, made) >= 2 })
 				hang := p.server != nil && round%2 == 1
 				if hang {
 					// Make the kill happen in the middle of the upload.
 					p.hang(t, n)
 				} else {
-					until(t, "a backup is in progress", func() bool { return n.metric(t, inProgress) == 1 })
+					catchBackup(t, n)
 				}
 				if err := n.Kill(); err != nil {
 					t.Fatal(err)
@@ -355,11 +353,11 @@ func TestDrill(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			until(t, "three backups are made", func() bool { return n.metric(t, made) >= 3 })
+			await.Until(t, "three backups", func() bool { return n.metric(t, made) >= 3 })
 			stop()
 			// Wait for a backup that starts after the last write.
 			last := n.metric(t, made)
-			until(t, "another one is made", func() bool { return n.metric(t, made) > last+1 })
+			await.Until(t, "a backup after the last write", func() bool { return n.metric(t, made) > last+1 })
 			if n.metric(t, failed) > 0 {
 				t.Errorf("%v backups failed", n.metric(t, failed))
 			}
@@ -423,7 +421,7 @@ func TestCommand(t *testing.T) {
 			p := open(t)
 			n := start(t, launch.Options{})[0]
 			stop := load(t, n)
-			until(t, "the server has keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
+			await.Until(t, "the server to have keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
 			stop()
 			for i := range 3 {
 				out := p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint(), "--backup-keep=2"}, p.flags...)...)
@@ -454,7 +452,7 @@ func TestCluster(t *testing.T) {
 	a.Name, b.Name, c.Name = "a", "b", "c"
 	nodes := start(t, a, b, c)
 	var leader node
-	until(t, "a leader makes backups", func() bool {
+	await.Until(t, "two backups by a leader", func() bool {
 		for _, n := range nodes {
 			if n.metric(t, made) >= 2 {
 				leader = n
@@ -476,7 +474,7 @@ func TestCluster(t *testing.T) {
 	if err := leader.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the next leader makes backups", func() bool {
+	await.Until(t, "two backups by the next leader", func() bool {
 		for _, n := range nodes {
 			if n.Endpoint() != leader.Endpoint() && n.metric(t, made) >= 2 {
 				return true
@@ -524,14 +522,14 @@ func TestWrongCredentials(t *testing.T) {
 		t.Fatal(err)
 	}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--log-level=debug", "--backup-s3-credentials-file="+file)})[0]
-	until(t, "backups fail", func() bool { return n.metric(t, failed) >= 2 })
+	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
 	if n.metric(t, "keelson_backup_last_result") != 0 || n.metric(t, made) > 0 {
 		t.Error("a backup succeeded with wrong credentials")
 	}
 	if err := os.WriteFile(file, []byte(strings.Replace(text, "not-", "", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "backups are made with the right credentials", func() bool { return n.metric(t, made) >= 1 })
+	await.Until(t, "a backup with the right credentials", func() bool { return n.metric(t, made) >= 1 })
 	n.checkNoSecretsLogged(t)
 }
 
@@ -542,7 +540,7 @@ func TestS3Down(t *testing.T) {
 		t.Fatal(err)
 	}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s"), Env: p.environ})[0]
-	until(t, "backups fail", func() bool { return n.metric(t, failed) >= 2 })
+	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
 	if _, err := pb.NewKVClient(n).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}); err != nil {
 		t.Error(err)
 	}
@@ -552,7 +550,7 @@ func TestS3Down(t *testing.T) {
 	if err := p.server.Run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "backups are made", func() bool { return n.metric(t, made) >= 1 })
+	await.Until(t, "a backup after the outage", func() bool { return n.metric(t, made) >= 1 })
 	n.checkNoSecretsLogged(t)
 	// Shutdown must not wait for an S3 server that hangs.
 	p.hang(t, n)
@@ -570,11 +568,11 @@ func TestDirectoryMissing(t *testing.T) {
 	above := filepath.Join(t.TempDir(), "mounted")
 	p := place{target: backup.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-dir=" + filepath.Join(above, "backups")}}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})[0]
-	until(t, "a backup fails", func() bool { return n.metric(t, failed) >= 1 })
+	await.Until(t, "a failed backup", func() bool { return n.metric(t, failed) >= 1 })
 	if err := os.Mkdir(above, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "a backup is made", func() bool { return n.metric(t, made) >= 1 })
+	await.Until(t, "a backup", func() bool { return n.metric(t, made) >= 1 })
 	p.validBackups(t)
 }
 

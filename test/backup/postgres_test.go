@@ -3,6 +3,7 @@ package backup
 import (
 	"testing"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -22,20 +23,20 @@ func TestPostgres(t *testing.T) {
 	p := directory(t)
 	o := launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--datastore="+database.URL("postgres"))}
 	first := start(t, o)[0]
-	until(t, "the first one makes backups", func() bool { return first.metric(t, made) >= 2 })
+	await.Until(t, "two backups by the first server", func() bool { return first.metric(t, made) >= 2 })
 	second := start(t, o)[0]
 	before := first.metric(t, made)
-	until(t, "backups continue", func() bool { return first.metric(t, made) >= before+2 })
+	await.Until(t, "two more backups", func() bool { return first.metric(t, made) >= before+2 })
 	if n := second.metric(t, made); n > 0 {
 		t.Errorf("the second server made %v backups, want 0", n)
 	}
 	stop := load(t, first)
-	until(t, "backups continue under load", func() bool { return first.metric(t, made) >= before+4 })
+	await.Until(t, "more backups under load", func() bool { return first.metric(t, made) >= before+4 })
 	stop()
 	if err := first.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the second server makes backups", func() bool { return second.metric(t, made) >= 2 })
+	await.Until(t, "two backups by the second server", func() bool { return second.metric(t, made) >= 2 })
 	all := p.validBackups(t)
 	for _, b := range all {
 		if b.Cluster != all[0].Cluster {

@@ -11,6 +11,7 @@ import (
 	"github.com/minio/minio-go/v7"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
@@ -21,7 +22,7 @@ func TestRestoreAfterDataLoss(t *testing.T) {
 			p := open(t)
 			n := start(t, launch.Options{})[0]
 			stop := load(t, n)
-			until(t, "the server has keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
+			await.Until(t, "the server to have keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
 			stop()
 			was := n.addHistory(t)
 			p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint()}, p.flags...)...)

@@ -55,18 +55,6 @@ func Context(t testing.TB) context.Context {
 	return ctx
 }
 
-// Await calls the given function repeatedly until it returns nil. The test fails after one minute.
-func Await(t testing.TB, check func() error) {
-	t.Helper()
-	for ctx, err := Context(t), check(); err != nil; err = check() {
-		select {
-		case <-ctx.Done():
-			t.Fatal(err)
-		case <-time.After(2 * time.Millisecond):
-		}
-	}
-}
-
 // Dir creates a temporary directory. Its path is short, because the length of a Unix socket's path is limited.
 func Dir(t testing.TB) string {
 	dir, err := os.MkdirTemp("", "k")

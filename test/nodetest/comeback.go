@@ -3,6 +3,7 @@ package nodetest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -28,7 +29,7 @@ func AwaitBackup(t *testing.T, place string, revision int64) *archive.Store {
 // AwaitBackupIn is like AwaitBackup, for any place.
 func AwaitBackupIn(t *testing.T, place archive.Objects, revision int64) (store *archive.Store) {
 	t.Helper()
-	await.Until(t, "the backup", func() bool {
+	await.Until(t, fmt.Sprint("a backup of revision ", revision), func() bool {
 		c, err := archive.List(t.Context(), place)
 		if err != nil {
 			return false
@@ -84,11 +85,7 @@ func Begin(t *testing.T, opts config.Options) *Starting {
 // Opened waits until the start has opened the store, and returns its error.
 func (s *Starting) Opened(t *testing.T) error {
 	t.Helper()
-	select {
-	case <-s.opened:
-	case <-kt.Context(t).Done():
-		t.Fatal("the start still waits")
-	}
+	await.Value(t, "the start to open the store", s.opened)
 	return s.err
 }
 
@@ -103,7 +100,7 @@ func (s *Starting) Ready(t *testing.T) *Node {
 // Waits waits until the server has logged a reason for waiting. The start must not have ended.
 func (s *Starting) Waits(t *testing.T, reason string) {
 	t.Helper()
-	kt.Await(t, func() error {
+	await.Success(t, "the start to say why it waits", func(context.Context) error {
 		select {
 		case <-s.opened:
 			t.Fatalf("the start ended with %v; want it to wait because %q", s.err, reason)

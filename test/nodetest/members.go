@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // Members holds the flag values for each member of a test cluster that runs in this process.
@@ -61,7 +62,7 @@ func (m Members) Start(t *testing.T) (nodes []*Node, stops []func()) {
 		nodes, stops = append(nodes, n), append(stops, Run(t, n))
 	}
 	for _, n := range nodes {
-		Until(t, func() bool {
+		await.Until(t, "the client URLs of all members", func() bool {
 			all := n.Group.Members()
 			return len(all) == len(nodes) && !slices.ContainsFunc(all, func(m *pb.Member) bool { return len(m.ClientURLs) == 0 })
 		})

@@ -65,21 +65,12 @@ func Run(t *testing.T, n *Node) (stop func()) {
 	return stop
 }
 
-func Until(t *testing.T, so func() bool) {
-	t.Helper()
-	await.Until(t, "the condition", so)
-}
-
 func FreeURL(t *testing.T) string { return "http://" + ports.Address(t) }
 
 // AwaitReady waits until the node serves clients.
 func AwaitReady(t *testing.T, n *Node) {
 	t.Helper()
-	select {
-	case <-n.Store().Ready():
-	case <-time.After(time.Minute):
-		t.Fatal("the server is not ready")
-	}
+	await.Value(t, "the server to be ready", n.Store().Ready())
 }
 
 // ServeNode runs a node on a free port until the test ends, and returns the node's address.
@@ -134,22 +125,17 @@ func Scrape(t *testing.T, address string) map[string]float64 {
 // its client has seen them, and background work moves gauges for a moment.
 func AwaitSamples(t *testing.T, address string, want map[string]float64) (page map[string]float64) {
 	t.Helper()
-	var wrong []string
-	defer func() {
-		if len(wrong) > 0 {
-			t.Errorf("the last page of %s: %s", address, strings.Join(wrong, "; "))
-		}
-	}()
-	await.Until(t, "the metrics", func() bool {
-		page, wrong = Scrape(t, address), nil
+	await.Success(t, "the metrics of "+address, func(context.Context) error {
+		page = Scrape(t, address)
+		var wrong []error
 		for name, value := range want {
 			if got, found := page[name]; !found {
-				wrong = append(wrong, name+" is missing")
+				wrong = append(wrong, fmt.Errorf("%s is missing", name))
 			} else if got != value {
-				wrong = append(wrong, fmt.Sprintf("%s is %v, want %v", name, got, value))
+				wrong = append(wrong, fmt.Errorf("%s is %v, want %v", name, got, value))
 			}
 		}
-		return len(wrong) == 0
+		return errors.Join(wrong...)
 	})
 	return page
 }

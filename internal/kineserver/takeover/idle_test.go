@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -30,7 +31,7 @@ func TestIdleSessionsAreEnded(t *testing.T) {
 	d.Fill(t, 3)
 	block(t, d)
 	end := func() {
-		kt.Await(t, func() error {
+		await.Success(t, "the idle sessions to end", func(context.Context) error {
 			if d.Query(t, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE state = 'idle' AND backend_type = 'client backend'") != "0" {
 				return errors.New("there are still idle sessions")
 			}

@@ -1,9 +1,11 @@
 package takeover
 
 import (
+	"context"
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -18,7 +20,7 @@ func TestWaitsForPooler(t *testing.T) {
 			_, err := Run(ctx, Options{Postgres: postgres.Options{URL: pooler.URL("postgres")}, Logger: log.Logger()})
 			done <- err
 		}()
-		kt.Await(t, func() error {
+		await.Success(t, "the takeover to say that it waits", func(context.Context) error {
 			if len(done) > 0 {
 				t.Fatalf("%s: the takeover did not wait: %v", code, <-done)
 			}

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -74,7 +75,7 @@ func TestLostRaftLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		stop := nt.Run(t, n)
-		nt.Until(t, n.Group.InCharge)
+		await.Until(t, "the member to lead", n.Group.InCharge)
 		if kv, err := n.Data.Linearizable(t.Context()); err != nil || len(kv.Members()) != 1 {
 			t.Errorf("flags %v: read error %v; want no error and one member", extra, err)
 		}
@@ -86,7 +87,7 @@ func TestLostRaftLog(t *testing.T) {
 func TestRemoveLeader(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.Start(t)
-	nt.Until(t, func() bool { return nodes[0].Group.InCharge() || nodes[1].Group.InCharge() })
+	await.Until(t, "a leader", func() bool { return nodes[0].Group.InCharge() || nodes[1].Group.InCharge() })
 	leader, other := 0, 1
 	if nodes[1].Group.InCharge() {
 		leader, other = 1, 0
@@ -95,7 +96,7 @@ func TestRemoveLeader(t *testing.T) {
 	if _, err := clusterOf(nodes[leader]).Change(t.Context(), &mvcc.RemoveMember{ID: id.Member}); err != nil {
 		t.Logf("removing the leader: %v", err)
 	}
-	nt.Until(t, nodes[other].Group.InCharge)
+	await.Until(t, "the other member to lead", nodes[other].Group.InCharge)
 	if _, err := nodes[other].Data.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1); err != nil {
 		t.Error(err)
 	}
@@ -121,19 +122,19 @@ func TestRemoveLeader(t *testing.T) {
 // A removed member must not stop as soon as the leader reports the removal. The member's Raft log needs time to record the removal.
 func TestRemovedMemberWaitsBeforeStopping(t *testing.T) {
 	nodes, _ := newMembers(t, 2).Start(t)
-	nt.Until(t, func() bool { return nodes[0].Group.InCharge() || nodes[1].Group.InCharge() })
+	await.Until(t, "a leader", func() bool { return nodes[0].Group.InCharge() || nodes[1].Group.InCharge() })
 	leader, other := nodes[0], clusterOf(nodes[1])
 	if nodes[1].Group.InCharge() {
 		leader, other = nodes[1], clusterOf(nodes[0])
 	}
 	id := clusterOf(leader).Self()
-	nt.Until(t, func() bool { known, _, _, _ := other.Log().Leader(); return known == id.Member })
+	await.Until(t, "the follower to know the leader", func() bool { known, _, _, _ := other.Log().Leader(); return known == id.Member })
 	told := time.Now()
 	other.RemovedBy(id.Member)
 	if other.Ended() != nil && time.Since(told) < cluster.LeaveTime {
 		t.Error("the member stopped before leaveTime")
 	}
-	nt.Until(t, func() bool { return errors.Is(other.Ended(), cluster.ErrRemoved) })
+	await.Until(t, "the removed member to stop", func() bool { return errors.Is(other.Ended(), cluster.ErrRemoved) })
 }
 
 // A removed member must not start under the identity of another member. In this test the removed member has lost its Raft log,
@@ -168,13 +169,13 @@ func TestForceRemoved(t *testing.T) {
 				clusterOf(n).HoldConfiguration() // blocks changes of Raft's configuration
 			}
 			id := clusterOf(nodes[0]).Self()
-			nt.Until(t, func() bool {
+			await.Until(t, "the removal to be committed", func() bool {
 				return slices.ContainsFunc(nodes, func(n *nt.Node) bool {
 					_, err := n.Data.Do(t.Context(), &mvcc.RemoveMember{ID: id.Member}, 0)
 					return err == nil || errors.Is(err, mvcc.ErrMemberRemoved)
 				})
 			})
-			nt.Until(t, func() bool { return nodes[0].Data.Index().Removed(id.Member) })
+			await.Until(t, "the removed member to apply its removal", func() bool { return nodes[0].Data.Index().Removed(id.Member) })
 		} else {
 			m.remove(t, nodes)
 		}
@@ -214,7 +215,7 @@ func TestForceRequiredAfterInterruption(t *testing.T) {
 			t.Fatal(err)
 		}
 		stop := nt.Run(t, n)
-		nt.Until(t, n.Group.InCharge)
+		await.Until(t, "the member to lead", n.Group.InCharge)
 		if extra != nil {
 			<-clusterOf(n).ForceDone()
 		}
@@ -250,7 +251,7 @@ func TestForceKeepsMembersAddedLater(t *testing.T) {
 func (m members) remove(t *testing.T, nodes []*nt.Node) {
 	t.Helper()
 	id := clusterOf(nodes[0]).Self()
-	nt.Until(t, func() bool {
+	await.Until(t, "the removal to be committed", func() bool {
 		for _, n := range nodes {
 			if n.Group.InCharge() {
 				_, _ = clusterOf(n).Change(t.Context(), &mvcc.RemoveMember{ID: id.Member})
@@ -258,7 +259,7 @@ func (m members) remove(t *testing.T, nodes []*nt.Node) {
 		}
 		return nodes[1].Data.Index().Removed(id.Member)
 	})
-	nt.Until(t, func() bool { return nodes[0].Data.Index().Removed(id.Member) })
+	await.Until(t, "the removed member to apply its removal", func() bool { return nodes[0].Data.Index().Removed(id.Member) })
 	<-clusterOf(nodes[0]).Log().Removed()
 }
 
@@ -271,15 +272,15 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 		clusterOf(n).HoldConfiguration() // blocks changes of Raft's configuration
 	}
 	gone := clusterOf(nodes[1]).Self()
-	nt.Until(t, func() bool {
+	await.Until(t, "the removal to be committed", func() bool {
 		return slices.ContainsFunc(nodes, func(n *nt.Node) bool {
 			_, err := n.Data.Do(t.Context(), &mvcc.RemoveMember{ID: gone.Member}, 0)
 			return err == nil || errors.Is(err, mvcc.ErrMemberRemoved)
 		})
 	})
-	nt.Until(t, func() bool { return nodes[0].Data.Index().Removed(gone.Member) })
+	await.Until(t, "the first member to apply the removal", func() bool { return nodes[0].Data.Index().Removed(gone.Member) })
 	c := clusterOf(nodes[0])
-	nt.Until(t, c.DropPending)
+	await.Until(t, "the removed member's drop from Raft to be pending", c.DropPending)
 	stops[2]()
 	stops[1]()
 	stops[0]()
@@ -296,10 +297,10 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	}
 	start(1)
 	n := start(0)
-	nt.Until(t, func() bool { return clusterOf(n).Log().Configured(gone.Member) })
-	nt.Until(t, func() bool { return !clusterOf(n).Log().Configured(gone.Member) })
+	await.Until(t, "the removed member to be in Raft's configuration", func() bool { return clusterOf(n).Log().Configured(gone.Member) })
+	await.Until(t, "the removed member to leave Raft's configuration", func() bool { return !clusterOf(n).Log().Configured(gone.Member) })
 	start(2)
-	nt.Until(t, func() bool {
+	await.Until(t, "a linearizable read with two members", func() bool {
 		_, err := n.Data.Linearizable(t.Context())
 		return err == nil && len(n.Group.Members()) == 2
 	})
@@ -318,7 +319,7 @@ func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 		return n, nt.Run(t, n)
 	}
 	first, stop := start(one, 0, config.ClusterStateNew)
-	nt.Until(t, func() bool {
+	await.Until(t, "the first member to take a write", func() bool {
 		_, err := first.Data.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1)
 		return err == nil && first.Data.Index().Member() != nil
 	})
@@ -339,7 +340,7 @@ func TestJoinerRestartsBeforeOtherMember(t *testing.T) {
 		t.Error("the joiner already knows members or a leader")
 	}
 	first, _ = start(one, 0, config.ClusterStateNew)
-	nt.Until(t, func() bool {
+	await.Until(t, "two members and a leader", func() bool {
 		return len(joiner.Group.Members()) == 2 && (first.Group.InCharge() || joiner.Group.InCharge())
 	})
 }
@@ -349,11 +350,11 @@ func TestQuorate(t *testing.T) {
 	nodes, stops := newMembers(t, 3).Start(t)
 	last := clusterOf(nodes[2])
 	other := clusterOf(nodes[1]).Self()
-	nt.Until(t, func() bool { return last.Quorate() && last.CanLead(other.Member) })
+	await.Until(t, "a quorum of three members", func() bool { return last.Quorate() && last.CanLead(other.Member) })
 	stops[0]()
-	nt.Until(t, func() bool { return last.Quorate() && last.CanLead(other.Member) })
+	await.Until(t, "a quorum of two members", func() bool { return last.Quorate() && last.CanLead(other.Member) })
 	stops[1]()
-	nt.Until(t, func() bool { return !last.Quorate() && !last.CanLead(other.Member) })
+	await.Until(t, "the loss of the quorum", func() bool { return !last.Quorate() && !last.CanLead(other.Member) })
 	stops[2]()
 }
 

@@ -1,12 +1,14 @@
 package cluster_test
 
 import (
+	"context"
 	"os"
 	"slices"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -26,7 +28,7 @@ func newBackedCluster(t *testing.T) *backedCluster {
 	}
 	for _, s := range c.running {
 		n := s.Ready(t)
-		nt.Until(t, func() bool {
+		await.Until(t, "the client URLs of all three members", func() bool {
 			members := n.Data.Index().Members()
 			return len(members) == 3 && len(members[0].ClientURLs)*len(members[1].ClientURLs)*len(members[2].ClientURLs) > 0
 		})
@@ -59,8 +61,8 @@ func (c *backedCluster) restored(t *testing.T, members ...int) {
 	t.Helper()
 	for _, i := range members {
 		n := c.running[i].Ready(t)
-		kt.Await(t, func() error {
-			_, err := n.Data.Linearizable(t.Context())
+		await.Success(t, "a linearizable read", func(ctx context.Context) error {
+			_, err := n.Data.Linearizable(ctx)
 			return err
 		})
 		kt.Equal(t, n.Data.Index().Identity().Restored, c.revision+restore.Headroom)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -82,7 +83,7 @@ func TestRefusedForceChangesNoFile(t *testing.T) {
 	m := newMembers(t, 2)
 	nodes, stops := m.Start(t)
 	putSomewhere(t, "k", nodes...)
-	nt.Until(t, func() bool { return nodes[1].Data.Index().Rev >= 2 })
+	await.Until(t, "the second member to apply the put", func() bool { return nodes[1].Data.Index().Rev >= 2 })
 	before := kill(t, m.Dir[1], stops[1])
 	n, err := m.Open(t, 1, config.ClusterStateNew, "--force-new-cluster")
 	if err == nil {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -26,7 +27,7 @@ func TestDiscoveredBeforeALeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	stop := nt.Run(t, s)
-	nt.Until(t, func() bool {
+	await.Until(t, "the registry to take the cluster's size", func() bool {
 		_, err := s.Data.Do(t.Context(), &pb.PutRequest{Key: []byte("/_etcd/registry/t/_config/size"), Value: []byte("3")}, 1)
 		return err == nil
 	})
@@ -67,7 +68,7 @@ func TestDiscoveredBeforeALeader(t *testing.T) {
 		nt.Run(t, n)
 	}
 	for _, n := range nodes {
-		nt.Until(t, func() bool { return len(n.Group.Members()) == 3 })
+		await.Until(t, "three members", func() bool { return len(n.Group.Members()) == 3 })
 	}
 }
 
@@ -119,7 +120,7 @@ func TestDiscoverBySRV(t *testing.T) {
 		nodes = append(nodes, n)
 	}
 	for _, n := range nodes {
-		nt.Until(t, func() bool {
+		await.Until(t, "the names of all three members", func() bool {
 			var names []string
 			for _, m := range n.Group.Members() {
 				names = append(names, m.Name)

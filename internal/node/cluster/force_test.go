@@ -14,13 +14,14 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
 // putSomewhere puts a key through any node that accepts it.
 func putSomewhere(t *testing.T, key string, nodes ...*nt.Node) {
 	t.Helper()
-	nt.Until(t, func() bool {
+	await.Until(t, "a member to take the put of "+key, func() bool {
 		return slices.ContainsFunc(nodes, func(n *nt.Node) bool {
 			_, err := n.Data.Do(t.Context(), &pb.PutRequest{Key: []byte(key)}, 1)
 			return err == nil
@@ -53,7 +54,7 @@ func TestForceRefused(t *testing.T) {
 	refused(0, 1)
 	n, stop := m.StartOne(t, 2)
 	putSomewhere(t, "k", append(nodes[:2], n)...)
-	nt.Until(t, func() bool {
+	await.Until(t, "the third member to apply the put", func() bool {
 		kv, err := n.Data.Linearizable(t.Context())
 		return err == nil && kv.Rev == 2 && len(n.Group.Members()) == 3
 	})
@@ -67,7 +68,7 @@ func TestForceRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, stop = m.StartOne(t, 1)
-	nt.Until(t, func() bool {
+	await.Until(t, "the forced start to notice the running members", func() bool {
 		n, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
 		if err == nil {
 			_ = n.Close()
@@ -122,7 +123,7 @@ func TestForceDoesNotStopOldCluster(t *testing.T) {
 	id := clusterOf(forced).Self()
 	for _, n := range []*nt.Node{a, b} {
 		c := clusterOf(n)
-		nt.Until(t, func() bool { return c.ReportHeard(id.Member) || c.Ended() != nil })
+		await.Until(t, "the old member to hear the report of its removal", func() bool { return c.ReportHeard(id.Member) || c.Ended() != nil })
 	}
 	for _, n := range []*nt.Node{a, b} {
 		if err := clusterOf(n).Ended(); err != nil || len(n.Group.Members()) != 3 {
@@ -141,12 +142,12 @@ func TestRemovedWhileAway(t *testing.T) {
 	nodes, stops := m.Start(t)
 	gone := clusterOf(nodes[2]).Self()
 	stops[2]()
-	nt.Until(t, func() bool {
+	await.Until(t, "the removal to be committed", func() bool {
 		return slices.ContainsFunc(nodes[:2], func(n *nt.Node) bool {
 			_, err := clusterOf(n).Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
 			return err == nil || errors.Is(err, mvcc.ErrMemberRemoved)
 		})
 	})
 	n, _ := m.StartOne(t, 2)
-	nt.Until(t, func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
+	await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
 }

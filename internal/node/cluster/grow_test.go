@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -38,11 +39,7 @@ func TestCanceledMemberAddOpensPeerURLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	stop := nt.Run(t, n)
-	for n.Data.Index().Member() == nil {
-		if _, err := n.Data.Do(t.Context(), &mvcc.Barrier{}, 0); err != nil {
-			t.Fatal(err)
-		}
-	}
+	awaitPublished(t, n)
 	if clusterOf(n).PeerPortBound() {
 		t.Error("a server alone has opened its peer URLs")
 	}
@@ -78,11 +75,7 @@ func TestAddSecondVoterWithoutQuorum(t *testing.T) {
 	defer nt.Run(t, n)()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	for n.Data.Index().Member() == nil {
-		if _, err := n.Data.Do(ctx, &mvcc.Barrier{}, 0); err != nil {
-			t.Fatal(err)
-		}
-	}
+	awaitPublished(t, n)
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: []string{"http://127.0.0.1:1"}}}
 	if members, err := clusterOf(n).Change(ctx, add); err != nil || len(members) != 2 || !clusterOf(n).Log().Configured(77) {
 		t.Fatalf("Change: got members %v, error %v; want 2 members, with 77 in Raft's configuration", members, err)
@@ -90,4 +83,15 @@ func TestAddSecondVoterWithoutQuorum(t *testing.T) {
 	if err := clusterOf(n).Configure(ctx); err != nil {
 		t.Error(err)
 	}
+}
+
+// awaitPublished waits until a single server has written its own entry.
+func awaitPublished(t *testing.T, n *nt.Node) {
+	t.Helper()
+	await.Until(t, "the server's entry in the log", func() bool {
+		if _, err := n.Data.Do(nt.Patient(t), &mvcc.Barrier{}, 0); err != nil {
+			t.Fatal(err)
+		}
+		return n.Data.Index().Member() != nil
+	})
 }

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
-	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // A request forwarded to a hanging leader fails when a new leader takes over, although the connection still works.
@@ -19,7 +19,7 @@ func TestRequestToFormerLeaderFails(t *testing.T) {
 	m := newMembers(t, 3)
 	nodes, _ := m.Start(t)
 	leader := -1
-	nt.Until(t, func() bool {
+	await.Until(t, "a leader", func() bool {
 		for i, n := range nodes {
 			if n.Group.InCharge() {
 				leader = i
@@ -60,7 +60,7 @@ func TestRequestToFormerLeaderFails(t *testing.T) {
 		_, err := kv.Compact(context.Background(), &pb.CompactionRequest{Revision: 3, Physical: true})
 		compacted <- err
 	}()
-	nt.Until(t, func() bool { return asked.Data.Index().Compact == 3 })
+	await.Until(t, "the member to apply the compaction", func() bool { return asked.Data.Index().Compact == 3 })
 	id := clusterOf(next).Self()
 	if err := clusterOf(nodes[leader]).MoveLeader(t.Context(), id.Member); err != nil {
 		t.Fatal(err)

@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"testing"
@@ -11,13 +12,14 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
 // change retries a member change on each node, until the first node's index satisfies the given condition.
 func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*nt.Node) {
 	t.Helper()
-	nt.Until(t, func() bool {
+	await.Until(t, fmt.Sprintf("the first member to apply %T", op), func() bool {
 		for _, n := range nodes {
 			if !done(nodes[0].Data.Index()) {
 				_, _ = clusterOf(n).Change(t.Context(), op)
@@ -31,7 +33,7 @@ func change(t *testing.T, op any, done func(*mvcc.Index) bool, nodes ...*nt.Node
 func awaitAll(t *testing.T, nodes []*nt.Node, done func(*mvcc.Index) bool) {
 	t.Helper()
 	for _, n := range nodes {
-		nt.Until(t, func() bool { return done(n.Data.Index()) })
+		await.Until(t, "each member to apply the change", func() bool { return done(n.Data.Index()) })
 	}
 }
 
@@ -57,7 +59,7 @@ func TestLostAfterReplacement(t *testing.T) {
 		removed := func(ix *mvcc.Index) bool { return ix.MemberByID(founder) == nil }
 		change(t, &mvcc.RemoveMember{ID: founder}, removed, nodes...)
 		awaitAll(t, others, removed)
-		nt.Until(t, func() bool { return clusterOf(nodes[i]).Ended() != nil })
+		await.Until(t, "the removed member to stop", func() bool { return clusterOf(nodes[i]).Ended() != nil })
 		stops[i]()
 		if err := os.RemoveAll(m.Dir[i]); err != nil {
 			t.Fatal(err)
@@ -75,7 +77,7 @@ func TestLostAfterReplacement(t *testing.T) {
 			t.Fatal(err)
 		}
 		nodes[i], stops[i] = n, nt.Run(t, n)
-		nt.Until(t, func() bool {
+		await.Until(t, "the added member to publish itself", func() bool {
 			added := nodes[0].Data.Index().MemberByID(id)
 			return added != nil && cluster.CheckUnpublished(added.Member) != nil
 		})
@@ -99,7 +101,7 @@ func TestLostAfterReplacement(t *testing.T) {
 	}
 	stop := nt.Run(t, n)
 	m.StartOne(t, 0)
-	nt.Until(t, func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
+	await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
 	stop()
 	m.refused(t, 1, cluster.ErrBootstrapped)
 	m.refused(t, 2, cluster.ErrBootstrapped)

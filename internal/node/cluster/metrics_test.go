@@ -45,7 +45,7 @@ func expectFamilies(t *testing.T, page map[string]float64) {
 func TestClusterMetrics(t *testing.T) {
 	nodes, stops := newMembers(t, 3).Start(t)
 	leader := -1
-	nt.Until(t, func() bool {
+	await.Until(t, "a leader", func() bool {
 		for i, n := range nodes {
 			if n.Group.InCharge() {
 				leader = i
@@ -65,7 +65,7 @@ func TestClusterMetrics(t *testing.T) {
 	}
 	// Wait until each member has committed to its database, and has measured the round-trip time to the other members.
 	for i, n := range nodes {
-		nt.Until(t, func() bool {
+		await.Until(t, "the metrics of commits, puts and round trips", func() bool {
 			page := n.Page(t)
 			ok := page["etcd_disk_backend_commit_duration_seconds_count"] > 0 && page["etcd_mvcc_put_total"] == puts
 			for j := range nodes {
@@ -138,7 +138,7 @@ func TestClusterMetrics(t *testing.T) {
 	stops[leader]()
 	gone := id(leader)
 	for _, i := range []int{follower, third} {
-		nt.Until(t, func() bool {
+		await.Until(t, "the metrics to show a leader and the lost peer", func() bool {
 			page := nodes[i].Page(t)
 			local := fmt.Sprintf(`{Local="%s",Remote="%s"}`, id(i), gone)
 			return page["etcd_server_has_leader"] == 1 && page["etcd_network_active_peers"+local] == 0 && page["etcd_network_disconnected_peers_total"+local] > 0 &&
@@ -172,7 +172,7 @@ func TestMetricsSurviveAddingMember(t *testing.T) {
 		t.Fatal(err)
 	}
 	self := fmt.Sprintf("%x", n.Store().MemberID())
-	nt.Until(t, func() bool {
+	await.Until(t, "the metrics of syncs and of the unreachable member", func() bool {
 		page := n.Page(t)
 		for name := range before {
 			if (strings.HasSuffix(name, "_count") || name == "etcd_disk_wal_write_bytes_total") && page[name] < before[name] || name == "etcd_server_leader_changes_seen_total" && page[name] < 1 {
@@ -219,12 +219,12 @@ func TestCopyMetrics(t *testing.T) {
 	}
 	nt.Run(t, joiner)
 	from, to := fmt.Sprintf("{From=\"%x\"}", first.Store().MemberID()), fmt.Sprintf("{To=\"%x\"}", added.Member.ID)
-	nt.Until(t, func() bool {
+	await.Until(t, "the metrics of the copy on both members", func() bool {
 		page, other := first.Page(t), joiner.Page(t)
 		return other["etcd_snap_db_save_total_duration_seconds_count"] > 0 && page["etcd_network_snapshot_send_success"+to] > 0 && page["etcd_network_snapshot_send_total_duration_seconds_count"+to] > 0 &&
 			other["etcd_network_snapshot_receive_success"+from] > 0 && other["etcd_network_snapshot_receive_total_duration_seconds_count"+from] > 0
 	})
-	nt.Until(t, func() bool {
+	await.Until(t, "the promotion of the learner", func() bool {
 		_, err := cluster.MemberPromote(t.Context(), promote)
 		return err == nil
 	})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -19,7 +20,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	stops[2]()
 	moved := clusterOf(nodes[0]).Self()
 	update := &mvcc.UpdateMember{ID: moved.Member, PeerURLs: []string{nt.FreeURL(t)}}
-	nt.Until(t, func() bool {
+	await.Until(t, "the change of the peer URL", func() bool {
 		return slices.ContainsFunc(nodes[:2], func(n *nt.Node) bool {
 			_, err := clusterOf(n).Change(t.Context(), update)
 			return err == nil
@@ -35,7 +36,7 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 	}
 	nt.Run(t, first)
 	// Transfer the leadership to member 0, whose URL changed. Member 1 knows the new URL from the log.
-	nt.Until(t, func() bool {
+	await.Until(t, "the moved member to lead", func() bool {
 		if !first.Group.InCharge() {
 			_ = clusterOf(nodes[1]).MoveLeader(t.Context(), moved.Member)
 		}
@@ -50,13 +51,13 @@ func TestLeaderMovedWhileAway(t *testing.T) {
 		t.Fatalf("got leader URLs %v, want the old ones", at)
 	}
 	nt.Run(t, last)
-	nt.Until(t, func() bool {
+	await.Until(t, "the returning member to catch up and learn the new URL", func() bool {
 		if !first.Group.InCharge() { // an election changed the leader; the test needs the moved member as the leader
 			_ = clusterOf(nodes[1]).MoveLeader(t.Context(), moved.Member)
 		}
 		return last.Data.Index().Rev == first.Data.Index().Rev && slices.Equal(last.Data.Index().MemberByID(moved.Member).PeerURLs, update.PeerURLs)
 	})
-	nt.Until(t, func() bool {
+	await.Until(t, "a linearizable read on the returning member", func() bool {
 		_, err := last.Data.Linearizable(t.Context())
 		return err == nil
 	})
@@ -71,7 +72,7 @@ func TestLeaderAddedWhileAway(t *testing.T) {
 	more := newMembers(t, 1)
 	grown := members{nt.Members{Names: append(slices.Clone(m.Names), "n3"), Dir: append(slices.Clone(m.Dir), more.Dir...), Peers: append(slices.Clone(m.Peers), more.Peers...), Clients: append(slices.Clone(m.Clients), more.Clients...)}}
 	add := &mvcc.AddMember{Member: &pb.Member{ID: id, PeerURLs: more.Peers}}
-	nt.Until(t, func() bool {
+	await.Until(t, "the new member to be added", func() bool {
 		return slices.ContainsFunc(nodes[:2], func(n *nt.Node) bool {
 			_, err := clusterOf(n).Change(t.Context(), add)
 			return err == nil || n.Data.Index().MemberByID(id) != nil
@@ -90,14 +91,14 @@ func TestLeaderAddedWhileAway(t *testing.T) {
 		}
 		return added.Group.InCharge()
 	}
-	nt.Until(t, lead)
+	await.Until(t, "the added member to lead", lead)
 	putSomewhere(t, "k", added)
 	last, err := m.Open(t, 2, config.ClusterStateNew)
 	if err != nil {
 		t.Fatal(err)
 	}
 	nt.Run(t, last)
-	nt.Until(t, func() bool {
+	await.Until(t, "the returning member to catch up", func() bool {
 		return lead() && last.Data.Index().Rev == added.Data.Index().Rev
 	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -56,7 +57,7 @@ func TestTwoClustersAreReportedOnlyIfProven(t *testing.T) {
 				nt.Must[any](t)(nodes[leader].Data.Do(t.Context(), &mvcc.RemoveMember{ID: c.Self().Member}, 0))
 			}
 			const follower = 77
-			nt.Until(t, func() bool {
+			await.Until(t, "the check of the removal report", func() bool {
 				c.RemovedBy(follower)
 				return log.has("two clusters") || c.ReportChecked(follower)
 			})

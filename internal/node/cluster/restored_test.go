@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -152,7 +154,7 @@ func TestRestoredFromDifferentSnapshot(t *testing.T) {
 		defer stop()
 		for _, other := range others {
 			id := m.identity(t, other)
-			nt.Until(t, func() bool {
+			await.Until(t, "the refusal of a member with another origin", func() bool {
 				conn, err := clusterOf(n).Connections().Conn(id.Member)
 				if err != nil {
 					return false
@@ -175,7 +177,7 @@ func TestRestoredFromDifferentSnapshot(t *testing.T) {
 	third, _ := m.StartOne(t, 2)
 	has := func(n *nt.Node, revision int64) {
 		t.Helper()
-		nt.Until(t, func() bool {
+		await.Until(t, fmt.Sprint("a linearizable read of revision ", revision), func() bool {
 			ix, err := n.Data.Linearizable(t.Context())
 			return err == nil && ix.Rev >= revision // the revision can be higher: a retried put may have been applied twice
 		})
@@ -184,16 +186,16 @@ func TestRestoredFromDifferentSnapshot(t *testing.T) {
 
 	// Replace a member.
 	gone := m.identity(t, 1)
-	nt.Until(t, func() bool {
+	await.Until(t, "the removal to be committed", func() bool {
 		for _, n := range []*nt.Node{first, second, third} { // one of the three is the leader
 			_, _ = clusterOf(n).Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
 		}
 		return first.Data.Index().MemberByID(gone.Member) == nil
 	})
-	nt.Until(t, func() bool { return clusterOf(second).Ended() != nil })
+	await.Until(t, "the removed member to stop", func() bool { return clusterOf(second).Ended() != nil })
 	m.Peers[1], m.Dir[1] = nt.FreeURL(t), t.TempDir()
 	add := &mvcc.AddMember{Member: &pb.Member{ID: 77, PeerURLs: m.Peers[1:2]}}
-	nt.Until(t, func() bool {
+	await.Until(t, "both members to list the new one", func() bool {
 		for _, n := range []*nt.Node{first, third} {
 			_, _ = clusterOf(n).Change(t.Context(), add)
 		}

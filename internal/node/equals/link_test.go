@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -87,7 +88,7 @@ func TestLostLink(t *testing.T) {
 	}
 	for _, s := range servers {
 		awaitEvent(t, s.patient)
-		kt.Await(t, func() error { _, err := openWatch(strict, s.etcd); return err })
+		await.Success(t, "a new watch that requires a leader", func(context.Context) error { _, err := openWatch(strict, s.etcd); return err })
 		kt.Equal(t, s.Page(t)["etcd_server_has_leader"], 1)
 	}
 }

@@ -1,11 +1,13 @@
 package equals_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -66,7 +68,7 @@ func openInBackground(t *testing.T, url string) (*kt.Log, <-chan error) {
 
 func awaitWaiting(t *testing.T, log *kt.Log, opened <-chan error) {
 	t.Helper()
-	kt.Await(t, func() error {
+	await.Success(t, "the server to say that it waits", func(context.Context) error {
 		if len(opened) > 0 {
 			t.Fatalf("the server did not wait: %v", <-opened)
 		}

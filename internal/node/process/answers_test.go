@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -60,7 +61,7 @@ func TestUnreadJSONAnswers(t *testing.T) {
 	if n, err := io.Copy(io.Discard, post(false)); err != nil || n < 10e6 {
 		t.Fatalf("an answer that is read has %d bytes, and ends with %v", n, err)
 	}
-	nt.Until(t, func() bool { return nt.Scrape(t, address)[budgetUsed] == 0 })
+	await.Until(t, "the budget to be free", func() bool { return nt.Scrape(t, address)[budgetUsed] == 0 })
 
 	unread := []io.Reader{post(false), post(true)}
 	if got := nt.Scrape(t, address)[budgetUsed]; got < 48e6 {
@@ -68,7 +69,7 @@ func TestUnreadJSONAnswers(t *testing.T) {
 	}
 	// The unused branch is larger than the budget, so the transaction waits until both are gone.
 	nt.Must[*pb.TxnResponse](t)(kv.Txn(nt.Patient(t), &pb.TxnRequest{Failure: slices.Repeat([]*pb.RequestOp{listOp}, 7)}))
-	nt.Until(t, func() bool { return nt.Scrape(t, address)[budgetUsed] == 0 })
+	await.Until(t, "the budget to be free after the transaction", func() bool { return nt.Scrape(t, address)[budgetUsed] == 0 })
 	if got := nt.Scrape(t, address)["keelson_answer_budget_cutoffs_total"]; got != 2 {
 		t.Errorf("%v clients were cut off, want 2", got)
 	}
@@ -108,7 +109,7 @@ func TestForwardedAnswers(t *testing.T) {
 	}
 	rev := leader.Data.Index().Rev
 	streams = append(streams, begin(nt.Patient(t)))
-	nt.Until(t, func() bool { return follower.Page(t)[budgetWaiting] == 1 })
+	await.Until(t, "a request to wait for the follower's budget", func() bool { return follower.Page(t)[budgetWaiting] == 1 })
 	if now := leader.Data.Index().Rev; now != rev {
 		t.Errorf("the revision has gone from %d to %d while the write waits", rev, now)
 	}
@@ -118,5 +119,5 @@ func TestForwardedAnswers(t *testing.T) {
 			t.Fatalf("the answer is incomplete: %v", err)
 		}
 	}
-	nt.Until(t, func() bool { return follower.Page(t)[budgetUsed]+leader.Page(t)[budgetUsed] == 0 })
+	await.Until(t, "the budgets of both members to be free", func() bool { return follower.Page(t)[budgetUsed]+leader.Page(t)[budgetUsed] == 0 })
 }

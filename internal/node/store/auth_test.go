@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/server/history/historypb"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -93,7 +94,7 @@ func TestWatchEndsWhenPermissionIsRevoked(t *testing.T) {
 			end = r
 		}
 	}
-	nt.Until(t, func() bool {
+	await.Until(t, "a write after the revocation", func() bool {
 		return nt.Must[*clientv3.GetResponse](t)(root.Get(ctx, "a/k")).Header.Revision > revoked.Header.Revision
 	})
 	close(stop)

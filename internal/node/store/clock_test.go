@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -58,15 +59,11 @@ func TestTokensWithSkewedMembers(t *testing.T) {
 		stops[i] = nt.Run(t, nodes[i])
 	}
 	connected := func(nodes []*nt.Node) {
-		ctx := nt.Patient(t)
 		for _, n := range nodes {
 			nt.AwaitReady(t, n)
 			for _, other := range nodes {
-				nt.Until(t, func() bool {
-					if ctx.Err() != nil {
-						t.Fatal("the members do not connect")
-					}
-					return (n == other || n.Group.(*cluster.Cluster).Conn(other.Store().MemberID()) != nil)
+				await.Until(t, "the members to connect", func() bool {
+					return n == other || n.Group.(*cluster.Cluster).Conn(other.Store().MemberID()) != nil
 				})
 			}
 		}

@@ -1,6 +1,7 @@
 package store_test
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net/http"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -41,7 +43,7 @@ func beginMember(t *testing.T, m nt.Members, i int, flags ...string) *nt.Startin
 
 func awaitLog(t *testing.T, s *nt.Starting, text string) {
 	t.Helper()
-	kt.Await(t, func() error { return s.Log.Has(text) })
+	await.Success(t, "the log line "+text, func(context.Context) error { return s.Log.Has(text) })
 }
 
 // earlyRead sends a read without a login as soon as the server accepts it. The function that it returns wants that read refused.
@@ -117,8 +119,8 @@ func TestFirstRootInARollingRestart(t *testing.T) {
 	t.Parallel()
 	m := nt.NewMembers(t, 3)
 	nodes, stops := m.Start(t)
-	kt.Await(t, func() error {
-		_, err := nt.ClientAs(t, "", m.Clients[0]).Put(kt.Context(t), "k", "v")
+	await.Success(t, "the first put", func(ctx context.Context) error {
+		_, err := nt.ClientAs(t, "", m.Clients[0]).Put(ctx, "k", "v")
 		return err
 	})
 	i := slices.IndexFunc(nodes, func(n *nt.Node) bool { return !n.Group.InCharge() })
@@ -128,7 +130,7 @@ func TestFirstRootInARollingRestart(t *testing.T) {
 	earlyRead(t, m.Clients[i])()
 	for _, n := range nodes {
 		if n != nodes[i] {
-			nt.Until(t, func() bool { return n.Data.Index().AuthEnabled() })
+			await.Until(t, "the other members to enable authentication", func() bool { return n.Data.Index().AuthEnabled() })
 		}
 	}
 	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "root", m.Clients[i]), "k"), "v")
@@ -145,7 +147,7 @@ func TestFirstRootOnPostgres(t *testing.T) {
 	winners := 0
 	for _, s := range all {
 		kt.Equal(t, s.Ready(t).Data.Index().AuthEnabled(), true)
-		nt.Until(t, func() bool { return s.Log.Has(inForce) == nil || s.Log.Has(otherPassword) == nil })
+		await.Until(t, "the log to report on root's password", func() bool { return s.Log.Has(inForce) == nil || s.Log.Has(otherPassword) == nil })
 		if s.Log.Has(inForce) == nil {
 			winners++
 		}

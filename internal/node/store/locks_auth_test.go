@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -35,14 +36,15 @@ var queueings = map[string]queueing{
 // awaitQueue waits until a lock or an election has so many keys.
 func awaitQueue(t *testing.T, c *clientv3.Client, name string, want int64) {
 	t.Helper()
-	ctx, last := nt.Patient(t), int64(-1)
-	nt.Until(t, func() bool {
+	await.Success(t, fmt.Sprintf("%s to have %d keys", name, want), func(ctx context.Context) error {
 		r, err := c.Get(ctx, name+"/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 		if err != nil {
-			t.Fatalf("%s has %d keys, want %d: %v", name, last, want, err)
+			return await.GiveUp(err)
 		}
-		last = r.Count
-		return last == want
+		if r.Count != want {
+			return fmt.Errorf("it has %d", r.Count)
+		}
+		return nil
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -70,7 +71,7 @@ func TestUsageAcrossMembers(t *testing.T) {
 		}
 	}
 	for i, conn := range plain {
-		nt.Until(t, func() bool { return activityOf(t, conn).Total.Writes >= 6 })
+		await.Until(t, "the member to count six writes", func() bool { return activityOf(t, conn).Total.Writes >= 6 })
 		a := activityOf(t, conn)
 		if got, want := writers(a), []string{"/@127.0.0.1: 1", "/apiserver@127.0.0.1: 2"}; !slices.Equal(got, want) {
 			t.Errorf("member %d has the writers %q, want %q", i, got, want)
@@ -111,7 +112,7 @@ func TestUsageOfWatches(t *testing.T) {
 	}
 	conn.Close()
 	conn = nt.PlainConn(t, address)
-	nt.Until(t, func() bool { return activityOf(t, conn).Clients[0].Watches == 0 })
+	await.Until(t, "the watches to end", func() bool { return activityOf(t, conn).Clients[0].Watches == 0 })
 }
 
 // TestUsageHidesOthers checks that neither a user nor /metrics learns of another user's keys and calls.
@@ -160,7 +161,7 @@ func TestUsageHidesOthers(t *testing.T) {
 
 func TestUsageOfBackups(t *testing.T) {
 	conn := nt.PlainConn(t, nt.ServeNode(t, "--backup-dir="+t.TempDir(), "--backup-schedule=@every 1h", "--backup-continuous=10ms"))
-	nt.Until(t, func() bool {
+	await.Until(t, "the state of both kinds of backup", func() bool {
 		o := overviewOf(t, conn)
 		return o.ScheduledBackup.GetIntervalMs() > 0 && o.ContinuousBackup.GetLastUnixMs() > 0 && o.ContinuousBackup.InCharge && !o.ContinuousBackup.Failing
 	})
