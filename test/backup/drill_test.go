@@ -30,6 +30,7 @@ import (
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
 	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/testcert"
 )
 
 var binDir = flag.String("bin", "../../.build/bin", "directory of keelson, etcdctl and versitygw")
@@ -70,7 +71,7 @@ func bucket(t *testing.T) place {
 func securedBucket(t *testing.T) place {
 	t.Helper()
 	dir := t.TempDir()
-	writeCertificates(t, dir)
+	testcert.NewDir(t, dir).Issue("server", "127.0.0.1")
 	p := bucketOf(t, s3.Options{
 		Binary: binary(t, "versitygw"), Dir: t.TempDir(), CertFile: filepath.Join(dir, "server.crt"), KeyFile: filepath.Join(dir, "server.key"),
 	})
