@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
@@ -123,9 +124,8 @@ func TestPermissionsAcrossKills(t *testing.T) {
 	var over atomic.Bool
 	var answered atomic.Int64
 	moreAnswers := func() {
-		for enough := answered.Load() + 300; answered.Load() < enough && ctx.Err() == nil; {
-			time.Sleep(time.Millisecond)
-		}
+		enough := answered.Load() + 300
+		await.Until(t, "more answers", func() bool { return answered.Load() >= enough })
 	}
 	var work sync.WaitGroup
 	all := make([]*rightsOfUser, users)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // tlsServer is a server that a test restarts repeatedly, each time with different TLS files or flags.
@@ -172,18 +173,18 @@ func TestTLSRejections(t *testing.T) {
 }
 
 // awaitLine waits for a log line with the given message and returns its fields. It skips the log before the byte offset given by from.
-func (s *tlsServer) awaitLine(message string, from int) map[string]any {
+func (s *tlsServer) awaitLine(message string, from int) (line map[string]any) {
 	s.t.Helper()
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	await.Until(s.t, "the log line "+message, func() bool {
 		for text := range bytes.Lines(read(s.t, s.LogPath())[from:]) {
-			var line map[string]any
+			line = nil
 			if json.Unmarshal(text, &line) == nil && line["msg"] == message {
-				return line
+				return true
 			}
 		}
-	}
-	s.t.Fatalf("not logged: %s", message)
-	return nil
+		return false
+	})
+	return line
 }
 
 func jsonOf(t *testing.T, v any) string {

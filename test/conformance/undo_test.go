@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
@@ -200,21 +201,21 @@ func undoDifferent(t *testing.T, keeps, other *launch.Process) {
 // untilGone writes and compacts repeatedly, until "keelson rewind" reports that revision rev is no longer in the log.
 func (u *undo) untilGone(prefix string, rev int64) {
 	u.t.Helper()
-	timeout := time.After(3 * time.Minute)
-	for {
+	ctx, cancel := context.WithTimeout(u.t.Context(), 3*time.Minute)
+	defer cancel()
+	err := await.Poll(ctx, "the history to go", func(context.Context) error {
 		u.put("/other", 0)
 		u.compact()
-		if _, code := u.keelson("rewind", "--prefix="+prefix, "--to="+fmt.Sprint(rev)); code == 1 {
-			if !strings.Contains(u.stderr, "the log does not go back that far") {
-				u.t.Fatal(u.stderr)
-			}
-			return
+		if _, code := u.keelson("rewind", "--prefix="+prefix, "--to="+fmt.Sprint(rev)); code != 1 {
+			return errors.New("the server retains history without --history-retention")
 		}
-		select {
-		case <-timeout:
-			u.t.Fatal("the server retains history without --history-retention")
-		case <-time.After(100 * time.Millisecond):
+		if !strings.Contains(u.stderr, "the log does not go back that far") {
+			return await.GiveUp(errors.New(u.stderr))
 		}
+		return nil
+	})
+	if err != nil {
+		u.t.Fatal(err)
 	}
 }
 

@@ -5,11 +5,11 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // grpcConn connects to the port without TLS.
@@ -34,18 +36,16 @@ func (s *server) grpcConn(t *testing.T) *grpc.ClientConn {
 func awaitKeys(t *testing.T, conn *grpc.ClientConn, prefix string, n int64) {
 	t.Helper()
 	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix[:len(prefix)-1] + "0"), CountOnly: true} // "0" is the byte after "/"
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
-		resp, err := pb.NewKVClient(conn).Range(t.Context(), request)
+	await.Success(t, fmt.Sprintf("%d keys under %s", n, prefix), func(ctx context.Context) error {
+		resp, err := pb.NewKVClient(conn).Range(ctx, request)
 		if err != nil {
-			t.Fatal(err)
+			return await.GiveUp(err)
 		}
-		if resp.Count == n {
-			return
+		if resp.Count != n {
+			return fmt.Errorf("there are %d", resp.Count)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%d keys under %s, want %d", resp.Count, prefix, n)
-		}
-	}
+		return nil
+	})
 }
 
 // TestLockWaits checks that a second client waits for a lock, and that a third client can give up waiting.

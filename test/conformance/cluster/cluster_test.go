@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
 	"github.com/keelson-io/keelson/test/ports"
@@ -150,20 +151,15 @@ func (c *cluster) freeURL() string { return "http://" + ports.Address(c.t) }
 // waitTimeout limits each wait of the script.
 const waitTimeout = 30 * time.Second
 
-// until polls a condition until it holds.
+// until polls a condition until it holds. A failure shows the script's record.
 func (c *cluster) until(what string, done func(ctx context.Context) bool) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
-	defer cancel()
-	again := time.NewTicker(100 * time.Millisecond)
-	defer again.Stop()
-	for !done(ctx) {
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-			c.t.Fatalf("timed out waiting for %s; so far:\n%s", what, strings.Join(c.lines, "\n"))
+	await.Success(c.t, what, func(ctx context.Context) error {
+		if !done(ctx) {
+			return fmt.Errorf("so far:\n%s", strings.Join(c.lines, "\n"))
 		}
-	}
+		return nil
+	})
 }
 
 func (c *cluster) status(n *node) *pb.StatusResponse {

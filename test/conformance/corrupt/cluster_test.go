@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
 )
@@ -84,28 +85,11 @@ func newCluster(t *testing.T, flags ...string) *cluster {
 	return c
 }
 
-// until polls a condition until it holds.
-func (c *cluster) until(what string, done func(ctx context.Context) bool) {
-	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
-	defer cancel()
-	again := time.NewTicker(50 * time.Millisecond)
-	defer again.Stop()
-	for !done(ctx) {
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-			c.t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 func (c *cluster) status(m *member) (s *pb.StatusResponse) {
 	c.t.Helper()
-	c.until("a status", func(ctx context.Context) (ok bool) {
-		var err error
+	await.Success(c.t, "a status", func(ctx context.Context) (err error) {
 		s, err = m.Status(ctx, &pb.StatusRequest{}, grpc.WaitForReady(true))
-		return err == nil
+		return err
 	})
 	return s
 }
@@ -113,7 +97,7 @@ func (c *cluster) status(m *member) (s *pb.StatusResponse) {
 // leader waits until the given members agree that one of them is the leader. It returns the leader and all other members.
 func (c *cluster) leader(among ...*member) (leader *member, rest []*member) {
 	c.t.Helper()
-	c.until("a leader", func(context.Context) bool {
+	await.Until(c.t, "a leader", func() bool {
 		leader = nil
 		id := c.status(among[0]).Leader
 		for _, m := range among {
@@ -152,17 +136,20 @@ func (c *cluster) put(by *member, key, value string, all ...*member) {
 // awaitAlarms waits until a member lists CORRUPT alarms for exactly the given member IDs.
 func (c *cluster) awaitAlarms(by *member, members ...uint64) {
 	c.t.Helper()
-	c.until(fmt.Sprintf("CORRUPT alarms for %x", members), func(ctx context.Context) bool {
+	await.Success(c.t, fmt.Sprintf("CORRUPT alarms for %x", members), func(ctx context.Context) error {
 		r, err := by.Alarm(ctx, &pb.AlarmRequest{})
-		if err != nil || len(r.Alarms) != len(members) {
-			return false
+		if err != nil {
+			return err
+		}
+		if len(r.Alarms) != len(members) {
+			return fmt.Errorf("the alarms are %v", r.Alarms)
 		}
 		for i, a := range r.Alarms {
 			if a.Alarm != pb.AlarmType_CORRUPT || a.MemberID != members[i] {
 				c.t.Fatalf("alarms %v, want CORRUPT for %x", r.Alarms, members)
 			}
 		}
-		return true
+		return nil
 	})
 }
 

@@ -10,7 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 )
 
 // TestInitialCheck checks that a member with an altered database refuses to start, and starts once the change is undone.
@@ -20,7 +21,7 @@ func TestInitialCheck(t *testing.T) {
 	c.put(m, "k", "before", c.members...)
 	c.alter(m, replaceValue("before", "BEFORE"))
 	const message = "found data inconsistency with peers"
-	if err := m.Restart(t.Context()); !errors.Is(err, launch.ErrExited) || !strings.Contains(err.Error(), message) {
+	if err := m.Restart(t.Context()); !errors.Is(err, child.ErrExited) || !strings.Contains(err.Error(), message) {
 		t.Errorf("the start of a member with another value: %v", err)
 	}
 	c.put(c.members[1], "k2", "after", c.members[1:]...)
@@ -61,9 +62,9 @@ func TestPeriodicCheck(t *testing.T) {
 			t.Fatalf("restart the repaired %s: %v", name, err)
 		}
 		c.alarm(m, pb.AlarmRequest_DEACTIVATE, m.id)
-		c.until("the member to serve", func(ctx context.Context) bool {
+		await.Success(t, "the member to serve", func(ctx context.Context) error {
 			_, err := m.Range(ctx, &pb.RangeRequest{Key: []byte("k"), Serializable: true})
-			return err == nil
+			return err
 		})
 		c.checkServes(m)
 	}
@@ -152,9 +153,9 @@ func TestAlarm(t *testing.T) {
 	c.leader(others...)
 	c.put(others[1], "k", "x", others...)
 	c.alarm(leader, pb.AlarmRequest_DEACTIVATE, leader.id)
-	c.until("the member to serve", func(ctx context.Context) bool {
+	await.Success(t, "the member to serve", func(ctx context.Context) error {
 		_, err := leader.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
-		return err == nil
+		return err
 	})
 	c.checkServes(leader)
 
@@ -174,7 +175,7 @@ func (c *cluster) checkRefuses(m *member) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	key := []byte("k")
-	c.until("a refusal", func(ctx context.Context) bool {
+	await.Until(c.t, "a refusal", func() bool {
 		_, err := m.Range(ctx, &pb.RangeRequest{Key: key, Serializable: true})
 		return errors.Is(err, rpctypes.ErrGRPCCorrupt)
 	})

@@ -15,6 +15,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // Formats returns etcdctl's output formats.
@@ -215,19 +217,16 @@ func (s *Session) awaitWatchers(ctx context.Context, step Step) error {
 	if !step.watchesFromNow() {
 		return nil
 	}
-	ask := time.NewTicker(5 * time.Millisecond)
-	defer ask.Stop()
-	for {
+	return await.Poll(ctx, "the watchers", func(ctx context.Context) error {
 		n, err := s.watchers(ctx)
-		if err != nil || n == s.watches {
-			return err
+		if err != nil {
+			return await.GiveUp(err)
 		}
-		select {
-		case <-ask.C:
-		case <-ctx.Done():
+		if n != s.watches {
 			return fmt.Errorf("%w: %d watchers of %d", ErrNoOutput, n, s.watches)
 		}
-	}
+		return nil
+	})
 }
 
 // watchers returns the number of watchers from the server's metrics.

@@ -22,8 +22,8 @@ import (
 func TestEveryFlagOfKine(t *testing.T) {
 	help, ours := spawn(t, binary(t, "kine"), "--help"), link(t)
 	help.exits(0, "GLOBAL OPTIONS")
-	flags := regexp.MustCompile(`(?m)^ +--([a-z0-9-]+)( value)? .*?(?:\[\$(\w+)\])?$`).FindAllStringSubmatch(help.String(), -1)
-	kt.Equal(t, len(flags), strings.Count(help.String(), "\n   --")-2) // the pattern must match all flags except --help and --version
+	flags := regexp.MustCompile(`(?m)^ +--([a-z0-9-]+)( value)? .*?(?:\[\$(\w+)\])?$`).FindAllStringSubmatch(help.Output(), -1)
+	kt.Equal(t, len(flags), strings.Count(help.Output(), "\n   --")-2) // the pattern must match all flags except --help and --version
 	var args []string
 	for _, f := range flags {
 		if args = append(args, "--"+f[1]); f[2] != "" {
@@ -93,7 +93,7 @@ func TestKamaji(t *testing.T) {
 	for i, p := range []*process{replica(link(t)), replica(link(t)), replica(link(t))} {
 		kt.Equal(t, kt.Get(t, p.client(), fmt.Sprint("/", i)), "v")
 		kt.Equal(t, kt.Create(t, p.client(), fmt.Sprint("/", i+1), "v"), rev+int64(i)+1)
-		logs += p.String()
+		logs += p.Output()
 	}
 	kt.Equal(t, strings.Count(logs, "are copied"), 1)
 	kt.Equal(t, strings.Count(logs, "SECRET"), 0)

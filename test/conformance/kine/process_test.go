@@ -10,6 +10,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/test/child"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
@@ -33,43 +34,25 @@ func link(t *testing.T) string {
 
 // process is a child process that is killed when the test ends.
 type process struct {
-	kt.Log
+	*child.Process
 	t      *testing.T
-	cmd    *exec.Cmd
+	dir    string
 	socket string
-	done   chan struct{}
 }
 
 // spawn starts a program. It overrides kine's default addresses through the environment, so that the program listens only locally.
 func spawn(t *testing.T, path string, args ...string) *process {
 	dir := kt.Dir(t)
-	p := &process{t: t, cmd: exec.CommandContext(kt.Context(t), path, args...), socket: "unix://" + dir + "/s", done: make(chan struct{})}
-	p.cmd.Env = append(os.Environ(), "KINE_LISTEN_ADDRESS="+p.socket, "KINE_METRICS_BIND_ADDRESS=127.0.0.1:0")
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = dir, p, p
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	kt.OK(t, p.cmd.Start())
-	go func() {
-		_ = p.cmd.Wait() // process.exits checks the exit code
-		close(p.done)
-	}()
-	t.Cleanup(func() {
-		if <-p.done; t.Failed() {
-			t.Logf("%s:\n%s", path, p.String()[max(0, len(p.String())-1500):])
-		}
-	})
-	return p
+	socket := "unix://" + dir + "/s"
+	cmd := exec.CommandContext(kt.Context(t), path, args...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "KINE_LISTEN_ADDRESS="+socket, "KINE_METRICS_BIND_ADDRESS=127.0.0.1:0")
+	return &process{Process: child.Run(t, cmd), t: t, dir: dir, socket: socket}
 }
 
 func (p *process) await(text string) {
 	p.t.Helper()
-	kt.Await(p.t, func() error {
-		select {
-		case <-p.done:
-			kt.OK(p.t, p.Has(text))
-		default:
-		}
-		return p.Has(text)
-	})
+	kt.OK(p.t, p.AwaitLog(kt.Context(p.t), text))
 }
 
 const ready = "Kine available at"
@@ -80,14 +63,13 @@ func (p *process) client() *clientv3.Client {
 }
 
 func (p *process) signal(s syscall.Signal) *process {
-	kt.OK(p.t, p.cmd.Process.Signal(s))
-	<-p.done
+	kt.OK(p.t, p.Signal(s))
+	<-p.Exited()
 	return p
 }
 
 func (p *process) exits(code int, text string) {
 	p.t.Helper()
-	<-p.done
-	kt.Equal(p.t, p.cmd.ProcessState.ExitCode(), code)
-	kt.OK(p.t, p.Has(text))
+	kt.Equal(p.t, p.ExitCode(), code)
+	p.await(text)
 }

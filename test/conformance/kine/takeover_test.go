@@ -8,6 +8,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
@@ -121,11 +122,9 @@ func TestKilledDuringTakeover(t *testing.T) {
 			INSERT INTO kine SELECT i+1, '/' || i, 1, 0, 0, 0, 0, 'v', NULL FROM n`, keys))
 		for _, line := range []string{"taking over kine's data\" revision", "are copied"} {
 			p := spawn(t, link(t), "--endpoint", d.Endpoint())
-			kt.Await(t, func() error {
-				if p.Has(ready) == nil {
-					return nil
-				}
-				return p.Has(line)
+			await.Until(t, "the log line "+line, func() bool {
+				output := p.Output()
+				return strings.Contains(output, ready) || strings.Contains(output, line)
 			})
 			p.signal(syscall.SIGKILL)
 			t.Log("phase after the kill:", d.Query(t, "SELECT phase FROM keelson_takeover"))

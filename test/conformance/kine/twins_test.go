@@ -17,7 +17,7 @@ func TestTwinsOnPostgres(t *testing.T) {
 	db := pg.Run(t, pg.Options{})
 	twin := func() (*process, *clientv3.Client) {
 		p := spawn(t, link(t), "--endpoint="+db.URL("postgres"), "--listen-address=unix://kine.sock", "--datastore-poll-interval=1h")
-		p.socket = "unix://" + p.cmd.Dir + "/kine.sock"
+		p.socket = "unix://" + p.dir + "/kine.sock"
 		return p, p.client()
 	}
 	members := func(c *clientv3.Client) (self uint64, count int) {

@@ -1,22 +1,21 @@
 package launch
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -27,8 +26,8 @@ const readyLine = "ready to serve client requests"
 // Keelson first waits for a while, because the other process may be an earlier Keelson that is about to exit.
 const inUseText = "address already in use"
 
-// ErrExited means that the process exited before it was ready.
-var ErrExited = errors.New("launch: the server exited")
+// stopTimeout is how long a server may take to exit after SIGTERM.
+const stopTimeout = 20 * time.Second
 
 // Options configure a server.
 type Options struct {
@@ -56,10 +55,8 @@ type Process struct {
 	cluster   string
 	clientURL string
 	peerURL   string
-	cmd       *exec.Cmd
-	served    bool          // the server has been ready at these addresses before
-	exited    chan struct{} // closed when cmd.Wait has returned
-	exitErr   error         // valid once exited is closed
+	child     *child.Process // the latest start; nil before the first
+	served    bool           // the server has been ready at these addresses before
 }
 
 // Start starts the server and returns when it has logged that it is ready.
@@ -89,8 +86,8 @@ func StartCluster(ctx context.Context, all []Options) ([]*Process, error) {
 		inUse := false
 		for _, p := range members {
 			inUse = inUse || p.addressInUse()
-			if p.cmd != nil {
-				last = errors.Join(last, p.Kill())
+			if p.child != nil {
+				p.child.Kill()
 			}
 		}
 		if !inUse {
@@ -141,33 +138,19 @@ func (p *Process) Endpoint() string { return strings.TrimPrefix(p.clientURL, "ht
 func (p *Process) PeerEndpoint() string { return strings.TrimPrefix(p.peerURL, "http://") }
 
 // PID returns the ID of the running process.
-func (p *Process) PID() int { return p.cmd.Process.Pid }
+func (p *Process) PID() int { return p.child.Pid() }
 
 // LogPath returns the file that holds the server's stdout and stderr.
 func (p *Process) LogPath() string { return filepath.Join(p.opts.Dir, "server.log") }
 
 // LogTail returns the end of the log, for error messages.
-func (p *Process) LogTail() string {
-	b, err := os.ReadFile(p.LogPath())
-	if err != nil {
-		return err.Error()
-	}
-	if len(b) > 4096 {
-		b = b[len(b)-4096:]
-	}
-	return string(b)
-}
+func (p *Process) LogTail() string { return child.Tail(p.LogPath()) }
 
 func (p *Process) addressInUse() bool {
 	return strings.Contains(p.LogTail(), inUseText)
 }
 
 func (p *Process) run(ctx context.Context) error {
-	logFile, err := os.OpenFile(p.LogPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return fmt.Errorf("launch: open log: %w", err)
-	}
-	out, in := io.Pipe()
 	args := []string{
 		"--name=" + p.opts.Name,
 		"--data-dir=" + filepath.Join(p.opts.Dir, "data"),
@@ -186,110 +169,58 @@ func (p *Process) run(ctx context.Context) error {
 	cmd := exec.Command(p.opts.Binary, append(args, p.opts.Flags...)...)
 	cmd.Dir = workDir
 	cmd.Env = append(os.Environ(), p.opts.Env...)
-	cmd.Stdout, cmd.Stderr = in, in
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		return errors.Join(fmt.Errorf("launch: start %s: %w", p.opts.Binary, err), logFile.Close())
+	started, err := child.Start(cmd, child.Options{Log: p.LogPath()})
+	if err != nil {
+		return fmt.Errorf("launch: %w", err)
 	}
-	p.cmd, p.exited, p.exitErr = cmd, make(chan struct{}), nil
-	ready, inUse := make(chan struct{}), make(chan struct{})
-	go scanLog(out, logFile, map[string]func(){
-		readyLine: sync.OnceFunc(func() { close(ready) }), inUseText: sync.OnceFunc(func() { close(inUse) }),
-	})
-	go p.wait(in)
-	if p.served {
-		inUse = nil // on a restart, keep waiting if the address is in use: the previous process will release it
+	p.child = started
+	ctx, cancel := context.WithTimeout(ctx, p.opts.StartTimeout)
+	defer cancel()
+	if err := p.child.Await(ctx, "the server to be ready", p.ready); err != nil {
+		p.child.Kill()
+		return fmt.Errorf("launch: %w", err)
 	}
-	return p.awaitReady(ctx, ready, inUse)
+	p.served = true
+	return nil
 }
 
-// wait blocks until the process exits. It then closes the log pipe and the channel p.exited. It runs once per process.
-func (p *Process) wait(in *io.PipeWriter) {
-	p.exitErr = p.cmd.Wait()
-	in.Close()
-	close(p.exited)
-}
-
-// scanLog copies the server's output to logFile until the pipe closes. When a line contains the string s, scanLog calls texts[s].
-func scanLog(out io.Reader, logFile *os.File, texts map[string]func()) {
-	defer logFile.Close()
-	r := bufio.NewReader(out)
-	for {
-		line, err := r.ReadString('\n')
-		// Ignore write errors and keep reading. Otherwise the server would block on its output.
-		_, _ = logFile.WriteString(line)
-		for text, found := range texts {
-			if strings.Contains(line, text) {
-				found()
-			}
-		}
-		if err != nil {
-			return
-		}
-	}
-}
-
-func (p *Process) awaitReady(ctx context.Context, ready, inUse <-chan struct{}) error {
-	timeout := time.NewTimer(p.opts.StartTimeout)
-	defer timeout.Stop()
-	var err error
-	select {
-	case <-ready:
-		p.served = true
+func (p *Process) ready(context.Context) error {
+	output := p.child.Output()
+	if strings.Contains(output, readyLine) {
 		return nil
-	case <-inUse:
-		err = errors.New("launch: " + inUseText)
-	case <-p.exited:
-		return fmt.Errorf("%w before it was ready: %v; its log ends:\n%s", ErrExited, p.exitErr, p.LogTail())
-	case <-timeout.C:
-		err = fmt.Errorf("launch: not ready after %v; its log ends:\n%s", p.opts.StartTimeout, p.LogTail())
-	case <-ctx.Done():
-		err = ctx.Err()
 	}
-	return errors.Join(err, p.Kill())
+	// On a restart, keep waiting if the address is in use: the previous process will release it.
+	if !p.served && strings.Contains(output, inUseText) {
+		return await.GiveUp(errors.New(inUseText))
+	}
+	return errors.New("it is not ready")
 }
 
 // Exited returns a channel that is closed when the process exits.
-func (p *Process) Exited() <-chan struct{} { return p.exited }
+func (p *Process) Exited() <-chan struct{} { return p.child.Exited() }
 
 // Stop sends SIGTERM, as a service manager does, and waits for the process to exit.
-func (p *Process) Stop() error { return p.end(syscall.SIGTERM) }
+func (p *Process) Stop() error {
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
+	defer cancel()
+	return p.child.Stop(ctx)
+}
 
 // Kill ends the process at once, as a crash does, and waits.
-func (p *Process) Kill() error { return p.end(syscall.SIGKILL) }
-
-func (p *Process) end(sig syscall.Signal) error {
-	select {
-	case <-p.exited:
-		return nil
-	default:
-	}
-	if err := p.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("launch: signal %v: %w", sig, err)
-	}
-	select {
-	case <-p.exited:
-		return nil
-	case <-time.After(20 * time.Second):
-	}
-	if err := p.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("launch: kill: %w", err)
-	}
-	<-p.exited
-	return fmt.Errorf("launch: process %d did not end on %v", p.cmd.Process.Pid, sig)
+func (p *Process) Kill() error {
+	p.child.Kill()
+	return nil
 }
 
 // Pause suspends the process until Resume.
-func (p *Process) Pause() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
+func (p *Process) Pause() error { return p.child.Signal(syscall.SIGSTOP) }
 
 // Resume continues a paused process.
-func (p *Process) Resume() error { return p.cmd.Process.Signal(syscall.SIGCONT) }
+func (p *Process) Resume() error { return p.child.Signal(syscall.SIGCONT) }
 
 // Restart starts the server again with the same data and addresses. The previous process must have exited.
 func (p *Process) Restart(ctx context.Context) error {
-	select {
-	case <-p.exited:
-	default:
+	if p.child.Running() {
 		return errors.New("launch: restart of a running server")
 	}
 	return p.run(ctx)

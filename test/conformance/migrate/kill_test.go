@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/test/child"
 )
 
 // bigFile writes an etcd database with the given number of keys. It assigns the leases round-robin.
@@ -97,24 +98,14 @@ func TestKilledOnServer(t *testing.T) {
 			target := start(t, name, t.TempDir())
 			args := []string{"migrate", "--from", source, "--to", target.url, "--yes", "--merge", "--tmp-dir", t.TempDir()}
 			for i := range 3 {
-				cmd := exec.Command(tool(t, "keelson"), args...)
-				if err := cmd.Start(); err != nil {
-					t.Fatal(err)
-				}
-				ended := make(chan error, 1)
-				go func() { ended <- cmd.Wait() }()
-				// Kill the migration after it has written some keys.
+				p := child.Run(t, exec.Command(tool(t, "keelson"), args...))
+				// Kill the migration after it has written some keys. The loop has no pause, so that the kill comes before the last key.
 				for before := target.revision(); target.revision() < before+int64(10*i+1); {
-					select {
-					case err := <-ended:
+					if err := p.Err(); err != nil {
 						t.Fatalf("the migration ended before the kill: %v", err)
-					default:
 					}
 				}
-				if err := cmd.Process.Kill(); err != nil {
-					t.Fatal(err)
-				}
-				<-ended
+				p.Kill()
 			}
 			checkRefused(t, "--merge", source, target.url, "--yes")
 			if out := migrate(t, source, target.url, "--yes", "--merge"); !strings.Contains(out, "target  10000 rows, 10000 keys") {

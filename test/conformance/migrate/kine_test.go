@@ -11,13 +11,13 @@ import (
 	"os/user"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	_ "github.com/go-sql-driver/mysql"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -224,6 +224,11 @@ func mariadb(t *testing.T) (source, target string, skip func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() {
+		if err := os.RemoveAll(dir); err != nil {
+			t.Error(err)
+		}
+	})
 	me, err := user.Current()
 	if err != nil {
 		t.Fatal(err)
@@ -238,19 +243,8 @@ func mariadb(t *testing.T) (source, target string, skip func()) {
 	if err != nil {
 		path = "/usr/sbin/mariadbd"
 	}
-	socket, log := filepath.Join(dir, "socket"), filepath.Join(dir, "log")
-	cmd := exec.Command(path, append(common, "--socket="+socket, "--skip-networking", "--log-error="+log, "--pid-file="+filepath.Join(dir, "pid"))...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		err := cmd.Process.Signal(syscall.SIGTERM)
-		_ = cmd.Wait()
-		if err = errors.Join(err, os.RemoveAll(dir)); err != nil {
-			t.Error(err)
-		}
-	})
+	socket := filepath.Join(dir, "socket")
+	p := child.Run(t, exec.Command(path, append(common, "--socket="+socket, "--skip-networking", "--pid-file="+filepath.Join(dir, "pid"))...))
 	dsn := func(name string) string { return "root@unix(" + socket + ")/" + name }
 	db, err := sql.Open("mysql", dsn(""))
 	if err != nil {
@@ -259,13 +253,8 @@ func mariadb(t *testing.T) (source, target string, skip func()) {
 	defer db.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	for db.PingContext(ctx) != nil {
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
-			text, _ := os.ReadFile(log)
-			t.Fatalf("MariaDB does not answer:\n%s", text)
-		}
+	if err := p.Await(ctx, "MariaDB's answer", db.PingContext); err != nil {
+		t.Fatal(err)
 	}
 	for _, name := range []string{"one", "two"} {
 		if _, err := db.ExecContext(ctx, "CREATE DATABASE "+name); err != nil {

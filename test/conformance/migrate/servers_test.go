@@ -1,16 +1,13 @@
 package migrate
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -18,6 +15,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
 	"github.com/keelson-io/keelson/test/ports"
@@ -127,34 +126,18 @@ func start(t *testing.T, name, dir string, flags ...string) *server {
 func startKine(t *testing.T, endpoint string) *server {
 	t.Helper()
 	address := ports.Address(t)
-	var log bytes.Buffer
-	cmd := exec.Command(tool(t, "kine"), "--endpoint="+endpoint, "--listen-address=tcp://"+address, "--metrics-bind-address=0", "--compact-min-retain=0")
-	cmd.Stdout, cmd.Stderr = &log, &log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
+	p := child.Run(t, exec.Command(tool(t, "kine"),
+		"--endpoint="+endpoint, "--listen-address=tcp://"+address, "--metrics-bind-address=0", "--compact-min-retain=0"))
+	stop := func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), await.Limit)
+		defer cancel()
+		return p.Stop(ctx)
 	}
-	exited := make(chan error, 1)
-	go func() { exited <- cmd.Wait() }()
-	end := func(sig syscall.Signal) func() error {
-		return func() error {
-			if err := cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
-				return err
-			}
-			<-exited
-			exited <- nil
-			return nil
-		}
+	kill := func() error {
+		p.Kill()
+		return nil
 	}
-	t.Cleanup(func() {
-		if err := end(syscall.SIGKILL)(); err != nil {
-			t.Error(err)
-		}
-		if t.Failed() {
-			t.Logf("kine's log:\n%s", log.String())
-		}
-	})
-	s := &server{t, dial(t, address), end(syscall.SIGTERM), end(syscall.SIGKILL), "http://" + address}
+	s := &server{t, dial(t, address), stop, kill, "http://" + address}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := s.Range(ctx, &pb.RangeRequest{Key: []byte("/registry/health")}); err != nil {

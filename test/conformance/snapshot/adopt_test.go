@@ -20,6 +20,8 @@ import (
 
 	"github.com/keelson-io/keelson/server/config"
 	adopt "github.com/keelson-io/keelson/server/restore"
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
@@ -237,17 +239,7 @@ func TestAdoptRefused(t *testing.T) {
 // retryUntilHealthy retries a membership change. etcd refuses it until the members have been connected for some seconds.
 func retryUntilHealthy(t *testing.T, change func() error) {
 	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for {
-		err := change()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-		time.Sleep(200 * time.Millisecond)
-	}
+	await.Success(t, "the membership change", func(context.Context) error { return change() })
 }
 
 // join adds a member to an etcd cluster and starts that member.
@@ -294,13 +286,9 @@ func TestAdoptKilled(t *testing.T) {
 	for range kills / 3 {
 		fresh()
 		for range 2 {
-			cmd := exec.Command(tool(t, "keelson"), args...)
-			if err := cmd.Start(); err != nil {
-				t.Fatal(err)
-			}
+			p := child.Run(t, exec.Command(tool(t, "keelson"), args...))
 			time.Sleep(time.Duration(rng.Int64N(int64(takes * 3 / 2))))
-			_ = cmd.Process.Kill()
-			_ = cmd.Wait()
+			p.Kill()
 		}
 		if _, err := os.Stat(filepath.Join(data, "member", "snap", "db")); err != nil {
 			taken++

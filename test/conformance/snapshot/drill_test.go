@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -22,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
@@ -218,15 +218,13 @@ func (s *server) catchUp() {
 // add adds a member. It retries until the existing members have been connected long enough.
 func (s *server) add(url string) {
 	s.t.Helper()
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		_, err := s.MemberAdd(s.t.Context(), &pb.MemberAddRequest{PeerURLs: []string{url}})
-		if err == nil {
-			return
+	await.Success(s.t, "the new member to be accepted", func(ctx context.Context) error {
+		_, err := s.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{url}})
+		if err != nil && !errors.Is(rpctypes.Error(err), rpctypes.ErrUnhealthy) {
+			return await.GiveUp(err)
 		}
-		if !errors.Is(rpctypes.Error(err), rpctypes.ErrUnhealthy) || time.Now().After(deadline) {
-			s.t.Fatal(err)
-		}
-	}
+		return err
+	})
 }
 
 // TestDrillCluster checks that three members restored from one snapshot form a cluster that has the snapshot's data.

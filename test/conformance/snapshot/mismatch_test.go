@@ -1,8 +1,7 @@
 package snapshot
 
 import (
-	"bufio"
-	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/conformance/launch"
 )
 
@@ -72,29 +72,18 @@ func startTogether(t *testing.T, some ...*memberConfig) (members []*server) {
 // and of the listed servers, then kills the member.
 func (o *memberConfig) checkRejected(what string, others ...*server) {
 	o.t.Helper()
-	c := exec.CommandContext(o.t.Context(), tool(o.t, "keelson"), append([]string{
+	p := child.Run(o.t, exec.Command(tool(o.t, "keelson"), append([]string{
 		"--name", o.name, "--data-dir", filepath.Join(o.dir, "data"), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
-	}, o.flags...)...)
-	out, err := c.StderrPipe()
-	if err != nil {
-		o.t.Fatal(err)
-	}
-	if err := c.Start(); err != nil {
-		o.t.Fatal(err)
-	}
-	var all bytes.Buffer
-	found := false
-	for lines := bufio.NewScanner(out); !found && lines.Scan(); {
-		fmt.Fprintln(&all, lines.Text())
-		found = strings.Contains(lines.Text(), what)
+	}, o.flags...)...))
+	defer p.Kill()
+	ctx, cancel := context.WithTimeout(o.t.Context(), await.Limit)
+	defer cancel()
+	if err := p.AwaitLog(ctx, what); err != nil {
+		o.t.Errorf("%s: %v", o.name, err)
+		return
 	}
 	for _, s := range others {
-		await.Until(o.t, "the other members to say "+what, func() bool { return !found || strings.Contains(s.LogTail(), what) })
-	}
-	_ = c.Process.Kill()
-	_ = c.Wait()
-	if !found {
-		o.t.Errorf("%s does not say %q:\n%s", o.name, what, all.String())
+		await.Until(o.t, "the other members to say "+what, func() bool { return strings.Contains(s.LogTail(), what) })
 	}
 }
 
