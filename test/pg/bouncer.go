@@ -13,8 +13,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -37,7 +38,7 @@ type Bouncer struct {
 	server *Server
 	dir    string
 	port   int
-	proc   *process
+	proc   *child.Process
 }
 
 // StartBouncer starts a pgbouncer, and returns when it accepts connections. The Postgres server may be down.
@@ -131,22 +132,23 @@ func (b *Bouncer) configure(program string, opts BouncerOptions) error {
 // start starts pgbouncer and waits until it listens. An open port is not enough proof, because another process may own the port.
 // So pgbouncer's log must also say that it is up.
 func (b *Bouncer) start(ctx context.Context, program string) error {
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, await.Limit)
 	defer cancel()
-	proc, err := launch(b.server.workspace.command(b.dir, program, b.path("ini")), b.path("log"))
+	proc, err := child.Start(b.server.workspace.command(b.dir, program, b.path("ini")), child.Options{Log: b.path("log")})
 	if err != nil {
 		return err
 	}
 	b.proc = proc
-	err = proc.await(ctx, func() bool {
-		conn, err := net.Dial("tcp", b.Address())
-		return err == nil && conn.Close() == nil && strings.Contains(b.LogTail(), "process up")
-	})
-	if err == nil {
-		return nil
+	if err := proc.AwaitLog(ctx, "process up"); err != nil {
+		return err
 	}
-	b.kill()
-	return fmt.Errorf("%w; its log ends:\n%s", err, b.LogTail())
+	return proc.Await(ctx, "pgbouncer to listen", func(context.Context) error {
+		conn, err := net.Dial("tcp", b.Address())
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
 }
 
 func (b *Bouncer) path(name string) string { return filepath.Join(b.dir, "pgbouncer."+name) }
@@ -155,7 +157,7 @@ func (b *Bouncer) path(name string) string { return filepath.Join(b.dir, "pgboun
 func (b *Bouncer) Address() string { return ports.At(b.port) }
 
 // LogTail returns the end of pgbouncer's log.
-func (b *Bouncer) LogTail() string { return tail(b.path("log")) }
+func (b *Bouncer) LogTail() string { return child.Tail(b.path("log")) }
 
 // URL returns the URL that reaches a database through pgbouncer.
 func (b *Bouncer) URL(database string) string {
@@ -164,16 +166,11 @@ func (b *Bouncer) URL(database string) string {
 
 // Close kills pgbouncer, which disconnects its clients, and removes its directory.
 func (b *Bouncer) Close() error {
-	b.kill()
+	if b.proc != nil {
+		b.proc.Kill()
+	}
 	if err := os.RemoveAll(b.dir); err != nil {
 		return fmt.Errorf("pg: close: %w", err)
 	}
 	return nil
-}
-
-func (b *Bouncer) kill() {
-	if b.proc.running() {
-		b.proc.signal(syscall.SIGKILL)
-		<-b.proc.exited
-	}
 }

@@ -1,17 +1,18 @@
 package pg
 
 import (
-	"bufio"
 	"context"
 	"errors"
-	"io"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 )
 
 // shortTimeout is long enough for a working server to answer. It is also short enough that a test can wait for it to expire.
@@ -33,7 +34,7 @@ func TestPause(t *testing.T) {
 	check(t, s.Restart(t.Context()))
 	check(t, s.Pause())
 	check(t, s.Kill())
-	if err := s.Pause(); !errors.Is(err, errExited) {
+	if err := s.Pause(); !errors.Is(err, child.ErrExited) {
 		t.Errorf("pause of a server that is gone: %v", err)
 	}
 	check(t, s.Restart(t.Context()))
@@ -142,15 +143,13 @@ func TestBouncer(t *testing.T) {
 		t.Error("pgbouncer answers without its server")
 	}
 	check(t, s.Restart(t.Context()))
-	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(shortTimeout / 5) { // retry, because pgbouncer reconnects only after server_login_retry
-		got, err := s.queryURL(t.Context(), b.URL("pooled"), "SELECT 1")
-		if err == nil && got == "1" {
-			break
+	// Retry, because pgbouncer reconnects only after server_login_retry.
+	await.Success(t, "an answer after a restart of the server", func(ctx context.Context) error {
+		if got, err := s.queryURL(ctx, b.URL("pooled"), "SELECT 1"); err != nil || got != "1" {
+			return fmt.Errorf("%q, %v; %s", got, err, b.LogTail())
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("after a restart of the server: %q, %v; %s", got, err, b.LogTail())
-		}
-	}
+		return nil
+	})
 	_, err = StartBouncer(t.Context(), s, BouncerOptions{PoolMode: "nonsense"})
 	if err == nil || !strings.Contains(err.Error(), "nonsense") {
 		t.Errorf("an unknown pool mode: %v", err)
@@ -167,7 +166,7 @@ func TestHelperLeaves(t *testing.T) {
 		t.Fatal(err)
 	}
 	check(t, paused.Pause())
-	_, _ = os.Stderr.WriteString(running.DataDir() + "\n" + paused.DataDir() + "\n")
+	_, _ = os.Stderr.WriteString(running.DataDir() + "\n" + paused.DataDir() + "\nstarted\n")
 	_, _ = running.Query(t.Context(), "SELECT pg_sleep(600)")
 }
 
@@ -175,36 +174,23 @@ func TestNothingOutlivesAKilledProcess(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestHelperLeaves$")
 	cmd.Env = append(os.Environ(), "KEELSON_PG_HELPER=1")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	out, err := cmd.StderrPipe()
-	check(t, err)
-	check(t, cmd.Start())
-	lines := bufio.NewReader(out)
-	var dirs []string
-	for range 2 {
-		line, err := lines.ReadString('\n')
-		check(t, err)
-		dirs = append(dirs, strings.TrimSpace(line))
-	}
+	helper := child.Run(t, cmd)
+	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
+	defer cancel()
+	check(t, helper.AwaitLog(ctx, "\nstarted\n"))
+	dirs := strings.Split(helper.Output(), "\n")[:2]
 	for _, dir := range dirs {
 		if len(workingIn(dir)) < 2 {
 			t.Errorf("no server works in %s", dir)
 		}
 	}
-	check(t, cmd.Process.Kill())
-	_, _ = io.Copy(io.Discard, lines)
-	_ = cmd.Wait() // the error only says that the process was killed
+	helper.Kill()
 	base := filepath.Dir(filepath.Dir(dirs[0]))
-	deadline := time.Now().Add(20 * time.Second)
-	for {
+	await.Success(t, "the cleanup", func(context.Context) error {
 		left := len(workingIn(dirs[0])) + len(workingIn(dirs[1]))
-		_, err := os.Stat(base)
-		if left == 0 && errors.Is(err, os.ErrNotExist) {
-			return
+		if _, err := os.Stat(base); left > 0 || !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("%d processes are left, want 0; stat of the directory: %v, want ErrNotExist", left, err)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%d processes are left, want 0; stat of the directory: %v, want ErrNotExist", left, err)
-		}
-		time.Sleep(pollInterval)
-	}
+		return nil
+	})
 }

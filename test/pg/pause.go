@@ -5,28 +5,28 @@ import (
 	"fmt"
 	"strconv"
 	"syscall"
-	"time"
+
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 )
 
 // Pause simulates a hanging machine. It sends SIGSTOP to all of the server's processes and waits until they are suspended.
 // Connections stay open and the kernel accepts new ones, but nothing is answered.
 func (s *Server) Pause() error {
-	if !s.proc.running() {
-		return fmt.Errorf("pg: pause: %w", errExited)
+	if !s.proc.Running() {
+		return fmt.Errorf("pg: pause: %w", child.ErrExited)
 	}
-	s.proc.signal(syscall.SIGSTOP) // suspend the postmaster first, so that it starts no new process
-	deadline := time.Now().Add(waitTimeout)
-	for {
+	_ = s.proc.Signal(syscall.SIGSTOP) // suspend the postmaster first, so that it starts no new process
+	// Poll, because the kernel reports a stopped process only to its parent.
+	ctx, cancel := context.WithTimeout(context.Background(), await.Limit)
+	defer cancel()
+	return await.Poll(ctx, "the processes of Postgres to stop", func(context.Context) error {
 		s.signalAll(syscall.SIGSTOP)
-		moving := s.moving()
-		if moving == 0 {
-			return nil
+		if moving := s.moving(); moving > 0 {
+			return fmt.Errorf("%d still run", moving)
 		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("pg: pause: %d processes do not stop", moving)
-		}
-		time.Sleep(pollInterval / 10) // poll, because the kernel reports a stopped process only to its parent
-	}
+		return nil
+	})
 }
 
 // moving counts the server's processes that SIGSTOP has not suspended yet.
@@ -42,8 +42,8 @@ func (s *Server) moving() int {
 
 // Resume continues a paused server.
 func (s *Server) Resume() error {
-	if !s.proc.running() {
-		return fmt.Errorf("pg: resume: %w", errExited)
+	if !s.proc.Running() {
+		return fmt.Errorf("pg: resume: %w", child.ErrExited)
 	}
 	s.signalAll(syscall.SIGCONT)
 	return nil

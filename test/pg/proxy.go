@@ -200,7 +200,7 @@ func (p *Proxy) accept(l net.Listener) {
 			return
 		}
 		if err != nil {
-			time.Sleep(pollInterval) // the usual cause is a lack of file descriptors, so retry later
+			time.Sleep(10 * time.Millisecond) // the usual cause is a lack of file descriptors, so retry later
 			continue
 		}
 		c := newProxied(p, client)

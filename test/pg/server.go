@@ -12,8 +12,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -34,7 +35,7 @@ type Server struct {
 	opts      Options
 	dir       string
 	port      int
-	proc      *process // the latest process; nil before the first start
+	proc      *child.Process // the latest process; nil before the first start
 }
 
 // Start starts a server with an empty database called postgres, and returns when the server accepts connections.
@@ -129,37 +130,35 @@ func (s *Server) startOnFreePort(ctx context.Context) error {
 // start starts the server and waits until it accepts connections.
 // A standby copies postgresql.conf, but needs its own listen addresses. So the addresses go on the command line, not into that file.
 func (s *Server) start(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, await.Limit)
 	defer cancel()
 	cmd := s.workspace.command(s.data(), "postgres", "-D", s.data(), "-p", strconv.Itoa(s.port),
 		"-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories="+s.socketDir(), "-c", "cluster_name="+s.Name())
-	proc, err := launch(cmd, s.logPath())
+	proc, err := child.Start(cmd, child.Options{Log: s.logPath()})
 	if err != nil {
 		return err
 	}
 	s.proc = proc
-	err = proc.await(ctx, s.ready)
-	if err == nil {
-		return nil
+	if err := proc.Await(ctx, "Postgres to accept connections", s.ready); err != nil {
+		return errors.Join(err, s.Kill())
 	}
-	if killErr := s.Kill(); killErr != nil {
-		err = errors.Join(err, killErr)
-	}
-	return fmt.Errorf("%w; its log ends:\n%s", err, s.LogTail())
+	return nil
 }
 
-// ready reports whether the server accepts connections. Like pg_ctl, this method reads the last line of the lock file.
-func (s *Server) ready() bool {
+// ready returns nil if the server accepts connections. Like pg_ctl, this method reads the last line of the lock file.
+func (s *Server) ready(context.Context) error {
 	b, err := os.ReadFile(s.lockFile())
 	if err != nil {
-		return false
+		return err
 	}
 	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
-	if len(lines) < 8 || lines[0] != strconv.Itoa(s.proc.cmd.Process.Pid) {
-		return false
+	if len(lines) < 8 || lines[0] != strconv.Itoa(s.proc.Pid()) {
+		return errors.New("the lock file has no status of this process")
 	}
-	status := strings.TrimSpace(lines[7])
-	return status == "ready" || status == "standby"
+	if status := strings.TrimSpace(lines[7]); status != "ready" && status != "standby" {
+		return fmt.Errorf("its status is %q", status)
+	}
+	return nil
 }
 
 func (s *Server) data() string     { return filepath.Join(s.dir, "data") }
@@ -179,7 +178,7 @@ func (s *Server) Address() string { return ports.At(s.port) }
 func (s *Server) Password() string { return s.workspace.password }
 
 // LogTail returns the end of the server's log.
-func (s *Server) LogTail() string { return tail(s.logPath()) }
+func (s *Server) LogTail() string { return child.Tail(s.logPath()) }
 
 // URL returns a URL that connects to a database as Superuser, with the password, over TCP without TLS.
 func (s *Server) URL(database string) string {
@@ -208,7 +207,7 @@ func (s *Server) socketDir() string {
 }
 
 // Running reports whether the server's process is alive. A paused server counts as running.
-func (s *Server) Running() bool { return s.proc.running() }
+func (s *Server) Running() bool { return s.proc.Running() }
 
 // Restart stops the server if needed, starts it on the same data and port, and waits until the server accepts connections.
 func (s *Server) Restart(ctx context.Context) error {
@@ -228,15 +227,15 @@ func (s *Server) Restart(ctx context.Context) error {
 // Stop shuts the server down cleanly, as a service manager does: the server disconnects clients and writes a checkpoint.
 // If ctx ends first, Stop kills the server and returns an error.
 func (s *Server) Stop(ctx context.Context) error {
-	if !s.proc.running() {
+	if !s.proc.Running() {
 		return nil
 	}
 	s.signalAll(syscall.SIGCONT)
-	s.proc.signal(syscall.SIGINT)
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	_ = s.proc.Signal(syscall.SIGINT) // an error means that the process has exited
+	ctx, cancel := context.WithTimeout(ctx, await.Limit)
 	defer cancel()
 	select {
-	case <-s.proc.exited:
+	case <-s.proc.Exited():
 		return nil
 	case <-ctx.Done():
 		return errors.Join(fmt.Errorf("pg: the server did not stop: %w", ctx.Err()), s.Kill())
@@ -248,19 +247,18 @@ func (s *Server) Kill() error {
 	if s.proc == nil {
 		return nil
 	}
-	s.proc.signal(syscall.SIGSTOP) // suspend the postmaster first, so that it cannot notice and replace its killed children
+	_ = s.proc.Signal(syscall.SIGSTOP) // suspend the postmaster first, so that it cannot notice and replace its killed children
 	s.signalAll(syscall.SIGKILL)
-	s.proc.signal(syscall.SIGKILL)
-	<-s.proc.exited
-	deadline := time.Now().Add(waitTimeout)
-	for s.signalAll(syscall.SIGKILL) > 0 {
-		if time.Now().After(deadline) {
-			return errors.New("pg: killed processes do not end")
+	s.proc.Kill()
+	// Poll, because only a process's parent can call wait(2) on it. The postmaster is dead, so its children now belong to init.
+	ctx, cancel := context.WithTimeout(context.Background(), await.Limit)
+	defer cancel()
+	return await.Poll(ctx, "the killed processes of Postgres to end", func(context.Context) error {
+		if left := s.signalAll(syscall.SIGKILL); left > 0 {
+			return fmt.Errorf("%d are left", left)
 		}
-		// Poll, because only a process's parent can call wait(2) on it. The postmaster is dead, so its children now belong to init.
-		time.Sleep(pollInterval / 10)
-	}
-	return nil
+		return nil
+	})
 }
 
 // signalAll sends sig to all processes of the server and returns how many it found.

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/child"
 )
 
 func query(t *testing.T, s *Server, sql string) string {
@@ -99,7 +101,7 @@ func TestRestartReportsTakenPort(t *testing.T) {
 	l, err := net.Listen("tcp", s.Address())
 	check(t, err)
 	defer l.Close()
-	if err := s.Restart(t.Context()); !errors.Is(err, errExited) || !strings.Contains(err.Error(), "Address already in use") {
+	if err := s.Restart(t.Context()); !errors.Is(err, child.ErrExited) || !strings.Contains(err.Error(), "Address already in use") {
 		t.Errorf("restart on a port that is taken: %v", err)
 	}
 	check(t, s.startOnFreePort(t.Context()))
@@ -123,7 +125,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 	t.Parallel()
 	s, err := Start(t.Context(), Options{})
 	check(t, err)
-	pid := s.proc.cmd.Process.Pid
+	pid := s.proc.Pid()
 	check(t, s.Close())
 	if _, err := os.Stat(s.dir); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("stat of the directory after Close: %v, want ErrNotExist", err)

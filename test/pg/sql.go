@@ -4,7 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // Query runs statements in the database "postgres" and stops at the first error.
@@ -31,17 +32,13 @@ func (s *Server) queryURL(ctx context.Context, url, sql string) (string, error) 
 
 // Await repeats a query until it returns want.
 func (s *Server) Await(ctx context.Context, sql, want string) error {
-	for {
+	return await.Poll(ctx, fmt.Sprintf("%q to answer %q", sql, want), func(ctx context.Context) error {
 		got, err := s.Query(ctx, sql)
-		if err == nil && got == want {
-			return nil
+		if err == nil && got != want {
+			return fmt.Errorf("it answers %q", got)
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("pg: %q answers %q, not %q (%v): %w", sql, got, want, err, ctx.Err())
-		case <-time.After(pollInterval):
-		}
-	}
+		return err
+	})
 }
 
 // CreateDatabase creates an empty database.

@@ -11,12 +11,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"syscall"
-	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -28,9 +28,6 @@ const (
 
 // Region is the region of all buckets.
 const Region = "us-east-1"
-
-// waitTimeout limits the wait for a server to start. The limit is long, because it only has to detect a hang.
-const waitTimeout = time.Minute
 
 // Options configure a server.
 type Options struct {
@@ -48,8 +45,7 @@ type Options struct {
 type Server struct {
 	o       Options
 	address string
-	cmd     *exec.Cmd
-	exited  chan struct{}
+	process *child.Process
 }
 
 // Start starts a server and waits until it answers requests. Start creates no buckets.
@@ -83,24 +79,16 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 	cmd := exec.Command(s.o.Binary, append(args, s.objects())...)
 	cmd.Env = append(os.Environ(), "ROOT_ACCESS_KEY_ID="+AccessKey, "ROOT_SECRET_ACCESS_KEY="+SecretKey)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	log, err := os.OpenFile(s.LogPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	process, err := child.Start(cmd, child.Options{Log: s.LogPath()})
 	if err != nil {
-		return fmt.Errorf("s3: %w", err)
-	}
-	defer log.Close()
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("s3: %w (make peers builds it)", err)
 	}
-	exited := make(chan struct{})
-	go func() {
-		_ = cmd.Wait() // ignore the error: either the server was killed, or its log shows why it exited
-		close(exited)
-	}()
-	s.cmd, s.exited = cmd, exited
-	if err := s.ready(ctx); err != nil {
-		return errors.Join(fmt.Errorf("s3: %w; see %s", err, s.LogPath()), s.Kill())
+	s.process = process
+	ctx, cancel := context.WithTimeout(ctx, await.Limit)
+	defer cancel()
+	if err := process.Await(ctx, "the server's answer", s.healthy); err != nil {
+		process.Kill()
+		return fmt.Errorf("s3: %w", err)
 	}
 	return nil
 }
@@ -108,31 +96,21 @@ func (s *Server) Run(ctx context.Context) error {
 // LogPath returns the file that holds the server's output.
 func (s *Server) LogPath() string { return filepath.Join(s.o.Dir, "server.log") }
 
-func (s *Server) ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
-	defer cancel()
+func (s *Server) healthy(ctx context.Context) error {
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.URL()+"/healthy", nil)
-		if err != nil {
-			return err
-		}
-		if resp, err := client.Do(req); err == nil {
-			resp.Body.Close()
-			if resp.StatusCode == http.StatusOK {
-				return nil
-			}
-		}
-		select {
-		case <-ticker.C:
-		case <-s.exited:
-			return errors.New("the server exited")
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.URL()+"/healthy", nil)
+	if err != nil {
+		return await.GiveUp(err)
 	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return errors.New(resp.Status)
+	}
+	return nil
 }
 
 // URL returns the server's endpoint.
@@ -180,20 +158,26 @@ func Environ() []string {
 
 // Pause sends SIGSTOP and waits until the server is suspended. Until Resume is called, connections are accepted but not answered.
 func (s *Server) Pause() error {
-	if err := s.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+	if err := s.process.Signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(await.Limit); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		if stopped, err := s.stopped(); err != nil || stopped {
-			return err
+	ctx, cancel := context.WithTimeout(context.Background(), await.Limit)
+	defer cancel()
+	return await.Poll(ctx, "the S3 server to stop", func(context.Context) error {
+		stopped, err := s.stopped()
+		if err != nil {
+			return await.GiveUp(err)
 		}
-	}
-	return fmt.Errorf("s3: the server still runs %v after SIGSTOP", await.Limit)
+		if !stopped {
+			return errors.New("it still runs after SIGSTOP")
+		}
+		return nil
+	})
 }
 
 // stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine, the signal can take a while to do so.
 func (s *Server) stopped() (bool, error) {
-	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.cmd.Process.Pid))
+	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.process.Pid()))
 	if err != nil || len(threads) == 0 {
 		return false, errors.Join(err, errors.New("s3: the server has no threads"))
 	}
@@ -214,13 +198,10 @@ func (s *Server) stopped() (bool, error) {
 }
 
 // Resume continues a paused server.
-func (s *Server) Resume() error { return s.cmd.Process.Signal(syscall.SIGCONT) }
+func (s *Server) Resume() error { return s.process.Signal(syscall.SIGCONT) }
 
 // Kill ends the server at once.
 func (s *Server) Kill() error {
-	if err := s.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return err
-	}
-	<-s.exited
+	s.process.Kill()
 	return nil
 }
