@@ -3,15 +3,15 @@
 package httpapi
 
 import (
-	"bufio"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -28,28 +28,18 @@ func start(t *testing.T) map[string]string {
 	for _, name := range []string{"client", "metrics", "peer"} {
 		urls[name] = "http://" + ports.Address(t)
 	}
-	cmd := exec.CommandContext(t.Context(), path, "--data-dir", t.TempDir(), "--name", "m1", "--enable-pprof",
+	etcd := child.Run(t, exec.Command(path, "--data-dir", t.TempDir(), "--name", "m1", "--enable-pprof",
 		"--listen-client-urls", urls["client"], "--advertise-client-urls", urls["client"],
 		"--listen-peer-urls", urls["peer"], "--initial-advertise-peer-urls", urls["peer"], "--initial-cluster", "m1="+urls["peer"],
-		"--listen-metrics-urls", urls["metrics"])
-	stderr, err := cmd.StderrPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
-	lines := bufio.NewScanner(stderr)
-	lines.Buffer(nil, 1<<20)
+		"--listen-metrics-urls", urls["metrics"]))
+	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
+	defer cancel()
 	// Once etcd has logged all these messages, it serves requests and knows its cluster and storage versions.
-	for missing := []string{`"ready to serve client requests"`, `"cluster version is updated"`, `"new-storage-version":"3.7.0"`}; len(missing) > 0 && lines.Scan(); {
-		missing = slices.DeleteFunc(missing, func(s string) bool { return strings.Contains(lines.Text(), s) })
-	}
-	go func() {
-		for lines.Scan() {
+	for _, text := range []string{`"ready to serve client requests"`, `"cluster version is updated"`, `"new-storage-version":"3.7.0"`} {
+		if err := etcd.AwaitLog(ctx, text); err != nil {
+			t.Fatal(err)
 		}
-	}()
+	}
 	return urls
 }
 

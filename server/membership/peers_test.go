@@ -3,8 +3,9 @@
 package membership
 
 import (
-	"bufio"
+	"context"
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,6 +14,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 )
 
 func peer(t *testing.T, name string) string {
@@ -36,31 +40,23 @@ type started struct {
 // start runs a real etcd until the test ends. It returns the first log line that satisfies the given condition.
 func start(t *testing.T, want func(started) bool, args ...string) started {
 	args = append(args, "--data-dir", t.TempDir(), "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")
-	cmd := exec.CommandContext(t.Context(), peer(t, "etcd"), args...)
-	stderr, err := cmd.StderrPipe()
+	etcd := child.Run(t, exec.Command(peer(t, "etcd"), args...))
+	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
+	defer cancel()
+	var line started
+	err := etcd.Await(ctx, "a line of etcd's log", func(context.Context) error {
+		for text := range strings.Lines(etcd.Output()) {
+			line = started{}
+			if json.Unmarshal([]byte(text), &line) == nil && want(line) {
+				return nil
+			}
+		}
+		return errors.New("no line matches")
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
-	lines := bufio.NewScanner(stderr)
-	lines.Buffer(nil, 1<<20)
-	var said strings.Builder
-	for lines.Scan() {
-		said.WriteString(lines.Text() + "\n")
-		var line started
-		if json.Unmarshal(lines.Bytes(), &line) == nil && want(line) {
-			go func() {
-				for lines.Scan() {
-				}
-			}()
-			return line
-		}
-	}
-	t.Fatalf("etcd ended before it said so:\n%s", said.String())
-	return started{}
+	return line
 }
 
 // TestEtcdSaysSo checks the table of IDs against a real etcd.

@@ -15,11 +15,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -93,13 +94,7 @@ func rare() map[string]bool {
 func TestMetricsMatchEtcd(t *testing.T) {
 	urls := startEtcds(t)
 	has := map[string]*shape{}
-	deadline := time.Now().Add(time.Minute)
-	for has["etcd_network_peer_round_trip_time_seconds"] == nil || has["etcd_network_peer_sent_failures_total"] == nil || has["etcd_network_disconnected_peers_total"] == nil {
-		if time.Now().After(deadline) {
-			t.Error("the member's death does not show")
-			break
-		}
-		time.Sleep(100 * time.Millisecond)
+	await.Until(t, "the member's death to show", func() bool {
 		for _, url := range urls {
 			resp, err := http.Get(url + "/metrics")
 			if err != nil {
@@ -108,7 +103,9 @@ func TestMetricsMatchEtcd(t *testing.T) {
 			shapes(t, resp.Body, has)
 			resp.Body.Close()
 		}
-	}
+		return has["etcd_network_peer_round_trip_time_seconds"] != nil && has["etcd_network_peer_sent_failures_total"] != nil &&
+			has["etcd_network_disconnected_peers_total"] != nil
+	})
 	f := newFixture(t)
 	f.raiseAlarm()
 	f.m.Started("unary", "/etcdserverpb.KV/Put", "3.7")
@@ -155,25 +152,17 @@ func startEtcds(t *testing.T) []string {
 		clients, peers = append(clients, freeURL(t)), append(peers, freeURL(t))
 		initial = append(initial, fmt.Sprintf("m%d=%s", i, peers[i]))
 	}
-	var cmds []*exec.Cmd
+	var etcds []*child.Process
 	for i := range members {
-		cmd := exec.CommandContext(t.Context(), path, "--data-dir", t.TempDir(), "--name", fmt.Sprintf("m%d", i), "--metrics=extensive", "--log-outputs", "/dev/null",
+		cmd := exec.Command(path, "--data-dir", t.TempDir(), "--name", fmt.Sprintf("m%d", i), "--metrics=extensive", "--log-outputs", "/dev/null",
 			"--listen-client-urls", clients[i], "--advertise-client-urls", clients[i],
 			"--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i], "--initial-cluster", strings.Join(initial, ","))
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
-		cmds = append(cmds, cmd)
+		etcds = append(etcds, child.Run(t, cmd))
 	}
-	// Kill a follower, so that the leader keeps sending to it.
-	deadline := time.Now().Add(time.Minute)
-	for {
-		if time.Now().After(deadline) {
-			t.Fatal("the cluster is not whole")
-		}
-		time.Sleep(100 * time.Millisecond)
-		leader, whole := -1, 0
+	var leader int
+	await.Until(t, "the cluster to be whole", func() bool {
+		leader = -1
+		whole := 0
 		for i, url := range clients {
 			resp, err := http.Get(url + "/metrics")
 			if err != nil {
@@ -188,16 +177,15 @@ func startEtcds(t *testing.T) []string {
 				whole++
 			}
 		}
-		if leader < 0 || whole < members {
-			continue
-		}
-		dies := members - 1
-		if leader == dies {
-			dies = 0
-		}
-		cmds[dies].Process.Kill()
-		return slices.Delete(clients, dies, dies+1)
+		return leader >= 0 && whole == members
+	})
+	// Kill a follower, so that the leader keeps sending to it.
+	dies := members - 1
+	if leader == dies {
+		dies = 0
 	}
+	etcds[dies].Kill()
+	return slices.Delete(clients, dies, dies+1)
 }
 
 func freeURL(t *testing.T) string { return "http://" + ports.Address(t) }
