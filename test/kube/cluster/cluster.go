@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,7 +19,9 @@ import (
 	nodeheartbeat "sigs.k8s.io/kwok/kustomize/stage/node/heartbeat"
 	podfast "sigs.k8s.io/kwok/kustomize/stage/pod/fast"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 const (
@@ -68,7 +71,7 @@ type Cluster struct {
 	options   Options
 	authority *authority
 	port      int
-	processes []*process.Process // in the order of their start, kube-apiserver first
+	processes []*child.Process // in the order of their start, kube-apiserver first
 }
 
 // Start starts kube-apiserver on a free port of loopback and returns when kube-apiserver is ready.
@@ -84,20 +87,19 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 			return c, nil
 		}
 		taken := c.lastLogContains("address already in use")
-		tails := c.Tails(40)
 		c.Stop()
 		if try == startTries || !taken {
-			return nil, fmt.Errorf("start the control plane: %w\n%s", err, tails)
+			return nil, fmt.Errorf("start the control plane: %w", err)
 		}
 	}
 }
 
 func (c *Cluster) startAPIServer(ctx context.Context) error {
-	ports, err := process.FreePorts(1)
+	port, err := ports.Free()
 	if err != nil {
 		return err
 	}
-	c.port = ports[0]
+	c.port = port
 	if err := c.writeServerFiles(); err != nil {
 		return err
 	}
@@ -118,7 +120,7 @@ func (c *Cluster) startAPIServer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return p.Await(ctx, "/readyz", func(ctx context.Context) error {
+	return p.Await(ctx, "/readyz of kube-apiserver", func(ctx context.Context) error {
 		return client.RESTClient().Get().AbsPath("/readyz").Do(ctx).Error()
 	})
 }
@@ -224,14 +226,9 @@ func stages() []byte {
 	}, "\n---\n"))
 }
 
-func (c *Cluster) run(name string, arguments ...string) (*process.Process, error) {
-	p, err := process.Start(process.Command{
-		Name:     name,
-		Path:     filepath.Join(c.options.BinDir, name),
-		Args:     arguments,
-		LogDir:   c.options.Dir,
-		Detached: c.options.Detached,
-	})
+func (c *Cluster) run(name string, arguments ...string) (*child.Process, error) {
+	cmd := exec.Command(filepath.Join(c.options.BinDir, name), arguments...)
+	p, err := child.Start(cmd, child.Options{Log: c.file(name + ".log"), OwnGroup: true, Detached: c.options.Detached})
 	if err != nil {
 		return nil, err
 	}
@@ -274,7 +271,7 @@ func (c *Cluster) Config() (*rest.Config, error) {
 func (c *Cluster) PIDs() map[string]int {
 	pids := map[string]int{}
 	for _, p := range c.processes {
-		pids[p.Name()] = p.PID()
+		pids[p.Name()] = p.Pid()
 	}
 	return pids
 }
@@ -283,11 +280,7 @@ func (c *Cluster) PIDs() map[string]int {
 func (c *Cluster) Exited() error {
 	var errs []error
 	for _, p := range c.processes {
-		select {
-		case <-p.Done():
-			errs = append(errs, fmt.Errorf("%s: %w", p.Name(), process.ErrExited))
-		default:
-		}
+		errs = append(errs, p.Err())
 	}
 	return errors.Join(errs...)
 }
@@ -307,7 +300,7 @@ func (c *Cluster) Stop() {
 func (c *Cluster) Tails(lines int) string {
 	var b strings.Builder
 	for _, p := range c.processes {
-		b.WriteString(p.Tail(lines))
+		b.WriteString(process.Tail(p.LogFile(), lines))
 	}
 	return b.String()
 }
@@ -316,8 +309,7 @@ func (c *Cluster) lastLogContains(text string) bool {
 	if len(c.processes) == 0 {
 		return false
 	}
-	output, err := c.processes[len(c.processes)-1].Output()
-	return err == nil && strings.Contains(output, text)
+	return strings.Contains(c.processes[len(c.processes)-1].Output(), text)
 }
 
 func (c *Cluster) file(name string) string { return filepath.Join(c.options.Dir, name) }

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -22,6 +21,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 // backedUp is a control plane on one server with continuous backup.
@@ -156,7 +156,7 @@ const wellAbove = 100_000
 
 // testTimeMachine pastes the line that "keelson at" prints for kube-apiserver.
 func (h *backedUp) testTimeMachine(t *testing.T, namespace, moment, want string) {
-	at, err := process.Start(process.Command{Name: "at", Path: filepath.Join(h.binDir, "keelson"), Args: []string{"at", moment, h.place}, LogDir: h.dir})
+	at, err := startProgram(filepath.Join(h.dir, "at.log"), filepath.Join(h.binDir, "keelson"), "at", moment, h.place)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -164,11 +164,11 @@ func (h *backedUp) testTimeMachine(t *testing.T, namespace, moment, want string)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := at.AwaitLog(ctx, "Ctrl-C"); err != nil {
-		t.Fatalf("%v\n%s", err, at.Tail(30))
+		t.Fatal(err)
 	}
-	guide, err := at.Output()
-	ports, portErr := process.FreePorts(1)
-	if err := errors.Join(err, portErr); err != nil {
+	guide := at.Output()
+	port, err := ports.Free()
+	if err != nil {
 		t.Fatal(err)
 	}
 	// Only the port is changed, because the printed one may be taken.
@@ -179,15 +179,13 @@ func (h *backedUp) testTimeMachine(t *testing.T, namespace, moment, want string)
 		}
 		return []string{"-c", "exec " + h.binDir + "/" + strings.TrimSpace(line) + " " + more}
 	}
-	api, err := process.Start(process.Command{
-		Name: "past-apiserver", Path: "/bin/sh", Args: pasted("kube-apiserver", fmt.Sprint("--secure-port=", ports[0])), LogDir: h.dir,
-	})
+	api, err := startProgram(filepath.Join(h.dir, "past-apiserver.log"), "/bin/sh", pasted("kube-apiserver", fmt.Sprint("--secure-port=", port))...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer api.Kill()
 	var listed []byte
-	kubectl := pasted("kubectl", fmt.Sprint("--server=https://127.0.0.1:", ports[0]))
+	kubectl := pasted("kubectl", fmt.Sprint("--server=https://127.0.0.1:", port))
 	err = api.Await(ctx, "the namespaces", func(ctx context.Context) (err error) {
 		if listed, err = exec.CommandContext(ctx, "/bin/sh", kubectl...).CombinedOutput(); err != nil {
 			return fmt.Errorf("%w: %s", err, listed)
@@ -195,13 +193,13 @@ func (h *backedUp) testTimeMachine(t *testing.T, namespace, moment, want string)
 		return nil
 	})
 	if err != nil {
-		t.Fatalf("%v\n%s%s", err, api.Tail(30), at.Tail(10))
+		t.Fatalf("%v\n%s", err, process.Tail(at.LogFile(), 10))
 	}
 	if !regexp.MustCompile(`(?m)^`+namespace+` +Active`).Match(listed) || strings.Contains(string(listed), "once") {
 		t.Errorf("the past has these namespaces, want %s and no later one:\n%s", namespace, listed)
 	}
 	kubeconfig := regexp.MustCompile(`--kubeconfig=\S+`).FindString(guide)
-	if got := h.contents(t, namespace, kubeconfig, fmt.Sprint("--server=https://127.0.0.1:", ports[0])); got != want {
+	if got := h.contents(t, namespace, kubeconfig, fmt.Sprint("--server=https://127.0.0.1:", port)); got != want {
 		t.Errorf("in the past the namespace has\n%swant\n%s", got, want)
 	}
 }

@@ -18,7 +18,8 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/kubernetes"
 
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
@@ -171,15 +172,20 @@ func (h *harness) await(t *testing.T, what string, check func(context.Context) e
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	err := process.Await(ctx, what, func(ctx context.Context) error {
+	err := await.Poll(ctx, what, func(ctx context.Context) error {
 		if err := h.cluster.Exited(); err != nil {
-			return process.GiveUp(err)
+			return await.GiveUp(err)
 		}
 		return check(ctx)
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// startProgram starts a program whose output goes to the file log.
+func startProgram(log, path string, arguments ...string) (*child.Process, error) {
+	return child.Start(exec.Command(path, arguments...), child.Options{Log: log, OwnGroup: true})
 }
 
 // kubectl runs kubectl with input on stdin, and returns its output.

@@ -20,12 +20,14 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 // storeHost is a running "keelson host" on a directory.
 type storeHost struct {
-	*process.Process
+	*child.Process
 	server      // nil: the tests neither kill nor restart a host
 	t           *testing.T
 	binDir, dir string
@@ -35,31 +37,29 @@ type storeHost struct {
 }
 
 func (h *storeHost) Endpoint() string      { return fmt.Sprintf("https://%s:%d", h.name, h.port) }
-func (h *storeHost) Tail(lines int) string { return h.Process.Tail(lines) }
+func (h *storeHost) Tail(lines int) string { return process.Tail(h.LogFile(), lines) }
 func (h *storeHost) Kill()                 { h.Process.Kill() }
 func (h *storeHost) Stop() error           { return h.Process.Stop(context.Background()) }
 
 func startStoreHost(t *testing.T, flags ...string) *storeHost {
 	empty := emptyHarness(t)
-	ports, err := process.FreePorts(1)
+	port, err := ports.Free()
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &storeHost{t: t, binDir: empty.binDir, dir: empty.dir, name: "127.0.0.1", port: ports[0]}
+	h := &storeHost{t: t, binDir: empty.binDir, dir: empty.dir, name: "127.0.0.1", port: port}
 	h.ca = h.authority("ca")
 	files := h.serverCert(h.ca, "host", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)} })
-	h.Process, err = process.Start(process.Command{Name: "keelson", Path: filepath.Join(h.binDir, "keelson"), LogDir: h.dir, Args: append([]string{
+	h.Process, err = startProgram(h.file("keelson.log"), filepath.Join(h.binDir, "keelson"), append([]string{
 		"host", "--data-dir=" + h.file("data"), "--listen-client-urls=" + h.Endpoint(), "--admin-socket=" + h.socket(),
 		"--cert-file=" + files.StorageCert, "--key-file=" + files.StorageKey, "--trusted-ca-file=" + h.file("ca.crt"),
 		"--watch-progress-notify-interval=5s", "--backup-dir=" + h.file("backup"), "--backup-continuous=1s",
-	}, flags...)})
+	}, flags...)...)
 	h.check(err)
 	t.Cleanup(h.Kill)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := h.AwaitLog(ctx, "ready to serve client requests"); err != nil {
-		t.Fatalf("%v\n%s", err, h.Tail(20))
-	}
+	h.check(h.AwaitLog(ctx, "ready to serve client requests"))
 	return h
 }
 

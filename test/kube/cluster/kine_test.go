@@ -17,15 +17,17 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 // kine is a server that is started with kine's command line. Its binary is either the real kine or Keelson.
 type kine struct {
 	dir, binary, database string
 	port                  int
-	process               *process.Process
+	process               *child.Process
 }
 
 // kineSQLite returns kine's endpoint for a file, with the parameters that k3s uses.
@@ -36,11 +38,11 @@ func kineSQLite(file string) string {
 // startKine starts the real kine, and passes the database argument as --endpoint.
 func startKine(t *testing.T, h *harness, database string) *kine {
 	t.Helper()
-	ports, err := process.FreePorts(1)
+	port, err := ports.Free()
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := &kine{dir: h.dir, binary: filepath.Join(h.binDir, "kine"), database: database, port: ports[0]}
+	k := &kine{dir: h.dir, binary: filepath.Join(h.binDir, "kine"), database: database, port: port}
 	if err := k.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -50,13 +52,11 @@ func startKine(t *testing.T, h *harness, database string) *kine {
 
 func (k *kine) Endpoint() string      { return fmt.Sprintf("http://127.0.0.1:%d", k.port) }
 func (k *kine) Kill()                 { k.process.Kill() }
-func (k *kine) Tail(lines int) string { return k.process.Tail(lines) }
+func (k *kine) Tail(lines int) string { return process.Tail(k.process.LogFile(), lines) }
 
 func (k *kine) Restart(ctx context.Context) (err error) {
-	k.process, err = process.Start(process.Command{Name: "kine", Path: k.binary, LogDir: k.dir, Args: []string{
-		"--endpoint=" + k.database,
-		"--listen-address=tcp://" + strings.TrimPrefix(k.Endpoint(), "http://"), "--metrics-bind-address=0",
-	}})
+	k.process, err = startProgram(filepath.Join(k.dir, "kine.log"), k.binary,
+		"--endpoint="+k.database, "--listen-address=tcp://"+strings.TrimPrefix(k.Endpoint(), "http://"), "--metrics-bind-address=0")
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 		t.Helper()
 		k.binary = binary
 		if err := k.Restart(t.Context()); err != nil {
-			t.Fatalf("restart the storage server: %v\n%s", err, k.Tail(40))
+			t.Fatalf("restart the storage server: %v", err)
 		}
 		h.startAPI(t, api)
 		if got := h.objects(t, kineNamespace); got != want || !strings.Contains(got, "object-1\n") {
@@ -133,8 +133,8 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	stop()
 
 	start(link, objects)
-	if log, err := k.process.Output(); err != nil || !strings.Contains(log, "Keelson in the place of kine") {
-		t.Fatalf("the link did not start Keelson: %v\n%s", err, log)
+	if log := k.process.Output(); !strings.Contains(log, "Keelson in the place of kine") {
+		t.Fatalf("the link did not start Keelson:\n%s", log)
 	}
 	h.watchAcross(t, onKine, "on-keelson")
 	stop()

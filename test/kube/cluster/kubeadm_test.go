@@ -25,6 +25,8 @@ import (
 	"k8s.io/kubernetes/cmd/kubeadm/app/util/pkiutil"
 	"k8s.io/kubernetes/cmd/kubeadm/app/util/staticpod"
 
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
@@ -39,7 +41,7 @@ type host struct {
 	dir     string
 	binary  string
 	pod     *corev1.Pod // read from the manifest
-	process *process.Process
+	process *child.Process
 }
 
 // newHosts creates one host per name. Each gets the certificates that `kubeadm init phase certs etcd-…` would create, signed by one CA.
@@ -163,7 +165,7 @@ func (h *host) join(ctx context.Context, client kubernetes.Interface) error {
 
 // startOnManifest waits for the manifest and starts the server.
 func (h *host) startOnManifest(ctx context.Context) error {
-	err := process.Await(ctx, "the manifest of "+h.name(), func(context.Context) error {
+	err := await.Poll(ctx, "the manifest of "+h.name(), func(context.Context) error {
 		_, err := staticpod.ReadStaticPodFromDisk(constants.GetStaticPodFilepath(constants.Etcd, h.manifests()))
 		return err
 	})
@@ -195,7 +197,7 @@ func (h *host) reset(ctx context.Context, client kubernetes.Interface) error {
 		return err
 	}
 	select {
-	case <-h.process.Done():
+	case <-h.process.Exited():
 	case <-ctx.Done():
 		return fmt.Errorf("%s was removed but still runs: %w", h.name(), ctx.Err())
 	}
@@ -213,9 +215,7 @@ func (h *host) start() error {
 	if h.pod, err = staticpod.ReadStaticPodFromDisk(constants.GetStaticPodFilepath(constants.Etcd, h.manifests())); err != nil {
 		return err
 	}
-	h.process, err = process.Start(process.Command{
-		Name: "member-" + h.name(), Path: h.binary, Args: h.pod.Spec.Containers[0].Command[1:], LogDir: h.dir,
-	})
+	h.process, err = startProgram(h.logFile(), h.binary, h.pod.Spec.Containers[0].Command[1:]...)
 	return err
 }
 
@@ -238,10 +238,7 @@ func (h *host) await(ctx context.Context) error {
 		}
 	}
 	url := strings.ToLower(string(probe.Scheme)) + "://" + net.JoinHostPort(probe.Host, port) + probe.Path
-	if err := h.process.Await(ctx, probe.Path, func(ctx context.Context) error { return get(ctx, url) }); err != nil {
-		return fmt.Errorf("%w\n%s", err, h.Tail(40))
-	}
-	return nil
+	return h.process.Await(ctx, probe.Path+" of "+h.name(), func(ctx context.Context) error { return get(ctx, url) })
 }
 
 // get sends an HTTP probe as a kubelet does.
@@ -283,6 +280,6 @@ func (h *host) Stop() error {
 	return h.process.Stop(ctx)
 }
 
-func (h *host) Tail(lines int) string {
-	return process.Tail(filepath.Join(h.dir, "member-"+h.name()+".log"), lines)
-}
+func (h *host) Tail(lines int) string { return process.Tail(h.logFile(), lines) }
+
+func (h *host) logFile() string { return filepath.Join(h.dir, "member-"+h.name()+".log") }

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 	"k8s.io/kubernetes/cmd/kubeadm/app/constants"
 
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // member connects to this host's storage server. It uses the client certificate that kubeadm creates for health checks.
@@ -38,7 +38,7 @@ func leader(t *testing.T, hosts []*host) int {
 	t.Helper()
 	found := -1
 	clients := connect(t, hosts)
-	await(t, "one leader", func(ctx context.Context) error {
+	awaitMembers(t, "one leader", func(ctx context.Context) error {
 		found = -1
 		named := map[uint64]bool{}
 		for i, client := range clients {
@@ -84,7 +84,7 @@ func checkMembers(t *testing.T, hosts []*host) {
 			t.Errorf("%s says that the members are\n%s\nwant\n%s", hosts[i].name(), strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	}
-	await(t, "equal hashes", func(ctx context.Context) error { return equalHashes(ctx, hosts, clients) })
+	awaitMembers(t, "equal hashes", func(ctx context.Context) error { return equalHashes(ctx, hosts, clients) })
 }
 
 // equalHashes compares the members' hashes at one revision. The caller must retry, because kube-apiserver may compact meanwhile.
@@ -116,11 +116,12 @@ func connect(t *testing.T, hosts []*host) []*clientv3.Client {
 	return clients
 }
 
-func await(t *testing.T, what string, check func(context.Context) error) {
+// awaitMembers polls like harness.await, but does not watch the control plane.
+func awaitMembers(t *testing.T, what string, check func(context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := process.Await(ctx, what, check); err != nil {
+	if err := await.Poll(ctx, what, check); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap"
 	kubeadmfiles "k8s.io/kubernetes/cmd/kubeadm/app/util/files"
 
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
@@ -66,7 +66,7 @@ func startBusy(t *testing.T) *busy {
 	for w := range writers {
 		wg.Go(func() { b.write(ctx, t, w) })
 	}
-	must(t, process.Await(ctx, "the load", func(context.Context) error {
+	must(t, await.Poll(ctx, "the load", func(context.Context) error {
 		if n := b.acknowledged(); n < warmPuts && !t.Failed() {
 			return fmt.Errorf("%d puts", n)
 		}

@@ -15,7 +15,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 	metrics "sigs.k8s.io/controller-runtime/pkg/metrics/server"
 
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // waitTimeout limits every wait. It is generous because the machine may be busy.
@@ -79,18 +79,18 @@ func checkMirror(ctx context.Context, c client.Client) error {
 	if err := c.Create(ctx, source); err != nil {
 		return fmt.Errorf("create the config map: %w", err)
 	}
-	if err := process.Await(ctx, "the new secret", mirrored); err != nil {
+	if err := await.Poll(ctx, "the new secret", mirrored); err != nil {
 		return err
 	}
 	source.Data["key"] = "second"
 	if err := c.Update(ctx, source); err != nil {
 		return fmt.Errorf("update the config map: %w", err)
 	}
-	if err := process.Await(ctx, "the updated secret", mirrored); err != nil {
+	if err := await.Poll(ctx, "the updated secret", mirrored); err != nil {
 		return err
 	}
 	if err := c.Delete(ctx, &secret); err != nil {
 		return fmt.Errorf("delete the secret: %w", err)
 	}
-	return process.Await(ctx, "the restored secret", mirrored)
+	return await.Poll(ctx, "the restored secret", mirrored)
 }

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
+
+	"github.com/keelson-io/keelson/test/child"
 )
 
 // Datastore is a named store in a database. The zero value means that a server uses its data directory.
@@ -29,7 +29,6 @@ var database struct {
 	sync.Mutex
 	url   string
 	names int
-	stdin any // keeps the pipe open: the server stops when its stdin is closed
 }
 
 // Postgres returns a new, empty datastore. The first call starts a PostgreSQL server, which exits with this process.
@@ -45,33 +44,32 @@ func Postgres(ctx context.Context) (Datastore, error) {
 	return Datastore{database.url, fmt.Sprintf("test_%d", database.names)}, nil
 }
 
-// startPostgres runs the command test/pg/cmd/pg. That command stops when its stdin is closed, which happens when this process exits.
+// startPostgres runs the command test/pg/cmd/pg. That command is killed when this process exits, and takes its server along.
 func startPostgres(ctx context.Context) error {
 	dir, err := BinDir()
 	if err != nil {
 		return err
 	}
 	cmd := exec.Command(filepath.Join(dir, "pg"))
-	cmd.Stderr = os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	stdin, err := cmd.StdinPipe()
+	if _, err := cmd.StdinPipe(); err != nil { // the command stops at the end of its stdin, and cmd keeps this pipe open
+		return err
+	}
+	p, err := child.Start(cmd, child.Options{OwnGroup: true})
 	if err != nil {
 		return err
 	}
-	stdout, err := cmd.StdoutPipe()
+	err = p.Await(ctx, "its URL", func(context.Context) error {
+		url, _, complete := strings.Cut(p.Output(), "\n")
+		if !complete || !strings.HasPrefix(url, "postgres://") {
+			return errors.New("it was not printed")
+		}
+		database.url = url
+		return nil
+	})
 	if err != nil {
-		return err
+		p.Kill()
 	}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	stop := context.AfterFunc(ctx, func() { _ = stdin.Close() })
-	line, err := bufio.NewReader(stdout).ReadString('\n')
-	if err != nil || !stop() {
-		return errors.Join(err, ctx.Err(), cmd.Wait())
-	}
-	database.url, database.stdin = strings.TrimSpace(line), stdin
-	return nil
+	return err
 }
 
 // fromEnvironment returns the default datastore, which STORAGE_DATASTORE selects.

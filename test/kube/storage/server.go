@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 const (
@@ -48,7 +51,7 @@ type Server struct {
 	name       string
 	clientPort int
 	peerPort   int
-	process    *process.Process
+	process    *child.Process
 }
 
 // Start starts a server on free ports of 127.0.0.1, and returns when the server accepts requests.
@@ -75,17 +78,18 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		s.name += "-" + o.Name
 	}
 	for try := 1; ; try++ {
-		ports, err := process.FreePorts(2)
-		if err != nil {
+		var clientErr, peerErr error
+		s.clientPort, clientErr = ports.Free()
+		s.peerPort, peerErr = ports.Free()
+		if err := errors.Join(clientErr, peerErr); err != nil {
 			return nil, err
 		}
-		s.clientPort, s.peerPort = ports[0], ports[1]
-		err = s.run(ctx)
+		err := s.run(ctx)
 		if err == nil {
 			return s, nil
 		}
 		if try == startTries || !errors.Is(err, errPortTaken) {
-			return nil, fmt.Errorf("%w\n%s", err, s.Tail(30))
+			return nil, err
 		}
 	}
 }
@@ -94,13 +98,8 @@ var errPortTaken = errors.New("port taken")
 
 // run starts the process and waits until it serves.
 func (s *Server) run(ctx context.Context) error {
-	p, err := process.Start(process.Command{
-		Name:     s.name,
-		Path:     s.options.Binary,
-		Args:     s.arguments(),
-		LogDir:   s.options.Dir,
-		Detached: s.options.Detached,
-	})
+	cmd := exec.Command(s.options.Binary, s.arguments()...)
+	p, err := child.Start(cmd, child.Options{Log: s.logFile(), OwnGroup: true, Detached: s.options.Detached})
 	if err != nil {
 		return err
 	}
@@ -112,7 +111,7 @@ func (s *Server) run(ctx context.Context) error {
 		return nil
 	}
 	p.Kill()
-	if output, readErr := p.Output(); readErr == nil && strings.Contains(output, portTaken) {
+	if strings.Contains(p.Output(), portTaken) {
 		return fmt.Errorf("%w: %w", errPortTaken, err)
 	}
 	return err
@@ -172,10 +171,10 @@ func (s *Server) Endpoint() string {
 }
 
 // PID returns the process id of the running server.
-func (s *Server) PID() int { return s.process.PID() }
+func (s *Server) PID() int { return s.process.Pid() }
 
 // Done returns a channel that is closed when the running server is gone.
-func (s *Server) Done() <-chan struct{} { return s.process.Done() }
+func (s *Server) Done() <-chan struct{} { return s.process.Exited() }
 
 // Kill ends the server as kill -9 does.
 func (s *Server) Kill() { s.process.Kill() }
@@ -183,7 +182,7 @@ func (s *Server) Kill() { s.process.Kill() }
 // Restart starts a killed or stopped server with the same data directory and ports.
 func (s *Server) Restart(ctx context.Context) error {
 	if err := s.run(ctx); err != nil {
-		return fmt.Errorf("restart: %w\n%s", err, s.Tail(30))
+		return fmt.Errorf("restart: %w", err)
 	}
 	return nil
 }
@@ -196,9 +195,9 @@ func (s *Server) Stop() error {
 }
 
 // Tail returns the end of the server's log.
-func (s *Server) Tail(lines int) string {
-	return process.Tail(filepath.Join(s.options.Dir, s.name+".log"), lines)
-}
+func (s *Server) Tail(lines int) string { return process.Tail(s.logFile(), lines) }
+
+func (s *Server) logFile() string { return filepath.Join(s.options.Dir, s.name+".log") }
 
 // Binary returns the path of the server to run: STORAGE_SERVER, or else the keelson that `make build` produces.
 func Binary() (string, error) {

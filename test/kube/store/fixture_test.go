@@ -26,7 +26,7 @@ import (
 	featuregatetesting "k8s.io/component-base/featuregate/testing"
 	"k8s.io/utils/clock"
 
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/await"
 	server "github.com/keelson-io/keelson/test/kube/storage"
 )
 
@@ -188,7 +188,7 @@ func (f *fixture) compact(ctx context.Context, t *testing.T, resourceVersion str
 	}
 	ctx, cancel := context.WithTimeout(ctx, compactionTimeout)
 	defer cancel()
-	err = process.Await(ctx, "the compaction in the store", func(context.Context) error {
+	err = await.Poll(ctx, "the compaction in the store", func(context.Context) error {
 		if seen := f.CompactRevision(); seen != revision {
 			return fmt.Errorf("the store's compact revision is %d, want %d", seen, revision)
 		}

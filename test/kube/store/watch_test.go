@@ -2,7 +2,6 @@ package store
 
 import (
 	"testing"
-	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -16,6 +15,8 @@ import (
 	"k8s.io/component-base/featuregate"
 	"k8s.io/utils/clock"
 	"k8s.io/utils/ptr"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // frequentProgress makes the server send progress notifications to idle watches often enough for a test.
@@ -159,13 +160,9 @@ func watchBeyondTheEnd(t *testing.T, f *fixture) {
 		t.Fatal(err)
 	}
 	defer w.Stop()
-	select {
-	case event := <-w.ResultChan():
-		status, ok := event.Object.(*metav1.Status)
-		if event.Type != watch.Error || !ok || !storage.IsTooLargeResourceVersion(apierrors.FromObject(status)) {
-			t.Fatalf("got %s %v, want the error for a resource version that is too large", event.Type, event.Object)
-		}
-	case <-time.After(30 * time.Second):
-		t.Fatal("no event")
+	event := await.Value(t, "an event", w.ResultChan())
+	status, ok := event.Object.(*metav1.Status)
+	if event.Type != watch.Error || !ok || !storage.IsTooLargeResourceVersion(apierrors.FromObject(status)) {
+		t.Fatalf("got %s %v, want the error for a resource version that is too large", event.Type, event.Object)
 	}
 }

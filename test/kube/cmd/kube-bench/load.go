@@ -14,7 +14,6 @@ import (
 	"k8s.io/client-go/kubernetes"
 
 	"github.com/keelson-io/keelson/test/kube/cluster"
-	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
@@ -27,6 +26,9 @@ const (
 	rate = 500
 	// waitTimeout is how long to wait until all pods are running.
 	waitTimeout = 20 * time.Minute
+	// listAgain is the time between two lists of the deployments. It is fixed, unlike the pause of await.Poll, because the lists are part
+	// of the measured load.
+	listAgain = 50 * time.Millisecond
 	// writeTimeout is the timeout of each attempt to write to a server that is still starting.
 	writeTimeout = 100 * time.Millisecond
 	// writeAgain is the pause between attempts.
@@ -65,23 +67,30 @@ func fill(ctx context.Context, c *cluster.Cluster, nodes, pods int) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	return process.Await(ctx, "running pods", func(ctx context.Context) error {
+	for tick := time.Tick(listAgain); ; <-tick {
 		if err := c.Exited(); err != nil {
-			return process.GiveUp(err)
-		}
-		list, err := client.AppsV1().Deployments(namespace).List(ctx, metav1.ListOptions{})
-		if err != nil {
 			return err
 		}
-		ready := 0
-		for _, d := range list.Items {
-			ready += int(d.Status.ReadyReplicas)
+		if err := allRun(ctx, client, pods); err == nil || ctx.Err() != nil {
+			return err
 		}
-		if ready != pods {
-			return fmt.Errorf("%d of %d run", ready, pods)
-		}
-		return nil
-	})
+	}
+}
+
+// allRun returns nil if the deployments have the given number of ready pods.
+func allRun(ctx context.Context, client kubernetes.Interface, pods int) error {
+	list, err := client.AppsV1().Deployments(namespace).List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return fmt.Errorf("wait for running pods: %w", err)
+	}
+	ready := 0
+	for _, d := range list.Items {
+		ready += int(d.Status.ReadyReplicas)
+	}
+	if ready != pods {
+		return fmt.Errorf("%d of %d pods run", ready, pods)
+	}
+	return nil
 }
 
 func deployment(i int, size int32) *appsv1.Deployment {

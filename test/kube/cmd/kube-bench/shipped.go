@@ -14,8 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/kube/cluster"
-	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
 )
 
@@ -36,7 +36,7 @@ func shipped(ctx context.Context, c *cluster.Cluster, server *storage.Server) (f
 		return nil, err
 	}
 	var found map[string]float64
-	err = process.Await(ctx, "the last upload", func(ctx context.Context) (err error) {
+	err = await.Poll(ctx, "the last upload", func(ctx context.Context) (err error) {
 		if found, err = backupMetrics(ctx, server.Endpoint()); err == nil && found["unsafe_seconds"] > 0 {
 			err = errors.New("some writes are not safe yet")
 		}

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/cluster"
 	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
@@ -133,7 +134,7 @@ func sample(ctx context.Context, server *storage.Server, idle time.Duration) (re
 		case <-end:
 			return resident, anonymous, nil
 		case <-server.Done():
-			return nil, nil, process.ErrExited
+			return nil, nil, child.ErrExited
 		case <-ctx.Done():
 			return nil, nil, ctx.Err()
 		}

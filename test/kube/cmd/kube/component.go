@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 const endTimeout = 30 * time.Second
@@ -96,7 +96,7 @@ func (p paths) end(ctx context.Context, c component) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
-	err := process.Await(ctx, "the end of "+c.name, func(context.Context) error {
+	err := await.Poll(ctx, "the end of "+c.name, func(context.Context) error {
 		if p.owns(c.pid) {
 			return errors.New("still running")
 		}
