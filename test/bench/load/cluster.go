@@ -11,6 +11,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // errLeaderChanged means that the cluster's leader changed during the load.
@@ -74,29 +76,23 @@ func (n *node) status(ctx context.Context, at int) (*pb.StatusResponse, error) {
 
 // awaitLeader polls the given servers until they agree that one of them is the leader.
 func (n *node) awaitLeader(ctx context.Context, among []int) (leadership, error) {
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	var lastErr error
-	for {
+	var found leadership
+	err := await.Poll(ctx, "the members to agree on a leader", func(ctx context.Context) error {
 		statuses := make([]*pb.StatusResponse, len(among))
-		lastErr = nil
 		for i, at := range among {
 			var err error
 			if statuses[i], err = n.status(ctx, at); err != nil {
-				lastErr = err
+				return err
 			}
 		}
-		if lastErr == nil {
-			if i := agreedLeader(statuses); i >= 0 {
-				return leadership{leader: among[i], term: statuses[i].RaftTerm}, nil
-			}
+		i := agreedLeader(statuses)
+		if i < 0 {
+			return errors.New("they do not agree")
 		}
-		select {
-		case <-ctx.Done():
-			return leadership{}, fmt.Errorf("wait until the members agree on a leader: %w, at last %v", ctx.Err(), lastErr)
-		case <-tick.C:
-		}
-	}
+		found = leadership{leader: among[i], term: statuses[i].RaftTerm}
+		return nil
+	})
+	return found, err
 }
 
 // agreedLeader returns the index of the leader's status. All statuses must agree on the leader and the term, and one status must come

@@ -12,7 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // flood is what a neighbour does as fast as it can.
@@ -122,11 +122,15 @@ func (r *Run) beside(ctx context.Context, f *fleet, fl flood, loud []conn) (p99,
 			return nil
 		})
 	}
-	for answered.Load() == 0 && wait.Sleep(ctx, quietPause) {
-	}
+	floodErr := await.Poll(ctx, "the flood's first answer", func(context.Context) error {
+		if answered.Load() == 0 {
+			return errors.New("there is none")
+		}
+		return nil
+	})
 	begin, before := time.Now(), answered.Load()
 	p99, err := r.quietP99(ctx, f)
 	rate = float64(answered.Load()-before) / time.Since(begin).Seconds()
 	stop()
-	return p99, rate, errors.Join(err, clients.Wait())
+	return p99, rate, errors.Join(floodErr, err, clients.Wait())
 }

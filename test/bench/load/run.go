@@ -196,6 +196,7 @@ func (n *node) awaitOne(ctx context.Context, at int, k known) error {
 }
 
 // poll waits until the server's port is open. Then it repeats the callback until the callback succeeds or returns ErrWrong.
+// The interval is fixed, unlike that of await.Poll, because it is the resolution of the measured start times.
 func poll(ctx context.Context, p *server.Process, interval time.Duration, try func() error) error {
 	var lastErr error
 	tick := time.NewTicker(interval)

@@ -2,21 +2,18 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/keelson-io/keelson/test/child"
 	testports "github.com/keelson-io/keelson/test/ports"
 )
 
 // ErrExited means that the server's process ended by itself.
-var ErrExited = errors.New("server: the process has ended")
+var ErrExited = child.ErrExited
 
 // stopTimeout is how long a server may take to end after SIGTERM before it is killed.
 const stopTimeout = 60 * time.Second
@@ -45,10 +42,8 @@ type Process struct {
 	// Exec is the moment just before the process was started.
 	Exec time.Time
 
-	cmd     *exec.Cmd
-	exited  chan struct{} // closed when the process has ended but is not yet reaped
-	atExit  IO            // valid once exited is closed
-	log     string
+	child   *child.Process
+	atExit  IO // valid once the process has ended
 	stopped bool
 }
 
@@ -59,11 +54,6 @@ func Start(spec Spec, opts Options) (*Process, error) {
 	if err := os.MkdirAll(filepath.Join(opts.Dir, "db"), 0o700); err != nil {
 		return nil, fmt.Errorf("make the data directory of %s: %w", spec.Name, err)
 	}
-	logFile, err := os.OpenFile(opts.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return nil, fmt.Errorf("open the log of %s: %w", spec.Name, err)
-	}
-	defer logFile.Close()
 	p, err := opts.ports()
 	if err != nil {
 		return nil, err
@@ -76,35 +66,21 @@ func Start(spec Spec, opts Options) (*Process, error) {
 		args = append(args, spec.Pprof)
 	}
 	cmd := exec.Command(spec.Binary, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = opts.Dir, logFile, logFile
+	cmd.Dir = opts.Dir
 	cmd.Env = append(cmd.Environ(), spec.Env...)
-	// Setpgid gives the server its own process group, so it does not receive Ctrl-C. Pdeathsig kills the server when the benchmark exits.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	proc := &Process{Client: p.client, cmd: cmd, exited: make(chan struct{}), log: opts.Log, Exec: time.Now()}
-	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start %s: %w", spec.Name, err)
+	proc := &Process{Client: p.client, Exec: time.Now()}
+	readIO := func(pid int) { proc.atExit, _ = ReadIO(pid) } // zero if the counters cannot be read
+	if proc.child, err = child.Start(cmd, child.Options{Log: opts.Log, OwnGroup: true, AtExit: readIO}); err != nil {
+		return nil, fmt.Errorf("%s: %w", spec.Name, err)
 	}
-	go proc.await()
 	return proc, nil
 }
 
-// await closes p.exited when the process exits. It does not reap the process, so the final I/O counters stay readable.
-func (p *Process) await() {
-	for {
-		err := unix.Waitid(unix.P_PID, p.cmd.Process.Pid, nil, unix.WEXITED|unix.WNOWAIT, nil)
-		if !errors.Is(err, unix.EINTR) {
-			break
-		}
-	}
-	p.atExit, _ = ReadIO(p.cmd.Process.Pid) // zero if the counters cannot be read
-	close(p.exited)
-}
-
 // Pid returns the process's id.
-func (p *Process) Pid() int { return p.cmd.Process.Pid }
+func (p *Process) Pid() int { return p.child.Pid() }
 
 // Exited returns a channel that is closed when the process has ended.
-func (p *Process) Exited() <-chan struct{} { return p.exited }
+func (p *Process) Exited() <-chan struct{} { return p.child.Exited() }
 
 // Stop sends SIGTERM, waits for the process, and returns its final I/O counters. If the process still runs after stopTimeout or when ctx
 // ends, Stop kills it and returns an error. A second Stop does nothing.
@@ -113,42 +89,22 @@ func (p *Process) Stop(ctx context.Context) (IO, error) {
 		return p.atExit, nil
 	}
 	p.stopped = true
-	select {
-	case <-p.exited:
-		_ = p.cmd.Wait()
-		return p.atExit, fmt.Errorf("%w: %v, see %s", ErrExited, p.cmd.ProcessState, p.log)
-	default:
+	if err := p.child.Err(); err != nil {
+		return p.atExit, fmt.Errorf("%w, see %s", err, p.child.LogFile())
 	}
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	var killed error
-	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		killed = err
-	}
-	select {
-	case <-p.exited:
-	case <-ctx.Done():
-		killed = fmt.Errorf("did not end on SIGTERM: %w", ctx.Err())
-		_ = p.cmd.Process.Kill()
-		<-p.exited
-	}
-	_ = p.cmd.Wait() // the servers differ in their exit codes after SIGTERM
-	return p.atExit, killed
+	err := p.child.Stop(ctx)
+	return p.atExit, err
 }
 
 // Kill sends SIGKILL and waits for the process. A later Stop does nothing.
 func (p *Process) Kill() error {
-	select {
-	case <-p.exited:
-		return fmt.Errorf("%w: before it was killed, see %s", ErrExited, p.log)
-	default:
-	}
-	if err := p.cmd.Process.Kill(); err != nil {
-		return fmt.Errorf("kill a server: %w", err)
+	if err := p.child.Err(); err != nil {
+		return fmt.Errorf("%w before it was killed, see %s", err, p.child.LogFile())
 	}
 	p.stopped = true
-	<-p.exited
-	_ = p.cmd.Wait() // the error only says that the process was killed
+	p.child.Kill()
 	return nil
 }
 
