@@ -24,6 +24,9 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 )
 
 var (
@@ -111,16 +114,18 @@ func (r *release) remove() {
 
 // startProxy starts kubectl proxy. A request through it costs far less than a run of kubectl.
 func (r *release) startProxy() {
-	cmd := exec.CommandContext(r.t.Context(), "kubectl", "proxy", "--port=0")
-	out, err := cmd.StdoutPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
-	r.must("", err)
-	r.t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
-	var address string
-	_, err = fmt.Fscanf(out, "Starting to serve on %s", &address)
-	r.api = "http://" + r.must(address, err)
+	proxy := child.Run(r.t, exec.Command("kubectl", "proxy", "--port=0"))
+	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+	defer cancel()
+	serving := regexp.MustCompile(`Starting to serve on (\S+)\n`)
+	r.must("", proxy.Await(ctx, "kubectl proxy", func(context.Context) error {
+		found := serving.FindStringSubmatch(proxy.Output())
+		if found == nil {
+			return errors.New("it has printed no address")
+		}
+		r.api = "http://" + found[1]
+		return nil
+	}))
 }
 
 // request gets a path in the namespace, or posts to it if there is a body. It decodes the answer into to, unless that is nil.
@@ -174,18 +179,12 @@ func (r *release) refused(message string, err error) {
 	}
 }
 
-// until polls until try returns nil.
+// until polls until try returns nil. It waits longer than await.Success, because pods start slowly.
 func (r *release) until(what string, try func() error) {
 	r.t.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(500 * time.Millisecond) {
-		err := try()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			r.t.Fatalf("waited %v for %s: %v", patience, what, err)
-		}
-	}
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	r.must("", await.Poll(ctx, what, func(context.Context) error { return try() }))
 }
 
 func (r *release) kubectl(args ...string) string {

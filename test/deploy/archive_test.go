@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/child"
 )
 
 // tool returns the path of a program that make test-release provides.
@@ -38,15 +39,7 @@ address = "%[1]s/s"
 	if err := os.WriteFile(dir+"/config.toml", []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	daemon := exec.Command(tool(t, "containerd"), "--config", dir+"/config.toml", "--log-level=error")
-	daemon.Stderr = t.Output()
-	if err := daemon.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = daemon.Process.Kill()
-		_ = daemon.Wait()
-	})
+	child.Run(t, exec.Command(tool(t, "containerd"), "--config", dir+"/config.toml", "--log-level=error"))
 	ctr = tool(t, "ctr") + " --address " + dir + "/s"
 	await.Until(t, "containerd's answer", func() bool { return exec.Command("sh", "-c", ctr+" version").Run() == nil })
 	return ctr

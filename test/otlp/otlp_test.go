@@ -19,7 +19,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -31,6 +30,7 @@ import (
 	"go.opentelemetry.io/collector/receiver"
 	"go.opentelemetry.io/collector/receiver/otlpreceiver"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -96,35 +96,17 @@ func (c *collector) paths(trace, parent string) (paths []string) {
 }
 
 // run runs a program of .build/bin until the test ends.
-func run(t *testing.T, program string, args ...string) {
-	var output strings.Builder
+func run(t *testing.T, program string, args ...string) *child.Process {
 	cmd := exec.Command(filepath.Join("..", "..", ".build", "bin", program), args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"OTEL_BSP_SCHEDULE_DELAY=50"}, &output, &output
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	ok(t, cmd.Start())
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		if all := output.String(); t.Failed() {
-			t.Logf("%s:\n%s", program, all[max(0, len(all)-4000):])
-		}
-	})
+	cmd.Env = []string{"OTEL_BSP_SCHEDULE_DELAY=50"}
+	return child.Run(t, cmd)
 }
 
-// eventually waits until check succeeds. A kube-apiserver starts slowly on a busy machine.
-func eventually(t *testing.T, check func() error) {
-	t.Helper()
-	deadline := time.Now().Add(3 * time.Minute)
-	for range time.Tick(100 * time.Millisecond) {
-		if err := check(); err == nil || time.Now().After(deadline) {
-			ok(t, err)
-			return
-		}
-	}
-}
+// waitTimeout limits each wait. A kube-apiserver starts slowly on a busy machine.
+const waitTimeout = 3 * time.Minute
 
-// startAPIServer returns the URL of a kube-apiserver. It samples only the requests of its administrator that ask for it.
-func startAPIServer(t *testing.T, etcd string, c *collector) string {
+// startAPIServer returns a kube-apiserver and its URL. It samples only the requests of its administrator that ask for it.
+func startAPIServer(t *testing.T, etcd string, c *collector) (*child.Process, string) {
 	dir := t.TempDir()
 	file := func(name, content string) string {
 		path := filepath.Join(dir, name)
@@ -139,12 +121,12 @@ func startAPIServer(t *testing.T, etcd string, c *collector) string {
 	address := ports.Address(t)
 	host, port, err := net.SplitHostPort(address)
 	ok(t, err)
-	run(t, "kube-apiserver", "--etcd-servers="+etcd, "--cert-dir="+dir, "--bind-address="+host, "--advertise-address="+host, "--secure-port="+port,
-		"--permit-address-sharing", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24", "--service-account-issuer=test",
-		"--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile,
+	p := run(t, "kube-apiserver", "--etcd-servers="+etcd, "--cert-dir="+dir, "--bind-address="+host, "--advertise-address="+host,
+		"--secure-port="+port, "--permit-address-sharing", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
+		"--service-account-issuer=test", "--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile,
 		"--token-auth-file="+file("tokens", "token,admin,1,system:masters\n"),
 		"--tracing-config-file="+file("tracing", "apiVersion: apiserver.config.k8s.io/v1\nkind: TracingConfiguration\nendpoint: "+c.address+"\n"))
-	return "https://" + address
+	return p, "https://" + address
 }
 
 func TestKubeAPIServer(t *testing.T) {
@@ -152,12 +134,14 @@ func TestKubeAPIServer(t *testing.T) {
 	etcd := "http://" + ports.Address(t)
 	run(t, "keelson", "--data-dir="+t.TempDir(), "--listen-client-urls="+etcd, "--advertise-client-urls="+etcd,
 		"--listen-peer-urls=http://"+ports.Address(t), "--enable-distributed-tracing", "--distributed-tracing-address="+c.address)
-	api := startAPIServer(t, etcd, c)
+	apiserver, api := startAPIServer(t, etcd, c)
 
 	const trace, parent = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // the certificate is self-signed
-	eventually(t, func() error {
-		req, err := http.NewRequest("POST", api+"/api/v1/namespaces", strings.NewReader(`{"metadata":{"generateName":"traced-"}}`))
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+	ok(t, apiserver.Await(ctx, "a new namespace", func(ctx context.Context) error {
+		req, err := http.NewRequestWithContext(ctx, "POST", api+"/api/v1/namespaces", strings.NewReader(`{"metadata":{"generateName":"traced-"}}`))
 		ok(t, err)
 		req.Header = http.Header{
 			"Authorization": {"Bearer token"}, "Content-Type": {"application/json"}, "Traceparent": {"00-" + trace + "-" + parent + "-01"},
@@ -170,16 +154,18 @@ func TestKubeAPIServer(t *testing.T) {
 			return fmt.Errorf("create a namespace: %s", resp.Status)
 		}
 		return nil
-	})
+	}))
 	for _, step := range []string{"wait", "evaluate", "commit", "sync", "publish"} {
 		want := "apiserver:etcdserverpb.KV/Txn > etcd:etcdserverpb.KV/Txn > etcd:txn > etcd:" + step
-		eventually(t, func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		defer cancel()
+		ok(t, apiserver.Await(ctx, "a span", func(context.Context) error {
 			paths := c.paths(trace, parent)
 			if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasSuffix(p, want) }); i >= 0 {
 				t.Log(paths[i])
 				return nil
 			}
 			return fmt.Errorf("the trace lacks %s:\n%s", want, strings.Join(paths, "\n"))
-		})
+		}))
 	}
 }
