@@ -123,9 +123,12 @@ test-%: export TMPDIR = $(shell test/tools/tmpdir)
 # All packages outside test/.
 PRODUCT = $$($(GO) list ./... | grep -v /test/)
 
+# go test starts the packages in the order of its arguments. These take longest, so they come first.
+SLOWEST := ./internal/node/cluster ./drivers/postgres
+
 .PHONY: test
 test: build postgres ## Test every product package, and compare the server's answers with etcd's recorded ones. Four minutes on two cores.
-	$(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(PRODUCT) ./test/architecture
+	$(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(SLOWEST) $(PRODUCT) ./test/architecture
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 
 .PHONY: test-full
