@@ -261,7 +261,7 @@ test-continuous: build $(BIN)/versitygw postgres ## Compare 350 moments of conti
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
 # The released versions, oldest first. Every later version must open their stores.
-RELEASED := 20a2900 26e47f8
+RELEASED := 20a2900 26e47f8 f08451f0
 
 .PHONY: released
 released: $(RELEASED:%=$(BIN)/keelson-%) ## Build the released versions.
@@ -269,11 +269,12 @@ released: $(RELEASED:%=$(BIN)/keelson-%) ## Build the released versions.
 $(RELEASED:%=$(BIN)/keelson-%): $(BIN)/keelson-%:
 	test/tools/released $* $@
 
+# -parallel: the tests of clusters wait more than they compute.
 .PHONY: test-versions
-test-versions: build released postgres ## Run each released version and this version in turn on one store, and kill each under load.
+test-versions: build released postgres ## Run each released version and this version in turn on one store, and kill each under load. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
 	cd test/crash && for version in $(RELEASED); do \
 		echo "with $$version:"; \
-		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version || exit; \
+		$(GO) test -tags released $(TEST_FLAGS) -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
 		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
 	done
 

@@ -5,6 +5,7 @@ package crash
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net/http"
@@ -122,10 +123,17 @@ func oldStore(t *testing.T, keys int) (s *server, e expected, newer string) {
 	if out, err := s.tool(t, "check").CombinedOutput(); err != nil || !bytes.Contains(out, []byte("(scrubbed up to ")) || bytes.Contains(out, []byte("(scrubbed up to 0)")) {
 		t.Fatalf("the old store has no holes: %v\n%s", err, out)
 	}
+	const userVersionAt, checkedSchema = 60, 3 // the offset is that in SQLite's header
+	data, err := os.ReadFile(filepath.Join(s.data, "member", "keelson.db"))
+	succeed(t, err)
+	if schema := binary.BigEndian.Uint32(data[userVersionAt:]); (schema < checkedSchema) != early() {
+		t.Fatalf("the old store has schema %d, and its version counts as early: %v", schema, early())
+	}
 	return s, e, newer
 }
 
 // TestVersionsChecksums takes an old store forward, back and forward again. It kills the server while that adds the checksums.
+// If the released version has checksums itself, it must notice a changed byte too.
 func TestVersionsChecksums(t *testing.T) {
 	s, e, newer := oldStore(t, 2500)
 	for trip := range 2 {
@@ -145,6 +153,9 @@ func TestVersionsChecksums(t *testing.T) {
 				t.Fatalf("keelson %s on a changed byte: %v\n%s", name, err, out)
 			}
 		}
+		if !early() {
+			wantText(t, output(t, *released, "check", "--data-dir="+s.data), `"/precious"`)
+		}
 		undo()
 
 		e.serve(t, s)
@@ -163,7 +174,7 @@ func TestVersionsChecksums(t *testing.T) {
 }
 
 // TestVersionsDowngradeKilled kills keelson downgrade at moments that are spread over its run. Afterwards this version must start, and
-// so must the released one after a second run.
+// so must the released one after a second run. Only an early version needs that run.
 func TestVersionsDowngradeKilled(t *testing.T) {
 	s, e, newer := oldStore(t, 800)
 	s.switchTo(t, newer)
@@ -176,7 +187,7 @@ func TestVersionsDowngradeKilled(t *testing.T) {
 	original := t.TempDir()
 	succeed(t, os.CopyFS(original, os.DirFS(s.data)))
 	began := time.Now()
-	s.switchTo(t, *released)
+	s.downgrade(t)
 	whole := time.Since(began)
 	const rounds = 8
 	for round := range time.Duration(rounds) {

@@ -148,6 +148,7 @@ func keepWriting(t *testing.T, members []*server) (acks *atomic.Int64, check fun
 // TestVersionsRolling upgrades a cluster one member at a time, under load, and takes it back in the same way. A member of this version
 // fetches a copy from the old cluster, and an old member fetches one from the upgraded cluster.
 func TestVersionsRolling(t *testing.T) {
+	t.Parallel()
 	var members []*server
 	var peers []string
 	for i := range 3 {
@@ -181,19 +182,23 @@ func TestVersionsRolling(t *testing.T) {
 }
 
 // TestVersionsHeal changes a byte on one of three members. That member got the value in a copy, so its Raft log cannot help. Neither can
-// the member of the released version.
+// the member of the released version, if that is an early one. A later one can, so then the third member is stopped.
 func TestVersionsHeal(t *testing.T) {
+	t.Parallel()
 	old, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
 	old.binary = *released
 	succeed(t, old.start(t.Context()))
 	e.write(t, old, 10, "old")
-	var last joiner
+	var second, last joiner
 	for voters := 2; voters <= 3; voters++ {
-		last = join(t, old, fmt.Sprint("m", voters), "")
+		second, last = last, join(t, old, fmt.Sprint("m", voters), "")
 		e.awaitCopy(t, last.server)
 		last.promote(t, old, voters)
 	}
 	succeed(t, last.terminate())
+	if !early() {
+		succeed(t, second.terminate())
+	}
 	spoil(t, last.server)
 	if out, err := last.tool(t, "check").CombinedOutput(); err == nil {
 		t.Fatalf("keelson check does not notice the changed byte:\n%s", out)
@@ -204,8 +209,9 @@ func TestVersionsHeal(t *testing.T) {
 }
 
 // TestVersionsCopyOfDamage damages a value that nobody can heal. A member of the released version is refused a copy. A member of this
-// version joins, and knows that the value is damaged.
+// version joins, and knows that the value is damaged. Only an early version is refused: a later one joins in the same way.
 func TestVersionsCopyOfDamage(t *testing.T) {
+	t.Parallel()
 	s, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
 	succeed(t, s.start(t.Context()))
 	e.write(t, s, 10, "new")
@@ -217,12 +223,21 @@ func TestVersionsCopyOfDamage(t *testing.T) {
 	succeed(t, s.start(t.Context()))
 
 	j = join(t, s, "old", *released)
-	awaitLine(t, s, "would serve it as sound")
+	if early() {
+		awaitLine(t, s, "would serve it as sound")
+	} else {
+		e.awaitDamagedCopy(t, j.server)
+	}
 	j.remove(t, s, 1)
 
-	j = join(t, s, "new", "")
-	awaitLine(t, j.server, readyLine)
-	ctx, client := connect(t, j.server)
+	e.awaitDamagedCopy(t, join(t, s, "new", "").server)
+}
+
+// awaitDamagedCopy waits until a new member serves, and checks that it knows the value precious to be damaged.
+func (e expected) awaitDamagedCopy(t *testing.T, s *server) {
+	t.Helper()
+	awaitLine(t, s, readyLine)
+	ctx, client := connect(t, s)
 	if resp, err := client.Get(ctx, "/precious", clientv3.WithSerializable()); status.Code(err) != codes.DataLoss {
 		t.Errorf("the damaged value is read as %v, %v", resp, err)
 	}

@@ -17,6 +17,26 @@ import (
 
 var released = flag.String("released", "", "the binary of a released version, for TestVersions: make test-versions builds it")
 
+// early reports whether the released version is one of the first two. They have no checksums, quotas, continuous backup or host.
+// The tests expect all of that from every later version.
+func early() bool {
+	return strings.HasSuffix(*released, "20a2900") || strings.HasSuffix(*released, "26e47f8")
+}
+
+// releasedHas reports whether the released version has a command that the early versions lack. It fails the test unless the
+// program's answer agrees with early.
+func releasedHas(t *testing.T, command string) bool {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), *released, command, "--help").CombinedOutput()
+	if has := err == nil && strings.Contains(string(out), "keelson "+command+" "); has == early() {
+		t.Fatalf("%s has the command %s: %v, want %v: %v\n%s", *released, command, has, !has, err, out)
+	}
+	if early() {
+		t.Logf("the released version has no command %s, so it leaves nothing of that kind to open", command)
+	}
+	return !early()
+}
+
 // TestVersions tests upgrade and downgrade. An older version and this version serve one store in turn.
 // Each is killed or stopped under load.
 func TestVersions(t *testing.T) {
@@ -84,6 +104,7 @@ func TestVersionsWithWALDir(t *testing.T) {
 // TestVersionsInCluster upgrades three members, downgrades them, and upgrades them again.
 // It changes one member at a time, and kills all members before each change.
 func TestVersionsInCluster(t *testing.T) {
+	t.Parallel()
 	var members []*server
 	var peers []string
 	for i := range 3 {
@@ -109,14 +130,21 @@ func TestVersionsInCluster(t *testing.T) {
 }
 
 // switchTo changes the program of a stopped server. If it goes back to the released version, it converts the store first.
+// Only an early version needs that. The others have this version's schema, and must open the store as it is.
 func (s *server) switchTo(t *testing.T, binary string) {
 	t.Helper()
-	if s.cmd != nil && s.binary != *released && binary == *released {
-		if out, err := s.tool(t, "downgrade").CombinedOutput(); err != nil {
-			t.Fatalf("keelson downgrade: %v\n%s", err, out)
-		}
+	if s.cmd != nil && s.binary != *released && binary == *released && early() {
+		s.downgrade(t)
 	}
 	s.binary = binary
+}
+
+// downgrade converts the store of a stopped server for the early versions.
+func (s *server) downgrade(t *testing.T) {
+	t.Helper()
+	if out, err := s.tool(t, "downgrade").CombinedOutput(); err != nil {
+		t.Fatalf("keelson downgrade: %v\n%s", err, out)
+	}
 }
 
 // tool returns a subcommand of the server's program, for its directories.

@@ -7,12 +7,17 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
 // TestVersionsQuotasOnPostgres sets the first quota during an upgrade, starts an old server, and takes the store back.
+// An early version holds the quota up, and does not start afterwards. A later one enforces the quota beside this version.
 func TestVersionsQuotasOnPostgres(t *testing.T) {
+	t.Parallel()
 	v := &versions{t: t}
 	for range 4 {
 		v.dirs = append(v.dirs, t.TempDir())
@@ -29,15 +34,26 @@ func TestVersionsQuotasOnPostgres(t *testing.T) {
 	current := v.start(binary(t, "keelson"))
 	v.write(current)
 	endpoint := "--endpoints=" + current.Endpoint()
-	keelson("older version", "quota", "set", "k", "--keys=1", endpoint)
-	v.ok(old.Stop())
-	keelson("set the quota", "quota", "set", "k", "--keys=1", endpoint)
+	if early() {
+		keelson("older version", "quota", "set", "k", "--keys=1", endpoint)
+		v.ok(old.Stop())
+		keelson("set the quota", "quota", "set", "k", "--keys=1", endpoint)
+	} else {
+		keelson("set the quota", "quota", "set", "k", "--keys=1", "--endpoints="+old.Endpoint())
+	}
 	keelson("set the quota", "quota", "set", "gone", "--keys=1", endpoint)
 	keelson("removed", "quota", "remove", "gone", endpoint)
 	if err := v.put(current, "k"); err == nil {
 		t.Error("a put has passed the quota")
 	}
-	if p, err := launch.Start(t.Context(), launch.Options{Binary: *released, Dir: v.dirs[3], Name: "late", Flags: []string{datastore}}); err == nil {
+	if !early() {
+		for _, p := range []*launch.Process{old, v.start(*released)} {
+			if err := v.put(p, "k"); status.Code(err) != codes.ResourceExhausted {
+				t.Errorf("an old server answers a put beyond the quota with %v", err)
+			}
+			v.ok(p.Stop())
+		}
+	} else if p, err := launch.Start(t.Context(), launch.Options{Binary: *released, Dir: v.dirs[3], Name: "late", Flags: []string{datastore}}); err == nil {
 		v.ok(p.Kill())
 		t.Fatal("an old server has started on a store with quotas")
 	}

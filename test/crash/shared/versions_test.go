@@ -19,6 +19,12 @@ import (
 
 var released = flag.String("released", "", "the binary of a released version: make test-versions builds it")
 
+// early reports whether the released version is one of the first two. They have schema 1, and no quotas.
+// The tests expect schema 2 and quotas from every later version.
+func early() bool {
+	return strings.HasSuffix(*released, "20a2900") || strings.HasSuffix(*released, "26e47f8")
+}
+
 // versions is a store on Postgres that servers of two versions share.
 type versions struct {
 	*deployment
@@ -29,6 +35,7 @@ type versions struct {
 
 // TestVersionsOnPostgres upgrades a store without a stop, converts it back, and starts this version again.
 func TestVersionsOnPostgres(t *testing.T) {
+	t.Parallel()
 	v := &versions{t: t}
 	for range 5 {
 		v.dirs = append(v.dirs, t.TempDir())
@@ -44,7 +51,35 @@ func TestVersionsOnPostgres(t *testing.T) {
 	v.ok(v.compact(old))
 	v.await("SELECT scrubbed > 0 FROM keelson.head", "t")
 	v.write(current)
-	v.await("SELECT version, bool_or(sums IS NULL), bool_or(sums IS NOT NULL) FROM keelson.head, keelson.log GROUP BY 1", "1|t|t")
+	if early() {
+		v.switchSchema(old, current)
+	} else {
+		// Both versions write checksums. The schemas are equal, so the way back needs no conversion.
+		v.await(schemaAndSums, "2|f|t")
+		v.ok(current.Stop())
+		v.ok(old.Kill())
+		v.ok(old.Restart(t.Context()))
+		v.write(old)
+		v.ok(old.Stop())
+	}
+
+	v.query("DELETE FROM keelson.servers") // saves the wait for the killed server
+	if out, err := exec.CommandContext(t.Context(), binary(t, "keelson"), "downgrade", "--datastore="+v.database.URL(database)).CombinedOutput(); err != nil {
+		t.Fatalf("keelson downgrade: %v\n%s", err, out)
+	}
+	old = v.start(*released)
+	v.write(old)
+	v.ok(old.Stop())
+	v.write(v.start(binary(t, "keelson")))
+}
+
+// schemaAndSums selects the schema number, whether a row lacks checksums, and whether a row has them.
+const schemaAndSums = "SELECT version, bool_or(sums IS NULL), bool_or(sums IS NOT NULL) FROM keelson.head, keelson.log GROUP BY 1"
+
+// switchSchema checks that the schema changes once an early server is gone, and that this shuts the server out. It ends both servers.
+func (v *versions) switchSchema(old, current *launch.Process) {
+	t := v.t
+	v.await(schemaAndSums, "1|t|t")
 
 	// The old server is paused for so long that it counts as dead.
 	v.ok(old.Pause())
@@ -67,15 +102,6 @@ func TestVersionsOnPostgres(t *testing.T) {
 	v.write(current)
 	v.ok(old.Kill())
 	v.ok(current.Stop())
-
-	v.query("DELETE FROM keelson.servers") // saves the wait for the killed server
-	if out, err := exec.CommandContext(t.Context(), binary(t, "keelson"), "downgrade", "--datastore="+v.database.URL(database)).CombinedOutput(); err != nil {
-		t.Fatalf("keelson downgrade: %v\n%s", err, out)
-	}
-	old = v.start(*released)
-	v.write(old)
-	v.ok(old.Stop())
-	v.write(v.start(binary(t, "keelson")))
 }
 
 func (v *versions) ok(err error) {
