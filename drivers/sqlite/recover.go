@@ -43,14 +43,19 @@ func checkLength(path string, header []byte, size int64) error {
 	if other, err := findJournalOrWAL(path); other != "" || err != nil {
 		return err // the recovery sets the length
 	}
-	pageSize := int64(binary.BigEndian.Uint16(header[16:]))
-	if pageSize == 1 {
-		pageSize = maxPageSize
-	}
+	pageSize := pageSizeOf(header)
 	if missing := int64(binary.BigEndian.Uint32(header[pagesAt:]))*pageSize - size; missing > 0 && missing < pageSize {
 		return fmt.Errorf("%w: the file is %d bytes shorter than its header says", drivers.ErrCorrupt, missing)
 	}
 	return nil
+}
+
+// pageSizeOf returns the page size in a header. The largest size does not fit into the field, so SQLite writes it as 1.
+func pageSizeOf(header []byte) int64 {
+	if size := int64(binary.BigEndian.Uint16(header[16:])); size != 1 {
+		return size
+	}
+	return maxPageSize
 }
 
 // isBolt reports whether a header is that of a bbolt file. Of all foreign files, that is the one most likely to be put in a log's place.

@@ -103,10 +103,11 @@ func (s *salvaging) open() error {
 	if _, _ = s.file.ReadAt(header, 0); isBolt(header) {
 		return fmt.Errorf("%w: it is a snapshot, or a database of etcd: see keelson snapshot restore", drivers.ErrForeign)
 	}
-	if s.size = int64(binary.BigEndian.Uint16(header[16:])); s.size < 512 || s.size&(s.size-1) != 0 || !isSQLite(header) {
-		s.guessPageSize(info.Size())
+	size := pageSizeOf(header)
+	if size < 512 || size&(size-1) != 0 || !isSQLite(header) {
+		size = s.guessPageSize(info.Size())
 	}
-	s.count = uint32((info.Size() + s.size - 1) / s.size)
+	s.setSize(size, info.Size())
 	u, err := readUndo(s.file.Name() + "-journal")
 	if err != nil {
 		return err
@@ -119,9 +120,10 @@ func (s *salvaging) open() error {
 }
 
 // guessPageSize chooses the size with which the most pages at the start of the file begin with a row.
-func (s *salvaging) guessPageSize(fileSize int64) {
+func (s *salvaging) guessPageSize(fileSize int64) int64 {
 	best, most := int64(blockBytes), 0
-	for s.size = 512; s.size <= maxPageSize; s.size *= 2 {
+	for size := int64(512); size <= maxPageSize; size *= 2 {
+		s.setSize(size, fileSize)
 		found := 0
 		for n := uint32(2); int64(n)*s.size <= min(fileSize, 16<<20); n++ {
 			page := s.read(n)
@@ -135,7 +137,7 @@ func (s *salvaging) guessPageSize(fileSize int64) {
 			best, most = s.size, found
 		}
 	}
-	s.size = best
+	return best
 }
 
 func (s *salvaging) readHead(root uint32) {
@@ -143,7 +145,10 @@ func (s *salvaging) readHead(root uint32) {
 	if len(rows) == 1 {
 		switch c := rows[0].columns; len(c) {
 		case 3:
-			s.hasHead, s.db.Scrubbed = true, asInt(c[1])
+			// This head has no checksum. An absurd mark would make the positions overflow.
+			if mark := asInt(c[1]); mark >= 0 && mark <= math.MaxInt64/2 {
+				s.hasHead, s.db.Scrubbed = true, mark
+			}
 		case 7:
 			h := head{scrubbed: asInt(c[1]), unchecked: asInt(c[3]), reached: asInt(c[4])}
 			if h.sum(asInt(c[5])) == asInt(c[6]) {

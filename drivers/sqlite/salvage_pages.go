@@ -23,6 +23,11 @@ type pageFile struct {
 	restored      map[uint32]int64 // the offsets of the pages in the journal
 }
 
+// setSize sets the size of a page, and counts the pages in a file of the given length.
+func (p *pageFile) setSize(size, fileSize int64) {
+	p.size, p.count = size, uint32((fileSize+size-1)/size)
+}
+
 // read returns a page. Bytes that cannot be read are zero.
 func (p *pageFile) read(number uint32) []byte {
 	if at, ok := p.restored[number]; ok {
@@ -143,7 +148,7 @@ type record struct {
 	rowid   int64
 	columns []any // nil, int64 or []byte
 	size    int   // of the cell on its page
-	torn    bool  // the chain of overflow pages ends too early
+	torn    bool  // the chain of overflow pages ends too early, so the last column is cut short
 }
 
 // maxColumns is the number of columns in the widest table.
@@ -171,18 +176,31 @@ func (p *pageFile) record(cell []byte) (r record, ok bool) {
 		return r, false
 	}
 	if local < length {
-		payload = append(make([]byte, 0, length), payload...)
-		for next := binary.BigEndian.Uint32(cell[r.size-4:]); int64(len(payload)) < length; {
-			page := p.read(next)
-			r.torn = r.torn || next == 0 || next > p.count && p.restored[next] == 0
-			next, payload = binary.BigEndian.Uint32(page), append(payload, page[4:min(p.size, 4+length-int64(len(payload)))]...)
-		}
+		payload = p.withOverflow(payload, binary.BigEndian.Uint32(cell[r.size-4:]), length)
+		r.torn = int64(len(payload)) < length
 	}
 	for _, t := range types {
-		end := at + columnSize(t)
-		r.columns, at = append(r.columns, columnOf(t, payload[at:end:end])), end
+		if at > int64(len(payload)) {
+			return r, false
+		}
+		end := min(at+columnSize(t), int64(len(payload)))
+		r.columns = append(r.columns, columnOf(t, payload[at:end:end]))
+		at += columnSize(t)
 	}
 	return r, true
+}
+
+// withOverflow returns the local part of a payload, followed by the chain of overflow pages that begins at next. The result is shorter
+// than length if the chain leaves the file, or is longer than the file. So a damaged length cannot cost more memory than the file has.
+func (p *pageFile) withOverflow(local []byte, next uint32, length int64) []byte {
+	length = min(length, int64(len(local))+(int64(p.count)+int64(len(p.restored)))*(p.size-4))
+	payload := append(make([]byte, 0, length), local...)
+	for int64(len(payload)) < length && next != 0 && (next <= p.count || p.restored[next] != 0) {
+		page := p.read(next)
+		next = binary.BigEndian.Uint32(page)
+		payload = append(payload, page[4:min(p.size, 4+length-int64(len(payload)))]...)
+	}
+	return payload
 }
 
 // columnTypes decodes a record's header, and returns its size. The header is valid if its columns add up to the record's length.
