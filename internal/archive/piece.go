@@ -183,14 +183,18 @@ func decrypt(o *Object, r *row, stored []byte, identities []age.Identity) ([]byt
 }
 
 var decoder = sync.OnceValue(func() *zstd.Decoder {
-	d, _ := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxBlockBytes)) // the option is valid, so there is no error
+	// The options are valid, so there is no error. Without the second one, the decoder allocates whatever a frame's header announces.
+	d, _ := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxBlockBytes), zstd.WithDecodeAllCapLimit(true))
 	return d
 })
+
+// maxRatio is the best compression that zstd's format allows: four bytes for a run of 128 KiB.
+const maxRatio = 128 << 10 / 4
 
 // inflate decompresses a block.
 func inflate(o *Object, b block, compressed []byte) ([]byte, error) {
 	const slack = 16 // lets the decoder copy in whole words
-	plain, err := decoder().DecodeAll(compressed, make([]byte, 0, min(b.Decoded, 2*PieceBytes)+slack))
+	plain, err := decoder().DecodeAll(compressed, make([]byte, 0, min(b.Decoded, maxRatio*int64(len(compressed)))+slack))
 	if err != nil {
 		return nil, bad(o, "decompress: %w", err)
 	}

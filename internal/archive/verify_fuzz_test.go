@@ -88,7 +88,7 @@ func readAnyhow(t *testing.T, place *shelf) {
 
 // FuzzTable mends the checksum of the table, so that the input reaches the code behind it.
 func FuzzTable(f *testing.F) {
-	s := newSample(f, 1, firstTimeline)
+	s, _ := steadySample(f)
 	shorts := []string{"claim", "new1", "merged", "newest"}
 	for i, short := range shorts {
 		for _, data := range mutations(s.place.data[s.name(short)], 100) {
