@@ -153,7 +153,7 @@ func readV2Snapshot(dir string) (s *v2Store, index uint64, err error) {
 		_, snapshot := wireFields(outer[2]) // raftpb.Snapshot: 1 data, 2 metadata
 		meta, _ := wireFields(snapshot[2])  // raftpb.SnapshotMetadata: 2 index
 		var store v2Store
-		if uint32(sum[1]) == crc32.Checksum(outer[2], castagnoli) && json.Unmarshal(snapshot[1], &store) == nil && store.Root != nil {
+		if uint32(sum[1]) == crc32.Checksum(outer[2], castagnoli) && json.Unmarshal(snapshot[1], &store) == nil && store.Root.isTree() && store.Root.Children != nil {
 			store.scheduleAll(store.Root)
 			return &store, meta[2], nil
 		}

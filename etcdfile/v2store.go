@@ -47,6 +47,19 @@ func newV2Store() *v2Store {
 	return &v2Store{Root: &v2Node{Path: "/", Children: map[string]*v2Node{"0": newV2Dir("/0"), "1": newV2Dir(v2Prefix)}}}
 }
 
+// isTree reports whether n and all nodes below it exist. In a damaged snapshot, a node may be null.
+func (n *v2Node) isTree() bool {
+	if n == nil {
+		return false
+	}
+	for _, child := range n.Children {
+		if !child.isTree() {
+			return false
+		}
+	}
+	return true
+}
+
 // keys appends the keys at and below n, without v2Prefix.
 func (n *v2Node) keys(all []string) []string {
 	if n == nil {
