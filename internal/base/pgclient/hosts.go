@@ -5,25 +5,36 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
+var (
+	// urlQuery matches a URL, and captures its query. The password and an address in brackets may have a question mark.
+	urlQuery = regexp.MustCompile(`(?s)^postgres(?:ql)?://(?:[^@/]*@)?(?:(?:\[[^\]]*\])?[^/?,]*,?)*[^?]*(.*)`)
+	// lastIsEmpty matches key=value pairs whose last value is empty and has no quotes. That key would take the next pair as its value.
+	lastIsEmpty = regexp.MustCompile(`(?s)^(?:[^=]*=[\s\v]*(?:'(?:\\.|[^'\\])*'|(?:\\.|[^\s\v'\\])(?:\\.|[^\s\v\\])*[\s\v]))*[^=]*=[\s\v]*$`)
+)
+
 // with returns source with one more parameter, which overrides an earlier one. The value must have no quotes, spaces or backslashes.
 func with(source, name, value string) string {
-	_, rest, isURL := strings.Cut(source, "://")
-	if !isURL || !strings.HasPrefix(source, "postgres://") && !strings.HasPrefix(source, "postgresql://") {
+	m := urlQuery.FindStringSubmatch(source)
+	if m == nil {
+		if n := len(source) - len(strings.TrimRight(source, `\`)); n%2 == 1 {
+			source = source[:len(source)-1] // libpq drops a backslash at the end, but it would escape the space
+		}
+		if lastIsEmpty.MatchString(source) {
+			source += "''"
+		}
 		return source + " " + name + "='" + value + "'"
 	}
-	if i := strings.IndexAny(rest, "@/"); i >= 0 {
-		rest = rest[i:] // skip the password, which may have a question mark
-	}
-	switch {
-	case !strings.Contains(rest, "?"):
+	switch query := m[1]; {
+	case query == "":
 		source += "?"
-	case !strings.HasSuffix(rest, "?") && !strings.HasSuffix(rest, "&"):
+	case query != "?" && !strings.HasSuffix(query, "&"):
 		source += "&"
 	}
 	return source + name + "=" + url.QueryEscape(value)
