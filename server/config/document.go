@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -40,13 +42,19 @@ func parseDocument(data []byte) (document, []Warning, error) {
 	}
 	warnings := duplicates(data)
 	doc := document{}
-	for key, value := range raw {
+	used := map[string]string{} // the spelling that counts: the one in lower case, or else the last in ASCII order
+	for _, key := range slices.Backward(slices.Sorted(maps.Keys(raw))) {
 		lower := strings.ToLower(key)
-		if _, both := raw[lower]; both && key != lower {
-			warnings = append(warnings, Warning{key, "ignored: the configuration file has " + lower + " too"})
+		if _, has := raw[lower]; has {
+			used[lower] = lower
+		} else if used[lower] == "" {
+			used[lower] = key
+		}
+		if used[lower] != key {
+			warnings = append(warnings, Warning{key, "ignored: the configuration file has " + used[lower] + " too"})
 			continue
 		}
-		doc[lower] = value
+		doc[lower] = raw[key]
 	}
 	return doc, warnings, nil
 }
