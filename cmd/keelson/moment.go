@@ -35,6 +35,8 @@ func parseMoment(text string, now time.Time) (*historypb.Moment, error) {
 		return nil, fmt.Errorf("%q is not a moment: give %s", text, momentUsage)
 	case err != nil:
 		return nil, err
+	case time.UnixMilli(t.UnixMilli()).IsZero(): // a backup would take it for its newest moment
+		return nil, fmt.Errorf("%q is what programs print for a time that is not set: give %s", text, momentUsage)
 	case t.After(now.Add(clockSkew)):
 		const layout = time.DateTime + " MST"
 		return nil, fmt.Errorf("%s is in the future: it is %s now", t.In(now.Location()).Format(layout), now.Format(layout))
