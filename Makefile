@@ -378,7 +378,7 @@ test-shared-long: build peers postgres ## Run test-shared for 15 minutes. SHARED
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^TestEtcdCluster$$|$(HOSTED)' ./shared -rounds 14 -histories 6 $(SHARED)
 	-cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestEtcdCluster$$' ./shared $(SHARED) # etcd itself fails this at times
 
-$(BIN)/pg: $(wildcard test/pg/*.go test/pg/cmd/pg/*.go)
+$(BIN)/pg: $(wildcard test/pg/*.go test/pg/cmd/pg/*.go test/await/*.go test/child/*.go test/testcert/*.go)
 	$(GO) build -o $@ ./test/pg/cmd/pg
 
 .PHONY: peers

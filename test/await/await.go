@@ -49,8 +49,8 @@ func Value[T any](tb testing.TB, what string, c <-chan T) (value T) {
 
 // Poll calls check until it returns nil or an error from GiveUp. If ctx ends first, the result wraps the last error of check.
 //
-// Each pause is a twentieth of the time waited so far, and at least a millisecond. So a short wait ends promptly, and a long one leaves
-// the processor to the servers.
+// Each pause is a twentieth of the time waited so far, between a millisecond and a second. So a short wait ends promptly, and a long one
+// leaves the processor to the servers.
 func Poll(ctx context.Context, what string, check func(context.Context) error) error {
 	start := time.Now()
 	var last error
@@ -68,7 +68,7 @@ func Poll(ctx context.Context, what string, check func(context.Context) error) e
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("waited %v for %s: %w: %w", time.Since(start).Round(time.Millisecond), what, ctx.Err(), last)
-		case <-time.After(max(time.Millisecond, time.Since(start)/20)):
+		case <-time.After(min(max(time.Millisecond, time.Since(start)/20), time.Second)):
 		}
 	}
 }
