@@ -154,7 +154,7 @@ type record struct {
 // maxColumns is the number of columns in the widest table.
 const maxColumns = 7
 
-// record decodes a cell. If overflow pages are unreadable, their bytes are zero.
+// record decodes a cell. If overflow pages are unreadable, their bytes are zero. If their chain leaves the file, the record is torn.
 func (p *pageFile) record(cell []byte) (r record, ok bool) {
 	length, a := sqliteVarint(cell)
 	rowid, b := sqliteVarint(cell[a:])

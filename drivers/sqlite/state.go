@@ -55,14 +55,22 @@ func readState(c *conn) (*state, error) {
 	if s.markedEnd, err = readEnd(c, s.unchecked); err != nil {
 		return nil, err
 	}
-	switch {
-	case s.scrubbed > 0 && s.scrubbed >= s.Position:
-		return nil, fmt.Errorf("%w: it is scrubbed up to %d and ends at %d", drivers.ErrCorrupt, s.scrubbed, s.Position)
-	case s.reached > s.Position:
+	if err := checkScrubMark(s.scrubbed, s.Position); err != nil {
+		return nil, err
+	}
+	if s.reached > s.Position {
 		return nil, missing(s.Position+1, s.reached)
 	}
 	s.unchecked = min(s.unchecked, s.Position)
 	return &s, nil
+}
+
+// checkScrubMark refuses a mark that no log with this end can have. The last row is never scrubbed.
+func checkScrubMark(scrubbed, end int64) error {
+	if scrubbed < 0 || scrubbed > 0 && scrubbed >= end {
+		return fmt.Errorf("%w: it is scrubbed up to %d and ends at %d", drivers.ErrCorrupt, scrubbed, end)
+	}
+	return nil
 }
 
 // readEnd reads the last row. The second argument is that of rowOf.

@@ -23,6 +23,9 @@ func takeStock(c *conn) error {
 	if err != nil {
 		return err
 	}
+	if err := checkScrubMark(scrubbed, end.Position); err != nil {
+		return err // a checksum would make the damaged mark look sound
+	}
 	var rows ledger.Builder
 	last := int64(0)
 	err = c.each("SELECT position FROM log WHERE position <= ?1 ORDER BY position", 1, func(row []driver.Value) error {

@@ -2,6 +2,8 @@ package sqlite
 
 import (
 	"errors"
+	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"testing"
@@ -78,4 +80,20 @@ func TestSealingHidesNothing(t *testing.T) {
 		t.Errorf("got %v, want ErrCorrupt", err)
 	}
 	wantDamagedValues(t, l.Values(t.Context(), []int64{41}, make([][]byte, 1)), 41)
+}
+
+// The scrub mark of schema 2 has no checksum. The migration must not give one to a mark that cannot be right.
+func TestUpgradeRefusesAnImpossibleScrubMark(t *testing.T) {
+	for _, mark := range []int64{-1, sampleEnd, math.MaxInt64} {
+		path, _ := sampleLog(t)
+		must(t, Downgrade(t.Context(), Options{Path: path}))
+		runSQL(t, path, fmt.Sprintf("UPDATE head SET scrubbed = %d", mark))
+		l, err := Open(t.Context(), Options{Path: path})
+		if err == nil {
+			must(t, l.Close())
+		}
+		if schema := version(t, path); !errors.Is(err, drivers.ErrCorrupt) || schema != 2 {
+			t.Errorf("the mark %d: got %v and schema %d, want ErrCorrupt and schema 2", mark, err, schema)
+		}
+	}
 }
