@@ -1,4 +1,4 @@
-// Package await lets a test wait for a condition that nothing announces. All tests poll through this package.
+// Package await lets a test wait for a condition that nothing announces.
 package await
 
 import (

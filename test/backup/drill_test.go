@@ -185,27 +185,30 @@ const (
 // hang pauses the S3 server at a moment when n is making a backup, so that the backup hangs.
 func (p place) hang(t *testing.T, n node) {
 	t.Helper()
-	await.Until(t, "the store to hang during a backup", func() bool {
+	for deadline := time.Now().Add(catchLimit); time.Now().Before(deadline); {
 		catchBackup(t, n)
 		if err := p.server.Pause(); err != nil {
 			t.Fatal(err)
 		}
 		if n.metric(t, inProgress) == 1 {
-			return true
+			return
 		}
 		if err := p.server.Resume(); err != nil {
 			t.Fatal(err)
 		}
-		return false
-	})
+	}
+	t.Fatalf("for %v, each backup ended before the store was paused", catchLimit)
 }
+
+// catchLimit gives a test some hundred chances to catch a backup in progress.
+const catchLimit = 5 * time.Minute
 
 // catchBackup waits until n is making a backup. A backup is so brief that the growing pauses of package await would miss it.
 func catchBackup(t *testing.T, n node) {
 	t.Helper()
-	for deadline := time.Now().Add(await.Limit); n.metric(t, inProgress) != 1; time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(catchLimit); n.metric(t, inProgress) != 1; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited %v for a backup in progress", await.Limit)
+			t.Fatalf("waited %v for a backup in progress", catchLimit)
 		}
 	}
 }

@@ -25,6 +25,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/child"
 )
@@ -184,7 +185,13 @@ func (r *release) until(what string, try func() error) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	r.must("", await.Poll(ctx, what, func(context.Context) error { return try() }))
+	r.must("", await.Poll(ctx, what, func(context.Context) error {
+		err := try()
+		if err != nil {
+			wait.Sleep(ctx, 500*time.Millisecond) // each try runs kubectl, and the cluster is easily starved
+		}
+		return err
+	}))
 }
 
 func (r *release) kubectl(args ...string) string {
