@@ -113,29 +113,26 @@ CACHED_FLAGS  = -vet=off -timeout $(TIMEOUT)
 TEST_FLAGS    = -count=1 $(CACHED_FLAGS)
 
 # The tests of the product packages wait about as long as they compute. So twice as many run at once as there are cores.
-JOBS    ?= $(shell echo $$((2 * $$(nproc))))
+JOBS    := $(shell echo $$((2 * $$(nproc))))
 OVERLAP  = -p $(JOBS) -parallel $(JOBS)
 
 # Where the tests keep their temporary files.
 test: export TMPDIR = $(shell test/tools/tmpdir)
 test-%: export TMPDIR = $(shell test/tools/tmpdir)
 
-# All packages outside test/.
-PRODUCT = $$($(GO) list ./... | grep -v /test/)
-
 # go test starts the packages in the order of its arguments. These take longest, so they come first.
 SLOWEST := ./internal/node/cluster ./drivers/postgres
 
 .PHONY: test
 test: build postgres ## Test every product package, and compare the server's answers with etcd's recorded ones. Four minutes on two cores.
-	$(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(SLOWEST) $(PRODUCT) ./test/architecture
+	product=$$(GO=$(GO) test/tools/packages all) && $(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(SLOWEST) $$product ./test/architecture
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 
 .PHONY: test-full
 test-full: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Run what make test samples or leaves out: whole sweeps of faults, all settings of the drivers, tests that need etcd or an S3 server.
 	$(GO) test -tags peers $(TEST_FLAGS) $$(GO=$(GO) test/tools/packages full)
 
-TIME ?= 10m
+TIME := 10m
 
 .PHONY: fuzz
 fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. FUZZ selects some, as in FUZZ=archive.
@@ -177,6 +174,10 @@ compile-bench: tools ## Compile the benchmark and its tests ahead of test-bench.
 compile-tracing: tools ## Compile the OpenTelemetry Collector's receiver ahead of test-tracing.
 	cd test/otlp && $(EXPORT) ./...
 
+.PHONY: compile-fuzz
+compile-fuzz: tools ## Compile the server with the fuzzer's instrumentation ahead of test-fuzz.
+	$(GO) test -c -vet=off -fuzz . -o /dev/null ./cmd/keelson
+
 .PHONY: compile-chart
 compile-chart: tools ## Compile the tests of the Helm chart ahead of test-chart.
 	$(GO) test -c -vet=off -tags chart -o $(BIN)/chart.test ./test/chart
@@ -194,6 +195,7 @@ SEQUENTIAL := $(SEQUENTIAL)|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch
 .PHONY: test-race
 test-race: postgres ## Run the tests with concurrency under the race detector.
 	$(GO) test -race -short $(TEST_FLAGS) -skip '$(SEQUENTIAL)' $$(GO=$(GO) test/tools/packages race)
+	$(GO) test -race $(TEST_FLAGS) -run '^TestContractDatabase$$' -skip '$(SEQUENTIAL)' ./drivers/postgres # -short leaves it out
 
 # These tests under test/ need programs that nothing else needs. Each group has a target of its own.
 OLD_TOOLS  := ^TestOldTools$$
