@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
@@ -149,10 +150,8 @@ func datastorePlace(text string) (Place, error) {
 	if err != nil {
 		return Place{}, noPlace("the URL of the database cannot be read") // err would show the password
 	}
-	q := u.Query()
-	p := Place{Kind: Datastore, Log: q.Get("datastore-name")}
-	q.Del("datastore-name")
-	u.RawQuery = q.Encode()
+	p := Place{Kind: Datastore, Log: u.Query().Get("datastore-name")}
+	u.RawQuery = pgclient.WithoutParam(u.RawQuery, "datastore-name")
 	p.Where = u.String()
 	return p, nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
@@ -21,9 +22,7 @@ func WithPassword(dialect Dialect, source, password string) (string, error) {
 		if err != nil {
 			return "", kinetable.ErrURL
 		}
-		q := u.Query()
-		q.Del("password")
-		u.RawQuery = q.Encode()
+		u.RawQuery = pgclient.WithoutParam(u.RawQuery, "password")
 		u.User = url.UserPassword(u.User.Username(), password)
 		return u.String(), nil
 	case MySQL:
@@ -56,7 +55,7 @@ func Describe(dialect Dialect, source string) string {
 // DescribeURL returns a database URL without passwords and parameters.
 func DescribeURL(source string) string {
 	u, err := url.Parse(source)
-	if err != nil || u.User == nil && strings.Contains(source, "@") || strings.Contains(u.Host+u.Path+u.Fragment, "@") {
+	if err != nil || u.User == nil && strings.Contains(source, "@") || strings.Contains(u.Host+u.Path+u.RawQuery+u.Fragment, "@") {
 		return "a database"
 	}
 	u.RawQuery, u.ForceQuery, u.Fragment, u.RawFragment = "", false, "", ""

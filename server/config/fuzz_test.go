@@ -3,6 +3,7 @@ package config
 import (
 	"flag"
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -75,6 +76,19 @@ func FuzzCluster(f *testing.F) {
 		}
 		if again, err := parseCluster(c.String()); err != nil || again.String() != c.String() {
 			t.Errorf("%q is printed as %q, which is read as %q with error %v", list, c, again, err)
+		}
+	})
+}
+
+// FuzzWithoutSecrets puts a password into a URL, with any characters around it. The settings must not show the password.
+func FuzzWithoutSecrets(f *testing.F) {
+	f.Add("1/", "")
+	f.Add("a@b/", "?")
+	f.Fuzz(func(t *testing.T, before, after string) {
+		const password = "Hunter2Hunter2"
+		text := "postgres://user:" + before + password + after + "@host/db"
+		if shown := withoutSecrets(text); strings.Contains(shown, password) {
+			t.Errorf("%q is shown as %q", text, shown)
 		}
 	})
 }

@@ -94,7 +94,8 @@ func withoutSecrets(text string) string {
 		return text
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Host == "" {
+	// A delimiter in a password that is not escaped moves the rest of the password, and the @ after it, behind the host.
+	if err != nil || u.Host == "" || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") {
 		return "(not shown)"
 	}
 	bare := url.URL{Scheme: u.Scheme, Host: u.Host, Path: u.Path}

@@ -40,6 +40,20 @@ func with(source, name, value string) string {
 	return source + name + "=" + url.QueryEscape(value)
 }
 
+// WithoutParam returns the query of a URL without one parameter. It keeps the escapes of the others, because url.Values would write
+// a space as "+", which libpq does not decode. It escapes only what libpq refuses in a value.
+func WithoutParam(query, name string) string {
+	escape := strings.NewReplacer("=", "%3D", " ", "%20")
+	var kept []string
+	for pair := range strings.SplitSeq(query, "&") {
+		key, value, _ := strings.Cut(pair, "=")
+		if plain, _ := url.QueryUnescape(key); plain != name && pair != "" {
+			kept = append(kept, key+"="+escape.Replace(value))
+		}
+	}
+	return strings.Join(kept, "&")
+}
+
 // addressesAsHosts returns source with hostaddr as its hosts, if it names no hosts. pgconn would use a Unix socket, and no TLS.
 func addressesAsHosts(source string) (string, error) {
 	// Ignore the ports here. Their number must match that of the hosts, which is not known yet.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/admin"
@@ -102,7 +103,7 @@ func shown(o *config.Options, flag string) string {
 // shownDatastore returns --datastore with those of its parameters that are known to hold no secret.
 func shownDatastore(o *config.Options) string {
 	u, err := url.Parse(o.Datastore)
-	if err != nil || u.Scheme == "" || u.Opaque != "" {
+	if err != nil || u.Scheme == "" || u.Opaque != "" || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") {
 		return shown(o, "datastore")
 	}
 	kept := url.Values{}
@@ -111,7 +112,7 @@ func shownDatastore(o *config.Options) string {
 			kept.Set(name, value)
 		}
 	}
-	if u.RawQuery, u.Fragment = kept.Encode(), ""; u.User != nil {
+	if u.RawQuery, u.Fragment = strings.ReplaceAll(kept.Encode(), "+", "%20"), ""; u.User != nil {
 		u.User = url.User(u.User.Username())
 	}
 	return u.String()
