@@ -82,11 +82,13 @@ func FuzzSalvageSound(f *testing.F) {
 	for shift := range uint8(8) {
 		f.Add(shift, []byte(specimenPlan), shift%2 == 0)
 	}
-	f.Add(uint8(7), []byte{}, false)          // the header says 1 for 65,536, and no row shows the size
-	f.Add(uint8(1), []byte("\x7f\x00"), true) // only a row with overflow pages shows the size
+	f.Add(uint8(7), []byte{}, false)            // the header says 1 for 65,536, and no row shows the size
+	f.Add(uint8(1), []byte("\x7f\x00"), true)   // only a row with overflow pages shows the size
+	f.Add(uint8(4), []byte("\xa00\x100"), true) // the only row lies in the first half of its page
+	f.Add(uint8(0), []byte{}, true)
 	f.Fuzz(func(t *testing.T, shift uint8, plan []byte, headless bool) {
 		s := newSpecimen(t, 512<<(shift%8), plan[:min(len(plan), 200)])
-		if headless && s.last > 0 {
+		if headless {
 			file, err := os.OpenFile(s.path, os.O_WRONLY, 0)
 			if err == nil {
 				_, err = file.Write(make([]byte, counterAt))

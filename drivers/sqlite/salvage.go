@@ -133,11 +133,26 @@ func (s *salvaging) guessPageSize(fileSize int64) int64 {
 				}
 			}
 		}
+		// A few rows may be readable with several sizes. Only the right one also finds the head.
+		if s.headAtRoot() {
+			found++
+		}
 		if found > most {
 			best, most = s.size, found
 		}
 	}
 	return best
+}
+
+// headAtRoot reports whether the head's page has one row, with the columns of a head.
+func (s *salvaging) headAtRoot() bool {
+	page := s.read(headRoot)
+	kind, offsets, _ := cellsOf(headRoot, page)
+	if kind != leafPage || len(offsets) != 1 {
+		return false
+	}
+	r, ok := s.record(page[offsets[0]:])
+	return ok && (len(r.columns) == 3 || len(r.columns) == maxColumns)
 }
 
 func (s *salvaging) readHead(root uint32) {
