@@ -125,7 +125,12 @@ SLOWEST := ./internal/node/cluster ./drivers/postgres
 
 .PHONY: test
 test: build postgres ## Test every product package, and compare the server's answers with etcd's recorded ones. Four minutes on two cores.
+	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test
+
+.PHONY: product-tests corpus-test
+product-tests:
 	product=$$(GO=$(GO) test/tools/packages all) && $(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(SLOWEST) $$product ./test/architecture
+corpus-test:
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 
 .PHONY: test-full

@@ -16,6 +16,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 func unmarshalled(b []byte) (*mvccpb.KeyValue, error) {
@@ -267,7 +269,7 @@ func TestVerifyHash(t *testing.T) {
 // EstimateSize returns at least the real size, and at most about three times the real size.
 func TestEstimateSize(t *testing.T) {
 	always := func(size int) func(int, *rand.Rand) int { return func(int, *rand.Rand) int { return size } }
-	for _, c := range []struct {
+	for n, c := range []struct {
 		name string
 		rows int
 		size func(i int, rng *rand.Rand) int
@@ -295,6 +297,9 @@ func TestEstimateSize(t *testing.T) {
 			return rng.IntN(1000)
 		}},
 	} {
+		if !sweep.Takes(n) {
+			continue
+		}
 		t.Run(c.name, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(1, 2))
 			var bytes int64

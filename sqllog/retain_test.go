@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -121,7 +122,7 @@ func (k *retainingServer) step(r *rand.Rand) {
 // TestRetain: a superseded entry stays in the log for the retention period, and is then scrubbed.
 func TestRetain(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
-		for seed := range uint64(6) {
+		for seed := range sweep.Count(uint64(6)) {
 			synctest.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 0))
 				mem := memory.NewStore()
@@ -153,7 +154,7 @@ func TestRetain(t *testing.T) {
 // TestRetainRestarted: a restarted server derives the age of entries from the batch times, even if the clock has jumped.
 func TestRetainRestarted(t *testing.T) {
 	for _, jumps := range []bool{false, true} {
-		for seed := range uint64(6) {
+		for seed := range sweep.Count(uint64(6)) {
 			synctest.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 1))
 				var jump time.Duration

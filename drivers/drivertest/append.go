@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 func testEmpty(f *fixture) {
@@ -58,7 +59,7 @@ func testRoundTrip(f *fixture) {
 
 func testHugeBatch(f *fixture) {
 	f.grow(2, 3)
-	f.append(f.batch(200_000, 20))
+	f.append(f.batch(sweep.Count(200_000), 20))
 	f.grow(2, 3)
 	f.append(f.batch(10, 1<<20))
 }

@@ -8,6 +8,6 @@
 // agree. If the driver has a Check method, Check must report no problem.
 //
 // No test depends on timing. Kills and concurrent scrubs happen at random moments, and a correct driver always passes.
-// With go test -short the suite kills fewer processes.
+// With go test -short the suite kills fewer processes, and its largest batch is smaller.
 // The random data has a fixed seed. The variable TEST_SEED selects another one.
 package drivertest

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -165,7 +166,7 @@ func TestPublishKeepsLogCreatedMeanwhile(t *testing.T) {
 
 // If Publish races with Open, exactly one of them creates the log, and Open returns that log.
 func TestPublishRacesWithOpen(t *testing.T) {
-	for range 20 {
+	for range sweep.Count(20) {
 		o := place(t)
 		d := draft(t, o)
 		fill(t, d, 2)

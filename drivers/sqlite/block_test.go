@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
@@ -77,6 +78,9 @@ func (w *work) mustSave() {
 func TestDestroyedBlocks(t *testing.T) {
 	for _, pageSize := range []int{512, 1024, 4096, 8192} {
 		t.Run(fmt.Sprint(pageSize), func(t *testing.T) {
+			if pageSize != 4096 {
+				sweep.Repeats(t, "4096")
+			}
 			w := cutBeforeSyncs(t, pageSize)
 			var size int64
 			shrunk := false

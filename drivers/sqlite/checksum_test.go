@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 )
 
@@ -245,7 +246,7 @@ func TestFlippedBits(t *testing.T) {
 	r := rand.New(rand.NewPCG(testseed.For(t), 0))
 	path, rows := sampleLog(t)
 	whole, noticed := []byte(readFile(t, path)), 0
-	for range 600 {
+	for range sweep.Count(600) {
 		at := r.IntN(len(whole))
 		for whole[at] == 'x' || whole[at] == 0 && r.IntN(20) > 0 {
 			at = r.IntN(len(whole))
@@ -273,7 +274,7 @@ func TestFlippedBits(t *testing.T) {
 		}
 		must(t, l.Close())
 	}
-	if noticed < 300 {
+	if noticed < sweep.Count(300) {
 		t.Errorf("only %d flips have hit something", noticed)
 	}
 }

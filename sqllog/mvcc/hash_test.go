@@ -11,6 +11,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // modelRow is a row of etcd's key bucket.
@@ -98,7 +100,7 @@ func logHash(t *testing.T, ix *Index, l *testLog, rev int64) uint32 {
 
 // TestHash checks HashKV against etcd's rules at every revision, before and after scrubbing.
 func TestHash(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range sweep.Count(uint64(10)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 3))
 			m, l, ix := newModel(), newTestLog(), NewIndex()

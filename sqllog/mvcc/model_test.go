@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // model is a naive store that the index is compared with. It keeps every version of every key.
@@ -451,7 +452,7 @@ func checkPositions(t *testing.T, ix *Index, l *testLog) {
 
 // TestModel runs random batches against the model, with compactions, prunes, crashes in the middle of a scrub, and restarts.
 func TestModel(t *testing.T) {
-	for seed := range uint64(12) {
+	for seed := range sweep.Count(uint64(12)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 2))
 			m, l := newModel(), newTestLog()

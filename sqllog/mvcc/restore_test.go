@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // restored dumps entries and restores them into a new log.
@@ -39,7 +40,7 @@ func restored(t *testing.T, index *Index, entries []drivers.Entry) *testLog {
 
 // A restored store equals the dumped store at every retained revision, and accepts further writes.
 func TestRestore(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range sweep.Count(uint64(10)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 7))
 			m, l, ix := newModel(), newTestLog(), NewIndex()

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 type heavy int
@@ -115,7 +117,7 @@ func checkNode(t *testing.T, n *node[heavy], low, high string) int {
 
 // TestTree sets and deletes keys in random, ascending and descending order. Earlier snapshots must not change.
 func TestTree(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range sweep.Count(uint64(6)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 1))
 			var tr tree[heavy]

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -28,7 +29,7 @@ func inWorld(t *testing.T, test func(*testing.T, *world)) {
 // Servers take turns, restart and scrub, while the bucket fails in every way. One timeline must have every revision.
 func TestEveryRevisionSurvives(t *testing.T) {
 	seed := testseed.For(t)
-	for round := range uint64(4) {
+	for round := range sweep.Count(uint64(4)) {
 		inWorld(t, func(t *testing.T, w *world) {
 			r := rand.New(rand.NewPCG(seed, round))
 			servers := []*server{w.start(true), w.start(false)}

@@ -10,11 +10,13 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
 // TestModel runs random actions on a real file system, and sometimes reopens the log. It compares the log with the model.
 func TestModel(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range sweep.Count(uint64(40)) {
 		r := rand.New(rand.NewPCG(seed, 2))
 		o := Options{Dir: filepath.Join(t.TempDir(), "log"), SegmentBytes: 1 << (8 + r.IntN(8)), CacheBytes: 1 << r.IntN(16)}
 		id := Identity{1, seed, seed << 60}
