@@ -124,7 +124,7 @@ test-%: export TMPDIR = $(shell test/tools/tmpdir)
 SLOWEST := ./internal/node/cluster ./drivers/postgres
 
 .PHONY: test
-test: build postgres ## Test every product package, and compare the server's answers with etcd's recorded ones. Four minutes on two cores.
+test: build postgres ## Test every product package, and compare the server's answers with etcd's recorded ones. Five to six minutes on two cores.
 	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test
 
 .PHONY: product-tests corpus-test
