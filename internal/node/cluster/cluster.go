@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/selfmanage"
@@ -32,6 +33,8 @@ type Options struct {
 	Flags   config.Options
 	Logger  *slog.Logger
 	Metrics *metrics.Metrics
+	// Conditions gets the states that need an operator. Optional.
+	Conditions *condition.List
 	// ClientURLs returns the URLs that this member publishes. They must be final when the store runs.
 	ClientURLs func() []string
 	// Listen opens the sockets of the peer URLs. It is not called while the member is alone.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
@@ -35,6 +36,8 @@ type Log interface {
 type Options struct {
 	Log    Log
 	Logger *slog.Logger
+	// Conditions gets the states that need an operator. Optional.
+	Conditions *condition.List
 	// Self describes this server. It is called once, when the store runs.
 	Self func() Self
 }

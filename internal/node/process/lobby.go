@@ -7,10 +7,12 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/listen"
@@ -25,6 +27,9 @@ type lobby struct {
 	stopped   chan struct{}
 	err       error // set before stopped is closed
 
+	// conditions are those of the present Process.
+	conditions atomic.Pointer[condition.List]
+
 	mu      sync.Mutex
 	reason  string
 	running http.Handler // the handler of the running store, or nil
@@ -33,9 +38,13 @@ type lobby struct {
 // mayWait reports whether the flags can make the server wait without a limit.
 func (p *Process) mayWait() bool { return p.opts.Peers != "" || p.opts.RestoreIfEmpty }
 
-// openLobby begins to answer probes, if the server may wait and has metrics URLs. It does nothing if p has a lobby.
+// openLobby begins to answer probes, if the server may wait and has metrics URLs. A lobby that p has inherited stays open.
 func (p *Process) openLobby(ctx context.Context) error {
-	if p.lobby != nil || !p.mayWait() || len(p.opts.ListenMetricsURLs) == 0 {
+	if p.lobby != nil {
+		p.lobby.conditions.Store(p.conditions)
+		return nil
+	}
+	if !p.mayWait() || len(p.opts.ListenMetricsURLs) == 0 {
 		return nil
 	}
 	if p.opts.ClientTLS.AutoTLS && p.hasFiles() { // refuse a foreign directory before --auto-tls writes into it
@@ -48,6 +57,7 @@ func (p *Process) openLobby(ctx context.Context) error {
 		return err
 	}
 	l := &lobby{listeners: e.listeners, reason: "the server is starting", stopped: make(chan struct{})}
+	l.conditions.Store(p.conditions)
 	l.waiting = l.routes()
 	o := p.serverOptions(e)
 	o.HTTP = l
@@ -137,7 +147,7 @@ func (l *lobby) routes() http.Handler {
 		http.Error(w, string(body), http.StatusServiceUnavailable)
 	})
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(waitingGauge(1))
+	registry.MustRegister(waitingGauge(1), prometheus.CollectorFunc(func(out chan<- prometheus.Metric) { l.conditions.Load().Collect(out) }))
 	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	return mux
 }

@@ -79,14 +79,15 @@ func (p *Process) clusterOptions() (cluster.Options, error) {
 	t := p.opts.PeerTLS
 	return cluster.Options{
 		Peers: peers, Admission: p.admission, Recover: p.recover, ChecksPeers: !t.Empty() && (t.ClientCertAuth || t.TrustedCAFile != ""),
-		Flags: p.opts, Logger: p.logger, Metrics: p.counted, ClientURLs: p.ClientURLs, Joinable: p.joinable, Small: p.hosting != nil,
+		Conditions: p.conditions,
+		Flags:      p.opts, Logger: p.logger, Metrics: p.counted, ClientURLs: p.ClientURLs, Joinable: p.joinable, Small: p.hosting != nil,
 		Listen:  func() ([]*listen.Listener, error) { return p.listen(p.opts.ListenPeerURLs, serverTLS) },
 		Dialing: peer.Dialing{TLS: clientTLS, LocalAddr: p.peerLocalAddr()},
 	}, nil
 }
 
 func (p *Process) equals(log equals.Log) *equals.Group {
-	return equals.New(equals.Options{Log: log, Logger: p.logger, Self: func() equals.Self {
+	return equals.New(equals.Options{Log: log, Logger: p.logger, Conditions: p.conditions, Self: func() equals.Self {
 		self := equals.Self{Name: p.opts.Name, PeerURLs: p.opts.AdvertisePeerURLs.Strings(), ClientURLs: p.ClientURLs()}
 		if !p.opts.SocketOptions.ReusePort {
 			self.Sockets = p.seat()

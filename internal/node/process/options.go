@@ -22,7 +22,7 @@ func (p *Process) storeOptions(tokens token.Provider) (store.Options, error) {
 	shared := p.sharing()
 	p.answers = shared.Answers
 	o := store.Options{
-		Log: p.log, Group: p.group, Logger: p.logger, Shared: shared, Past: p.past != nil, Hosted: p.hosting != nil,
+		Log: p.log, Group: p.group, Logger: p.logger, Conditions: p.conditions, Shared: shared, Past: p.past != nil, Hosted: p.hosting != nil,
 		Limits: store.Limits{
 			Timeout: f.RequestTimeout(), MinLeaseTTL: minLeaseTTL(*f), QuotaBytes: f.QuotaBackendBytes,
 			MaxTxnOps: int(f.MaxTxnOps), MaxRequestBytes: int(f.MaxRequestBytes), MaxConcurrentStreams: f.MaxConcurrentStreams,

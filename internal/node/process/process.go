@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/internal/base/budget"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/fair"
 	"github.com/keelson-io/keelson/internal/node/equals"
@@ -35,6 +36,8 @@ type Process struct {
 	counted *metrics.Metrics
 	answers *budget.Budget // nil if the budget is turned off
 	tracer  Tracer         // nil without tracing
+	// conditions are those of the start and of the store. They end with the Process.
+	conditions *condition.List
 
 	joinable  *peer.ClusterView  // a running cluster that --restore-if-empty has found, or nil
 	admission *peerspb.Admission // what the leader has granted a server with --peers, or nil
@@ -70,9 +73,11 @@ func open(ctx context.Context, opts config.Options, host Host, past equals.Log) 
 }
 
 func newProcess(opts config.Options, host Host, past equals.Log) *Process {
-	return &Process{opts: opts, given: opts, host: host, past: past, logger: host.Logger, metrics: prometheus.NewRegistry(), counted: metrics.New(metrics.Options{
-		SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive,
-	})}
+	return &Process{
+		opts: opts, given: opts, host: host, past: past, logger: host.Logger, conditions: condition.NewList(host.Logger),
+		metrics: prometheus.NewRegistry(),
+		counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive}),
+	}
 }
 
 // start prepares p, and returns it. If p turns out to be a removed member with --peers, the result is its successor.
@@ -164,6 +169,9 @@ func (p *Process) Store() *store.Store { return p.store }
 
 // ClientURLs returns the URLs that the server advertises to clients.
 func (p *Process) ClientURLs() []string { return p.opts.AdvertiseClientURLs.Strings() }
+
+// Conditions returns the states of this server that need an operator.
+func (p *Process) Conditions() *condition.List { return p.conditions }
 
 // Metrics returns the server's metrics. They are complete when the server is ready.
 func (p *Process) Metrics() prometheus.Collector { return p.metrics }

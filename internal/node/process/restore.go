@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
@@ -85,7 +86,7 @@ func extentOf(s *archive.Store) extent {
 // Restorer checks the flags of --restore-if-empty, and returns a function that does its work. The function's argument is the data
 // directory, or the name of the log in Postgres. Restorer returns nil without the flag.
 func Restorer(opts config.Options, host Host) (func(ctx context.Context, store string) error, error) {
-	p := &Process{opts: opts, host: host, logger: host.Logger}
+	p := &Process{opts: opts, host: host, logger: host.Logger, conditions: condition.NewList(host.Logger)}
 	c, err := p.newComeback()
 	if c == nil {
 		return nil, err

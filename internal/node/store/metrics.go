@@ -35,6 +35,9 @@ func (s *Store) registerMetrics() error {
 	if r, ok := s.log.(interface{ Reading() int }); ok {
 		m.Reading = r.Reading
 	}
+	if err := r.Registry.Register(s.opts.Conditions); err != nil {
+		return err
+	}
 	if s.backup != nil {
 		if err := r.Registry.Register(s.backup); err != nil {
 			return err

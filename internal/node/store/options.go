@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/archive/ship"
 	"github.com/keelson-io/keelson/internal/base/budget"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/fair"
 	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/server/metrics"
@@ -39,6 +40,8 @@ type Options struct {
 	// Group must implement Replicated or Equals.
 	Group  Group
 	Logger *slog.Logger
+	// Conditions gets the states that need an operator, and is exported as a metric. Default: a new list.
+	Conditions *condition.List
 	// Shared is what this store shares with others. Default: it shares nothing.
 	Shared *Shared
 	// Hosted is set for one of many stores that belong to different customers, and may run only for minutes at a time. Such a store
@@ -148,6 +151,7 @@ func (o *Options) hubOptions() watch.Options {
 
 func (o *Options) ensureDefaults() {
 	o.Shared = cmp.Or(o.Shared, new(Shared))
+	o.Conditions = cmp.Or(o.Conditions, condition.NewList(o.Logger))
 	o.ProgressInterval = cmp.Or(o.ProgressInterval, 10*time.Minute)
 	if o.SnapshotDir == nil {
 		o.SnapshotDir = func(own string) string { return filepath.Join(os.TempDir(), own) }

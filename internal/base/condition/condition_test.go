@@ -1,0 +1,62 @@
+package condition
+
+import (
+	"bytes"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// gauges returns the value of the metric for each name.
+func gauges(t *testing.T, l *List) map[Name]float64 {
+	t.Helper()
+	registry := prometheus.NewPedanticRegistry()
+	registry.MustRegister(l)
+	families, err := registry.Gather()
+	if err != nil || len(families) != 1 || families[0].GetName() != "keelson_condition" {
+		t.Fatalf("the metrics are %v (%v)", families, err)
+	}
+	values := map[Name]float64{}
+	for _, m := range families[0].Metric {
+		values[Name(m.Label[0].GetValue())] = m.Gauge.GetValue()
+	}
+	return values
+}
+
+func TestList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		l, began := NewList(slog.New(slog.NewTextHandler(&log, nil))), time.Now()
+		for range 90 {
+			l.Set(Condition{Name: BuriedWrites, Text: "writes are buried", Remedy: "Dig"})
+			time.Sleep(time.Second)
+		}
+		if all := l.All(); len(all) != 1 || !all[0].Since.Equal(began) || all[0].Error() != "writes are buried. Dig" {
+			t.Errorf("the conditions are %+v", all)
+		}
+		if n := strings.Count(log.String(), "condition=buried_writes remedy=Dig"); n != 2 {
+			t.Errorf("%d lines in 90 s, want 2:\n%s", n, &log)
+		}
+		if values := gauges(t, l); len(values) != len(Names) || values[BuriedWrites] != 1 || values[BackupRival] != 0 {
+			t.Errorf("the metric is %v", values)
+		}
+		l.Clear(BuriedWrites)
+		l.Clear(BuriedWrites)
+		if l.Holds(BuriedWrites) || gauges(t, l)[BuriedWrites] != 0 || strings.Count(log.String(), "a condition has ended") != 1 {
+			t.Errorf("the conditions are %+v after their end:\n%s", l.All(), &log)
+		}
+	})
+}
+
+func TestNilList(t *testing.T) {
+	var l *List
+	l.Set(Condition{Name: BuriedWrites})
+	l.Clear(BackupRival)
+	if l.Holds(BuriedWrites) {
+		t.Error("a nil list holds a condition")
+	}
+}

@@ -1,0 +1,45 @@
+package condition
+
+// Name identifies a condition. It is the label of the metric, and must never change. docs/conditions.md explains each one.
+type Name string
+
+// Conditions of the backup.
+const (
+	// BuriedWrites: the backup has writes that the store lacks, and no operator has accepted their loss.
+	BuriedWrites Name = "buried_writes"
+	// BackupRival: another running server writes another history of this store to the same place.
+	BackupRival Name = "backup_rival"
+	// BackupUnencrypted: the backup was encrypted, and the server has no recipient. It uploads nothing.
+	BackupUnencrypted Name = "backup_unencrypted"
+	// NewerBackup: the server waits, because a backup has newer data than those that it would serve.
+	NewerBackup Name = "newer_backup"
+	// BackupInUse: an empty server waits, because another server still writes the backup.
+	BackupInUse Name = "backup_in_use"
+)
+
+// Conditions of a member.
+const (
+	// Superseded: the cluster has gone on with another history. This member keeps its data, and does not serve.
+	Superseded Name = "superseded"
+	// RivalCluster: this member serves, and a peer holds another history of the cluster.
+	RivalCluster Name = "rival_cluster"
+	// WrongVolume: the data directory belongs to another member.
+	WrongVolume Name = "wrong_volume"
+)
+
+// Conditions of a shared database.
+const (
+	// WritesLost: the database has lost writes that a server had acknowledged.
+	WritesLost Name = "writes_lost"
+	// CatalogWentBack: the catalog of a host has lost changes that a host had seen.
+	CatalogWentBack Name = "catalog_went_back"
+)
+
+// Names lists all conditions.
+var Names = []Name{
+	BuriedWrites, BackupRival, BackupUnencrypted, NewerBackup, BackupInUse,
+
+	Superseded, RivalCluster, WrongVolume,
+
+	WritesLost, CatalogWentBack,
+}
