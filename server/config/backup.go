@@ -39,6 +39,7 @@ func (o *Options) validateBackups() error {
 		{"backup-keep", o.BackupKeep != 0, scheduled, "--backup-schedule: it counts scheduled backups. --backup-keep-for limits a continuous backup"},
 		{"backup-keep-for", o.BackupKeepFor != 0, writes, writers},
 		{backupRecipient, len(o.BackupRecipients) > 0, writes, writers},
+		{backupUnencrypted, o.BackupUnencrypted, writes, writers},
 		{backupSSE, o.BackupS3SSE != "", writes, writers},
 		{backupKMSKey, o.BackupS3SSEKMSKeyID != "", writes, writers},
 		{backupIdentity, o.BackupIdentityFile != "", o.RestoreIfEmpty, "--restore-if-empty: a server needs the secret key only to restore. --backup-recipient encrypts"},
@@ -58,6 +59,8 @@ func (o *Options) validateBackups() error {
 		return errors.New("--" + backupContinuous + needsPlace)
 	case !placed:
 		return errors.New("--" + restoreIfEmpty + needsPlace)
+	case o.BackupUnencrypted && len(o.BackupRecipients) > 0:
+		return errors.New("--backup-unencrypted and --backup-recipient exclude each other")
 	case o.RestoreIfEmpty && len(o.BackupRecipients) > 0 && o.BackupIdentityFile == "":
 		return errors.New("--restore-if-empty needs --backup-identity-file, because --backup-recipient encrypts the backups")
 	}
@@ -112,7 +115,7 @@ func (o *Options) backupAdvice() (warnings []Warning) {
 	case o.BackupDir != "" && o.Datastore == "" && within(o.DataDir, o.BackupDir):
 		warnings = append(warnings, Warning{backupDir, "the backups are in the data directory, and would be lost with it: use another disk"})
 	}
-	if o.RestoreIfEmpty && o.BackupIdentityFile != "" && len(o.BackupRecipients) == 0 && (o.BackupContinuous != 0 || o.BackupSchedule != "") {
+	if o.RestoreIfEmpty && o.BackupIdentityFile != "" && len(o.BackupRecipients) == 0 && !o.BackupUnencrypted && (o.BackupContinuous != 0 || o.BackupSchedule != "") {
 		warnings = append(warnings, Warning{backupIdentity, "new backups are not encrypted: the identity file only decrypts. Add --backup-recipient"})
 	}
 	return warnings

@@ -65,6 +65,8 @@ type Options struct {
 	BackupContinuous time.Duration `json:"backup-continuous"`
 	// BackupRecipients are the public keys of age that backups are encrypted to. An element may have several, separated by commas.
 	BackupRecipients []string `json:"backup-recipient"`
+	// BackupUnencrypted allows plain backups in a place whose newest backup is encrypted.
+	BackupUnencrypted bool `json:"backup-unencrypted"`
 	// BackupS3SSE asks the bucket to encrypt each upload: "AES256" or "aws:kms". BackupS3SSEKMSKeyID names the key for "aws:kms".
 	BackupS3SSE         string `json:"backup-s3-sse"`
 	BackupS3SSEKMSKeyID string `json:"backup-s3-sse-kms-key-id"`
