@@ -28,6 +28,8 @@ type Store struct {
 
 	place Objects
 	bad   badBases
+	// compared is set once findForks has read the loose ends of this listing.
+	compared bool
 }
 
 var otherFormat = regexp.MustCompile(`^` + root + `v[0-9]+/`)
@@ -68,12 +70,20 @@ func list(ctx context.Context, place Objects, prefix string) (*Catalog, error) {
 		slices.SortFunc(s.Timelines, func(a, b *Timeline) int {
 			return cmp.Or(cmp.Compare(b.Rank, a.Rank), cmp.Compare(b.ID.Number, a.ID.Number), cmp.Compare(b.ID.Tag, a.ID.Tag))
 		})
+		for _, t := range slices.Clone(s.Timelines) {
+			if t.IsForked() {
+				s.addBranches(t, t.LooseEnds())
+			}
+		}
 		c.Stores = append(c.Stores, s)
 	}
 	slices.SortFunc(c.Stores, func(a, b *Store) int { return cmp.Compare(a.ID, b.ID) })
 	slices.Sort(c.Strays)
 	return c, nil
 }
+
+// Place returns the place that was listed.
+func (c *Catalog) Place() Objects { return c.place }
 
 // ParseStoreID reads a store's ID as a listing shows it.
 func ParseStoreID(text string) (StoreID, error) {
@@ -140,8 +150,8 @@ func (s *Store) Timeline(id TimelineID) *Timeline {
 	return nil
 }
 
-// named returns the timeline with this ID or number. For an empty name it returns all timelines.
-func (s *Store) named(name string) ([]*Timeline, error) {
+// Named returns the timeline with this ID or number. For an empty name it returns all timelines.
+func (s *Store) Named(name string) ([]*Timeline, error) {
 	if name = strings.ToLower(strings.TrimSpace(name)); name == "" {
 		return s.Timelines, nil
 	}

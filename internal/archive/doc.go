@@ -15,6 +15,9 @@
 //	A5  A reader never takes an older moment for the newest without saying so. If objects prove that a timeline went on after its last
 //	    whole moment, the reader fails and names that moment.
 //	A6  Names and tables are not encrypted. So listing, merging and removing need no key.
+//	A7  The writes of a timeline are buried until a newer timeline has them, or an operator has accepted their loss. The names alone
+//	    decide that, so every server and every reader agree, also after a restart. See buried.go.
+//	A8  A time stands for a moment only if the server's clock leaves no doubt. Otherwise the reader fails, and names the candidates.
 //
 // # Concurrency
 //

@@ -52,6 +52,8 @@ const (
 	KindBase Kind = "base"
 	// KindLog holds the batches between two ends of the log.
 	KindLog Kind = "log"
+	// KindNote holds nothing but its name. It has a fact about a timeline, and does not make that timeline newer. See note.go.
+	KindNote Kind = "note"
 )
 
 // Reason says why a claim was written.
@@ -71,7 +73,13 @@ const (
 	Rival Reason = "rival"
 	// Alone: that server has stopped.
 	Alone Reason = "alone"
+	// Forked is the reason of a branch, and of the note that reveals it. See branch.go.
+	Forked Reason = "forked"
 )
+
+func (r Reason) valid() bool {
+	return r != "" && strings.Trim(string(r), "abcdefghijklmnopqrstuvwxyz") == ""
+}
 
 // Range describes a stretch of the log.
 type Range struct {
@@ -96,12 +104,15 @@ type Object struct {
 	Store    StoreID
 	Timeline TimelineID
 	Kind     Kind
-	// Range is complete for KindLog. A base has only To, ToRev and Latest. A claim has only ToRev and Latest.
+	// Range is complete for KindLog. A base has only To, ToRev and Latest. A claim has only ToRev and Latest, and a note
+	// only To.
 	Range
-	// Number is the number of a claim, the index of a base's part, or how often a log object was merged.
+	// Number is the number of a claim or of a note, the index of a base's part, or how often a log object was merged.
 	Number int64
-	// Reason is set for a claim.
+	// Reason is set for a claim and for a note.
 	Reason Reason
+	// Settings is set for a note with the reason Writer.
+	Settings Settings
 	// Final marks the last part of a base.
 	Final bool
 	// Keys is the KeysOf the recipients that a base is encrypted to.
@@ -121,6 +132,10 @@ func (o *Object) Name() string {
 	switch o.Kind {
 	case KindClaim:
 		return fmt.Sprintf("%s-%012d-%s-%d-%d-%08x", name, o.Number, o.Reason, o.ToRev, o.Latest, o.Tag)
+	case KindNote:
+		s := o.Settings
+		return fmt.Sprintf("%s-%d-%s-%d-%d-%x-%d-%d-%08x-%08x", name, noteVersion, o.Reason, o.Number, o.To.Position, o.To.Batch,
+			s.Interval.Milliseconds(), s.KeepFor.Milliseconds(), s.Keys, o.Tag)
 	case KindBase:
 		more := "more"
 		if o.Final {
@@ -140,7 +155,12 @@ func parseName(name string) (*Object, bool) {
 	switch o.Kind {
 	case KindClaim:
 		o.Number, o.Reason, o.ToRev, o.Latest, o.Tag = f.int(), Reason(f.next()), f.int(), f.int(), uint32(f.hex())
-		ok = o.Reason != "" && strings.Trim(string(o.Reason), "abcdefghijklmnopqrstuvwxyz") == ""
+		ok = o.Reason.valid()
+	case KindNote:
+		f.next() // the version
+		o.Reason, o.Number, o.To = Reason(f.next()), f.int(), f.end()
+		o.Settings, o.Tag = Settings{f.duration(), f.duration(), uint32(f.hex())}, uint32(f.hex())
+		ok = o.Reason.valid()
 	case KindBase:
 		o.To, o.ToRev, o.Latest, o.Keys = f.end(), f.int(), f.int(), uint32(f.hex())
 		o.Tag, o.Number, o.Final = uint32(f.hex()), f.int(), f.next() == "last"
@@ -168,6 +188,8 @@ func (f *fields) int() int64 {
 	n, _ := strconv.ParseInt(f.next(), 10, 63) // leaves room for sums
 	return n
 }
+
+func (f *fields) duration() time.Duration { return max(time.Duration(f.int())*time.Millisecond, 0) }
 
 func (f *fields) hex() uint64 {
 	n, _ := strconv.ParseUint(f.next(), 16, 64)

@@ -54,7 +54,7 @@ func (s *Store) Open(ctx context.Context, o OpenOptions) (*View, error) {
 			if lerr != nil || len(c.Stores) == 0 {
 				return nil, errors.Join(err, lerr)
 			}
-			s.Timelines = c.Stores[0].Timelines
+			s.Timelines, s.compared = c.Stores[0].Timelines, false
 		case isBad && b.Retry && errors.Is(err, errWithinPiece): // the base is sound, so there is nothing to report
 		case isBad && b.Retry:
 			notes = append(notes, fmt.Sprintf("An older base is used, because the object %s is bad: %v.", b.Name, b.Err))
@@ -66,6 +66,9 @@ func (s *Store) Open(ctx context.Context, o OpenOptions) (*View, error) {
 
 func (s *Store) open(ctx context.Context, o OpenOptions) (*View, error) {
 	r := &reader{place: s.place, identities: o.Identities}
+	if err := s.findForks(ctx, r); err != nil {
+		return nil, err
+	}
 	t, err := s.find(ctx, r, o.At)
 	if err != nil {
 		return nil, err

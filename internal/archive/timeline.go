@@ -28,6 +28,10 @@ type Timeline struct {
 	Claims []*Object
 	Bases  []*Base
 	Logs   []*Object
+	// Notes is sorted by number.
+	Notes []*Object
+	// Trunk is set for a branch. It is the timeline whose folder has the branch's objects.
+	Trunk *Timeline
 }
 
 // Base is the live state of a store at one end of its log.
@@ -111,6 +115,8 @@ func newTimeline(id TimelineID, objects []*Object) *Timeline {
 		switch last := len(t.Bases) - 1; {
 		case o.Kind == KindClaim:
 			t.Claims = append(t.Claims, o)
+		case o.Kind == KindNote:
+			t.Notes = append(t.Notes, o)
 		case o.Kind == KindLog:
 			t.Logs = append(t.Logs, o)
 		case last >= 0 && t.Bases[last].Range == o.Range && t.Bases[last].Parts[0].Tag == o.Tag:
@@ -119,7 +125,9 @@ func newTimeline(id TimelineID, objects []*Object) *Timeline {
 			t.Bases = append(t.Bases, &Base{Range: o.Range, Parts: []*Object{o}})
 		}
 	}
-	slices.SortStableFunc(t.Claims, func(a, b *Object) int { return cmp.Compare(a.Number, b.Number) })
+	byNumber := func(a, b *Object) int { return cmp.Compare(a.Number, b.Number) }
+	slices.SortStableFunc(t.Claims, byNumber)
+	slices.SortStableFunc(t.Notes, byNumber)
 	for _, c := range t.Claims {
 		if c.Number == id.Number {
 			t.Reason, t.Began = c.Reason, c.Last()

@@ -52,7 +52,7 @@ type Stretch struct {
 //
 // Verify needs memory for one object, and for two indexes of the store.
 func (s *Store) Verify(ctx context.Context, o VerifyOptions) ([]*Verdict, error) {
-	timelines, err := s.named(o.Timeline)
+	timelines, err := s.Named(o.Timeline)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (v *verifier) expiring(t *Timeline) bool {
 }
 
 func (t *Timeline) all() []*Object {
-	objects := slices.Concat(t.Claims, t.Logs)
+	objects := slices.Concat(t.Claims, t.Notes, t.Logs)
 	for _, b := range t.Bases {
 		objects = append(objects, b.Parts...)
 	}

@@ -74,7 +74,7 @@ var allowed = map[string]string{
 	"internal/repair":       "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/datastore internal/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/selfmanage":   "internal/selfmanage/peerspb",
 	"internal/snapshotfile": "etcdfile",
-	"internal/restore":      "internal/selfmanage internal/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/archive internal/datastore server/config sqllog/mvcc",
+	"internal/restore":      "backup internal/selfmanage internal/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/archive internal/datastore server/config sqllog/mvcc",
 	"internal/tracing":      "sqllog/mvcc",
 	"internal/token":        "sqllog sqllog/mvcc",
 	"internal/usage":        "internal/usage/managed internal/usage/usagepb sqllog sqllog/mvcc",

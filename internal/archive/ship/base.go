@@ -37,9 +37,9 @@ type baseWriter struct {
 
 // writeBase uploads a base. The caller must keep the scrubber's limit below m. A paced base works at most half of the time.
 func (s *Shipper) writeBase(ctx context.Context, m *moment, paced bool) error {
-	w := &baseWriter{Shipper: s, at: m.at, packer: archive.NewPacker(s.opts.Recipients)}
+	w := &baseWriter{Shipper: s, at: m.wall, packer: archive.NewPacker(s.opts.Recipients)}
 	w.part = archive.Object{Store: m.store, Timeline: m.timeline, Kind: archive.KindBase, Keys: archive.KeysOf(s.opts.Recipients), Tag: rand.Uint32()}
-	w.part.To, w.part.ToRev, w.part.Latest = m.end, m.rev, max(m.at.UnixMilli(), 1)
+	w.part.To, w.part.ToRev, w.part.Latest = m.end, m.rev, max(m.wall.UnixMilli(), 1)
 	err := w.write(ctx, m.index, paced)
 	if err == nil {
 		return nil

@@ -18,4 +18,8 @@
 //	P6  Nothing is uploaded while clients change nothing. Entries that only keep the server's own books wait for the next change.
 //	P7  On a shared log, another server may upload and scrub at any time. So a scrub past the end of the backup is a gap only if a later
 //	    listing still shows that end, or if this server's own store has given the log up.
+//	P8  A server compares every loose end of its timeline with its log, before it merges or removes anything. If one is of another
+//	    history, it notes the fork and begins a timeline. So does the other clone.
+//	P9  Nothing is removed of a timeline with buried writes. Another server's timeline stays for as long as that server has noted.
+//	P10 A server without a recipient uploads nothing to a backup that was encrypted, unless the operator has allowed that.
 package ship

@@ -1,6 +1,7 @@
 package ship
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,34 +21,73 @@ type window struct{ cutoff, horizon int64 }
 
 func (w window) has(o *archive.Object) bool { return w.cutoff < o.Latest && o.Latest <= w.horizon }
 
-func (s *Shipper) window() window {
-	st, wall := s.current(), s.wall()
-	return window{st.clock.now(wall) - s.opts.KeepFor.Milliseconds(), wall.Add(farAhead).UnixMilli()}
+// unknownKeepFor is the shortest retention for a timeline whose server has not noted its own.
+const unknownKeepFor = 30 * 24 * time.Hour
+
+// window returns the times that a retention wants. The retention is not shorter than Options.KeepFor.
+func (k *keeper) window(store *archive.Store, keepFor time.Duration) window {
+	wall := k.wall()
+	now := k.clock.now(wall)
+	if keepFor > k.opts.KeepFor {
+		now = min(now, provenTime(store, wall, keepFor))
+	}
+	return window{now - keepFor.Milliseconds(), wall.Add(farAhead).UnixMilli()}
 }
 
-// expire removes the moments that are older than Options.KeepFor (rule P5). The server's own timeline may be nil.
+// retentions returns how long each timeline's moments stay (rule P9). It leaves out the timelines of which nothing may be removed.
+func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*archive.Timeline]time.Duration {
+	all := map[*archive.Timeline]time.Duration{}
+	for _, t := range store.Timelines {
+		settings, known := t.Settings()
+		switch {
+		case t.Trunk != nil: // its objects go with those of the trunk
+		case t == own || own != nil && own.Follows(t):
+			all[t], own = k.opts.KeepFor, t
+		case t.Noted(archive.Accepted), t.Noted(archive.Contained):
+			all[t] = k.opts.KeepFor
+		case !known:
+			all[t] = max(k.opts.KeepFor, unknownKeepFor)
+		case settings.KeepFor > 0:
+			all[t] = max(k.opts.KeepFor, settings.KeepFor)
+		}
+	}
+	return all
+}
+
+// expire removes the moments that are older than their retention (rule P5). The server's own timeline may be nil.
 func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.Timeline) error {
 	if k.opts.KeepFor == 0 {
 		return nil
 	}
-	wanted, r := k.window(), remover{Shipper: k.Shipper}
-	replaced := false // whether a newer timeline has been usable, and has had its rank, since the cutoff
-	for _, t := range store.Timelines {
-		switch {
-		case t != own && replaced && olderThan(t, wanted.cutoff):
-			if r.removeBefore(ctx, t, 1<<62) {
-				for _, c := range t.Claims {
-					r.remove(ctx, c)
-				}
-			}
-		case t.Head() != nil:
-			if b := oldestWanted(t, wanted); b != nil {
+	k.clock.observe(k.wall(), store, k.opts.KeepFor)
+	retentions, r := k.retentions(store, own), remover{Shipper: k.Shipper}
+	buried := store.Buried(own)
+	for _, t := range buried {
+		delete(retentions, cmp.Or(t.Trunk, t))
+	}
+	// The first claim of a timeline may be what settles an older one. So it stays for as long as any of them does.
+	needed := false
+	for i, t := range slices.Backward(store.Timelines) {
+		gone := false
+		if keepFor, ok := retentions[t]; ok {
+			wanted := k.window(store, keepFor)
+			if t != own && k.replaced(store, i, wanted) && olderThan(t, wanted.cutoff) {
+				gone = r.removeBefore(ctx, t, 1<<62) && !needed && r.removeAll(ctx, slices.Concat(t.Notes, t.Claims))
+			} else if b := oldestWanted(t, wanted); b != nil {
 				r.removeBefore(ctx, t, b.To.Position)
 			}
 		}
-		replaced = replaced || t.Head() != nil && t.Spans[0].First.Time.UnixMilli() <= wanted.cutoff && !slices.ContainsFunc(t.Claims, wanted.has)
+		needed = needed || !gone && t.Head() != nil && t.Trunk == nil && !slices.Contains(buried, t)
 	}
 	return r.err
+}
+
+// replaced reports whether a newer timeline than the i-th has had its rank for the whole window, and has been usable for Options.KeepFor.
+func (k *keeper) replaced(store *archive.Store, i int, wanted window) bool {
+	cutoff := k.window(store, k.opts.KeepFor).cutoff
+	return slices.ContainsFunc(store.Timelines[:i], func(t *archive.Timeline) bool {
+		return t.Head() != nil && t.Spans[0].First.Time.UnixMilli() <= cutoff && !slices.ContainsFunc(t.Claims, wanted.has)
+	})
 }
 
 func olderThan(t *archive.Timeline, cutoff int64) bool {
@@ -99,6 +139,11 @@ func (r *remover) remove(ctx context.Context, o *archive.Object) bool {
 		r.err = fmt.Errorf("remove an object: %w", err)
 	}
 	return err == nil
+}
+
+// removeAll removes objects in order, and stops at the first one that stays.
+func (r *remover) removeAll(ctx context.Context, objects []*archive.Object) bool {
+	return !slices.ContainsFunc(objects, func(o *archive.Object) bool { return !r.remove(ctx, o) })
 }
 
 // removeBase removes the last part first. That part is the youngest, so a lock on it leaves the base whole.

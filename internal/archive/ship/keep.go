@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 const (
@@ -29,7 +30,8 @@ const (
 // keeper looks after the objects in the place.
 type keeper struct {
 	*Shipper
-	reminder, rivalReminder reminder.Reminder
+	reminder reminder.Reminder
+	clock    clock
 	// objects is the number of objects in the last listing.
 	objects int
 	// quiet counts the rounds since the last sign of a rival.
@@ -38,6 +40,8 @@ type keeper struct {
 	proved map[string]bool
 	// bad has the objects that could not be merged.
 	bad map[string]bool
+	// unproved has the objects of the last listing that may belong to a clone, because the log no longer has their position.
+	unproved []*archive.Object
 	// No base is tried before nextBase. baseWait is the last such wait.
 	nextBase time.Time
 	baseWait time.Duration
@@ -100,10 +104,16 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 	if err != nil {
 		return nil // the uploader reports that
 	}
-	if store := catalog.Store(archive.StoreID(k.source.Store.Index().Identity().Store)); store != nil {
-		return k.expire(ctx, store, nil)
+	ix := k.source.Store.Index()
+	store := catalog.Store(archive.StoreID(ix.Identity().Store))
+	own, reason, err := k.continued(ctx, store, ix)
+	if store == nil || err != nil {
+		return err
 	}
-	return nil
+	if reason == archive.Gap {
+		own = store.Timelines[slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool { return t.Head() != nil })]
+	}
+	return k.expire(ctx, store, own)
 }
 
 // standBy notes how far another server has brought the backup.
@@ -112,7 +122,7 @@ func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog) error {
 	store := catalog.Store(archive.StoreID(ix.Identity().Store))
 	t, reason, err := k.continued(ctx, store, ix)
 	k.update(func(st *state) {
-		switch st.rival = false; {
+		switch {
 		case st.cursor != nil || err != nil || k.source.InCharge():
 		case t != nil:
 			// If this server takes over, its metric counts from here.
@@ -135,40 +145,68 @@ func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*a
 		return nil, errors.New("objects of the backup have vanished: they will be uploaded again, or a new base will be taken")
 	}
 	head := t.Head()
-	if head.End != c.end && !slices.ContainsFunc(head.Logs, func(o *archive.Object) bool { return o.From == c.end }) {
-		k.relist() // another server has uploaded to this timeline
-		return nil, nil
-	}
+	// The chain misses the cursor if another server has uploaded to this timeline.
+	missed := head.End != c.end && !slices.ContainsFunc(head.Logs, func(o *archive.Object) bool { return o.From == c.end })
 	ix, err := k.source.Store.Linearizable(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if errors.Is(k.continues(ctx, head.End, ix), drivers.ErrDiverged) {
+	forked, err := k.noteFork(ctx, store, t, ix)
+	if err != nil {
+		return nil, err
+	}
+	top := store.Timelines[0]
+	// In the last case, two servers of this store began a timeline at once.
+	if missed || forked || errors.Is(k.continues(ctx, head.End, ix), drivers.ErrDiverged) ||
+		top != t && top.Head() != nil && !top.IsForked() && k.continues(ctx, top.Head().End, ix) == nil {
 		k.relist()
 		return nil, nil
 	}
-	top := store.Timelines[0]
-	switch k.quiet++; {
-	case top != t && top.Head() != nil && k.continues(ctx, top.Head().End, ix) == nil:
-		k.relist() // two servers of this store began a timeline at once
-		return nil, nil
+	if err := k.contest(ctx, store, t); err != nil {
+		return nil, err
+	}
+	return t, k.reportBuried(ctx, store, t, ix)
+}
+
+// noteFork compares the loose ends of a timeline with the log, and reports whether the timeline has two histories (rule P8).
+func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.Timeline, ix *mvcc.Index) (bool, error) {
+	if t.IsForked() {
+		return true, nil
+	}
+	var unproved []*archive.Object
+	for _, tip := range t.LooseEnds() {
+		switch err := k.continues(ctx, tip.To, ix); {
+		case errors.Is(err, drivers.ErrDiverged):
+			return true, k.note(ctx, t, store.NewNote(t, archive.Forked))
+		case err != nil:
+			unproved = append(unproved, tip)
+		}
+	}
+	k.unproved = t.LeadingTo(unproved...)
+	return false, nil
+}
+
+// contest keeps this server's timeline the newest one (rule P4).
+func (k *keeper) contest(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
+	k.quiet++
+	switch top := store.Timelines[0]; {
 	case top != t:
 		k.quiet = 0
-		k.update(func(st *state) { st.rival = true })
-		if k.rivalReminder.Due("") {
-			k.logger.Error("another server writes another history of this store to the same place: stop it, or give it a place of its own",
-				"store", c.store.String(), "own_timeline", t.ID.String(), "other_timeline", top.ID.String())
+		k.reportRival(store, top)
+		return k.claim(ctx, store.ID, t.ID, top.Rank+1, archive.Rival)
+	case !t.Contested:
+	case k.quiet < quietRounds:
+		if len(store.Timelines) > 1 {
+			k.reportRival(store, store.Timelines[1])
 		}
-		err = k.claim(ctx, c.store, t.ID, top.Rank+1, archive.Rival)
-	case k.quiet >= quietRounds && t.Contested:
-		if err = k.claim(ctx, c.store, t.ID, t.Rank+1, archive.Alone); err == nil {
-			k.logger.Info("no other server writes this store's backup any more")
-			k.rivalReminder.Over()
-		}
+		return nil
 	default:
-		k.update(func(st *state) { st.rival = t.Contested })
+		if err := k.claim(ctx, store.ID, t.ID, t.Rank+1, archive.Alone); err != nil {
+			return err
+		}
 	}
-	return t, err
+	k.endRival()
+	return nil
 }
 
 // relist makes the uploader list the place before its next upload.
@@ -196,12 +234,16 @@ func (k *keeper) baseDue(span *archive.Span) bool {
 		}
 		logged += o.Size
 	}
-	age := maxBaseAge
-	if k.opts.KeepFor > 0 {
-		age = min(age, k.opts.KeepFor/2)
-	}
 	return span.End.Position-base.To.Position >= k.tuning.baseEntries || logged >= max(baseRatio*base.Size(), k.tuning.baseBytes) ||
-		span.Last.Time.Sub(base.Last().Time).Abs() >= age
+		span.Last.Time.Sub(base.Last().Time).Abs() >= baseAge(k.opts.KeepFor)
+}
+
+// baseAge returns the longest stretch of changes between two bases.
+func baseAge(keepFor time.Duration) time.Duration {
+	if keepFor == 0 {
+		return maxBaseAge
+	}
+	return min(maxBaseAge, keepFor/2)
 }
 
 // rebase takes a base if one is due.

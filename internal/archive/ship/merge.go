@@ -90,7 +90,7 @@ func (k *keeper) read(ctx context.Context, o *archive.Object) ([]*archive.Piece,
 	return pieces, err
 }
 
-// tidy removes what no reader needs: the sources of merged objects, unfinished bases, and outdated claims.
+// tidy removes what no reader needs: the sources of merged objects, unfinished bases, and outdated claims and settings.
 func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	head, r := t.Head(), remover{Shipper: k.Shipper}
 	inChain := map[string]bool{}
@@ -100,7 +100,7 @@ func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	maps.DeleteFunc(k.proved, func(name string, _ bool) bool { return !inChain[name] })
 	for _, o := range t.Logs {
 		i := head.After(o.From.Position)
-		if inChain[o.Name()] || i == len(head.Logs) || r.done() {
+		if inChain[o.Name()] || i == len(head.Logs) || r.done() || slices.Contains(k.unproved, o) {
 			continue
 		}
 		holder := head.Logs[i]
@@ -129,6 +129,10 @@ func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	}
 	for i := 1; i < len(t.Claims)-2; i++ {
 		r.remove(ctx, t.Claims[i])
+	}
+	settings := slices.DeleteFunc(slices.Clone(t.Notes), func(o *archive.Object) bool { return o.Reason != archive.Writer })
+	for _, o := range settings[:max(len(settings)-1, 0)] {
+		r.remove(ctx, o)
 	}
 	return r.err
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -71,15 +72,19 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 		return nil, err
 	case t == nil && !inCharge && (!resigned || reason == archive.Diverged):
 		return nil, errNotOurs
-	case t == nil:
+	}
+	if err := u.keepsEncryption(catalog, store, t); err != nil {
+		return nil, err
+	}
+	if t == nil {
 		if err := u.stillCurrent(ctx, store, mark); err != nil {
 			return nil, err
 		}
 		return u.begin(ctx, id, store, reason)
 	}
 	c := &cursor{store: id, timeline: t.ID, end: t.Head().End, rev: t.Head().Last.Revision}
-	if top := store.Timelines[0]; top != t && inCharge {
-		if err := u.overtake(ctx, c, top); err != nil {
+	if inCharge {
+		if err := u.takeCharge(ctx, store, t, ix); err != nil {
 			return nil, err
 		}
 	}
@@ -111,18 +116,34 @@ func (u *uploader) stillCurrent(ctx context.Context, store *archive.Store, befor
 	return nil
 }
 
-// overtake makes the cursor's timeline the newest again. If the newest one so far has data, they are of another history (rule P4).
-func (u *uploader) overtake(ctx context.Context, c *cursor, top *archive.Timeline) error {
-	if top.Head() == nil {
-		return u.claim(ctx, c.store, c.timeline, top.Rank+1, archive.Alone)
-	}
-	if err := u.claim(ctx, c.store, c.timeline, top.Rank+1, archive.Rival); err != nil {
+// takeCharge makes a timeline that the log continues the newest one, and reports what the store lacks.
+func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *archive.Timeline, ix *mvcc.Index) error {
+	if err := u.noteSettings(ctx, store, t); err != nil {
 		return err
 	}
-	u.update(func(st *state) { st.rival = true })
-	u.logger.Error("the backup has a newer timeline, whose writes this store lacks: if the server has started on old data, stop it and restore that timeline",
-		"store", c.store.String(), "own_timeline", c.timeline.String(), "other_timeline", top.ID.String(), "other_reaches", top.Reached.String())
-	return nil
+	if top := store.Timelines[0]; top != t {
+		reason := archive.Alone
+		if top.Head() != nil { // its data are of another history (rule P4)
+			reason = archive.Rival
+			u.reportRival(store, top)
+		}
+		if err := u.claim(ctx, store.ID, t.ID, top.Rank+1, reason); err != nil {
+			return err
+		}
+	}
+	return u.reportBuried(ctx, store, t, ix)
+}
+
+// noteSettings tells other servers how this one keeps its timeline, unless the timeline says so already.
+func (s *Shipper) noteSettings(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
+	o := store.NewNote(t, archive.Writer)
+	o.To, o.Settings = drivers.End{}, archive.Settings{
+		Interval: s.opts.Interval.Truncate(time.Millisecond), KeepFor: s.opts.KeepFor.Truncate(time.Millisecond), Keys: archive.KeysOf(s.opts.Recipients),
+	}
+	if noted, ok := t.Settings(); ok && noted == o.Settings {
+		return nil
+	}
+	return s.note(ctx, t, o)
 }
 
 // identify gives the store an identity. An older version may have scrubbed it, so a store whose backup the log continues goes first.
@@ -137,7 +158,12 @@ func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *m
 			id = uint64(store.ID)
 		}
 	}
-	if _, err := u.source.Store.Do(ctx, &mvcc.Identity{Store: id}, 0); err != nil {
+	identity := &mvcc.Identity{Store: id}
+	// A host restores a snapshot into the same backup. Only a restore raises the revision that far.
+	if store := catalog.Store(archive.StoreID(id)); store != nil && ix.Compact >= store.Revision()+archive.Headroom {
+		identity.Restored = ix.Compact
+	}
+	if _, err := u.source.Store.Do(ctx, identity, 0); err != nil {
 		return nil, err
 	}
 	return u.source.Store.Index(), nil
@@ -150,17 +176,21 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 		return nil, reason, nil
 	}
 	for _, t := range store.Timelines {
-		if t.Head() == nil {
+		if t.Head() == nil || t.Trunk != nil {
 			continue
 		}
 		why := archive.Diverged
 		switch err := s.continues(ctx, t.Head().End, ix); {
+		case err == nil && t.IsForked():
 		case err == nil:
 			return t, "", nil
 		case ix.Identity().Restored > t.Reached.Revision:
 			why = archive.Restored
 		case errors.Is(err, drivers.ErrScrubbed), errors.Is(err, drivers.ErrCorrupt):
-			why = archive.Gap
+			// The log cannot be compared. A store that has only gone on is not below the timeline, and has no rival.
+			if ix.Rev >= t.Reached.Revision && !t.Contested && !t.IsForked() {
+				why = archive.Gap
+			}
 		case !errors.Is(err, drivers.ErrDiverged):
 			return nil, "", err
 		}
@@ -218,14 +248,16 @@ func (u *uploader) report(reason archive.Reason) {
 func (u *uploader) begin(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) (*cursor, error) {
 	u.update(func(st *state) { st.unchained = true })
 	u.report(reason)
-	if store == nil || store.Timelines[0].ID != u.begun {
-		u.begun = archive.TimelineID{Number: 1, Tag: rand.Uint32()}
-		if store != nil {
-			u.begun.Number += store.Timelines[0].Rank
-		}
-		if err := u.claim(ctx, id, u.begun, u.begun.Number, reason); err != nil {
-			return nil, err
-		}
+	store, err := u.claimTimeline(ctx, id, store, reason)
+	if err != nil {
+		return nil, err
+	}
+	own := store.Timeline(u.begun)
+	if err := u.noteSettings(ctx, store, own); err != nil {
+		return nil, err
+	}
+	if err := u.reportBuried(ctx, store, own, u.source.Store.Index()); err != nil {
+		return nil, err
 	}
 	// The log may be a mere prefix of a rival's log. The rival would then continue the new timeline too. One entry of its own prevents that.
 	if reason == archive.Diverged {
@@ -237,7 +269,7 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, store *archive
 	before := u.source.Store.Index().End
 	u.update(func(st *state) { st.firstBase = pin{before.Position, time.Now()} })
 	defer u.update(func(st *state) { st.firstBase = pin{} })
-	m := &moment{at: time.Now(), index: u.source.Store.Index()}
+	m := &moment{at: time.Now(), wall: u.wall(), index: u.source.Store.Index()}
 	m.cursor = cursor{store: id, timeline: u.begun, end: m.index.End, rev: m.index.Rev, data: fingerprintOf(m.index)}
 	if err := u.writeBase(ctx, m, false); err != nil {
 		return nil, err
@@ -246,16 +278,42 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, store *archive
 	u.noteShortened(m.index)
 	u.update(func(st *state) {
 		if st.cursor, st.kept, st.unchained, st.safeAt = new(m.cursor), m.end, false, m.at; st.oldest.IsZero() {
-			st.oldest = m.at
+			st.oldest = m.wall
 		}
 	})
 	u.logger.Info("the continuous backup has begun a timeline", "store", id.String(), "timeline", m.timeline.String(), "reason", reason, "revision", m.rev)
 	return &m.cursor, nil
 }
 
+// claimTimeline sets u.begun. It returns the store's backup with that timeline.
+func (u *uploader) claimTimeline(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) (*archive.Store, error) {
+	if store == nil {
+		store = &archive.Store{ID: id}
+	}
+	next := archive.TimelineID{Number: 1, Tag: rand.Uint32()}
+	if len(store.Timelines) > 0 {
+		if store.Timelines[0].ID == u.begun {
+			return store, nil
+		}
+		next.Number += store.Timelines[0].Rank
+	}
+	u.begun = next
+	o := u.newClaim(id, next, next.Number, reason)
+	if reason == archive.Restored {
+		o.ToRev = u.source.Store.Index().Identity().Restored // clients may have written since, but readers need the restore's revision
+	}
+	store.Timelines = slices.Insert(store.Timelines, 0, &archive.Timeline{ID: next, Reason: reason, Began: o.Last(), Rank: next.Number})
+	return store, u.put(ctx, o, archive.Encode(o, nil))
+}
+
 // claim makes a timeline the newest.
 func (s *Shipper) claim(ctx context.Context, store archive.StoreID, timeline archive.TimelineID, number int64, reason archive.Reason) error {
-	o := &archive.Object{Store: store, Timeline: timeline, Kind: archive.KindClaim, Number: number, Reason: reason, Tag: rand.Uint32()}
-	o.ToRev, o.Latest = s.source.Store.Index().Rev, max(time.Now().UnixMilli(), 1)
+	o := s.newClaim(store, timeline, number, reason)
 	return s.put(ctx, o, archive.Encode(o, nil))
+}
+
+func (s *Shipper) newClaim(store archive.StoreID, timeline archive.TimelineID, number int64, reason archive.Reason) *archive.Object {
+	o := &archive.Object{Store: store, Timeline: timeline, Kind: archive.KindClaim, Number: number, Reason: reason, Tag: rand.Uint32()}
+	o.ToRev, o.Latest = s.source.Store.Index().Rev, max(s.wall().UnixMilli(), 1)
+	return o
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -58,8 +59,8 @@ type place struct {
 	puts    int
 	// room, if set, limits the number of objects.
 	room int
-	// listTime is how long a listing takes.
-	listTime time.Duration
+	// listTime and putTime are how long a listing and an upload take.
+	listTime, putTime time.Duration
 	// away fails every call. hangs blocks every call. deaf stores an object, but reports a failure.
 	away, hangs, deaf atomic.Bool
 	// lockedUntil has the end of each object's lock, if lockFor is set.
@@ -90,6 +91,7 @@ func (p *place) with(ctx context.Context, do func() error) error {
 }
 
 func (p *place) PutObject(ctx context.Context, name string, data []byte) error {
+	time.Sleep(p.putTime)
 	return p.with(ctx, func() error {
 		if old, ok := p.objects[name]; ok && string(old) != string(data) {
 			panic("overwritten: " + name)
@@ -210,7 +212,9 @@ type server struct {
 
 func (w *world) start(inCharge bool) *server {
 	logger := slog.New(slog.DiscardHandler)
-	s := &server{world: w, Shipper: New(w.opts, logger)}
+	opts := w.opts
+	opts.Conditions = condition.NewList(logger)
+	s := &server{world: w, Shipper: New(opts, logger)}
 	s.inCharge.Store(inCharge)
 	s.tuning = tuning{pieceBytes: 2 << 10, objectBytes: 64 << 10, fanIn: 4, baseEntries: 300, baseBytes: 1 << 20}
 	s.wall = func() time.Time { return time.Now().Add(time.Duration(w.skew.Load())) }
@@ -343,4 +347,54 @@ func (w *world) reasons(want ...archive.Reason) {
 	if !slices.Equal(reasons, want) {
 		w.t.Fatalf("the timelines began with %v, want %v", reasons, want)
 	}
+}
+
+// reports checks the server's conditions, in alphabetical order.
+func (s *server) reports(want ...condition.Name) {
+	s.t.Helper()
+	var names []condition.Name
+	all := s.Shipper.opts.Conditions.All()
+	for _, c := range all {
+		names = append(names, c.Name)
+	}
+	if !slices.Equal(names, want) {
+		s.t.Fatalf("the server reports %v, want %v", all, want)
+	}
+}
+
+// buried returns the timelines that a restore would ask about.
+func (w *world) buried() []*archive.Timeline {
+	w.t.Helper()
+	_, err := w.place.store(w.t).Newest(w.t.Context(), nil)
+	if b, ok := errors.AsType[*archive.BuriedError](err); ok {
+		return b.Buried
+	}
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return nil
+}
+
+// accept accepts the loss of all buried writes.
+func (w *world) accept() {
+	for _, t := range w.buried() {
+		must(t.PutNote(w.t.Context(), w.place, w.place.store(w.t).NewNote(t, archive.Accepted)))
+	}
+}
+
+// restored returns a world whose log is a restore of the newest moment of a timeline.
+func (w *world) restored(timeline string) *world {
+	store := w.place.store(w.t)
+	v := got(w.open(archive.Moment{Timeline: timeline}))
+	ix, rev := got(v.Index(w.t.Context())), store.Revision()+archive.Headroom
+	batch := &drivers.Batch{ID: drivers.BatchID{byte(rev)}, Time: time.Now()}
+	r := mvcc.NewRestorer(rev, func(e drivers.Entry) error {
+		batch.Entries = append(batch.Entries, e)
+		return nil
+	})
+	must(v.Live(w.t.Context(), ix, r.Put))
+	must(errors.Join(r.Add(&mvcc.Row{Main: rev}), r.Finish(ix.Metadata()), r.Identify(mvcc.Identity{Store: uint64(store.ID), Restored: rev})))
+	c := &world{t: w.t, log: memory.NewStore(), place: w.place, opts: w.opts, states: map[int64]map[string]string{rev: w.states[v.At.Revision]}, rev: rev}
+	got(c.log.AppendForeign(batch))
+	return c
 }

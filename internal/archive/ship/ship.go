@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -27,6 +28,11 @@ type Options struct {
 	KeepFor time.Duration
 	// Recipients, if there are any, are the keys that the objects are encrypted to.
 	Recipients []age.Recipient
+	// Unencrypted allows uploads without Recipients to a backup that was encrypted.
+	Unencrypted bool
+	// Conditions gets the states that need an operator. PlaceFlags name the place in their remedies. Both are optional.
+	Conditions *condition.List
+	PlaceFlags []string
 	// NewStore is the ID for a store that has none yet. If it is 0, a random one is taken.
 	NewStore archive.StoreID
 }
@@ -69,7 +75,7 @@ type Shipper struct {
 	source Source // set by Attach
 	// round is the time between two listings.
 	round time.Duration
-	// wall is the clock by which objects expire.
+	// wall is the clock that dates objects, and by which they expire.
 	wall func() time.Time
 	// wanted has the keeper's requests for a moment to take a base of. The answer is nil if the upload failed.
 	wanted chan chan *moment
@@ -97,7 +103,6 @@ type state struct {
 	refused bool
 	// overruled is set if the store may have scrubbed beyond the limit since the last successful step.
 	overruled bool
-	clock     clock
 	stats
 }
 
@@ -120,7 +125,8 @@ type cursor struct {
 // moment is a state of the store at the end of a log object.
 type moment struct {
 	index *mvcc.Index
-	at    time.Time
+	// at is by the monotonic clock. wall is the time that the objects get.
+	at, wall time.Time
 	cursor
 }
 
@@ -218,19 +224,15 @@ func (s *Shipper) list(ctx context.Context) (*archive.Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
-	var newest, oldest time.Time
+	var oldest time.Time
 	if own := c.Store(archive.StoreID(s.source.Store.Index().Identity().Store)); own != nil {
-		newest = own.Timelines[0].Reached.Time
 		for _, t := range own.Timelines {
 			if len(t.Spans) > 0 && (oldest.IsZero() || t.Spans[0].First.Time.Before(oldest)) {
 				oldest = t.Spans[0].First.Time
 			}
 		}
 	}
-	s.update(func(st *state) {
-		st.oldest = oldest
-		st.clock.observe(s.wall(), newest, s.opts.KeepFor)
-	})
+	s.update(func(st *state) { st.oldest = oldest })
 	return c, nil
 }
 
@@ -242,6 +244,13 @@ func (s *Shipper) put(ctx context.Context, o *archive.Object, data []byte) error
 			st.count(o)
 		}
 	})
+	return err
+}
+
+// note adds a note to a timeline of the last listing.
+func (s *Shipper) note(ctx context.Context, t *archive.Timeline, o *archive.Object) error {
+	err := t.PutNote(ctx, s.opts.Place, o)
+	s.update(func(st *state) { st.refused = err != nil })
 	return err
 }
 

@@ -72,6 +72,11 @@ func TestEveryRevisionSurvives(t *testing.T) {
 			sleep(time.Minute)
 			w.reasons(archive.First)
 			w.hasAll(1)
+			servers[0].reports()
+			servers[1].reports()
+			if buried := w.buried(); buried != nil {
+				t.Errorf("uploads of the same history count as buried writes: %s", archive.Describe(buried))
+			}
 			if gaps := servers[0].current().gaps + servers[1].current().gaps; gaps != 0 {
 				t.Errorf("the servers count %d gaps", gaps)
 			}
@@ -172,6 +177,7 @@ func TestFullStore(t *testing.T) {
 		w.place.away.Store(false)
 		sleep(time.Minute)
 		w.reasons(archive.First, archive.Gap)
+		s.reports()
 		w.hasAll(w.rev)
 		w.has(archive.Moment{Revision: last}, last)
 		_, err := w.open(archive.Moment{Revision: last + 1})
@@ -299,6 +305,7 @@ func TestOldTimelineExpires(t *testing.T) {
 		s.stop()
 		sleep(2 * time.Hour)
 		standby.start(true).churn(5, 10*time.Minute)
+		w.accept()
 		w.has(archive.Moment{Timeline: "1"}, w.rev) // it was the newest less than an hour ago
 		sleep(3 * time.Hour)
 		w.reasons(archive.Diverged)

@@ -65,6 +65,7 @@ func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
 		} else {
 			u.readable = drivers.End{}
 			u.update(func(st *state) { st.cursor = nil })
+			u.endReports()
 		}
 		if reply != nil {
 			reply <- m
@@ -122,7 +123,7 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 			return nil, err
 		}
 	}
-	m := &moment{at: time.Now(), index: u.source.Store.Index(), cursor: *c}
+	m := &moment{at: time.Now(), wall: u.wall(), index: u.source.Store.Index(), cursor: *c}
 	data, behind := fingerprintOf(m.index), m.index.End.Position-c.end.Position
 	if behind < 0 { // only a follower that stops
 		return nil, errNotOurs
@@ -201,7 +202,7 @@ func (u *uploader) upload(ctx context.Context, m *moment) error {
 		}
 		var seen int64
 		if end == m.index.End {
-			seen = m.at.UnixMilli()
+			seen = m.wall.UnixMilli()
 		}
 		logged += u.packer.Bytes()
 		p, err := u.packer.Pack(seen)

@@ -9,7 +9,9 @@ package condition
 import (
 	"cmp"
 	"log/slog"
+	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,6 +33,19 @@ type Condition struct {
 
 // Error returns the sentence and the remedy. So a server that waits or refuses can give the condition as its reason.
 func (c Condition) Error() string { return c.Text + ". " + c.Remedy }
+
+var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
+
+// Command joins words into a line for a shell.
+func Command(words ...string) string {
+	words = slices.Clone(words)
+	for i, word := range words {
+		if !bareWord.MatchString(word) {
+			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(words, " ")
+}
 
 // List has the conditions that hold. It is safe for concurrent use. A nil List ignores all changes, and stays empty.
 type List struct {

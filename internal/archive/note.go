@@ -1,0 +1,85 @@
+package archive
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// noteVersion is the version of the names of notes. The first release of this format has no notes, and takes them for stray files.
+const noteVersion = 1
+
+// These are the reasons of notes, besides Forked. A reader ignores a reason that it does not know.
+const (
+	// Writer: the timeline's server has these Settings. The note with the highest number counts.
+	Writer Reason = "writer"
+	// Accepted: an operator has accepted the loss of the writes up to this end of the log.
+	Accepted Reason = "accepted"
+	// Contained: the server of another timeline has this end in its own log.
+	Contained Reason = "contained"
+)
+
+// Settings are those of a timeline's server that other servers must respect.
+type Settings struct {
+	// Interval is the longest wait before an upload. KeepFor is how far back the backup must reach; 0 means for ever.
+	Interval, KeepFor time.Duration
+	// Keys is the KeysOf the recipients.
+	Keys uint32
+}
+
+// Settings returns those of the timeline's last server. It returns false if that server has left no note.
+func (t *Timeline) Settings() (Settings, bool) {
+	for _, o := range slices.Backward(t.Notes) {
+		if o.Reason == Writer {
+			return o.Settings, true
+		}
+	}
+	return Settings{}, false
+}
+
+// Encrypted reports whether the timeline's last server encrypted its objects.
+func (t *Timeline) Encrypted() bool {
+	s, _ := t.Settings()
+	return s.Keys != 0 || len(t.Bases) > 0 && t.Bases[len(t.Bases)-1].Parts[0].Keys != 0
+}
+
+// End returns the end of the log that the timeline leads to.
+func (t *Timeline) End() drivers.End {
+	switch head := t.Head(); {
+	case head != nil:
+		return head.End
+	case t.Trunk != nil:
+		return t.Logs[len(t.Logs)-1].To
+	}
+	return drivers.End{}
+}
+
+// Noted reports whether a note with this reason has the timeline's end. So a note stops counting when the timeline goes on.
+func (t *Timeline) Noted(reason Reason) bool {
+	return slices.ContainsFunc(t.Notes, func(o *Object) bool { return o.Reason == reason && o.To == t.End() })
+}
+
+// NewNote returns the next note of a timeline. Store it with Timeline.PutNote.
+func (s *Store) NewNote(t *Timeline, reason Reason) *Object {
+	o := &Object{Store: s.ID, Timeline: t.ID, Kind: KindNote, Reason: reason, Number: 1, Tag: rand.Uint32()}
+	if t.Trunk != nil {
+		o.Timeline = t.Trunk.ID
+	}
+	if n := len(t.Notes); n > 0 {
+		o.Number += t.Notes[n-1].Number
+	}
+	o.To = t.End()
+	return o
+}
+
+// PutNote stores a note in a place, and adds it to the timeline.
+func (t *Timeline) PutNote(ctx context.Context, place Objects, o *Object) error {
+	err := place.PutObject(ctx, o.Name(), Encode(o, nil))
+	if err == nil {
+		t.Notes = append(slices.Clip(t.Notes), o)
+	}
+	return err
+}
