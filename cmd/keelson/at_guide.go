@@ -10,10 +10,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/node/timemachine"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -165,15 +165,11 @@ func writeKubeFiles(dir string) error {
 	return nil
 }
 
-var plainWord = regexp.MustCompile(`^[\w./:=,@-]+$`)
-
 // shellWords joins words, and quotes those that a shell would change.
 func shellWords(words []string, separator string) string {
-	quoted := slices.Clone(words)
+	quoted := make([]string, len(words))
 	for i, word := range words {
-		if !plainWord.MatchString(word) {
-			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
+		quoted[i] = condition.Command(word)
 	}
 	return strings.Join(quoted, separator)
 }

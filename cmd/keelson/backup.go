@@ -33,6 +33,7 @@ const backupUsage = `Usage:
   keelson backup [flags]           make a backup now
   keelson backup list [flags]      list the backups, and the spans that a continuous backup can restore
   keelson backup verify [flags]    prove a continuous backup. It has a help of its own
+  keelson backup accept [flags]    accept the loss of writes that only the backup has. It has a help of its own
 
 A backup is a snapshot of a running Keelson or etcd. It is read back after it was stored. Then older backups are removed, if a
 flag says so. A server that makes backups in the same place removes this one by its own rules. Names, places and flags are those of --backup-schedule, and the server's KEELSON_BACKUP_* variables count here too.

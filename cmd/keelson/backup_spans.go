@@ -17,6 +17,7 @@ var reasons = map[archive.Reason]string{
 	archive.Diverged: "began because the store had another history than the backup",
 	archive.Gap:      "began after a gap",
 	archive.Rival:    "began because another server wrote another history",
+	archive.Forked:   "branched off, because a clone wrote into the same timeline",
 	"":               "lacks the claim that says why it began",
 }
 
@@ -40,6 +41,7 @@ type timelineJSON struct {
 	Reason    string     `json:"reason"`
 	Contested bool       `json:"contested"`
 	Broken    bool       `json:"broken"`
+	Buried    bool       `json:"buried"`
 	Spans     []spanJSON `json:"spans"`
 	Objects   int        `json:"objects"`
 	Size      int64      `json:"size"`
@@ -52,10 +54,11 @@ func printCatalog(out *printer, c *archive.Catalog, place string) {
 			out.print(nil, fmt.Sprintf("Continuous backup of store %s in %s", s.ID, printable(place)))
 		}
 		var before *archive.Span
+		buried := s.Buried(newestWhole(s))
 		for i, t := range slices.Backward(s.Timelines) {
 			line := timelineJSON{
 				Store: s.ID.String(), Timeline: t.ID.String(), Newest: i == 0, Reason: string(t.Reason), Contested: t.Contested,
-				Broken: t.Broken(), Spans: []spanJSON{}, Objects: t.Objects, Size: t.Bytes,
+				Broken: t.Broken(), Buried: slices.Contains(buried, t), Spans: []spanJSON{}, Objects: t.Objects, Size: t.Bytes,
 			}
 			for _, span := range t.Spans {
 				line.Spans = append(line.Spans, spanJSON{newPointJSON(span.First), newPointJSON(span.Last)})
@@ -68,7 +71,20 @@ func printCatalog(out *printer, c *archive.Catalog, place string) {
 		if contested(s) && !out.json {
 			out.print(nil, "  Two servers wrote different histories, so no moment is the newest. A restore needs --timeline.")
 		}
+		for _, t := range buried {
+			if !out.json {
+				out.print(nil, fmt.Sprintf("  Timeline %s has writes that the newest one lacks. Restore it with --timeline, or give them up with keelson backup accept.", t.ID))
+			}
+		}
 	}
+}
+
+// newestWhole returns the newest timeline that has a span, or nil.
+func newestWhole(s *archive.Store) *archive.Timeline {
+	if i := slices.IndexFunc(s.Timelines, func(t *archive.Timeline) bool { return t.Head() != nil }); i >= 0 {
+		return s.Timelines[i]
+	}
+	return nil
 }
 
 // contested reports whether a reader must choose a timeline.

@@ -100,6 +100,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 		"migrate":          p.migrate,
 		"backup":           p.backup,
 		"backup verify":    p.backupVerify,
+		"backup accept":    p.backupAccept,
 		"kine":             p.kine,
 		"host":             p.host,
 	}

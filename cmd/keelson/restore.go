@@ -31,6 +31,9 @@ compacted. So all clients list again.
 Existing data are never overwritten: DIR must be missing or empty. The new data are read back before they are used. Until then
 they are in DIR/restoring. The next restore removes that directory if it was left behind. The backup is only read.
 
+The command asks if the place has newer data that it would pass over: writes in another timeline, or a snapshot. Without a
+terminal it exits with 1. --to or --timeline accepts that loss.
+
 For a cluster, restore one member first. The command prints the flags for the others. With --peers, restore only the first peer.
 
 Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.
@@ -51,7 +54,7 @@ func (p *program) restore(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	store, err := c.source.store(ctx, p)
+	store, err := c.chooseStore(ctx, p)
 	if err != nil {
 		return err
 	}
@@ -120,6 +123,28 @@ func refuseGuess(f *flags) error {
 		}
 	}
 	return nil
+}
+
+// chooseStore lists the place. If the newest moment would pass over other data, it asks for the timeline.
+func (c *backupRestore) chooseStore(ctx context.Context, p *program) (*archive.Store, error) {
+	catalog, err := c.source.catalog(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	store, err := catalog.Choose(c.opts.BackupStore)
+	if err != nil || c.source.flags.given("to") || strings.TrimSpace(c.source.timeline) != "" {
+		return store, c.source.explain(err)
+	}
+	identities, err := c.source.identities()
+	if err != nil {
+		return nil, err
+	}
+	if err = restore.CheckNewest(ctx, catalog, store, identities); restore.PassesOver(err) {
+		if c.source.timeline = p.ask(ctx, escapeControls(err.Error())+".\nType the timeline to restore, or nothing to stop: "); c.source.timeline != "" {
+			return store, nil
+		}
+	}
+	return store, c.source.explain(err)
 }
 
 // chooseRevision sets the revision of the new store, or checks --new-revision. Only the timeline that the other members have begun from

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -196,7 +197,12 @@ func (s *source) explain(err error) error {
 func (s *source) remedy(err error) string {
 	notWhole, _ := errors.AsType[*archive.NotWholeError](err)
 	bad, _ := errors.AsType[*archive.BadObjectError](err)
+	newer, _ := errors.AsType[*restore.NewerSnapshotError](err)
 	switch {
+	case newer != nil:
+		return fmt.Sprintf("Restore the snapshot with keelson snapshot restore, or accept the loss with --timeline %s", newer.Timeline.ID)
+	case errors.As(err, new(*archive.BuriedError)):
+		return "Choose one with --timeline ID: the writes that only the others have are then lost. keelson at --timeline ID shows each"
 	case errors.Is(err, archive.ErrNoBackup) && s.opts.BackupStore != "":
 		return "Check --backup-store and the place. keelson backup list shows what is there"
 	case errors.Is(err, archive.ErrNoBackup):

@@ -79,6 +79,11 @@ func (r *backupRestore) choose(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
+	if q := r.request; q.Revision == 0 && q.UnixMs == nil && strings.TrimSpace(q.Timeline) == "" {
+		if err := restore.CheckNewest(ctx, listed, r.backup, r.identities); err != nil {
+			return err
+		}
+	}
 	if err := r.checkOld(ctx, true); err != nil {
 		return err
 	}
@@ -166,7 +171,9 @@ func withRemedy(err error) error {
 		remedy = "Give the file with its secret key as --backup-identity-file"
 	case errors.Is(err, archive.ErrSeveralStores):
 		remedy = "Choose one with --backup-store"
-	case errors.Is(err, archive.ErrContested), errors.Is(err, archive.ErrNoTimeline):
+	case errors.As(err, new(*restore.NewerSnapshotError)):
+		remedy = "Give it as --snapshot, or accept the loss with --timeline"
+	case restore.PassesOver(err), errors.Is(err, archive.ErrNoTimeline):
 		remedy = "Choose one with --timeline. " + list + " shows them"
 	case errors.As(err, new(*archive.NotWholeError)), errors.As(err, new(*archive.BadObjectError)):
 		remedy = "Give another moment as --to. " + list + " shows what can be restored"

@@ -10,21 +10,27 @@ import (
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
-// A backup is restored only after it has stood still. The clock of its server may be ahead.
+// A backup is restored only after this server has seen it stand still, by the interval of the server that wrote it. No time in it counts.
 func TestGrowingBackupIsNotRestored(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := &comeback{Process: &Process{opts: config.Options{BackupContinuous: 5 * time.Second}}}
-		line := &archive.Timeline{Reached: archive.Point{Time: time.Now().Add(-time.Minute)}}
-		store := &archive.Store{ID: 1, Timelines: []*archive.Timeline{line}}
-		kt.OK(t, c.checkQuiet(store))
-		for range 3 {
-			line.Objects++
-			line.Reached.Time = time.Now().Add(time.Hour)
-			kt.Equal(t, c.checkQuiet(store), errGrowing)
-			time.Sleep(10 * time.Second)
-			kt.Equal(t, c.checkQuiet(store), errGrowing)
-		}
-		time.Sleep(time.Second)
-		kt.OK(t, c.checkQuiet(store))
-	})
+	for _, c := range []struct{ skew, noted, quiet time.Duration }{
+		{-30 * time.Second, 0, 11 * time.Second}, {-400 * 24 * time.Hour, time.Minute, 90 * time.Second}, {time.Hour, time.Hour, maxQuiet},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			second := &comeback{Process: &Process{opts: config.Options{BackupContinuous: 5 * time.Second}}}
+			line := &archive.Timeline{Reached: archive.Point{Time: time.Now().Add(c.skew)}}
+			if c.noted > 0 {
+				line.Notes = []*archive.Object{{Reason: archive.Writer, Settings: archive.Settings{Interval: c.noted}}}
+			}
+			store := &archive.Store{ID: 1, Timelines: []*archive.Timeline{line}}
+			kt.Equal(t, second.checkQuiet(store), errWatching)
+			for range 3 {
+				line.Logs = append(line.Logs, new(archive.Object))
+				kt.Equal(t, second.checkQuiet(store), errInUse)
+				time.Sleep(c.quiet - time.Second)
+				kt.Equal(t, second.checkQuiet(store), errInUse)
+			}
+			time.Sleep(time.Second)
+			kt.OK(t, second.checkQuiet(store))
+		})
+	}
 }

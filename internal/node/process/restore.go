@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,7 +31,7 @@ import (
 //  2. List the place. Then ask the other members, if there are any (see cluster.Vacancy).
 //  3. If a running cluster expects this member, join it.
 //  4. If the place was read, and holds no trace of a backup, start empty. Nothing else leads to an empty store.
-//  5. If the backup has stopped growing, and the other members agree, restore its newest moment.
+//  5. If the backup has stopped growing, the place has nothing newer, and the other members agree, restore the newest moment.
 //  6. List the place again. If it has changed, the store runs somewhere: discard the new data. Otherwise move them into place.
 //
 // A cause outside the server, such as the bucket or another member, makes it wait. Its own flags and disk make the start fail.
@@ -40,8 +41,8 @@ const (
 	minRestorePause, maxRestorePause = 100 * time.Millisecond, 10 * time.Second
 	// badBackupPause follows an attempt that could not read an object. Such an attempt may have downloaded much.
 	badBackupPause = time.Minute
-	// maxQuiet limits how long the backup must stand still before it is restored.
-	maxQuiet = 30 * time.Second
+	// A backup must stand still for the interval of its server, and then for as long again, within these bounds. maxQuiet limits the sum.
+	minSlack, maxSlack, maxQuiet = time.Second, 30 * time.Second, 150 * time.Second
 	// restoreLogInterval is the time between two lines about the progress.
 	restoreLogInterval = 5 * time.Second
 )
@@ -59,8 +60,10 @@ type comeback struct {
 
 	vacancy   *cluster.Vacancy // nil if the server cannot be a member of a larger cluster
 	alone     bool             // --initial-cluster has no other member
+	catalog   *archive.Catalog // the last listing
 	seen      extent           // of the last listing
 	seenSince time.Time
+	grown     bool // the extent has changed since the first listing
 }
 
 type objectTarget interface {
@@ -70,15 +73,23 @@ type objectTarget interface {
 
 // extent changes whenever a server writes to the backup of a store.
 type extent struct {
-	store           archive.StoreID
-	revision, bytes int64
-	objects         int
+	store archive.StoreID
+	// end is the sum of the timelines' ends. objects leaves out the notes, which an operator writes too.
+	revision, rank, end int64
+	objects             int
 }
 
 func extentOf(s *archive.Store) extent {
 	e := extent{store: s.ID, revision: s.Revision()}
 	for _, t := range s.Timelines {
-		e.objects, e.bytes = e.objects+t.Objects, e.bytes+t.Bytes
+		if t.Trunk != nil {
+			continue
+		}
+		e.rank, e.end = max(e.rank, t.Rank), e.end+t.End().Position
+		e.objects += len(t.Logs)
+		for _, b := range t.Bases {
+			e.objects += len(b.Parts)
+		}
 	}
 	return e
 }
@@ -167,9 +178,11 @@ func (c *comeback) run(ctx context.Context) error {
 		return err
 	}
 	defer c.hush()
+	defer c.report(nil)
 	var reasons reminder.Reminder
 	for start := time.Now(); ; {
 		err := c.attempt(ctx)
+		c.report(err)
 		pause := min(max(time.Since(start)/8, minRestorePause), maxRestorePause)
 		switch {
 		case ctx.Err() != nil:
@@ -189,7 +202,7 @@ func (c *comeback) run(ctx context.Context) error {
 			return fmt.Errorf("--restore-if-empty: %w", err)
 		}
 		c.sayWaiting("the server has no data: " + withRemedy(err).Error())
-		if reasons.Due(err.Error()) {
+		if len(c.conditions.All()) == 0 && reasons.Due(err.Error()) { // a condition logs itself
 			c.logger.Warn("the server has no data, and waits before it restores or starts empty", "reason", withRemedy(err).Error())
 		}
 		if !wait.Sleep(ctx, pause) {
@@ -201,25 +214,48 @@ func (c *comeback) run(ctx context.Context) error {
 	}
 }
 
+// report sets the condition that the result of an attempt stands for, and clears the other.
+func (c *comeback) report(err error) {
+	for name, holds := range map[condition.Name]bool{
+		condition.NewerBackup: restore.PassesOver(err), condition.BackupInUse: errors.Is(err, errInUse),
+	} {
+		if holds {
+			c.conditions.Set(condition.Condition{Name: name, Text: "the server has no data, and waits: " + err.Error(), Remedy: remedyFor(err)})
+		} else {
+			c.conditions.Clear(name)
+		}
+	}
+}
+
 // withRemedy adds what the operator can do to an error of package archive.
 func withRemedy(err error) error {
+	if remedy := remedyFor(err); remedy != "" {
+		return fmt.Errorf("%w. %s", err, remedy)
+	}
+	return err
+}
+
+func remedyFor(err error) string {
 	notWhole, _ := errors.AsType[*archive.NotWholeError](err)
-	remedy := ""
 	switch {
 	case errors.Is(err, archive.ErrNoIdentity), errors.Is(err, archive.ErrWrongKey):
-		remedy = "Give the file with its secret key as --backup-identity-file"
+		return "Give the file with its secret key as --backup-identity-file"
 	case errors.Is(err, archive.ErrSeveralStores):
-		remedy = "Choose one with --backup-store"
+		return "Choose one with --backup-store"
+	case errors.Is(err, errInUse):
+		return "Stop that server, or start this one without --restore-if-empty and with a place of its own"
+	case errors.As(err, new(*restore.NewerSnapshotError)):
+		return "Restore it with keelson snapshot restore. To accept the loss instead, run keelson restore --timeline"
+	case errors.As(err, new(*archive.BuriedError)):
+		return "Choose one with keelson restore --timeline, or give up the buried writes with keelson backup accept"
 	case errors.Is(err, archive.ErrContested):
-		remedy = "Choose one with keelson restore --timeline"
+		return "Choose one with keelson restore --timeline"
 	case notWhole != nil && len(notWhole.Nearest) == 0:
-		remedy = "Nothing can be restored. " + startEmpty
+		return "Nothing can be restored. " + startEmpty
 	case notWhole != nil, errors.As(err, new(*archive.BadObjectError)):
-		remedy = "To go on from an earlier moment, run keelson restore --to REVISION"
-	default:
-		return err
+		return "To go on from an earlier moment, run keelson restore --to REVISION"
 	}
-	return fmt.Errorf("%w. %s", err, remedy)
+	return ""
 }
 
 const startEmpty = "To begin an empty store, move the old backup out of the place"
@@ -299,6 +335,9 @@ func (c *comeback) attempt(ctx context.Context) error {
 	if growing != nil {
 		return postponed{growing}
 	}
+	if err := restore.CheckNewest(ctx, c.catalog, store, c.identities); err != nil {
+		return postponed{err}
+	}
 	return c.restore(ctx, store)
 }
 
@@ -308,6 +347,7 @@ func (c *comeback) look(ctx context.Context) (*archive.Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the place cannot be read: %w", err)
 	}
+	c.catalog = catalog
 	store, err := catalog.Choose(c.opts.BackupStore)
 	switch {
 	case !errors.Is(err, archive.ErrNoBackup):
@@ -340,25 +380,34 @@ func (c *comeback) startEmpty(ctx context.Context) error {
 	return nil
 }
 
-var errGrowing = errors.New("the backup has just been written to, so its store may still run elsewhere. It is restored when it stands still")
+var (
+	errWatching = errors.New("the store may still run elsewhere, so its backup is watched first. It is restored if it stands still")
+	errInUse    = errors.New("the backup has just been written to, so its store may still run elsewhere")
+)
 
-// checkQuiet returns errGrowing unless the backup has stood still for two intervals. An old backup is not watched first.
+// checkQuiet returns an error unless this server has seen the backup stand still for longer than its server's interval. The times in the
+// backup play no part: either clock may be wrong.
 func (c *comeback) checkQuiet(s *archive.Store) error {
 	if e := extentOf(s); e != c.seen {
+		c.grown = c.seen != extent{}
 		c.seen, c.seenSince = e, time.Now()
 	}
-	quiet := maxQuiet
-	if c.opts.BackupContinuous > 0 {
-		quiet = min(2*c.opts.BackupContinuous+time.Second, maxQuiet)
+	settings, _ := s.Timelines[0].Settings()
+	interval, quiet := cmp.Or(settings.Interval, c.opts.BackupContinuous), maxSlack
+	if interval > 0 {
+		quiet = min(interval+min(interval+minSlack, maxSlack), maxQuiet)
 	}
-	if time.Since(c.seenSince) < quiet && time.Since(s.Timelines[0].Reached.Time) < quiet {
-		return errGrowing
+	switch {
+	case time.Since(c.seenSince) >= quiet:
+		return nil
+	case c.grown:
+		return errInUse
 	}
-	return nil
+	return errWatching
 }
 
 func (c *comeback) restore(ctx context.Context, s *archive.Store) error {
-	listed, start := extentOf(s), time.Now()
+	listed, start := c.seen, time.Now()
 	logged := start
 	b := restore.Backup{
 		Revision: s.Revision() + restore.Headroom,
@@ -386,7 +435,7 @@ func (c *comeback) restore(ctx context.Context, s *archive.Store) error {
 			case err != nil:
 				return postponed{err}
 			case now == nil || extentOf(now) != listed:
-				return postponed{errGrowing}
+				return postponed{errInUse}
 			}
 			return nil
 		},
