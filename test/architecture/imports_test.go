@@ -69,6 +69,7 @@ var allowed = map[string]string{
 	"internal/datastore":    "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/discovery":    "server/config server/membership",
 	"internal/etcdclient":   "etcdfile",
+	"internal/loss":         "drivers sqllog sqllog/mvcc",
 	"internal/locks":        "internal/token",
 	"internal/quota":        "internal/quota/quotapb sqllog sqllog/mvcc",
 	"internal/repair":       "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/datastore internal/salvage server/config sqllog/mvcc sqllog/verify",
@@ -98,11 +99,11 @@ var allowed = map[string]string{
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/discovery internal/node/store internal/selfmanage internal/selfmanage/peerspb server/config
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
-	"internal/node/equals": "drivers drivers/postgres internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
+	"internal/node/equals": "drivers drivers/postgres internal/loss internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/archive internal/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
-		internal/selfmanage internal/selfmanage/peerspb
+		internal/loss internal/selfmanage internal/selfmanage/peerspb
 		internal/node/equals internal/node/store internal/restore internal/token internal/usage/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
-	"internal/node/host":     "drivers drivers/postgres etcdfile internal/admin internal/admin/adminpb internal/archive internal/restore sqllog/mvcc internal/catalog internal/datastore internal/node/process server/config server/listen",
+	"internal/node/host":     "drivers drivers/postgres etcdfile internal/loss sqllog internal/admin internal/admin/adminpb internal/archive internal/restore sqllog/mvcc internal/catalog internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
@@ -125,7 +126,7 @@ var allowed = map[string]string{
 
 	"cmd": `backup drivers embed/tracing etcdfile internal/snapshotfile internal/etcdclient internal/kineserver internal/node/host internal/node/process migrate server server/config
 		internal/archive internal/datastore internal/repair server/history server/history/historypb server/restore sqllog sqllog/verify internal/restore
-		internal/snapshotlog internal/usage/usagepb sqllog/mvcc internal/top
+		internal/snapshotlog internal/usage/usagepb sqllog/mvcc internal/top internal/loss
 		internal/admin/adminpb internal/catalog internal/node/timemachine internal/quota internal/quota/quotapb internal/selfmanage internal/selfmanage/sizepb`,
 }
 
