@@ -288,7 +288,7 @@ test-versions: build released postgres ## Run each released version and this ver
 .PHONY: test-shared
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway)$$' ./shared $(SHARED)
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway|LostWrites)$$' ./shared $(SHARED)
 
 .PHONY: clock-server
 clock-server: tools ## Build keelson with a clock that tests can set: see test/clock.

@@ -216,6 +216,9 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	_, damaged := errors.AsType[*drivers.DamagedValues](err)
 	switch {
 	case errors.Is(err, errEnough):
+		if err := s.checkLost(b.Alarms()); err != nil {
+			return err
+		}
 		s.publish(b, end)
 		return nil
 	case errors.Is(err, drivers.ErrScrubbed) && s.followed != nil:
@@ -265,6 +268,17 @@ func (s *Store) checkContinues(old, ix *mvcc.Index) error {
 	if ix.Rev < old.Rev || ix.Compact < old.Compact || behind(ix.End, old.End) {
 		return s.markDiverged(fmt.Errorf("the log ends at %d with revision %d, but this server has seen %d and %d: %w", ix.End.Position, ix.Rev, old.End.Position, old.Rev, drivers.ErrDiverged))
 	}
+	return s.checkLost(ix.Alarms())
+}
+
+// checkLost marks the store as diverged if another server has found that the log has lost entries.
+func (s *Store) checkLost(alarms []mvcc.Alarm) error {
+	if s.opts.Lost == nil {
+		return nil
+	}
+	if err := s.opts.Lost(alarms); err != nil {
+		return s.markDiverged(err)
+	}
 	return nil
 }
 
@@ -284,7 +298,7 @@ func (s *Store) resolve(ctx context.Context) (landed bool, err error) {
 // markDiverged makes the store refuse all further requests, and returns the error that they get.
 func (s *Store) markDiverged(err error) error {
 	err = fmt.Errorf("%w: %w: the database has lost acknowledged writes, as after a failover to a standby that lacked the last commits of its primary; "+
-		"this server refuses requests until it is restarted", ErrStorage, err)
+		"this server refuses requests until an operator has decided", ErrStorage, err)
 	if s.diverged.CompareAndSwap(nil, &err) {
 		s.opts.Logger.Error("the log has lost or replaced entries that this server has served", "error", err)
 		s.notify(Update{Kind: Diverged, Err: err})

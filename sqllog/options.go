@@ -89,6 +89,9 @@ type Options struct {
 	//
 	// Deprecated: use Observers, and the kind Reloaded.
 	Reloaded func(*mvcc.Index)
+	// Lost gets the raised alarms before new entries of other servers are served. An error says that another server has found the log
+	// to have lost entries, and must wrap drivers.ErrDiverged. The store then diverges too. Lost must not block. Optional.
+	Lost func([]mvcc.Alarm) error
 	// Diverged is called once if the log has lost or replaced entries that this server has served. All later requests fail with
 	// ErrStorage. Diverged must not block. Optional.
 	//

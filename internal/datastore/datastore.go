@@ -48,6 +48,16 @@ func Open(ctx context.Context, o config.Options, logger *slog.Logger, readOnly b
 	return raft.Open(ctx, raft.Options{Database: sqlite.Options{Path: path, Logger: logger, ReadOnly: readOnly}, Dir: dir, Logger: logger})
 }
 
+// OpenExisting opens a log in Postgres for writing. Unlike Open, it never creates one.
+func OpenExisting(ctx context.Context, o config.Options, logger *slog.Logger) (Log, error) {
+	if o.InMemory() {
+		return nil, ErrInMemory
+	}
+	return postgres.Open(ctx, postgres.Options{
+		URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile, Logger: logger, MustExist: true,
+	})
+}
+
 // OpenDatabase is like Open, but opens only the database and ignores the Raft log.
 func OpenDatabase(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Log, error) {
 	if o.Datastore != "" {

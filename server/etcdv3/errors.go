@@ -77,7 +77,7 @@ var storageErrorTexts = []struct {
 	is  error
 	say string
 }{
-	{drivers.ErrDiverged, "the database has lost writes that this server had acknowledged; the server refuses requests until it is restarted"},
+	{drivers.ErrDiverged, "the database has lost writes that were acknowledged; the server refuses requests, and its log has the remedy"},
 	{drivers.ErrNoSpace, "no space is left where the data is kept: make room, no restart is needed"},
 	{drivers.ErrCorrupt, "the data is damaged"},
 	{drivers.ErrReadOnly, "the data cannot be written: it is read-only"},

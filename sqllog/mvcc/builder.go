@@ -258,6 +258,9 @@ func (b *Builder) applyCompaction(rev, pos int64) {
 	b.ix.Rev = max(b.ix.Rev, rev)
 }
 
+// Alarms is like Index.Alarms, with the builder's changes.
+func (b *Builder) Alarms() []Alarm { return b.ix.alarms }
+
 func (b *Builder) applyAlarm(a Alarm, on bool) {
 	alarms := slices.Clone(b.ix.alarms)
 	if i := b.ix.findAlarm(a); i >= 0 {

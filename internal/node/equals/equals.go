@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
@@ -38,6 +39,10 @@ type Options struct {
 	Logger *slog.Logger
 	// Conditions gets the states that need an operator. Optional.
 	Conditions *condition.List
+	// Remedy says how to end the condition writes_lost.
+	Remedy string
+	// Seen is what this process has served of the log earlier. Start fails if the log lacks it. Optional.
+	Seen loss.Seen
 	// Self describes this server. It is called once, when the store runs.
 	Self func() Self
 }
@@ -58,6 +63,12 @@ type Group struct {
 	store  *store.Store // set by Start
 	roster *roster.Roster
 	seat   []byte // set by Identify; see identity.go
+
+	conditions *condition.List
+	remedy     string
+	seen       loss.Seen
+	diverged   chan func() // gets the argument of Diverged
+
 	// The next two fields are nil for a store in memory.
 	link      *link
 	reclaimer *reclaimer
@@ -67,7 +78,10 @@ var _ store.Equals = (*Group)(nil)
 
 // New returns the group of the servers on a log.
 func New(opts Options) *Group {
-	e := &Group{log: opts.Log, logger: opts.Logger, self: opts.Self}
+	e := &Group{
+		log: opts.Log, logger: opts.Logger, self: opts.Self,
+		conditions: opts.Conditions, remedy: opts.Remedy, seen: opts.Seen, diverged: make(chan func(), 1),
+	}
 	o := roster.Options{
 		Log: e.log, Logger: e.logger, BecameKeeper: func() { e.store.Compactor.Compacted() },
 		Position: func() int64 { return e.store.Data.Index().End.Position },
@@ -83,11 +97,13 @@ func New(opts Options) *Group {
 	return e
 }
 
-func (e *Group) Start(_ context.Context, s *store.Store) error {
-	if e.store = s; e.reclaimer != nil {
-		e.reclaimer.store = s
+// Start returns a *loss.Error if the database has lost writes.
+func (e *Group) Start(ctx context.Context, s *store.Store) error {
+	if e.store = s; e.reclaimer == nil {
+		return nil
 	}
-	return nil
+	e.reclaimer.store = s
+	return e.checkLoaded(ctx, e.log.(*postgres.Log))
 }
 
 // Identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
@@ -143,6 +159,7 @@ func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(cont
 		spawn(e.link.run)
 	}
 	if db, ok := e.log.(*postgres.Log); ok {
+		spawn(func(ctx context.Context) error { return e.witness(ctx, db) })
 		spawn(func(ctx context.Context) error {
 			db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
 			<-ctx.Done()
@@ -235,4 +252,3 @@ func (d database) Polled() time.Time {
 
 func (e *Group) InCharge() bool  { return e.roster.Keeper() }
 func (e *Group) HasLeader() bool { return e.link == nil || !e.link.down.Load() }
-func (e *Group) Quit()           { e.roster.Quit() }

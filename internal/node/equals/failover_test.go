@@ -10,6 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
@@ -18,7 +20,7 @@ import (
 )
 
 // If the database loses acknowledged commits, the server refuses requests but passes /livez.
-// The server works again after it is restarted.
+// It has recorded the loss when it tells its program, so a restart changes nothing.
 func TestFailover(t *testing.T) {
 	primary := pg.Run(t, pg.Options{})
 	proxy, err := pg.StartProxy(primary)
@@ -61,14 +63,21 @@ func TestFailover(t *testing.T) {
 	if err := n.Store().SerializableRead(t.Context()); err != nil {
 		t.Errorf("/livez fails, and the server would be restarted: %v", err)
 	}
+	await.Value(t, "the report to the program", n.Store().Diverged())
+	log := nt.Must[*postgres.Log](t)(postgres.Open(t.Context(), postgres.Options{URL: proxy.URL("postgres")}))
+	defer log.Close()
+	if revision, err := loss.NewWitness(log, loss.Seen{}).Testify(t.Context()); revision != 3 {
+		t.Fatalf("the log has the mark %d (%v), want 3", revision, err)
+	}
 	stop()
 
+	nt.Must[loss.Accepted](t)(loss.Accept(t.Context(), log, 0))
 	n, stop = startShared(t, proxy.URL("postgres"))
 	defer stop()
 	if err := put("again"); err != nil {
 		t.Errorf("after a start: %v", err)
 	}
-	if rev := n.Data.Index().Rev; rev != 3 {
+	if rev := n.Data.Index().Rev; rev != 4+loss.Headroom {
 		t.Errorf("the revision is %d", rev)
 	}
 }

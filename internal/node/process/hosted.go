@@ -19,6 +19,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/fair"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
@@ -46,6 +47,8 @@ type Tenant struct {
 	Name, ID, Location string
 	// Quota replaces --quota-backend-bytes, unless it is 0.
 	Quota int64
+	// Seen is what the host has served from this location earlier. Optional.
+	Seen loss.Seen
 	// New allows Open to create the data.
 	New bool
 	// Logger replaces the host's logger. Optional.

@@ -35,8 +35,8 @@ type lobby struct {
 	running http.Handler // the handler of the running store, or nil
 }
 
-// mayWait reports whether the flags can make the server wait without a limit.
-func (p *Process) mayWait() bool { return p.opts.Peers != "" || p.opts.RestoreIfEmpty }
+// mayWait reports whether the flags can make the server wait without a limit, or a loss of writes has done so.
+func (p *Process) mayWait() bool { return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.refused }
 
 // openLobby begins to answer probes, if the server may wait and has metrics URLs. A lobby that p has inherited stays open.
 func (p *Process) openLobby(ctx context.Context) error {

@@ -87,13 +87,14 @@ func (p *Process) clusterOptions() (cluster.Options, error) {
 }
 
 func (p *Process) equals(log equals.Log) *equals.Group {
-	return equals.New(equals.Options{Log: log, Logger: p.logger, Conditions: p.conditions, Self: func() equals.Self {
+	self := func() equals.Self {
 		self := equals.Self{Name: p.opts.Name, PeerURLs: p.opts.AdvertisePeerURLs.Strings(), ClientURLs: p.ClientURLs()}
 		if !p.opts.SocketOptions.ReusePort {
 			self.Sockets = p.seat()
 		}
 		return self
-	}})
+	}
+	return equals.New(equals.Options{Log: log, Logger: p.logger, Conditions: p.conditions, Remedy: p.lossRemedy(), Seen: p.tenant.Seen, Self: self})
 }
 
 // lockWALDir creates and locks the --wal-dir, if set. The lock prevents servers with different data directories from sharing it.

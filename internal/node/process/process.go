@@ -42,6 +42,7 @@ type Process struct {
 	joinable  *peer.ClusterView  // a running cluster that --restore-if-empty has found, or nil
 	admission *peerspb.Admission // what the leader has granted a server with --peers, or nil
 	recover   bool               // "keelson member recover" has ended the last run
+	refused   bool               // the start has waited because the database had lost writes
 
 	ofHost  bool     // the Process has a host's sockets, and no store
 	hosting *Hosting // nil unless the store is one of a host's
@@ -130,7 +131,7 @@ func (p *Process) prepare(ctx context.Context) error {
 	}
 	o.Auth.InitialRootPassword = rootPassword
 	if p.store, err = store.Open(ctx, o); err != nil {
-		return err
+		return p.awaitSettled(ctx, err)
 	}
 	if err := p.bind(ctx); err != nil {
 		return err
@@ -150,7 +151,7 @@ func (p *Process) newTokens() (token.Provider, error) {
 }
 
 // Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
-// With --peers, pass the result to Next.
+// With --peers or on Postgres, pass the result to Next.
 func (p *Process) Run(ctx context.Context) error {
 	if p.host.OwnsProcess {
 		running, stop := context.WithCancel(context.WithoutCancel(ctx))

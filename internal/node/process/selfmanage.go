@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/restore"
 )
@@ -86,16 +87,16 @@ func (p *Process) reportWaiting() func(reason error) {
 	}
 }
 
-// successor returns the unprepared Process that takes the place of p, if p has ended with a cluster.Again. It then closes p.
-// For any other error it returns nil and that error.
+// successor returns the unprepared Process that takes the place of p, if p has ended with a cluster.Again or loss.ErrSettled.
+// It then closes p. For any other error it returns nil and that error.
 func (p *Process) successor(ended error) (*Process, error) {
 	again, ok := errors.AsType[*cluster.Again](ended)
-	if !ok {
+	if !ok && !errors.Is(ended, loss.ErrSettled) {
 		return nil, ended
 	}
-	p.logger.Warn("the server begins again", "why", again.Error())
+	p.logger.Warn("the server begins again", "why", ended.Error())
 	next := newProcess(p.given, p.host, nil)
-	next.opts.ForceNewCluster, next.recover = false, again.Force
+	next.opts.ForceNewCluster, next.recover, next.refused = false, ok && again.Force, p.refused
 	next.lobby, p.lobby = p.lobby, nil
 	if err := p.Close(); err != nil {
 		return nil, errors.Join(err, next.Close())
@@ -103,7 +104,7 @@ func (p *Process) successor(ended error) (*Process, error) {
 	return next, nil
 }
 
-// Next takes the result of Run. If the server has --peers and must begin again, Next closes p, and opens the Process to run next. That
+// Next takes the result of Run. If the server must begin again, Next closes p, and opens the Process to run next. That
 // may wait until ctx ends. Otherwise Next returns nil, and the server's result.
 func (p *Process) Next(ctx context.Context, ended error) (*Process, error) {
 	next, err := p.successor(ended)

@@ -9,6 +9,15 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// reportDiverged feeds Store.Diverged. Its reader may end the process at once, so a shared log must have recorded the loss by then.
+func (s *Store) reportDiverged(err error) {
+	if s.equals == nil {
+		s.diverged <- err
+		return
+	}
+	s.equals.Diverged(func() { s.diverged <- err })
+}
+
 // withHoldings adds what a member holds to an error that says that its history differs from the leader's. The driver cannot tell which
 // side has the data, and the member no longer answers, so the operator has no other way to see it.
 func (s *Store) withHoldings(err error) error {

@@ -99,8 +99,11 @@ type Equals interface {
 	Database() Database
 	// UpdateMember changes the peer URLs that MemberList shows for this server.
 	UpdateMember(ctx context.Context, peerURLs []string) error
-	// Quit takes this server off the list of servers. It must not block.
-	Quit()
+	// Lost implements sqllog.Options.Lost.
+	Lost([]mvcc.Alarm) error
+	// Diverged is called once if the log has lost writes. The group takes this server off the list of servers, and calls recorded when
+	// a restart would no longer hide the loss. Diverged must not block.
+	Diverged(recorded func())
 }
 
 // Database is a database that holds a shared log. Any of the servers may be asked to free its space.

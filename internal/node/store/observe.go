@@ -29,10 +29,7 @@ func (s *Store) tellHousekeepers(u sqllog.Update) {
 	case u.Kind == sqllog.Reloaded:
 		s.Lessor.Reloaded(u.Index)
 	case u.Kind == sqllog.Diverged:
-		if s.equals != nil {
-			s.equals.Quit() // leave the list of servers, because this server's index no longer matches the shared log
-		}
-		s.diverged <- u.Err
+		s.reportDiverged(u.Err)
 	}
 	if u.Index != nil && u.Index.Rest() != nil {
 		s.Lessor.Changed(u.Index, nil) // a running lessor removes another server's Rest

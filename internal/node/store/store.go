@@ -74,7 +74,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		data.Term, data.Observers = s.leadingTerm, slices.Insert(data.Observers, 0, g.Observe)
 	case Equals:
 		s.equals = g
-		leases.Keeper, data.Peers = g.InCharge, g.Peers()
+		leases.Keeper, data.Peers, data.Lost = g.InCharge, g.Peers(), g.Lost
 		if db := g.Database(); db != nil {
 			leases.Polled = db.Polled
 		}
@@ -139,7 +139,7 @@ func (s *Store) MemberID() uint64 { return s.member.Load() }
 func (s *Store) Ready() <-chan struct{} { return s.ready }
 
 // Diverged returns a channel that gets one error if the log has lost or replaced entries that this server has served. The store keeps
-// running, and refuses all requests.
+// running, and refuses all requests. On Postgres the error comes after the loss is recorded in the database.
 func (s *Store) Diverged() <-chan error { return s.diverged }
 
 // Close returns the store's part of the shared cache. Run must have returned.

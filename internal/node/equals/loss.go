@@ -1,0 +1,115 @@
+package equals
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/loss"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file shares a loss of writes with the other servers. Package loss has the rules. Only a log in Postgres can lose writes.
+
+// lastWordTime is how long a stopping server tries to mark the log.
+const lastWordTime = 5 * time.Second
+
+// Lost implements store.Equals.
+func (e *Group) Lost(alarms []mvcc.Alarm) error {
+	if _, ok := e.log.(*postgres.Log); !ok {
+		return nil
+	}
+	return loss.Check(alarms)
+}
+
+// Diverged implements store.Equals.
+func (e *Group) Diverged(recorded func()) {
+	e.roster.Quit() // this server's position no longer means anything to the others
+	if _, ok := e.log.(*postgres.Log); !ok {
+		recorded()
+		return
+	}
+	e.diverged <- recorded
+}
+
+// checkLoaded returns a *loss.Error if the loaded log has a mark, or lacks Options.Seen.
+func (e *Group) checkLoaded(ctx context.Context, db *postgres.Log) error {
+	ix := e.store.Data.Index()
+	lacks, err := loss.Lacks(ctx, db, e.seen.End)
+	if err != nil {
+		return err
+	}
+	if lacks || ix.Rev < e.seen.Revision {
+		switch revision, err := loss.NewWitness(db, e.seen).Testify(ctx); {
+		case err != nil:
+			return err
+		case revision > 0:
+			return &loss.Error{Revision: revision}
+		}
+	}
+	return loss.Check(ix.Alarms())
+}
+
+// witness waits until the store has diverged, and then keeps the log marked. It returns loss.ErrSettled when the loss is over.
+func (e *Group) witness(ctx context.Context, db *postgres.Log) error {
+	var recorded func()
+	select {
+	case recorded = <-e.diverged:
+	case <-ctx.Done():
+		if len(e.diverged) == 0 {
+			return nil
+		}
+		recorded = <-e.diverged
+	}
+	seen := loss.SeenIn(e.store.Data.Index())
+	w := loss.NewWitness(db, seen)
+	err := e.await(ctx, w, func() {
+		if recorded != nil {
+			recorded()
+			recorded = nil
+		}
+	})
+	if recorded != nil && ctx.Err() != nil {
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWordTime)
+		defer cancel()
+		if _, err := w.Testify(last); err != nil {
+			e.logger.Error("the loss of writes is not recorded, so the next start will not know of it", "seen_revision", seen.Revision, "error", err)
+		}
+	}
+	return err
+}
+
+// AwaitSettled is for a server whose start has failed with a *loss.Error. It returns loss.ErrSettled, or the error of ctx.
+func (e *Group) AwaitSettled(ctx context.Context) error {
+	return e.await(ctx, loss.NewWitness(e.log.(*postgres.Log), loss.Seen{}), func() {})
+}
+
+// await holds the condition until the loss is settled. It calls marked whenever it has found the mark in place.
+func (e *Group) await(ctx context.Context, w *loss.Witness, marked func()) error {
+	var failing reminder.Reminder
+	err := w.Await(ctx, func(revision int64, err error) {
+		if err == nil {
+			e.conditions.Set(e.lostCondition(revision))
+			marked()
+			return
+		}
+		if !e.conditions.Holds(condition.WritesLost) {
+			e.conditions.Set(e.lostCondition(e.store.Data.Index().Rev))
+		}
+		if !errors.Is(err, drivers.ErrConflict) && failing.Due(err.Error()) {
+			e.logger.Warn("the loss of writes cannot be checked or recorded in the database; trying again", "error", err)
+		}
+	})
+	if errors.Is(err, loss.ErrSettled) {
+		e.conditions.Clear(condition.WritesLost)
+	}
+	return err
+}
+
+func (e *Group) lostCondition(revision int64) condition.Condition {
+	return condition.Condition{Name: condition.WritesLost, Text: (&loss.Error{Revision: revision}).Error(), Remedy: e.remedy}
+}

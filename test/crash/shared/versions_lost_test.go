@@ -1,0 +1,31 @@
+//go:build released
+
+package shared
+
+import (
+	"testing"
+
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+// A released server does not know the mark of lost writes. It refuses requests all the same, and goes on when the loss is accepted.
+func TestVersionsWithLostWrites(t *testing.T) {
+	t.Parallel()
+	s := setback{t, pg.RunService(t)}
+	old := s.start(*released, s.db.URL())
+	witness := s.lose(s.db.Fork, func() { s.ok(old.Kill()) })
+	s.awaitRefusal(witness)
+	await.Until(t, "the mark", func() bool {
+		n, _ := s.db.Primary.Query(t.Context(), "SELECT count(*) FROM keelson.log WHERE kind = 6")
+		return n == "1"
+	})
+	s.ok(old.Restart(t.Context()))
+	if revision, err := s.put(old); err == nil {
+		t.Fatalf("the released server gave out the revision %d", revision)
+	}
+	s.keelson("datastore", "accept", "--datastore="+s.db.URL())
+	if got := []int64{s.mustPut(old), s.mustPut(witness)}; got[0] <= 5 || got[1] != got[0]+1 {
+		t.Errorf("the revisions are %v", got)
+	}
+}
