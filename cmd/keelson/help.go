@@ -32,6 +32,7 @@ Commands:
   keelson rewind     bring back what was there earlier
   keelson migrate    copy a store between etcd, Keelson and kine
   keelson check      examine the store of a stopped server, or a database
+  keelson datastore  go on after Postgres has lost writes
   keelson downgrade  convert a stopped store back for an older version
   keelson repair     mend the damaged files of a stopped server
   keelson completion print a script for bash, zsh or fish

@@ -20,6 +20,7 @@ const storeUsage = `Usage:
   keelson store resume NAME      bring a suspended or deleted store back
   keelson store delete NAME      suspend it, and drop its data after a day
   keelson store restore NAME     bring it back to a moment of its backup, or to a snapshot
+  keelson store accept NAME      let it go on after its settings or its data have gone back
 
 These commands manage the stores of 'keelson host'. A change returns when all running hosts have carried it out.
 Each command has a --help of its own.
@@ -68,7 +69,7 @@ func (c *storeChange) run(ctx context.Context, change func(context.Context, admi
 		case c.json:
 			return writeJSON(c.program.stdout, map[string]any{"changed": resp.Changed, "store": storeAsJSON(resp.Store)})
 		}
-		_, err = fmt.Fprintln(c.program.stdout, describe(resp))
+		_, err = fmt.Fprint(c.program.stdout, describe(resp)+"\n"+conditionLines(resp.Store))
 		return err
 	})
 }

@@ -23,6 +23,13 @@ type storeJSON struct {
 	Loaded            bool                    `json:"loaded"`
 	Use               *storeUseJSON           `json:"use,omitempty"`
 	LastError         string                  `json:"last_error,omitempty"`
+	Conditions        []storeConditionJSON    `json:"conditions,omitempty"`
+}
+
+type storeConditionJSON struct {
+	Name   string `json:"name"`
+	Text   string `json:"text"`
+	Remedy string `json:"remedy"`
 }
 
 type storeCertificateJSON struct {
@@ -70,6 +77,9 @@ func storeAsJSON(s *adminpb.StoreInfo) *storeJSON {
 	}
 	if s.ServerCertificate != nil {
 		j.ServerCertificate = certificate(s.ServerCertificate)
+	}
+	for _, c := range s.Conditions {
+		j.Conditions = append(j.Conditions, storeConditionJSON{c.Name, c.Text, c.Remedy})
 	}
 	for _, r := range s.Retired {
 		j.Retired = append(j.Retired, storeRetiredJSON{r.Location, storeTime(r.KeptUntil), r.Incomplete})

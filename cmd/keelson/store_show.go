@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -60,7 +61,12 @@ func writeStores(out io.Writer, stores []*adminpb.StoreInfo) error {
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tSTATE\tHERE\tSIZE\tQUOTA\tCONNECTIONS\tAUTHORITY\tCLIENT NAMES")
+	// The last column appears only when it is needed, so the usual output stays as scripts know it.
+	last := func(string) string { return "" }
+	if slices.ContainsFunc(stores, func(s *adminpb.StoreInfo) bool { return len(s.Conditions) > 0 }) {
+		last = func(cell string) string { return "\t" + cmp.Or(cell, "-") }
+	}
+	fmt.Fprintln(w, "NAME\tSTATE\tHERE\tSIZE\tQUOTA\tCONNECTIONS\tAUTHORITY\tCLIENT NAMES"+last("CONDITIONS"))
 	for _, s := range stores {
 		here, size, connections, limit, authority := "-", "-", "-", "host's", "host's"
 		if u := s.Use; u.GetLoaded() {
@@ -75,10 +81,11 @@ func writeStores(out io.Writer, stores []*adminpb.StoreInfo) error {
 			authority = "own"
 		}
 		if s.State == storeDamaged {
-			fmt.Fprintf(w, "%s\t%s\t-\t-\t-\t-\t-\t-\n", printable(s.Name), s.State)
+			fmt.Fprintf(w, "%s\t%s\t-\t-\t-\t-\t-\t-%s\n", printable(s.Name), s.State, last(""))
 			continue
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", printable(s.Name), storeState(s), here, size, limit, connections, authority, cmp.Or(nameList(s.ClientNames), "(any)"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", printable(s.Name), storeState(s), here, size, limit, connections, authority,
+			cmp.Or(nameList(s.ClientNames), "(any)"), last(conditionNames(s)))
 	}
 	return w.Flush()
 }
@@ -150,7 +157,8 @@ func storeLines(s *adminpb.StoreInfo) string {
 	} else if u != nil {
 		here = "failed"
 	}
-	return text + storeLine("on this host", here) + storeLine("alarms", nameList(u.GetAlarms())) + storeLine("last error", printable(u.GetLastError()))
+	return text + storeLine("on this host", here) + storeLine("alarms", nameList(u.GetAlarms())) + storeLine("last error", printable(u.GetLastError())) +
+		conditionLines(s)
 }
 
 // settingsLines describes what an administrator has chosen. The last line has no end.

@@ -24,11 +24,13 @@ import (
 // emptyHost is a host without data. It pretends to have loaded the store red.
 type emptyHost struct{ trust catalog.Trust }
 
-func (h emptyHost) Trust() catalog.Trust                        { return h.trust }
-func (emptyHost) Resumed(string)                                {}
-func (emptyHost) Apply(context.Context, *catalog.Listing) error { return nil }
-func (emptyHost) Make(context.Context, *catalog.Store) error    { return nil }
-func (emptyHost) Drop(context.Context, string) error            { return nil }
+func (h emptyHost) Trust() catalog.Trust                               { return h.trust }
+func (emptyHost) Resumed(string)                                       {}
+func (emptyHost) Apply(context.Context, *catalog.Listing) error        { return nil }
+func (emptyHost) Make(context.Context, *catalog.Store) error           { return nil }
+func (emptyHost) Drop(context.Context, string) error                   { return nil }
+func (emptyHost) Listing() *catalog.Listing                            { return new(catalog.Listing) }
+func (emptyHost) Raise(context.Context, *catalog.Store) (int64, error) { return 0, nil }
 func (emptyHost) Describe(*catalog.Store) (data, backup []string) {
 	return []string{"--data-dir=/a;b"}, []string{"--backup-dir=/backups"}
 }

@@ -58,7 +58,7 @@ func (s *Service) reserve(want *catalog.Store, all *catalog.Listing, now time.Ti
 	case e == nil || remnant(e):
 		next := edited(want)
 		if next.Created = now; e != nil {
-			next.Retired = e.Retired
+			next.Retired, next.Reviewed = e.Retired, e.Reviewed
 		}
 		// Check skips what an existing entry already has, and a remnant has no clients.
 		others := &catalog.Listing{Stores: all.Stores}
@@ -182,5 +182,5 @@ func switched(e *catalog.Store, location string, state catalog.State, now time.T
 		e.Retired = append(e.Retired, catalog.Retired{Location: e.Location, Since: now})
 	}
 	e.Location, e.State, e.Replacing = location, state, catalog.Replacing{}
-	return e
+	return refilled(e, now)
 }

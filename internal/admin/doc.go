@@ -7,6 +7,8 @@
 //   - A2. A location becomes a store's Location only when it is complete. So no store lacks its data.
 //   - A3. Before data are dropped, the catalog marks their location as due, and all hosts take that up. A due location is never used again.
 //   - A4. A purged store's entry stays while a location may still be filled. Such a remnant has no clients, and counts as no store.
+//   - A5. A hold ends only by Accept, by new data, or by a purge. The revision is raised before the catalog says so.
+//   - A6. Nothing of a store expires while the catalog has lost changes of it. A lost change may have made those data the store's again.
 //
 // The callback of Catalog.Update may be called again and find its own change. Each one here then changes nothing more.
 package admin

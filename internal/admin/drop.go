@@ -18,7 +18,7 @@ const cleanupTime = time.Minute
 
 // purged returns the remnant of a store, in which all locations are due.
 func purged(e *catalog.Store) *catalog.Store {
-	next := &catalog.Store{Name: e.Name, ID: e.ID, State: catalog.Deleted, Retired: slices.Clone(e.Retired)}
+	next := &catalog.Store{Name: e.Name, ID: e.ID, State: catalog.Deleted, Retired: slices.Clone(e.Retired), Reviewed: e.Reviewed}
 	if e.Location != "" {
 		next.Retired = append(next.Retired, catalog.Retired{Location: e.Location})
 	}
@@ -35,6 +35,9 @@ func aged(e *catalog.Store, now time.Time) *catalog.Store {
 	}
 	if e.Worn {
 		e = edited(e) // so that it is written again
+	}
+	if e.WentBack != nil {
+		return e // A6
 	}
 	if e.State == catalog.Deleted && !remnant(e) && now.Sub(e.DeletedAt) >= catalog.KeepDeleted {
 		e = purged(e)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/catalog"
 )
 
@@ -16,6 +17,8 @@ var (
 	storesDesc = prometheus.NewDesc("keelson_host_stores", "The stores in the catalog.", []string{"state"}, nil)
 	loadedDesc = prometheus.NewDesc("keelson_host_stores_loaded", "The stores that are loaded on this host.", nil, nil)
 	upDesc     = storeDesc("up", "1 if the store is loaded on this host, 0 if it has failed here.")
+	// A thousand stores would make too many zeros, so only a condition that holds has a series.
+	conditionDesc = prometheus.NewDesc(condition.Metric, condition.Help, []string{"name", "store"}, nil)
 )
 
 func storeDesc(name, help string) *prometheus.Desc {
@@ -54,6 +57,7 @@ func (collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- storesDesc
 	ch <- loadedDesc
 	ch <- upDesc
+	ch <- conditionDesc
 	for _, series := range storeSeries {
 		ch <- series.desc
 	}
@@ -61,7 +65,13 @@ func (collector) Describe(ch chan<- *prometheus.Desc) {
 
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	var loaded float64
-	for name, stats := range c.service.host.Stats() {
+	here := c.service.host.Stats()
+	for name, e := range c.service.host.Listing().Stores {
+		for _, held := range conditionsOf(e, here[name]) {
+			ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, 1, string(held.Name), name)
+		}
+	}
+	for name, stats := range here {
 		if !stats.Loaded {
 			ch <- prometheus.MustNewConstMetric(upDesc, prometheus.GaugeValue, 0, name)
 			continue

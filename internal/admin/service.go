@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/spelling"
 	"github.com/keelson-io/keelson/internal/catalog"
 )
@@ -26,19 +27,24 @@ type Host interface {
 	Apply(ctx context.Context, l *catalog.Listing) error
 	// Make creates an empty store at s.Location, durably.
 	Make(ctx context.Context, s *catalog.Store) error
+	// Raise settles the lost writes of a store, if its entry or its data know of any. It then returns the new revision, and otherwise 0.
+	// The error wraps fs.ErrNotExist if the data are gone.
+	Raise(ctx context.Context, s *catalog.Store) (revision int64, err error)
 	// Resumed is called when a store may have become active with data that no backup has. It must not wait.
 	Resumed(name string)
 	// Drop removes the data at a location, durably. They may be incomplete or missing.
 	Drop(ctx context.Context, location string) error
 	// Describe returns the flags with which a plain keelson serves a store, and "keelson at" finds its backup. They have no passwords.
 	Describe(s *catalog.Store) (dataFlags, backupFlags []string)
+	// Listing returns the listing that the host has applied. It does not wait for the database.
+	Listing() *catalog.Listing
 	// Stats returns the stores that are loaded on this host or have failed here, by name.
 	Stats() map[string]Stats
 }
 
 // Stats is what a host knows about one store.
 type Stats struct {
-	// Loaded is false for a store that has failed. Only LastError is set then.
+	// Loaded is false for a store that has failed. Only LastError and Conditions are set then.
 	Loaded      bool
 	Connections int
 	Revision    int64
@@ -54,6 +60,8 @@ type Stats struct {
 	Slowed      time.Duration
 	// BackupFailing is set if this host's last attempt at a backup of the store has failed.
 	BackupFailing bool
+	// Conditions are those that this host knows of. The catalog has more.
+	Conditions []condition.Condition
 	// LastError is why the store last failed, or "".
 	LastError string
 }

@@ -141,6 +141,16 @@ func (w *world) Drop(_ context.Context, location string) error {
 
 func (w *world) Close() error   { return nil }
 func (w *world) Resumed(string) {}
+func (w *world) Epoch() string  { return "" }
+
+func (w *world) Listing() *catalog.Listing { return w.applied }
+
+func (w *world) Raise(_ context.Context, s *catalog.Store) (revision int64, _ error) {
+	if s.Lost > 0 {
+		revision = s.Lost + 1000
+	}
+	return revision, w.do(func() error { return nil })
+}
 
 func (w *world) Trust() catalog.Trust                         { return w.trust }
 func (w *world) Stats() map[string]Stats                      { return w.stats }

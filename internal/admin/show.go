@@ -6,10 +6,12 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/catalog"
 )
 
@@ -22,7 +24,7 @@ func (s *Service) List(ctx context.Context, _ *adminpb.StoreListRequest) (*admin
 	resp, stats := new(adminpb.StoreListResponse), s.host.Stats()
 	for _, name := range names(all) {
 		info := summary(all.Stores[name])
-		info.Use = use(stats, name)
+		info.Use, info.Conditions = use(stats, name), shownConditions(conditionsOf(all.Stores[name], stats[name]))
 		resp.Stores = append(resp.Stores, info)
 	}
 	return resp, nil
@@ -38,8 +40,9 @@ func (s *Service) Show(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.S
 	if err != nil {
 		return nil, err
 	}
-	info := s.describe(e)
-	if info.Use = use(s.host.Stats(), e.Name); e.State == catalog.Damaged {
+	info, stats := s.describe(e), s.host.Stats()
+	info.Conditions = shownConditions(conditionsOf(e, stats[e.Name]))
+	if info.Use = use(stats, e.Name); e.State == catalog.Damaged {
 		info.Use = &adminpb.StoreUse{LastError: DamageAdvice}
 	}
 	return info, nil
@@ -49,11 +52,30 @@ func summary(e *catalog.Store) *adminpb.StoreInfo {
 	info := &adminpb.StoreInfo{
 		Name: e.Name, Id: e.ID, Location: e.Location, State: string(e.State), Replacing: e.Replacing.Location != "", Created: e.Created.Unix(),
 		Quota: e.Quota, ClientNames: e.ClientNames, OwnAuthority: e.ClientCA != "", ServerNames: e.ServerNames,
+		Conditions: shownConditions(Conditions(e)),
 	}
 	if e.State == catalog.Deleted {
 		info.KeptUntil = keptUntil(e.DeletedAt)
 	}
 	return info
+}
+
+// conditionsOf returns the conditions of an entry and of this host, each name once.
+func conditionsOf(e *catalog.Store, here Stats) []condition.Condition {
+	list := Conditions(e)
+	for _, c := range here.Conditions {
+		if !slices.ContainsFunc(list, func(o condition.Condition) bool { return o.Name == c.Name }) {
+			list = append(list, c)
+		}
+	}
+	return list
+}
+
+func shownConditions(all []condition.Condition) (list []*adminpb.StoreCondition) {
+	for _, c := range all {
+		list = append(list, &adminpb.StoreCondition{Name: string(c.Name), Text: valid(c.Text), Remedy: valid(c.Remedy)})
+	}
+	return list
 }
 
 func keptUntil(since time.Time) int64 { return since.Add(catalog.KeepDeleted).Unix() }
@@ -75,12 +97,7 @@ func (s *Service) describe(e *catalog.Store) *adminpb.StoreInfo {
 	}
 	if e.Location != "" {
 		data, backup := s.host.Describe(e)
-		for _, flag := range data {
-			info.DataFlags = append(info.DataFlags, valid(flag))
-		}
-		for _, flag := range backup {
-			info.BackupFlags = append(info.BackupFlags, valid(flag))
-		}
+		info.DataFlags, info.BackupFlags = validAll(data), validAll(backup)
 	}
 	return info
 }
@@ -101,6 +118,13 @@ func use(stats map[string]Stats, name string) *adminpb.StoreUse {
 
 // valid makes text fit a string of protobuf. Otherwise one store's binary key, quoted in an error, would fail the list of all stores.
 func valid(text string) string { return strings.ToValidUTF8(text, "\ufffd") }
+
+func validAll(texts []string) (list []string) {
+	for _, text := range texts {
+		list = append(list, valid(text))
+	}
+	return list
+}
 
 // certificates describes the certificates in PEM text.
 func certificates(text string) (list []*adminpb.StoreCertificate) {

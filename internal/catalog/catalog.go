@@ -11,7 +11,7 @@ import (
 // State says whether a store serves clients.
 type State string
 
-// Only an active store serves clients. A deleted store keeps its name, clients and data for KeepDeleted.
+// Only an active store serves clients, unless it is held. A deleted store keeps its name, clients and data for KeepDeleted.
 // A store that is being created has its name and clients, but no Location yet. A damaged store has only its name, because its stored
 // entry cannot be read. That state is never stored.
 const (
@@ -58,6 +58,15 @@ type Store struct {
 	// Replacing is set while the store is suspended because new data are made for it.
 	Replacing Replacing `json:"replacing,omitzero"`
 
+	// WentBack is set while the store is held because the catalog has lost a change of this entry.
+	WentBack *WentBack `json:"went-back,omitempty"`
+	// Reviewed is the version of the catalog up to which lost changes of this entry have been reported (C7).
+	Reviewed int64 `json:"reviewed,omitempty"`
+	// Lost is set while the store is held because its data have lost writes. It is the highest revision that clients have seen.
+	Lost int64 `json:"lost,omitempty"`
+	// Raised is the revision that the store got when a loss was last accepted. A report of a lower one is late, and is ignored.
+	Raised int64 `json:"raised,omitempty"`
+
 	// Worn is set if one of the entry's two stored copies is damaged. The entry should be written again.
 	Worn bool `json:"-"`
 }
@@ -99,6 +108,8 @@ type Catalog interface {
 	Update(ctx context.Context, name string, change func(all *Listing, now time.Time) (*Store, error)) (*Listing, error)
 	// AwaitHosts waits until every other running host has applied a version.
 	AwaitHosts(ctx context.Context, version int64) error
+	// Epoch changes when a Read finds that the database was restarted, promoted or read in from a dump. It may have lost writes then.
+	Epoch() string
 	Close() error
 }
 

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
@@ -33,12 +34,15 @@ type directory struct {
 
 	mu   sync.Mutex // held during a change
 	lock *os.File   // nil after Close
+	// sums has the hash of each file as this host has last read or written it. reviewAt is when they are compared again.
+	sums     map[string][sha256.Size]byte
+	reviewAt time.Time
 }
 
 // OpenDir opens the catalog in a host's data directory, and creates it if it is missing. The error is drivers.ErrLocked
 // if another host has it open.
 func OpenDir(dir string) (Catalog, error) {
-	d := &directory{path: filepath.Join(dir, DirName)}
+	d := &directory{path: filepath.Join(dir, DirName), sums: map[string][sha256.Size]byte{}}
 	err := syncdir.MkdirAll(d.path)
 	if err == nil {
 		d.lock, err = os.OpenFile(filepath.Join(d.path, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
@@ -65,17 +69,13 @@ func (d *directory) load() error {
 	if err := syncdir.Strict(d.path); err != nil {
 		return err
 	}
-	files, err := os.ReadDir(d.path)
+	names, err := d.names()
 	if err != nil {
 		return err
 	}
 	l := &Listing{Version: 1, Stores: map[string]*Store{}}
-	for _, file := range files {
-		name, ok := strings.CutSuffix(file.Name(), entrySuffix)
-		if !ok || CheckName(name) != nil {
-			continue
-		}
-		if l.Stores[name], err = readEntry(d.file(name), name); err != nil {
+	for _, name := range names {
+		if l.Stores[name], d.sums[name], err = readEntry(d.file(name), name); err != nil {
 			return fmt.Errorf("the catalog's file %s cannot be used: %w", d.file(name), err)
 		}
 	}
@@ -83,17 +83,34 @@ func (d *directory) load() error {
 	return nil
 }
 
-func (d *directory) file(name string) string { return filepath.Join(d.path, name+entrySuffix) }
-
-func readEntry(path, name string) (*Store, error) {
-	data, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, syscall.EIO) { // a bad sector is damage too
-		return nil, err
+// names returns the stores that have a file.
+func (d *directory) names() (names []string, _ error) {
+	files, err := os.ReadDir(d.path)
+	for _, file := range files {
+		if name, ok := strings.CutSuffix(file.Name(), entrySuffix); ok && CheckName(name) == nil {
+			names = append(names, name)
+		}
 	}
-	return decode(name, data)
+	return names, err
 }
 
-func (d *directory) Read(context.Context, int64) (*Listing, error) { return d.listing.Load(), nil }
+func (d *directory) file(name string) string { return filepath.Join(d.path, name+entrySuffix) }
+
+func readEntry(path, name string) (s *Store, sum [sha256.Size]byte, _ error) {
+	data, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, syscall.EIO) { // a bad sector is damage too
+		return nil, sum, err
+	}
+	s, err = decode(name, data)
+	return s, sha256.Sum256(data), err
+}
+
+func (d *directory) Read(context.Context, int64) (*Listing, error) {
+	_ = d.reviewIfDue() // the listing has the hold, and the next review writes it
+	return d.listing.Load(), nil
+}
+
+func (d *directory) Epoch() string { return "" }
 
 func (d *directory) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Store, error)) (*Listing, error) {
 	d.mu.Lock()
@@ -126,7 +143,11 @@ func (d *directory) Update(ctx context.Context, name string, change func(*Listin
 // write replaces or removes an entry's file. The caller must sync the directory.
 func (d *directory) write(name string, s *Store) error {
 	if s == nil {
-		return os.Remove(d.file(name))
+		if err := os.Remove(d.file(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+		delete(d.sums, name)
+		return nil
 	}
 	body, err := encode(name, s)
 	if err != nil {
@@ -141,7 +162,11 @@ func (d *directory) write(name string, s *Store) error {
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	return os.Rename(draft, d.file(name))
+	if err := os.Rename(draft, d.file(name)); err != nil {
+		return err
+	}
+	d.sums[name] = sha256.Sum256(body)
+	return nil
 }
 
 func (d *directory) AwaitHosts(context.Context, int64) error { return nil }
@@ -153,5 +178,9 @@ func (d *directory) Close() error {
 	if d.lock = nil; lock == nil {
 		return nil
 	}
-	return lock.Close()
+	var err error
+	if d.listing.Load() != nil {
+		err = d.hold(d.replaced()) // the next start would take a replaced file for the truth
+	}
+	return errors.Join(err, lock.Close())
 }

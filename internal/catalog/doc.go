@@ -1,6 +1,6 @@
 // Package catalog lists the stores of "keelson host", and finds the store of a client's certificate.
 //
-// The package must not know a store's data, sockets or flags. internal/node/host/DESIGN.md has the rules H1 to H12.
+// The package must not know a store's data, sockets or flags. internal/node/host/DESIGN.md has the rules H1 to H14.
 //
 // Every certificate is public, so a store can register anything as its authority. These rules keep it from the clients of others:
 //
@@ -12,4 +12,11 @@
 //
 // Check cannot see that two authorities are related through a third that no store has registered. A client that presents the whole chain
 // between them then reaches neither store. The clients of an intermediate authority should present it, so that C4 protects them.
+//
+// The stored catalog can go back, by a failover or a copy that is put back. Only a Catalog that was open before can notice that:
+//
+//   - C5. It never returns a listing that lacks a change which it has returned, unless that store is held. The hold is stored in the entry,
+//     with the lost entry. Earlier releases read a held store as suspended.
+//   - C6. It holds a store only with proof that the catalog went back, and only if the entry differs in something that matters.
+//   - C7. A host that notices late does not hold a store again for a change that another host has reported.
 package catalog

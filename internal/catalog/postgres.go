@@ -6,9 +6,11 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -18,7 +20,7 @@ import (
 )
 
 // The one row of catalog is the lock of all changes. Each change gives that row and the entry a new version and a random stamp.
-// Hosts compare stamps, because a database that is restored or fails over may use a version twice.
+// Hosts compare stamps, because a database that is restored or fails over may use a version twice. lineage.go has their format.
 const tablesSQL = `
 CREATE TABLE {schema}.catalog (one boolean PRIMARY KEY DEFAULT true CHECK (one), format int NOT NULL, version bigint NOT NULL, stamp text NOT NULL);
 CREATE TABLE {schema}.catalog_stores (name text PRIMARY KEY, version bigint NOT NULL, stamp text NOT NULL, entry bytea NOT NULL);
@@ -27,7 +29,8 @@ INSERT INTO {schema}.catalog VALUES (true, %d, 1, '%s');
 `
 
 const (
-	headSQL = "SELECT format, version, stamp, (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000000)::bigint FROM {schema}.catalog"
+	headSQL = `SELECT format, pg_catalog.split_part(stamp, ' ', 1), (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000000)::bigint,
+	pg_catalog.concat(extract(epoch FROM pg_catalog.pg_postmaster_start_time()), ' ', tableoid) FROM {schema}.catalog`
 	// creationLock is the advisory lock of hosts that create a catalog. Logs are created under the same lock.
 	creationLock = 0x4b65656c
 	// heartbeat is how often a host that has nothing new to tell writes its row.
@@ -43,9 +46,8 @@ type database struct {
 	link
 	host string // this host's ID
 
-	listing *Listing
-	stamp   string            // the stamp of the listing
-	stamps  map[string]string // the stamps of its entries
+	*snapshot              // what this host has seen last
+	epoch     atomic.Value // a string; it needs no turn
 
 	applied int64     // what this host's row says
 	seen    time.Time // when that row was written
@@ -55,7 +57,7 @@ type database struct {
 func OpenPostgres(ctx context.Context, config func() (*pgconn.Config, error), schema string) (Catalog, error) {
 	d := &database{
 		link: link{config: config, schema: pgclient.Quote(schema), turn: make(chan struct{}, 1)},
-		host: rand.Text(), listing: new(Listing),
+		host: rand.Text(), snapshot: &snapshot{listing: new(Listing)},
 	}
 	err := d.retry(ctx, patience, func(ctx context.Context) error {
 		if err := d.create(ctx, schema); err != nil {
@@ -89,22 +91,53 @@ func (d *database) create(ctx context.Context, schema string) error {
 	return err
 }
 
-// refresh runs a query that ends in headSQL, and brings the listing up to date. It returns the database's time.
-func (d *database) refresh(ctx context.Context, sql string) (time.Time, error) {
+// head is the row of headSQL.
+type head struct {
+	random string // the random part of the stamp
+	now    time.Time
+}
+
+// head runs a query that ends in headSQL.
+func (d *database) head(ctx context.Context, sql string) (head, error) {
 	rows, err := d.query(ctx, sql)
 	if err != nil {
-		return time.Time{}, err
+		return head{}, err
 	}
 	if len(rows) != 1 {
-		return time.Time{}, final{errors.New("the table catalog has lost its row: restore the schema from a backup of the database")}
+		return head{}, final{errors.New("the table catalog has lost its row: restore the schema from a backup of the database")}
 	}
 	if found := number(rows[0][0]); found != format {
-		return time.Time{}, final{errFormat(found)}
+		return head{}, final{errFormat(found)}
 	}
-	if rows[0][2] != d.stamp {
-		err = d.load(ctx, d.listing.Version)
+	d.epoch.Store(rows[0][3])
+	return head{rows[0][1], time.UnixMicro(number(rows[0][2])).UTC()}, nil
+}
+
+// refresh runs a query that ends in headSQL, and brings the listing up to date. It returns the database's time.
+func (d *database) refresh(ctx context.Context, sql string) (time.Time, error) {
+	for {
+		h, err := d.head(ctx, sql)
+		if random, _, _ := strings.Cut(d.stamp, " "); err != nil || h.random == random {
+			return h.now, err
+		}
+		next, err := d.load(ctx, d.listing.Version)
+		if err != nil {
+			return h.now, err
+		}
+		if next.continues(d.snapshot) {
+			d.snapshot = next
+			return h.now, nil
+		}
+		// holdLost ends the caller's transaction, so the query runs again.
+		if err := d.holdLost(ctx); err != nil {
+			return h.now, err
+		}
 	}
-	return time.UnixMicro(number(rows[0][3])).UTC(), err
+}
+
+func (d *database) Epoch() string {
+	epoch, _ := d.epoch.Load().(string)
+	return epoch
 }
 
 // number converts an integer column.
@@ -113,39 +146,37 @@ func number(text string) int64 {
 	return n
 }
 
-// load reads the names and stamps of all entries, and the entries that have changed after a version.
-func (d *database) load(ctx context.Context, after int64) error {
-	// A database that has gone back in time gets a version above the listing's, so that the versions of listings always rise.
-	sql := fmt.Sprintf(`UPDATE {schema}.catalog SET version = %[1]d + 1, stamp = '%[2]s' WHERE version <= %[1]d;
-		SELECT '', stamp, version::text FROM {schema}.catalog UNION ALL
-		SELECT name, stamp, CASE WHEN version > %[3]d THEN encode(entry, 'hex') END FROM {schema}.catalog_stores`,
-		d.listing.Version, rand.Text(), after)
+// load reads the catalog. It takes the entries that have not changed after a version from the present snapshot.
+func (d *database) load(ctx context.Context, after int64) (*snapshot, error) {
+	sql := fmt.Sprintf(`SELECT '', stamp, version, NULL FROM {schema}.catalog UNION ALL
+		SELECT name, stamp, version, CASE WHEN version > %d THEN encode(entry, 'hex') END FROM {schema}.catalog_stores`, after)
 	if d.conn.TxStatus() == 'I' {
 		sql = beginSQL + sql + "; COMMIT"
 	}
 	rows, err := d.query(ctx, sql)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	l, stamps := &Listing{Stores: make(map[string]*Store, len(rows))}, make(map[string]string, len(rows))
+	s := &snapshot{listing: &Listing{Stores: make(map[string]*Store, len(rows))}, rows: make(map[string]change, len(rows))}
 	for _, row := range rows {
-		name, stamp, value := row[0], row[1], row[2]
-		switch stamps[name] = stamp; {
+		name, last, value := row[0], change{number(row[2]), row[1]}, row[3]
+		switch {
 		case name == "":
-			l.Version = number(value)
-		case stamp == d.stamps[name]:
-			l.Stores[name] = d.listing.Stores[name]
+			s.listing.Version, s.stamp = last.version, last.stamp
+			continue
+		case last.stamp == d.rows[name].stamp:
+			s.listing.Stores[name] = d.listing.Stores[name]
 		case value == "" && after > 0:
 			return d.load(ctx, 0)
 		default:
 			data, _ := hex.DecodeString(value)
-			if l.Stores[name], err = decode(name, data); err != nil {
-				return final{fmt.Errorf("the row %q of the table catalog_stores cannot be used: %w", name, err)}
+			if s.listing.Stores[name], err = decode(name, data); err != nil {
+				return nil, final{fmt.Errorf("the row %q of the table catalog_stores cannot be used: %w", name, err)}
 			}
 		}
+		s.rows[name] = last
 	}
-	d.listing, d.stamp, d.stamps = l, stamps[""], stamps
-	return nil
+	return s, nil
 }
 
 func (d *database) Read(ctx context.Context, applied int64) (l *Listing, err error) {
@@ -188,7 +219,7 @@ func (d *database) Update(ctx context.Context, name string, change func(*Listing
 			return nil
 		}
 		sent = true
-		err = d.commit(ctx, name, s)
+		err = d.commit(ctx, d.snapshot, l.Version+1, map[string]*Store{name: s})
 		l = d.listing
 		return err
 	})
@@ -201,25 +232,30 @@ func (d *database) Update(ctx context.Context, name string, change func(*Listing
 	return l, nil
 }
 
-// commit writes an entry, or removes it if s is nil, and ends the transaction that holds the lock.
-func (d *database) commit(ctx context.Context, name string, s *Store) error {
-	next, stamp := d.listing.with(name, s), rand.Text()
-	sql := fmt.Sprintf(`UPDATE {schema}.catalog SET version = %d, stamp = '%s';
-		DELETE FROM {schema}.catalog_stores WHERE name = convert_from(decode('%x', 'hex'), 'UTF8');`, next.Version, stamp, name)
-	if s != nil {
+// commit stores the version that follows parent, and ends the transaction that holds the lock. A nil entry is removed.
+func (d *database) commit(ctx context.Context, parent *snapshot, version int64, entries map[string]*Store) error {
+	next := &snapshot{&Listing{version, maps.Clone(parent.listing.Stores)}, parent.lineage().child(), maps.Clone(parent.rows)}
+	var sql strings.Builder
+	fmt.Fprintf(&sql, "UPDATE {schema}.catalog SET version = %d, stamp = '%s';", version, next.stamp)
+	for name, s := range entries {
+		fmt.Fprintf(&sql, "DELETE FROM {schema}.catalog_stores WHERE name = convert_from(decode('%x', 'hex'), 'UTF8');", name)
+		if s == nil {
+			delete(next.listing.Stores, name)
+			delete(next.rows, name)
+			continue
+		}
 		entry, err := encode(name, s) // checks the name
 		if err != nil {
 			return final{err}
 		}
-		sql += fmt.Sprintf("INSERT INTO {schema}.catalog_stores VALUES ('%s', %d, '%s', decode('%x', 'hex'));", name, next.Version, stamp, entry)
+		row := change{version, next.stamp[:randomLength]}
+		next.listing.Stores[name], next.rows[name] = s, row
+		fmt.Fprintf(&sql, "INSERT INTO {schema}.catalog_stores VALUES ('%s', %d, '%s', decode('%x', 'hex'));", name, version, row.stamp, entry)
 	}
-	if _, err := d.query(ctx, sql+"COMMIT"); err != nil {
+	if _, err := d.query(ctx, sql.String()+"COMMIT"); err != nil {
 		return err
 	}
-	d.listing, d.stamp = next, stamp
-	if d.stamps[name] = stamp; s == nil {
-		delete(d.stamps, name)
-	}
+	d.snapshot = next
 	return nil
 }
 

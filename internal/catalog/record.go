@@ -21,6 +21,12 @@ func errFormat(found int64) error {
 	return fmt.Errorf("it has format %d, and this release knows only format %d: use a newer keelson", found, format)
 }
 
+// stored is the JSON of an entry. An earlier release knows no holds. So an active store that is held is stored as suspended.
+type stored struct {
+	Store
+	Active bool `json:"active-unless-held,omitempty"`
+}
+
 // encode returns the stored form of an entry.
 func encode(name string, s *Store) ([]byte, error) {
 	if s.Name != name || s.State == Damaged {
@@ -29,7 +35,11 @@ func encode(name string, s *Store) ([]byte, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	body, err := json.Marshal(s)
+	record := stored{Store: *s, Active: s.State == Active && s.Held()}
+	if record.Active {
+		record.State = Suspended
+	}
+	body, err := json.Marshal(record)
 	body = append(body, '\n')
 	return bytes.Repeat(fmt.Appendf(nil, recordHeader+"\n%s", format, checksum(format, body), body), 2), err
 }
@@ -45,13 +55,16 @@ func decode(name string, data []byte) (*Store, error) {
 		var found int64
 		var sum []byte
 		_, _ = fmt.Sscanf(string(header), recordHeader, &found, &sum) // the checks below fail then
-		if s := new(Store); bytes.Equal(sum, checksum(found, body)) {
+		if s := new(stored); bytes.Equal(sum, checksum(found, body)) {
 			if found > format {
 				return nil, errFormat(found)
 			}
 			if json.Unmarshal(body, s) == nil && s.Name == name {
 				s.Worn = !bytes.Equal(data[:len(data)/2], data[len(data)/2:])
-				return s, nil
+				if s.Active && s.State == Suspended && s.Held() {
+					s.State = Active
+				}
+				return &s.Store, nil
 			}
 		}
 	}

@@ -1,6 +1,6 @@
 // Package hosted runs "keelson host" for tests and benchmarks. It starts the processes, creates stores, and makes their certificates.
 //
-// The tests in this directory show that no credential of one store reaches another.
+// The tests in this directory show that no credential of one store reaches another, and that no store goes back in silence.
 package hosted
 
 import (
@@ -35,6 +35,8 @@ type Options struct {
 	Hosts int
 	// Flags are added to each host's command line. Paths in them must be absolute.
 	Flags []string
+	// FirstFlags are added for the first host only.
+	FirstFlags []string
 	// Env holds extra environment variables.
 	Env []string
 }
@@ -102,7 +104,11 @@ func (s *Site) start(ctx context.Context, o Options) (err error) {
 		if err := os.Mkdir(s.File(name), 0o700); err != nil {
 			return err
 		}
-		p, err := launch.Start(ctx, launch.Options{Host: true, Binary: s.binary, Dir: s.File(name), Name: name, Flags: flags, Env: o.Env})
+		own := flags
+		if i == 0 {
+			own = slices.Concat(flags, o.FirstFlags)
+		}
+		p, err := launch.Start(ctx, launch.Options{Host: true, Binary: s.binary, Dir: s.File(name), Name: name, Flags: own, Env: o.Env})
 		if err != nil {
 			return err
 		}

@@ -479,6 +479,77 @@ func (x *StoreChangeResponse) GetChanged() bool {
 	return false
 }
 
+type StoreAcceptResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Store *StoreInfo             `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	// changed is false if there was nothing to accept.
+	Changed bool `protobuf:"varint,2,opt,name=changed,proto3" json:"changed,omitempty"`
+	// revision is the store's new revision. It is 0 if no writes were lost.
+	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// lost_changes describes the changes of the entry that were given up.
+	LostChanges   []string `protobuf:"bytes,4,rep,name=lost_changes,json=lostChanges,proto3" json:"lost_changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreAcceptResponse) Reset() {
+	*x = StoreAcceptResponse{}
+	mi := &file_admin_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreAcceptResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreAcceptResponse) ProtoMessage() {}
+
+func (x *StoreAcceptResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreAcceptResponse.ProtoReflect.Descriptor instead.
+func (*StoreAcceptResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StoreAcceptResponse) GetStore() *StoreInfo {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *StoreAcceptResponse) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *StoreAcceptResponse) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *StoreAcceptResponse) GetLostChanges() []string {
+	if x != nil {
+		return x.LostChanges
+	}
+	return nil
+}
+
 type StoreListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -487,7 +558,7 @@ type StoreListRequest struct {
 
 func (x *StoreListRequest) Reset() {
 	*x = StoreListRequest{}
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -499,7 +570,7 @@ func (x *StoreListRequest) String() string {
 func (*StoreListRequest) ProtoMessage() {}
 
 func (x *StoreListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -512,7 +583,7 @@ func (x *StoreListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreListRequest.ProtoReflect.Descriptor instead.
 func (*StoreListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{8}
+	return file_admin_proto_rawDescGZIP(), []int{9}
 }
 
 type StoreListResponse struct {
@@ -524,7 +595,7 @@ type StoreListResponse struct {
 
 func (x *StoreListResponse) Reset() {
 	*x = StoreListResponse{}
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -536,7 +607,7 @@ func (x *StoreListResponse) String() string {
 func (*StoreListResponse) ProtoMessage() {}
 
 func (x *StoreListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -549,7 +620,7 @@ func (x *StoreListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreListResponse.ProtoReflect.Descriptor instead.
 func (*StoreListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{9}
+	return file_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StoreListResponse) GetStores() []*StoreInfo {
@@ -584,14 +655,16 @@ type StoreInfo struct {
 	DataFlags   []string `protobuf:"bytes,15,rep,name=data_flags,json=dataFlags,proto3" json:"data_flags,omitempty"`
 	BackupFlags []string `protobuf:"bytes,16,rep,name=backup_flags,json=backupFlags,proto3" json:"backup_flags,omitempty"`
 	// use is missing unless the store is loaded on the host that answers, or has failed there.
-	Use           *StoreUse `protobuf:"bytes,17,opt,name=use,proto3" json:"use,omitempty"`
+	Use *StoreUse `protobuf:"bytes,17,opt,name=use,proto3" json:"use,omitempty"`
+	// conditions are the states that need an operator. With catalog_went_back or writes_lost the store admits nobody, whatever its state.
+	Conditions    []*StoreCondition `protobuf:"bytes,18,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StoreInfo) Reset() {
 	*x = StoreInfo{}
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -603,7 +676,7 @@ func (x *StoreInfo) String() string {
 func (*StoreInfo) ProtoMessage() {}
 
 func (x *StoreInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -616,7 +689,7 @@ func (x *StoreInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreInfo.ProtoReflect.Descriptor instead.
 func (*StoreInfo) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{10}
+	return file_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StoreInfo) GetName() string {
@@ -738,6 +811,73 @@ func (x *StoreInfo) GetUse() *StoreUse {
 	return nil
 }
 
+func (x *StoreInfo) GetConditions() []*StoreCondition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
+}
+
+type StoreCondition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreCondition) Reset() {
+	*x = StoreCondition{}
+	mi := &file_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreCondition) ProtoMessage() {}
+
+func (x *StoreCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreCondition.ProtoReflect.Descriptor instead.
+func (*StoreCondition) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *StoreCondition) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StoreCondition) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *StoreCondition) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
 type StoreCertificate struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Subject string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
@@ -750,7 +890,7 @@ type StoreCertificate struct {
 
 func (x *StoreCertificate) Reset() {
 	*x = StoreCertificate{}
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -762,7 +902,7 @@ func (x *StoreCertificate) String() string {
 func (*StoreCertificate) ProtoMessage() {}
 
 func (x *StoreCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -775,7 +915,7 @@ func (x *StoreCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCertificate.ProtoReflect.Descriptor instead.
 func (*StoreCertificate) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{11}
+	return file_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StoreCertificate) GetSubject() string {
@@ -811,7 +951,7 @@ type StoreRetired struct {
 
 func (x *StoreRetired) Reset() {
 	*x = StoreRetired{}
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +963,7 @@ func (x *StoreRetired) String() string {
 func (*StoreRetired) ProtoMessage() {}
 
 func (x *StoreRetired) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +976,7 @@ func (x *StoreRetired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRetired.ProtoReflect.Descriptor instead.
 func (*StoreRetired) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{12}
+	return file_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StoreRetired) GetLocation() string {
@@ -879,7 +1019,7 @@ type StoreUse struct {
 
 func (x *StoreUse) Reset() {
 	*x = StoreUse{}
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -891,7 +1031,7 @@ func (x *StoreUse) String() string {
 func (*StoreUse) ProtoMessage() {}
 
 func (x *StoreUse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -904,7 +1044,7 @@ func (x *StoreUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUse.ProtoReflect.Descriptor instead.
 func (*StoreUse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{13}
+	return file_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StoreUse) GetLoaded() bool {
@@ -1012,10 +1152,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x13StoreChangeResponse\x12+\n" +
 	"\x05store\x18\x01 \x01(\v2\x15.keelson.v1.StoreInfoR\x05store\x121\n" +
 	"\bprevious\x18\x02 \x01(\v2\x15.keelson.v1.StoreInfoR\bprevious\x12\x18\n" +
-	"\achanged\x18\x03 \x01(\bR\achanged\"\x12\n" +
+	"\achanged\x18\x03 \x01(\bR\achanged\"\x9b\x01\n" +
+	"\x13StoreAcceptResponse\x12+\n" +
+	"\x05store\x18\x01 \x01(\v2\x15.keelson.v1.StoreInfoR\x05store\x12\x18\n" +
+	"\achanged\x18\x02 \x01(\bR\achanged\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12!\n" +
+	"\flost_changes\x18\x04 \x03(\tR\vlostChanges\"\x12\n" +
 	"\x10StoreListRequest\"B\n" +
 	"\x11StoreListResponse\x12-\n" +
-	"\x06stores\x18\x01 \x03(\v2\x15.keelson.v1.StoreInfoR\x06stores\"\xe4\x04\n" +
+	"\x06stores\x18\x01 \x03(\v2\x15.keelson.v1.StoreInfoR\x06stores\"\xa0\x05\n" +
 	"\tStoreInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -1036,7 +1181,14 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"data_flags\x18\x0f \x03(\tR\tdataFlags\x12!\n" +
 	"\fbackup_flags\x18\x10 \x03(\tR\vbackupFlags\x12&\n" +
-	"\x03use\x18\x11 \x01(\v2\x14.keelson.v1.StoreUseR\x03use\"^\n" +
+	"\x03use\x18\x11 \x01(\v2\x14.keelson.v1.StoreUseR\x03use\x12:\n" +
+	"\n" +
+	"conditions\x18\x12 \x03(\v2\x1a.keelson.v1.StoreConditionR\n" +
+	"conditions\"P\n" +
+	"\x0eStoreCondition\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\"^\n" +
 	"\x10StoreCertificate\x12\x18\n" +
 	"\asubject\x18\x01 \x01(\tR\asubject\x12\x18\n" +
 	"\aexpires\x18\x02 \x01(\x03R\aexpires\x12\x16\n" +
@@ -1060,7 +1212,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06writes\x18\t \x01(\x03R\x06writes\x12\x1d\n" +
 	"\n" +
 	"last_error\x18\n" +
-	" \x01(\tR\tlastError2\xb1\x04\n" +
+	" \x01(\tR\tlastError2\xf6\x04\n" +
 	"\x06Stores\x12C\n" +
 	"\x04Ping\x12\x1c.keelson.v1.StorePingRequest\x1a\x1d.keelson.v1.StorePingResponse\x12I\n" +
 	"\x06Create\x12\x1e.keelson.v1.StoreCreateRequest\x1a\x1f.keelson.v1.StoreChangeResponse\x12C\n" +
@@ -1069,7 +1221,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x03Set\x12\x1b.keelson.v1.StoreSetRequest\x1a\x1f.keelson.v1.StoreChangeResponse\x12D\n" +
 	"\aSuspend\x12\x18.keelson.v1.StoreRequest\x1a\x1f.keelson.v1.StoreChangeResponse\x12C\n" +
 	"\x06Resume\x12\x18.keelson.v1.StoreRequest\x1a\x1f.keelson.v1.StoreChangeResponse\x12I\n" +
-	"\x06Delete\x12\x1e.keelson.v1.StoreDeleteRequest\x1a\x1f.keelson.v1.StoreChangeResponseB6Z4github.com/keelson-io/keelson/internal/admin/adminpbb\x06proto3"
+	"\x06Delete\x12\x1e.keelson.v1.StoreDeleteRequest\x1a\x1f.keelson.v1.StoreChangeResponse\x12C\n" +
+	"\x06Accept\x12\x18.keelson.v1.StoreRequest\x1a\x1f.keelson.v1.StoreAcceptResponseB6Z4github.com/keelson-io/keelson/internal/admin/adminpbb\x06proto3"
 
 var (
 	file_admin_proto_rawDescOnce sync.Once
@@ -1083,7 +1236,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_admin_proto_goTypes = []any{
 	(*StorePingRequest)(nil),    // 0: keelson.v1.StorePingRequest
 	(*StorePingResponse)(nil),   // 1: keelson.v1.StorePingResponse
@@ -1093,44 +1246,50 @@ var file_admin_proto_goTypes = []any{
 	(*StoreSetRequest)(nil),     // 5: keelson.v1.StoreSetRequest
 	(*StoreDeleteRequest)(nil),  // 6: keelson.v1.StoreDeleteRequest
 	(*StoreChangeResponse)(nil), // 7: keelson.v1.StoreChangeResponse
-	(*StoreListRequest)(nil),    // 8: keelson.v1.StoreListRequest
-	(*StoreListResponse)(nil),   // 9: keelson.v1.StoreListResponse
-	(*StoreInfo)(nil),           // 10: keelson.v1.StoreInfo
-	(*StoreCertificate)(nil),    // 11: keelson.v1.StoreCertificate
-	(*StoreRetired)(nil),        // 12: keelson.v1.StoreRetired
-	(*StoreUse)(nil),            // 13: keelson.v1.StoreUse
+	(*StoreAcceptResponse)(nil), // 8: keelson.v1.StoreAcceptResponse
+	(*StoreListRequest)(nil),    // 9: keelson.v1.StoreListRequest
+	(*StoreListResponse)(nil),   // 10: keelson.v1.StoreListResponse
+	(*StoreInfo)(nil),           // 11: keelson.v1.StoreInfo
+	(*StoreCondition)(nil),      // 12: keelson.v1.StoreCondition
+	(*StoreCertificate)(nil),    // 13: keelson.v1.StoreCertificate
+	(*StoreRetired)(nil),        // 14: keelson.v1.StoreRetired
+	(*StoreUse)(nil),            // 15: keelson.v1.StoreUse
 }
 var file_admin_proto_depIdxs = []int32{
 	2,  // 0: keelson.v1.StoreCreateRequest.settings:type_name -> keelson.v1.StoreSettings
 	2,  // 1: keelson.v1.StoreSetRequest.settings:type_name -> keelson.v1.StoreSettings
-	10, // 2: keelson.v1.StoreChangeResponse.store:type_name -> keelson.v1.StoreInfo
-	10, // 3: keelson.v1.StoreChangeResponse.previous:type_name -> keelson.v1.StoreInfo
-	10, // 4: keelson.v1.StoreListResponse.stores:type_name -> keelson.v1.StoreInfo
-	11, // 5: keelson.v1.StoreInfo.authorities:type_name -> keelson.v1.StoreCertificate
-	11, // 6: keelson.v1.StoreInfo.server_certificate:type_name -> keelson.v1.StoreCertificate
-	12, // 7: keelson.v1.StoreInfo.retired:type_name -> keelson.v1.StoreRetired
-	13, // 8: keelson.v1.StoreInfo.use:type_name -> keelson.v1.StoreUse
-	0,  // 9: keelson.v1.Stores.Ping:input_type -> keelson.v1.StorePingRequest
-	4,  // 10: keelson.v1.Stores.Create:input_type -> keelson.v1.StoreCreateRequest
-	8,  // 11: keelson.v1.Stores.List:input_type -> keelson.v1.StoreListRequest
-	3,  // 12: keelson.v1.Stores.Show:input_type -> keelson.v1.StoreRequest
-	5,  // 13: keelson.v1.Stores.Set:input_type -> keelson.v1.StoreSetRequest
-	3,  // 14: keelson.v1.Stores.Suspend:input_type -> keelson.v1.StoreRequest
-	3,  // 15: keelson.v1.Stores.Resume:input_type -> keelson.v1.StoreRequest
-	6,  // 16: keelson.v1.Stores.Delete:input_type -> keelson.v1.StoreDeleteRequest
-	1,  // 17: keelson.v1.Stores.Ping:output_type -> keelson.v1.StorePingResponse
-	7,  // 18: keelson.v1.Stores.Create:output_type -> keelson.v1.StoreChangeResponse
-	9,  // 19: keelson.v1.Stores.List:output_type -> keelson.v1.StoreListResponse
-	10, // 20: keelson.v1.Stores.Show:output_type -> keelson.v1.StoreInfo
-	7,  // 21: keelson.v1.Stores.Set:output_type -> keelson.v1.StoreChangeResponse
-	7,  // 22: keelson.v1.Stores.Suspend:output_type -> keelson.v1.StoreChangeResponse
-	7,  // 23: keelson.v1.Stores.Resume:output_type -> keelson.v1.StoreChangeResponse
-	7,  // 24: keelson.v1.Stores.Delete:output_type -> keelson.v1.StoreChangeResponse
-	17, // [17:25] is the sub-list for method output_type
-	9,  // [9:17] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	11, // 2: keelson.v1.StoreChangeResponse.store:type_name -> keelson.v1.StoreInfo
+	11, // 3: keelson.v1.StoreChangeResponse.previous:type_name -> keelson.v1.StoreInfo
+	11, // 4: keelson.v1.StoreAcceptResponse.store:type_name -> keelson.v1.StoreInfo
+	11, // 5: keelson.v1.StoreListResponse.stores:type_name -> keelson.v1.StoreInfo
+	13, // 6: keelson.v1.StoreInfo.authorities:type_name -> keelson.v1.StoreCertificate
+	13, // 7: keelson.v1.StoreInfo.server_certificate:type_name -> keelson.v1.StoreCertificate
+	14, // 8: keelson.v1.StoreInfo.retired:type_name -> keelson.v1.StoreRetired
+	15, // 9: keelson.v1.StoreInfo.use:type_name -> keelson.v1.StoreUse
+	12, // 10: keelson.v1.StoreInfo.conditions:type_name -> keelson.v1.StoreCondition
+	0,  // 11: keelson.v1.Stores.Ping:input_type -> keelson.v1.StorePingRequest
+	4,  // 12: keelson.v1.Stores.Create:input_type -> keelson.v1.StoreCreateRequest
+	9,  // 13: keelson.v1.Stores.List:input_type -> keelson.v1.StoreListRequest
+	3,  // 14: keelson.v1.Stores.Show:input_type -> keelson.v1.StoreRequest
+	5,  // 15: keelson.v1.Stores.Set:input_type -> keelson.v1.StoreSetRequest
+	3,  // 16: keelson.v1.Stores.Suspend:input_type -> keelson.v1.StoreRequest
+	3,  // 17: keelson.v1.Stores.Resume:input_type -> keelson.v1.StoreRequest
+	6,  // 18: keelson.v1.Stores.Delete:input_type -> keelson.v1.StoreDeleteRequest
+	3,  // 19: keelson.v1.Stores.Accept:input_type -> keelson.v1.StoreRequest
+	1,  // 20: keelson.v1.Stores.Ping:output_type -> keelson.v1.StorePingResponse
+	7,  // 21: keelson.v1.Stores.Create:output_type -> keelson.v1.StoreChangeResponse
+	10, // 22: keelson.v1.Stores.List:output_type -> keelson.v1.StoreListResponse
+	11, // 23: keelson.v1.Stores.Show:output_type -> keelson.v1.StoreInfo
+	7,  // 24: keelson.v1.Stores.Set:output_type -> keelson.v1.StoreChangeResponse
+	7,  // 25: keelson.v1.Stores.Suspend:output_type -> keelson.v1.StoreChangeResponse
+	7,  // 26: keelson.v1.Stores.Resume:output_type -> keelson.v1.StoreChangeResponse
+	7,  // 27: keelson.v1.Stores.Delete:output_type -> keelson.v1.StoreChangeResponse
+	8,  // 28: keelson.v1.Stores.Accept:output_type -> keelson.v1.StoreAcceptResponse
+	20, // [20:29] is the sub-list for method output_type
+	11, // [11:20] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -1144,7 +1303,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,7 @@ const (
 	Stores_Suspend_FullMethodName = "/keelson.v1.Stores/Suspend"
 	Stores_Resume_FullMethodName  = "/keelson.v1.Stores/Resume"
 	Stores_Delete_FullMethodName  = "/keelson.v1.Stores/Delete"
+	Stores_Accept_FullMethodName  = "/keelson.v1.Stores/Accept"
 )
 
 // StoresClient is the client API for Stores service.
@@ -53,6 +54,8 @@ type StoresClient interface {
 	Resume(ctx context.Context, in *StoreRequest, opts ...grpc.CallOption) (*StoreChangeResponse, error)
 	// Delete suspends a store, and drops its data a day later.
 	Delete(ctx context.Context, in *StoreDeleteRequest, opts ...grpc.CallOption) (*StoreChangeResponse, error)
+	// Accept ends the conditions catalog_went_back and writes_lost. The store goes on with the entry and the data that it has.
+	Accept(ctx context.Context, in *StoreRequest, opts ...grpc.CallOption) (*StoreAcceptResponse, error)
 }
 
 type storesClient struct {
@@ -143,6 +146,16 @@ func (c *storesClient) Delete(ctx context.Context, in *StoreDeleteRequest, opts 
 	return out, nil
 }
 
+func (c *storesClient) Accept(ctx context.Context, in *StoreRequest, opts ...grpc.CallOption) (*StoreAcceptResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreAcceptResponse)
+	err := c.cc.Invoke(ctx, Stores_Accept_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // StoresServer is the server API for Stores service.
 // All implementations must embed UnimplementedStoresServer
 // for forward compatibility.
@@ -167,6 +180,8 @@ type StoresServer interface {
 	Resume(context.Context, *StoreRequest) (*StoreChangeResponse, error)
 	// Delete suspends a store, and drops its data a day later.
 	Delete(context.Context, *StoreDeleteRequest) (*StoreChangeResponse, error)
+	// Accept ends the conditions catalog_went_back and writes_lost. The store goes on with the entry and the data that it has.
+	Accept(context.Context, *StoreRequest) (*StoreAcceptResponse, error)
 	mustEmbedUnimplementedStoresServer()
 }
 
@@ -200,6 +215,9 @@ func (UnimplementedStoresServer) Resume(context.Context, *StoreRequest) (*StoreC
 }
 func (UnimplementedStoresServer) Delete(context.Context, *StoreDeleteRequest) (*StoreChangeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
+}
+func (UnimplementedStoresServer) Accept(context.Context, *StoreRequest) (*StoreAcceptResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Accept not implemented")
 }
 func (UnimplementedStoresServer) mustEmbedUnimplementedStoresServer() {}
 func (UnimplementedStoresServer) testEmbeddedByValue()                {}
@@ -366,6 +384,24 @@ func _Stores_Delete_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Stores_Accept_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StoresServer).Accept(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Stores_Accept_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StoresServer).Accept(ctx, req.(*StoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Stores_ServiceDesc is the grpc.ServiceDesc for Stores service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -404,6 +440,10 @@ var Stores_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Delete",
 			Handler:    _Stores_Delete_Handler,
+		},
+		{
+			MethodName: "Accept",
+			Handler:    _Stores_Accept_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/catalog"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -43,7 +44,7 @@ func (h *Host) Resumed(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s, backedUp := h.rules.Load().listing.Stores[name], h.opts.BackupContinuous != 0 || h.opts.BackupSchedule != ""
-	if backedUp && s != nil && s.State == catalog.Active && h.tenants[name] == nil && h.life.Err() == nil {
+	if backedUp && s != nil && s.Serves() && h.tenants[name] == nil && h.life.Err() == nil {
 		h.startTenant(s)
 	}
 }
@@ -130,7 +131,11 @@ func (h *Host) Stats() map[string]admin.Stats {
 	all, loaded := map[string]admin.Stats{}, map[string]*tenant{}
 	h.mu.Lock()
 	for name, f := range h.failures {
-		all[name] = admin.Stats{LastError: f.err.Error()}
+		s := admin.Stats{LastError: f.err.Error()}
+		if lost, ok := errors.AsType[*loss.Error](f.err); ok {
+			s.Conditions = append(s.Conditions, admin.WritesLost(name, lost.Revision))
+		}
+		all[name] = s
 	}
 	for name, t := range h.tenants {
 		if s := all[name]; t.isLoaded() && !t.stopping {
@@ -148,6 +153,7 @@ func (h *Host) Stats() map[string]admin.Stats {
 		ix, traffic := store.Data.Index(), store.Traffic()
 		s.Revision, s.Keys, s.Quota, s.Requests, s.Writes = ix.Rev, ix.Keys(), max(store.Limits.QuotaBytes, 0), traffic.Requests, traffic.Writes
 		s.ClientBytes, s.Slowed, s.BackupFailing = store.ClientBytes(), t.process.Share().Slowed(), store.BackupFailing()
+		s.Conditions = t.process.Conditions().All()
 		for _, alarm := range store.Alarms() {
 			s.Alarms = append(s.Alarms, alarm.String())
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -24,7 +25,8 @@ import (
 //
 //   - D1. What can be checked is checked before the store is suspended. What may have changed since is checked again afterwards.
 //   - D2. The old data are only read, and a restore works without them.
-//   - D3. A raised revision is above that of the source, of the old data, and of all timelines in the store's own backup.
+//   - D3. A raised revision is above that of the source, of the old data with their lost writes, and of all timelines in the store's
+//     own backup.
 
 // maxReplacing is how many stores get new data at a time on one host. The other calls wait, and their stores serve meanwhile.
 const maxReplacing = 2
@@ -37,8 +39,9 @@ type dataService struct {
 // replacement is one call.
 type replacement struct {
 	*Host
-	entry *catalog.Store // has the location of the old data
-	resp  *adminpb.StoreDataResponse
+	entry  *catalog.Store // has the location of the old data
+	resp   *adminpb.StoreDataResponse
+	marked int64 // the lost revision that the old data record, or 0
 }
 
 // call finds a store that may get new data, and calls fn. A panic ends only this call.
@@ -130,7 +133,7 @@ func (r *replacement) old(ctx context.Context) (ix *mvcc.Index, err error) {
 		})
 	}
 	if r.resp.OldRevision, r.resp.OldKeys = 0, 0; err == nil {
-		r.resp.OldRevision, r.resp.OldKeys = ix.Rev, ix.Keys()
+		r.resp.OldRevision, r.resp.OldKeys, r.marked = ix.Rev, ix.Keys(), loss.Marked(ix.Alarms())
 	}
 	return ix, err
 }
@@ -163,7 +166,7 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 
 // raise sets the new revision (D3). reached is the source's highest revision, and wanted is --new-revision. Call checkOld first.
 func (r *replacement) raise(ctx context.Context, reached, wanted int64) error {
-	reached = max(reached, r.resp.OldRevision)
+	reached = max(reached, r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry))
 	switch own, err := r.list(ctx, r.entry.ID); {
 	case errors.Is(err, errNoPlace):
 	case err != nil && r.resp.OldRevision == 0:

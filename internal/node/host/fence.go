@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/catalog"
 )
 
 var errOutOfDate = status.Error(codes.Unavailable, "keelson: this host cannot read its list of stores in the database, so the outcome is unknown: try again")
@@ -46,7 +45,7 @@ func (f fence) check(ctx context.Context) error {
 	if err := f.awaitCatalog(ctx); err != nil {
 		return err
 	}
-	if s := f.rules.Load().listing.Stores[f.name]; s == nil || s.State != catalog.Active || s.Location != f.location {
+	if s := f.rules.Load().listing.Stores[f.name]; s == nil || !s.Serves() || s.Location != f.location {
 		return errWithdrawn
 	}
 	return nil

@@ -68,6 +68,7 @@ type Host struct {
 	mu       sync.Mutex
 	tenants  map[string]*tenant
 	failures map[string]*failure
+	memories map[string]memory // by location
 	// adminConns has the open connections of administrators.
 	adminConns map[*connection]struct{}
 }
@@ -78,6 +79,7 @@ func Open(ctx context.Context, opts config.Options, program process.Host) (*Host
 		opts: opts, program: program, logger: program.Logger, loading: make(chan struct{}, maxLoading),
 		replacing: make(chan struct{}, maxReplacing),
 		tenants:   map[string]*tenant{}, failures: map[string]*failure{}, adminConns: map[*connection]struct{}{},
+		memories: map[string]memory{},
 	}
 	if err := h.open(ctx); err != nil {
 		return nil, errors.Join(err, h.Close())
@@ -198,6 +200,7 @@ func (h *Host) Run(ctx context.Context) error {
 	}
 	g.Go(func() error { return h.follow(ctx) })
 	g.Go(func() error { return h.sweep(ctx) })
+	g.Go(func() error { return h.testify(ctx) })
 	h.logger.Info("ready to serve client requests", "addresses", h.opts.ListenClientURLs.Strings(), "admin_socket", AdminSocket(h.opts),
 		"stores", len(h.rules.Load().listing.Stores))
 	if h.program.OwnsProcess {

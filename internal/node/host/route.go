@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/catalog"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -41,6 +42,9 @@ func (r *rules) routeAt(state *tls.ConnectionState, at time.Time) (catalog.Route
 	}
 	if s := route.Store; s != nil && s.State != catalog.Active {
 		return route, fmt.Errorf("the store %s is %s", s.Name, s.State)
+	}
+	if s := route.Store; s != nil && s.Held() {
+		return route, fmt.Errorf("the store %s has the condition %s", s.Name, admin.Conditions(s)[0].Name)
 	}
 	return route, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -27,6 +28,9 @@ const (
 // tenant is a store from the start of its loading until the end of its unloading.
 type tenant struct {
 	entry *catalog.Store // what the store was loaded with
+	// seen is what this host had served from the location before. epoch is the catalog's at the start of the load.
+	seen  loss.Seen
+	epoch string
 	stop  context.CancelCauseFunc
 	// loaded is closed when the next two fields are set, or when the load has failed.
 	loaded  chan struct{}
@@ -40,7 +44,7 @@ type tenant struct {
 	idle     *time.Timer
 	stopping bool
 	weighing bool // hangUpIfHeavy runs
-	// diverged is why the store refuses all requests. Such a store stays loaded, because a new load would hide the loss of writes.
+	// diverged is why the store refuses all requests. In a directory it stays loaded, because a new load would hide the loss of writes.
 	diverged error
 }
 
@@ -79,6 +83,7 @@ func (t *tenant) await(ctx context.Context, event <-chan struct{}) error {
 func (h *Host) startTenant(s *catalog.Store) *tenant {
 	ctx, stop := context.WithCancelCause(h.life)
 	t := &tenant{entry: s, stop: stop, loaded: make(chan struct{}), done: make(chan struct{}), conns: map[*connection]struct{}{}}
+	t.seen, t.epoch = h.memories[s.Location].seen, h.catalog.Epoch()
 	t.idle = time.AfterFunc(h.opts.IdleTime, func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -113,7 +118,9 @@ func (t *tenant) unload() {
 
 // runTenant loads a store, and serves it until ctx ends or the store fails.
 func (h *Host) runTenant(ctx context.Context, t *tenant) error {
-	return h.serve(ctx, tenantOf(t.entry), events{
+	served := tenantOf(t.entry)
+	served.Seen = t.seen
+	return h.serve(ctx, served, events{
 		ready: func(p *process.Process) {
 			t.server, t.process = p.Clients(), p
 			close(t.loaded)
@@ -121,6 +128,11 @@ func (h *Host) runTenant(ctx context.Context, t *tenant) error {
 		diverged: func(why error) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
+			if h.database != nil { // the log has its mark by now
+				t.diverged = why
+				t.cutOff()
+				return
+			}
 			t.diverged = fmt.Errorf("%w. To go on with what the database has, suspend and resume the store", why)
 		},
 		panicked: func() {
@@ -145,7 +157,8 @@ func (h *Host) tenantEnded(t *tenant, err error, ran time.Duration) {
 	defer h.mu.Unlock()
 	t.cutOff()
 	delete(h.tenants, name)
-	if err == nil {
+	h.remember(t, err)
+	if err == nil || errors.Is(err, loss.ErrSettled) {
 		delete(h.failures, name)
 		h.logger.Info("the store is unloaded", "store", name)
 		return

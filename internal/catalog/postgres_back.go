@@ -1,0 +1,109 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+)
+
+// This file notices that the catalog in Postgres has gone back, and holds the affected stores (C5).
+
+// snapshot is the stored catalog at one moment.
+type snapshot struct {
+	listing *Listing
+	stamp   string
+	rows    map[string]change // the last change of each entry
+}
+
+type change struct {
+	version int64
+	stamp   string
+}
+
+func (s *snapshot) lineage() lineage { return parseLineage(s.listing.Version, s.stamp) }
+
+// continues reports whether s may descend from an earlier snapshot. It is false only with proof (C6).
+func (s *snapshot) continues(seen *snapshot) bool {
+	if seen.listing.Version == 0 {
+		return true
+	}
+	l, head := s.lineage(), seen.lineage()[0]
+	if slices.Contains(l, head) {
+		return true
+	}
+	if l.passesOver(head) {
+		return false
+	}
+	// An earlier release has cut the lineage, or this host was away for long. An honest change has a version above the one seen.
+	for name, row := range s.rows {
+		if row != seen.rows[name] && row.version <= head.version {
+			return false
+		}
+	}
+	// A store needs two changes to vanish. An earlier release spends one version when it sees the catalog go back.
+	for name, e := range seen.listing.Stores {
+		if hasData(e) && s.listing.Stores[name] == nil && s.listing.Version == head.version+1 {
+			return false
+		}
+	}
+	return true
+}
+
+// holds returns the entries to write because s has lost changes of seen.
+func (s *snapshot) holds(seen *snapshot, now time.Time) map[string]*Store {
+	fork, names := s.lineage().fork(seen.lineage()), maps.Clone(seen.rows)
+	maps.Copy(names, s.rows)
+	held := map[string]*Store{}
+	for name := range names {
+		was, found := seen.listing.Stores[name], s.listing.Stores[name]
+		known := seen.rows[name].version
+		if was == nil {
+			known = seen.listing.Version
+		}
+		switch {
+		case seen.rows[name] == s.rows[name]:
+		case was != nil && known <= fork, was == nil && fork > 0 && s.rows[name].version > fork: // only the new history has changed it
+		case found != nil && found.Reviewed >= known: // C7
+		default:
+			if next := reconcile(was, found, now); next != found {
+				next.Reviewed, held[name] = seen.listing.Version, next
+			}
+		}
+	}
+	return held
+}
+
+// completeSQL is false while pg_restore fills the tables, because that adds the keys last.
+const completeSQL = "SELECT EXISTS (SELECT FROM pg_index WHERE indrelid = '{schema}.catalog_stores'::regclass AND indisprimary)"
+
+// holdLost stores the holds, with a version above all that this host has seen. So the versions of listings always rise.
+// Until that is committed, the host keeps its snapshot, and tries again.
+func (d *database) holdLost(ctx context.Context) error {
+	if d.conn.TxStatus() != 'I' {
+		if _, err := d.query(ctx, "ROLLBACK"); err != nil {
+			return err
+		}
+	}
+	h, err := d.head(ctx, beginSQL+headSQL+" FOR UPDATE")
+	if err != nil {
+		return err
+	}
+	switch rows, err := d.query(ctx, completeSQL); {
+	case err != nil:
+		return err
+	case rows[0][0] != "t":
+		return errors.New("the table catalog_stores has no primary key, as while a dump is read in")
+	}
+	found, err := d.load(ctx, 0)
+	if err != nil {
+		return err
+	}
+	if found.continues(d.snapshot) {
+		d.snapshot = found
+		_, err = d.query(ctx, "COMMIT")
+		return err
+	}
+	return d.commit(ctx, found, max(found.listing.Version, d.listing.Version)+1, found.holds(d.snapshot, h.now))
+}

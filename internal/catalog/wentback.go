@@ -1,0 +1,92 @@
+package catalog
+
+import (
+	"slices"
+	"time"
+)
+
+// WentBack holds a store out of service, because the stored catalog has lost a change of its entry (C5).
+type WentBack struct {
+	// Seen is the entry that a host had seen last. It is nil if the store had been purged.
+	Seen *Store `json:"seen,omitempty"`
+	// Missing says that the catalog had lost the whole store. Its entry was then written again, but its data may be gone.
+	Missing bool      `json:"missing,omitempty"`
+	Since   time.Time `json:"since"`
+}
+
+// Held reports whether the store admits nobody, whatever its state, until an operator has decided.
+func (s *Store) Held() bool { return s.WentBack != nil || s.Lost > 0 }
+
+// Serves reports whether the store admits its clients.
+func (s *Store) Serves() bool { return s.State == Active && !s.Held() }
+
+// LostLocation returns the location to which a lost restore had moved the store, or "".
+func (s *Store) LostLocation() string {
+	if w := s.WentBack; w != nil && w.Seen != nil && w.Seen.ID == s.ID && w.Seen.Location != s.Location {
+		return w.Seen.Location
+	}
+	return ""
+}
+
+// Alike reports whether two entries give the same clients the same data, on the same terms.
+func Alike(a, b *Store) bool {
+	return a.ID == b.ID && a.Location == b.Location && a.State == b.State && a.Quota == b.Quota &&
+		a.ClientCA == b.ClientCA && slices.Equal(a.ClientNames, b.ClientNames) &&
+		a.ServerCert == b.ServerCert && a.ServerKey == b.ServerKey && slices.Equal(a.ServerNames, b.ServerNames)
+}
+
+// hasData is false for no entry, a store that is being created, and what is left of a purged one. None of them has had a client.
+func hasData(s *Store) bool { return s != nil && s.Location != "" }
+
+// reconcile returns the entry to store if the catalog has gone back from seen to found. Either may be nil.
+// It returns found if nothing is lost that matters, or if nothing can be told.
+func reconcile(seen, found *Store, now time.Time) *Store {
+	switch {
+	case seen != nil && seen.State == Damaged, found != nil && found.State == Damaged, !hasData(seen) && !hasData(found):
+		return found
+	case !hasData(found):
+		return putBack(seen, found, now)
+	}
+	next := *found
+	next.Worn = false
+	switch {
+	case !hasData(seen):
+		next.WentBack = &WentBack{Since: now}
+		return &next
+	case !Alike(seen, found):
+		next.WentBack = &WentBack{Seen: bare(seen), Since: now}
+	case found.WentBack == nil:
+		next.WentBack = seen.WentBack // the hold itself may have been lost
+	}
+	if seen.ID == found.ID && seen.Lost >= found.Raised {
+		next.Lost = max(next.Lost, seen.Lost)
+	}
+	if next.WentBack == found.WentBack && next.Lost == found.Lost {
+		return found
+	}
+	return &next
+}
+
+// putBack returns the held entry of a store that the catalog has lost. It keeps the store's name, clients and backup from being given away.
+func putBack(seen, found *Store, now time.Time) *Store {
+	next := *seen
+	next.Worn, next.Retired, next.WentBack = false, slices.Clone(seen.Retired), &WentBack{Seen: bare(seen), Missing: true, Since: now}
+	if seen.WentBack != nil {
+		next.WentBack.Seen = seen.WentBack.Seen
+	}
+	if found != nil {
+		for _, r := range found.Retired {
+			if r.Location != next.Location && !slices.ContainsFunc(next.Retired, func(o Retired) bool { return o.Location == r.Location }) {
+				next.Retired = append(next.Retired, r)
+			}
+		}
+	}
+	return &next
+}
+
+// bare returns an entry without its own hold, so that holds never nest.
+func bare(s *Store) *Store {
+	next := *s
+	next.WentBack, next.Retired, next.Worn = nil, nil, false
+	return &next
+}

@@ -1,0 +1,187 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+
+	"github.com/keelson-io/keelson/internal/admin"
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/loss"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file implements rules H13 and H14.
+
+// memory is what this host has served from a location that it has unloaded since.
+type memory struct {
+	name string
+	seen loss.Seen
+	// epoch is the catalog's epoch in which the location was last found to have that state.
+	epoch string
+	// lost is the revision of a loss that the catalog must still be told of, or 0.
+	lost int64
+}
+
+// remember is called when a tenant has ended with err. The caller holds h.mu.
+func (h *Host) remember(t *tenant, err error) {
+	m := h.memories[t.entry.Location]
+	m.name = t.entry.Name
+	if t.process != nil {
+		data := t.process.Store().Data
+		m.seen, m.epoch = loss.SeenIn(data.Index()), t.epoch
+		err = errors.Join(err, data.Failure())
+	}
+	if marked, ok := errors.AsType[*loss.Error](err); ok {
+		m.lost = marked.Revision
+	} else if t.diverged != nil {
+		m.epoch = "" // compare again: the loss may be settled
+	}
+	h.memories[t.entry.Location] = m
+}
+
+// testify compares the unloaded stores with this host's memories whenever the database may have gone back, until ctx ends.
+// It also repeats the conditions of the catalog in the log.
+func (h *Host) testify(ctx context.Context) error {
+	var reasons reminder.Reminder
+	logged := map[string]*condition.List{}
+	for wait.Sleep(ctx, pollInterval) {
+		h.logConditions(logged)
+		epoch := h.catalog.Epoch()
+		for location, m := range h.doubtful(epoch) {
+			err := contain.Call(ctx, func() error { return h.compare(ctx, location, m) })
+			if err != nil && ctx.Err() == nil && reasons.Due(err.Error()) {
+				h.logger.Warn("a store cannot be checked for lost writes; trying again", "store", m.name, "error", err)
+			}
+			h.mu.Lock()
+			if err == nil && h.memories[location] == m {
+				m.epoch, m.lost = epoch, 0
+				h.memories[location] = m
+			}
+			h.mu.Unlock()
+		}
+	}
+	return nil
+}
+
+// doubtful returns the memories that need a look. It forgets those of the locations that their stores have left.
+func (h *Host) doubtful(epoch string) map[string]memory {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	stores, due := h.rules.Load().listing.Stores, map[string]memory{}
+	for location, m := range h.memories {
+		switch e, t := stores[m.name], h.tenants[m.name]; {
+		case e != nil && e.LostLocation() == location:
+			if m.seen.Revision > e.Lost {
+				m.lost = m.seen.Revision
+				h.memories[location], due[location] = m, m
+			}
+		case e == nil || e.Location != location:
+			delete(h.memories, location)
+		case t != nil: // a loaded store watches its log itself
+		case m.lost > 0 || m.epoch != epoch:
+			due[location] = m
+		}
+	}
+	return due
+}
+
+// compare marks a location that lacks what this host has served, and holds its store.
+func (h *Host) compare(ctx context.Context, location string, m memory) (err error) {
+	if m.lost == 0 && h.database != nil {
+		m.lost, err = h.hosting.Testify(ctx, process.Tenant{Name: m.name, Location: location, Seen: m.seen})
+		if errors.Is(err, fs.ErrNotExist) {
+			// A dump may be on its way in. So only the catalog can tell that the data are gone for good.
+			if e := h.Listing().Stores[m.name]; e != nil && e.WentBack != nil {
+				m.lost, err = m.seen.Revision, nil
+			}
+		}
+	}
+	if m.lost == 0 || err != nil {
+		return err
+	}
+	return h.service.NoteLoss(ctx, m.name, location, m.lost)
+}
+
+// logConditions keeps a list for each held store. The lists log when a condition begins, lasts and ends.
+func (h *Host) logConditions(lists map[string]*condition.List) {
+	stores := h.Listing().Stores
+	for name, e := range stores {
+		if e.Held() && lists[name] == nil {
+			lists[name] = condition.NewList(h.logger.With("store", name))
+		}
+	}
+	maps.DeleteFunc(lists, func(name string, list *condition.List) bool {
+		holds := map[condition.Name]bool{}
+		if e := stores[name]; e != nil {
+			for _, c := range admin.Conditions(e) {
+				holds[c.Name] = true
+				list.Set(c)
+			}
+		}
+		for _, c := range list.All() {
+			if !holds[c.Name] {
+				list.Clear(c.Name)
+			}
+		}
+		return len(holds) == 0
+	})
+}
+
+// Listing implements admin.Host.
+func (h *Host) Listing() *catalog.Listing { return h.rules.Load().listing }
+
+// Raise implements admin.Host.
+func (h *Host) Raise(ctx context.Context, s *catalog.Store) (int64, error) {
+	t, seen := tenantOf(s), h.lostRevision(ctx, s)
+	if h.database != nil {
+		a, err := h.hosting.Accept(ctx, t, seen)
+		return a.Revision, err
+	}
+	if _, err := os.Stat(datastore.DatabaseIn(h.hosting.Flags(t).DataDir)); err != nil || seen == 0 {
+		return 0, err
+	}
+	// A store in a directory has a Raft log, so it must run to take a write.
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	revision, failed := int64(0), errors.New("the store has stopped")
+	raise := func(p *process.Process) {
+		defer stop()
+		data := p.Store().Data
+		kept := data.Index().Rev
+		revision = max(kept, seen) + loss.Headroom
+		_, failed = data.Do(sqllog.WithCaller(running, mvcc.ServerItself), &mvcc.Bump{By: revision - kept}, 0)
+	}
+	if err := h.serve(running, t, events{ready: raise, diverged: func(error) {}, panicked: stop}); err != nil || failed != nil {
+		return 0, fmt.Errorf("raise the revision: %w", errors.Join(err, failed))
+	}
+	return revision, nil
+}
+
+// lostRevision returns the highest revision that clients may have seen in data which a store has lost, or 0.
+func (h *Host) lostRevision(ctx context.Context, s *catalog.Store) int64 {
+	location := s.LostLocation()
+	if location == "" {
+		return s.Lost
+	}
+	// The lost restore had raised the revision, and the hosts that have served it may be gone.
+	revision, t := max(s.Lost, loss.Headroom), tenantOf(s)
+	if ix, err := h.hosting.Index(ctx, t); err == nil {
+		revision = max(revision, ix.Rev+loss.Headroom)
+	}
+	t.Location = location
+	if ix, err := h.hosting.Index(ctx, t); err == nil {
+		revision = max(revision, ix.Rev)
+	}
+	return revision
+}
