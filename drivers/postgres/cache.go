@@ -184,5 +184,8 @@ func (s *tailCache) next(after drivers.End) (b *drivers.Batch, changed <-chan st
 func (s *tailCache) moved(than drivers.End) (bool, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.end != than && (s.end != s.own || than.Position >= s.own.Position), s.changed
+	if than.Position < s.own.Position {
+		return s.end != s.own, s.changed // the log may also have fallen back to than
+	}
+	return s.end != than, s.changed
 }

@@ -31,3 +31,17 @@ func TestFollowCopiesCachedBatches(t *testing.T) {
 		}
 	}
 }
+
+// A follower may still wait with the end from before this log's own appends. A failover can bring the log back to just that end.
+func TestMovedAfterOwnAppendsAreLost(t *testing.T) {
+	before := drivers.End{Position: 2, Batch: drivers.BatchID{2}}
+	s := tailCache{changed: make(chan struct{})}
+	s.committed(drivers.End{Position: 3, Batch: drivers.BatchID{3}})
+	if moved, _ := s.moved(before); moved {
+		t.Error("an own append counts as a move")
+	}
+	s.update(&headQuery{version: s.version, bounds: drivers.Bounds{End: before}}, nil)
+	if moved, _ := s.moved(before); !moved {
+		t.Error("the loss does not count as a move")
+	}
+}
