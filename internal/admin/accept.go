@@ -70,9 +70,9 @@ func lostChanges(e *catalog.Store) (list []string) {
 }
 
 // NoteLoss holds a store on all hosts, because its data at a location have lost writes up to a revision.
-// It changes nothing if the store has left that location, or if the loss is accepted already.
+// It changes nothing if the store has left that location, or if the loss is accepted already. It does not wait for the hosts.
 func (s *Service) NoteLoss(ctx context.Context, name, location string, revision int64) error {
-	l, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
+	_, err := s.catalog.Update(ctx, name, func(all *catalog.Listing, _ time.Time) (*catalog.Store, error) {
 		e := all.Stores[name]
 		if e == nil || location != e.Location && location != e.LostLocation() || revision <= e.Lost || revision < e.Raised {
 			return e, nil
@@ -81,10 +81,7 @@ func (s *Service) NoteLoss(ctx context.Context, name, location string, revision 
 		e.Lost = revision
 		return e, nil
 	})
-	if err != nil {
-		return err
-	}
-	return s.host.Apply(ctx, l)
+	return err
 }
 
 // Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held (A5).

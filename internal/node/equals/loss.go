@@ -3,6 +3,7 @@ package equals
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -15,8 +16,8 @@ import (
 
 // This file shares a loss of writes with the other servers. Package loss has the rules. Only a log in Postgres can lose writes.
 
-// lastWordTime is how long a stopping server tries to mark the log.
-const lastWordTime = 5 * time.Second
+// A stopping server looks for a loss for lastLookTime. If it knows of one, it tries to mark the log for lastWordTime.
+const lastLookTime, lastWordTime = time.Second, 5 * time.Second
 
 // Lost implements store.Equals.
 func (e *Group) Lost(alarms []mvcc.Alarm) error {
@@ -56,31 +57,33 @@ func (e *Group) checkLoaded(ctx context.Context, db *postgres.Log) error {
 
 // witness waits until the store has diverged, and then keeps the log marked. It returns loss.ErrSettled when the loss is over.
 func (e *Group) witness(ctx context.Context, db *postgres.Log) error {
-	var recorded func()
 	select {
-	case recorded = <-e.diverged:
+	case recorded := <-e.diverged:
+		w := loss.NewWitness(db, loss.SeenIn(e.store.Data.Index()))
+		if err := e.await(ctx, w, sync.OnceFunc(recorded)); errors.Is(err, loss.ErrSettled) {
+			return err
+		}
 	case <-ctx.Done():
-		if len(e.diverged) == 0 {
-			return nil
-		}
-		recorded = <-e.diverged
 	}
+	e.lastWord(context.WithoutCancel(ctx), db)
+	return nil
+}
+
+// lastWord testifies for a server that stops, because its knowledge ends with it. It may not have noticed a failover yet.
+func (e *Group) lastWord(ctx context.Context, db *postgres.Log) {
 	seen := loss.SeenIn(e.store.Data.Index())
-	w := loss.NewWitness(db, seen)
-	err := e.await(ctx, w, func() {
-		if recorded != nil {
-			recorded()
-			recorded = nil
-		}
-	})
-	if recorded != nil && ctx.Err() != nil {
-		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWordTime)
+	if !errors.Is(e.store.Data.Failure(), drivers.ErrDiverged) {
+		brief, cancel := context.WithTimeout(ctx, lastLookTime)
 		defer cancel()
-		if _, err := w.Testify(last); err != nil {
-			e.logger.Error("the loss of writes is not recorded, so the next start will not know of it", "seen_revision", seen.Revision, "error", err)
+		if lacks, _ := loss.Lacks(brief, db, seen.End); !lacks {
+			return
 		}
 	}
-	return err
+	ctx, cancel := context.WithTimeout(ctx, lastWordTime)
+	defer cancel()
+	if _, err := loss.NewWitness(db, seen).Testify(ctx); err != nil {
+		e.logger.Error("the loss of writes may not be recorded, so the next start may not know of it", "seen_revision", seen.Revision, "error", err)
+	}
 }
 
 // AwaitSettled is for a server whose start has failed with a *loss.Error. It returns loss.ErrSettled, or the error of ctx.

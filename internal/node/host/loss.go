@@ -1,12 +1,15 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
+	"slices"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/base/condition"
@@ -33,7 +36,7 @@ type memory struct {
 	lost int64
 }
 
-// remember is called when a tenant has ended with err. The caller holds h.mu.
+// remember is called when a tenant has diverged or ended with err. The caller holds h.mu.
 func (h *Host) remember(t *tenant, err error) {
 	m := h.memories[t.entry.Location]
 	m.name = t.entry.Name
@@ -50,6 +53,9 @@ func (h *Host) remember(t *tenant, err error) {
 	h.memories[t.entry.Location] = m
 }
 
+// lastWordTime is how long a stopping host looks for a loss that it has not noticed yet. Its knowledge ends with it.
+const lastWordTime = 2 * time.Second
+
 // testify compares the unloaded stores with this host's memories whenever the database may have gone back, until ctx ends.
 // It also repeats the conditions of the catalog in the log.
 func (h *Host) testify(ctx context.Context) error {
@@ -57,21 +63,37 @@ func (h *Host) testify(ctx context.Context) error {
 	logged := map[string]*condition.List{}
 	for wait.Sleep(ctx, pollInterval) {
 		h.logConditions(logged)
-		epoch := h.catalog.Epoch()
-		for location, m := range h.doubtful(epoch) {
-			err := contain.Call(ctx, func() error { return h.compare(ctx, location, m) })
-			if err != nil && ctx.Err() == nil && reasons.Due(err.Error()) {
-				h.logger.Warn("a store cannot be checked for lost writes; trying again", "store", m.name, "error", err)
-			}
-			h.mu.Lock()
-			if err == nil && h.memories[location] == m {
-				m.epoch, m.lost = epoch, 0
-				h.memories[location] = m
-			}
-			h.mu.Unlock()
+		if err := h.compareAll(ctx); err != nil && ctx.Err() == nil && reasons.Due(err.Error()) {
+			h.logger.Warn("some stores cannot be checked for lost writes; trying again", "error", err)
 		}
 	}
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWordTime)
+	defer cancel()
+	if h.readCatalog(last) == nil {
+		h.logConditions(logged)
+		_ = h.compareAll(last) // the database may be away, and the host must stop
+	}
 	return nil
+}
+
+// compareAll compares the doubtful memories. It returns the error of one store, the same as long as that fails.
+func (h *Host) compareAll(ctx context.Context) (first error) {
+	epoch := h.catalog.Epoch()
+	due := h.doubtful(epoch)
+	for _, location := range slices.Sorted(maps.Keys(due)) {
+		m := due[location]
+		if err := contain.Call(ctx, func() error { return h.compare(ctx, location, m) }); err != nil {
+			first = cmp.Or(first, fmt.Errorf("the store %s: %w", m.name, err))
+			continue
+		}
+		h.mu.Lock()
+		if h.memories[location] == m {
+			m.epoch, m.lost = epoch, 0
+			h.memories[location] = m
+		}
+		h.mu.Unlock()
+	}
+	return first
 }
 
 // doubtful returns the memories that need a look. It forgets those of the locations that their stores have left.
@@ -88,7 +110,7 @@ func (h *Host) doubtful(epoch string) map[string]memory {
 			}
 		case e == nil || e.Location != location:
 			delete(h.memories, location)
-		case t != nil: // a loaded store watches its log itself
+		case t != nil && t.diverged == nil: // a loaded store watches its log itself
 		case m.lost > 0 || m.epoch != epoch:
 			due[location] = m
 		}

@@ -130,6 +130,7 @@ func (h *Host) runTenant(ctx context.Context, t *tenant) error {
 			defer h.mu.Unlock()
 			if h.database != nil { // the log has its mark by now
 				t.diverged = why
+				h.remember(t, why) // now, because the store may take long to stop
 				t.cutOff()
 				return
 			}

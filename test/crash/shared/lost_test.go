@@ -198,14 +198,8 @@ func TestLostWrites(t *testing.T) {
 	}
 }
 
-// restartAndAccept uses a role that does not own the tables.
+// restartAndAccept stops the witness at once, whether or not it has noticed. It accepts as a role that does not own the tables.
 func (s setback) restartAndAccept(witness plain) {
-	await.Until(s.t, "the server to refuse", func() bool {
-		return s.call(witness, func(ctx context.Context, kv pb.KVClient) error {
-			_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("k"), Serializable: true})
-			return err
-		}) != nil
-	})
 	s.ok(witness.Stop())
 	_, err := s.db.Primary.Query(s.t.Context(), `CREATE ROLE guest LOGIN PASSWORD 'guest'; GRANT USAGE ON SCHEMA keelson TO guest;
 		GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA keelson TO guest`)
