@@ -66,6 +66,7 @@ func OpenIn(ctx context.Context, opts config.Options, host Host) (*Node, error) 
 // Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
 //
 // With --peers a removed member does not stop. It waits, and joins again when it is wanted. Ready and Metrics then return new values.
+// They do so too after a loss of writes on Postgres is settled.
 func (n *Node) Run(ctx context.Context) error {
 	for p := n.process.Load(); ; n.process.Store(p) {
 		var err error

@@ -158,7 +158,7 @@ func refilled(e *catalog.Store, now time.Time) *catalog.Store {
 	seen.Location = e.Location
 	e = accepted(e, 0, now)
 	if !catalog.Alike(&seen, e) {
-		e.WentBack = &catalog.WentBack{Seen: &seen, Since: w.Since}
+		e.WentBack = &catalog.WentBack{Seen: &seen, Edited: true, Since: w.Since}
 	}
 	return e
 }

@@ -32,6 +32,10 @@ func (s *Service) change(ctx context.Context, name, message string, fn func(*cat
 		}
 		next, err := fn(e, all, now)
 		if err == nil && next != e {
+			if next.WentBack != nil {
+				hold := *next.WentBack
+				hold.Edited, next.WentBack = true, &hold
+			}
 			before, after = e, next
 		}
 		return next, err

@@ -91,6 +91,16 @@ func TestPostgresGoesBack(t *testing.T) {
 			heldIn(r.t, w)
 			r.goBack()
 		}},
+		{"the old primary comes back", "", func(r rewinder, w Catalog) {
+			put(r.t, w, "a", active("a", 2))
+			put(r.t, w, "b", nil)
+			put(r.t, w, "c", active("c", 1))
+			r.sql("CREATE TABLE newer_head AS TABLE catalog; CREATE TABLE newer_entries AS TABLE catalog_stores")
+			r.goBack()
+			heldIn(r.t, w)
+			r.sql("DROP TABLE head, entries; ALTER TABLE newer_head RENAME TO head; ALTER TABLE newer_entries RENAME TO entries")
+			r.goBack()
+		}},
 		{"another host has accepted the loss", "", func(r rewinder, w Catalog) {
 			put(r.t, w, "a", active("a", 2))
 			other := r.open()
@@ -145,12 +155,13 @@ func TestDirGoesBack(t *testing.T) {
 	must(0, os.Remove(file("removed")))
 	write(active("changed", 1))
 	await.Until(t, "the holds", func() bool { return heldIn(t, c) == "changed removed" })
+	write(active("removed", 2))
 	write(active("torn", 2))
 	write(active("purged", 1))
 	must(0, c.Close())
 	c = must(OpenDir(dir))
 	defer c.Close()
-	if got := heldIn(t, c); got != "changed purged removed" {
+	if got := heldIn(t, c); got != "changed purged" {
 		t.Errorf("after a restart: %q", got)
 	}
 }

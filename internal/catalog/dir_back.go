@@ -58,7 +58,7 @@ func (d *directory) hold(names []string) error {
 			continue
 		}
 		next := reconcile(seen, found, time.Now().UTC())
-		if next == found {
+		if next == found && (seen == nil || seen.WentBack == nil) {
 			next = seen // nothing that matters differs, and the listing knows the retired locations better
 		}
 		if next != seen {

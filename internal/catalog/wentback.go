@@ -10,8 +10,10 @@ type WentBack struct {
 	// Seen is the entry that a host had seen last. It is nil if the store had been purged.
 	Seen *Store `json:"seen,omitempty"`
 	// Missing says that the catalog had lost the whole store. Its entry was then written again, but its data may be gone.
-	Missing bool      `json:"missing,omitempty"`
-	Since   time.Time `json:"since"`
+	Missing bool `json:"missing,omitempty"`
+	// Edited says that an operator has changed the store since.
+	Edited bool      `json:"edited,omitempty"`
+	Since  time.Time `json:"since"`
 }
 
 // Held reports whether the store admits nobody, whatever its state, until an operator has decided.
@@ -44,6 +46,8 @@ func reconcile(seen, found *Store, now time.Time) *Store {
 	switch {
 	case seen != nil && seen.State == Damaged, found != nil && found.State == Damaged, !hasData(seen) && !hasData(found):
 		return found
+	case seen != nil && seen.WentBack.undoneBy(found):
+		return found
 	case !hasData(found):
 		return putBack(seen, found, now)
 	}
@@ -67,12 +71,23 @@ func reconcile(seen, found *Store, now time.Time) *Store {
 	return &next
 }
 
+// undoneBy reports whether an entry is the lost one, as when the old primary is brought back. w may be nil.
+func (w *WentBack) undoneBy(found *Store) bool {
+	if w == nil || w.Edited {
+		return false
+	}
+	if w.Seen == nil {
+		return !hasData(found)
+	}
+	return found != nil && Alike(w.Seen, found)
+}
+
 // putBack returns the held entry of a store that the catalog has lost. It keeps the store's name, clients and backup from being given away.
 func putBack(seen, found *Store, now time.Time) *Store {
 	next := *seen
 	next.Worn, next.Retired, next.WentBack = false, slices.Clone(seen.Retired), &WentBack{Seen: bare(seen), Missing: true, Since: now}
 	if seen.WentBack != nil {
-		next.WentBack.Seen = seen.WentBack.Seen
+		next.WentBack.Seen, next.WentBack.Edited = seen.WentBack.Seen, seen.WentBack.Edited
 	}
 	if found != nil {
 		for _, r := range found.Retired {
