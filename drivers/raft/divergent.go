@@ -32,6 +32,9 @@ func (n *node) isDivergent(m *raftpb.Message) bool {
 	}
 	n.divergent[m.GetFrom()] = true
 	n.logger.Error("a member has writes that this cluster never had, and is ignored. "+refounded, "member", fmt.Sprintf("%x", m.GetFrom()))
+	if tell := n.log.opts.Diverged; tell != nil {
+		tell(m.GetFrom())
+	}
 	return true
 }
 

@@ -64,6 +64,8 @@ type node struct {
 	silent map[uint64]int
 	// unled counts the ticks since the last heartbeat or entries of a leader.
 	unled int
+	// followed is set once a leader has called since the start.
+	followed bool
 	// hard is Raft's hard state. hardDirty is set while the commit index in memory is newer than the commit index on disk.
 	hard      *raftpb.HardState
 	hardDirty bool
@@ -208,7 +210,7 @@ func (n *node) drain() {
 // If this member is the only voter, it ignores senders outside its configuration. Such senders exist after ForceNew, if the old cluster
 // still runs. The old leader must not make this member its follower again, and this member's answers must not disturb the old cluster.
 func (n *node) step(m *raftpb.Message) {
-	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) || !n.admits(m) {
+	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) || !n.admits(m) || n.heldBack(m) {
 		return
 	}
 	switch m.GetType() {

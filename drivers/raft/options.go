@@ -23,6 +23,11 @@ type Options struct {
 	// ForgetSilentLeader makes a learner report no leader after two election timeouts without a heartbeat, as a voter does.
 	// By default a learner names its last leader for ever, as in etcd.
 	ForgetSilentLeader bool
+	// MayVote keeps a starting member out of elections while it returns false: the member gives no vote, and counts none. It has no
+	// effect on the only voter, or once a leader has called. It must not block. Optional.
+	MayVote func() bool
+	// Diverged is called when a member proves to have entries that this leader never had. It must not block. Optional.
+	Diverged func(member uint64)
 	// Old Raft entries are removed after every SnapshotCount new entries. CatchUpEntries old entries are kept for slow members; a member
 	// that lags by more fetches a database copy. If the Raft log is large, entries are removed sooner and fewer are kept.
 	// Defaults, as in etcd: 10,000 and 5,000. A single server ignores both options.

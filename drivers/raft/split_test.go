@@ -1,0 +1,78 @@
+package raft
+
+import (
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// reopen opens the log of a stopped member, and does not start it.
+func reopen(t *testing.T, o Options) *Log {
+	t.Helper()
+	l, err := Open(t.Context(), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = l.Close() })
+	return l
+}
+
+func TestWroteAfter(t *testing.T) {
+	c := newCluster(t)
+	c.found(3)
+	c.same(1, 2, c.put(10))
+	c.close(1)
+	c.same(2, 3, c.putWithout(1, 20))
+	c.close(2)
+	c.close(3)
+	behind, ahead := reopen(t, c.options(1)), reopen(t, c.options(2))
+	ofSize := func(size int) func(drivers.Entry) bool {
+		return func(e drivers.Entry) bool { return len(e.Value) == size }
+	}
+	at := behind.Split()
+	// The member had an entry that was never committed, in the place of the other's write.
+	overwritten := Split{Index: ahead.Split().Index, Commit: at.Commit}
+	for name, c := range map[string]struct{ got, want bool }{
+		"a later write":             {ahead.WroteAfter(at, ofSize(20)), true},
+		"an earlier write":          {ahead.WroteAfter(at, ofSize(10)), false},
+		"the member that is behind": {behind.WroteAfter(ahead.Split(), ofSize(10)), false},
+		"another entry at the end":  {ahead.WroteAfter(overwritten, ofSize(20)), true},
+		"an unknown split":          {ahead.WroteAfter(Split{}, ofSize(30)), true},
+	} {
+		if c.got != c.want {
+			t.Errorf("%s: got %t, want %t", name, c.got, c.want)
+		}
+	}
+}
+
+func TestMayVote(t *testing.T) {
+	c := newCluster(t)
+	c.found(3)
+	c.same(1, 2, c.put(10))
+	c.close(1)
+	o, may := c.options(1), false
+	o.MayVote = func() bool { return may }
+	n, err := reopen(t, o).begin(func(Identity) (Network, error) { return noNetwork{}, nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	from, to, term := uint64(2), uint64(1), n.term.Load()
+	votes := func() bool {
+		term++
+		n.step(&raftpb.Message{Type: raftpb.MsgVote.Enum(), From: &from, To: &to, Term: &term, LogTerm: &term, Index: new(uint64(1000))})
+		return n.rn.BasicStatus().GetTerm() == term
+	}
+	if votes() {
+		t.Error("the member votes too early")
+	}
+	if may = true; !votes() {
+		t.Error("the member does not vote")
+	}
+	may = false
+	n.step(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: &from, To: &to, Term: &term})
+	if n.heldBack(&raftpb.Message{Type: raftpb.MsgVoteResp.Enum()}) {
+		t.Error("a follower cannot take over from its leader")
+	}
+}
