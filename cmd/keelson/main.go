@@ -88,6 +88,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 		"member promote":   p.memberPromote,
 		"member resize":    p.memberResize,
 		"member recover":   p.memberRecover,
+		"member accept":    p.memberAccept,
 		"store":            p.store,
 		"store create":     p.storeCreate,
 		"store list":       p.storeList,

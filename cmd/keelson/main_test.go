@@ -7,8 +7,9 @@ import (
 
 func TestHelpAndUsageOfEachCommand(t *testing.T) {
 	for _, name := range []string{"get", "put", "del", "watch", "check", "repair", "snapshot save", "snapshot status", "snapshot restore", "history", "rewind", "migrate", "backup", "downgrade", "at", "top", "quota set", "quota list", "quota remove",
-		"member list", "member add", "member remove", "member promote", "member resize", "member recover",
-		"store create", "store list", "store show", "store set", "store suspend", "store resume", "store delete", "store accept", "datastore accept", "store restore"} {
+		"member list", "member add", "member remove", "member promote", "member resize", "member recover", "member accept",
+		"store create", "store list", "store show", "store set", "store suspend", "store resume", "store delete", "store restore",
+		"store accept", "datastore accept", "backup accept"} {
 		words := strings.Fields(name)
 		if o := run(t, nil, append(words, "--help")...); o.code != 0 || !strings.HasPrefix(o.stdout, "Usage:\n\n  keelson "+name) || o.stderr != "" {
 			t.Errorf("%s --help: got %+v, want the help text", name, o)

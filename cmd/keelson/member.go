@@ -20,6 +20,7 @@ const memberUsage = `Usage:
   keelson member promote MEMBER    give a learner a vote
   keelson member resize N          set the size of a cluster that runs with --peers
   keelson member recover           restart such a cluster from one member, after it has lost its majority
+  keelson member accept            give up the writes of a superseded member, so that it joins again
 
 A MEMBER is a name or an ID. The first four commands also work on etcd. Each command has a --help of its own.
 `

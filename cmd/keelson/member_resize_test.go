@@ -192,7 +192,7 @@ func TestRecover(t *testing.T) {
 	for _, refusal := range []error{nil, errors.New("b has newer data")} {
 		ended := make(chan output, 1)
 		go func() { ended <- run(t, environ, "member", "recover", "--timeout=5m") }()
-		await.Until(t, "the order to recover", func() bool { return selfmanage.TakeOrder(dir) })
+		await.Until(t, "the order to recover", func() bool { return selfmanage.TakeOrder(dir) == selfmanage.Recover })
 		if err := selfmanage.AnswerOrder(dir, refusal); err != nil {
 			t.Fatal(err)
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// "keelson member recover" talks to the running server through two files in <data directory>/member. So only somebody who may write that
-// directory can give the order, and the order needs no leader, no password and no shell.
+// "keelson member recover" and "keelson member accept" talk to the running server through files in <data directory>/member. So only
+// somebody who may write that directory can give an order, and the order needs no leader, no password and no shell.
 //
 // An order must not outlive the wish. The command removes its order when it gives up, and a server discards the order that it finds at
 // its start. The server and the command both remove the file, and the one that succeeds owns the order.
@@ -23,6 +23,8 @@ import (
 // order, and the command reads no answer while its order waits.
 const (
 	orderName  = "recover"
+	acceptName = "accept"
+	acceptLoss = "accept-loss 1\n"
 	answerName = "recover.answer"
 	accepted   = "accepted"
 	orderPoll  = 50 * time.Millisecond
@@ -33,17 +35,45 @@ var ErrNoServer = errors.New("no member with --peers runs on this data directory
 
 func orderPath(dataDir, name string) string { return filepath.Join(dataDir, "member", name) }
 
-// OrderRecovery tells the server that runs on dataDir to become the only member of its cluster. It returns nil if the server has
-// accepted, and else the server's reason. It returns ErrNoServer if nobody has taken the order when ctx ends.
-func OrderRecovery(ctx context.Context, dataDir string) error {
-	order, answer := orderPath(dataDir, orderName), orderPath(dataDir, answerName)
+// Order is what the operator tells a server.
+type Order int
+
+const (
+	NoOrder Order = iota
+	// Recover makes the server the only member of its cluster.
+	Recover
+	// RecoverWithLoss is Recover, even if newer data are known.
+	RecoverWithLoss
+	// Accept makes a superseded server give up its data, and join.
+	Accept
+)
+
+// file returns the name and the text of an order. An older server takes every file "recover" for Recover, so Accept has another name.
+func (o Order) file() (name, text string) {
+	switch o {
+	case Accept:
+		return acceptName, ""
+	case RecoverWithLoss:
+		return orderName, acceptLoss
+	}
+	return orderName, ""
+}
+
+// OrderRecovery gives the order Recover.
+func OrderRecovery(ctx context.Context, dataDir string) error { return Recover.Give(ctx, dataDir) }
+
+// Give passes the order to the server that runs on dataDir. It returns nil if the server has accepted, and else the server's reason.
+// It returns ErrNoServer if nobody has taken the order when ctx ends.
+func (o Order) Give(ctx context.Context, dataDir string) error {
+	name, text := o.file()
+	order, answer := orderPath(dataDir, name), orderPath(dataDir, answerName)
 	if ctx.Err() != nil {
 		return ErrNoServer
 	}
 	if err := os.Remove(answer); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	switch err := os.WriteFile(order, nil, 0o600); {
+	switch err := writeWhole(order, text); {
 	case errors.Is(err, fs.ErrNotExist):
 		return ErrNoServer
 	case err != nil:
@@ -68,17 +98,48 @@ func OrderRecovery(ctx context.Context, dataDir string) error {
 			return nil
 		}
 	}
-	return errors.New("the server took the order, but has not answered. It may still recover: see its log")
+	return errors.New("the server took the order, but has not answered. It may still obey: see its log")
 }
 
-// TakeOrder reports whether an order to recover waits in dataDir, and removes it. The caller must answer before it takes the next one.
-func TakeOrder(dataDir string) bool {
-	order := orderPath(dataDir, orderName)
-	if _, err := os.Lstat(order); err != nil {
-		return false
+// writeWhole makes a file appear with all of its text.
+func writeWhole(path, text string) error {
+	draft := fmt.Sprintf("%s.%d", path, os.Getpid())
+	err := os.WriteFile(draft, []byte(text), 0o644) // the server may be another user. The directory keeps others out
+	if err == nil {
+		err = os.Rename(draft, path)
 	}
-	_ = os.Remove(orderPath(dataDir, answerName)) // usually there is none
-	return os.Remove(order) == nil
+	if err != nil {
+		_ = os.Remove(draft)
+	}
+	return err
+}
+
+// TakeOrder returns an order that waits in dataDir, or NoOrder, and removes it. The caller must answer before it takes the next one.
+func TakeOrder(dataDir string) Order {
+	for _, o := range []Order{Recover, Accept} {
+		name, _ := o.file()
+		order := orderPath(dataDir, name)
+		info, err := os.Lstat(order)
+		if err != nil {
+			continue
+		}
+		if o == Recover && info.Size() == int64(len(acceptLoss)) {
+			if text, _ := os.ReadFile(order); string(text) == acceptLoss {
+				o = RecoverWithLoss
+			}
+		}
+		_ = os.Remove(orderPath(dataDir, answerName)) // usually there is none
+		if os.Remove(order) == nil {
+			return o
+		}
+	}
+	return NoOrder
+}
+
+// VoidOrders removes the orders from before a start.
+func VoidOrders(dataDir string) {
+	for TakeOrder(dataDir) != NoOrder {
+	}
 }
 
 // AnswerOrder tells the command that its order is accepted, or why it is refused.

@@ -27,7 +27,7 @@ func giveOrder(t *testing.T, dataDir string) <-chan error {
 
 func TestOrders(t *testing.T) {
 	take := func(t *testing.T, dir string) {
-		if !TakeOrder(dir) || TakeOrder(dir) {
+		if TakeOrder(dir) != Recover || TakeOrder(dir) != NoOrder {
 			t.Error("the order must be taken exactly once")
 		}
 	}

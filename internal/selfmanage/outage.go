@@ -16,6 +16,8 @@ type Outage struct {
 	Advice string
 	// Newest is the ID of the only member that may recover. It is 0 if none may.
 	Newest uint64
+	// Backup is set if a backup has newer data than Newest, or may have. A recovery then needs --accept-loss.
+	Backup *peerspb.Backup
 }
 
 // Outage examines the cluster with the given ID. 0 stands for the cluster of the first member that answers. A member of the cluster
@@ -34,9 +36,7 @@ func (s Survey) Outage(cluster uint64) Outage {
 		}
 	}
 	own := all.where(func(a Answer) bool { return a.State.Cluster == cluster })
-	newest := slices.MaxFunc(own, func(a, b Answer) int {
-		return cmp.Or(cmp.Compare(a.State.LastTerm, b.State.LastTerm), cmp.Compare(a.State.LastIndex, b.State.LastIndex), strings.Compare(b.Name, a.Name))
-	})
+	newest := slices.MaxFunc(own, byAge)
 	if len(newest.State.Members) == 0 {
 		return Outage{Advice: fmt.Sprintf("the cluster has no leader, and %s has not got its data yet: start the other members", newest.Name)}
 	}
@@ -44,6 +44,10 @@ func (s Survey) Outage(cluster uint64) Outage {
 	voters := len(running) + len(silent) + len(lost)
 	if len(running) > voters/2 {
 		return Outage{Advice: fmt.Sprintf("%d of the %d voters run, but have elected no leader: check the network and DNS between them, and their disks", len(running), voters)}
+	}
+	if misplaced := s.where(func(a Answer) bool { return a.misplacedIn(cluster) }); len(misplaced) > 0 {
+		return Outage{Advice: fmt.Sprintf("the cluster has no leader, because volumes are mixed up: %v. "+
+			"Stop those servers, and give each its own volume", misplaced)}
 	}
 	text := fmt.Sprintf("the cluster has lost its majority, and serves nobody: only %d of its %d voters run with their data; %v. ",
 		len(running), voters, slices.Concat(lost, silent))
@@ -55,12 +59,40 @@ func (s Survey) Outage(cluster uint64) Outage {
 	case len(silent) > 0:
 		text += "The servers that do not answer may have newer data, so start them if you can. "
 	}
-	text += fmt.Sprintf("%s has the newest data, up to revision %d. To go on with them, run keelson member recover on %[1]s "+
-		"(in Kubernetes: kubectl exec %[1]s -- keelson member recover). The others then join it. Writes that it lacks are lost", newest.Name, newest.State.Revision)
+	backup := newest.State.Backup
+	if backup.GetNewer() == "" && backup.GetUnknown() == "" {
+		backup = nil
+	}
+	text += wayOn(newest, backup)
 	if newest.State.Corrupt {
 		text += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differ from those of the others: prefer a backup, or stop %[1]s and see whom the logs name", newest.Name)
 	}
-	return Outage{Advice: text, Newest: newest.State.Member}
+	return Outage{Advice: text, Newest: newest.State.Member, Backup: backup}
+}
+
+// byAge orders the members of one history. The last one has the newest data.
+func byAge(a, b Answer) int {
+	x, y := a.State, b.State
+	return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(x.LastIndex, y.LastIndex), strings.Compare(b.Name, a.Name))
+}
+
+func (a Answer) misplacedIn(cluster uint64) bool {
+	return a.State.GetPhase() == peerspb.State_MISPLACED && a.State.Cluster == cluster
+}
+
+// wayOn says which data to go on with after a lost majority. backup is nil if no backup can be newer than the member.
+func wayOn(newest Answer, backup *peerspb.Backup) string {
+	name, revision := newest.Name, newest.State.Revision
+	switch {
+	case backup == nil:
+		return fmt.Sprintf("%s has the newest data, up to revision %d. To go on with them, run keelson member recover on %[1]s "+
+			"(in Kubernetes: kubectl exec %[1]s -- keelson member recover). The others then join it. Writes that it lacks are lost", name, revision)
+	case backup.Newer != "":
+		return fmt.Sprintf("The backup is newer than every member that runs: %s, and %s has revision %d. %s. "+
+			"To go on with the older data of %[2]s instead, run keelson member recover --accept-loss on %[2]s", backup.Newer, name, revision, backup.Steps)
+	}
+	return fmt.Sprintf("Of the members, %s is the newest, with revision %d. The backup may be newer, but %s. "+
+		"Once it can be read, this advice changes. To go on without it, run keelson member recover --accept-loss on %[1]s", name, revision, backup.Unknown)
 }
 
 // sortVoters sorts the voters that a member knows. A voter is lost if its URL answers, but not under its ID.

@@ -1,6 +1,7 @@
 package selfmanage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -35,6 +36,10 @@ func (a Answer) String() string {
 		return a.Name + " has no data"
 	case s.Phase == peerspb.State_FORMER:
 		return a.Name + " has the old data of a removed member"
+	case s.Phase == peerspb.State_SUPERSEDED:
+		return fmt.Sprintf("%s keeps another history up to revision %d, and does not serve", a.Name, s.Revision)
+	case s.Phase == peerspb.State_MISPLACED:
+		return fmt.Sprintf("%s has the volume of %s", a.Name, s.VolumeOf)
 	}
 	return a.Name + " is in a state that this version does not know"
 }
@@ -63,7 +68,8 @@ func (s Survey) Led() (*peerspb.State, error) {
 		if newest != nil && a.State.Cluster != newest.Cluster {
 			return nil, fmt.Errorf("the peers run more than one cluster: %v. Choose the data to keep, and empty the data directories of the others", led)
 		}
-		if newest == nil || a.State.Term > newest.Term {
+		// The old side of a recovery may have a leader for a moment, and the higher term.
+		if newest == nil || cmp.Or(cmp.Compare(recoveries(a.State), recoveries(newest)), cmp.Compare(a.State.Term, newest.Term)) > 0 {
 			newest = a.State
 		}
 	}

@@ -141,7 +141,7 @@ func (c *Cluster) connect(ix *mvcc.Index) {
 	if m := ix.MemberByID(c.id.Member); m != nil {
 		c.net.Located(m.PeerURLs, m.Position())
 	}
-	c.net.SetPeers(c.addresses.urls)
+	c.net.SetPeers(c.routes())
 }
 
 // located is called when another member reports its own peer URLs.
@@ -154,7 +154,7 @@ func (c *Cluster) located(id uint64, w peerLocation) {
 	}
 	c.logger.Info("a member has a new peer URL", "member", fmt.Sprintf("%x", id), "peer-urls", w.urls)
 	if c.net != nil && c.addresses.urls != nil {
-		c.net.SetPeers(c.addresses.urls)
+		c.net.SetPeers(c.routes())
 	}
 }
 
@@ -220,7 +220,7 @@ func (c *Cluster) network(id raft.Identity) raft.Network {
 	})
 	c.mu.Lock()
 	c.net, c.id = net, id
-	net.SetPeers(c.addresses.urls)
+	net.SetPeers(c.routes())
 	c.mu.Unlock()
 	return copier{net, c.counted}
 }

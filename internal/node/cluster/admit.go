@@ -59,6 +59,18 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 		Cluster: id.Cluster, Member: id.Member, Leader: s.Leader, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.Last,
 		Corrupt: !m.notCorrupt(id.Member), Revision: ix.Rev, Wanted: uint32(ix.WantedSize().Members),
 		CallerRemoved: caller.GetCluster() == id.Cluster && m.removed(caller.GetMember()),
+		Origin:        &id.Origin, Founding: len(ix.Members()) > 0 && m.isFounding(ix), Forks: m.forks(ix),
+	}
+	if s.Leader == 0 {
+		state.Backup = m.backup.Load()
+	}
+	if caller.GetCluster() == id.Cluster && ix.MemberByID(id.Member) != nil {
+		state.CallerUrl = m.callerURL(caller.Member)
+		for _, f := range lastOf(caller.Forks, maxForks) {
+			if !hasFork(ix, f) {
+				state.Lacks = append(state.Lacks, f.Id)
+			}
+		}
 	}
 	known := slices.Concat(ix.Members(), ix.RemovedMembers())
 	for _, configured := range s.Members {
@@ -67,7 +79,10 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 			x.Name, x.PeerUrls = known[i].Name, known[i].PeerURLs
 		}
 		if x.Id == id.Member {
-			state.PeerUrls = append(state.PeerUrls, x.PeerUrls...)
+			// A URL of the log is no longer this server's if it was left behind, or if --peers gives it to another.
+			state.PeerUrls = append(state.PeerUrls, slices.DeleteFunc(m.current(x.PeerUrls), func(url string) bool {
+				return m.lists(url) && m.peers.Rank(m.flags.Name) >= 0
+			})...)
 		}
 		state.Members = append(state.Members, x)
 	}
@@ -77,7 +92,15 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 
 func (m *manager) surveyor() surveyor {
 	id := m.Self()
-	return surveyor{m.dialing, &peerspb.HelloRequest{Cluster: id.Cluster, Member: id.Member}}
+	return surveyor{m.dialing, &peerspb.HelloRequest{Cluster: id.Cluster, Member: id.Member, Forks: m.ownForks()}}
+}
+
+// ownForks returns the forks of this member's history. It returns none before the store is loaded.
+func (m *manager) ownForks() []*peerspb.Fork {
+	if m.store == nil {
+		return nil
+	}
+	return m.forks(m.store.Index())
 }
 
 var errNoCertificate = errors.New("authentication is on, so only a server with a verified peer certificate may join: " +
@@ -168,7 +191,7 @@ func (m *manager) checkJoining(ctx context.Context, p selfmanage.Peer, nonce uin
 
 // checkSilent returns an error if a member answers under its ID. The URL of its successor is not called again.
 func (m *manager) checkSilent(ctx context.Context, old selfmanage.Member, successor selfmanage.Peer) error {
-	for _, url := range old.URLs {
+	for _, url := range m.current(old.URLs) {
 		if url == successor.URL || old.Learner && old.Away {
 			continue
 		}

@@ -52,6 +52,8 @@ type Options struct {
 	Admission *peerspb.Admission
 	// Recover is set if the last run ended with Again.Force.
 	Recover bool
+	// CompareBackup compares a member's data with the backups, for the advice after a lost majority. It may block.
+	CompareBackup func(context.Context, Holdings) *peerspb.Backup
 	// Small is set for one of many stores in a process. It saves files, memory and wakeups.
 	Small bool
 }
@@ -71,6 +73,8 @@ type Cluster struct {
 	flags      config.Options
 	logger     *slog.Logger
 	counted    *metrics.Metrics
+	conditions *condition.List
+	rivalry    rivalry
 	clientURLs func() []string
 	listen     func() ([]*listen.Listener, error)
 	dialing    peer.Dialing
@@ -140,7 +144,7 @@ func shrink(o *raft.Options) {
 func Open(ctx context.Context, o Options) (*Cluster, error) {
 	c := &Cluster{
 		flags: o.Flags, logger: o.Logger, counted: o.Metrics, clientURLs: o.ClientURLs, listen: o.Listen, dialing: o.Dialing, joinable: o.Joinable,
-		small:    o.Small,
+		small: o.Small, conditions: o.Conditions, rivalry: rivalry{list: o.Conditions},
 		noLeader: make(chan struct{}), open: make(chan struct{}),
 		changed: make(chan struct{}, 1), gone: make(chan struct{}), forceDone: make(chan struct{}), configuring: make(chan struct{}, 1),
 		dropTimers: map[uint64]*time.Timer{}, removalReports: removalReports{heard: map[uint64]bool{}},
@@ -172,16 +176,16 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	if dir != datastore.RaftDir(c.flags) {
 		c.warnUnusedWALDir()
 	}
-	if c.manager != nil && !c.recovering {
-		if c.recovering, err = c.manager.resumesRecovery(ctx, raft.IsForcing(dir)); err != nil {
+	if c.manager != nil {
+		if err := c.manager.prepare(ctx, raftOptions(c.flags, path, dir, c.logger)); err != nil {
 			return err
 		}
 	}
-	if c.recovering {
-		c.flags.ForceNewCluster = true
-		c.flags.ForceNewClusterBump = cmp.Or(c.flags.ForceNewClusterBump, recoveryBump)
-	}
 	o := raftOptions(c.flags, path, dir, c.logger)
+	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, true) }
+	if c.manager != nil {
+		o.MayVote = c.manager.asked.Load
+	}
 	o.Synced, o.Saved, o.Written, o.MarkerMoved, o.Copied = c.counted.Synced, c.counted.Committed, c.counted.Written, c.counted.Marked, c.counted.Copied
 	if c.small {
 		shrink(&o)
@@ -200,6 +204,9 @@ func (c *Cluster) openLog(ctx context.Context) error {
 		c.logger.Warn("the data directory could not be protected from an etcd that starts on it", "error", err)
 	}
 	hasRaftLog, err := raft.HasRaftLog(o.Dir)
+	if err == nil && c.flags.ForceNewCluster && c.manager != nil {
+		err = c.manager.beginFork(raft.IsForcing(dir))
+	}
 	if err == nil && hasRaftLog && c.flags.ForceNewCluster {
 		err = advise(c.log.ForceNew(ctx, mayForce))
 	}
@@ -249,6 +256,13 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		if err != nil {
 			return err
 		}
+	}
+	if err := c.checkVolume(ix); err != nil {
+		return err
+	}
+	if c.manager != nil {
+		selfmanage.VoidOrders(c.flags.DataDir)
+		c.manager.noteMove(ix)
 	}
 	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {
 		if len(ix.Members()) == 0 && c.addresses.urls == nil && !c.log.Alone() {

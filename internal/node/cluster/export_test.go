@@ -67,4 +67,4 @@ func (c *Cluster) ReportChecked(id uint64) bool {
 	return c.removalReports.checks[id] == checked
 }
 
-func init() { silenceGrace = time.Second }
+func init() { silenceGrace, backupPatience = time.Second, time.Second }

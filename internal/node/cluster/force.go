@@ -176,7 +176,7 @@ func (c *Cluster) removedBy(id uint64) {
 			if c.manager == nil {
 				c.logger.Error("this member was removed from the cluster", "says-member", says)
 			}
-			time.AfterFunc(delay, c.leave)
+			time.AfterFunc(delay, c.leaveOnReport)
 		})
 	case doubted:
 		go c.checkRemovalReport(id)
@@ -188,15 +188,18 @@ func (c *Cluster) removedBy(id uint64) {
 func (c *Cluster) checkRemovalReport(id uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout())
 	defer cancel()
-	outcome := checked
+	outcome, disproved := checked, false
 	if ix, err := c.store.Linearizable(ctx); err != nil {
 		outcome = unchecked // the next report starts another check
-	} else if !ix.Removed(c.Self().Member) {
+	} else if disproved = !ix.Removed(c.Self().Member); disproved {
 		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", fmt.Sprintf("%x", id))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.removalReports.checks[id] = outcome
+	if disproved {
+		c.removalReports.disproved = id
+	}
 }
 
 // reportCheck says how far checkRemovalReport has come with a sender's reports.
@@ -214,7 +217,8 @@ type removalReports struct {
 	last  time.Time       // time of the latest report; a long gap between reports restarts the wait
 	heard map[uint64]bool // the senders
 
-	checks map[uint64]reportCheck // by sender
+	checks    map[uint64]reportCheck // by sender
+	disproved uint64                 // a sender that belongs to a second cluster, or 0
 }
 
 // beginCheck reports whether the caller should run checkRemovalReport for the sender.

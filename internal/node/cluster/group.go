@@ -33,8 +33,10 @@ func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(fun
 	spawn(c.detectNoLeader)
 	spawn(c.abandonOldLeaders)
 	spawn(c.compareMembers)
+	spawn(c.watchRivals)
 	if c.manager != nil {
 		spawn(c.manager.run)
+		spawn(c.manager.watchPeers)
 		spawn(c.manager.callFirstPeer)
 	}
 	c.awaitForceDone(ctx)

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/selfmanage"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
@@ -25,15 +27,32 @@ type Again struct {
 	Force bool
 	// blank is set if the member never got an entry.
 	blank bool
-	why   string
+	// parked is set if the server must wait for the operator first.
+	parked *parked
+	why    string
 }
 
 func (a *Again) Error() string { return a.why }
 
 var errFormer = &Again{why: "this member was removed from the cluster"}
 
-// recoveryBump is how far a recovery raises the revision. Clients may have seen revisions that the newest member lacks.
-const recoveryBump = 1_000_000_000
+// prepare reads the notes of the member directory, before the log is opened. It returns an Again if the member must not run.
+func (m *manager) prepare(ctx context.Context, o raft.Options) (err error) {
+	m.loadNotes()
+	if !m.recovering {
+		if m.recovering, err = m.resumesRecovery(ctx, raft.IsForcing(o.Dir)); err != nil {
+			return err
+		}
+	}
+	if err := m.checkSuperseded(ctx, o); err != nil || !m.recovering {
+		return err
+	}
+	// Clients of a history that is given up have seen its revisions.
+	ahead := max(m.revived.GetRevision()-m.revived.GetOwn().GetRevision(), 0)
+	m.flags.ForceNewCluster = true
+	m.flags.ForceNewClusterBump = cmp.Or(m.flags.ForceNewClusterBump, uint64(selfmanage.RecoveryBump+ahead))
+	return nil
+}
 
 // former records that this member was removed, and returns errFormer.
 func (m *manager) former() error {
@@ -60,17 +79,25 @@ func (m *manager) surveyAll(ctx context.Context) (selfmanage.Survey, *peerspb.St
 	if err != nil {
 		return nil, nil, err
 	}
+	return m.surveyor().ask(ctx, m.everyone(), own), own, nil
+}
+
+// everyone returns the peers, this server, and the members that --peers lacks.
+func (m *manager) everyone() selfmanage.Peers {
 	all := slices.Clone(m.peers)
 	add := func(name string, urls []string) {
 		if len(urls) > 0 && !slices.ContainsFunc(all, func(p selfmanage.Peer) bool { return slices.Contains(urls, p.URL) }) {
 			all = append(all, selfmanage.Peer{Name: name, URL: urls[0]})
 		}
 	}
-	add(own.Name, own.PeerUrls)
-	for _, x := range own.Members {
-		add(x.Name, x.PeerUrls)
+	ix, self := m.store.Index(), m.Self().Member
+	add(m.flags.Name, m.ownURLs)
+	for _, x := range slices.Concat(ix.Members(), ix.RemovedMembers()) {
+		if x.ID != self && m.log.Configured(x.ID) {
+			add(x.Name, m.current(x.PeerURLs))
+		}
 	}
-	return m.surveyor().ask(ctx, all, own), own, nil
+	return all
 }
 
 // withoutLeader finds out why there is no leader, once an election would have ended.
@@ -82,20 +109,24 @@ func (m *manager) withoutLeader(ctx context.Context) {
 	if lasted < m.leaderTimeout() {
 		return
 	}
+	m.compare(ctx, backupRefresh)
 	survey, own, err := m.surveyAll(ctx)
 	if leader, _, _, _ := m.log.Leader(); err != nil || leader != 0 || ctx.Err() != nil {
 		return
 	}
+	if slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() && a.State.Leader != 0 }) {
+		m.leaveUnlessForked(ctx, survey)
+	}
 	switch {
-	case slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() && a.State.Leader != 0 }):
-		m.leave()
-	case lasted < QuietTime:
+	case lasted < QuietTime || isClosed(m.gone):
 	case own.LastIndex == 0:
 		m.end(&Again{blank: true, why: "this member never got its data, and has no leader"})
 	default:
-		if advice := m.outage(survey).Advice; m.advice.Due(advice) {
-			m.logger.Warn(advice)
+		outage := m.outage(survey)
+		if m.advice.Due(outage.Advice) {
+			m.logger.Warn(outage.Advice)
 		}
+		m.reportBackup(outage)
 	}
 }
 
@@ -110,7 +141,9 @@ func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 }
 
 // recoveryNote returns the path of the file that keeps an accepted order to recover across a crash.
-func recoveryNote(o config.Options) string { return filepath.Join(memberDir(o), "recovering") }
+func recoveryNote(o config.Options) string { return filepath.Join(memberDir(o), recoveringName) }
+
+const recoveringName = "recovering"
 
 func noteRecovery(o config.Options) error {
 	if err := writeDurably(recoveryNote(o), "This member has accepted keelson member recover. Its next start with --peers goes on with that.\n"); err != nil {
@@ -119,8 +152,11 @@ func noteRecovery(o config.Options) error {
 	return nil
 }
 
-func forgetRecovery(o config.Options) error {
-	switch err := os.Remove(recoveryNote(o)); {
+func forgetRecovery(o config.Options) error { return removeNote(o, recoveringName) }
+
+// removeNote removes a file of the member directory for good.
+func removeNote(o config.Options, name string) error {
+	switch err := os.Remove(filepath.Join(memberDir(o), name)); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
@@ -148,9 +184,9 @@ func (m *manager) resumesRecovery(ctx context.Context, begun bool) (bool, error)
 	return false, forgetRecovery(m.flags)
 }
 
-// obey answers "keelson member recover".
-func (m *manager) obey(ctx context.Context) {
-	refusal := m.mayRecover(ctx)
+// obey answers "keelson member recover", and refuses "keelson member accept".
+func (m *manager) obey(ctx context.Context, order selfmanage.Order) {
+	refusal := m.mayRecover(ctx, order)
 	if refusal == nil {
 		refusal = noteRecovery(m.flags)
 	}
@@ -159,7 +195,7 @@ func (m *manager) obey(ctx context.Context) {
 		return
 	}
 	if refusal != nil {
-		m.logger.Warn("the order to recover is refused", "reason", refusal.Error())
+		m.logger.Warn("the order is refused", "reason", refusal.Error())
 		return
 	}
 	m.end(&Again{Force: true, why: "the operator has ordered this member to recover the cluster"})
@@ -168,7 +204,13 @@ func (m *manager) obey(ctx context.Context) {
 var errHasLeader = errors.New("the cluster has a leader, and needs no recovery")
 
 // mayRecover returns nil if this member may recover. The other members that run then know that it does.
-func (m *manager) mayRecover(ctx context.Context) error {
+func (m *manager) mayRecover(ctx context.Context, order selfmanage.Order) error {
+	if order == selfmanage.Accept {
+		return errors.New("this member is not superseded, so there is no loss to accept")
+	}
+	if leader, _, _, _ := m.log.Leader(); leader == 0 && order == selfmanage.Recover {
+		m.compareNow(ctx) // before the survey, which must be recent
+	}
 	survey, own, err := m.surveyAll(ctx)
 	switch leader, _, _, _ := m.log.Leader(); {
 	case err != nil:
@@ -176,8 +218,11 @@ func (m *manager) mayRecover(ctx context.Context) error {
 	case leader != 0 || own.Leader != 0:
 		return errHasLeader
 	}
-	if outage := m.outage(survey); outage.Newest != own.Member {
+	switch outage := m.outage(survey); {
+	case outage.Newest != own.Member:
 		return fmt.Errorf("this member must not recover: %s", outage.Advice)
+	case outage.Backup != nil && order != selfmanage.RecoverWithLoss:
+		return fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice)
 	}
 	// Tell the others before this member falls silent. One of them would otherwise seem to have the newest data.
 	tell := m.surveyor()

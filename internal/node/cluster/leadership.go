@@ -165,8 +165,18 @@ func (c *Cluster) removeOthers(ctx context.Context) error {
 	if isClosed(c.forceDone) {
 		return nil
 	}
+	if c.manager != nil {
+		if err := c.manager.nameRemovals(c.store.Index()); err != nil {
+			return err
+		}
+	}
 	for _, request := range c.forcingRequests(c.store.Index()) {
 		if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
+			return err
+		}
+	}
+	if c.manager != nil {
+		if err := c.manager.endFork(c.store.Index()); err != nil {
 			return err
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -47,6 +48,19 @@ type manager struct {
 	// recoverer is the peer URL of another member that has accepted an order to recover since the last leader, or nil.
 	recoverer atomic.Pointer[string]
 
+	notes atomic.Pointer[peerspb.Notes]
+	// revived is the note of a superseded member that recovers, or nil.
+	revived *peerspb.Supersession
+	// asked is set once the starting member has asked its peers, and may vote (H1).
+	asked atomic.Bool
+	// foundAt has the URL of --peers at which a member answers, if the log has another. Cluster.mu guards it. It is replaced, never changed.
+	foundAt map[uint64]string
+	// foundMoved is set while another member reaches this one at a URL that the log lacks.
+	foundMoved atomic.Bool
+
+	compareBackup func(context.Context, Holdings) *peerspb.Backup // nil without backups
+	backup        atomic.Pointer[peerspb.Backup]                  // the newest comparison
+
 	poke chan struct{} // asks for a look; capacity 1
 	// turn is a lock. It holds one element while a goroutine decides and changes the members. It guards the next fields.
 	turn     chan struct{}
@@ -59,21 +73,25 @@ type manager struct {
 	leaderlessSince, troubleSince, surveyedAt time.Time
 	warnings                                  reminder.Reminder
 	advice                                    reminder.Latest
+	comparison                                *comparison
 }
 
 func newManager(c *Cluster, o Options) *manager {
-	return &manager{
+	m := &manager{
 		Cluster: c, peers: o.Peers, initialSize: o.initialSize(), ownURLs: o.ownURLs(), checksPeers: o.ChecksPeers,
-		poke: make(chan struct{}, 1), turn: make(chan struct{}, 1),
+		poke: make(chan struct{}, 1), turn: make(chan struct{}, 1), compareBackup: o.CompareBackup,
 	}
+	m.forgetComparison()
+	return m
 }
 
 // refusesClients implements rule F4. It also covers a member that has not got the entry that adds it, and one that was removed.
 func (m *manager) refusesClients(ix *mvcc.Index) bool {
-	switch size := ix.WantedSize(); {
-	case ix.MemberByID(m.Self().Member) == nil:
-		return true
-	case size.Members > 0:
+	return ix.MemberByID(m.Self().Member) == nil || m.isFounding(ix)
+}
+
+func (m *manager) isFounding(ix *mvcc.Index) bool {
+	if size := ix.WantedSize(); size.Members > 0 {
 		return size.Founding
 	}
 	return m.firstSize(ix).Founding
@@ -87,7 +105,6 @@ func (m *manager) firstSize(ix *mvcc.Index) *mvcc.WantedSize {
 
 // run looks after the cluster until ctx ends or this member stops.
 func (m *manager) run(ctx context.Context) error {
-	selfmanage.TakeOrder(m.flags.DataDir) // an order from before this start is void
 	m.awaitForceDone(ctx)
 	for ctx.Err() == nil && !isClosed(m.gone) {
 		pause := idleLook
@@ -95,6 +112,7 @@ func (m *manager) run(ctx context.Context) error {
 		if leader != 0 {
 			m.leaderlessSince = time.Time{}
 			m.recoverer.Store(nil)
+			m.forgetComparison()
 		} else {
 			m.withoutLeader(ctx)
 		}
@@ -104,8 +122,8 @@ func (m *manager) run(ctx context.Context) error {
 			pause = busyLook
 		}
 		m.checkFlags()
-		if selfmanage.TakeOrder(m.flags.DataDir) {
-			m.obey(ctx)
+		if order := selfmanage.TakeOrder(m.flags.DataDir); order != selfmanage.NoOrder {
+			m.obey(ctx, order)
 		}
 		select {
 		case <-ctx.Done():
@@ -163,6 +181,9 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 	defer cancel()
 	err := m.inTurn(stepping, func() (err error) {
 		if err := m.disarmRemoved(stepping, ix); err != nil {
+			return err
+		}
+		if err := m.mendURLs(stepping); err != nil {
 			return err
 		}
 		// A cluster at rest is judged from memory, and sends nothing.
@@ -348,8 +369,9 @@ func (m *manager) checkFlags() {
 		case rank < 0:
 			m.warn(fmt.Sprintf("--peers does not list the member %s. Unless that member is being replaced, add it and restart this server: "+
 				"if this server loses its data, it must ask all members", x.Name))
-		case !slices.Contains(x.PeerURLs, m.peers[rank].URL):
-			m.warn(fmt.Sprintf("--peers has another URL for the member %s than the cluster, which uses %v. To move a member, run etcdctl member update", x.Name, x.PeerURLs))
+		case !slices.Contains(x.PeerURLs, m.peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
+			m.warn(fmt.Sprintf("--peers has another URL for the member %s than the cluster, which uses %v. "+
+				"To move a member, give all servers its new URL in --peers, and restart them", x.Name, x.PeerURLs))
 		}
 	}
 }

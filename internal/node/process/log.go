@@ -79,8 +79,8 @@ func (p *Process) clusterOptions() (cluster.Options, error) {
 	t := p.opts.PeerTLS
 	return cluster.Options{
 		Peers: peers, Admission: p.admission, Recover: p.recover, ChecksPeers: !t.Empty() && (t.ClientCertAuth || t.TrustedCAFile != ""),
-		Conditions: p.conditions,
-		Flags:      p.opts, Logger: p.logger, Metrics: p.counted, ClientURLs: p.ClientURLs, Joinable: p.joinable, Small: p.hosting != nil,
+		Conditions: p.conditions, CompareBackup: p.backupComparer(peers),
+		Flags: p.opts, Logger: p.logger, Metrics: p.counted, ClientURLs: p.ClientURLs, Joinable: p.joinable, Small: p.hosting != nil,
 		Listen:  func() ([]*listen.Listener, error) { return p.listen(p.opts.ListenPeerURLs, serverTLS) },
 		Dialing: peer.Dialing{TLS: clientTLS, LocalAddr: p.peerLocalAddr()},
 	}, nil

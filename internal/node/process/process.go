@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/fair"
+	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
@@ -43,6 +44,7 @@ type Process struct {
 	admission *peerspb.Admission // what the leader has granted a server with --peers, or nil
 	recover   bool               // "keelson member recover" has ended the last run
 	refused   bool               // the start has waited because the database had lost writes
+	again     *cluster.Again     // why the last run has ended, or nil
 
 	ofHost  bool     // the Process has a host's sockets, and no store
 	hosting *Hosting // nil unless the store is one of a host's

@@ -32,6 +32,9 @@ func (p *Process) findData(ctx context.Context) error {
 
 // findCluster is findData with --peers. c is nil without --restore-if-empty.
 func (p *Process) findCluster(ctx context.Context, c *comeback) error {
+	if err := p.awaitOperator(ctx); err != nil {
+		return err
+	}
 	site := restore.Site{Flags: &p.opts, Logger: p.logger, AtStart: true}
 	former, err := cluster.IsFormer(p.opts)
 	if err != nil {
@@ -74,6 +77,18 @@ func (p *Process) findCluster(ctx context.Context, c *comeback) error {
 	return c.run(ctx)
 }
 
+// awaitOperator waits while the server has data that it must neither serve nor give up.
+func (p *Process) awaitOperator(ctx context.Context) error {
+	if !p.again.Parks() {
+		return nil
+	}
+	o, err := p.clusterOptions()
+	if err != nil {
+		return err
+	}
+	return p.again.Park(ctx, o, p.sayWaiting)
+}
+
 // reportWaiting returns a function that reports why a server is no member yet. The log omits what passes within seconds.
 func (p *Process) reportWaiting() func(reason error) {
 	var reasons reminder.Latest
@@ -94,9 +109,11 @@ func (p *Process) successor(ended error) (*Process, error) {
 	if !ok && !errors.Is(ended, loss.ErrSettled) {
 		return nil, ended
 	}
-	p.logger.Warn("the server begins again", "why", ended.Error())
+	if !ok || !again.Parks() { // a parked server logs its condition
+		p.logger.Warn("the server begins again", "why", ended.Error())
+	}
 	next := newProcess(p.given, p.host, nil)
-	next.opts.ForceNewCluster, next.recover, next.refused = false, ok && again.Force, p.refused
+	next.opts.ForceNewCluster, next.recover, next.again, next.refused = false, ok && again.Force, again, p.refused
 	next.lobby, p.lobby = p.lobby, nil
 	if err := p.Close(); err != nil {
 		return nil, errors.Join(err, next.Close())

@@ -33,6 +33,10 @@ const (
 	State_FORMER State_Phase = 2
 	// MEMBER: the server runs as a member, as far as it knows.
 	State_MEMBER State_Phase = 3
+	// SUPERSEDED: the server keeps the data of a history that serves no more. The fields of a member describe those data.
+	State_SUPERSEDED State_Phase = 4
+	// MISPLACED: the server has the data directory of the member volume_of.
+	State_MISPLACED State_Phase = 5
 )
 
 // Enum value maps for State_Phase.
@@ -42,12 +46,16 @@ var (
 		1: "EMPTY",
 		2: "FORMER",
 		3: "MEMBER",
+		4: "SUPERSEDED",
+		5: "MISPLACED",
 	}
 	State_Phase_value = map[string]int32{
-		"UNKNOWN": 0,
-		"EMPTY":   1,
-		"FORMER":  2,
-		"MEMBER":  3,
+		"UNKNOWN":    0,
+		"EMPTY":      1,
+		"FORMER":     2,
+		"MEMBER":     3,
+		"SUPERSEDED": 4,
+		"MISPLACED":  5,
 	}
 )
 
@@ -84,7 +92,9 @@ type HelloRequest struct {
 	Cluster uint64 `protobuf:"fixed64,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Member  uint64 `protobuf:"fixed64,2,opt,name=member,proto3" json:"member,omitempty"`
 	// recovering is the caller's peer URL if it has accepted an order to recover. It is silent until it has restarted.
-	Recovering    string `protobuf:"bytes,3,opt,name=recovering,proto3" json:"recovering,omitempty"`
+	Recovering string `protobuf:"bytes,3,opt,name=recovering,proto3" json:"recovering,omitempty"`
+	// forks are those of the caller's history. The answer says which of them the server lacks.
+	Forks         []*Fork `protobuf:"bytes,4,rep,name=forks,proto3" json:"forks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -140,6 +150,13 @@ func (x *HelloRequest) GetRecovering() string {
 	return ""
 }
 
+func (x *HelloRequest) GetForks() []*Fork {
+	if x != nil {
+		return x.Forks
+	}
+	return nil
+}
+
 type State struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Phase State_Phase            `protobuf:"varint,1,opt,name=phase,proto3,enum=keelson.peers.v1.State_Phase" json:"phase,omitempty"`
@@ -169,7 +186,20 @@ type State struct {
 	// caller_removed says that the caller was removed from this cluster.
 	CallerRemoved bool `protobuf:"varint,16,opt,name=caller_removed,json=callerRemoved,proto3" json:"caller_removed,omitempty"`
 	// corrupt says that a CORRUPT alarm names the member.
-	Corrupt       bool `protobuf:"varint,17,opt,name=corrupt,proto3" json:"corrupt,omitempty"`
+	Corrupt bool `protobuf:"varint,17,opt,name=corrupt,proto3" json:"corrupt,omitempty"`
+	// origin identifies the data with which the cluster began.
+	Origin *uint64 `protobuf:"fixed64,18,opt,name=origin,proto3,oneof" json:"origin,omitempty"`
+	// founding says that the cluster has never served clients.
+	Founding bool `protobuf:"varint,19,opt,name=founding,proto3" json:"founding,omitempty"`
+	// forks are those of the member's history, the oldest first.
+	Forks []*Fork `protobuf:"bytes,20,rep,name=forks,proto3" json:"forks,omitempty"`
+	// lacks has the IDs of the caller's forks that are not in the member's history.
+	Lacks []uint64 `protobuf:"fixed64,21,rep,packed,name=lacks,proto3" json:"lacks,omitempty"`
+	// caller_url is the URL of --peers at which the member has found the caller, while its log has another one.
+	CallerUrl string `protobuf:"bytes,22,opt,name=caller_url,json=callerUrl,proto3" json:"caller_url,omitempty"`
+	// backup is set by a member that has a backup, and has had no leader for a while.
+	Backup        *Backup `protobuf:"bytes,23,opt,name=backup,proto3" json:"backup,omitempty"`
+	VolumeOf      string  `protobuf:"bytes,24,opt,name=volume_of,json=volumeOf,proto3" json:"volume_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -323,6 +353,441 @@ func (x *State) GetCorrupt() bool {
 	return false
 }
 
+func (x *State) GetOrigin() uint64 {
+	if x != nil && x.Origin != nil {
+		return *x.Origin
+	}
+	return 0
+}
+
+func (x *State) GetFounding() bool {
+	if x != nil {
+		return x.Founding
+	}
+	return false
+}
+
+func (x *State) GetForks() []*Fork {
+	if x != nil {
+		return x.Forks
+	}
+	return nil
+}
+
+func (x *State) GetLacks() []uint64 {
+	if x != nil {
+		return x.Lacks
+	}
+	return nil
+}
+
+func (x *State) GetCallerUrl() string {
+	if x != nil {
+		return x.CallerUrl
+	}
+	return ""
+}
+
+func (x *State) GetBackup() *Backup {
+	if x != nil {
+		return x.Backup
+	}
+	return nil
+}
+
+func (x *State) GetVolumeOf() string {
+	if x != nil {
+		return x.VolumeOf
+	}
+	return ""
+}
+
+// Fork records that one member went on alone, and removed the others without their consent.
+type Fork struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// id is a random number.
+	Id uint64 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	// name is that member's.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// recovery is set for keelson member recover, and not for --force-new-cluster.
+	Recovery bool `protobuf:"varint,3,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	// term and index identify the member's last Raft entry before the fork. commit is the last index that it knew to be committed.
+	Term   uint64 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
+	Index  uint64 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`
+	Commit uint64 `protobuf:"varint,6,opt,name=commit,proto3" json:"commit,omitempty"`
+	// removals identify the fork: a log is of its history if it has all of them.
+	Removals []*Removal `protobuf:"bytes,7,rep,name=removals,proto3" json:"removals,omitempty"`
+	// overrules has the IDs of the forks of another history that the operator gave up for this one.
+	Overrules     []uint64 `protobuf:"fixed64,8,rep,packed,name=overrules,proto3" json:"overrules,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Fork) Reset() {
+	*x = Fork{}
+	mi := &file_peers_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Fork) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Fork) ProtoMessage() {}
+
+func (x *Fork) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Fork.ProtoReflect.Descriptor instead.
+func (*Fork) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Fork) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Fork) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Fork) GetRecovery() bool {
+	if x != nil {
+		return x.Recovery
+	}
+	return false
+}
+
+func (x *Fork) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *Fork) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *Fork) GetCommit() uint64 {
+	if x != nil {
+		return x.Commit
+	}
+	return 0
+}
+
+func (x *Fork) GetRemovals() []*Removal {
+	if x != nil {
+		return x.Removals
+	}
+	return nil
+}
+
+func (x *Fork) GetOverrules() []uint64 {
+	if x != nil {
+		return x.Overrules
+	}
+	return nil
+}
+
+// Removal is the entry of the log that removes a member.
+type Removal struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Member        uint64                 `protobuf:"fixed64,1,opt,name=member,proto3" json:"member,omitempty"`
+	Position      int64                  `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Removal) Reset() {
+	*x = Removal{}
+	mi := &file_peers_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Removal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Removal) ProtoMessage() {}
+
+func (x *Removal) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Removal.ProtoReflect.Descriptor instead.
+func (*Removal) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Removal) GetMember() uint64 {
+	if x != nil {
+		return x.Member
+	}
+	return 0
+}
+
+func (x *Removal) GetPosition() int64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+// Backup compares a member's data with the backups of its cluster.
+type Backup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// unknown says why there is no comparison.
+	Unknown string `protobuf:"bytes,1,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	// newer describes the backup that has more than the member. It is empty if none has.
+	Newer string `protobuf:"bytes,2,opt,name=newer,proto3" json:"newer,omitempty"`
+	// steps say how to go on from that backup.
+	Steps         string `protobuf:"bytes,3,opt,name=steps,proto3" json:"steps,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Backup) Reset() {
+	*x = Backup{}
+	mi := &file_peers_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Backup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Backup) ProtoMessage() {}
+
+func (x *Backup) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Backup.ProtoReflect.Descriptor instead.
+func (*Backup) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Backup) GetUnknown() string {
+	if x != nil {
+		return x.Unknown
+	}
+	return ""
+}
+
+func (x *Backup) GetNewer() string {
+	if x != nil {
+		return x.Newer
+	}
+	return ""
+}
+
+func (x *Backup) GetSteps() string {
+	if x != nil {
+		return x.Steps
+	}
+	return ""
+}
+
+// Notes is the file "notes" in the member directory.
+type Notes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// version is 1.
+	Version uint32  `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Forks   []*Fork `protobuf:"bytes,2,rep,name=forks,proto3" json:"forks,omitempty"`
+	// forking is a fork whose removals are not complete. They have no positions yet.
+	Forking *Fork `protobuf:"bytes,3,opt,name=forking,proto3" json:"forking,omitempty"`
+	// left_behind has the peer URLs that the members had before they moved.
+	LeftBehind    []string `protobuf:"bytes,4,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Notes) Reset() {
+	*x = Notes{}
+	mi := &file_peers_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Notes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Notes) ProtoMessage() {}
+
+func (x *Notes) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Notes.ProtoReflect.Descriptor instead.
+func (*Notes) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Notes) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Notes) GetForks() []*Fork {
+	if x != nil {
+		return x.Forks
+	}
+	return nil
+}
+
+func (x *Notes) GetForking() *Fork {
+	if x != nil {
+		return x.Forking
+	}
+	return nil
+}
+
+func (x *Notes) GetLeftBehind() []string {
+	if x != nil {
+		return x.LeftBehind
+	}
+	return nil
+}
+
+// Supersession is the file "superseded" in the member directory.
+type Supersession struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// version is 1.
+	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	// why names the other history.
+	Why string `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
+	// own is the member's last state.
+	Own *State `protobuf:"bytes,3,opt,name=own,proto3" json:"own,omitempty"`
+	// split is the fork that removed the member, if it is known. The member then joins by itself, unless it has later writes.
+	Split *Fork `protobuf:"bytes,4,opt,name=split,proto3" json:"split,omitempty"`
+	// forks has the IDs of the other history's forks, and revision is its revision.
+	Forks         []uint64 `protobuf:"fixed64,5,rep,packed,name=forks,proto3" json:"forks,omitempty"`
+	Revision      int64    `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Supersession) Reset() {
+	*x = Supersession{}
+	mi := &file_peers_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Supersession) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Supersession) ProtoMessage() {}
+
+func (x *Supersession) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Supersession.ProtoReflect.Descriptor instead.
+func (*Supersession) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Supersession) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Supersession) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *Supersession) GetOwn() *State {
+	if x != nil {
+		return x.Own
+	}
+	return nil
+}
+
+func (x *Supersession) GetSplit() *Fork {
+	if x != nil {
+		return x.Split
+	}
+	return nil
+}
+
+func (x *Supersession) GetForks() []uint64 {
+	if x != nil {
+		return x.Forks
+	}
+	return nil
+}
+
+func (x *Supersession) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -335,7 +800,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_peers_proto_msgTypes[2]
+	mi := &file_peers_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -347,7 +812,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[2]
+	mi := &file_peers_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -360,7 +825,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{2}
+	return file_peers_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Member) GetId() uint64 {
@@ -405,7 +870,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_peers_proto_msgTypes[3]
+	mi := &file_peers_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -417,7 +882,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[3]
+	mi := &file_peers_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -430,7 +895,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{3}
+	return file_peers_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *JoinRequest) GetCluster() uint64 {
@@ -481,7 +946,7 @@ type Admission struct {
 
 func (x *Admission) Reset() {
 	*x = Admission{}
-	mi := &file_peers_proto_msgTypes[4]
+	mi := &file_peers_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -493,7 +958,7 @@ func (x *Admission) String() string {
 func (*Admission) ProtoMessage() {}
 
 func (x *Admission) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[4]
+	mi := &file_peers_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -506,7 +971,7 @@ func (x *Admission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Admission.ProtoReflect.Descriptor instead.
 func (*Admission) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{4}
+	return file_peers_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Admission) GetCluster() uint64 {
@@ -541,13 +1006,14 @@ var File_peers_proto protoreflect.FileDescriptor
 
 const file_peers_proto_rawDesc = "" +
 	"\n" +
-	"\vpeers.proto\x12\x10keelson.peers.v1\"`\n" +
+	"\vpeers.proto\x12\x10keelson.peers.v1\"\x8e\x01\n" +
 	"\fHelloRequest\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\x06R\acluster\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\x06R\x06member\x12\x1e\n" +
 	"\n" +
 	"recovering\x18\x03 \x01(\tR\n" +
-	"recovering\"\xaf\x04\n" +
+	"recovering\x12,\n" +
+	"\x05forks\x18\x04 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\"\xc4\x06\n" +
 	"\x05State\x123\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1d.keelson.peers.v1.State.PhaseR\x05phase\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -567,14 +1033,55 @@ const file_peers_proto_rawDesc = "" +
 	"\amembers\x18\x0e \x03(\v2\x18.keelson.peers.v1.MemberR\amembers\x12\x16\n" +
 	"\x06wanted\x18\x0f \x01(\rR\x06wanted\x12%\n" +
 	"\x0ecaller_removed\x18\x10 \x01(\bR\rcallerRemoved\x12\x18\n" +
-	"\acorrupt\x18\x11 \x01(\bR\acorrupt\"7\n" +
+	"\acorrupt\x18\x11 \x01(\bR\acorrupt\x12\x1b\n" +
+	"\x06origin\x18\x12 \x01(\x06H\x00R\x06origin\x88\x01\x01\x12\x1a\n" +
+	"\bfounding\x18\x13 \x01(\bR\bfounding\x12,\n" +
+	"\x05forks\x18\x14 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\x12\x14\n" +
+	"\x05lacks\x18\x15 \x03(\x06R\x05lacks\x12\x1d\n" +
+	"\n" +
+	"caller_url\x18\x16 \x01(\tR\tcallerUrl\x120\n" +
+	"\x06backup\x18\x17 \x01(\v2\x18.keelson.peers.v1.BackupR\x06backup\x12\x1b\n" +
+	"\tvolume_of\x18\x18 \x01(\tR\bvolumeOf\"V\n" +
 	"\x05Phase\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\t\n" +
 	"\x05EMPTY\x10\x01\x12\n" +
 	"\n" +
 	"\x06FORMER\x10\x02\x12\n" +
 	"\n" +
-	"\x06MEMBER\x10\x03\"c\n" +
+	"\x06MEMBER\x10\x03\x12\x0e\n" +
+	"\n" +
+	"SUPERSEDED\x10\x04\x12\r\n" +
+	"\tMISPLACED\x10\x05B\t\n" +
+	"\a_origin\"\xdd\x01\n" +
+	"\x04Fork\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
+	"\brecovery\x18\x03 \x01(\bR\brecovery\x12\x12\n" +
+	"\x04term\x18\x04 \x01(\x04R\x04term\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\x04R\x05index\x12\x16\n" +
+	"\x06commit\x18\x06 \x01(\x04R\x06commit\x125\n" +
+	"\bremovals\x18\a \x03(\v2\x19.keelson.peers.v1.RemovalR\bremovals\x12\x1c\n" +
+	"\toverrules\x18\b \x03(\x06R\toverrules\"=\n" +
+	"\aRemoval\x12\x16\n" +
+	"\x06member\x18\x01 \x01(\x06R\x06member\x12\x1a\n" +
+	"\bposition\x18\x02 \x01(\x03R\bposition\"N\n" +
+	"\x06Backup\x12\x18\n" +
+	"\aunknown\x18\x01 \x01(\tR\aunknown\x12\x14\n" +
+	"\x05newer\x18\x02 \x01(\tR\x05newer\x12\x14\n" +
+	"\x05steps\x18\x03 \x01(\tR\x05steps\"\xa2\x01\n" +
+	"\x05Notes\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12,\n" +
+	"\x05forks\x18\x02 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\x120\n" +
+	"\aforking\x18\x03 \x01(\v2\x16.keelson.peers.v1.ForkR\aforking\x12\x1f\n" +
+	"\vleft_behind\x18\x04 \x03(\tR\n" +
+	"leftBehind\"\xc5\x01\n" +
+	"\fSupersession\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12\x10\n" +
+	"\x03why\x18\x02 \x01(\tR\x03why\x12)\n" +
+	"\x03own\x18\x03 \x01(\v2\x17.keelson.peers.v1.StateR\x03own\x12,\n" +
+	"\x05split\x18\x04 \x01(\v2\x16.keelson.peers.v1.ForkR\x05split\x12\x14\n" +
+	"\x05forks\x18\x05 \x03(\x06R\x05forks\x12\x1a\n" +
+	"\brevision\x18\x06 \x01(\x03R\brevision\"c\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -608,28 +1115,41 @@ func file_peers_proto_rawDescGZIP() []byte {
 }
 
 var file_peers_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_peers_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_peers_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_peers_proto_goTypes = []any{
 	(State_Phase)(0),     // 0: keelson.peers.v1.State.Phase
 	(*HelloRequest)(nil), // 1: keelson.peers.v1.HelloRequest
 	(*State)(nil),        // 2: keelson.peers.v1.State
-	(*Member)(nil),       // 3: keelson.peers.v1.Member
-	(*JoinRequest)(nil),  // 4: keelson.peers.v1.JoinRequest
-	(*Admission)(nil),    // 5: keelson.peers.v1.Admission
+	(*Fork)(nil),         // 3: keelson.peers.v1.Fork
+	(*Removal)(nil),      // 4: keelson.peers.v1.Removal
+	(*Backup)(nil),       // 5: keelson.peers.v1.Backup
+	(*Notes)(nil),        // 6: keelson.peers.v1.Notes
+	(*Supersession)(nil), // 7: keelson.peers.v1.Supersession
+	(*Member)(nil),       // 8: keelson.peers.v1.Member
+	(*JoinRequest)(nil),  // 9: keelson.peers.v1.JoinRequest
+	(*Admission)(nil),    // 10: keelson.peers.v1.Admission
 }
 var file_peers_proto_depIdxs = []int32{
-	0, // 0: keelson.peers.v1.State.phase:type_name -> keelson.peers.v1.State.Phase
-	3, // 1: keelson.peers.v1.State.members:type_name -> keelson.peers.v1.Member
-	3, // 2: keelson.peers.v1.Admission.members:type_name -> keelson.peers.v1.Member
-	1, // 3: keelson.peers.v1.Peers.Hello:input_type -> keelson.peers.v1.HelloRequest
-	4, // 4: keelson.peers.v1.Peers.Join:input_type -> keelson.peers.v1.JoinRequest
-	2, // 5: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
-	5, // 6: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
-	5, // [5:7] is the sub-list for method output_type
-	3, // [3:5] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	3,  // 0: keelson.peers.v1.HelloRequest.forks:type_name -> keelson.peers.v1.Fork
+	0,  // 1: keelson.peers.v1.State.phase:type_name -> keelson.peers.v1.State.Phase
+	8,  // 2: keelson.peers.v1.State.members:type_name -> keelson.peers.v1.Member
+	3,  // 3: keelson.peers.v1.State.forks:type_name -> keelson.peers.v1.Fork
+	5,  // 4: keelson.peers.v1.State.backup:type_name -> keelson.peers.v1.Backup
+	4,  // 5: keelson.peers.v1.Fork.removals:type_name -> keelson.peers.v1.Removal
+	3,  // 6: keelson.peers.v1.Notes.forks:type_name -> keelson.peers.v1.Fork
+	3,  // 7: keelson.peers.v1.Notes.forking:type_name -> keelson.peers.v1.Fork
+	2,  // 8: keelson.peers.v1.Supersession.own:type_name -> keelson.peers.v1.State
+	3,  // 9: keelson.peers.v1.Supersession.split:type_name -> keelson.peers.v1.Fork
+	8,  // 10: keelson.peers.v1.Admission.members:type_name -> keelson.peers.v1.Member
+	1,  // 11: keelson.peers.v1.Peers.Hello:input_type -> keelson.peers.v1.HelloRequest
+	9,  // 12: keelson.peers.v1.Peers.Join:input_type -> keelson.peers.v1.JoinRequest
+	2,  // 13: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
+	10, // 14: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
+	13, // [13:15] is the sub-list for method output_type
+	11, // [11:13] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_peers_proto_init() }
@@ -637,13 +1157,14 @@ func file_peers_proto_init() {
 	if File_peers_proto != nil {
 		return
 	}
+	file_peers_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peers_proto_rawDesc), len(file_peers_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

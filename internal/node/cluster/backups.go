@@ -1,0 +1,98 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+)
+
+// This file compares a member that has no leader with the backups. The place may hang, so a goroutine of its own reads it.
+
+const (
+	// backupRefresh is the pause between two comparisons, and backupTimeout limits one.
+	backupRefresh, backupTimeout = 30 * time.Second, 2 * time.Minute
+)
+
+// backupPatience is how long an order to recover waits for a comparison. The command waits 30 s by default.
+var backupPatience = 15 * time.Second
+
+// Holdings describes a member's data, for a comparison with the backups.
+type Holdings struct {
+	// Store is the ID in the continuous backup, or 0 if the member has none.
+	Cluster, Store     uint64
+	Revision, Position int64
+}
+
+var backupUnread = &peerspb.Backup{Unknown: "its place has not answered yet"}
+
+// comparison is one call of Options.CompareBackup.
+type comparison struct {
+	began  time.Time
+	done   chan struct{}
+	result *peerspb.Backup // set before done is closed
+}
+
+// compare begins a comparison, unless one runs or is younger than maxAge. It publishes the result of a finished one.
+func (m *manager) compare(ctx context.Context, maxAge time.Duration) {
+	if m.compareBackup == nil {
+		return
+	}
+	if c := m.comparison; c != nil {
+		if !isClosed(c.done) {
+			return
+		}
+		if m.backup.Store(c.result); time.Since(c.began) < maxAge {
+			return
+		}
+	}
+	ix, c := m.store.Index(), &comparison{began: time.Now(), done: make(chan struct{})}
+	own := Holdings{Cluster: m.Self().Cluster, Store: ix.Identity().Store, Revision: ix.Rev, Position: ix.End.Position}
+	m.comparison = c
+	go func() {
+		defer close(c.done)
+		ctx, cancel := context.WithTimeout(ctx, backupTimeout)
+		defer cancel()
+		c.result = m.compareBackup(ctx, own)
+	}()
+}
+
+// compareNow publishes a comparison for an order to recover. An earlier result does not count.
+func (m *manager) compareNow(ctx context.Context) {
+	if m.compareBackup == nil {
+		return
+	}
+	m.compare(ctx, 0)
+	select {
+	case <-m.comparison.done:
+		m.backup.Store(m.comparison.result)
+	case <-time.After(backupPatience):
+		m.backup.Store(backupUnread)
+	case <-ctx.Done():
+		m.backup.Store(backupUnread)
+	}
+}
+
+// forgetComparison is called while the member has a leader, and so gets new data.
+func (m *manager) forgetComparison() {
+	if m.comparison = nil; m.compareBackup != nil {
+		m.backup.Store(backupUnread)
+		m.conditions.Clear(condition.NewerBackup)
+	}
+}
+
+// reportBackup keeps the condition newer_backup on the member that the advice names.
+func (m *manager) reportBackup(outage selfmanage.Outage) {
+	if b := outage.Backup; outage.Newest == m.Self().Member && b.GetNewer() != "" {
+		m.conditions.Set(condition.Condition{
+			Name:   condition.NewerBackup,
+			Text:   "the cluster has lost its majority, and the backup is newer than every member that runs: " + b.Newer,
+			Remedy: fmt.Sprintf("%s. To go on with the older data instead, run keelson member recover --accept-loss on %s", b.Steps, m.flags.Name),
+		})
+		return
+	}
+	m.conditions.Clear(condition.NewerBackup)
+}

@@ -1,0 +1,32 @@
+package cluster_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/selfmanage"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+// hungBucket answers no listing before the test ends, and ignores its caller's context, as a dead mount does.
+type hungBucket struct {
+	backup.Target
+	ended <-chan struct{}
+}
+
+func (b hungBucket) List(context.Context) ([]backup.Backup, error) {
+	<-b.ended
+	return nil, context.Canceled
+}
+
+func TestHungBackupHangsNoAdvice(t *testing.T) {
+	t.Parallel()
+	s := stopped(t, 2)
+	s.Empty(1)
+	s.Bucket = hungBucket{ended: t.Context().Done()}
+	s.StartWith(0, "--backup-schedule=@yearly", "--backup-s3-bucket=backups", "--backup-s3-endpoint="+nt.FreeURL(t))
+	refused(t, s, selfmanage.Recover, 0, "The backup may be newer, but its place has not answered")
+	order(t, s, selfmanage.RecoverWithLoss, 0)
+	s.WantKeys("first", 0)
+}

@@ -1,0 +1,186 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has what a member with --peers remembers beside its log: the forks of its history, and the URLs that it has left behind.
+// They are not in the log, because an older version would scrub them. Each member copies the forks from the others.
+
+const (
+	notesName    = "notes"
+	notesVersion = 1
+	// maxForks and maxLeftBehind limit the notes. The oldest are dropped.
+	maxForks, maxLeftBehind = 32, 256
+	// maxRemovals limits one fork. A cluster has extra members while it replaces some.
+	maxRemovals = 2 * selfmanage.MaxSize
+)
+
+type versioned interface {
+	proto.Message
+	GetVersion() uint32
+}
+
+// readNote reads a file of the member directory. It returns fs.ErrNotExist if there is none.
+func readNote(path string, into versioned) error {
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = proto.Unmarshal(data, into)
+	}
+	if err == nil && into.GetVersion() != notesVersion {
+		err = fmt.Errorf("it has version %d, and this Keelson knows only %d", into.GetVersion(), notesVersion)
+	}
+	if err != nil {
+		proto.Reset(into)
+		return fmt.Errorf("read %s: %w", path, err)
+	}
+	return nil
+}
+
+// writeNote replaces a file of the member directory. After a crash the file is the old or the new one.
+func writeNote(path string, note versioned) error {
+	data, err := proto.Marshal(note)
+	if err == nil {
+		err = writeDurably(path+".new", string(data))
+	}
+	if err == nil {
+		err = os.Rename(path+".new", path)
+	}
+	if err == nil {
+		err = syncdir.Sync(filepath.Dir(path))
+	}
+	if err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return nil
+}
+
+func (m *manager) notesPath() string { return filepath.Join(memberDir(m.flags), notesName) }
+
+func (m *manager) loadNotes() {
+	notes := new(peerspb.Notes)
+	if err := readNote(m.notesPath(), notes); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		m.logger.Warn("this member's notes are ignored. It learns the recoveries of its cluster from the other members", "error", err)
+	}
+	m.notes.Store(notes)
+}
+
+// changeNotes must not be called concurrently. The change holds until the next start even if it cannot be written.
+func (m *manager) changeNotes(change func(*peerspb.Notes)) error {
+	n := proto.CloneOf(m.notes.Load())
+	change(n)
+	n.Version, n.Forks, n.LeftBehind = notesVersion, lastOf(n.Forks, maxForks), lastOf(n.LeftBehind, maxLeftBehind)
+	m.notes.Store(n)
+	return writeNote(m.notesPath(), n)
+}
+
+func lastOf[T any](all []T, most int) []T { return all[max(len(all)-most, 0):] }
+
+// hasFork reports whether a log is of a fork's history. The entry that removes a member is never scrubbed, and never moves.
+func hasFork(ix *mvcc.Index, f *peerspb.Fork) bool {
+	return len(f.Removals) > 0 && len(f.Removals) <= maxRemovals && !slices.ContainsFunc(f.Removals, func(r *peerspb.Removal) bool {
+		return r.Position == 0 || removalPosition(ix, r.Member) != r.Position
+	})
+}
+
+// removalPosition returns the position of the entry that removed a member, or 0.
+func removalPosition(ix *mvcc.Index, id uint64) int64 {
+	removed := ix.RemovedMembers()
+	if i := slices.IndexFunc(removed, func(x *mvcc.Member) bool { return x.ID == id }); i >= 0 {
+		return removed[i].Position()
+	}
+	return 0
+}
+
+// forks returns the forks of this member's history. The notes may have others, if older files were put back beside them.
+func (m *manager) forks(ix *mvcc.Index) []*peerspb.Fork {
+	return slices.DeleteFunc(slices.Clone(m.notes.Load().GetForks()), func(f *peerspb.Fork) bool { return !hasFork(ix, f) })
+}
+
+// learnForks notes the forks of this history that other members know.
+func (m *manager) learnForks(survey selfmanage.Survey) {
+	ix, known := m.store.Index(), m.forks(m.store.Index())
+	all := slices.Clone(known)
+	for _, a := range survey {
+		for _, f := range lastOf(a.State.GetForks(), maxForks) {
+			if a.State.Cluster == m.Self().Cluster && hasFork(ix, f) && !slices.ContainsFunc(all, func(k *peerspb.Fork) bool { return k.Id == f.Id }) {
+				all = append(all, f)
+			}
+		}
+	}
+	slices.SortStableFunc(all, func(a, b *peerspb.Fork) int { return int(a.Removals[0].Position - b.Removals[0].Position) })
+	if all = lastOf(all, maxForks); slices.Equal(all, known) {
+		return
+	}
+	if err := m.changeNotes(func(n *peerspb.Notes) { n.Forks = all }); err != nil {
+		m.logger.Warn("the recoveries of this cluster cannot be noted", "error", err)
+	}
+}
+
+// beginFork notes where the Raft log ends, before ForceNew replaces it. resumed is set if an earlier attempt may have replaced it.
+func (m *manager) beginFork(resumed bool) error {
+	if resumed && m.notes.Load().Forking != nil {
+		return nil
+	}
+	var at raft.Split // stays zero if the end is no longer known. The other members then keep their data
+	if !resumed {
+		at = m.log.Split()
+	}
+	return m.changeNotes(func(n *peerspb.Notes) {
+		n.Forking = &peerspb.Fork{
+			Id: rand.Uint64(), Name: m.flags.Name, Recovery: m.recovering, Overrules: m.revived.GetForks(),
+			Term: at.Term, Index: at.Index, Commit: at.Commit,
+		}
+	})
+}
+
+// nameRemovals notes whom the fork is about to remove, unless an earlier attempt has done so.
+func (m *manager) nameRemovals(ix *mvcc.Index) error {
+	if f := m.notes.Load().Forking; f == nil || len(f.Removals) > 0 {
+		return nil
+	}
+	return m.changeNotes(func(n *peerspb.Notes) {
+		for _, x := range ix.Members() {
+			if x.ID != m.Self().Member {
+				n.Forking.Removals = append(n.Forking.Removals, &peerspb.Removal{Member: x.ID})
+			}
+		}
+	})
+}
+
+// endFork notes the fork, once the other members are removed. A superseded member then is one no more.
+func (m *manager) endFork(ix *mvcc.Index) error {
+	err := m.changeNotes(func(n *peerspb.Notes) {
+		f := n.Forking
+		n.Forking = nil
+		for _, r := range f.GetRemovals() {
+			r.Position = removalPosition(ix, r.Member)
+		}
+		switch {
+		case len(f.GetRemovals()) > 0:
+			n.Forks = append(n.Forks, f)
+		case f.GetRecovery() && m.revived != nil && len(n.Forks) > 0:
+			// The member was alone already. So the operator's decision goes to the fork that made it so.
+			last := n.Forks[len(n.Forks)-1]
+			last.Recovery, last.Overrules = true, lastOf(append(last.Overrules, f.Overrules...), maxForks)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return removeNote(m.flags, supersededName)
+}

@@ -1,0 +1,170 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"slices"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has a server with --peers that has data, and must neither serve them nor give them up: a superseded member, or a server
+// with the volume of another. It is "parked". It opens no log, tells the peers why, and waits for the operator.
+
+// supersededName is the file in the member directory that keeps a member superseded across restarts.
+const supersededName = "superseded"
+
+// giveWay stops this member, because another history serves. The next Open decides about its data: only then has it stopped writing.
+func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
+	note.Version, note.Own = notesVersion, own
+	if err := writeNote(filepath.Join(memberDir(m.flags), supersededName), note); err != nil {
+		m.end(fmt.Errorf("%s, so this member must not serve: %w", note.Why, err))
+		return
+	}
+	m.end(&Again{why: note.Why})
+}
+
+// checkSuperseded returns an Again if this member has given way, unless the operator has ordered it to recover.
+func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
+	note := new(peerspb.Supersession)
+	switch err := readNote(filepath.Join(memberDir(m.flags), supersededName), note); {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		note.Why = fmt.Sprintf("this member has given way to another history (%v)", err)
+	}
+	if m.recovering {
+		m.revived = note
+		return nil
+	}
+	o.Database.ReadOnly, o.Logger = true, slog.New(slog.DiscardHandler)
+	log, err := raft.Open(ctx, o)
+	if err != nil {
+		return err
+	}
+	f, end := note.Split, log.Split()
+	id, _ := log.Identity()
+	wrote := f == nil || log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
+	if err := log.Close(); err != nil {
+		return err
+	}
+	if !wrote {
+		m.logger.Info("this member has no writes that the other history lacks")
+		return m.former()
+	}
+	own := cmp.Or(note.Own, new(peerspb.State))
+	own.Phase, own.Name, own.PeerUrls, own.Leader, own.Backup = peerspb.State_SUPERSEDED, m.flags.Name, m.ownURLs, 0, nil
+	own.Cluster, own.Member, own.LastTerm, own.LastIndex = id.Cluster, id.Member, end.Term, end.Index
+	return park(own, condition.Condition{
+		Name: condition.Superseded,
+		Text: note.Why + "; this member may have writes that the other history lacks, so it keeps its data and does not serve",
+		Remedy: "To give those writes up and join, run keelson member accept on this server. To go on with its data instead, " +
+			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss on this server",
+	})
+}
+
+// isClientData reports whether an entry changes keys, users, roles or quotas. The other entries also appear in a cluster without clients.
+func isClientData(e drivers.Entry) bool {
+	return !slices.Contains([]uint8{
+		mvcc.KindBarrier, mvcc.KindMember, mvcc.KindJoined, mvcc.KindCompaction, mvcc.KindAlarm, mvcc.KindLease, mvcc.KindLeaseRevoked,
+	}, e.Kind)
+}
+
+func park(state *peerspb.State, why condition.Condition) *Again {
+	return &Again{why: why.Text, parked: &parked{state: state, why: why}}
+}
+
+type parked struct {
+	peerspb.UnimplementedPeersServer
+	state *peerspb.State
+	why   condition.Condition
+}
+
+// Hello implements peerspb.PeersServer.
+func (p *parked) Hello(context.Context, *peerspb.HelloRequest) (*peerspb.State, error) {
+	return p.state, nil
+}
+
+// Parks reports whether the server must call Park before it begins again. It accepts a nil Again.
+func (a *Again) Parks() bool { return a != nil && a.parked != nil }
+
+// Park waits for the operator, and passes the reason to the callback. If it returns nil, the server is former, or must recover.
+func (a *Again) Park(ctx context.Context, o Options, waits func(reason string)) error {
+	p := a.parked
+	refuse := func(any, grpc.ServerStream) error {
+		return status.Errorf(codes.Unavailable, "%s does not serve: %s", o.Flags.Name, p.why.Text)
+	}
+	var hush func()
+	err := datastore.AwaitUnused(ctx, o.Logger, "a peer URL's address", func() (err error) {
+		hush, err = servePeerPort(ctx, o, refuse, func(g *grpc.Server) { peerspb.RegisterPeersServer(g, p) })
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer hush()
+	selfmanage.VoidOrders(o.Flags.DataDir)
+	defer o.Conditions.Clear(p.why.Name)
+	waits(p.why.Error())
+	for {
+		o.Conditions.Set(p.why)
+		if order := selfmanage.TakeOrder(o.Flags.DataDir); order != selfmanage.NoOrder {
+			refusal := p.obey(ctx, o, order)
+			if err := selfmanage.AnswerOrder(o.Flags.DataDir, refusal); err != nil {
+				o.Logger.Error("the order cannot be answered", "error", err)
+			}
+			if refusal == nil {
+				waits("the server is starting")
+				return nil
+			}
+			o.Logger.Warn("the order is refused", "reason", refusal.Error())
+		}
+		if !wait.Sleep(ctx, idleLook) {
+			return ctx.Err()
+		}
+	}
+}
+
+// obey leaves the note that the next start acts on, or returns the refusal (H6).
+func (p *parked) obey(ctx context.Context, o Options, order selfmanage.Order) error {
+	if p.why.Name != condition.Superseded {
+		return p.why
+	}
+	all := o.Peers
+	if all.Rank(o.Flags.Name) < 0 {
+		all = append(slices.Clone(all), selfmanage.Peer{Name: o.Flags.Name, URL: o.ownURLs()[0]})
+	}
+	survey := surveyor{o.Dialing, new(peerspb.HelloRequest)}.ask(ctx, all, p.state)
+	if order == selfmanage.Accept {
+		if led, err := survey.Led(); led == nil {
+			return cmp.Or(err, fmt.Errorf("no peer has a leader, so this server keeps its data: %v. "+
+				"Start the servers of the history that you keep, or run keelson member recover --accept-loss on one of them", survey))
+		}
+		o.Logger.Warn("the operator has accepted the loss of this member's writes", "revision", p.state.Revision)
+		return noteRemoval(o.Flags)
+	}
+	if err := survey.MayRevive(p.state); err != nil {
+		return err
+	}
+	if order != selfmanage.RecoverWithLoss {
+		return errors.New("another history has gone on without this member, and its writes would be lost. To accept that, give --accept-loss")
+	}
+	o.Logger.Warn("the operator has ordered this member to recover the cluster, and gives up the other history")
+	return noteRecovery(o.Flags)
+}

@@ -1,0 +1,160 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+)
+
+// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H6 are in
+// internal/selfmanage/DESIGN.md. parked.go has what follows for the side that gives way.
+
+const (
+	// startQuestion limits the survey that a starting member makes before it votes.
+	startQuestion = 2 * time.Second
+	// doubtSurveys is how many surveys in a row must show a rival that no recovery ranks.
+	doubtSurveys = 3
+)
+
+// lookout is the state of watchPeers.
+type lookout struct {
+	*manager
+	// learned is set once the leader has answered, and so has passed on its forks.
+	learned        bool
+	rivals, yields lasting
+}
+
+// lasting tells a finding that lasts from one that passes.
+type lasting struct {
+	since   time.Time
+	surveys int
+}
+
+// note records the result of a survey. It reports whether the finding has lasted for several surveys, and for the given time.
+func (l *lasting) note(found bool, enough time.Duration) bool {
+	if !found {
+		*l = lasting{}
+		return false
+	}
+	if l.surveys++; l.surveys == 1 {
+		l.since = time.Now()
+	}
+	return l.surveys >= doubtSurveys && time.Since(l.since) >= enough
+}
+
+// watchPeers asks the servers that are not connected as members who they are. A whole cluster without spares sends nothing.
+func (m *manager) watchPeers(ctx context.Context) error {
+	m.awaitForceDone(ctx)
+	l := lookout{manager: m}
+	first, cancel := context.WithTimeout(ctx, startQuestion)
+	l.look(first)
+	cancel()
+	if isClosed(m.gone) {
+		return nil
+	}
+	m.asked.Store(true)
+	for wait.Sleep(ctx, idleLook) && !isClosed(m.gone) {
+		l.look(ctx)
+	}
+	return nil
+}
+
+func (l *lookout) look(ctx context.Context) {
+	if l.LacksData() {
+		return
+	}
+	survey := l.ask(ctx)
+	var v selfmanage.Verdict
+	if len(survey) > 0 {
+		l.learnForks(survey)
+		h, err := l.history(context.WithoutCancel(ctx)) // the answers count although a silent peer has used up the time
+		if err != nil {
+			return
+		}
+		l.learned = l.learned || h.Leader != 0 && slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetMember() == h.Leader })
+		l.relocate(h, survey)
+		v = h.Judge(survey, l.peers)
+		if lasted := l.yields.note(v.Yield != nil, l.leaderTimeout()); lasted || v.Ranked {
+			l.giveWay(v.Yield, h.State)
+			return
+		}
+	} else {
+		l.yields = lasting{}
+	}
+	var found *condition.Condition
+	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
+		found = &condition.Condition{
+			Text: fmt.Sprintf("a peer holds another history than this member of cluster %x: %v", l.Self().Cluster, v.Rivals),
+			Remedy: "To go on with this member's history, run keelson member accept on each such peer. " +
+				"If that peer still serves, stop it, move its data directory away, and start it again",
+		}
+	}
+	l.rivalry.set(bySurvey, found)
+}
+
+// ask surveys all servers while anything is in doubt, and else only those that are not connected.
+func (l *lookout) ask(ctx context.Context) selfmanage.Survey {
+	var connected []string
+	if l.learned && l.rivals.surveys+l.yields.surveys == 0 && !l.hasMoved(l.store.Index()) {
+		connected = l.connectedURLs()
+	}
+	all := slices.DeleteFunc(l.everyone(), func(p selfmanage.Peer) bool { return slices.Contains(connected, p.URL) })
+	if len(all) == 0 {
+		return nil
+	}
+	own, err := l.state(ctx, nil)
+	if err != nil {
+		return nil
+	}
+	return l.surveyor().ask(ctx, all, own)
+}
+
+// connectedURLs returns the URLs of this member, and of those that accept its calls. The guard of each has checked the IDs.
+func (m *manager) connectedURLs() []string {
+	urls := slices.Clone(m.ownURLs)
+	m.mu.Lock()
+	routes := m.routes()
+	m.mu.Unlock()
+	for id, at := range routes {
+		if id == m.Self().Member || !m.ActiveSince(id).IsZero() {
+			urls = append(urls, at...)
+		}
+	}
+	return urls
+}
+
+func (m *manager) history(ctx context.Context) (selfmanage.History, error) {
+	own, err := m.state(ctx, nil)
+	ix := m.store.Index()
+	return selfmanage.History{State: own, Has: func(f *peerspb.Fork) bool { return hasFork(ix, f) }, Removed: ix.Removed}, err
+}
+
+// leaveUnlessForked is called when others say that this member was removed. After a fork the member may have the only copy of some
+// writes, and watchPeers decides.
+func (m *manager) leaveUnlessForked(ctx context.Context, survey selfmanage.Survey) {
+	h, err := m.history(ctx)
+	if err != nil {
+		return
+	}
+	if v := h.Judge(survey, m.peers); m.LacksData() || !v.Forked && v.Yield == nil {
+		m.leave()
+	}
+}
+
+// leaveOnReport stops a member that believes the reports of its removal.
+func (c *Cluster) leaveOnReport() {
+	m := c.manager
+	if m == nil {
+		c.leave()
+		return
+	}
+	if survey, _, err := m.surveyAll(context.Background()); err == nil {
+		m.leaveUnlessForked(context.Background(), survey)
+	}
+}

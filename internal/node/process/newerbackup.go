@@ -1,0 +1,104 @@
+package process
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+)
+
+// This file tells a member with --peers whether a backup has newer data than it has. It reads only names, and compares no clocks.
+
+// backupComparer returns cluster.Options.CompareBackup, or nil if the server has no place for backups.
+func (p *Process) backupComparer(peers selfmanage.Peers) func(context.Context, cluster.Holdings) *peerspb.Backup {
+	if len(peers) == 0 || p.opts.BackupDir == "" && p.opts.BackupS3Bucket == "" {
+		return nil
+	}
+	return func(ctx context.Context, own cluster.Holdings) *peerspb.Backup {
+		found, err := p.compareBackups(ctx, own, peers[0].Name)
+		if err != nil {
+			return &peerspb.Backup{Unknown: "it cannot be read: " + err.Error()}
+		}
+		return found
+	}
+}
+
+// compareBackups compares a member's data with the continuous backup and the snapshots. first is the name of the first peer.
+func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, first string) (*peerspb.Backup, error) {
+	target, err := p.openTarget()
+	if err != nil {
+		return nil, err
+	}
+	var stores []*archive.Store
+	if place, ok := target.(archive.Objects); ok {
+		catalog, err := archive.List(ctx, place)
+		if err != nil {
+			return nil, err
+		}
+		if stores, err = p.ownStores(catalog, own); err != nil {
+			return nil, err
+		}
+	}
+	snapshots, err := target.List(ctx)
+	if err != nil && (p.opts.BackupDir == "" || !errors.Is(err, fs.ErrNotExist)) { // archive.List has found the parent directory
+		return nil, err
+	}
+	const stop = "To go on from the backup, stop all servers, and move their data directories away. "
+	restore := fmt.Sprintf(" with the --name, --data-dir and --peers of %s. Then start all servers", first)
+	found, newest := new(peerspb.Backup), own.Revision
+	for _, s := range stores {
+		t := furthest(s)
+		if t == nil || cmp.Or(cmp.Compare(t.Head().Last.Revision, own.Revision), cmp.Compare(t.Head().End.Position, own.Position)) <= 0 {
+			continue
+		}
+		newest = t.Head().Last.Revision
+		found.Newer = fmt.Sprintf("the continuous backup in %s has revision %d", target, newest)
+		if newest == own.Revision {
+			found.Newer += " and later changes, such as of users or leases"
+		}
+		found.Steps = fmt.Sprintf("%sRun keelson restore --backup-store %s --timeline %s on that place,%s", stop, s.ID, t.ID, restore)
+		if p.opts.RestoreIfEmpty && t == s.Timelines[0] {
+			found.Steps = stop + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
+		}
+	}
+	snapshots = slices.DeleteFunc(snapshots, func(b backup.Backup) bool { return b.Cluster != own.Cluster || b.Revision <= newest })
+	if len(snapshots) > 0 {
+		b := slices.MaxFunc(snapshots, func(a, b backup.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
+		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
+		found.Steps = fmt.Sprintf("%sRun keelson snapshot restore --bump-revision %d --mark-compacted on that snapshot,%s", stop, selfmanage.RecoveryBump, restore)
+	}
+	return found, nil
+}
+
+// ownStores returns the member's store in the continuous backup, or none. The member may have stopped before its store got an ID.
+func (p *Process) ownStores(catalog *archive.Catalog, own cluster.Holdings) ([]*archive.Store, error) {
+	if s := catalog.Store(archive.StoreID(own.Store)); s != nil {
+		return []*archive.Store{s}, nil
+	}
+	if own.Store != 0 || p.opts.BackupContinuous == 0 || len(catalog.Stores) == 0 {
+		return nil, nil
+	}
+	s, err := catalog.Choose(p.opts.BackupStore)
+	if err != nil {
+		return nil, fmt.Errorf("this member does not know the ID of its store: %w", err)
+	}
+	return []*archive.Store{s}, nil
+}
+
+// furthest returns the timeline whose last whole moment has the highest revision, or nil. In a tie it is the newest timeline.
+func furthest(s *archive.Store) (best *archive.Timeline) {
+	for _, t := range s.Timelines {
+		if t.Head() != nil && (best == nil || t.Head().Last.Revision > best.Head().Last.Revision) {
+			best = t
+		}
+	}
+	return best
+}
