@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
 // Split is the end of a member's Raft log before ForceNew. The member goes on with the entries up to there, and with no others.
@@ -43,22 +44,47 @@ func (l *Log) WroteAfter(s Split, match func(drivers.Entry) bool) bool {
 	if term, err := l.wal.Term(s.Index); err == nil && term == s.Term {
 		shared = s.Index
 	}
-	for next := shared + 1; next <= own.Index; {
-		entries, err := l.wal.Entries(next, own.Index+1, flushBytes)
+	found := false
+	err := eachCommand(l.wal, shared+1, own.Index, func(c command) bool {
+		found = slices.ContainsFunc(c.batch.Entries, match)
+		return !found
+	})
+	return found || err != nil
+}
+
+// Unapplied returns the ends of the batches in the Raft log that this member has not applied yet. The cluster may have committed them:
+// a member learns that from its leader, and forgets it in a crash. The result is incomplete if the Raft log cannot be read.
+func (l *Log) Unapplied() (ends []drivers.End) {
+	w := l.replayed.Load()
+	if w == nil {
+		return nil
+	}
+	last, _ := w.LastIndex() // reads memory and cannot fail
+	_ = eachCommand(w.WAL, max(w.index, l.Applied())+1, last, func(c command) bool {
+		ends = append(ends, drivers.End{Position: c.after.Position + int64(len(c.batch.Entries)), Batch: c.batch.ID})
+		return true
+	})
+	return ends
+}
+
+// eachCommand calls fn for the commands from first to last, until it returns false.
+func eachCommand(w *wal.WAL, first, last uint64, fn func(command) bool) error {
+	for first <= last {
+		entries, err := w.Entries(first, last+1, flushBytes)
 		if err != nil {
-			return true
+			return err
 		}
-		next += uint64(len(entries))
+		first += uint64(len(entries))
 		for _, e := range entries {
 			if e.GetType() != raftpb.EntryNormal || len(e.Data) == 0 {
 				continue
 			}
-			if c, err := decodeCommand(e.Data); err != nil || slices.ContainsFunc(c.batch.Entries, match) {
-				return true
+			if c, err := decodeCommand(e.Data); err != nil || !fn(c) {
+				return err
 			}
 		}
 	}
-	return false
+	return nil
 }
 
 // heldBack reports whether Options.MayVote keeps a message from Raft. A member that follows a leader is not held back: it must be able

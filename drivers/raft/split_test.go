@@ -1,11 +1,13 @@
 package raft
 
 import (
+	"slices"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 // reopen opens the log of a stopped member, and does not start it.
@@ -45,6 +47,25 @@ func TestWroteAfter(t *testing.T) {
 			t.Errorf("%s: got %t, want %t", name, c.got, c.want)
 		}
 	}
+}
+
+func TestUnapplied(t *testing.T) {
+	c := newCluster(t)
+	c.found(2)
+	end := c.put(10)
+	id, l := c.leader(0)
+	if got := l.Unapplied(); len(got) > 0 {
+		t.Errorf("at rest: got %v", got)
+	}
+	batch := newBatch(1, 10)
+	c.close(3 - id)
+	n := l.node.Load()
+	if err := n.do(t.Context(), func() { _ = n.rn.Propose(appendCommand(nil, end, batch)) }); err != nil {
+		t.Fatal(err)
+	}
+	await.Until(t, "the batch without a majority", func() bool {
+		return slices.Equal(l.Unapplied(), []drivers.End{{Position: end.Position + 1, Batch: batch.ID}})
+	})
 }
 
 func TestMayVote(t *testing.T) {

@@ -16,7 +16,9 @@ type Outage struct {
 	Advice string
 	// Newest is the ID of the only member that may recover. It is 0 if none may.
 	Newest uint64
-	// Backup is set if a backup has newer data than Newest, or may have. A recovery then needs --accept-loss.
+	// Lossy is set if a backup or a superseded server may have newer data than Newest. A recovery then needs --accept-loss.
+	Lossy bool
+	// Backup is set if that is a backup.
 	Backup *peerspb.Backup
 }
 
@@ -64,10 +66,14 @@ func (s Survey) Outage(cluster uint64) Outage {
 		backup = nil
 	}
 	text += wayOn(newest, backup)
+	kept := s.where(Answer.isSuperseded)
+	if len(kept) > 0 {
+		text += fmt.Sprintf(". But %v. Give --accept-loss to the command, on the server whose data you keep", kept)
+	}
 	if newest.State.Corrupt {
 		text += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differ from those of the others: prefer a backup, or stop %[1]s and see whom the logs name", newest.Name)
 	}
-	return Outage{Advice: text, Newest: newest.State.Member, Backup: backup}
+	return Outage{Advice: text, Newest: newest.State.Member, Lossy: backup != nil || len(kept) > 0, Backup: backup}
 }
 
 // byAge orders the members of one history. The last one has the newest data.

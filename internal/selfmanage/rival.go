@@ -60,11 +60,17 @@ func (h History) relate(x *peerspb.State) (r relation) {
 		return r
 	}
 	// An older version records no fork. Its recovery shows in the revision (H3).
-	r.apart = x.CallerRemoved || h.Removed(x.Member)
+	r.apart = x.CallerRemoved || h.Removed(x.Member) || strangeLeaders(h.State, x)
 	r.wins = h.Removed(x.Member) && lists(x, h.Member) && h.Revision-x.Revision > RecoveryBump/2
 	r.loses = x.CallerRemoved && lists(h.State, x.Member) && x.Revision-h.Revision > RecoveryBump/2
 	r.unrecorded = r.loses
 	return r
+}
+
+// strangeLeaders reports whether two members have different leaders, and one does not know the other's. The disk image of a member
+// from before its cluster grew leads alone, and nobody was removed.
+func strangeLeaders(a, b *peerspb.State) bool {
+	return a.Leader != 0 && b.Leader != 0 && a.Leader != b.Leader && (!lists(a, b.Leader) || !lists(b, a.Leader))
 }
 
 // standing returns the forks that no fork of the other history overrules.
@@ -94,7 +100,7 @@ func (h History) Shares(a Answer) bool { return a.isMember() && !h.relate(a.Stat
 // Judge compares the member's history with those in a survey that the member has made. peers is its --peers.
 func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 	for _, a := range s {
-		if a.State.GetPhase() == peerspb.State_SUPERSEDED {
+		if a.isSuperseded() {
 			v.Rivals = append(v.Rivals, a)
 		}
 		if !a.isMember() || h.Shares(a) {
@@ -208,7 +214,7 @@ func (s Survey) MayRevive(own *peerspb.State) error {
 	sameForks := func(a, b *peerspb.Fork) bool { return a.Id == b.Id }
 	newest := slices.MaxFunc(s.where(func(a Answer) bool {
 		x := a.State
-		return x == own || x.GetPhase() == peerspb.State_SUPERSEDED && x.Cluster == own.Cluster && x.GetOrigin() == own.GetOrigin() &&
+		return x == own || a.isSuperseded() && x.Cluster == own.Cluster && x.GetOrigin() == own.GetOrigin() &&
 			lists(own, x.Member) && lists(x, own.Member) && slices.EqualFunc(x.Forks, own.Forks, sameForks)
 	}), byAge)
 	if newest.State != own {

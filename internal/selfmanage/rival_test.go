@@ -65,6 +65,8 @@ func TestJudge(t *testing.T) {
 		"two recoveries":                 {states{led("a", 3, recovered), led("b", 3, recoveryOf(2, "ac")), nil}, "yields"},
 		"two, and a majority":            {states{led("a", 3, recovered), led("bc", 3, recoveryOf(2, "a")), nil}, "reports"},
 		"an overruled recovery":          {states{led("a", 3, recovered), led("b", 3, recoveryOf(2, "ac", 1)), nil}, "reports"},
+		"an image that leads alone":      {states{led("cab", 3), led("b", 1), led("cab", 3)}, "yields"},
+		"beside such an image":           {states{led("a", 1), led("bca", 3), led("bca", 3)}, "reports"},
 		"a forced member":                {states{accuses(led("a", 3, forced)), led("bca", 3), led("bca", 3)}, "reports"},
 		"forced, and a silent voter":     {states{accuses(led("a", 3, forced)), led("bca", 3), nil}, "reports"},
 		"forced, during an election":     {states{accuses(led("a", 3, forced)), leaderless(led("bca", 3)), leaderless(led("bca", 3))}, "reports"},
@@ -90,6 +92,13 @@ func TestJudge(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: the member %s, want that it %s", name, got, c.want)
 		}
+	}
+}
+
+func TestRecoveryBesideSupersededServerIsLossy(t *testing.T) {
+	kept := with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Phase = peerspb.State_SUPERSEDED })
+	if o := surveyOf(memberOf("abc", 1, 1), kept, empty(1)).Outage(1); o.Newest != 'a' || !o.Lossy {
+		t.Errorf("got %+v, want a recovery that needs --accept-loss", o)
 	}
 }
 

@@ -23,6 +23,8 @@ type Survey []Answer
 
 func (a Answer) isMember() bool { return a.State.GetPhase() == peerspb.State_MEMBER }
 
+func (a Answer) isSuperseded() bool { return a.State.GetPhase() == peerspb.State_SUPERSEDED }
+
 // String describes the server's state for the operator.
 func (a Answer) String() string {
 	switch s := a.State; {

@@ -213,6 +213,7 @@ func (m *manager) addLearner(ctx context.Context, p selfmanage.Peer) (*peerspb.A
 	m.term = 0 // the next view takes a new mark, which is after this change
 	m.lookSoon()
 	admission := &peerspb.Admission{Cluster: self.Cluster, Origin: self.Origin, Member: id}
+	admission.Forks, admission.LeftBehind = m.ownForks(), m.notes.Load().LeftBehind
 	for _, x := range members {
 		admission.Members = append(admission.Members, &peerspb.Member{Id: x.ID, Name: x.Name, PeerUrls: x.PeerURLs, Learner: x.IsLearner})
 	}
@@ -224,6 +225,11 @@ func (c *Cluster) joinAsAdmitted(o raft.Options) error {
 	a := c.admission
 	c.addresses.seed(etcdMembers(a.Members))
 	c.logger.Info("joining a cluster", "cluster_id", fmt.Sprintf("%x", a.Cluster), "member_id", fmt.Sprintf("%x", a.Member))
+	if len(a.Forks)+len(a.LeftBehind) > 0 {
+		if err := c.manager.changeNotes(func(n *peerspb.Notes) { n.Forks, n.LeftBehind = a.Forks, a.LeftBehind }); err != nil {
+			return err
+		}
+	}
 	return raft.Join(o, raft.Identity{Cluster: a.Cluster, Member: a.Member, Origin: a.Origin})
 }
 

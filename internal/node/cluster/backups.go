@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/selfmanage"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
@@ -25,6 +26,8 @@ type Holdings struct {
 	// Store is the ID in the continuous backup, or 0 if the member has none.
 	Cluster, Store     uint64
 	Revision, Position int64
+	// Unapplied has the ends of the later batches that a recovery would keep.
+	Unapplied []drivers.End
 }
 
 var backupUnread = &peerspb.Backup{Unknown: "its place has not answered yet"}
@@ -51,6 +54,7 @@ func (m *manager) compare(ctx context.Context, maxAge time.Duration) {
 	}
 	ix, c := m.store.Index(), &comparison{began: time.Now(), done: make(chan struct{})}
 	own := Holdings{Cluster: m.Self().Cluster, Store: ix.Identity().Store, Revision: ix.Rev, Position: ix.End.Position}
+	own.Unapplied = m.log.Unapplied()
 	m.comparison = c
 	go func() {
 		defer close(c.done)

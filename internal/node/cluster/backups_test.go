@@ -24,7 +24,7 @@ func TestHungBackupHangsNoAdvice(t *testing.T) {
 	t.Parallel()
 	s := stopped(t, 2)
 	s.Empty(1)
-	s.Bucket = hungBucket{ended: t.Context().Done()}
+	s.Bucket = hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
 	s.StartWith(0, "--backup-schedule=@yearly", "--backup-s3-bucket=backups", "--backup-s3-endpoint="+nt.FreeURL(t))
 	refused(t, s, selfmanage.Recover, 0, "The backup may be newer, but its place has not answered")
 	order(t, s, selfmanage.RecoverWithLoss, 0)

@@ -221,7 +221,7 @@ func (m *manager) mayRecover(ctx context.Context, order selfmanage.Order) error 
 	switch outage := m.outage(survey); {
 	case outage.Newest != own.Member:
 		return fmt.Errorf("this member must not recover: %s", outage.Advice)
-	case outage.Backup != nil && order != selfmanage.RecoverWithLoss:
+	case outage.Lossy && order != selfmanage.RecoverWithLoss:
 		return fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice)
 	}
 	// Tell the others before this member falls silent. One of them would otherwise seem to have the newest data.

@@ -113,6 +113,15 @@ func TestRecoveryMeetsOldSide(t *testing.T) {
 			awaitWhole(s, "first new")
 			s.NeverLogged("condition=superseded", s.All()...)
 		},
+		"starts before the other": func(t *testing.T) {
+			s := stopped(t, 3)
+			recoverAlone(t, s, 0, "new")
+			s.Stop(0)
+			s.Start(1)
+			s.AwaitOrders(1)
+			s.Start(0, 2)
+			awaitWhole(s, "first new")
+		},
 		"has writes": func(t *testing.T) {
 			s := splitInTwo(t, writeOld)
 			awaitSuperseded(t, s, 1, 2)
@@ -180,10 +189,6 @@ func testTwoRecoveries(t *testing.T) {
 	s.Start(1)
 	s.AwaitCluster(0, 1)
 	s.WantKeys("first new", 1)
-	await.Until(t, "the joiner to learn of the recovery", func() bool {
-		_, err := os.Stat(filepath.Join(s.Dir[1], "member", "notes"))
-		return err == nil
-	})
 	s.Stop(0, 1)
 	recoverAlone(t, s, 1, "newer")
 	s.Start(0, 2, 3, 4)
@@ -285,6 +290,16 @@ func copyDir(t *testing.T, from, to string) {
 	kt.OK(t, os.CopyFS(to, os.DirFS(from)))
 }
 
+func removeMember(ctx context.Context, conn *grpc.ClientConn, name string) error {
+	r, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
+	for _, m := range r.GetMembers() {
+		if m.Name == name {
+			_, err = pb.NewClusterClient(conn).MemberRemove(ctx, &pb.MemberRemoveRequest{ID: m.ID})
+		}
+	}
+	return err
+}
+
 func TestOldDiskImages(t *testing.T) {
 	t.Parallel()
 	// aged returns a stopped cluster with later writes, in which some members have got their old disks back.
@@ -319,6 +334,23 @@ func TestOldDiskImages(t *testing.T) {
 			await.Until(t, "the leader to report the member", func() bool {
 				return strings.Contains(s.Logs[0].String()+s.Logs[1].String(), "(n2) has writes that this cluster never had")
 			})
+			s.Call(0, "the remedy", func(ctx context.Context, conn *grpc.ClientConn) error { return removeMember(ctx, conn, "n2") })
+			awaitWhole(s, "first")
+		},
+		"of a member that was alone": func(t *testing.T) {
+			s := nt.NewSite(t, 3)
+			n, stop := s.First(1).StartOne(t, 0)
+			nt.AwaitReady(t, n)
+			stop()
+			copyDir(t, s.Dir[0], s.Dir[0]+".image")
+			s.Start(s.All()...)
+			s.Put(0, "first")
+			s.Stop(0)
+			copyDir(t, s.Dir[0]+".image", s.Dir[0])
+			s.StartWith(0, "--initial-size=1")
+			awaitSuperseded(t, s, 0)
+			acceptLoss(t, s, "first", 0)
+			s.NeverLogged("begins again", 1, 2)
 		},
 		"of the member that has recovered": func(t *testing.T) {
 			s := stopped(t, 3)

@@ -37,15 +37,9 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 	if err != nil {
 		return nil, err
 	}
-	var stores []*archive.Store
-	if place, ok := target.(archive.Objects); ok {
-		catalog, err := archive.List(ctx, place)
-		if err != nil {
-			return nil, err
-		}
-		if stores, err = p.ownStores(catalog, own); err != nil {
-			return nil, err
-		}
+	s, err := p.ownStore(ctx, target, own)
+	if err != nil {
+		return nil, err
 	}
 	snapshots, err := target.List(ctx)
 	if err != nil && (p.opts.BackupDir == "" || !errors.Is(err, fs.ErrNotExist)) { // archive.List has found the parent directory
@@ -54,11 +48,7 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 	const stop = "To go on from the backup, stop all servers, and move their data directories away. "
 	restore := fmt.Sprintf(" with the --name, --data-dir and --peers of %s. Then start all servers", first)
 	found, newest := new(peerspb.Backup), own.Revision
-	for _, s := range stores {
-		t := furthest(s)
-		if t == nil || cmp.Or(cmp.Compare(t.Head().Last.Revision, own.Revision), cmp.Compare(t.Head().End.Position, own.Position)) <= 0 {
-			continue
-		}
+	if t := furthest(s); t != nil && isNewer(t.Head(), own) {
 		newest = t.Head().Last.Revision
 		found.Newer = fmt.Sprintf("the continuous backup in %s has revision %d", target, newest)
 		if newest == own.Revision {
@@ -78,23 +68,37 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 	return found, nil
 }
 
-// ownStores returns the member's store in the continuous backup, or none. The member may have stopped before its store got an ID.
-func (p *Process) ownStores(catalog *archive.Catalog, own cluster.Holdings) ([]*archive.Store, error) {
-	if s := catalog.Store(archive.StoreID(own.Store)); s != nil {
-		return []*archive.Store{s}, nil
+// ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.
+func (p *Process) ownStore(ctx context.Context, target backup.Target, own cluster.Holdings) (*archive.Store, error) {
+	place, ok := target.(archive.Objects)
+	if !ok {
+		return nil, nil
+	}
+	catalog, err := archive.List(ctx, place)
+	if err != nil {
+		return nil, err
 	}
 	if own.Store != 0 || p.opts.BackupContinuous == 0 || len(catalog.Stores) == 0 {
-		return nil, nil
+		return catalog.Store(archive.StoreID(own.Store)), nil
 	}
 	s, err := catalog.Choose(p.opts.BackupStore)
 	if err != nil {
 		return nil, fmt.Errorf("this member does not know the ID of its store: %w", err)
 	}
-	return []*archive.Store{s}, nil
+	return s, nil
+}
+
+// isNewer reports whether a span of the backup ends after the member's log.
+func isNewer(head *archive.Span, own cluster.Holdings) bool {
+	later := cmp.Or(cmp.Compare(head.Last.Revision, own.Revision), cmp.Compare(head.End.Position, own.Position)) > 0
+	return later && !slices.Contains(own.Unapplied, head.End)
 }
 
 // furthest returns the timeline whose last whole moment has the highest revision, or nil. In a tie it is the newest timeline.
 func furthest(s *archive.Store) (best *archive.Timeline) {
+	if s == nil {
+		return nil
+	}
 	for _, t := range s.Timelines {
 		if t.Head() != nil && (best == nil || t.Head().Last.Revision > best.Head().Last.Revision) {
 			best = t

@@ -938,8 +938,11 @@ type Admission struct {
 	Cluster uint64                 `protobuf:"fixed64,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Origin  uint64                 `protobuf:"fixed64,2,opt,name=origin,proto3" json:"origin,omitempty"`
 	// member is the caller's new ID.
-	Member        uint64    `protobuf:"fixed64,3,opt,name=member,proto3" json:"member,omitempty"`
-	Members       []*Member `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
+	Member  uint64    `protobuf:"fixed64,3,opt,name=member,proto3" json:"member,omitempty"`
+	Members []*Member `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
+	// forks and left_behind are those of the leader's Notes.
+	Forks         []*Fork  `protobuf:"bytes,5,rep,name=forks,proto3" json:"forks,omitempty"`
+	LeftBehind    []string `protobuf:"bytes,6,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -998,6 +1001,20 @@ func (x *Admission) GetMember() uint64 {
 func (x *Admission) GetMembers() []*Member {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *Admission) GetForks() []*Fork {
+	if x != nil {
+		return x.Forks
+	}
+	return nil
+}
+
+func (x *Admission) GetLeftBehind() []string {
+	if x != nil {
+		return x.LeftBehind
 	}
 	return nil
 }
@@ -1092,12 +1109,15 @@ const file_peers_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
 	"\bpeer_url\x18\x03 \x01(\tR\apeerUrl\x12\x12\n" +
 	"\x04rank\x18\x04 \x01(\rR\x04rank\x12\x14\n" +
-	"\x05nonce\x18\x05 \x01(\x06R\x05nonce\"\x89\x01\n" +
+	"\x05nonce\x18\x05 \x01(\x06R\x05nonce\"\xd8\x01\n" +
 	"\tAdmission\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\x06R\acluster\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\x06R\x06origin\x12\x16\n" +
 	"\x06member\x18\x03 \x01(\x06R\x06member\x122\n" +
-	"\amembers\x18\x04 \x03(\v2\x18.keelson.peers.v1.MemberR\amembers2\x8d\x01\n" +
+	"\amembers\x18\x04 \x03(\v2\x18.keelson.peers.v1.MemberR\amembers\x12,\n" +
+	"\x05forks\x18\x05 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\x12\x1f\n" +
+	"\vleft_behind\x18\x06 \x03(\tR\n" +
+	"leftBehind2\x8d\x01\n" +
 	"\x05Peers\x12@\n" +
 	"\x05Hello\x12\x1e.keelson.peers.v1.HelloRequest\x1a\x17.keelson.peers.v1.State\x12B\n" +
 	"\x04Join\x12\x1d.keelson.peers.v1.JoinRequest\x1a\x1b.keelson.peers.v1.AdmissionB;Z9github.com/keelson-io/keelson/internal/selfmanage/peerspbb\x06proto3"
@@ -1141,15 +1161,16 @@ var file_peers_proto_depIdxs = []int32{
 	2,  // 8: keelson.peers.v1.Supersession.own:type_name -> keelson.peers.v1.State
 	3,  // 9: keelson.peers.v1.Supersession.split:type_name -> keelson.peers.v1.Fork
 	8,  // 10: keelson.peers.v1.Admission.members:type_name -> keelson.peers.v1.Member
-	1,  // 11: keelson.peers.v1.Peers.Hello:input_type -> keelson.peers.v1.HelloRequest
-	9,  // 12: keelson.peers.v1.Peers.Join:input_type -> keelson.peers.v1.JoinRequest
-	2,  // 13: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
-	10, // 14: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
-	13, // [13:15] is the sub-list for method output_type
-	11, // [11:13] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	3,  // 11: keelson.peers.v1.Admission.forks:type_name -> keelson.peers.v1.Fork
+	1,  // 12: keelson.peers.v1.Peers.Hello:input_type -> keelson.peers.v1.HelloRequest
+	9,  // 13: keelson.peers.v1.Peers.Join:input_type -> keelson.peers.v1.JoinRequest
+	2,  // 14: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
+	10, // 15: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
+	14, // [14:16] is the sub-list for method output_type
+	12, // [12:14] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_peers_proto_init() }
