@@ -25,7 +25,7 @@ Commands:
   keelson member     list and change the members of a cluster
   keelson store      create and manage the stores of a host
   keelson snapshot   save, examine and restore snapshots
-  keelson backup     make a backup now, or list or verify the backups
+  keelson backup     make, list and verify backups, or accept a loss
   keelson restore    make a store from a continuous backup
   keelson at         serve a past moment of a backup as an etcd endpoint
   keelson history    show what changed, and when

@@ -189,6 +189,15 @@ groups:
     annotations:
       summary: The patrol does not finish.
       description: '{{ $labels.instance }} has not read its whole store for {{ $value | humanizeDuration }}. Damage may go unnoticed.'
+  - alert: KeelsonCondition
+    expr: |
+      keelson_condition{job=~".*etcd.*|.*keelson.*"} > 0
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: A server needs the decision of an operator.
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. Its log has the command that ends it: see docs/conditions.md.'
   # Only a server with --peers or --restore-if-empty waits. It is a spare if as many other servers run as the cluster wants.
   - alert: KeelsonServerWaits
     expr: |

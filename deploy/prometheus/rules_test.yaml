@@ -46,3 +46,24 @@ tests:
     exp_samples:
     - {labels: '{alertname="KeelsonBackupRival", job="keelson"}', value: 1}
     - {labels: '{alertname="KeelsonBackupStopped", job="etcd"}', value: 1}
+- name: a server has buried writes until minute 10, and a host holds a store
+  interval: 1m
+  input_series:
+  - {series: 'keelson_condition{job="keelson", instance="a", name="buried_writes"}', values: '0 1x9 0x10'}
+  - {series: 'keelson_condition{job="keelson", instance="a", name="backup_rival"}', values: '0x20'}
+  - {series: 'keelson_condition{job="keelson", instance="h", name="writes_lost", store="red"}', values: '_x12 1x8'}
+  alert_rule_test:
+  - eval_time: 5m
+    alertname: KeelsonCondition
+    exp_alerts:
+    - exp_labels: {severity: critical, job: keelson, instance: a, name: buried_writes}
+      exp_annotations:
+        summary: A server needs the decision of an operator.
+        description: 'a has the condition buried_writes. Its log has the command that ends it: see docs/conditions.md.'
+  - eval_time: 15m
+    alertname: KeelsonCondition
+    exp_alerts:
+    - exp_labels: {severity: critical, job: keelson, instance: h, name: writes_lost, store: red}
+      exp_annotations:
+        summary: A server needs the decision of an operator.
+        description: 'h has the condition writes_lost in the store red. Its log has the command that ends it: see docs/conditions.md.'
