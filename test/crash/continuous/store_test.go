@@ -150,6 +150,11 @@ func eventually(t *testing.T, what string, try func(ctx context.Context) error) 
 
 // metric returns the value of keelson_backup_continuous_NAME.
 func (s *server) metric(ctx context.Context, name string) (float64, error) {
+	return s.sample(ctx, "keelson_backup_continuous_"+name)
+}
+
+// sample returns the value of a series.
+func (s *server) sample(ctx context.Context, name string) (float64, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.Endpoint()+"/metrics", nil)
 	if err != nil {
 		return 0, err
@@ -165,7 +170,7 @@ func (s *server) metric(ctx context.Context, name string) (float64, error) {
 		return 0, err
 	}
 	for line := range strings.Lines(string(text)) {
-		if value, ok := strings.CutPrefix(line, "keelson_backup_continuous_"+name+" "); ok {
+		if value, ok := strings.CutPrefix(line, name+" "); ok {
 			return strconv.ParseFloat(strings.TrimSpace(value), 64)
 		}
 	}
