@@ -7,19 +7,24 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/node/host"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
+	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
@@ -288,5 +293,39 @@ func TestMigrateToStore(t *testing.T) {
 	h.want(1, "keeps no backups", "store restore blue")
 	if got := h.all("blue"); len(got.Kvs) != len(want.Kvs) {
 		t.Errorf("blue has %d keys, want %d", len(got.Kvs), len(want.Kvs))
+	}
+}
+
+// The host refuses to pass over newer data in a backup, unless the operator names a moment or a timeline.
+func TestStoreRestorePassesOverNothingUnasked(t *testing.T) {
+	t.Parallel()
+	buried, old := wentBack(t)
+	c, stop := serveBackedUp(t, old, buried)
+	kt.Create(t, c, "later", "v")
+	nodetest.AwaitBackup(t, buried, kt.Create(t, c, "later still", "v"))
+	kt.OK(t, stop())
+	behind, snapshot := backupOfThreeKeys(t), backup.Backup{Cluster: 1, Revision: 5, Time: time.Now()}
+	kt.OK(t, os.WriteFile(filepath.Join(behind, snapshot.Name()), nil, 0o600))
+
+	place := t.TempDir()
+	kt.OK(t, errors.Join(os.Rename(buried, filepath.Join(place, "buried")), os.Rename(behind, filepath.Join(place, "behind"))))
+	h := startHost(t, "--backup-dir="+place, "--backup-continuous=10ms")
+	h.create("red")
+	for _, c := range []struct {
+		folder, newer, accept, key string
+	}{
+		{"buried", "timeline 1-", "--to latest", "later"},
+		{"buried", "timeline 1-", "--timeline 1", "buried"},
+		{"behind", snapshot.Name(), "--to latest", "k4"},
+		{"behind", snapshot.Name(), "--to 3", "k3"},
+	} {
+		before := h.show("red").Location
+		h.want(1, c.newer, "store restore red --backup-folder %s", c.folder)
+		h.want(1, "--to latest", "store restore red --backup-folder %s --dry-run", c.folder)
+		kt.Equal(t, h.show("red").Location, before)
+		h.want(0, "Restored", "store restore red --backup-folder %s %s", c.folder, c.accept)
+		if kvs := h.all("red").Kvs; !slices.ContainsFunc(kvs, func(kv *mvccpb.KeyValue) bool { return string(kv.Key) == c.key }) {
+			t.Errorf("%s %s: the store has %v, want %s", c.folder, c.accept, kvs, c.key)
+		}
 	}
 }

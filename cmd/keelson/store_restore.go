@@ -27,6 +27,9 @@ for a day. They may be lost or damaged.
 
 Stop the store's kube-apiservers first. The new revision is far above every earlier one, and is compacted. So all clients list again.
 
+The command exits with 1 if the backup has newer data that it would pass over: writes in another timeline, or a snapshot.
+--to or --timeline accepts that loss, also --to latest.
+
 If the host's catalog is lost too, create the store again, and name the old store's backup with --backup-folder.
 
 `
@@ -58,6 +61,7 @@ func (p *program) parseStoreRestore(args []string) (_ *storeRestore, err error) 
 	if r.Name, err = c.parse(f, args); err != nil {
 		return nil, err
 	}
+	r.AcceptLoss = f.given("to") // the host cannot tell "--to latest" from no moment
 	if r.Revision = to.Revision; !to.Time.IsZero() {
 		r.UnixMs = new(to.Time.UnixMilli())
 	}

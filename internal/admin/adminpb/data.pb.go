@@ -37,7 +37,9 @@ type StoreRestoreRequest struct {
 	// new_revision is the revision of the new data. If it is 0, the host chooses one.
 	NewRevision int64 `protobuf:"varint,8,opt,name=new_revision,json=newRevision,proto3" json:"new_revision,omitempty"`
 	// dry_run only checks the moment.
-	DryRun        bool `protobuf:"varint,9,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,9,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// accept_loss says that an operator has named the moment. Without it, a moment or a timeline, the host refuses to pass over newer data.
+	AcceptLoss    bool `protobuf:"varint,10,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -131,6 +133,13 @@ func (x *StoreRestoreRequest) GetNewRevision() int64 {
 func (x *StoreRestoreRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *StoreRestoreRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
 	}
 	return false
 }
@@ -435,7 +444,7 @@ const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"data.proto\x12\n" +
-	"keelson.v1\"\xa2\x02\n" +
+	"keelson.v1\"\xc3\x02\n" +
 	"\x13StoreRestoreRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1c\n" +
@@ -447,7 +456,10 @@ const file_data_proto_rawDesc = "" +
 	"identities\x18\a \x01(\tR\n" +
 	"identities\x12!\n" +
 	"\fnew_revision\x18\b \x01(\x03R\vnewRevision\x12\x17\n" +
-	"\adry_run\x18\t \x01(\bR\x06dryRunB\n" +
+	"\adry_run\x18\t \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vaccept_loss\x18\n" +
+	" \x01(\bR\n" +
+	"acceptLossB\n" +
 	"\n" +
 	"\b_unix_ms\"[\n" +
 	"\x10StoreLoadRequest\x123\n" +

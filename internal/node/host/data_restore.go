@@ -79,7 +79,7 @@ func (r *backupRestore) choose(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
-	if q := r.request; q.Revision == 0 && q.UnixMs == nil && strings.TrimSpace(q.Timeline) == "" {
+	if q := r.request; !q.AcceptLoss && q.Revision == 0 && q.UnixMs == nil && strings.TrimSpace(q.Timeline) == "" {
 		if err := restore.CheckNewest(ctx, listed, r.backup, r.identities); err != nil {
 			return err
 		}
@@ -172,7 +172,9 @@ func withRemedy(err error) error {
 	case errors.Is(err, archive.ErrSeveralStores):
 		remedy = "Choose one with --backup-store"
 	case errors.As(err, new(*restore.NewerSnapshotError)):
-		remedy = "Give it as --snapshot, or accept the loss with --timeline"
+		remedy = "Give it as --snapshot, or accept the loss with --to latest"
+	case errors.As(err, new(*archive.BuriedError)):
+		remedy = "Choose one with --timeline, or accept the loss with --to latest. " + list + " shows the timelines"
 	case restore.PassesOver(err), errors.Is(err, archive.ErrNoTimeline):
 		remedy = "Choose one with --timeline. " + list + " shows them"
 	case errors.As(err, new(*archive.NotWholeError)), errors.As(err, new(*archive.BadObjectError)):
