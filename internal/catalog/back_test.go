@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -43,7 +44,7 @@ func (r rewinder) open() Catalog {
 }
 
 func (r rewinder) sql(text string) {
-	must(r.server.Query(r.t.Context(), "SET search_path = "+r.schema+"; "+text))
+	must(r.server.Query(r.t.Context(), "SET search_path = "+pgclient.Quote(r.schema)+"; "+text))
 }
 
 func (r rewinder) goBack() {
@@ -109,6 +110,12 @@ func TestPostgresGoesBack(t *testing.T) {
 			accepted.WentBack = nil
 			put(r.t, other, "a", &accepted)
 		}},
+		{"only the entries are put back, and a later host makes a change", "a b", func(r rewinder, w Catalog) {
+			put(r.t, w, "a", active("a", 2))
+			put(r.t, w, "b", nil)
+			r.sql("TRUNCATE catalog_stores; INSERT INTO catalog_stores TABLE entries")
+			put(r.t, r.open(), "c", active("c", 1))
+		}},
 		{"an earlier release has noticed first", "a", func(r rewinder, w Catalog) {
 			put(r.t, w, "a", active("a", 2))
 			r.goBack()
@@ -129,7 +136,7 @@ func TestPostgresGoesBack(t *testing.T) {
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := rewinder{t, server, fmt.Sprint("case", i)}
+			r := rewinder{t, server, fmt.Sprint("It's case ", i)} // the name needs quotes
 			witness := r.open()
 			put(t, witness, "a", active("a", 1))
 			put(t, witness, "b", active("b", 1))

@@ -30,18 +30,19 @@ func (s *snapshot) continues(seen *snapshot) bool {
 		return true
 	}
 	l, head := s.lineage(), seen.lineage()[0]
-	if slices.Contains(l, head) {
-		return true
-	}
 	if l.passesOver(head) {
 		return false
 	}
-	// An earlier release has cut the lineage, or this host was away for long. An honest change has a version above the one seen.
+	// An honest change has a version above the one seen. That also shows entries that were put back without the table catalog.
 	for name, row := range s.rows {
 		if row != seen.rows[name] && row.version <= head.version {
 			return false
 		}
 	}
+	if slices.Contains(l, head) {
+		return true
+	}
+	// An earlier release has cut the lineage, or this host was away for long.
 	// A store needs two changes to vanish. An earlier release spends one version when it sees the catalog go back.
 	for name, e := range seen.listing.Stores {
 		if hasData(e) && s.listing.Stores[name] == nil && s.listing.Version == head.version+1 {
@@ -64,7 +65,7 @@ func (s *snapshot) holds(seen *snapshot, now time.Time) map[string]*Store {
 		}
 		switch {
 		case seen.rows[name] == s.rows[name]:
-		case was != nil && known <= fork, was == nil && fork > 0 && s.rows[name].version > fork: // only the new history has changed it
+		case fork > 0 && (was == nil || known <= fork) && (found == nil || s.rows[name].version > fork): // only the new history has changed it
 		case found != nil && found.Reviewed >= known: // C7
 		default:
 			if next := reconcile(was, found, now); next != found {
@@ -76,7 +77,8 @@ func (s *snapshot) holds(seen *snapshot, now time.Time) map[string]*Store {
 }
 
 // completeSQL is false while pg_restore fills the tables, because that adds the keys last.
-const completeSQL = "SELECT EXISTS (SELECT FROM pg_index WHERE indrelid = '{schema}.catalog_stores'::regclass AND indisprimary)"
+const completeSQL = `SELECT EXISTS (SELECT FROM pg_index JOIN pg_class ON oid = indrelid
+	WHERE indisprimary AND reltype = pg_typeof(NULL::{schema}.catalog_stores))`
 
 // holdLost stores the holds, with a version above all that this host has seen. So the versions of listings always rise.
 // Until that is committed, the host keeps its snapshot, and tries again.
