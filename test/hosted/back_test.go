@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
 	"github.com/keelson-io/keelson/test/testcert"
@@ -32,12 +34,13 @@ type mishap struct {
 	t       *testing.T
 	db      *pg.Service // nil for a directory
 	metrics string      // of the first host
+	backups string
 }
 
 // newMishap starts the hosts. One host uses a directory, and more use Postgres.
 func newMishap(t *testing.T, hosts int, flags ...string) *mishap {
-	m := &mishap{t: t, metrics: "http://" + ports.Address(t)}
-	flags = append(flags, "--backup-continuous=1s", "--backup-dir="+t.TempDir())
+	m := &mishap{t: t, metrics: "http://" + ports.Address(t), backups: t.TempDir()}
+	flags = append(flags, "--backup-continuous=1s", "--backup-dir="+m.backups)
 	if hosts > 1 {
 		m.db = pg.RunService(t)
 		flags = append(flags, "--datastore="+m.db.URL())
@@ -332,4 +335,36 @@ func TestCatalogFileIsPutBack(t *testing.T) {
 	if got := m.mustPut(0, "restored"); got <= seen+1 {
 		t.Errorf("revision %d after clients saw %d", got, seen)
 	}
+}
+
+// The remedy of writes_lost is a restore. That must not lose more than the failover has, if the backup is older than the database.
+func TestRestoreAfterLostWrites(t *testing.T) {
+	m := newMishap(t, 2, "--idle-time=100ms")
+	m.create("probe", "red", "behind")
+	folders := map[string]string{}
+	for _, name := range []string{"red", "behind"} {
+		s, err := m.Stores.Show(t.Context(), &adminpb.StoreRequest{Name: name})
+		check(t, err)
+		folders[name] = filepath.Join(m.backups, s.Id)
+		nodetest.AwaitBackup(t, folders[name], m.mustPut(0, name))
+	}
+	m.awaitUnloaded()
+	early := filepath.Join(t.TempDir(), "early")
+	check(t, os.CopyFS(early, os.DirFS(folders["behind"])))
+	m.mustPut(0, "behind")
+	failOver := m.db.Fork()
+	m.mustPut(0, "behind")
+	seen := m.mustPut(0, "red")
+	nodetest.AwaitBackup(t, folders["red"], seen)
+	failOver()
+	m.awaitConditions(writesLost+"/red", writesLost+"/behind")
+	check(t, errors.Join(os.RemoveAll(folders["behind"]), os.Rename(early, folders["behind"])))
+
+	m.wantShown("restore red", fmt.Sprintf("to revision %d ", seen))
+	if out, err := m.Command(t.Context(), "restore", "behind"); err == nil || !strings.Contains(out, "keelson store accept behind") {
+		t.Fatalf("a restore of an older backup: %s", out)
+	}
+	m.awaitConditions(writesLost + "/behind")
+	m.wantShown("restore behind --to latest", "Restored")
+	m.awaitConditions()
 }

@@ -79,15 +79,31 @@ func (r *backupRestore) choose(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
-	if q := r.request; !q.AcceptLoss && q.Revision == 0 && q.UnixMs == nil && strings.TrimSpace(q.Timeline) == "" {
-		if err := restore.CheckNewest(ctx, listed, r.backup, r.identities); err != nil {
-			return err
-		}
-	}
 	if err := r.checkOld(ctx, true); err != nil {
 		return err
 	}
+	if err := r.checkNewest(ctx, listed); err != nil {
+		return err
+	}
 	return r.raise(ctx, r.backup.Revision(), r.request.NewRevision)
+}
+
+// checkNewest refuses to pass over newer data, unless an operator has named a moment or a timeline. Call checkOld first.
+func (r *backupRestore) checkNewest(ctx context.Context, listed *archive.Catalog) error {
+	q := r.request
+	if q.AcceptLoss || q.Revision != 0 || q.UnixMs != nil || strings.TrimSpace(q.Timeline) != "" {
+		return nil
+	}
+	if err := restore.CheckNewest(ctx, listed, r.backup, r.identities); err != nil {
+		return err
+	}
+	// A restore is the remedy for lost writes. But a held store uploads nothing, so its backup may lack even more than the database.
+	held, own := r.entry.Lost > 0 || r.marked > 0, cmp.Or(q.Folder, r.entry.ID) == r.entry.ID
+	if held && own && r.backup.Revision() < r.resp.OldRevision {
+		return fmt.Errorf(`the backup ends at revision %d, and the store still has revision %d. To keep the store's data, run `+
+			`"keelson store accept %s". To restore the older data, give --to latest`, r.backup.Revision(), r.resp.OldRevision, r.entry.Name)
+	}
+	return nil
 }
 
 func (r *backupRestore) view(ctx context.Context) (*archive.View, error) {

@@ -14,7 +14,7 @@ func (p *Process) lossRemedy() string {
 	if p.hosting != nil {
 		return fmt.Sprintf(`Run "keelson store restore %s", or go on without those writes: "keelson store accept %[1]s"`, p.tenant.Name)
 	}
-	return fmt.Sprintf(`Restore a backup, or go on without those writes: "keelson datastore accept --datastore URL --datastore-name %s"`,
+	return fmt.Sprintf(`Restore a backup that has those writes, or go on without them: "keelson datastore accept --datastore URL --datastore-name %s"`,
 		p.opts.DatastoreName)
 }
 
