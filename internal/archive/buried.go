@@ -3,6 +3,7 @@ package archive
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -13,7 +14,8 @@ import (
 //
 //   - The next timeline began after a gap, at the same revision or a higher one. So the store only went on.
 //   - A later timeline began with a restore, and this one has not gone on since that restore read the backup. A restore passes over
-//     writes only if an operator says so.
+//     writes only if an operator says so. That counts for the restored store and its successors, but not for a store that began earlier and
+//     goes on: the restore was then a drill.
 //   - It began with a restore, and has no write of its own.
 //   - A note has its end: an operator has accepted the loss, or the store has that end in its log.
 
@@ -22,17 +24,32 @@ const Headroom = 1_000_000_000
 
 // Buried returns the timelines with writes that the given one lacks, and whose loss nobody has accepted. The argument may be nil.
 func (s *Store) Buried(own *Timeline) []*Timeline {
-	return slices.DeleteFunc(slices.Clone(s.Timelines), func(t *Timeline) bool { return t == own || s.settled(t) })
+	began := int64(math.MaxInt64)
+	if own != nil {
+		began = s.beforeGaps(own).ID.Number
+	}
+	return slices.DeleteFunc(slices.Clone(s.Timelines), func(t *Timeline) bool { return t == own || s.settled(t, began) })
 }
 
-func (s *Store) settled(t *Timeline) bool {
+// beforeGaps returns the oldest timeline whose history t goes on with. That may be t.
+func (s *Store) beforeGaps(t *Timeline) *Timeline {
+	for _, older := range s.Timelines {
+		if t.Follows(older) {
+			t = older
+		}
+	}
+	return t
+}
+
+// settled reports whether t has no buried writes, for a store whose history began with the given claim.
+func (s *Store) settled(t *Timeline, began int64) bool {
 	switch {
 	case t.Head() == nil && t.Trunk == nil: // nothing can be restored
 		return true
 	case t.Noted(Accepted), t.Noted(Contained), t.Reason == Restored && t.Reached.Revision == t.Began.Revision:
 		return true
 	}
-	return slices.ContainsFunc(s.Timelines, func(n *Timeline) bool { return n.Follows(t) || n.replaces(t) })
+	return slices.ContainsFunc(s.Timelines, func(n *Timeline) bool { return n.Follows(t) || n.ID.Number <= began && n.replaces(t) })
 }
 
 // Follows reports whether t goes on with the history of an older timeline, after a gap.

@@ -30,6 +30,21 @@ type Settings struct {
 	Keys uint32
 }
 
+// Outlasts reports whether s keeps moments for longer than a retention does.
+func (s Settings) Outlasts(keepFor time.Duration) bool {
+	return keepFor != 0 && (s.KeepFor == 0 || s.KeepFor > keepFor)
+}
+
+// MostKept returns the noted settings with the longest retention. Clones may have noted several. It returns false if there is no note.
+func (t *Timeline) MostKept() (most Settings, known bool) {
+	for _, o := range t.Notes {
+		if o.Reason == Writer && (!known || !most.Outlasts(o.Settings.KeepFor)) {
+			most, known = o.Settings, true
+		}
+	}
+	return most, known
+}
+
 // Settings returns those of the timeline's last server. It returns false if that server has left no note.
 func (t *Timeline) Settings() (Settings, bool) {
 	for _, o := range slices.Backward(t.Notes) {

@@ -21,5 +21,8 @@
 //	P8  A server compares every loose end of its timeline with its log, before it merges or removes anything. If one is of another
 //	    history, it notes the fork and begins a timeline. So does the other clone.
 //	P9  Nothing is removed of a timeline with buried writes. Another server's timeline stays for as long as that server has noted.
+//	    A restore that may have been a drill does not end that protection.
 //	P10 A server without a recipient uploads nothing to a backup that was encrypted, unless the operator has allowed that.
+//	P11 A shorter retention counts in the server's own timeline only after a few listings. A clone with the longer one notes that again
+//	    meanwhile, and the server then removes nothing of the timeline.
 package ship

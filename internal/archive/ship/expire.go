@@ -37,13 +37,16 @@ func (k *keeper) window(store *archive.Store, keepFor time.Duration) window {
 // retentions returns how long each timeline's moments stay (rule P9). It leaves out the timelines of which nothing may be removed.
 func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*archive.Timeline]time.Duration {
 	all := map[*archive.Timeline]time.Duration{}
+	yields := own != nil && k.yields(own)
 	for _, t := range store.Timelines {
-		settings, known := t.Settings()
+		settings, known := t.MostKept()
 		switch {
 		case t.Trunk != nil: // its objects go with those of the trunk
 		case t == own || own != nil && own.Follows(t):
-			all[t], own = k.opts.KeepFor, t
-		case t.Noted(archive.Accepted), t.Noted(archive.Contained):
+			if own = t; !yields {
+				all[t] = k.opts.KeepFor
+			}
+		case t.Noted(archive.Accepted):
 			all[t] = k.opts.KeepFor
 		case !known:
 			all[t] = max(k.opts.KeepFor, unknownKeepFor)
@@ -54,6 +57,25 @@ func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*ar
 	return all
 }
 
+// yields reports whether the server's own timeline must stay whole, because another server has noted a longer retention there (rule P11).
+// That server may have been this one, before an operator changed the flag. If it is a clone that still runs, it notes its retention again.
+func (k *keeper) yields(own *archive.Timeline) bool {
+	most, known := own.MostKept()
+	if !known || !most.Outlasts(k.opts.KeepFor) {
+		k.yieldUntil = time.Time{}
+		return false
+	}
+	// Without a cursor, the newest note is the former one because the place has refused this server's.
+	last, _ := own.Settings()
+	if k.yieldUntil.IsZero() || last.Outlasts(k.opts.KeepFor) && k.current().cursor != nil {
+		k.yieldUntil = time.Now().Add(yieldListings * k.betweenListings(roundOf(most.Interval)))
+	}
+	return time.Now().Before(k.yieldUntil)
+}
+
+// yieldListings is how many of its listings a server has to note its retention again.
+const yieldListings = 3
+
 // expire removes the moments that are older than their retention (rule P5). The server's own timeline may be nil.
 func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.Timeline) error {
 	if k.opts.KeepFor == 0 {
@@ -62,8 +84,10 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 	k.clock.observe(k.wall(), store, k.opts.KeepFor)
 	retentions, r := k.retentions(store, own), remover{Shipper: k.Shipper}
 	buried := store.Buried(own)
-	for _, t := range buried {
-		delete(retentions, cmp.Or(t.Trunk, t))
+	for _, t := range slices.Concat(buried, k.buriedForOthers(store, retentions)) {
+		if t != own {
+			delete(retentions, cmp.Or(t.Trunk, t))
+		}
 	}
 	// The first claim of a timeline may be what settles an older one. So it stays for as long as any of them does.
 	needed := false
@@ -80,6 +104,25 @@ func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.
 		needed = needed || !gone && t.Head() != nil && t.Trunk == nil && !slices.Contains(buried, t)
 	}
 	return r.err
+}
+
+// buriedForOthers returns what the servers of other timelines keep as buried. A restore has settled those timelines, but it may have been a
+// drill, and this server may be its copy. So they stay until the restore has replaced the other server for a whole retention.
+func (k *keeper) buriedForOthers(store *archive.Store, retentions map[*archive.Timeline]time.Duration) (all []*archive.Timeline) {
+	restored := int64(0) // the number of the last restore
+	for _, t := range store.Timelines {
+		if t.Reason == archive.Restored {
+			restored = max(restored, t.ID.Number)
+		}
+	}
+	for i, other := range store.Timelines {
+		if other.ID.Number >= restored || other.Head() == nil || other.Noted(archive.Accepted) ||
+			k.replaced(store, i, k.window(store, max(retentions[other], k.opts.KeepFor))) {
+			continue
+		}
+		all = append(all, slices.DeleteFunc(store.Buried(other), func(t *archive.Timeline) bool { return t.ID.Number >= other.ID.Number })...)
+	}
+	return all
 }
 
 // replaced reports whether a newer timeline than the i-th has had its rank for the whole window, and has been usable for Options.KeepFor.

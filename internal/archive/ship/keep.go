@@ -42,6 +42,8 @@ type keeper struct {
 	bad map[string]bool
 	// unproved has the objects of the last listing that may belong to a clone, because the log no longer has their position.
 	unproved []*archive.Object
+	// yieldUntil is when a longer retention in the notes of the server's own timeline stops counting.
+	yieldUntil time.Time
 	// No base is tried before nextBase. baseWait is the last such wait.
 	nextBase time.Time
 	baseWait time.Duration
@@ -53,10 +55,20 @@ func (k *keeper) run(ctx context.Context) {
 		if err := k.keep(ctx); err != nil && ctx.Err() == nil {
 			k.failed(&k.reminder, "the upkeep of the continuous backup failed, and will be tried again", err)
 		}
-		if !wait.Sleep(ctx, k.round*time.Duration(min(1+k.objects/objectsPerRound, maxStretch))) {
+		if !wait.Sleep(ctx, k.betweenListings(k.round)) {
 			return
 		}
 	}
+}
+
+// roundOf returns the shortest time between two listings of a server with this interval.
+func roundOf(interval time.Duration) time.Duration {
+	return min(max(12*interval, time.Second), 5*time.Minute)
+}
+
+// betweenListings stretches a round by the size of the last listing.
+func (k *keeper) betweenListings(round time.Duration) time.Duration {
+	return round * time.Duration(min(1+k.objects/objectsPerRound, maxStretch))
 }
 
 // keep makes one round.
@@ -161,6 +173,11 @@ func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*a
 		top != t && top.Head() != nil && !top.IsForked() && k.continues(ctx, top.Head().End, ix) == nil {
 		k.relist()
 		return nil, nil
+	}
+	if noted, ok := t.Settings(); ok && k.settings().Outlasts(noted.KeepFor) { // a clone has noted a shorter retention (rule P11)
+		if err := k.noteSettings(ctx, store, t); err != nil {
+			return nil, err
+		}
 	}
 	if err := k.contest(ctx, store, t); err != nil {
 		return nil, err

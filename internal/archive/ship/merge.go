@@ -130,6 +130,9 @@ func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	for i := 1; i < len(t.Claims)-2; i++ {
 		r.remove(ctx, t.Claims[i])
 	}
+	if k.yields(t) {
+		return r.err
+	}
 	settings := slices.DeleteFunc(slices.Clone(t.Notes), func(o *archive.Object) bool { return o.Reason != archive.Writer })
 	for _, o := range settings[:max(len(settings)-1, 0)] {
 		r.remove(ctx, o)

@@ -42,8 +42,8 @@ func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline) {
 	s.update(func(st *state) { st.rival = true })
 	s.opts.Conditions.Set(condition.Condition{
 		Name: condition.BackupRival,
-		Text: fmt.Sprintf("another server writes another history of this store to the same place, or did so until lately: %s of the store %s",
-			archive.Describe([]*archive.Timeline{other}), store.ID),
+		Text: fmt.Sprintf("another server writes another history of this store (%s) to the same place, or did so until lately: %s",
+			store.ID, archive.Describe([]*archive.Timeline{other})),
 		Remedy: "Stop the wrong server, or start it without --backup-continuous. The condition ends after five listings without it",
 	})
 }

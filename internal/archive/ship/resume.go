@@ -137,13 +137,20 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 // noteSettings tells other servers how this one keeps its timeline, unless the timeline says so already.
 func (s *Shipper) noteSettings(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
 	o := store.NewNote(t, archive.Writer)
-	o.To, o.Settings = drivers.End{}, archive.Settings{
-		Interval: s.opts.Interval.Truncate(time.Millisecond), KeepFor: s.opts.KeepFor.Truncate(time.Millisecond), Keys: archive.KeysOf(s.opts.Recipients),
-	}
+	o.To, o.Settings = drivers.End{}, s.settings()
 	if noted, ok := t.Settings(); ok && noted == o.Settings {
 		return nil
 	}
 	return s.note(ctx, t, o)
+}
+
+// settings returns this server's settings, as exact as a note has them.
+func (s *Shipper) settings() archive.Settings {
+	return archive.Settings{
+		Interval: s.opts.Interval.Truncate(time.Millisecond),
+		KeepFor:  s.opts.KeepFor.Truncate(time.Millisecond),
+		Keys:     archive.KeysOf(s.opts.Recipients),
+	}
 }
 
 // identify gives the store an identity. An older version may have scrubbed it, so a store whose backup the log continues goes first.

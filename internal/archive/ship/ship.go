@@ -134,7 +134,7 @@ type moment struct {
 func New(opts Options, logger *slog.Logger) *Shipper {
 	return &Shipper{
 		opts: opts, logger: logger.With("place", opts.Place.String()), wanted: make(chan chan *moment), wall: time.Now,
-		round:  min(max(12*opts.Interval, time.Second), 5*time.Minute),
+		round:  roundOf(opts.Interval),
 		tuning: tuning{archive.PieceBytes, archive.ObjectBytes, 32, 2 << 20, 64 << 20},
 		state:  state{safeAt: time.Now()},
 	}
