@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -339,7 +340,7 @@ func TestCatalogFileIsPutBack(t *testing.T) {
 
 // The remedy of writes_lost is a restore. That must not lose more than the failover has, if the backup is older than the database.
 func TestRestoreAfterLostWrites(t *testing.T) {
-	m := newMishap(t, 2, "--idle-time=100ms")
+	m := newMishap(t, 2)
 	m.create("probe", "red", "behind")
 	folders := map[string]string{}
 	for _, name := range []string{"red", "behind"} {
@@ -348,9 +349,10 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 		folders[name] = filepath.Join(m.backups, s.Id)
 		nodetest.AwaitBackup(t, folders[name], m.mustPut(0, name))
 	}
-	m.awaitUnloaded()
+	m.run("suspend behind") // so that nothing is uploaded during the copy
 	early := filepath.Join(t.TempDir(), "early")
 	check(t, os.CopyFS(early, os.DirFS(folders["behind"])))
+	m.run("resume behind")
 	m.mustPut(0, "behind")
 	failOver := m.db.Fork()
 	m.mustPut(0, "behind")
@@ -366,5 +368,31 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 	}
 	m.awaitConditions(writesLost + "/behind")
 	m.wantShown("restore behind --to latest", "Restored")
+	m.awaitConditions()
+}
+
+// A store that has lost all its keys looks empty. A migration does not raise the revision, so it must not end the hold unasked.
+func TestMigrationAfterLostWrites(t *testing.T) {
+	m := newMishap(t, 2)
+	m.create("probe", "red")
+	failOver := m.db.Fork()
+	m.mustPut(0, "red")
+	failOver()
+	m.awaitConditions(writesLost + "/red")
+	source, err := m.Stores.Show(t.Context(), &adminpb.StoreRequest{Name: "probe"})
+	check(t, err)
+	migrate := func(flags ...string) (string, error) {
+		args := []string{"migrate", "--from=" + m.db.URL() + "&datastore-name=" + source.Location, "--to=store:red", "--admin-socket=admin.sock"}
+		cmd := exec.CommandContext(t.Context(), m.binary, append(args, flags...)...)
+		cmd.Dir = m.File("host0")
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	if out, err := migrate(); err == nil || !strings.Contains(out, "has lost writes") {
+		t.Fatalf("a migration without --replace: %s", out)
+	}
+	if out, err := migrate("--replace"); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 	m.awaitConditions()
 }

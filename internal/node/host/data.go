@@ -138,6 +138,9 @@ func (r *replacement) old(ctx context.Context) (ix *mvcc.Index, err error) {
 	return ix, err
 }
 
+// lostWrites reports whether the entry or the old data record a loss of writes. Call old first.
+func (r *replacement) lostWrites() bool { return r.entry.Lost > 0 || r.marked > 0 }
+
 // checkOld reads the present data. It refuses data that another program has open. Unless they may be replaced, it also refuses data
 // that are not known to be empty.
 func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
@@ -157,6 +160,8 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 		return fmt.Errorf("the store %q cannot be read (%w): %s", r.entry.Name, err, remedy)
 	case mayReplace:
 		return nil
+	case r.lostWrites():
+		return fmt.Errorf("the store %q has lost writes, so its clients may have seen higher revisions: %s", r.entry.Name, remedy)
 	}
 	if users := len(ix.Metadata().Users); ix.Keys() > 0 || users > 0 {
 		return fmt.Errorf("the store %q has %s and %s: %s", r.entry.Name, units.Count(ix.Keys(), "key"), units.Count(users, "user"), remedy)

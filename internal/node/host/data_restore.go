@@ -98,8 +98,8 @@ func (r *backupRestore) checkNewest(ctx context.Context, listed *archive.Catalog
 		return err
 	}
 	// A restore is the remedy for lost writes. But a held store uploads nothing, so its backup may lack even more than the database.
-	held, own := r.entry.Lost > 0 || r.marked > 0, cmp.Or(q.Folder, r.entry.ID) == r.entry.ID
-	if held && own && r.backup.Revision() < r.resp.OldRevision {
+	own := cmp.Or(q.Folder, r.entry.ID) == r.entry.ID
+	if r.lostWrites() && own && r.backup.Revision() < r.resp.OldRevision {
 		return fmt.Errorf(`the backup ends at revision %d, and the store still has revision %d. To keep the store's data, run `+
 			`"keelson store accept %s". To restore the older data, give --to latest`, r.backup.Revision(), r.resp.OldRevision, r.entry.Name)
 	}
