@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -41,7 +42,18 @@ func mutations(data []byte, n int) (all [][]byte) {
 
 // FuzzNames lists a place whose objects have arbitrary names, one on each line.
 func FuzzNames(f *testing.F) {
-	names := slices.Sorted(maps.Keys(newSample(f, 1, firstTimeline).place.data))
+	s := newSample(f, 1, firstTimeline)
+	names := slices.Sorted(maps.Keys(s.place.data))
+	for i, reason := range []Reason{Writer, Accepted, Contained, Forked} {
+		note := Object{Store: s.store, Timeline: s.timeline, Kind: KindNote, Reason: reason, Number: int64(i) + 1}
+		if note.To = s.index.End; reason == Writer {
+			note.Settings = Settings{Interval: 5 * time.Second, KeepFor: 720 * time.Hour, Keys: 0xabcdef01}
+		}
+		if o, ok := parseName(note.Name()); !ok || *o != note {
+			f.Fatalf("%s was read as %+v", note.Name(), o)
+		}
+		names = append(names, note.Name())
+	}
 	for i, name := range names {
 		for _, changed := range mutations([]byte(name), 30) {
 			f.Add(strings.Join(slices.Concat(names[:i], []string{string(changed)}, names[i+1:]), "\n"))
@@ -62,6 +74,11 @@ func FuzzNames(f *testing.F) {
 		for _, s := range c.Stores {
 			if _, err := s.Verify(t.Context(), VerifyOptions{}); err != nil {
 				t.Error(err)
+			}
+			for _, own := range s.Timelines {
+				if slices.Contains(s.Buried(own), own) {
+					t.Errorf("timeline %s lacks its own writes", own.ID)
+				}
 			}
 			if _, err := s.Open(t.Context(), OpenOptions{}); err == nil {
 				t.Error("empty objects were opened")

@@ -76,6 +76,12 @@ func TestBackupFlagsAreNotIgnored(t *testing.T) {
 		restores + "--backup-s3-sse=AES256":             "--backup-s3-sse is given without --backup-schedule",
 		bucket + "--backup-s3-sse=kms":                  "must be AES256 or aws:kms",
 		bucket + "--backup-s3-sse-kms-key-id=i":         "needs --backup-s3-sse=aws:kms",
+
+		on + "--backup-unencrypted":                                    "",
+		"--backup-schedule=@daily --backup-dir=d --backup-unencrypted": "",
+		on + "--backup-unencrypted --backup-recipient=" + public:       "exclude each other",
+		restores + "--backup-unencrypted":                              "--backup-unencrypted is given without",
+		"--backup-unencrypted":                                         "--backup-unencrypted is given without",
 	} {
 		o, _, err := Load(Input{Args: strings.Fields(args)})
 		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) || strings.Contains(fmt.Sprint(err, o.Settings()), secret) {
@@ -91,6 +97,8 @@ func TestBackupFlagsAreNotIgnored(t *testing.T) {
 		on + "--data-dir=d/data":                         "",
 		on + restores + "--backup-identity-file=k":       "backup-identity-file",
 		restores + "--backup-identity-file=k":            "",
+
+		on + restores + "--backup-identity-file=k --backup-unencrypted": "",
 	} {
 		if _, warnings := load(t, Input{Args: strings.Fields(args)}); !slices.Equal(warnedFlags(warnings), strings.Fields(want)) {
 			t.Errorf("%s: got warnings %v, want %q", args, warnings, want)
