@@ -19,14 +19,17 @@ func (p *program) ask(ctx context.Context, question string) string {
 	answer := make(chan string, 1)
 	go func() {
 		line, _ := bufio.NewReader(p.stdin).ReadString('\n') // the end of the input is an empty answer
-		answer <- strings.TrimSpace(line)
+		answer <- line
 	}()
+	var line string
 	select {
-	case line := <-answer:
-		return line
+	case line = <-answer:
 	case <-ctx.Done():
-		return ""
 	}
+	if !strings.HasSuffix(line, "\n") {
+		fmt.Fprintln(p.stderr)
+	}
+	return strings.TrimSpace(line)
 }
 
 func isTerminal(stream any) bool {

@@ -15,8 +15,8 @@ const acceptUsage = `Usage:
   keelson backup accept (--backup-dir DIR | --backup-s3-bucket NAME) --timeline ID [flags]
 
 Accept the loss of the writes that only this timeline of a continuous backup has. The server then ends the condition
-buried_writes at its next listing, and a restore no longer asks. The command removes nothing, and needs no key. The timeline can
-still be restored until it expires by --backup-keep-for.
+buried_writes at its next listing, and a restore no longer asks. The command removes nothing. The timeline can still be restored
+until it expires by --backup-keep-for. A key is needed only for a branch that keelson backup list does not show.
 
 keelson backup list shows the timelines with buried writes. keelson at --timeline ID serves one, so that you can look at it first.
 
@@ -37,6 +37,13 @@ func (p *program) backupAccept(ctx context.Context, args []string) error {
 	store, err := s.store(ctx, p)
 	if err != nil {
 		return err
+	}
+	identities, err := s.identities()
+	if err != nil {
+		return err
+	}
+	if err := store.FindBranches(ctx, identities); err != nil {
+		return s.explain(err)
 	}
 	t, err := lossToAccept(store, s.timeline)
 	if err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -42,6 +43,16 @@ func restoredKey(t *testing.T, place, key string, args ...string) string {
 	return kt.Get(t, c, key)
 }
 
+// runRemedy runs the command that the server has logged to accept a loss.
+func runRemedy(t *testing.T, s *nt.Starting) {
+	t.Helper()
+	remedy := regexp.MustCompile(`run: keelson (backup accept [^"]*)`).FindStringSubmatch(s.Log.String())
+	if remedy == nil {
+		t.Fatal("the log has no remedy")
+	}
+	mustRun(t, nil, remedy[1])
+}
+
 // wentBack returns a place whose server has written the key "buried", and then the copy of its data from before that.
 func wentBack(t *testing.T) (place, old string) {
 	t.Helper()
@@ -80,11 +91,7 @@ func TestOldCopyBuriesNothingInSilence(t *testing.T) {
 		}
 	}
 
-	remedy := regexp.MustCompile(`run: keelson (backup accept [^"]*)`).FindStringSubmatch(s.Log.String())
-	if remedy == nil {
-		t.Fatal("the log has no remedy")
-	}
-	mustRun(t, nil, remedy[1])
+	runRemedy(t, s)
 	awaitCondition(t, metrics, "buried_writes", 0)
 	kt.Equal(t, restoredKey(t, place, "later"), "v")
 }
@@ -100,9 +107,35 @@ func TestEmptyServerWaitsForBuriedWrites(t *testing.T) {
 	s, metrics := beginBackedUp(t, t.TempDir(), place)
 	s.Waits(t, "keelson backup accept")
 	awaitCondition(t, metrics, "newer_backup", 1)
-	mustRun(t, nil, "backup accept --timeline 1 --backup-dir "+place)
+	runRemedy(t, s)
 	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "later"), "v")
 	awaitCondition(t, metrics, "newer_backup", 0)
+}
+
+// Two clones wrote into one timeline, and stopped before either listed the place. So no note reveals the branch.
+func TestLossOfAnUnnotedBranchIsAccepted(t *testing.T) {
+	t.Parallel()
+	place, dir := filepath.Join(t.TempDir(), "backup"), t.TempDir()
+	write := func(dir, place string, keys ...string) {
+		c, stop := serveBackedUp(t, dir, place)
+		for _, key := range keys {
+			nt.AwaitBackup(t, place, kt.Create(t, c, key, "v"))
+		}
+		kt.OK(t, stop())
+	}
+	write(dir, place, "both")
+	clone, apart := filepath.Join(t.TempDir(), "clone"), filepath.Join(t.TempDir(), "backup")
+	kt.OK(t, errors.Join(os.CopyFS(clone, os.DirFS(dir)), os.CopyFS(apart, os.DirFS(place))))
+	write(dir, place, "a", "b", "c", "trunk")
+	write(clone, apart, "branch")
+	for _, object := range nt.Must[[]string](t)(filepath.Glob(filepath.Join(apart, "continuous/v1/*/*/log-*"))) {
+		kt.OK(t, os.Rename(object, place+strings.TrimPrefix(object, apart)))
+	}
+
+	s, _ := beginBackedUp(t, t.TempDir(), place)
+	s.Waits(t, "keelson backup accept")
+	runRemedy(t, s)
+	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "trunk"), "v")
 }
 
 // Only the revision makes a snapshot newer than the continuous backup, which ends at revision 4. Its time plays no part.
@@ -129,7 +162,8 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 			if c.newer {
 				s.Waits(t, c.snapshot.Name())
 				awaitCondition(t, metrics, "newer_backup", 1)
-				mustRun(t, nil, "restore --timeline 1 --backup-dir "+place+" --data-dir "+dir)
+				flag := regexp.MustCompile(`--timeline=1-\w+`).FindString(s.Log.String())
+				mustRun(t, nil, "restore --backup-dir "+place+" --data-dir "+dir+" "+flag)
 			}
 			kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k4"), "v")
 		})

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"slices"
 
+	"filippo.io/age"
+
 	"github.com/keelson-io/keelson/drivers"
 )
 
@@ -69,6 +71,11 @@ func (s *Store) addBranches(trunk *Timeline, tips []*Object) {
 		t.Trunk, t.Reason, t.Rank, t.Notes = trunk, Forked, trunk.Rank, trunk.Notes
 		s.Timelines = slices.Insert(s.Timelines, slices.Index(s.Timelines, trunk)+1, t)
 	}
+}
+
+// FindBranches adds the branches that no note reveals. It leaves out those that the identities cannot decrypt.
+func (s *Store) FindBranches(ctx context.Context, identities []age.Identity) error {
+	return s.findForks(ctx, &reader{place: s.place, identities: identities})
 }
 
 // findForks adds the branches of the newest timeline that no server has noted. Both clones may have stopped before their next listing.

@@ -92,7 +92,7 @@ func Describe(timelines []*Timeline) string {
 
 // Newest returns the timeline of the newest moment. It returns a *BuriedError if that moment passes over the writes of another one.
 func (s *Store) Newest(ctx context.Context, identities []age.Identity) (*Timeline, error) {
-	if err := s.findForks(ctx, &reader{place: s.place, identities: identities}); err != nil {
+	if err := s.FindBranches(ctx, identities); err != nil {
 		return nil, err
 	}
 	end, err := newest(s.Timelines, false)

@@ -43,11 +43,7 @@ func (p *Process) continuousOptions() (o *ship.Options, err error) {
 // placeFlags returns the flags that lead a command to the server's place for backups.
 func placeFlags(o *config.Options) (flags []string) {
 	if o.BackupDir != "" {
-		dir, err := filepath.Abs(o.BackupDir)
-		if err != nil {
-			dir = o.BackupDir
-		}
-		return []string{"--backup-dir=" + dir}
+		return []string{"--backup-dir=" + absolute(o.BackupDir)}
 	}
 	for _, f := range [][2]string{
 		{"bucket", o.BackupS3Bucket}, {"prefix", o.BackupS3Prefix}, {"endpoint", o.BackupS3Endpoint}, {"region", o.BackupS3Region},
@@ -58,4 +54,12 @@ func placeFlags(o *config.Options) (flags []string) {
 		}
 	}
 	return flags
+}
+
+// absolute returns a path that also holds in the operator's working directory, if it can.
+func absolute(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		return abs
+	}
+	return path
 }

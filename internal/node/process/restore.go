@@ -191,7 +191,7 @@ func (c *comeback) run(ctx context.Context) error {
 			c.sayWaiting("the server is starting")
 			return nil
 		case errors.Is(err, restore.ErrOvertaken), errors.Is(err, archive.ErrNoIdentity), errors.Is(err, archive.ErrWrongKey):
-			return fmt.Errorf("--restore-if-empty: %w", withRemedy(err))
+			return fmt.Errorf("--restore-if-empty: %w", c.withRemedy(err))
 		case errors.Is(err, drivers.ErrNoSpace):
 			return fmt.Errorf("--restore-if-empty: the disk is full, and nothing was restored: free twice the size of the keys and values (%w)", err)
 		case errors.Is(err, restore.ErrBusy), errors.Is(err, postgres.ErrBusy), errors.Is(err, restore.ErrHasData), errors.Is(err, postgres.ErrExists):
@@ -201,9 +201,9 @@ func (c *comeback) run(ctx context.Context) error {
 		case !errors.As(err, new(postponed)) && !errors.Is(err, restore.ErrBackup):
 			return fmt.Errorf("--restore-if-empty: %w", err)
 		}
-		c.sayWaiting("the server has no data: " + withRemedy(err).Error())
+		c.sayWaiting("the server has no data: " + c.withRemedy(err).Error())
 		if len(c.conditions.All()) == 0 && reasons.Due(err.Error()) { // a condition logs itself
-			c.logger.Warn("the server has no data, and waits before it restores or starts empty", "reason", withRemedy(err).Error())
+			c.logger.Warn("the server has no data, and waits before it restores or starts empty", "reason", c.withRemedy(err).Error())
 		}
 		if !wait.Sleep(ctx, pause) {
 			return ctx.Err()
@@ -220,7 +220,7 @@ func (c *comeback) report(err error) {
 		condition.NewerBackup: restore.PassesOver(err), condition.BackupInUse: errors.Is(err, errInUse),
 	} {
 		if holds {
-			c.conditions.Set(condition.Condition{Name: name, Text: "the server has no data, and waits: " + err.Error(), Remedy: remedyFor(err)})
+			c.conditions.Set(condition.Condition{Name: name, Text: "the server has no data, and waits: " + err.Error(), Remedy: c.remedyFor(err)})
 		} else {
 			c.conditions.Clear(name)
 		}
@@ -228,15 +228,17 @@ func (c *comeback) report(err error) {
 }
 
 // withRemedy adds what the operator can do to an error of package archive.
-func withRemedy(err error) error {
-	if remedy := remedyFor(err); remedy != "" {
+func (c *comeback) withRemedy(err error) error {
+	if remedy := c.remedyFor(err); remedy != "" {
 		return fmt.Errorf("%w. %s", err, remedy)
 	}
 	return err
 }
 
-func remedyFor(err error) string {
+func (c *comeback) remedyFor(err error) string {
 	notWhole, _ := errors.AsType[*archive.NotWholeError](err)
+	newer, _ := errors.AsType[*restore.NewerSnapshotError](err)
+	buried, _ := errors.AsType[*archive.BuriedError](err)
 	switch {
 	case errors.Is(err, archive.ErrNoIdentity), errors.Is(err, archive.ErrWrongKey):
 		return "Give the file with its secret key as --backup-identity-file"
@@ -244,10 +246,12 @@ func remedyFor(err error) string {
 		return "Choose one with --backup-store"
 	case errors.Is(err, errInUse):
 		return "Stop that server, or start this one without --restore-if-empty and with a place of its own"
-	case errors.As(err, new(*restore.NewerSnapshotError)):
-		return "Restore it with keelson snapshot restore. To accept the loss instead, run keelson restore --timeline"
-	case errors.As(err, new(*archive.BuriedError)):
-		return "Choose one with keelson restore --timeline, or give up the buried writes with keelson backup accept"
+	case newer != nil:
+		return "Restore it with keelson snapshot restore. To accept the loss instead, run keelson restore with --timeline=" +
+			newer.Timeline.ID.String()
+	case buried != nil:
+		t := buried.Buried[0]
+		return fmt.Sprintf("To get the writes back, run keelson restore with --timeline=%s. To give them up, run: %s", t.ID, c.acceptCommand(t))
 	case errors.Is(err, archive.ErrContested):
 		return "Choose one with keelson restore --timeline"
 	case notWhole != nil && len(notWhole.Nearest) == 0:
@@ -256,6 +260,15 @@ func remedyFor(err error) string {
 		return "To go on from an earlier moment, run keelson restore --to REVISION"
 	}
 	return ""
+}
+
+// acceptCommand returns the command that gives up a timeline of the last listing. It needs the key to find a branch that has no note.
+func (c *comeback) acceptCommand(t *archive.Timeline) string {
+	words := append([]string{"keelson", "backup", "accept"}, placeFlags(&c.opts)...)
+	if t.Trunk != nil && c.opts.BackupIdentityFile != "" {
+		words = append(words, "--backup-identity-file="+absolute(c.opts.BackupIdentityFile))
+	}
+	return condition.Command(append(words, "--backup-store="+c.seen.store.String(), "--timeline="+t.ID.String())...)
 }
 
 const startEmpty = "To begin an empty store, move the old backup out of the place"
