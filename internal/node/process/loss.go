@@ -14,8 +14,8 @@ func (p *Process) lossRemedy() string {
 	if p.hosting != nil {
 		return fmt.Sprintf(`Run "keelson store restore %s", or go on without those writes: "keelson store accept %[1]s"`, p.tenant.Name)
 	}
-	return fmt.Sprintf(`Restore a backup that has those writes, or go on without them: "keelson datastore accept --datastore URL --datastore-name %s"`,
-		p.opts.DatastoreName)
+	return fmt.Sprintf(`Restore a backup that has those writes, or go on without them: `+
+		`"keelson datastore accept --datastore URL --datastore-name %s"`, p.opts.DatastoreName)
 }
 
 // awaitSettled takes the error of store.Open. If the database has lost writes, a plain server waits until an operator has decided,
