@@ -74,7 +74,7 @@ type Config struct {
 	// If OnFailure is nil, such a failure panics, so that the program does not run on without a store. kine does not have this field.
 	//
 	// OnFailure is also called if Postgres has lost writes that the server has served. The error then wraps ErrDiverged of Keelson's
-	// package drivers, and the server runs on and refuses all requests. A restart accepts the loss, so leave that to an operator.
+	// package drivers, and the server runs on and refuses all requests. A restarted server waits until an operator has decided.
 	OnFailure func(error)
 
 	parseErr error // set by ParseConfig, returned by Start
