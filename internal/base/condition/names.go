@@ -17,14 +17,6 @@ const (
 	BackupInUse Name = "backup_in_use"
 )
 
-// Conditions of the scheduled backups.
-const (
-	// BuriedSnapshot: a scheduled backup has writes that the store lacks, and no operator has accepted their loss.
-	BuriedSnapshot Name = "buried_snapshot"
-	// SnapshotsUnencrypted is BackupUnencrypted for the scheduled backups.
-	SnapshotsUnencrypted Name = "snapshots_unencrypted"
-)
-
 // Conditions of a member.
 const (
 	// Superseded: the cluster has gone on with another history. This member keeps its data, and does not serve.
@@ -46,8 +38,6 @@ const (
 // Names lists all conditions.
 var Names = []Name{
 	BuriedWrites, BackupRival, BackupUnencrypted, NewerBackup, BackupInUse,
-
-	BuriedSnapshot, SnapshotsUnencrypted,
 
 	Superseded, RivalCluster, WrongVolume,
 

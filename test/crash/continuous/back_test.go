@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/s3"
 )
 
-// setback is a store with both kinds of backup, which is about to go back. These tests fill two columns of internal/node/DESIGN.md.
+// setback is a store with both kinds of backup, which is about to go back. These tests fill a column of internal/node/DESIGN.md.
 type setback struct {
 	t      *testing.T
 	bucket *bucket
@@ -128,7 +128,7 @@ func (s setback) zeroFromLostValue(dir string) {
 
 func (s setback) awaitConditions(srv *server, want float64) {
 	s.t.Helper()
-	for _, name := range []string{"buried_writes", "buried_snapshot"} {
+	for _, name := range []string{"buried_writes"} {
 		eventually(s.t, fmt.Sprint("the condition ", name, " to be ", want), func(ctx context.Context) error {
 			got, err := srv.sample(ctx, `keelson_condition{name="`+name+`"}`)
 			if err == nil && got != want {
@@ -180,7 +180,6 @@ func TestBackupsKnowBetter(t *testing.T) {
 			must(t, srv.RestartWith(t.Context(), srv.flags...))
 			s.awaitConditions(srv, 1)
 			s.pasteRemedy(srv, "keelson backup accept")
-			s.pasteRemedy(srv, "keelson snapshot accept")
 			s.awaitConditions(srv, 0)
 		})
 	}
