@@ -30,6 +30,9 @@ const (
 	orderPoll  = 50 * time.Millisecond
 )
 
+// AsideSuffix is added to the names of the directories that a former member sets aside.
+const AsideSuffix = ".removed"
+
 // ErrNoServer means that no running member took an order.
 var ErrNoServer = errors.New("no member with --peers runs on this data directory")
 
@@ -66,12 +69,16 @@ func OrderRecovery(ctx context.Context, dataDir string) error { return Recover.G
 // It returns ErrNoServer if nobody has taken the order when ctx ends.
 func (o Order) Give(ctx context.Context, dataDir string) error {
 	name, text := o.file()
-	order, answer := orderPath(dataDir, name), orderPath(dataDir, answerName)
+	order := orderPath(dataDir, name)
+	// A server that obeys Accept may set its directory aside, with the answer, before the command looks again.
+	answers := []string{orderPath(dataDir, answerName), filepath.Join(dataDir, "member"+AsideSuffix, answerName)}
 	if ctx.Err() != nil {
 		return ErrNoServer
 	}
-	if err := os.Remove(answer); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	for _, answer := range answers {
+		if err := os.Remove(answer); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
 	}
 	switch err := writeWhole(order, text); {
 	case errors.Is(err, fs.ErrNotExist):
@@ -90,12 +97,14 @@ func (o Order) Give(ctx context.Context, dataDir string) error {
 		if _, err := os.Lstat(order); err == nil {
 			continue
 		}
-		if text, err := os.ReadFile(answer); err == nil && strings.HasSuffix(string(text), "\n") {
-			_ = os.Remove(answer) // the next order removes it too
-			if reason := strings.TrimSpace(string(text)); reason != accepted {
-				return errors.New(reason)
+		for _, answer := range answers {
+			if text, err := os.ReadFile(answer); err == nil && strings.HasSuffix(string(text), "\n") {
+				_ = os.Remove(answer) // the next order removes it too
+				if reason := strings.TrimSpace(string(text)); reason != accepted {
+					return errors.New(reason)
+				}
+				return nil
 			}
-			return nil
 		}
 	}
 	return errors.New("the server took the order, but has not answered. It may still obey: see its log")

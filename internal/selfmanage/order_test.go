@@ -49,6 +49,13 @@ func TestOrders(t *testing.T) {
 			take(t, dir)
 			answer(t, dir, nil)
 		}, ""},
+		"the answer is set aside with the data": {func(t *testing.T, dir string) {
+			take(t, dir)
+			answer(t, dir, nil)
+			if err := os.Rename(filepath.Join(dir, "member"), filepath.Join(dir, "member.removed")); err != nil {
+				t.Error(err)
+			}
+		}, ""},
 		"a late answer to an earlier order": {func(t *testing.T, dir string) {
 			answer(t, dir, errors.New("earlier"))
 			time.Sleep(time.Second)
@@ -68,7 +75,7 @@ func TestOrders(t *testing.T) {
 				if err := <-ended; (err == nil) != (c.want == "") || err != nil && !strings.HasPrefix(err.Error(), c.want) {
 					t.Errorf("got %v, want %q", err, c.want)
 				}
-				if left, err := os.ReadDir(filepath.Join(dir, "member")); err != nil || len(left) > 0 {
+				if left, err := filepath.Glob(filepath.Join(dir, "member*", "*")); err != nil || len(left) > 0 {
 					t.Errorf("the files %v are left (error %v)", left, err)
 				}
 			})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/selfmanage"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -18,8 +19,7 @@ import (
 const (
 	removedName = "removed"
 	removedText = "This member was removed from its cluster. With --peers the server sets these data aside when it joins again.\n"
-	// asideSuffix is added to the names of the directories that are set aside.
-	asideSuffix = ".removed"
+	asideSuffix = selfmanage.AsideSuffix
 )
 
 func memberDir(o config.Options) string { return filepath.Dir(datastore.DatabaseIn(o.DataDir)) }
