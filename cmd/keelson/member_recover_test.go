@@ -114,6 +114,13 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			loseMajority(s)
 			recovers(t, s, "--accept-loss")
 			s.WantKeys("first", s.All()...)
+			// The order gives up nothing in the backup. That takes a command of its own, which the server names.
+			s.AwaitCondition(condition.BuriedWrites, 1, 2)
+			s.AwaitLog(2, "keelson backup accept")
+			accept := regexp.MustCompile(`keelson (backup accept .*--timeline=[\w-]+)`).FindStringSubmatch(s.Logs[2].String())
+			if o := run(t, nil, strings.Fields(accept[1])...); o.code != 0 {
+				t.Errorf("keelson %s: got %+v", accept[1], o)
+			}
 		},
 		"unreadable": func(t *testing.T) {
 			mount := t.TempDir()
@@ -134,6 +141,8 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			loseMajority(s)
 			recovers(t, s)
 			s.WantKeys("first", s.All()...)
+			nt.AwaitBackup(t, place, s.Put(2, "next"))
+			s.NeverLogged("condition=buried", s.All()...)
 		},
 	})
 }

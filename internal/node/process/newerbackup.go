@@ -54,8 +54,10 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 		if newest == own.Revision {
 			found.Newer += " and later changes, such as of users or leases"
 		}
+		lacked := lackedBy(s, t)
+		found.Newer += lacked
 		found.Steps = fmt.Sprintf("%sRun keelson restore --backup-store %s --timeline %s on that place,%s", stop, s.ID, t.ID, restore)
-		if p.opts.RestoreIfEmpty && t == s.Timelines[0] {
+		if p.opts.RestoreIfEmpty && t == s.Timelines[0] && lacked == "" {
 			found.Steps = stop + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
 		}
 	}
@@ -95,14 +97,28 @@ func isNewer(head *archive.Span, own cluster.Holdings) bool {
 }
 
 // furthest returns the timeline whose last whole moment has the highest revision, or nil. In a tie it is the newest timeline.
+// A timeline whose loss was accepted does not count. Neither does a restore without writes, such as a drill, if another has gone on.
 func furthest(s *archive.Store) (best *archive.Timeline) {
 	if s == nil {
 		return nil
 	}
 	for _, t := range s.Timelines {
-		if t.Head() != nil && (best == nil || t.Head().Last.Revision > best.Head().Last.Revision) {
+		onlyCopy := t.Reason == archive.Restored && t.Reached.Revision == t.Began.Revision && len(s.Buried(t)) > 0
+		if t.Head() == nil || t.Noted(archive.Accepted) || onlyCopy {
+			continue
+		}
+		if best == nil || t.Head().Last.Revision > best.Head().Last.Revision {
 			best = t
 		}
 	}
 	return best
+}
+
+// lackedBy returns a remark on the writes that a restore of the timeline would give up, or "". An explicit --timeline does not ask.
+func lackedBy(s *archive.Store, t *archive.Timeline) string {
+	others := s.Buried(t)
+	if len(others) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (in timeline %s, which lacks the writes of %s: compare them with keelson backup list)", t.ID, archive.Describe(others))
 }
