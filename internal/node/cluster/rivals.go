@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -147,14 +148,28 @@ func (m *manager) leaveUnlessForked(ctx context.Context, survey selfmanage.Surve
 	}
 }
 
-// leaveOnReport stops a member that believes the reports of its removal.
+// leaveOnReport stops a member that believes the reports of its removal. With --peers it first asks until a peer confirms them.
 func (c *Cluster) leaveOnReport() {
 	m := c.manager
 	if m == nil {
 		c.leave()
 		return
 	}
-	if survey, _, err := m.surveyAll(context.Background()); err == nil {
-		m.leaveUnlessForked(context.Background(), survey)
+	// A report does not say whether a fork lies behind it. A server without --peers cannot be asked, and records none.
+	confirms := func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() || errors.Is(a.Err, errNoPeersFlag) }
+	ctx := context.Background()
+	for first := true; !isClosed(m.gone); first = false {
+		survey, _, err := m.surveyAll(ctx)
+		if err != nil {
+			return
+		}
+		if m.LacksData() || slices.ContainsFunc(survey, confirms) {
+			m.leaveUnlessForked(ctx, survey)
+			return
+		}
+		if first {
+			m.logger.Warn("a member says that this one was removed, but no survey confirms that yet, so it keeps its data", "peers", survey.String())
+		}
+		time.Sleep(idleLook)
 	}
 }
