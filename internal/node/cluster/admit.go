@@ -76,7 +76,7 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 	for _, configured := range s.Members {
 		x := &peerspb.Member{Id: configured.ID, Learner: configured.Learner}
 		if i := slices.IndexFunc(known, func(k *mvcc.Member) bool { return k.ID == x.Id }); i >= 0 {
-			x.Name, x.PeerUrls = known[i].Name, known[i].PeerURLs
+			x.Name, x.PeerUrls = known[i].Name, m.current(known[i].PeerURLs) // a newcomer calls the leader at these URLs
 		}
 		if x.Id == id.Member {
 			// A URL of the log is no longer this server's if it was left behind, or if --peers gives it to another.

@@ -111,7 +111,10 @@ func (c *Cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 	var mu sync.Mutex
 	var errs []error
 	for id, urls := range founders {
-		if id == self.Member {
+		if c.manager != nil {
+			urls = c.manager.current(urls)
+		}
+		if id == self.Member || len(urls) == 0 {
 			continue
 		}
 		asking.Go(func() {
