@@ -12,7 +12,7 @@ import (
 
 // This file decides which timelines have buried writes (rule A7). A timeline that is not the store's own is settled in one of four ways:
 //
-//   - The next timeline began after a gap, at the same revision or a higher one. So the store only went on.
+//   - The next timeline began after a gap, at the same revision or a higher one, and nothing has raised it. So the store only went on.
 //   - A later timeline began with a restore, and this one has not gone on since that restore read the backup. A restore passes over
 //     writes only if an operator says so. That counts for the restored store and its successors, but not for a store that began earlier and
 //     goes on: the restore was then a drill.
@@ -52,9 +52,11 @@ func (s *Store) settled(t *Timeline, began int64) bool {
 	return slices.ContainsFunc(s.Timelines, func(n *Timeline) bool { return n.Follows(t) || n.ID.Number <= began && n.replaces(t) })
 }
 
-// Follows reports whether t goes on with the history of an older timeline, after a gap.
+// Follows reports whether t goes on with the history of an older timeline, after a gap. A recovery or an accepted loss raises the
+// revision by about Headroom, and the revision then proves nothing.
 func (t *Timeline) Follows(older *Timeline) bool {
-	return t.Reason == Gap && t.ID.Number == older.Rank+1 && older.Reached.Revision <= t.Began.Revision
+	ahead := t.Began.Revision - older.Reached.Revision
+	return t.Reason == Gap && t.ID.Number == older.Rank+1 && 0 <= ahead && ahead < Headroom/2
 }
 
 // replaces reports whether t began with a restore that knew all of an older timeline. The revision of the restore shows how far the backup

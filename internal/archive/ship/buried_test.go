@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // A server starts on an old copy. The writes since the copy outlast their retention and a restart, until an operator accepts their loss.
@@ -313,4 +314,27 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A recovery raises the revision far above the backup's. That is no proof that the store has the backup's writes.
+func TestRaisedRevisionHidesNoBuriedWrites(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		s := w.start(true)
+		s.churn(3, time.Second)
+		old := w.clone()
+		s.churn(3, time.Second)
+		s.stop()
+		w.place.away.Store(true)
+		s = old.start(true)
+		s.do(&mvcc.Bump{By: archive.Headroom})
+		s.pressed.Store(true)
+		for range 3 {
+			s.churn(10, 10*time.Second)
+			s.compact()
+		}
+		w.place.away.Store(false)
+		sleep(2 * time.Minute)
+		w.reasons(archive.First, archive.Gap)
+		s.reports(condition.BuriedWrites)
+	})
 }
