@@ -31,7 +31,7 @@ func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *a
 	s.opts.Conditions.Set(condition.Condition{
 		Name: condition.BuriedWrites,
 		Text: "the backup has writes that this store lacks, in " + archive.Describe(buried),
-		Remedy: fmt.Sprintf("To get them back, stop the server and restore with --timeline=%s. To give them up, run: %s",
+		Remedy: fmt.Sprintf("To get them back, give --timeline=%s to keelson restore, or on a host to keelson store restore. To give them up, run: %s",
 			buried[0].ID, condition.Command(append([]string{"keelson", "backup", "accept"}, flags...)...)),
 	})
 	return nil
