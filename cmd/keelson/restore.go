@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/server/config"
@@ -151,10 +152,10 @@ func (c *backupRestore) chooseStore(ctx context.Context, p *program) (*archive.S
 // that revision may lie above it.
 func (c *backupRestore) chooseRevision(s *archive.Store) error {
 	if c.revision == 0 {
-		c.revision = s.Revision() + restore.Headroom
+		c.revision = s.Revision() + headroom.Revisions
 	}
 	for _, t := range s.Timelines {
-		ours := len(c.others) > 0 && t.Began.Revision >= c.revision && t.Began.Revision < c.revision+restore.Headroom
+		ours := len(c.others) > 0 && t.Began.Revision >= c.revision && t.Began.Revision < c.revision+headroom.Revisions
 		if t.Reached.Revision >= c.revision && !ours {
 			return fmt.Errorf("--new-revision %d is too low: timeline %s has reached revision %d. Leave the flag out", c.revision, t.ID, t.Reached.Revision)
 		}

@@ -12,7 +12,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/server/config"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -71,7 +71,7 @@ func TestRestoreRaisesAboveEveryTimeline(t *testing.T) {
 		client, stop := serveBackedUp(t, dir, place)
 		kt.Equal(t, kt.Get(t, client, "k2")+kt.Get(t, client, "k3")+kt.Get(t, client, "k4")+kt.Get(t, client, "after 3"), c.keys)
 		next := kt.Create(t, client, "after "+c.to, "v")
-		kt.Equal(t, next, highest+restore.Headroom+1)
+		kt.Equal(t, next, highest+headroom.Revisions+1)
 		highest = next
 		nt.AwaitBackup(t, place, next)
 		kt.OK(t, stop())

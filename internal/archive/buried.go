@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/internal/base/headroom"
 )
 
 // This file decides which timelines have buried writes (rule A7). A timeline that is not the store's own is settled in one of four ways:
@@ -18,9 +20,6 @@ import (
 //     goes on: the restore was then a drill.
 //   - It began with a restore, and has no write of its own.
 //   - A note has its end: an operator has accepted the loss, or the store has that end in its log.
-
-// Headroom is how far a restore raises the revision above that of every timeline. It covers the writes that the backup lacks.
-const Headroom = 1_000_000_000
 
 // Buried returns the timelines with writes that the given one lacks, and whose loss nobody has accepted. The argument may be nil.
 func (s *Store) Buried(own *Timeline) []*Timeline {
@@ -53,16 +52,16 @@ func (s *Store) settled(t *Timeline, began int64) bool {
 }
 
 // Follows reports whether t goes on with the history of an older timeline, after a gap. A recovery or an accepted loss raises the
-// revision by about Headroom, and the revision then proves nothing.
+// revision, which then proves nothing.
 func (t *Timeline) Follows(older *Timeline) bool {
-	ahead := t.Began.Revision - older.Reached.Revision
-	return t.Reason == Gap && t.ID.Number == older.Rank+1 && 0 <= ahead && ahead < Headroom/2
+	from, to := older.Reached.Revision, t.Began.Revision
+	return t.Reason == Gap && t.ID.Number == older.Rank+1 && from <= to && !headroom.Between(from, to)
 }
 
 // replaces reports whether t began with a restore that knew all of an older timeline. The revision of the restore shows how far the backup
 // reached then. An operator may have chosen a revision without that headroom.
 func (t *Timeline) replaces(older *Timeline) bool {
-	known := t.Began.Revision - Headroom
+	known := t.Began.Revision - headroom.Revisions
 	if known < 1 {
 		known = t.Began.Revision
 	}

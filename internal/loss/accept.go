@@ -8,12 +8,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
-
-// Headroom is how far the new revision is above the known ones. It covers what a server saw that has stopped without testifying.
-const Headroom = 1_000_000_000
 
 // acceptAttempts bounds the conflicts with other servers. Those of a marked log hardly append.
 const acceptAttempts = 5
@@ -54,7 +52,7 @@ func accept(ctx context.Context, log drivers.Log, seen int64) (Accepted, error) 
 			requests = append(requests, markRequest(pb.AlarmRequest_DEACTIVATE, revision))
 		}
 	}
-	a.Revision = max(a.Kept, a.Seen) + Headroom
+	a.Revision = max(a.Kept, a.Seen) + headroom.Revisions
 	requests = append(requests, &mvcc.Bump{By: a.Revision - ix.Rev})
 	env := mvcc.Env{Corrupt: func(*mvcc.Index) bool { return false }}
 	for range requests {

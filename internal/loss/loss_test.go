@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -77,7 +78,7 @@ func TestTestify(t *testing.T) {
 				t.Error("a second look has appended")
 			}
 			a, ix := must(Accept(t.Context(), d.Open(), 0)), d.index()
-			if c.want == 0 && (a.Revision != 0 || ix.End != end) || c.want > 0 && (ix.Rev < c.want+Headroom || ix.Compact != ix.Rev) {
+			if c.want == 0 && (a.Revision != 0 || ix.End != end) || c.want > 0 && (ix.Rev < c.want+headroom.Revisions || ix.Compact != ix.Rev) {
 				t.Errorf("%+v: revision %d, compacted at %d", a, ix.Rev, ix.Compact)
 			}
 			if d.testify(seen) != 0 || Check(d.index().Alarms()) != nil {
@@ -97,7 +98,7 @@ func TestAcceptTakesTheHighestMarkAndLeavesOtherAlarms(t *testing.T) {
 	}
 	d.testify(low)
 	d.testify(high)
-	if a := must(Accept(t.Context(), d.Open(), 0)); a.Revision != high.Revision+Headroom || len(d.index().Alarms()) != 1 {
+	if a := must(Accept(t.Context(), d.Open(), 0)); a.Revision != high.Revision+headroom.Revisions || len(d.index().Alarms()) != 1 {
 		t.Errorf("%+v, alarms %v", a, d.index().Alarms())
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/salvage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -17,7 +18,7 @@ import (
 // This file decides what to do about what cannot be recovered.
 
 // raise is added to the revision after a loss (P4). Lost writes may have had any number of revisions.
-const raise = 1_000_000_000
+const raise = headroom.Revisions
 
 // changes maps a key to its new state. nil deletes the key.
 type changes map[string]*mvccpb.KeyValue

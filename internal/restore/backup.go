@@ -32,9 +32,6 @@ import (
 // Alarms are left out. They name members and disks that are gone, and would make the new store refuse writes. A store above its quota
 // raises NOSPACE again. A lease keeps the time of its last checkpoint, or gets all of its TTL, as after a change of leader.
 
-// Headroom is how far a restore raises the revision above that of every timeline. It covers the writes that the backup lacks.
-const Headroom = archive.Headroom
-
 // ErrBackup marks the errors of reading the backup, as opposed to those of writing the store.
 var ErrBackup = errors.New("read the backup")
 

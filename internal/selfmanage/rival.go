@@ -5,13 +5,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
 )
 
 // This file decides which of two histories serves. DESIGN.md has the rules H1 to H6.
-
-// RecoveryBump is how far a recovery raises the revision. Clients may have seen revisions that the newest member lacks.
-const RecoveryBump = 1_000_000_000
 
 // History is what a member knows of its own history. The member must have the entry that adds it.
 type History struct {
@@ -61,8 +59,8 @@ func (h History) relate(x *peerspb.State) (r relation) {
 	}
 	// An older version records no fork. Its recovery shows in the revision (H3).
 	r.apart = x.CallerRemoved || h.Removed(x.Member) || strangeLeaders(h.State, x)
-	r.wins = h.Removed(x.Member) && lists(x, h.Member) && h.Revision-x.Revision > RecoveryBump/2
-	r.loses = x.CallerRemoved && lists(h.State, x.Member) && x.Revision-h.Revision > RecoveryBump/2
+	r.wins = h.Removed(x.Member) && lists(x, h.Member) && headroom.Between(x.Revision, h.Revision)
+	r.loses = x.CallerRemoved && lists(h.State, x.Member) && headroom.Between(h.Revision, x.Revision)
 	r.unrecorded = r.loses
 	return r
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
 )
 
@@ -38,13 +39,13 @@ func historyOf(s *peerspb.State) History {
 	return History{
 		State:   s,
 		Has:     func(f *peerspb.Fork) bool { return slices.Contains(s.Forks, f) },
-		Removed: func(id uint64) bool { return s.Revision > RecoveryBump/2 && !lists(s, id) },
+		Removed: func(id uint64) bool { return s.Revision > headroom.Revisions/2 && !lists(s, id) },
 	}
 }
 
 func TestJudge(t *testing.T) {
 	type states = []*peerspb.State
-	raised := func(s *peerspb.State) *peerspb.State { s.Revision = RecoveryBump; return s }
+	raised := func(s *peerspb.State) *peerspb.State { s.Revision = headroom.Revisions; return s }
 	founding := func(s *peerspb.State) *peerspb.State { s.Founding = true; return s }
 	recovered, forced := recoveryOf(1, "bc"), forkOf(1, "bc")
 	// The judge is b. "stays" has no rival, "reports" serves beside one, "yields" waits for the finding to last, and "stops" does not.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -326,7 +327,7 @@ func TestRaisedRevisionHidesNoBuriedWrites(t *testing.T) {
 		s.stop()
 		w.place.away.Store(true)
 		s = old.start(true)
-		s.do(&mvcc.Bump{By: archive.Headroom})
+		s.do(&mvcc.Bump{By: headroom.Revisions})
 		s.pressed.Store(true)
 		for range 3 {
 			s.churn(10, 10*time.Second)

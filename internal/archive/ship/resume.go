@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -167,7 +168,7 @@ func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *m
 	}
 	identity := &mvcc.Identity{Store: id}
 	// A host restores a snapshot into the same backup. Only a restore raises the revision that far.
-	if store := catalog.Store(archive.StoreID(id)); store != nil && ix.Compact >= store.Revision()+archive.Headroom {
+	if store := catalog.Store(archive.StoreID(id)); store != nil && ix.Compact >= store.Revision()+headroom.Revisions {
 		identity.Restored = ix.Compact
 	}
 	if _, err := u.source.Store.Do(ctx, identity, 0); err != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -386,7 +387,7 @@ func (w *world) accept() {
 func (w *world) restored(timeline string) *world {
 	store := w.place.store(w.t)
 	v := got(w.open(archive.Moment{Timeline: timeline}))
-	ix, rev := got(v.Index(w.t.Context())), store.Revision()+archive.Headroom
+	ix, rev := got(v.Index(w.t.Context())), store.Revision()+headroom.Revisions
 	batch := &drivers.Batch{ID: drivers.BatchID{byte(rev)}, Time: time.Now()}
 	r := mvcc.NewRestorer(rev, func(e drivers.Entry) error {
 		batch.Entries = append(batch.Entries, e)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
@@ -65,7 +65,7 @@ func (c *backedCluster) restored(t *testing.T, members ...int) {
 			_, err := n.Data.Linearizable(ctx)
 			return err
 		})
-		kt.Equal(t, n.Data.Index().Identity().Restored, c.revision+restore.Headroom)
+		kt.Equal(t, n.Data.Index().Identity().Restored, c.revision+headroom.Revisions)
 		kt.Equal(t, kt.Get(t, nt.ClientAs(t, "root", c.Clients[i]), "k"), "v")
 	}
 }

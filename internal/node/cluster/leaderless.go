@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/selfmanage"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
@@ -50,7 +51,7 @@ func (m *manager) prepare(ctx context.Context, o raft.Options) (err error) {
 	// Clients of a history that is given up have seen its revisions.
 	ahead := max(m.revived.GetRevision()-m.revived.GetOwn().GetRevision(), 0)
 	m.flags.ForceNewCluster = true
-	m.flags.ForceNewClusterBump = cmp.Or(m.flags.ForceNewClusterBump, uint64(selfmanage.RecoveryBump+ahead))
+	m.flags.ForceNewClusterBump = cmp.Or(m.flags.ForceNewClusterBump, uint64(headroom.Revisions+ahead))
 	return nil
 }
 

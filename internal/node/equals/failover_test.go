@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/server/config"
@@ -77,7 +78,7 @@ func TestFailover(t *testing.T) {
 	if err := put("again"); err != nil {
 		t.Errorf("after a start: %v", err)
 	}
-	if rev := n.Data.Index().Rev; rev != 4+loss.Headroom {
+	if rev := n.Data.Index().Rev; rev != 4+headroom.Revisions {
 		t.Errorf("the revision is %d", rev)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/catalog"
 	"github.com/keelson-io/keelson/internal/loss"
@@ -185,7 +186,7 @@ func (r *replacement) raise(ctx context.Context, reached, wanted int64) error {
 	case max(reached, wanted) > math.MaxInt64/2:
 		return fmt.Errorf("revision %d is too large", max(reached, wanted))
 	case wanted == 0:
-		wanted = reached + restore.Headroom
+		wanted = reached + headroom.Revisions
 	case wanted <= reached:
 		return fmt.Errorf("--new-revision %d is too low: the store or its backup has reached revision %d. Leave the flag out", wanted, reached)
 	}

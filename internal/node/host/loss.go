@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/catalog"
@@ -181,7 +182,7 @@ func (h *Host) Raise(ctx context.Context, s *catalog.Store) (int64, error) {
 		defer stop()
 		data := p.Store().Data
 		kept := data.Index().Rev
-		revision = max(kept, seen) + loss.Headroom
+		revision = max(kept, seen) + headroom.Revisions
 		_, failed = data.Do(sqllog.WithCaller(running, mvcc.ServerItself), &mvcc.Bump{By: revision - kept}, 0)
 	}
 	if err := h.serve(running, t, events{ready: raise, diverged: func(error) {}, panicked: stop}); err != nil || failed != nil {
@@ -197,9 +198,9 @@ func (h *Host) lostRevision(ctx context.Context, s *catalog.Store) int64 {
 		return s.Lost
 	}
 	// The lost restore had raised the revision, and the hosts that have served it may be gone.
-	revision, t := max(s.Lost, loss.Headroom), tenantOf(s)
+	revision, t := max(s.Lost, headroom.Revisions), tenantOf(s)
 	if ix, err := h.hosting.Index(ctx, t); err == nil {
-		revision = max(revision, ix.Rev+loss.Headroom)
+		revision = max(revision, ix.Rev+headroom.Revisions)
 	}
 	t.Location = location
 	if ix, err := h.hosting.Index(ctx, t); err == nil {

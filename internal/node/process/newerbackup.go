@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/selfmanage"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
@@ -65,7 +66,7 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 	if len(snapshots) > 0 {
 		b := slices.MaxFunc(snapshots, func(a, b backup.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
 		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
-		found.Steps = fmt.Sprintf("%sRun keelson snapshot restore --bump-revision %d --mark-compacted on that snapshot,%s", stop, selfmanage.RecoveryBump, restore)
+		found.Steps = fmt.Sprintf("%sRun keelson snapshot restore --bump-revision %d --mark-compacted on that snapshot,%s", stop, headroom.Revisions, restore)
 	}
 	return found, nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 )
 
@@ -24,7 +25,7 @@ func givenUp(t *archive.Timeline) *archive.Timeline {
 
 func TestWhichTimelineIsNewer(t *testing.T) {
 	type timelines = []*archive.Timeline
-	const restored = archive.Headroom + 10
+	const restored = headroom.Revisions + 10
 	first := func(reached int64) *archive.Timeline { return timelineOf(1, archive.First, 1, reached) }
 	back := func(reached int64) *archive.Timeline { return timelineOf(2, archive.Diverged, 5, reached) }
 	copyAt := func(reached int64) *archive.Timeline { return timelineOf(2, archive.Restored, restored, reached) }

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
@@ -423,7 +424,7 @@ func (c *comeback) restore(ctx context.Context, s *archive.Store) error {
 	listed, start := c.seen, time.Now()
 	logged := start
 	b := restore.Backup{
-		Revision: s.Revision() + restore.Headroom,
+		Revision: s.Revision() + headroom.Revisions,
 		Open: func() (*archive.View, error) {
 			v, err := s.Open(ctx, archive.OpenOptions{Identities: c.identities})
 			if err != nil {

@@ -20,8 +20,8 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/server/config"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -99,7 +99,7 @@ func TestSecondLossIsRestoredLikeTheFirst(t *testing.T) {
 		n = s.Ready(t)
 		kt.OK(t, s.Log.Has("alarms_left_out=1"))
 		ix := n.Data.Index()
-		kt.Equal(t, ix.Rev, last+restore.Headroom)
+		kt.Equal(t, ix.Rev, last+headroom.Revisions)
 		kt.Equal(t, ix.Keys(), int64(2+loss))
 		kt.Equal(t, archive.StoreID(ix.Identity().Store), id)
 		c = nt.ClientAs(t, "root", n.Address())
