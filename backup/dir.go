@@ -142,10 +142,9 @@ func (d *Dir) list() ([]Backup, error) {
 	if err != nil {
 		return nil, err
 	}
-	var all []Backup
+	found := listing{}
 	for _, e := range entries {
-		b, ok := Parse(e.Name())
-		if !ok || !e.Type().IsRegular() {
+		if !strings.HasPrefix(e.Name(), namePrefix) || !e.Type().IsRegular() {
 			continue
 		}
 		info, err := e.Info()
@@ -155,10 +154,9 @@ func (d *Dir) list() ([]Backup, error) {
 		if err != nil {
 			return nil, err
 		}
-		b.Size = info.Size()
-		all = append(all, b)
+		found[e.Name()] = info.Size()
 	}
-	return all, nil
+	return found.backups(), nil
 }
 
 // Remove implements Target.

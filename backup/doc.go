@@ -14,6 +14,9 @@
 //  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
 //     Only one attempt runs at a time.
 //  5. The next backup's due time is computed from the backups in the target. So leader changes and restarts do not affect the schedule.
+//  6. A backup whose revision the store is seen to lack gets the [Mark] Buried. No backup of that cluster is removed until an operator
+//     has accepted the loss. Backups from before a raise of the revision are not removed without an operator either.
+//  7. With Options.KeepEncrypted, no plain backup follows an encrypted one.
 //
 // # Encryption
 //
@@ -25,6 +28,7 @@
 //
 // Schedules follow the wall clock, which may jump. So a [Runner] sleeps in short intervals and reads the clock after each.
 // A backup dated more than an hour in the future is not removed, and does not affect the schedule.
+// Retention orders backups by revision, and takes a jump of the clock for one usual interval.
 //
 // # Concurrency
 //

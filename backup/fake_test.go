@@ -13,12 +13,12 @@ import (
 	"time"
 )
 
-// fake is a Target in memory. A test can set the hooks put, open, list and remove to make the matching method fail or block.
+// fake is a Target in memory. A test can set the hooks to make the matching method fail or block.
 type fake struct {
 	mu    sync.Mutex
 	files map[string][]byte
 
-	put, open, list, remove func(context.Context) error
+	put, putObject, open, list, remove func(context.Context) error
 	// flip makes Put corrupt the data.
 	flip bool
 }
@@ -76,13 +76,21 @@ func (f *fake) List(ctx context.Context) (all []Backup, err error) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	found := listing{}
 	for name, data := range f.files {
-		if b, ok := Parse(name); ok {
-			b.Size = int64(len(data))
-			all = append(all, b)
-		}
+		found[name] = int64(len(data))
 	}
-	return all, nil
+	return found.backups(), nil
+}
+
+func (f *fake) PutObject(ctx context.Context, name string, data []byte) error {
+	if err := ask(ctx, f.putObject); err != nil {
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.files[name] = data
+	return nil
 }
 
 func (f *fake) Remove(ctx context.Context, name string) error {

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 )
 
@@ -19,14 +18,6 @@ type Snapshot struct {
 	Size, Revision int64
 }
 
-// Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.
-type Keep struct {
-	// Count retains this many of the newest backups. 0 disables the rule.
-	Count int
-	// For is an age limit: backups up to this age are retained. 0 disables the rule.
-	For time.Duration
-}
-
 // Made is the result of a successful backup.
 type Made struct {
 	Backup
@@ -34,6 +25,8 @@ type Made struct {
 	Removed []Backup
 	// Locked lists the old backups that a lock in the bucket still protects. Their removal is retried after the next backup.
 	Locked []Backup
+	// Former lists the backups from before a restore or a recovery, with the highest revision first. They stay until they are Accepted.
+	Former []Backup
 	// Left is the error, if any, from removing incomplete or old backups. The new backup is still valid.
 	Left error
 }
@@ -134,11 +127,16 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	if err != nil {
 		return fmt.Errorf("find old backups to remove: %w", cause(ctx, err))
 	}
-	surplus, strange := m.Keep.surplus(made.Backup, ofCluster(m.Cluster, all), m.Altered)
+	own := ofCluster(m.Cluster, all)
+	if b, ok := furthestBuried(own); ok {
+		return &BuriedError{b}
+	}
+	v := m.Keep.judge(made.Backup, own, m.Altered)
+	made.Former = v.former
 	var first error
 	failed := 0
-	for _, old := range surplus {
-		err := m.Target.Remove(ctx, old.Name())
+	for _, old := range v.surplus {
+		err := remove(ctx, m.Target, old)
 		switch {
 		case err == nil:
 			made.Removed = append(made.Removed, old)
@@ -159,33 +157,10 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 		return fmt.Errorf("%w; %d more could not be removed", first, failed-1)
 	case first != nil:
 		return first
-	case strange > 0:
-		return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, strange)
+	case v.ahead > 0:
+		return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, v.ahead)
 	}
 	return nil
-}
-
-// surplus returns the backups to remove after the new backup b was made: the corrupt ones, and the old ones that k does not retain.
-// The argument "own" lists this cluster's backups, newest first. The argument "altered" has the names of the corrupt ones.
-//
-// A backup is always kept if its revision is higher than b's or it is dated in the future: it may be newer than b, or from another store.
-// Such backups do not count towards k.Count. The second result says how many there are.
-func (k Keep) surplus(b Backup, own []Backup, altered []string) (out []Backup, strange int) {
-	kept := 1 // b is always retained
-	for _, old := range own {
-		switch {
-		case old.Name() == b.Name():
-		case old.Revision > b.Revision, old.Time.After(b.Time.Add(maxClockSkew)):
-			strange++
-		case slices.Contains(altered, old.Name()):
-			out = append(out, old)
-		case kept < k.Count, k.For > 0 && b.Time.Sub(old.Time) <= k.For:
-			kept++
-		default:
-			out = append(out, old)
-		}
-	}
-	return out, strange
 }
 
 // cause returns the reason why ctx ended, if ctx has ended and err is not nil. Otherwise it returns err.

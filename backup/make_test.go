@@ -86,7 +86,6 @@ func TestMakeCancelled(t *testing.T) {
 }
 
 func TestKeep(t *testing.T) {
-	const day = 24 * time.Hour
 	olds := []string{"2026-11-22T02:00:00Z", "2026-11-23T02:00:00Z", "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z"}
 	for _, c := range []struct {
 		keep    Keep
@@ -105,7 +104,9 @@ func TestKeep(t *testing.T) {
 		// Backups dated in the future stay, and do not count towards Keep.Count.
 		{Keep{Count: 2}, []string{"2036-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, nil},
 		{Keep{Count: 3}, append([]string{"2036-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, olds...), []string{olds[1], olds[0]}},
-		{Keep{For: day}, []string{"1970-01-01T00:00:00Z", "2037-01-01T00:00:00Z"}, []string{"1970-01-01T00:00:00Z"}},
+		{Keep{For: day}, []string{"1970-01-01T00:00:00Z", olds[3], "2037-01-01T00:00:00Z"}, []string{"1970-01-01T00:00:00Z"}},
+		// One gap alone may be a jump of the clock.
+		{Keep{For: day}, []string{"1970-01-01T00:00:00Z"}, nil},
 	} {
 		f := (&fake{}).with(7, c.olds...).with(8, olds...)
 		f.files["keelson-notes.txt"], f.files["etcd.db"] = nil, nil

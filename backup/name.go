@@ -20,6 +20,8 @@ type Backup struct {
 	Size int64
 	// Encrypted reports whether the backup is an age file with the snapshot inside.
 	Encrypted bool
+	// Mark is set by a listing, and is usually empty. It is not part of the name.
+	Mark Mark
 }
 
 // layout is the time format in names. It makes the names of one cluster sort by time.

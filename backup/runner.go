@@ -32,6 +32,14 @@ type Options struct {
 	Ready func(context.Context) error
 	// Revision, if set, returns the store's current revision. An unverified backup with a higher revision does not affect the schedule.
 	Revision func() int64
+	// Committed, if set, returns a revision that covers every acknowledged write. Backups above it are marked as Buried.
+	Committed func(context.Context) (int64, error)
+	// RaisedBy is how far this start of the server has raised the revision. The raise hides no buried backup.
+	RaisedBy int64
+	// KeepEncrypted makes an attempt without Recipients fail with ErrUnencrypted, if the last backup is encrypted.
+	KeepEncrypted bool
+	// Report, if set, gets the findings after each listing. A server that does not lead has none.
+	Report func(Findings)
 	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Vouch is nil, backups are trusted.
 	// Vouch is not called for an encrypted backup. The Runner checks its header and its length.
 	Vouch func(io.Reader) error
@@ -47,12 +55,18 @@ type Runner struct {
 	slot     chan struct{} // holds a token while an operation on the target runs
 	watchdog *watchdog     // detects that the running operation hangs
 
-	// Only Run's goroutine uses the next four fields.
+	// Only Run's goroutine uses the next six fields.
 	known bool     // true if the backups were listed since this server became the leader
 	have  []Backup // this cluster's backups, newest first
 	fails int      // number of consecutive failures
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
 	verified map[string]bool
+	findings Findings
+	reviewed time.Time // when findings was set
+
+	// Only the operation that holds the slot uses the next two fields.
+	start  *start          // nil after the first comparison
+	buried map[string]bool // the names of the backups that this Runner has found buried
 
 	mu    sync.Mutex
 	stats Stats
@@ -61,6 +75,8 @@ type Runner struct {
 const (
 	// poll is the interval for checking the clock and the leadership.
 	poll = 10 * time.Second
+	// reviewInterval is the time between two listings while there are findings.
+	reviewInterval = 30 * time.Second
 	// The pause before a retry starts at firstPause, and doubles with each failure up to maxPause.
 	// A pause ends early at the time of the next scheduled backup.
 	firstPause, maxPause = 5 * time.Second, 10 * time.Minute
@@ -83,11 +99,12 @@ func NewRunner(o Options) *Runner {
 		o.Now = time.Now
 	}
 	o.Stall = cmp.Or(o.Stall, DefaultStall)
-	return &Runner{o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}}
+	return &Runner{o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}, buried: map[string]bool{}}
 }
 
 // Run makes backups until ctx ends. If an attempt fails, Run logs the error and tries again.
 func (r *Runner) Run(ctx context.Context) error {
+	r.noteStart(ctx)
 	r.probe(ctx)
 	for ctx.Err() == nil {
 		select {
@@ -105,7 +122,10 @@ func (r *Runner) probe(ctx context.Context) {
 		return
 	}
 	err := r.callWhile(ctx, func() bool { return !r.o.Leads() }, func(ctx context.Context) error {
-		_, err := r.o.Target.List(ctx)
+		all, err := r.o.Target.List(ctx)
+		if err == nil {
+			_ = r.markBuried(ctx, all) // fails only without a leader, and the next leader compares again
+		}
 		return err
 	})
 	switch {
@@ -123,9 +143,10 @@ func (r *Runner) now() time.Time { return r.o.Now().Round(0) }
 func (r *Runner) step(ctx context.Context) time.Duration {
 	if !r.o.Leads() {
 		r.known, r.fails = false, 0
+		r.report(Findings{})
 		return poll
 	}
-	if r.known {
+	if r.known && !r.reviewDue() {
 		if pause := r.untilDue(); pause > 0 {
 			return pause
 		}
@@ -159,12 +180,12 @@ func (r *Runner) untilDue() time.Duration {
 }
 
 // last returns the newest backup, which may still be unverified. It skips backups that are known to be corrupt or are dated in the future.
-// It also skips an unverified backup whose revision is higher than the store's.
+// It also skips a marked backup, and an unverified backup whose revision is higher than the store's.
 func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {
 		good, known := r.verified[b.Name()]
 		switch {
-		case b.Time.After(now.Add(maxClockSkew)), known && !good, !known && r.o.Revision != nil && b.Revision > r.o.Revision():
+		case b.Mark != "", b.Time.After(now.Add(maxClockSkew)), known && !good, !known && r.o.Revision != nil && b.Revision > r.o.Revision():
 		default:
 			return b, true
 		}
@@ -226,12 +247,15 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 func (r *Runner) refresh(ctx context.Context) error {
 	var all []Backup
 	err := r.callAsLeader(ctx, func(ctx context.Context) (err error) {
-		all, err = r.o.Target.List(ctx)
-		return err
+		if all, err = r.o.Target.List(ctx); err != nil {
+			return err
+		}
+		return r.markBuried(ctx, all)
 	})
 	if err != nil {
 		return err
 	}
+	r.review(all)
 	r.have = ofCluster(r.o.Cluster, all)
 	r.update(func(s *Stats) { s.others(r.o.Cluster, all) })
 	if err := r.verifyLatest(ctx); err != nil {
@@ -255,6 +279,13 @@ func (r *Runner) logOthers() {
 }
 
 func (r *Runner) make(ctx context.Context) error {
+	if r.findings.Unencrypted {
+		return ErrUnencrypted
+	}
+	keep := r.o.Keep
+	if r.findings.Buried != nil {
+		keep = Keep{} // the target may lack the mark
+	}
 	start := time.Now()
 	r.update(func(s *Stats) { s.Running = true })
 	var made *Made
@@ -265,7 +296,7 @@ func (r *Runner) make(ctx context.Context) error {
 		}
 	}
 	err := r.callAsLeader(ctx, func(ctx context.Context) error {
-		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: r.o.Keep, Recipients: r.o.Recipients, Now: r.o.Now, Altered: altered, Progress: r.watchdog.beat}
+		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: keep, Recipients: r.o.Recipients, Now: r.o.Now, Altered: altered, Progress: r.watchdog.beat}
 		sweepErr := m.Sweep(ctx)
 		if r.o.Ready != nil {
 			if err := r.o.Ready(ctx); err != nil {
@@ -296,13 +327,21 @@ func (r *Runner) make(ctx context.Context) error {
 		return err
 	}
 	r.have, r.verified = []Backup{made.Backup}, map[string]bool{made.Name(): true}
+	r.logMade(made, took)
+	return nil
+}
+
+func (r *Runner) logMade(made *Made, took time.Duration) {
 	r.o.Logger.Info("made a backup", "target", r.o.Target.String(), "name", made.Name(), "revision", made.Revision,
 		"total-bytes", made.Size, "took", took, "removed", len(made.Removed), "locked", len(made.Locked))
 	r.logOthers()
 	if made.Left != nil {
 		r.o.Logger.Warn("the backup was made, but old backups could not be removed", "target", r.o.Target.String(), "error", made.Left)
 	}
-	return nil
+	if len(made.Former) > 0 {
+		r.o.Logger.Info("backups from before a restore or a recovery are kept. To let them expire, give the last to keelson backup accept --snapshot",
+			"target", r.o.Target.String(), "backups", len(made.Former), "last", made.Former[0].Name())
+	}
 }
 
 func (r *Runner) callAsLeader(ctx context.Context, do func(context.Context) error) error {

@@ -167,18 +167,12 @@ func (s *S3) Open(ctx context.Context, name string) (r io.ReadCloser, err error)
 }
 
 // List implements Target.
-func (s *S3) List(ctx context.Context) (all []Backup, err error) {
+func (s *S3) List(ctx context.Context) ([]Backup, error) {
 	found, err := s.list(ctx, minio.ListObjectsOptions{Prefix: namePrefix})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s, err)
 	}
-	found.each(func(name string, size int64) {
-		if b, ok := Parse(name); ok {
-			b.Size = size
-			all = append(all, b)
-		}
-	})
-	return all, nil
+	return found.backups(), nil
 }
 
 // Remove implements Target. In a versioned bucket Remove only adds a delete marker, and the data stay until a lifecycle rule removes

@@ -8,12 +8,14 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"text/tabwriter"
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -74,6 +76,7 @@ func (p *program) parseBackup(args []string) (*backupCommand, error) {
 		f.own("--backup-identity-file FILE", "accepted as by the other readers; the list needs no key", new(string))
 	} else {
 		defineEncryption(f, o)
+		f.server("--backup-unencrypted", "make a plain backup although the last one is encrypted", &o.BackupUnencrypted)
 	}
 	f.own("--lost-quorum", lostQuorumHelp, &c.lostQuorum)
 	f.json("print a JSON object for each backup", &c.json)
@@ -94,6 +97,11 @@ func (c *backupCommand) create(ctx context.Context, p *program) error {
 		return err
 	}
 	defer conn.Close()
+	cluster := status.GetHeader().GetClusterId()
+	before, err := c.listBefore(ctx, p, cluster)
+	if err != nil {
+		return err
+	}
 	bar := newProgressLine(p.stderr)
 	defer bar.clear()
 	dir, err := os.MkdirTemp("", "keelson-backup-*")
@@ -113,8 +121,12 @@ func (c *backupCommand) create(ctx context.Context, p *program) error {
 	_ = os.RemoveAll(dir) // the open file stays readable, and a kill now leaves no plain copy
 	bar.set("storing the backup")
 	m := &backup.Maker{
-		Target: target, Cluster: status.GetHeader().GetClusterId(), Now: time.Now, Recipients: c.opts.BackupRecipients,
+		Target: target, Cluster: cluster, Now: time.Now, Recipients: c.opts.BackupRecipients,
 		Keep: backup.Keep{Count: c.opts.BackupKeep, For: c.opts.BackupKeepFor},
+	}
+	buried := c.markBuried(ctx, target, before, s.Revision)
+	if buried != nil {
+		m.Keep = backup.Keep{} // the place may lack the mark
 	}
 	made, err := m.MakeWatched(ctx, s, 0)
 	bar.clear()
@@ -124,8 +136,56 @@ func (c *backupCommand) create(ctx context.Context, p *program) error {
 	if err := c.print(p.stdout, target, made.Backup); err != nil {
 		return err
 	}
-	if made.Left != nil {
-		return fmt.Errorf("the backup was made, but old backups could not be removed: %w", made.Left)
+	return c.reportKept(p.stderr, made, buried)
+}
+
+// listBefore returns the cluster's snapshots before the new one is taken. It refuses to end their encryption by mistake.
+func (c *backupCommand) listBefore(ctx context.Context, p *program, cluster uint64) ([]backup.Backup, error) {
+	target, err := p.existingTarget(c.opts)
+	if err != nil {
+		return nil, err
+	}
+	all, err := target.List(ctx)
+	if err != nil { // credentials that may not list can still make backups
+		fmt.Fprintf(p.stderr, "warning: the backup is not compared with earlier ones: %v\n", err)
+	}
+	if len(c.opts.BackupRecipients) == 0 && !c.opts.BackupUnencrypted && backup.LastEncrypted(all, cluster) {
+		return nil, fmt.Errorf("%w. Give that flag, or --backup-unencrypted", backup.ErrUnencrypted)
+	}
+	return slices.DeleteFunc(all, func(b backup.Backup) bool { return b.Cluster != cluster }), nil
+}
+
+// markBuried marks the earlier snapshots above the store's revision. It returns an error with the remedy if any snapshot is buried.
+func (c *backupCommand) markBuried(ctx context.Context, target backup.Target, before []backup.Backup, revision int64) (err error) {
+	var furthest backup.Backup
+	for _, b := range before {
+		if b.Mark == "" && b.Revision > revision && !c.lostQuorum { // a member without a majority may merely lag
+			if b.Mark = backup.Buried; err == nil {
+				err = backup.PutMark(ctx, target, b, b.Mark)
+			}
+		}
+		if b.Mark == backup.Buried && b.Revision >= furthest.Revision {
+			furthest = b
+		}
+	}
+	if furthest.Mark == "" {
+		return nil
+	}
+	return errors.Join(fmt.Errorf("%w. %s", &backup.BuriedError{Backup: furthest}, restore.BuriedRemedy(&c.opts, furthest)), err)
+}
+
+// reportKept says why old backups have stayed. A buried one fails the command only if the command was to remove some.
+func (c *backupCommand) reportKept(w io.Writer, made *backup.Made, buried error) error {
+	if len(made.Former) > 0 {
+		fmt.Fprintf(w, "Backups from before a restore or a recovery are kept. To let them expire, run: %s\n",
+			restore.AcceptCommand(&c.opts, "--snapshot="+made.Former[0].Name()))
+	}
+	if buried != nil && c.opts.BackupKeep == 0 && c.opts.BackupKeepFor == 0 {
+		fmt.Fprintf(w, "warning: %v\n", buried)
+		buried = nil
+	}
+	if err := errors.Join(buried, made.Left); err != nil {
+		return fmt.Errorf("the backup was made, but old backups could not be removed: %w", err)
 	}
 	return nil
 }
@@ -151,14 +211,19 @@ func checkedSnapshot(path string) (*backup.Snapshot, error) {
 	return &backup.Snapshot{ReadCloser: f, Size: info.Size(), Revision: revision}, nil
 }
 
+// existingTarget returns the place of the snapshots. It creates no directory.
+func (p *program) existingTarget(o config.Options) (backup.Target, error) {
+	if o.BackupDir != "" {
+		return backup.NewReadDir(o.BackupDir), nil
+	}
+	return server.BackupTarget(o, p.getenv)
+}
+
 // show lists the continuous backups, and then the snapshots, the oldest first.
 func (c *backupCommand) show(ctx context.Context, p *program) error {
-	var target backup.Target = backup.NewReadDir(c.opts.BackupDir)
-	if c.opts.BackupDir == "" {
-		var err error
-		if target, err = server.BackupTarget(c.opts, p.getenv); err != nil {
-			return err
-		}
+	target, err := p.existingTarget(c.opts)
+	if err != nil {
+		return err
 	}
 	all, err := target.List(ctx)
 	if err != nil {
@@ -187,13 +252,14 @@ type backupJSON struct {
 	Time     time.Time `json:"time"`
 	Revision int64     `json:"revision"`
 	Size     int64     `json:"size"`
+	Buried   bool      `json:"buried,omitempty"`
 }
 
 func (c *backupCommand) print(w io.Writer, target backup.Target, all ...backup.Backup) error {
 	if c.json {
 		out := json.NewEncoder(w)
 		for _, b := range all {
-			if err := out.Encode(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size}); err != nil {
+			if err := out.Encode(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size, b.Mark == backup.Buried}); err != nil {
 				return err
 			}
 		}
@@ -201,7 +267,11 @@ func (c *backupCommand) print(w io.Writer, target backup.Target, all ...backup.B
 	}
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, b := range all {
-		if _, err := fmt.Fprintf(table, "%s\trevision %d\t%d bytes\tof %s\n", target.String()+b.Name(), b.Revision, b.Size, b.Time.Local().Format(time.DateTime+" MST")); err != nil {
+		when := b.Time.Local().Format(time.DateTime + " MST")
+		if b.Mark == backup.Buried {
+			when += ", buried"
+		}
+		if _, err := fmt.Fprintf(table, "%s\trevision %d\t%d bytes\tof %s\n", target.String()+b.Name(), b.Revision, b.Size, when); err != nil {
 			return err
 		}
 	}

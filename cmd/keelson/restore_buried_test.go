@@ -138,7 +138,7 @@ func TestLossOfAnUnnotedBranchIsAccepted(t *testing.T) {
 	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "trunk"), "v")
 }
 
-// Only the revision makes a snapshot newer than the continuous backup, which ends at revision 4. Its time plays no part.
+// Only its revision or its mark makes a snapshot newer than the continuous backup, which ends at revision 4. Its time plays no part.
 func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -147,6 +147,8 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 	}{
 		{backup.Backup{Revision: 5, Time: time.Now().Add(time.Minute)}, true},
 		{backup.Backup{Revision: 1_000_000_004, Time: time.Now().Add(-400 * 24 * time.Hour), Encrypted: true}, true},
+		{backup.Backup{Revision: 3, Time: time.Now(), Mark: backup.Buried}, true},
+		{backup.Backup{Revision: 6, Time: time.Now(), Mark: backup.Accepted}, false},
 		{backup.Backup{Revision: 4, Time: time.Now().Add(time.Hour)}, false},
 	} {
 		t.Run(fmt.Sprint(c.snapshot.Revision), func(t *testing.T) {
@@ -154,6 +156,7 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 			place, dir := backupOfThreeKeys(t), filepath.Join(t.TempDir(), "data")
 			c.snapshot.Cluster = 1
 			kt.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()), nil, 0o600))
+			kt.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()+string(c.snapshot.Mark)), nil, 0o600))
 			got := restoreWith(t, place, "--data-dir", filepath.Join(t.TempDir(), "data"))
 			if named := strings.Contains(got.stderr, c.snapshot.Name()); named != c.newer || (got.code == 1) != c.newer {
 				t.Fatalf("a restore: %+v", got)
@@ -162,8 +165,7 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 			if c.newer {
 				s.Waits(t, c.snapshot.Name())
 				awaitCondition(t, metrics, "newer_backup", 1)
-				flag := regexp.MustCompile(`--timeline=1-\w+`).FindString(s.Log.String())
-				mustRun(t, nil, "restore --backup-dir "+place+" --data-dir "+dir+" "+flag)
+				runRemedy(t, s)
 			}
 			kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k4"), "v")
 		})

@@ -11,20 +11,25 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 )
 
 // NewerSnapshotError means that a snapshot beside a continuous backup has writes that the backup lacks.
 type NewerSnapshotError struct {
-	// Snapshot is the path or URL, and Revision is the snapshot's.
-	Snapshot string
-	Revision int64
+	// Place is the path or URL of the folder, with its slash.
+	Place    string
+	Snapshot backup.Backup
 	// Timeline has the newest moment of the continuous backup.
 	Timeline *archive.Timeline
 }
 
 func (e *NewerSnapshotError) Error() string {
-	return fmt.Sprintf("the snapshot %s has revision %d, so it is newer than the continuous backup, whose timeline %s ends at %s",
-		e.Snapshot, e.Revision, e.Timeline.ID, e.Timeline.Head().Last)
+	if e.Snapshot.Mark == backup.Buried {
+		return fmt.Sprintf("the store went back in time: its timeline %s reaches %s, but lacks the writes of the snapshot %s%s",
+			e.Timeline.ID, e.Timeline.Head().Last, e.Place, e.Snapshot.Name())
+	}
+	return fmt.Sprintf("the snapshot %s%s has revision %d, so it is newer than the continuous backup, whose timeline %s ends at %s",
+		e.Place, e.Snapshot.Name(), e.Snapshot.Revision, e.Timeline.ID, e.Timeline.Head().Last)
 }
 
 // CheckNewest returns an error if the newest moment of a store passes over newer data in its place: an *archive.BuriedError, or a
@@ -41,15 +46,26 @@ func CheckNewest(ctx context.Context, c *archive.Catalog, s *archive.Store, iden
 	}
 	var newer *NewerSnapshotError
 	for _, b := range all {
-		// Only revisions are compared, because clocks may be wrong. A snapshot within a span belongs to that timeline, or to that store.
-		if b.Revision > t.Head().Last.Revision && !hasRevision(c, b.Revision) && (newer == nil || b.Revision > newer.Revision) {
-			newer = &NewerSnapshotError{target.String() + b.Name(), b.Revision, t}
+		if lacks(c, t, b) && (newer == nil || b.Revision >= newer.Snapshot.Revision) {
+			newer = &NewerSnapshotError{target.String(), b, t}
 		}
 	}
 	if newer != nil {
 		return newer
 	}
 	return nil
+}
+
+// lacks reports whether a timeline lacks writes of a snapshot that nobody has given up. It compares no times, because clocks may be wrong.
+func lacks(c *archive.Catalog, t *archive.Timeline, b backup.Backup) bool {
+	reached := t.Head().Last.Revision
+	switch b.Mark {
+	case backup.Accepted:
+		return false
+	case backup.Buried:
+		return !headroom.Between(b.Revision, reached) // a restore since then was an operator's choice
+	}
+	return b.Revision > reached && !hasRevision(c, b.Revision) // a snapshot within a span belongs to that timeline, or to that store
 }
 
 func hasRevision(c *archive.Catalog, revision int64) bool {

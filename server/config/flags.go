@@ -289,8 +289,8 @@ func (f *flags) backups(o *Options) {
 	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled backup that is not older than this. A continuous backup reaches this far back.")
 	f.value(recipients{&o.BackupRecipients}, backupRecipient, "Encrypt all backups to this public key of age: age1…, as age-keygen prints it. "+
 		"Repeat the flag, or separate keys by commas, for up to 32 keys. Each of them opens the backups.")
-	f.boolean(&o.BackupUnencrypted, backupUnencrypted, "End the encryption of the continuous backup. Without this flag and without --backup-recipient, "+
-		"a server adds nothing to a continuous backup that is encrypted.")
+	f.boolean(&o.BackupUnencrypted, backupUnencrypted, "End the encryption of the backups. Without this flag and without --backup-recipient, "+
+		"a server adds nothing to backups that are encrypted.")
 	f.text(&o.BackupS3SSE, backupSSE, "Ask the bucket to encrypt each upload: AES256 (SSE-S3) or aws:kms (SSE-KMS). If empty, the bucket's default applies.")
 	f.text(&o.BackupS3SSEKMSKeyID, backupKMSKey, "The ID or ARN of the key for aws:kms. If empty, the bucket chooses the key.")
 	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. If there is no backup, the server starts empty. "+

@@ -17,6 +17,14 @@ const (
 	BackupInUse Name = "backup_in_use"
 )
 
+// Conditions of the scheduled backups.
+const (
+	// BuriedSnapshot is BuriedWrites for a snapshot.
+	BuriedSnapshot Name = "buried_snapshot"
+	// SnapshotsUnencrypted is BackupUnencrypted for the snapshots.
+	SnapshotsUnencrypted Name = "snapshots_unencrypted"
+)
+
 // Conditions of a member.
 const (
 	// Superseded: the cluster has gone on with another history. This member keeps its data, and does not serve.
@@ -38,6 +46,8 @@ const (
 // Names lists all conditions.
 var Names = []Name{
 	BuriedWrites, BackupRival, BackupUnencrypted, NewerBackup, BackupInUse,
+
+	BuriedSnapshot, SnapshotsUnencrypted,
 
 	Superseded, RivalCluster, WrongVolume,
 

@@ -10,7 +10,9 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
@@ -72,6 +74,10 @@ func (p *Process) newBackupRunner() *backup.Runner {
 	snapshots := p.store.Snapshots
 	places := backup.Places{Snapshots: snapshots.Dir(), Backups: p.opts.BackupDir, Stores: p.storeDirs()}
 	p.logger.Info("scheduled backups are on", "schedule", p.opts.BackupSchedule, "target", p.backups.target.String())
+	var raised int64
+	if p.opts.ForceNewCluster && p.hasFiles() {
+		raised = int64(p.opts.ForceNewClusterBump)
+	}
 	return backup.NewRunner(backup.Options{
 		Source: func(ctx context.Context) (*backup.Snapshot, error) {
 			release, err := p.awaitSnapshotSlot(ctx) // the backups of all stores are due at once
@@ -89,7 +95,33 @@ func (p *Process) newBackupRunner() *backup.Runner {
 		Ready:    func(ctx context.Context) error { return p.backupRoom(ctx, places) },
 		Keep:     backup.Keep{Count: p.opts.BackupKeep, For: p.opts.BackupKeepFor},
 		Revision: func() int64 { return p.store.Data.Index().Rev }, Vouch: verifyBackupHash, Recipients: p.opts.BackupRecipients,
+		Committed: p.committedRevision, RaisedBy: raised, KeepEncrypted: !p.opts.BackupUnencrypted, Report: p.reportSnapshots,
 	})
+}
+
+func (p *Process) committedRevision(ctx context.Context) (int64, error) {
+	ix, err := p.store.Data.Linearizable(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return ix.Rev, nil
+}
+
+// reportSnapshots sets the conditions of the scheduled backups.
+func (p *Process) reportSnapshots(f backup.Findings) {
+	if f.Buried != nil {
+		p.conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: f.Buried.Error(), Remedy: restore.BuriedRemedy(&p.opts, f.Buried.Backup)})
+	} else {
+		p.conditions.Clear(condition.BuriedSnapshot)
+	}
+	if f.Unencrypted {
+		p.conditions.Set(condition.Condition{
+			Name: condition.SnapshotsUnencrypted, Text: backup.ErrUnencrypted.Error() + ", so this server makes none",
+			Remedy: "Restart the server with --backup-recipient. To end the encryption, restart it with --backup-unencrypted",
+		})
+	} else {
+		p.conditions.Clear(condition.SnapshotsUnencrypted)
+	}
 }
 
 func verifyBackupHash(r io.Reader) error {

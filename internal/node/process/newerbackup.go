@@ -62,7 +62,9 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 			found.Steps = stop + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
 		}
 	}
-	snapshots = slices.DeleteFunc(snapshots, func(b backup.Backup) bool { return b.Cluster != own.Cluster || b.Revision <= newest })
+	snapshots = slices.DeleteFunc(snapshots, func(b backup.Backup) bool {
+		return b.Cluster != own.Cluster || b.Revision <= newest || b.Mark == backup.Accepted
+	})
 	if len(snapshots) > 0 {
 		b := slices.MaxFunc(snapshots, func(a, b backup.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
 		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)

@@ -248,8 +248,7 @@ func (c *comeback) remedyFor(err error) string {
 	case errors.Is(err, errInUse):
 		return "Stop that server, or start this one without --restore-if-empty and with a place of its own"
 	case newer != nil:
-		return "Restore it with keelson snapshot restore. To accept the loss instead, run keelson restore with --timeline=" +
-			newer.Timeline.ID.String()
+		return "Restore it with keelson snapshot restore. To give it up, run: " + restore.AcceptCommand(&c.opts, "--snapshot="+newer.Snapshot.Name())
 	case buried != nil:
 		t := buried.Buried[0]
 		return fmt.Sprintf("To get the writes back, run keelson restore with --timeline=%s. To give them up, run: %s", t.ID, c.acceptCommand(t))
@@ -265,11 +264,11 @@ func (c *comeback) remedyFor(err error) string {
 
 // acceptCommand returns the command that gives up a timeline of the last listing. It needs the key to find a branch that has no note.
 func (c *comeback) acceptCommand(t *archive.Timeline) string {
-	words := append([]string{"keelson", "backup", "accept"}, placeFlags(&c.opts)...)
+	flags := []string{"--backup-store=" + c.seen.store.String(), "--timeline=" + t.ID.String()}
 	if t.Trunk != nil && c.opts.BackupIdentityFile != "" {
-		words = append(words, "--backup-identity-file="+absolute(c.opts.BackupIdentityFile))
+		flags = append(flags, "--backup-identity-file="+restore.Absolute(c.opts.BackupIdentityFile))
 	}
-	return condition.Command(append(words, "--backup-store="+c.seen.store.String(), "--timeline="+t.ID.String())...)
+	return restore.AcceptCommand(&c.opts, flags...)
 }
 
 const startEmpty = "To begin an empty store, move the old backup out of the place"

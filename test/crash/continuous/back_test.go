@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/s3"
 )
 
-// setback is a store with both kinds of backup, which is about to go back. These tests fill a column of internal/node/DESIGN.md.
+// setback is a store with both kinds of backup, which is about to go back. These tests fill two columns of internal/node/DESIGN.md.
 type setback struct {
 	t      *testing.T
 	bucket *bucket
@@ -52,18 +52,22 @@ var waysBack = map[string]func(setback) *server{
 		must(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Restart(s.t.Context())))
 		return srv
 	},
-	"--force-new-cluster on a member that is behind": func(s setback) *server {
-		all := cluster(s.t, s.bucket, schedule)
-		s.reader.awaitSafe(s.t, 1)
-		behind := all.shipper(s.t) // it has the store's ID
-		must(s.t, behind.Stop())
-		s.write(all.without(behind).shipper(s.t))
-		all.without(behind).each(s.t, func(srv *server) error { return srv.Kill() })
-		must(s.t, behind.RestartWith(s.t.Context(), append(slices.Clone(behind.flags), "--force-new-cluster")...))
-		return behind
-	},
-	"a failover of Postgres":  func(s setback) *server { return s.onPostgres((*pg.Service).Fork) },
-	"a dump that is put back": func(s setback) *server { return s.onPostgres((*pg.Service).Dump) },
+	"--force-new-cluster on a member that is behind": func(s setback) *server { return s.forced() },
+	"the same with a raised revision":                func(s setback) *server { return s.forced("--force-new-cluster-bump-revision=1000000000") },
+	"a failover of Postgres":                         func(s setback) *server { return s.onPostgres((*pg.Service).Fork) },
+	"a dump that is put back":                        func(s setback) *server { return s.onPostgres((*pg.Service).Dump) },
+}
+
+// forced makes a cluster of a member that has missed the write.
+func (s setback) forced(flags ...string) *server {
+	all := cluster(s.t, s.bucket, schedule)
+	s.reader.awaitSafe(s.t, 1)
+	behind := all.shipper(s.t) // it has the store's ID
+	must(s.t, behind.Stop())
+	s.write(all.without(behind).shipper(s.t))
+	all.without(behind).each(s.t, func(srv *server) error { return srv.Kill() })
+	must(s.t, behind.RestartWith(s.t.Context(), slices.Concat(behind.flags, flags, []string{"--force-new-cluster"})...))
+	return behind
 }
 
 // imaged starts a single server. It returns its data directory, and a copy of that.
@@ -128,7 +132,7 @@ func (s setback) zeroFromLostValue(dir string) {
 
 func (s setback) awaitConditions(srv *server, want float64) {
 	s.t.Helper()
-	for _, name := range []string{"buried_writes"} {
+	for _, name := range []string{"buried_writes", "buried_snapshot"} {
 		eventually(s.t, fmt.Sprint("the condition ", name, " to be ", want), func(ctx context.Context) error {
 			got, err := srv.sample(ctx, `keelson_condition{name="`+name+`"}`)
 			if err == nil && got != want {
@@ -139,7 +143,7 @@ func (s setback) awaitConditions(srv *server, want float64) {
 	}
 }
 
-// pasteRemedy gives a shell the last command of the server's log that begins with these words.
+// pasteRemedy gives a shell the last command of the server's log that begins with this pattern.
 func (s setback) pasteRemedy(srv *server, words string) {
 	s.t.Helper()
 	log, err := os.ReadFile(srv.LogPath())
@@ -179,7 +183,8 @@ func TestBackupsKnowBetter(t *testing.T) {
 			must(t, srv.Stop())
 			must(t, srv.RestartWith(t.Context(), srv.flags...))
 			s.awaitConditions(srv, 1)
-			s.pasteRemedy(srv, "keelson backup accept")
+			s.pasteRemedy(srv, `keelson backup accept [^"]*--timeline`)
+			s.pasteRemedy(srv, `keelson backup accept [^"]*--snapshot`)
 			s.awaitConditions(srv, 0)
 		})
 	}

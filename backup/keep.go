@@ -1,0 +1,85 @@
+package backup
+
+import (
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/headroom"
+)
+
+// Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.
+type Keep struct {
+	// Count retains this many of the newest backups. 0 disables the rule.
+	Count int
+	// For is an age limit: backups up to this age are retained. 0 disables the rule.
+	For time.Duration
+}
+
+// verdict is what a policy says about a cluster's backups.
+type verdict struct {
+	// surplus has the corrupt backups, and the old ones that the policy does not retain.
+	surplus []Backup
+	// ahead counts those with a higher revision than the new backup, or a time in the future. They may be newer, or of another store.
+	ahead int
+	// former has those from before a raise of the revision. The new backup may be that of a restore drill, and these may be production's.
+	former []Backup
+}
+
+// judge applies the policy after a new backup was made. own lists the cluster's backups, and altered names the corrupt ones.
+func (k Keep) judge(made Backup, own []Backup, altered []string) (v verdict) {
+	line := []Backup{made}
+	for _, old := range withMark(own, "") {
+		switch {
+		case old.Name() == made.Name():
+		case old.Revision > made.Revision, old.Time.After(made.Time.Add(maxClockSkew)):
+			v.ahead++
+		case headroom.Between(old.Revision, line[len(line)-1].Revision):
+			v.former = append(v.former, old)
+		case slices.Contains(altered, old.Name()):
+			v.surplus = append(v.surplus, old)
+		default:
+			line = append(line, old)
+		}
+	}
+	line = append(line, withMark(own, Accepted)...) // these displace no backup of the present history
+	for i, age := range k.ages(line) {
+		if i >= max(k.Count, 1) && (k.For == 0 || age > k.For) {
+			v.surplus = append(v.surplus, line[i])
+		}
+	}
+	return v
+}
+
+// pausesInPeriod is how many long gaps between backups add up to Keep.For, at most.
+const pausesInPeriod = 8
+
+// ages returns how much older than the first each backup is, as far as the backups between them prove it.
+//
+// A gap of more than twice the usual one is a pause, or a jump of the clock. The longest counts as a usual gap. Each other counts for a
+// little, so backups still expire after the schedule has become slower.
+func (k Keep) ages(line []Backup) []time.Duration {
+	var gaps []time.Duration
+	for i, b := range line[1:] {
+		gaps = append(gaps, max(line[i].Time.Sub(b.Time), 0))
+	}
+	var usual time.Duration
+	longest := 0
+	if n := len(gaps); n > 1 {
+		usual = slices.Sorted(slices.Values(gaps))[(n-1)/2]
+		longest = slices.Index(gaps, slices.Max(gaps))
+	}
+	ages := make([]time.Duration, len(line))
+	var proven time.Duration
+	for i, gap := range gaps {
+		switch {
+		case gap/2 <= usual:
+			proven += gap
+		case i == longest:
+			proven += usual
+		default:
+			proven += min(gap, max(usual, k.For/pausesInPeriod))
+		}
+		ages[i+1] = min(proven, line[0].Time.Sub(line[i+1].Time))
+	}
+	return ages
+}

@@ -1,0 +1,89 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+)
+
+// Mark says how a backup relates to its store's present history. It is stored as an empty file beside the backup, whose name is the
+// backup's name and the Mark. The number in it is the version of this format. Earlier releases ignore such files.
+type Mark string
+
+const (
+	// Buried means that the store was seen to lack the backup's revision. The mark keeps that known after the store has passed the revision.
+	Buried Mark = ".buried-v1"
+	// Accepted means that an operator has given up the backup's writes. It overrules Buried.
+	Accepted Mark = ".accepted-v1"
+)
+
+// marks has the weaker mark first.
+var marks = []Mark{Buried, Accepted}
+
+// backups returns the backups of a listing, with their marks.
+func (l listing) backups() (all []Backup) {
+	l.each(func(name string, size int64) {
+		b, ok := Parse(name)
+		if !ok {
+			return
+		}
+		b.Size = size
+		for _, mark := range marks {
+			if _, ok := l[name+string(mark)]; ok {
+				b.Mark = mark
+			}
+		}
+		all = append(all, b)
+	})
+	return all
+}
+
+// PutMark marks a backup. The target needs the method PutObject, as [Dir] and [S3] have it.
+func PutMark(ctx context.Context, t Target, b Backup, mark Mark) error {
+	objects, ok := t.(interface {
+		PutObject(ctx context.Context, name string, data []byte) error
+	})
+	if !ok {
+		return fmt.Errorf("backup: %s cannot hold marks", t)
+	}
+	return objects.PutObject(ctx, b.Name()+string(mark), nil)
+}
+
+// remove removes a backup, and then its marks.
+func remove(ctx context.Context, t Target, b Backup) error {
+	if err := t.Remove(ctx, b.Name()); err != nil || b.Mark == "" {
+		return err
+	}
+	for _, mark := range marks {
+		_ = t.Remove(ctx, b.Name()+string(mark)) // a mark without its backup means nothing
+	}
+	return nil
+}
+
+// furthestBuried returns the buried backup with the highest revision.
+func furthestBuried(own []Backup) (Backup, bool) {
+	buried := withMark(own, Buried)
+	if len(buried) == 0 {
+		return Backup{}, false
+	}
+	return buried[0], true
+}
+
+// withMark returns the backups that have this mark, with the highest revision first.
+func withMark(all []Backup, mark Mark) []Backup {
+	found := slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return b.Mark != mark })
+	slices.SortFunc(found, func(a, b Backup) int { return byRevision(b, a) })
+	return found
+}
+
+// BuriedError means that no backup was removed, because one has writes that the store lacks. It wraps ErrFutureBackups.
+type BuriedError struct {
+	// Backup is the buried backup with the highest revision.
+	Backup Backup
+}
+
+func (e *BuriedError) Error() string {
+	return fmt.Sprintf("the store went back behind the snapshot %s, or a clone of it uses this place, so no snapshot is removed", e.Backup.Name())
+}
+
+func (e *BuriedError) Unwrap() error { return ErrFutureBackups }
