@@ -28,6 +28,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/kineserver/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 )
@@ -109,13 +110,15 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 		return nil, err
 	}
 	host := process.Host{Logger: c.Logger, OpenBucket: instance.OpenBucket, Postgres: postgres.Options{SearchPath: postgres.CheckRole}}
-	if err := c.takeOver(ctx, &o, host); err != nil {
+	table, err := c.takeOver(ctx, &o, host)
+	if err != nil {
 		return nil, err
 	}
 	if s.instance, err = instance.Start(ctx, o, host); err != nil {
 		return nil, err
 	}
 	s.instance.AtStop(cleanUp)
+	s.instance.AtStop(takeover.Watch(ctx, table, s.instance.Conditions()))
 	if err := s.instance.Register(c.Metrics); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}

@@ -80,31 +80,31 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 	return "unix://" + filepath.Join(dir, socketName), func() { os.RemoveAll(dir) }, err
 }
 
-// takeOver takes over kine's data, if any, and sets the options to use the resulting store.
-func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.Host) (err error) {
-	t := takeover.Options{IfThere: true, Logger: c.Logger}
+// takeOver takes over kine's data, if any, and sets the options to use the resulting store. It returns where kine's table is.
+func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.Host) (t takeover.Options, err error) {
+	t = takeover.Options{IfThere: true, Logger: c.Logger}
 	store := &o.DataDir
 	file := filepath.Join(c.Dir, "state.db")
 	switch own, taken := exists(filepath.Join(c.Dir, "member", "keelson.db")), exists(file+takeover.Suffix); {
 	case c.Dir != "" && own && taken:
-		return fmt.Errorf("%s has two stores, in member and in state.db%s: move one of them away", c.Dir, takeover.Suffix)
+		return t, fmt.Errorf("%s has two stores, in member and in state.db%s: move one of them away", c.Dir, takeover.Suffix)
 	case c.Dir != "" && (exists(file) || taken):
 		t.File = file
 	case c.Postgres != "" && o.DatastoreName == config.Default().DatastoreName:
 		t.Postgres, store = postgres.Options{URL: c.Postgres, PasswordFile: o.DatastorePasswordFile}, &o.DatastoreName
 	default:
-		return nil
+		return t, nil
 	}
 	// Without this step, the takeover of an empty table would make an empty store, and nothing would be restored.
 	if t.Restore, err = process.Restorer(*o, host); err != nil {
-		return err
+		return t, err
 	}
 	name, err := takeover.Run(ctx, t)
 	if err == nil && name == "" && strings.Contains(c.Postgres, "search_path") {
-		return errors.New("search_path does not separate stores: remove it, or add --datastore-name to Flags")
+		return t, errors.New("search_path does not separate stores: remove it, or add --datastore-name to Flags")
 	}
 	*store = cmp.Or(name, *store)
-	return err
+	return t, err
 }
 
 func exists(path string) bool {

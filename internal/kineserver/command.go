@@ -45,6 +45,8 @@ func (p Program) Run(ctx context.Context, args []string) error {
 	switch {
 	case len(args) > 0 && args[0] == "release":
 		command, args = p.release, args[1:]
+	case len(args) > 0 && args[0] == "accept":
+		command, args = p.accept, args[1:]
 	case len(args) > 0 && args[0] == "drop":
 		command, args = p.drop, args[1:]
 		c.set.BoolVar(&c.yes, "yes", false, "confirm that kine's rows are removed for good")
@@ -167,6 +169,18 @@ func (p Program) drop(ctx context.Context, c *commandLine) error {
 		return fmt.Errorf("drop kine's rows: %w", err)
 	}
 	_, err = fmt.Fprintln(p.Stdout, "kine's rows are removed, and their space is free. The table stays blocked.")
+	return err
+}
+
+func (p Program) accept(ctx context.Context, c *commandLine) error {
+	table, err := p.existingTable(c, "accept")
+	if err != nil {
+		return err
+	}
+	if err := takeover.Accept(ctx, table); err != nil {
+		return fmt.Errorf("accept kine's table: %w", err)
+	}
+	_, err = fmt.Fprintln(p.Stdout, "Keelson goes on with its present data. Nothing was restored.")
 	return err
 }
 

@@ -126,6 +126,7 @@ func (c *commandLine) ignored() (names []string) {
 const usage = `Usage: keelson kine [flags]
        keelson kine release [flags]
        keelson kine drop --yes [flags]
+       keelson kine accept [flags]
 
 Run Keelson with the flags of kine. A link named kine does the same.
 The first start takes over kine's data, and blocks kine's table against writes.
@@ -135,6 +136,8 @@ kine does not get the writes since the takeover.
 
 drop removes kine's old rows for good, if Keelson's store is sound. Afterwards release
 no longer works. With SQLite, stop Keelson first.
+
+accept goes on with Keelson's present data, after a copy of kine's file or table was put back.
 
 Each flag has a variable, such as KINE_ENDPOINT. The flag wins.
 

@@ -113,6 +113,9 @@ func Start(ctx context.Context, c Config, p Program) (*instance.Instance, error)
 	if err != nil && !o.InMemory() {
 		err = fmt.Errorf("%w (kine's table stays blocked: see keelson kine --help)", err)
 	}
+	if err == nil {
+		s.AtStop(takeover.Watch(ctx, table, s.Conditions()))
+	}
 	return s, err
 }
 

@@ -131,7 +131,9 @@ func (d *DB) Own(ctx context.Context) error {
 }
 
 // Unblock makes the table writable again. The phase is then Free.
-func (d *DB) Unblock(ctx context.Context) error { return d.transact(ctx, unblockSQL(d.dialect)...) }
+func (d *DB) Unblock(ctx context.Context) error {
+	return d.transact(ctx, append(unblockSQL(d.dialect), dropNote)...)
+}
 
 func (d *DB) transact(ctx context.Context, statements ...string) error {
 	tx, err := d.db.BeginTx(ctx, nil)

@@ -43,6 +43,9 @@ const (
 	CatalogWentBack Name = "catalog_went_back"
 )
 
+// KinePutBack says that kine's file was replaced or written after the takeover, which restores nothing.
+const KinePutBack Name = "kine_put_back"
+
 // Names lists all conditions.
 var Names = []Name{
 	BuriedWrites, BackupRival, BackupUnencrypted, NewerBackup, BackupInUse,
@@ -52,4 +55,6 @@ var Names = []Name{
 	Superseded, RivalCluster, WrongVolume,
 
 	WritesLost, CatalogWentBack,
+
+	KinePutBack,
 }

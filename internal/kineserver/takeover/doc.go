@@ -22,15 +22,27 @@
 //
 // T4. The takeover never changes kine's rows, and never deletes a store. Only Drop removes the rows, in the phase Owned.
 //
+// T5. A copy of kine's table that is put back restores nothing. Keelson says so, until an operator calls Accept.
+//
 // # States at startup
 //
 //	phase    store    meaning                              action
 //	Free     no       first start                          step 1
 //	Copying  no       crash during step 3                  step 2
 //	Copying  yes      crash after step 4                   step 5
-//	Owned    yes      any later start                      serve, unless the table has grown
+//	Owned    yes      any later start                      serve, unless the table has grown or is a copy
 //	Owned    no       store lost, or crash during Release  refuse
 //	Free     yes      table replaced                       refuse, unless the table is empty
 //
 // Options.Restore comes first, if the store is missing and the table is empty or Owned. If it makes a store, the start goes on with that.
+//
+// # A copy that is put back
+//
+// Each start and each stop writes a higher serial number into kine's SQLite file, and then into a note in the store. A file with a lower
+// number than the note is an old copy, and the start is refused. Nothing is written in between, so a copy of the whole directory fits.
+//
+// Until a clean stop, a copy from the present run has the right number. So the note also has the file's inode, time and header. Another
+// inode or a lower counter proves a copy. Any other change may be harmless, and is only reported.
+//
+// In Postgres, a table that was read in from a dump has another OID than its note says.
 package takeover

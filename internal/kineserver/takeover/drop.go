@@ -27,6 +27,9 @@ func Drop(ctx context.Context, o Options) error {
 		case s.status.Revision > s.status.BlockedAt:
 			return errors.New("the table was written or replaced since the takeover, so the store may lack its rows")
 		}
+		if err := s.refuseCopy(ctx); err != nil {
+			return err
+		}
 		if err := s.checkMount(); err != nil {
 			return fmt.Errorf("kine's rows may be the only lasting copy: %w", err)
 		}
@@ -40,8 +43,14 @@ func Drop(ctx context.Context, o Options) error {
 		if err := errors.Join(s.checkSound(ctx, log), log.Close()); err != nil {
 			return err
 		}
-		return s.table.Drop(ctx)
+		return s.dropRows(ctx)
 	})
+}
+
+func (s *site) dropRows(ctx context.Context) error {
+	err := s.table.Drop(ctx)
+	s.warnUnnoted(s.adopt(ctx)) // a drop that fails may have written the table too
+	return err
 }
 
 // openStore opens the store for reading, with its Raft log.

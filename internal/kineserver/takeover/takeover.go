@@ -94,11 +94,11 @@ func (s *site) takeOver(ctx context.Context) error {
 	case misplaced != nil && !s.hasStore:
 		return misplaced
 	case s.hasStore && s.status.Revision > s.status.BlockedAt:
-		return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's, drop the table kine", s.store.name())
+		return s.errReplaced()
 	case phase == kinetable.Owned && s.status.Exists:
-		return nil
+		return s.refuseCopy(ctx)
 	case s.status.Dropped:
-		return s.table.Drop(ctx) // the table is missing; Block would create it too, but would forget the drop
+		return s.dropRows(ctx) // the table is missing; Block would create it too, but would forget the drop
 	}
 	if s.File != "" && !s.hasStore {
 		if s.inDataDir(ctx) {
@@ -121,7 +121,12 @@ func (s *site) takeOver(ctx context.Context) error {
 			return errors.Join(err, s.undoBlock(ctx, err))
 		}
 	}
+	s.warnUnnoted(s.adopt(ctx))
 	return s.table.Own(ctx)
+}
+
+func (s *site) errReplaced() error {
+	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's, drop the table kine", s.store.name())
 }
 
 // inDataDir reports whether kine's file lies in the data directory of another store.
