@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -100,6 +101,14 @@ func (c *checkCommand) run(ctx context.Context, p *program, log drivers.Log) err
 	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
 		out.summary("incomplete", sum)
 		return errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
+	}
+	if shared, ok := log.(drivers.Shared); ok && sum.Findings == 0 {
+		if err := loss.CheckLog(ctx, shared); errors.As(err, new(*loss.Error)) {
+			out.summary("incomplete", sum)
+			return fmt.Errorf("%w. Restore a backup, or run keelson datastore accept (on a host: keelson store accept)", err)
+		} else if err != nil {
+			return err
+		}
 	}
 	out.summary("sound", sum)
 	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {

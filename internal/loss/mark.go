@@ -1,6 +1,7 @@
 package loss
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -37,6 +38,15 @@ func Check(alarms []mvcc.Alarm) error {
 		return &Error{revision}
 	}
 	return nil
+}
+
+// CheckLog is like Check, for a log that no store has loaded.
+func CheckLog(ctx context.Context, log drivers.Shared) error {
+	w := NewWitness(log, Seen{})
+	if err := w.read(ctx, drivers.End{}); err != nil || w.marked() == 0 {
+		return err
+	}
+	return &Error{w.marked()}
 }
 
 // Marked returns the highest revision among the marks in a list of alarms, or 0.
