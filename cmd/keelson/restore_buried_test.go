@@ -190,3 +190,16 @@ func TestEmptyServerWaitsForTheFirstToStop(t *testing.T) {
 	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", second.Ready(t).Address()), last), "v")
 	awaitCondition(t, metrics, "backup_in_use", 0)
 }
+
+// A restored snapshot is a new store in the place of the old one.
+func TestEmptyServerReportsWhatItCannotChoose(t *testing.T) {
+	t.Parallel()
+	two, snapshots := backupOfThreeKeys(t), t.TempDir()
+	kt.OK(t, os.CopyFS(two, os.DirFS(backupOfThreeKeys(t))))
+	kt.OK(t, os.WriteFile(filepath.Join(snapshots, backup.Backup{Time: time.Now(), Revision: 2}.Name()), nil, 0o600))
+	for _, c := range [][3]string{{two, "several_stores", "--backup-store"}, {snapshots, "newer_backup", "keelson snapshot restore"}} {
+		s, metrics := beginBackedUp(t, t.TempDir(), c[0])
+		s.Waits(t, c[2])
+		awaitCondition(t, metrics, c[1], 1)
+	}
+}

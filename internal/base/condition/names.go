@@ -15,6 +15,8 @@ const (
 	NewerBackup Name = "newer_backup"
 	// BackupInUse: an empty server waits, because another server still writes the backup.
 	BackupInUse Name = "backup_in_use"
+	// SeveralStores: an empty server waits, because the place has the backups of several stores.
+	SeveralStores Name = "several_stores"
 )
 
 // Conditions of the scheduled backups.
@@ -48,7 +50,7 @@ const KinePutBack Name = "kine_put_back"
 
 // Names lists all conditions.
 var Names = []Name{
-	BuriedWrites, BackupRival, BackupUnencrypted, NewerBackup, BackupInUse,
+	BuriedWrites, BackupRival, BackupUnencrypted, NewerBackup, BackupInUse, SeveralStores,
 
 	BuriedSnapshot, SnapshotsUnencrypted,
 

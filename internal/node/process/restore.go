@@ -215,10 +215,12 @@ func (c *comeback) run(ctx context.Context) error {
 	}
 }
 
-// report sets the condition that the result of an attempt stands for, and clears the other.
+// report sets the condition that the result of an attempt stands for, and clears the others.
 func (c *comeback) report(err error) {
 	for name, holds := range map[condition.Name]bool{
-		condition.NewerBackup: restore.PassesOver(err), condition.BackupInUse: errors.Is(err, errInUse),
+		condition.NewerBackup:   restore.PassesOver(err) || errors.Is(err, errOnlySnapshots),
+		condition.BackupInUse:   errors.Is(err, errInUse),
+		condition.SeveralStores: errors.Is(err, archive.ErrSeveralStores),
 	} {
 		if holds {
 			c.conditions.Set(condition.Condition{Name: name, Text: "the server has no data, and waits: " + err.Error(), Remedy: c.remedyFor(err)})
@@ -247,6 +249,8 @@ func (c *comeback) remedyFor(err error) string {
 		return "Choose one with --backup-store"
 	case errors.Is(err, errInUse):
 		return "Stop that server, or start this one without --restore-if-empty and with a place of its own"
+	case errors.Is(err, errOnlySnapshots):
+		return "Restore one with keelson snapshot restore. " + startEmpty
 	case newer != nil:
 		return "Restore it with keelson snapshot restore. To give it up, run: " + restore.AcceptCommand(&c.opts, "--snapshot="+newer.Snapshot.Name())
 	case buried != nil:
@@ -376,8 +380,7 @@ func (c *comeback) look(ctx context.Context) (*archive.Store, error) {
 		return nil, fmt.Errorf("the place cannot be read: %w", err)
 	case len(scheduled) > 0:
 		backup.Sort(scheduled)
-		return nil, fmt.Errorf("the place holds only scheduled backups. Restore one with keelson snapshot restore; the newest is %s%s. %s",
-			c.place, scheduled[len(scheduled)-1].Name(), startEmpty)
+		return nil, fmt.Errorf("%w; the newest is %s%s", errOnlySnapshots, c.place, scheduled[len(scheduled)-1].Name())
 	}
 	return nil, nil
 }
@@ -394,8 +397,9 @@ func (c *comeback) startEmpty(ctx context.Context) error {
 }
 
 var (
-	errWatching = errors.New("the store may still run elsewhere, so its backup is watched first. It is restored if it stands still")
-	errInUse    = errors.New("the backup has just been written to, so its store may still run elsewhere")
+	errOnlySnapshots = errors.New("the place holds only scheduled backups")
+	errWatching      = errors.New("the store may still run elsewhere, so its backup is watched first. It is restored if it stands still")
+	errInUse         = errors.New("the backup has just been written to, so its store may still run elsewhere")
 )
 
 // checkQuiet returns an error unless this server has seen the backup stand still for longer than its server's interval. The times in the
