@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 )
 
@@ -40,10 +41,13 @@ func clusterPrefix(cluster uint64) string { return fmt.Sprintf("%s%016x", namePr
 
 const namePrefix = "keelson-"
 
+var nameForm = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^keelson-([0-9a-f]{16})-([0-9]{8}T[0-9]{6}\.[0-9]{3}Z)-([0-9]{1,19})\.db(\.age)?$`)
+})
+
 // Parse is the inverse of Backup.Name. It returns false for any other name.
 func Parse(name string) (Backup, bool) {
-	form := regexp.MustCompile(`^keelson-([0-9a-f]{16})-([0-9]{8}T[0-9]{6}\.[0-9]{3}Z)-([0-9]{1,19})\.db(\.age)?$`)
-	m := form.FindStringSubmatch(name)
+	m := nameForm().FindStringSubmatch(name)
 	if m == nil {
 		return Backup{}, false
 	}
