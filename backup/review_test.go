@@ -152,6 +152,21 @@ func TestCloneRemovesNothing(t *testing.T) {
 	}
 }
 
+// A clone that is behind marks each new backup of production. That must not make the next one due.
+func TestCloneKeepsSchedule(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := daily(3)
+		clone := runGuarded(t, f, 99, func(o *Options) { o.Ready = failsFor(day) }) // production would count the clone's backups
+		defer clone.stop()
+		production := runGuarded(t, f, 200, nil)
+		defer production.stop()
+		after(6 * time.Hour)
+		if n := production.Stats().Successes; n > 2 {
+			t.Errorf("a daily schedule has made %d backups in six hours", n)
+		}
+	})
+}
+
 func TestWrongClockRemovesNothing(t *testing.T) {
 	for _, jump := range []time.Duration{400 * day, 5 * day, -400 * day} {
 		synctest.Test(t, func(t *testing.T) {

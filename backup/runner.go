@@ -180,12 +180,14 @@ func (r *Runner) untilDue() time.Duration {
 }
 
 // last returns the newest backup, which may still be unverified. It skips backups that are known to be corrupt or are dated in the future.
-// It also skips a marked backup, and an unverified backup whose revision is higher than the store's.
+// It also skips an unverified backup that is marked, or whose revision is higher than the store's. A verified one counts in spite of
+// a mark: a clone that is behind marks every new backup, so the next one would always be due.
 func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {
 		good, known := r.verified[b.Name()]
 		switch {
-		case b.Mark != "", b.Time.After(now.Add(maxClockSkew)), known && !good, !known && r.o.Revision != nil && b.Revision > r.o.Revision():
+		case b.Time.After(now.Add(maxClockSkew)), known && !good:
+		case !known && (b.Mark != "" || r.o.Revision != nil && b.Revision > r.o.Revision()):
 		default:
 			return b, true
 		}
