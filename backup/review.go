@@ -27,7 +27,9 @@ type Findings struct {
 func LastEncrypted(all []Backup, cluster uint64) bool {
 	own := ofCluster(cluster, all)
 	if present := withMark(own, ""); len(present) > 0 {
-		return present[0].Encrypted
+		last := present[0]
+		// The store may have gone back to a time before the encryption began.
+		return last.Encrypted || slices.ContainsFunc(own, func(b Backup) bool { return b.Mark != "" && b.Encrypted && b.Time.After(last.Time) })
 	}
 	if len(own) > 0 {
 		all = own

@@ -228,3 +228,16 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 		})
 	}
 }
+
+// An old disk image also has the old flags, from before the encryption began.
+func TestOldImageKeepsEncryption(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := daily(3)
+		f.files[Backup{Cluster: 7, Time: at("1999-12-31T03:00:00Z"), Revision: 500, Encrypted: true}.Name()] = nil
+		s := runGuarded(t, f, 100, nil)
+		defer s.stop()
+		if after(day); !s.found.Load().Unencrypted || s.Stats().Successes > 0 {
+			t.Errorf("the target has %q, want no new backup", f.has())
+		}
+	})
+}
