@@ -8,7 +8,7 @@ import (
 )
 
 // The table keelson_note_v1 shows whether kine's table is a copy that was put back. Earlier releases ignore it.
-// In SQLite it has a serial number. In Postgres it has the OID of kine's table, and the ID of the transaction that noted it.
+// In SQLite it has a serial number. In Postgres it has the OIDs of kine's table and of the store, and the ID of the transaction that noted them.
 
 const dropNote = `DROP TABLE IF EXISTS keelson_note_v1`
 
@@ -36,22 +36,23 @@ func (d *DB) SetSerial(ctx context.Context, serial int64) error {
 type Origin int
 
 const (
-	// Unnoted means that there is no note, or that the note was itself read in from a dump.
+	// Unnoted means that there is no note, or that the note or the store was itself restored.
 	Unnoted Origin = iota
 	// Noted means that the table is the same.
 	Noted
-	// Replaced means that the table was made anew, and the note was not.
+	// Replaced means that the table was made anew, and the note and the store were not.
 	Replaced
 )
 
-// Origin compares kine's table in Postgres with its note. The table must exist.
-func (d *DB) Origin(ctx context.Context) (Origin, error) {
+// Origin compares kine's table in Postgres with its note. The table must exist. store is the schema of Keelson's data.
+func (d *DB) Origin(ctx context.Context, store string) (Origin, error) {
 	var noted, same bool
 	err := d.db.QueryRowContext(ctx, `SELECT to_regclass(quote_ident(current_schema()) || '.keelson_note_v1') IS NOT NULL`).Scan(&noted)
 	if err != nil || !noted {
 		return Unnoted, err
 	}
-	err = d.db.QueryRowContext(ctx, `SELECT kine_oid = 'kine'::regclass::oid FROM keelson_note_v1 WHERE xmin::text::bigint = noted_by`).Scan(&same)
+	err = d.db.QueryRowContext(ctx, `SELECT kine_oid = 'kine'::regclass::oid FROM keelson_note_v1
+		WHERE xmin::text::bigint = noted_by AND store_oid = (`+storeOID+`)`, store).Scan(&same)
 	switch {
 	case errors.Is(err, sql.ErrNoRows):
 		return Unnoted, nil
@@ -63,8 +64,17 @@ func (d *DB) Origin(ctx context.Context) (Origin, error) {
 	return Replaced, nil
 }
 
-// NoteTable records the present table in Postgres.
-func (d *DB) NoteTable(ctx context.Context) error {
-	return d.transact(ctx, `CREATE TABLE IF NOT EXISTS keelson_note_v1 (kine_oid oid PRIMARY KEY, noted_by bigint NOT NULL)`,
-		`DELETE FROM keelson_note_v1`, `INSERT INTO keelson_note_v1 VALUES ('kine'::regclass::oid, txid_current() % 4294967296)`)
+// storeOID selects the OID of the first table in the schema $1. A restore makes all tables anew, but may keep the schema.
+const storeOID = `SELECT COALESCE(MIN(c.oid::bigint), 0) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+	WHERE n.nspname = $1 AND c.relkind = 'r'`
+
+// NoteTable records that the present table in Postgres belongs to the present store in this schema.
+func (d *DB) NoteTable(ctx context.Context, store string) error {
+	var oid int64
+	if err := d.db.QueryRowContext(ctx, storeOID, store).Scan(&oid); err != nil {
+		return err
+	}
+	return d.transact(ctx, `CREATE TABLE IF NOT EXISTS keelson_note_v1 (kine_oid oid PRIMARY KEY, store_oid bigint NOT NULL, noted_by bigint NOT NULL)`,
+		`DELETE FROM keelson_note_v1`,
+		fmt.Sprintf(`INSERT INTO keelson_note_v1 VALUES ('kine'::regclass::oid, %d, txid_current() %% 4294967296)`, oid))
 }

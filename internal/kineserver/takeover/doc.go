@@ -44,5 +44,5 @@
 // Until a clean stop, a copy from the present run has the right number. So the note also has the file's inode, time and header. Another
 // inode or a lower counter proves a copy. Any other change may be harmless, and is only reported.
 //
-// In Postgres, a table that was read in from a dump has another OID than its note says.
+// In Postgres, a table that was read in from a dump has another OID than its note says. The note is void once the store was restored too.
 package takeover

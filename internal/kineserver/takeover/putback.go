@@ -30,14 +30,14 @@ func (s *site) refuseCopy(ctx context.Context) error {
 		}
 		return err
 	}
-	origin, err := s.table.Origin(ctx)
+	origin, err := s.table.Origin(ctx, s.store.name())
 	switch {
 	case err != nil:
 		s.warnUnnoted(err)
 	case origin == kinetable.Replaced:
 		return s.condition(putBack)
 	case origin == kinetable.Unnoted:
-		s.warnUnnoted(s.table.NoteTable(ctx))
+		s.warnUnnoted(s.table.NoteTable(ctx, s.store.name()))
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func (s *site) condition(found finding) condition.Condition {
 // adopt takes kine's table, as it is now, for the one that belongs to the store.
 func (s *site) adopt(ctx context.Context) error {
 	if s.File == "" {
-		return s.table.NoteTable(ctx)
+		return s.table.NoteTable(ctx, s.store.name())
 	}
 	n, _ := readNote(s.File) // an unreadable note is replaced
 	n.Found = untouched

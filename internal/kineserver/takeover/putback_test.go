@@ -69,6 +69,8 @@ func TestCopyPutBack(t *testing.T) {
 		":" + later:                                       {untouched, changed},
 		"chmod -R go-rwx db":                              {},
 		"rm -r db; mv whole db":                           {},
+		"rm -r db; cp -a whole db":                        {},
+		"cp -a whole/. db":                                {},
 		"cp -r whole/. db" + later:                        {},
 		"rm -r db; mv whole db; cp by-sqlite db/state.db": {},
 		": >db/state.db":                                  {},
@@ -142,4 +144,13 @@ func TestTablePutBack(t *testing.T) {
 		reload("keelson_note_v1")
 		run(t, d)
 	}
+
+	// The store is restored too, but the note is not: the operator follows the remedy, or the dump is older than the note.
+	reload("kine")
+	d.Query(t, "DROP SCHEMA keelson CASCADE")
+	kt.OK(t, options(d).locked(kt.Context(t), func(s *site) error { return s.makeStore(kt.Context(t)) }))
+	run(t, d)
+	reload("kine")
+	_, err := Run(kt.Context(t), options(d))
+	kt.Fails(t, err, "keelson kine accept")
 }
