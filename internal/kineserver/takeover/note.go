@@ -79,10 +79,15 @@ func readState(path string) (fileState, error) {
 }
 
 // anchorOf returns a text that changes when the store's directory is copied or put back.
+// Without a birth time, chown and chmod change it too.
 func anchorOf(file string) string {
+	path := notePath(file, anchorName)
 	var st unix.Stat_t
-	if unix.Stat(notePath(file, anchorName), &st) != nil {
+	if unix.Stat(path, &st) != nil {
 		return ""
+	}
+	if born := birthTime(path); born != 0 {
+		return fmt.Sprint(st.Ino, " ", born, " ", st.Mtim.Nano())
 	}
 	return fmt.Sprint(st.Ino, " ", st.Ctim.Nano())
 }

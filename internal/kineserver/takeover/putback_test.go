@@ -99,6 +99,18 @@ func TestCopyPutBack(t *testing.T) {
 	}
 }
 
+// An operator, or the kubelet, sets the owner or mode of the whole directory after a restore.
+func TestCopyPutBackWithChmod(t *testing.T) {
+	t.Parallel()
+	d := takenOver(t, kt.File(t))
+	if birthTime(d.File) == 0 {
+		t.Skip("the file system has no birth times")
+	}
+	serve(t, d)
+	shell(t, filepath.Dir(d.File), "cp state.db a; mv a state.db; sleep 0.05; chmod -R u+w .")
+	wantFinding(t, d, putBack)
+}
+
 func TestCopyPutBackWhileServing(t *testing.T) {
 	t.Parallel()
 	d := takenOver(t, kt.File(t))
