@@ -25,8 +25,9 @@ type verdict struct {
 	former []Backup
 }
 
-// judge applies the policy after a new backup was made. own lists the cluster's backups, and altered names the corrupt ones.
-func (k Keep) judge(made Backup, own []Backup, altered []string) (v verdict) {
+// judge applies the policy after a new backup was made. own lists the cluster's backups.
+func (m *Maker) judge(made Backup, own []Backup) (v verdict) {
+	k := m.Keep
 	line := []Backup{made}
 	for _, old := range withMark(own, "") {
 		switch {
@@ -35,14 +36,14 @@ func (k Keep) judge(made Backup, own []Backup, altered []string) (v verdict) {
 			v.ahead++
 		case headroom.Between(old.Revision, line[len(line)-1].Revision):
 			v.former = append(v.former, old)
-		case slices.Contains(altered, old.Name()):
+		case slices.Contains(m.Altered, old.Name()):
 			v.surplus = append(v.surplus, old)
 		default:
 			line = append(line, old)
 		}
 	}
 	line = append(line, withMark(own, Accepted)...) // these displace no backup of the present history
-	for i, age := range k.ages(line) {
+	for i, age := range k.ages(line, m.Interval) {
 		if i >= max(k.Count, 1) && (k.For == 0 || age > k.For) {
 			v.surplus = append(v.surplus, line[i])
 		}
@@ -53,21 +54,19 @@ func (k Keep) judge(made Backup, own []Backup, altered []string) (v verdict) {
 // pausesInPeriod is how many long gaps between backups add up to Keep.For, at most.
 const pausesInPeriod = 8
 
-// ages returns how much older than the first each backup is, as far as the backups between them prove it.
+// ages returns how much older than the first each backup is, as far as the backups between them prove it. usual is Maker.Interval.
 //
 // A gap of more than twice the usual one is a pause, or a jump of the clock. The longest counts as a usual gap. Each other counts for a
 // little, so backups still expire after the schedule has become slower.
-func (k Keep) ages(line []Backup) []time.Duration {
+func (k Keep) ages(line []Backup, usual time.Duration) []time.Duration {
 	var gaps []time.Duration
 	for i, b := range line[1:] {
 		gaps = append(gaps, max(line[i].Time.Sub(b.Time), 0))
 	}
-	var usual time.Duration
-	longest := 0
-	if n := len(gaps); n > 1 {
-		usual = slices.Sorted(slices.Values(gaps))[(n-1)/2]
-		longest = slices.Index(gaps, slices.Max(gaps))
+	if usual == 0 {
+		usual = usualGap(gaps)
 	}
+	longest := slices.Index(gaps, slices.Max(append(gaps, 0)))
 	ages := make([]time.Duration, len(line))
 	var proven time.Duration
 	for i, gap := range gaps {
@@ -82,4 +81,29 @@ func (k Keep) ages(line []Backup) []time.Duration {
 		ages[i+1] = min(proven, line[0].Time.Sub(line[i+1].Time))
 	}
 	return ages
+}
+
+// usualGap guesses the interval of backups that follow no known schedule. One gap alone may be a jump, and so may all above a month.
+func usualGap(gaps []time.Duration) time.Duration {
+	const month = 32 * 24 * time.Hour
+	likely := slices.DeleteFunc(slices.Sorted(slices.Values(gaps)), func(gap time.Duration) bool { return gap > month })
+	if len(gaps) < 2 || len(likely) == 0 {
+		return 0
+	}
+	return likely[(len(likely)-1)/2]
+}
+
+// longestInterval returns the longest of a schedule's next intervals.
+func longestInterval(s Schedule, from time.Time) (longest time.Duration) {
+	const enough = 200 // for the weekend of an hourly schedule
+	at := s.Next(from)
+	for range enough {
+		next := s.Next(at)
+		if at.IsZero() || next.IsZero() {
+			break
+		}
+		longest = max(longest, next.Sub(at))
+		at = next
+	}
+	return longest
 }

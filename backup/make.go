@@ -36,6 +36,8 @@ type Maker struct {
 	Target  Target
 	Cluster uint64
 	Keep    Keep
+	// Interval is the usual time between two backups. A much longer gap may be a jump of the clock. If it is 0, the backups suggest one.
+	Interval time.Duration
 	// Recipients are public keys of age, as for --backup-recipient. If there are any, the backup is encrypted to them.
 	Recipients []string
 	// Now returns the wall clock time.
@@ -131,7 +133,7 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	if b, ok := furthestBuried(own); ok {
 		return &BuriedError{b}
 	}
-	v := m.Keep.judge(made.Backup, own, m.Altered)
+	v := m.judge(made.Backup, own)
 	made.Former = v.former
 	var first error
 	failed := 0

@@ -241,3 +241,18 @@ func TestOldImageKeepsEncryption(t *testing.T) {
 		}
 	})
 }
+
+func TestSeveralJumpsRemoveNothing(t *testing.T) {
+	for _, c := range []struct {
+		interval time.Duration
+		days     []int
+	}{{day, []int{0, 400, 800}}, {day, []int{0, 20, 40, 60}}, {0, []int{0, 400, 800}}, {0, []int{0, 1, 2, 400, 800, 1200}}} {
+		m := &Maker{Target: &fake{}, Keep: Keep{For: 30 * day}, Interval: c.interval}
+		for _, n := range c.days {
+			m.Now = func() time.Time { return time.Unix(0, 0).AddDate(0, 0, n) }
+			if made, err := m.Make(t.Context(), snapshotOf("content", 1)); err != nil || len(made.Removed) > 0 {
+				t.Errorf("%v, day %d: got %+v and error %v", c, n, made, err)
+			}
+		}
+	}
+}

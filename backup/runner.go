@@ -299,6 +299,7 @@ func (r *Runner) make(ctx context.Context) error {
 	}
 	err := r.callAsLeader(ctx, func(ctx context.Context) error {
 		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: keep, Recipients: r.o.Recipients, Now: r.o.Now, Altered: altered, Progress: r.watchdog.beat}
+		m.Interval = longestInterval(r.o.Schedule, r.now())
 		sweepErr := m.Sweep(ctx)
 		if r.o.Ready != nil {
 			if err := r.o.Ready(ctx); err != nil {
