@@ -12,7 +12,7 @@ import (
 // batches may pass a wanted time more than once.
 const (
 	// skew is how far the times may fall back without counting as a jump. The first crossing then stands.
-	skew = 10 * time.Second
+	skew = time.Second
 	// leap is the distance between two batches from which their crossing is taken for a wrong clock, if a closer crossing exists.
 	leap = 24 * time.Hour
 	// present is how far a time may lie ahead of the reader's clock without counting as the future.

@@ -82,6 +82,7 @@ func TestTimeAfterTheClockIsRightAgain(t *testing.T) {
 		{name: "400 days ahead", jump: 400 * day, pause: time.Second},
 		{name: "400 days ahead, and a later time", jump: 400 * day, pause: time.Hour},
 		{name: "400 days behind", jump: -400 * day, pause: time.Second},
+		{name: "7 s ahead", jump: 7 * time.Second, pause: time.Second, asks: true},
 		{name: "an hour ahead", jump: time.Hour, pause: time.Second, asks: true},
 		{name: "400 days ahead, and a much later time", jump: 400 * day, pause: 3 * day, asks: true},
 		{name: "still ahead", jump: 400 * day, pause: time.Second, stays: true, asks: true},

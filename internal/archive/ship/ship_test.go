@@ -448,7 +448,10 @@ func TestTimeWithJumpingClock(t *testing.T) {
 		jump      time.Duration
 		stays     bool
 		ambiguous bool
-	}{{"ahead", year, false, false}, {"back", -year, false, false}, {"set back", -time.Minute, true, true}, {"skew", -3 * time.Second, true, false}} {
+	}{
+		{"ahead", year, false, false}, {"back", -year, false, false}, {"set back", -time.Minute, true, true},
+		{"set back a little", -3 * time.Second, true, true}, {"skew", -1500 * time.Millisecond, true, false},
+	} {
 		t.Run(c.name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) {
 				s := w.start(true)
