@@ -46,7 +46,7 @@ func restoredKey(t *testing.T, place, key string, args ...string) string {
 // runRemedy runs the command that the server has logged to accept a loss.
 func runRemedy(t *testing.T, s *nt.Starting) {
 	t.Helper()
-	remedy := regexp.MustCompile(`run: keelson (backup accept [^"]*)`).FindStringSubmatch(s.Log.String())
+	remedy := regexp.MustCompile(`run: keelson (backup accept [^"\\]*)`).FindStringSubmatch(s.Log.String())
 	if remedy == nil {
 		t.Fatal("the log has no remedy")
 	}
@@ -202,4 +202,19 @@ func TestEmptyServerReportsWhatItCannotChoose(t *testing.T) {
 		s.Waits(t, c[2])
 		awaitCondition(t, metrics, c[1], 1)
 	}
+}
+
+func TestNewerSnapshotIsRestoredAsTheLogSays(t *testing.T) {
+	t.Parallel()
+	place := backupOfThreeKeys(t)
+	c, _ := serveBackedUp(t, t.TempDir(), t.TempDir())
+	for i := range 5 {
+		kt.Create(t, c, fmt.Sprint("newer", i), "v")
+	}
+	mustRun(t, nil, "backup --backup-dir "+place+" --endpoints "+c.Endpoints()[0])
+	s, metrics := beginBackedUp(t, t.TempDir(), place)
+	s.Waits(t, "keelson snapshot restore")
+	mustRun(t, nil, regexp.MustCompile(`snapshot restore [^"\\]*`).FindString(s.Log.String()))
+	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "newer4"), "v")
+	awaitCondition(t, metrics, "several_stores", 1)
 }

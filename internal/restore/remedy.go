@@ -1,17 +1,64 @@
 package restore
 
 import (
+	"cmp"
+	"fmt"
+	"path"
 	"path/filepath"
 	"slices"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 )
 
 // AcceptCommand returns the line for a shell that accepts a loss in the place of these options.
 func AcceptCommand(o *config.Options, flags ...string) string {
 	return condition.Command(slices.Concat([]string{"keelson", "backup", "accept"}, PlaceFlags(o), flags)...)
+}
+
+// SnapshotCommand returns the line for a shell that makes this server's data from a snapshot in its place.
+func SnapshotCommand(o *config.Options, b backup.Backup) string {
+	file := filepath.Join(Absolute(o.BackupDir), b.Name())
+	var flags []string
+	if o.BackupDir == "" {
+		file = backup.Scheme + path.Join(o.BackupS3Bucket, o.BackupS3Prefix, b.Name())
+		access := *o
+		access.BackupS3Bucket, access.BackupS3Prefix, access.BackupS3SSE, access.BackupS3SSEKMSKeyID = "", "", "", ""
+		flags = PlaceFlags(&access)
+	}
+	if b.Encrypted && o.BackupIdentityFile != "" {
+		flags = append(flags, "--backup-identity-file="+Absolute(o.BackupIdentityFile))
+	}
+	flags = append(flags, DataFlags(o)...)
+	switch {
+	case o.Datastore != "":
+	case o.Peers != "":
+		flags = append(flags, "--name="+o.Name, "--peers="+o.Peers)
+	default:
+		flags = append(flags, "--name="+o.Name, "--initial-cluster="+o.InitialCluster, "--initial-cluster-token="+o.InitialClusterToken,
+			"--initial-advertise-peer-urls="+o.AdvertisePeerURLs.String())
+	}
+	words := []string{"keelson", "snapshot", "restore", file, fmt.Sprint("--bump-revision=", headroom.Revisions), "--mark-compacted"}
+	return condition.Command(append(words, flags...)...)
+}
+
+// DataFlags returns the flags that lead a command to the server's data. They hold no password.
+func DataFlags(o *config.Options) []string {
+	if o.Datastore == "" {
+		flags := []string{"--data-dir=" + Absolute(o.DataDir)}
+		if o.WALDir != "" {
+			flags = append(flags, "--wal-dir="+Absolute(o.WALDir))
+		}
+		return flags
+	}
+	flags := []string{"--datastore=" + cmp.Or(datastore.PublicURL(o.Datastore), "URL"), "--datastore-name=" + o.DatastoreName}
+	if o.DatastorePasswordFile != "" {
+		flags = append(flags, "--datastore-password-file="+Absolute(o.DatastorePasswordFile))
+	}
+	return flags
 }
 
 // BuriedRemedy says what to do about a buried snapshot.

@@ -91,7 +91,7 @@ func wayOn(newest Answer, backup *peerspb.Backup) string {
 	name, revision := newest.Name, newest.State.Revision
 	switch {
 	case backup == nil:
-		return fmt.Sprintf("%s has the newest data, up to revision %d. To go on with them, run keelson member recover on %[1]s "+
+		return fmt.Sprintf("%s has the newest data, up to revision %d. To go on with them, run keelson member recover on %[1]s with its --data-dir "+
 			"(in Kubernetes: kubectl exec %[1]s -- keelson member recover). The others then join it. Writes that it lacks are lost", name, revision)
 	case backup.Newer != "":
 		return fmt.Sprintf("The backup is newer than every member that runs: %s, and %s has revision %d. %s. "+

@@ -33,6 +33,9 @@ type Options struct {
 	// Conditions gets the states that need an operator. PlaceFlags name the place in their remedies. Both are optional.
 	Conditions *condition.List
 	PlaceFlags []string
+	// Unattended says that a server will restore the place without an operator. Chosen is the store that it was given, or 0.
+	Unattended bool
+	Chosen     archive.StoreID
 	// NewStore is the ID for a store that has none yet. If it is 0, a random one is taken.
 	NewStore archive.StoreID
 }
@@ -224,6 +227,7 @@ func (s *Shipper) list(ctx context.Context) (*archive.Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.reportOthers(c)
 	var oldest time.Time
 	if own := c.Store(archive.StoreID(s.source.Store.Index().Identity().Store)); own != nil {
 		for _, t := range own.Timelines {

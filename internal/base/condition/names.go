@@ -15,7 +15,7 @@ const (
 	NewerBackup Name = "newer_backup"
 	// BackupInUse: an empty server waits, because another server still writes the backup.
 	BackupInUse Name = "backup_in_use"
-	// SeveralStores: an empty server waits, because the place has the backups of several stores.
+	// SeveralStores: the place has the backups of several stores, so an empty server waits, or would wait.
 	SeveralStores Name = "several_stores"
 )
 

@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kinetable"
 )
 
@@ -51,7 +53,7 @@ func (o Options) warnUnnoted(err error) {
 func (s *site) condition(found finding) condition.Condition {
 	table, store, endpoint := s.File, s.store.name(), "sqlite://"+s.File
 	if s.File == "" {
-		table, store, endpoint = "kine's table", "the schema "+store, "URL"
+		table, store, endpoint = "kine's table", "the schema "+store, cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL")
 	}
 	text := "an older copy of %s was put back, but that restores nothing: the data are in %s"
 	if found == changed {

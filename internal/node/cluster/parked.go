@@ -74,9 +74,15 @@ func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
 	return park(own, condition.Condition{
 		Name: condition.Superseded,
 		Text: note.Why + "; this member may have writes that the other history lacks, so it keeps its data and does not serve",
-		Remedy: "To give those writes up and join, run keelson member accept on this server. To go on with its data instead, " +
-			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss on this server",
+		Remedy: fmt.Sprintf("To give those writes up and join, run keelson member accept %s on this server. To go on with its data instead, "+
+			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss %[1]s on this server", m.dataDirFlag()),
 	})
+}
+
+// dataDirFlag returns the flag that leads an order to this member, for a shell.
+func (m *manager) dataDirFlag() string {
+	dir, _ := filepath.Abs(m.flags.DataDir)
+	return condition.Command("--data-dir=" + cmp.Or(dir, m.flags.DataDir))
 }
 
 // isClientData reports whether an entry changes keys, users, roles or quotas. The other entries also appear in a cluster without clients.
@@ -154,7 +160,8 @@ func (p *parked) obey(ctx context.Context, o Options, order selfmanage.Order) er
 	if order == selfmanage.Accept {
 		if led, err := survey.Led(); led == nil {
 			return cmp.Or(err, fmt.Errorf("no peer has a leader, so this server keeps its data: %v. "+
-				"Start the servers of the history that you keep, or run keelson member recover --accept-loss on one of them", survey))
+				"If a server has just started or recovered, try again in a few seconds. "+
+				"Otherwise start the servers of the history that you keep, or run keelson member recover --accept-loss on one of them", survey))
 		}
 		o.Logger.Warn("the operator has accepted the loss of this member's writes", "revision", p.state.Revision)
 		return noteRemoval(o.Flags)

@@ -92,7 +92,7 @@ func (l *lookout) look(ctx context.Context) {
 	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
 		found = &condition.Condition{
 			Text: fmt.Sprintf("a peer holds another history than this member of cluster %x: %v", l.Self().Cluster, v.Rivals),
-			Remedy: "To go on with this member's history, run keelson member accept on each such peer. " +
+			Remedy: "To go on with this member's history, run keelson member accept on each such peer, as its log says. " +
 				"If that peer still serves, stop it, move its data directory away, and start it again",
 		}
 	}

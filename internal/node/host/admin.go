@@ -1,15 +1,14 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/admin"
@@ -103,20 +102,7 @@ func shown(o *config.Options, flag string) string {
 
 // shownDatastore returns --datastore with those of its parameters that are known to hold no secret.
 func shownDatastore(o *config.Options) string {
-	u, err := url.Parse(o.Datastore)
-	if err != nil || u.Scheme == "" || u.Opaque != "" || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") {
-		return shown(o, "datastore")
-	}
-	kept := url.Values{}
-	for _, name := range []string{"host", "port", "user", "dbname", "sslmode", "sslrootcert", "sslcert", "sslkey", "passfile", "target_session_attrs"} {
-		if value := u.Query().Get(name); value != "" {
-			kept.Set(name, value)
-		}
-	}
-	if u.RawQuery, u.Fragment = strings.ReplaceAll(kept.Encode(), "+", "%20"), ""; u.User != nil {
-		u.User = url.User(u.User.Username())
-	}
-	return u.String()
+	return cmp.Or(datastore.PublicURL(o.Datastore), shown(o, "datastore"))
 }
 
 const (

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -151,14 +150,9 @@ func (h *Host) openCatalog(ctx context.Context) error {
 	})
 }
 
-// AdminSocket returns the path of the admin socket that the options ask for.
-func AdminSocket(o config.Options) string {
-	return cmp.Or(o.AdminSocket, filepath.Join(o.DataDir, "admin.sock"))
-}
-
 // openSocket binds the admin socket, for this user alone.
 func (h *Host) openSocket() (err error) {
-	path := AdminSocket(h.opts)
+	path := process.AdminSocket(h.opts)
 	if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("--admin-socket: %w", err)
 	}
@@ -201,7 +195,7 @@ func (h *Host) Run(ctx context.Context) error {
 	g.Go(func() error { return h.follow(ctx) })
 	g.Go(func() error { return h.sweep(ctx) })
 	g.Go(func() error { return h.testify(ctx) })
-	h.logger.Info("ready to serve client requests", "addresses", h.opts.ListenClientURLs.Strings(), "admin_socket", AdminSocket(h.opts),
+	h.logger.Info("ready to serve client requests", "addresses", h.opts.ListenClientURLs.Strings(), "admin_socket", process.AdminSocket(h.opts),
 		"stores", len(h.rules.Load().listing.Stores))
 	if h.program.OwnsProcess {
 		h.hosting.Ready()

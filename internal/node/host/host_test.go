@@ -91,7 +91,7 @@ func (f *fixture) start(flags ...string) {
 	}()
 	f.Host, f.stop = h, func() { cancel(); <-done }
 	f.t.Cleanup(f.stop)
-	f.stores = adminpb.NewStoresClient(f.dial("unix://"+AdminSocket(h.opts), insecure.NewCredentials()))
+	f.stores = adminpb.NewStoresClient(f.dial("unix://"+process.AdminSocket(h.opts), insecure.NewCredentials()))
 }
 
 func (f *fixture) dial(target string, creds credentials.TransportCredentials) *grpc.ClientConn {
@@ -185,7 +185,7 @@ func TestCertificateChoosesStore(t *testing.T) {
 	if r, err := adminpb.NewStoresClient(f.as(f.admins.Client("x"))).List(t.Context(), new(adminpb.StoreListRequest)); len(r.GetStores()) != 3 {
 		t.Errorf("an administrator gets %v, %v, want three stores", r, err)
 	}
-	if info, err := os.Stat(AdminSocket(f.opts)); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(process.AdminSocket(f.opts)); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the admin socket: %v, %v, want the mode 0600", info, err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/admin"
@@ -149,6 +150,7 @@ func (h *Host) logConditions(lists map[string]*condition.List) {
 		if e := stores[name]; e != nil {
 			for _, c := range admin.Conditions(e) {
 				holds[c.Name] = true
+				c.Remedy = strings.ReplaceAll(c.Remedy, " "+name+`"`, " "+name+" "+process.AdminFlag(h.opts)+`"`) // each command ends with the name
 				list.Set(c)
 			}
 		}

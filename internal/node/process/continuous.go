@@ -29,6 +29,8 @@ func (p *Process) continuousOptions() (o *ship.Options, err error) {
 	}
 	o = &ship.Options{Interval: p.opts.BackupContinuous, KeepFor: p.opts.BackupKeepFor, Unencrypted: p.opts.BackupUnencrypted}
 	o.Conditions, o.PlaceFlags = p.conditions, restore.PlaceFlags(&p.opts)
+	o.Unattended = p.opts.RestoreIfEmpty
+	o.Chosen, _ = archive.ParseStoreID(p.opts.BackupStore) // newComeback has checked it
 	if p.hosting != nil {
 		o.NewStore = p.tenant.BackupStore()
 	}

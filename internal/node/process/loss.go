@@ -1,21 +1,37 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/loss"
 	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // lossRemedy says how to end the condition writes_lost.
 func (p *Process) lossRemedy() string {
 	if p.hosting != nil {
-		return fmt.Sprintf(`Run "keelson store restore %s", or go on without those writes: "keelson store accept %[1]s"`, p.tenant.Name)
+		return fmt.Sprintf(`Run "keelson store restore %s", or go on without those writes: "keelson store accept %[1]s"`,
+			p.tenant.Name+" "+AdminFlag(p.hosting.own.opts))
 	}
-	return fmt.Sprintf(`Restore a backup that has those writes, or go on without them: `+
-		`"keelson datastore accept --datastore URL --datastore-name %s"`, p.opts.DatastoreName)
+	return fmt.Sprintf(`Restore a backup that has those writes, or go on without them: "keelson datastore accept %s"`,
+		condition.Command(restore.DataFlags(&p.opts)...))
+}
+
+// AdminSocket returns the path of a host's admin socket.
+func AdminSocket(o config.Options) string {
+	return cmp.Or(o.AdminSocket, filepath.Join(o.DataDir, "admin.sock"))
+}
+
+// AdminFlag returns the flag that leads keelson store to a host, for a shell.
+func AdminFlag(o config.Options) string {
+	return condition.Command("--admin-socket=" + restore.Absolute(AdminSocket(o)))
 }
 
 // awaitSettled takes the error of store.Open. If the database has lost writes, a plain server waits until an operator has decided,

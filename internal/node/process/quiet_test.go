@@ -13,7 +13,7 @@ import (
 // A backup is restored only after this server has seen it stand still, by the interval of the server that wrote it. No time in it counts.
 func TestGrowingBackupIsNotRestored(t *testing.T) {
 	for _, c := range []struct{ skew, noted, quiet time.Duration }{
-		{-30 * time.Second, 0, 11 * time.Second}, {-400 * 24 * time.Hour, time.Minute, 90 * time.Second}, {time.Hour, time.Hour, maxQuiet},
+		{-30 * time.Second, 0, 55 * time.Second}, {-400 * 24 * time.Hour, 10 * time.Second, 105 * time.Second}, {time.Hour, time.Hour, maxQuiet},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			second := &comeback{Process: &Process{opts: config.Options{BackupContinuous: 5 * time.Second}}}

@@ -44,6 +44,8 @@ const (
 	badBackupPause = time.Minute
 	// A backup must stand still for the interval of its server, and then for as long again, within these bounds. maxQuiet limits the sum.
 	minSlack, maxSlack, maxQuiet = time.Second, 30 * time.Second, 150 * time.Second
+	// afterGrowth multiplies that time once the backup was seen to grow.
+	afterGrowth = 5
 	// restoreLogInterval is the time between two lines about the progress.
 	restoreLogInterval = 5 * time.Second
 )
@@ -252,7 +254,8 @@ func (c *comeback) remedyFor(err error) string {
 	case errors.Is(err, errOnlySnapshots):
 		return "Restore one with keelson snapshot restore. " + startEmpty
 	case newer != nil:
-		return "Restore it with keelson snapshot restore. To give it up, run: " + restore.AcceptCommand(&c.opts, "--snapshot="+newer.Snapshot.Name())
+		return fmt.Sprintf(`Restore it with "%s". To give it up, run: %s`, restore.SnapshotCommand(&c.opts, newer.Snapshot),
+			restore.AcceptCommand(&c.opts, "--snapshot="+newer.Snapshot.Name()))
 	case buried != nil:
 		t := buried.Buried[0]
 		return fmt.Sprintf("To get the writes back, run keelson restore with --timeline=%s. To give them up, run: %s", t.ID, c.acceptCommand(t))
@@ -413,6 +416,9 @@ func (c *comeback) checkQuiet(s *archive.Store) error {
 	interval, quiet := cmp.Or(settings.Interval, c.opts.BackupContinuous), maxSlack
 	if interval > 0 {
 		quiet = min(interval+min(interval+minSlack, maxSlack), maxQuiet)
+	}
+	if c.grown { // the writer ran a moment ago, and its clients may only be pausing
+		quiet = min(afterGrowth*quiet, maxQuiet)
 	}
 	switch {
 	case time.Since(c.seenSince) >= quiet:
