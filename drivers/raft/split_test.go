@@ -52,17 +52,24 @@ func TestWroteAfter(t *testing.T) {
 func TestUnapplied(t *testing.T) {
 	c := newCluster(t)
 	c.found(2)
-	end := c.put(10)
-	id, l := c.leader(0)
-	if got := l.Unapplied(); len(got) > 0 {
-		t.Errorf("at rest: got %v", got)
-	}
-	batch := newBatch(1, 10)
-	c.close(3 - id)
-	n := l.node.Load()
-	if err := n.do(t.Context(), func() { _ = n.rn.Propose(appendCommand(nil, end, batch)) }); err != nil {
-		t.Fatal(err)
-	}
+	end, batch := c.put(10), newBatch(1, 10)
+	var l *Log
+	// This runs on the loop: an append is answered just before it counts as applied, and a leader without a majority soon resigns.
+	await.Until(t, "a leader that takes the batch", func() (taken bool) {
+		_, l = c.leader(0)
+		n := l.node.Load()
+		err := n.do(t.Context(), func() {
+			if s := n.rn.BasicStatus(); s.Lead != n.id || n.appliedTerm != s.GetTerm() {
+				return
+			}
+			if got := l.Unapplied(); len(got) > 0 {
+				t.Errorf("at rest: got %v", got)
+			}
+			c.fabric.isolate(n.id, true)
+			taken = n.rn.Propose(appendCommand(nil, end, batch)) == nil
+		})
+		return err == nil && taken
+	})
 	await.Until(t, "the batch without a majority", func() bool {
 		return slices.Equal(l.Unapplied(), []drivers.End{{Position: end.Position + 1, Batch: batch.ID}})
 	})
