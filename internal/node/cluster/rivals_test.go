@@ -300,6 +300,16 @@ func removeMember(ctx context.Context, conn *grpc.ClientConn, name string) error
 	return err
 }
 
+// termOf returns a server's Raft term. It needs no leader.
+func termOf(s *nt.Site, i int) (term uint64) {
+	s.Call(i, "the status", func(ctx context.Context, conn *grpc.ClientConn) error {
+		r, err := pb.NewMaintenanceClient(conn).Status(ctx, new(pb.StatusRequest))
+		term = r.GetRaftTerm()
+		return err
+	})
+	return term
+}
+
 func TestOldDiskImages(t *testing.T) {
 	t.Parallel()
 	// aged returns a stopped cluster with later writes, in which some members have got their old disks back.
@@ -328,8 +338,16 @@ func TestOldDiskImages(t *testing.T) {
 		},
 		"of a majority": func(t *testing.T) {
 			s := aged(t, 0, 1)
-			s.Start(0, 1)
-			s.WantKeys("first", 0, 1)
+			// The images must lead in a later term than n2 has seen. Otherwise n2 may be elected, and then gives them its writes.
+			s.Start(2)
+			last := termOf(s, 2)
+			for term := last; term <= last; {
+				s.Stop(s.All()...)
+				s.Start(0, 1)
+				s.WantKeys("first", 0, 1)
+				term = termOf(s, 0)
+			}
+			s.WantKeys("first", 0, 1) // a read needs a committed entry of that term
 			s.Start(2)
 			await.Until(t, "the leader to report the member", func() bool {
 				return strings.Contains(s.Logs[0].String()+s.Logs[1].String(), "(n2) has writes that this cluster never had")
