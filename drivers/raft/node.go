@@ -210,7 +210,10 @@ func (n *node) drain() {
 // If this member is the only voter, it ignores senders outside its configuration. Such senders exist after ForceNew, if the old cluster
 // still runs. The old leader must not make this member its follower again, and this member's answers must not disturb the old cluster.
 func (n *node) step(m *raftpb.Message) {
-	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) || n.isDivergent(m) || !n.admits(m) || n.heldBack(m) {
+	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) {
+		return
+	}
+	if n.distrusts(m) || n.isDivergent(m) || !n.admits(m) || n.heldBack(m) {
 		return
 	}
 	switch m.GetType() {

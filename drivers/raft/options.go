@@ -26,6 +26,9 @@ type Options struct {
 	// MayVote keeps a starting member out of elections while it returns false: the member gives no vote, and counts none. It has no
 	// effect on the only voter, or once a leader has called. It must not block. Optional.
 	MayVote func() bool
+	// MayFollowStranger makes a starting member ignore a leader that is not in its configuration, while it returns false. It has no effect
+	// on a member that is still joining, or that has followed a leader. It must not block. Optional.
+	MayFollowStranger func() bool
 	// Diverged is called when a member proves to have entries that this leader never had. It must not block. Optional.
 	Diverged func(member uint64)
 	// Old Raft entries are removed after every SnapshotCount new entries. CatchUpEntries old entries are kept for slow members; a member

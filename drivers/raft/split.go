@@ -98,3 +98,14 @@ func (n *node) heldBack(m *raftpb.Message) bool {
 	}
 	return false
 }
+
+// distrusts reports whether Options.MayFollowStranger keeps a message from Raft. An unknown leader may have joined while this member was
+// down. But it may also lead another history, in which this member's ID went on alone.
+func (n *node) distrusts(m *raftpb.Message) bool {
+	switch m.GetType() {
+	case raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgSnap:
+		may, conf := n.log.opts.MayFollowStranger, n.conf.Load()
+		return !n.followed && may != nil && isMember(conf, n.id) && !isMember(conf, m.GetFrom()) && !may()
+	}
+	return false
+}

@@ -104,3 +104,32 @@ func TestMayVote(t *testing.T) {
 		t.Error("a follower cannot take over from its leader")
 	}
 }
+
+func TestMayFollowStranger(t *testing.T) {
+	c := newCluster(t)
+	c.found(3)
+	c.same(1, 2, c.put(10))
+	c.close(1)
+	o, may := c.options(1), false
+	o.MayFollowStranger = func() bool { return may }
+	n, err := reopen(t, o).begin(func(Identity) (Network, error) { return noNetwork{}, nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	const member, stranger = 2, 9
+	term := n.term.Load()
+	follows := func(kind raftpb.MessageType, leader, commit uint64) bool {
+		term++
+		n.step(&raftpb.Message{Type: &kind, From: &leader, To: &n.id, Term: &term, Commit: &commit})
+		return n.rn.BasicStatus().Lead == leader
+	}
+	if follows(raftpb.MsgApp, stranger, 0) || follows(raftpb.MsgHeartbeat, stranger, 1000) || n.lost != nil {
+		t.Errorf("the member believes a stranger too early (%v)", n.lost)
+	}
+	if n.distrusts(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(member))}) {
+		t.Error("the member ignores a leader that it knows")
+	}
+	if may = true; !follows(raftpb.MsgHeartbeat, stranger, 0) {
+		t.Error("the member does not follow a stranger")
+	}
+}

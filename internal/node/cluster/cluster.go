@@ -184,7 +184,7 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	o := raftOptions(c.flags, path, dir, c.logger)
 	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, true) }
 	if c.manager != nil {
-		o.MayVote = c.manager.asked.Load
+		o.MayVote, o.MayFollowStranger = c.manager.asked.Load, c.manager.compared.Load
 	}
 	o.Synced, o.Saved, o.Written, o.MarkerMoved, o.Copied = c.counted.Synced, c.counted.Committed, c.counted.Written, c.counted.Marked, c.counted.Copied
 	if c.small {

@@ -53,6 +53,8 @@ type manager struct {
 	revived *peerspb.Supersession
 	// asked is set once the starting member has asked its peers, and may vote (H1).
 	asked atomic.Bool
+	// compared is set once the starting member may follow a leader that it does not know (H1).
+	compared atomic.Bool
 	// foundAt has the URL of --peers at which a member answers, if the log has another. Cluster.mu guards it. It is replaced, never changed.
 	foundAt map[uint64]string
 	// foundMoved is set while another member reaches this one at a URL that the log lacks.

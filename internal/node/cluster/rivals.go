@@ -29,6 +29,8 @@ type lookout struct {
 	// learned is set once the leader has answered, and so has passed on its forks.
 	learned        bool
 	rivals, yields lasting
+	// calm counts the surveys that have shown no reason to give way.
+	calm int
 }
 
 // lasting tells a finding that lasts from one that passes.
@@ -68,6 +70,7 @@ func (m *manager) watchPeers(ctx context.Context) error {
 
 func (l *lookout) look(ctx context.Context) {
 	if l.LacksData() {
+		l.compared.Store(true)
 		return
 	}
 	survey := l.ask(ctx)
@@ -88,6 +91,9 @@ func (l *lookout) look(ctx context.Context) {
 	} else {
 		l.yields = lasting{}
 	}
+	if v.Yield == nil {
+		l.noteCalm(survey)
+	}
 	var found *condition.Condition
 	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
 		found = &condition.Condition{
@@ -97,6 +103,15 @@ func (l *lookout) look(ctx context.Context) {
 		}
 	}
 	l.rivalry.set(bySurvey, found)
+}
+
+// noteCalm lets the member follow any leader, once a member with a leader has answered. It does not wait for ever, because --peers may
+// lack all such members.
+func (l *lookout) noteCalm(survey selfmanage.Survey) {
+	l.calm++
+	if l.calm >= doubtSurveys || slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetLeader() != 0 }) {
+		l.compared.Store(true)
+	}
 }
 
 // ask surveys all servers while anything is in doubt, and else only those that are not connected.
