@@ -72,11 +72,13 @@ type Compactor struct {
 	opts  Options
 	work  chan struct{}
 	hurry atomic.Int32 // number of running Finish calls; while it is positive, scrub does not pause
+	// hurried ends a pause that has begun before Finish was called. Its capacity is 1.
+	hurried chan struct{}
 }
 
 // New returns a compactor.
 func New(opts Options) *Compactor {
-	c := &Compactor{opts: opts, work: make(chan struct{}, 1)}
+	c := &Compactor{opts: opts, work: make(chan struct{}, 1), hurried: make(chan struct{}, 1)}
 	c.Compacted() // schedule a scrub at startup, because a crash may have interrupted the last scrub
 	return c
 }
@@ -93,6 +95,10 @@ func (c *Compactor) Compacted() {
 func (c *Compactor) Finish(ctx context.Context) error {
 	c.hurry.Add(1)
 	defer c.hurry.Add(-1)
+	select {
+	case c.hurried <- struct{}{}:
+	default:
+	}
 	_, err := c.opts.Store.Prune(ctx, func(ctx context.Context) error { return ctx.Err() })
 	return err
 }
@@ -201,13 +207,7 @@ func (c *Compactor) scrub(ctx context.Context) bool {
 	start := time.Now()
 	last := start
 	removed, err := c.opts.Store.Prune(ctx, func(ctx context.Context) error {
-		if c.hurry.Load() > 0 {
-			return ctx.Err()
-		}
-		select {
-		case <-time.After(3 * time.Since(last)):
-		case <-ctx.Done():
-		}
+		c.pause(ctx, 3*time.Since(last))
 		last = time.Now()
 		return ctx.Err()
 	})
@@ -219,6 +219,20 @@ func (c *Compactor) scrub(ctx context.Context) bool {
 		return false
 	}
 	return true
+}
+
+// pause waits for the given time, but not while Finish runs.
+func (c *Compactor) pause(ctx context.Context, d time.Duration) {
+	over := time.After(d)
+	for c.hurry.Load() == 0 {
+		select {
+		case <-c.hurried: // this may be left from a Finish that has returned
+		case <-over:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // history records which revision was current at which time. Periodic mode uses it to choose the revision to compact at.

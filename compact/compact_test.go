@@ -301,6 +301,21 @@ func TestFinishHurries(t *testing.T) {
 	})
 }
 
+// A step that has waited for the database or for another server is followed by a long pause. Finish does not wait for its end.
+func TestFinishEndsPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStore()
+		s.slices, s.work = 1, 10*time.Second
+		c := New(Options{Store: s, Logger: slog.New(slog.DiscardHandler)})
+		go c.scrub(t.Context())
+		time.Sleep(s.work + time.Second)
+		began := time.Now()
+		if err := c.Finish(t.Context()); err != nil || time.Since(began) != s.work {
+			t.Errorf("Finish returned %v after %v, want nil after its own step of %v", err, time.Since(began), s.work)
+		}
+	})
+}
+
 func TestFinishEndsWithContext(t *testing.T) {
 	s := newStore()
 	s.slices = 1
