@@ -124,7 +124,8 @@ func (h *Host) Stats() map[string]admin.Stats {
 		all[name] = s
 	}
 	for name, t := range h.tenants {
-		if s := all[name]; t.isLoaded() && !t.stopping {
+		// An idle store counts until it has stopped, because it may still have changes to upload.
+		if s := all[name]; t.isLoaded() && (!t.stopping || t.resting) {
 			if s.Loaded, s.Connections = true, len(t.conns); t.diverged != nil {
 				s.LastError = t.diverged.Error()
 			}

@@ -136,3 +136,19 @@ func TestUnloadedStoreLeavesNothing(t *testing.T) {
 		t.Errorf("the Raft log has %d files of %d bytes: %v", files, bytes, err)
 	}
 }
+
+// An idle store is shown as loaded until it has stopped. Only then has it uploaded its last changes.
+func TestStoreIsLoadedUntilItHasStopped(t *testing.T) {
+	f := newFixture(t, "--idle-time=10ms", "--backup-continuous=1h", "--backup-dir="+t.TempDir())
+	red := f.create("red")
+	for range 10 {
+		f.wantOwner(red, "red")
+		await.Until(t, "the unloading", func() bool { return !f.Stats()["red"].Loaded })
+		f.mu.Lock()
+		runs := f.tenants["red"] != nil
+		f.mu.Unlock()
+		if runs {
+			t.Fatal("the store still runs")
+		}
+	}
+}

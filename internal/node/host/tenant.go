@@ -43,6 +43,7 @@ type tenant struct {
 	conns    map[*connection]struct{}
 	idle     *time.Timer
 	stopping bool
+	resting  bool // the store stops because it is idle, and has not failed
 	weighing bool // hangUpIfHeavy runs
 	// diverged is why the store refuses all requests. In a directory it stays loaded, because a new load would hide the loss of writes.
 	diverged error
@@ -88,6 +89,7 @@ func (h *Host) startTenant(s *catalog.Store) *tenant {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if len(t.conns) == 0 && t.diverged == nil {
+			t.resting = t.resting || !t.stopping
 			t.stop(process.ErrIdle)
 			t.unload()
 		}
@@ -146,6 +148,7 @@ func (h *Host) runTenant(ctx context.Context, t *tenant) error {
 
 // cutOff closes the store's connections, and unloads it. The caller holds Host.mu.
 func (t *tenant) cutOff() {
+	t.resting = false
 	for c := range t.conns {
 		c.hangUp()
 	}
