@@ -293,6 +293,14 @@ func (n *Network) ActiveSince(id uint64) time.Time {
 	return time.Time{}
 }
 
+// URLs returns the URLs that the connections to a member use. They may be older than those of the last SetPeers.
+func (n *Network) URLs(id uint64) []string {
+	if p := n.peer(id); p != nil {
+		return slices.Clone(p.urls)
+	}
+	return nil
+}
+
 // Retry reconnects to a member without waiting for the backoff. Call Retry when the member is known to be up.
 func (n *Network) Retry(id uint64) {
 	if p := n.peer(id); p != nil {

@@ -37,6 +37,7 @@ func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(fun
 	if c.manager != nil {
 		spawn(c.manager.run)
 		spawn(c.manager.watchPeers)
+		spawn(c.manager.inheritURLs)
 		spawn(c.manager.callFirstPeer)
 	}
 	c.awaitForceDone(ctx)

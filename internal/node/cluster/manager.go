@@ -59,6 +59,10 @@ type manager struct {
 	foundAt map[uint64]string
 	// foundMoved is set while another member reaches this one at a URL that the log lacks.
 	foundMoved atomic.Bool
+	// onlyListed is set from a start at which all members have moved, until the notes have all their old URLs (M4).
+	onlyListed atomic.Bool
+	// inherited has the members as they were when this one first caught up with a leader. It is nil until then.
+	inherited atomic.Pointer[[]*mvcc.Member]
 
 	compareBackup func(context.Context, Holdings) *peerspb.Backup // nil without backups
 	backup        atomic.Pointer[peerspb.Backup]                  // the newest comparison

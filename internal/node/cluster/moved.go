@@ -5,13 +5,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/selfmanage"
 	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file lets members find each other through --peers when the peer URLs in the log are out of date. The rules M1 to M3 are in
+// This file lets members find each other through --peers when the peer URLs in the log are out of date. The rules M1 to M4 are in
 // internal/selfmanage/DESIGN.md.
 
 func (m *manager) lists(url string) bool {
@@ -33,8 +35,15 @@ func (m *manager) noteMove(ix *mvcc.Index) {
 	gone := slices.Concat(ix.RemovedMembers(), ix.Members())
 	if slices.ContainsFunc(ix.Members(), func(x *mvcc.Member) bool { return x != self && slices.ContainsFunc(x.PeerURLs, m.lists) }) {
 		gone = []*mvcc.Member{self}
+	} else {
+		m.onlyListed.Store(true)
 	}
 	m.logger.Info("this member has a new peer URL, and looks for the others through --peers", "was", self.PeerURLs, "now", m.ownURLs[0])
+	m.leaveBehind(gone)
+}
+
+// leaveBehind notes the URLs of these members that --peers lacks.
+func (m *manager) leaveBehind(gone []*mvcc.Member) {
 	err := m.changeNotes(func(n *peerspb.Notes) {
 		for _, x := range gone {
 			n.LeftBehind = slices.DeleteFunc(n.LeftBehind, func(url string) bool { return slices.Contains(x.PeerURLs, url) })
@@ -46,10 +55,50 @@ func (m *manager) noteMove(ix *mvcc.Index) {
 	}
 }
 
+// inheritURLs sets manager.inherited. The log of a starting member may lack an earlier move: the member was down, or was killed before it
+// had saved the commit index.
+func (m *manager) inheritURLs(ctx context.Context) error {
+	for wait.Sleep(ctx, busyLook) && !isClosed(m.gone) {
+		if leader, _, _, _ := m.log.Leader(); leader == 0 {
+			continue
+		}
+		if ix, err := m.store.Linearizable(ctx); err == nil {
+			m.inherited.Store(new(ix.Members()))
+			break
+		}
+	}
+	return nil
+}
+
+// finishMove completes noteMove, once this member has caught up.
+func (m *manager) finishMove() {
+	if all := m.inherited.Load(); all != nil && m.onlyListed.Load() {
+		m.leaveBehind(*all)
+		m.onlyListed.Store(false)
+		m.connect(m.store.Index())
+	}
+}
+
+// connectedAt returns the URL of --peers at which a connected member is reached, or "". A connection outlives a change of the URLs in the
+// log. That is wanted after "member update", until the member restarts. So the result is "" unless the member's URLs are inherited.
+func (m *manager) connectedAt(x *mvcc.Member) string {
+	all := m.inherited.Load()
+	if all == nil || !slices.ContainsFunc(*all, func(y *mvcc.Member) bool { return y.ID == x.ID && slices.Equal(y.PeerURLs, x.PeerURLs) }) {
+		return ""
+	}
+	for _, url := range m.connections().URLs(x.ID) {
+		if url = strings.TrimSuffix(url, "/"); m.lists(url) { // see move for that spelling
+			return url
+		}
+	}
+	return ""
+}
+
 // current returns the URLs without those that the members have left behind.
 func (m *manager) current(urls []string) []string {
+	onlyListed := m.onlyListed.Load() // first, because finishMove clears it last
 	old := m.notes.Load().GetLeftBehind()
-	return slices.DeleteFunc(slices.Clone(urls), func(url string) bool { return slices.Contains(old, url) && !m.lists(url) })
+	return slices.DeleteFunc(slices.Clone(urls), func(url string) bool { return (onlyListed || slices.Contains(old, url)) && !m.lists(url) })
 }
 
 // newURL returns the URL of --peers that replaces a member's URLs, or "". The caller holds mu.
@@ -86,7 +135,7 @@ func (c *Cluster) routes() map[uint64][]string {
 func (m *manager) relocate(h selfmanage.History, survey selfmanage.Survey) {
 	ix := m.store.Index()
 	m.mu.Lock()
-	before := m.foundAt
+	before, known := m.foundAt, maps.Clone(m.addresses.urls)
 	m.mu.Unlock()
 	found := map[uint64]string{}
 	for _, x := range ix.Members() {
@@ -96,8 +145,11 @@ func (m *manager) relocate(h selfmanage.History, survey selfmanage.Survey) {
 			if i := slices.IndexFunc(survey, func(a selfmanage.Answer) bool { return h.Shares(a) && a.State.Member == x.ID && m.lists(a.URL) }); i >= 0 {
 				url = survey[i].URL
 			}
+		} else if url == "" {
+			url = m.connectedAt(x)
 		}
-		if url != "" && !slices.Contains(x.PeerURLs, url) {
+		// The member may have announced URLs that this log does not have yet, and that it has left again.
+		if url != "" && (!slices.Contains(x.PeerURLs, url) || !slices.Contains(known[x.ID], url)) {
 			found[x.ID] = url
 		}
 	}

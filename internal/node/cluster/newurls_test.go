@@ -1,12 +1,20 @@
 package cluster_test
 
 import (
+	"context"
+	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
 	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -68,4 +76,72 @@ func TestNewPeerURLs(t *testing.T) {
 			}
 		},
 	})
+}
+
+// After a kill, a member may apply the entries of one move only during the next. So does n2 here, which misses the first move.
+func TestPeerURLsMoveTwice(t *testing.T) {
+	t.Parallel()
+	// moveFirst returns a stopped cluster, and the URLs that it had at first.
+	moveFirst := func(t *testing.T) (*nt.Site, []string) {
+		s := stopped(t, 3)
+		first := s.Peers
+		s.Peers = nt.NewMembers(t, 3).Peers
+		s.Start(0, 1)
+		awaitURLs(s, 0, 1)
+		s.Stop(0, 1)
+		return s, first
+	}
+	// n0 leads, and only n2 can confirm its URL.
+	moveAgain := func(s *nt.Site, urls []string) {
+		s.Peers = urls
+		s.Start(2)
+		s.AwaitOrders(2)
+		s.Start(0)
+		awaitURLs(s, 0, 2)
+		s.Start(1)
+		awaitWhole(s, "first")
+		s.NeverLogged("begins again", s.All()...)
+	}
+	nt.Together(t, map[string]func(*testing.T){
+		"onward": func(t *testing.T) {
+			s, first := moveFirst(t)
+			calls := countCalls(t, slices.Concat(first, s.Peers))
+			moveAgain(s, nt.NewMembers(t, 3).Peers)
+			if n := calls.Load(); n > 0 {
+				t.Errorf("the old URLs got %d calls", n)
+			}
+		},
+		"back": func(t *testing.T) { moveAgain(moveFirst(t)) },
+		"back from an interrupted exchange": func(t *testing.T) {
+			s := stopped(t, 3)
+			nodes, stops := s.Members.Start(t) // without --peers
+			respell := &mvcc.UpdateMember{ID: clusterOf(nodes[0]).Self().Member, PeerURLs: []string{s.Peers[0] + "/"}}
+			await.Until(t, "the other spelling", func() bool {
+				return slices.ContainsFunc(nodes, func(n *nt.Node) bool {
+					_, err := clusterOf(n).Change(t.Context(), respell)
+					return err == nil
+				})
+			})
+			for _, stop := range stops {
+				stop()
+			}
+			s.Start(s.All()...)
+			awaitWhole(s, "first")
+		},
+	})
+}
+
+// awaitURLs waits until the servers list all members at their present peer URLs.
+func awaitURLs(s *nt.Site, servers ...int) {
+	for _, i := range servers {
+		s.Call(i, "the new URLs", func(ctx context.Context, conn *grpc.ClientConn) error {
+			r, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+			for _, m := range r.GetMembers() {
+				if !slices.Contains(s.Peers, m.PeerURLs[0]) {
+					return fmt.Errorf("%s has %v", m.Name, m.PeerURLs)
+				}
+			}
+			return err
+		})
+	}
 }

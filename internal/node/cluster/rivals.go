@@ -73,6 +73,7 @@ func (l *lookout) look(ctx context.Context) {
 		l.compared.Store(true)
 		return
 	}
+	l.finishMove()
 	survey := l.ask(ctx)
 	var v selfmanage.Verdict
 	if len(survey) > 0 {
