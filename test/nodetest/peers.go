@@ -56,11 +56,19 @@ func NewSite(t *testing.T, count int, flags ...string) *Site {
 	return s
 }
 
-// Together runs the subtests at once. They mostly wait for timers, so the limit of parallel tests would only make them slow.
+// maxTogether limits the clusters of one test. On a busy machine many more make the dials time out, and the retries keep it that way.
+const maxTogether = 3
+
+// Together runs several subtests at once. They mostly wait for timers, so the limit of parallel tests would only make them slow.
 func Together(t *testing.T, tests map[string]func(*testing.T)) {
 	var all sync.WaitGroup
+	running := make(chan struct{}, maxTogether)
 	for name, test := range tests {
-		all.Go(func() { t.Run(name, test) })
+		running <- struct{}{}
+		all.Go(func() {
+			defer func() { <-running }()
+			t.Run(name, test)
+		})
 	}
 	all.Wait()
 }
