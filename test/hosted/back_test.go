@@ -136,20 +136,33 @@ func (m *mishap) restart() {
 	for _, p := range m.Hosts {
 		check(m.t, p.Kill())
 	}
-	for _, p := range m.Hosts {
-		check(m.t, p.Restart(m.t.Context()))
-	}
 	if m.db != nil { // the rows of the killed hosts would delay the next command
 		_, err := m.db.Primary.Query(m.t.Context(), "DELETE FROM keelson_host.catalog_hosts")
 		check(m.t, err)
 	}
+	for _, p := range m.Hosts {
+		check(m.t, p.Restart(m.t.Context()))
+	}
 }
 
+// awaitUnloaded waits until no host has a store loaded.
 func (m *mishap) awaitUnloaded() {
-	await.Until(m.t, "the unloading", func() bool {
-		list, err := m.Stores.List(m.t.Context(), new(adminpb.StoreListRequest))
-		return err == nil && !slices.ContainsFunc(list.Stores, func(s *adminpb.StoreInfo) bool { return s.Use.GetLoaded() })
-	})
+	for host := range m.Hosts {
+		conn, err := m.Dial(host, m.AdminCA.Client("admin"))
+		check(m.t, err)
+		await.Until(m.t, "the unloading", func() bool {
+			list, err := adminpb.NewStoresClient(conn).List(m.t.Context(), new(adminpb.StoreListRequest))
+			return err == nil && !slices.ContainsFunc(list.Stores, func(s *adminpb.StoreInfo) bool { return s.Use.GetLoaded() })
+		})
+		check(m.t, conn.Close())
+	}
+}
+
+// folder returns the directory of a store's backup.
+func (m *mishap) folder(name string) string {
+	s, err := m.Stores.Show(m.t.Context(), &adminpb.StoreRequest{Name: name})
+	check(m.t, err)
+	return filepath.Join(m.backups, s.Id)
 }
 
 // onLoss runs a test for each way in which Postgres goes back. keep notes the present state, and returns the way back to it.
@@ -216,7 +229,9 @@ func TestHostedWritesAreLost(t *testing.T) {
 	test := func(m *mishap, keep func() func(), before func()) {
 		m.create("probe", "red", "blue", "calm")
 		m.mustPut(0, "red")
-		m.mustPut(0, "calm")
+		// The log of calm must not grow after the copy. The start of its backup and its unloading may both append to it.
+		nodetest.AwaitBackup(m.t, m.folder("calm"), m.mustPut(0, "calm"))
+		before()
 		goBack := keep()
 		m.mustPut(0, "red")
 		seen := map[string]int64{"red": m.mustPut(0, "red"), "blue": m.mustPut(0, "blue")}
@@ -344,9 +359,7 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 	m.create("probe", "red", "behind")
 	folders := map[string]string{}
 	for _, name := range []string{"red", "behind"} {
-		s, err := m.Stores.Show(t.Context(), &adminpb.StoreRequest{Name: name})
-		check(t, err)
-		folders[name] = filepath.Join(m.backups, s.Id)
+		folders[name] = m.folder(name)
 		nodetest.AwaitBackup(t, folders[name], m.mustPut(0, name))
 	}
 	m.run("suspend behind") // so that nothing is uploaded during the copy
