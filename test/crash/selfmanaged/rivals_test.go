@@ -61,7 +61,8 @@ func TestPartitionHealsAfterRecovery(t *testing.T) {
 	d.until("the old side to stop serving", func() error { return d.each(old, superseded) })
 	d.stopLoad = d.repeat(d.load)
 	for _, s := range old {
-		d.check(d.command(d.ctx, "member", "accept", "--data-dir="+s.dir))
+		// The command is refused during an election, which may follow when the first server joins.
+		d.until("the loss to be accepted", func() error { return d.command(d.ctx, "member", "accept", "--data-dir="+s.dir) })
 	}
 	d.settle(3)
 }

@@ -98,6 +98,11 @@ func (s setback) awaitRefusal(p plain) {
 	if revision, err := s.put(p); err == nil {
 		s.t.Fatalf("a write got the revision %d", revision)
 	}
+	// A witness also has the condition while it still tries to mark the log.
+	await.Until(s.t, "the mark", func() bool {
+		n, err := s.db.Primary.Query(s.t.Context(), "SELECT count(*) FROM keelson.log WHERE kind = 6")
+		return err == nil && n != "0"
+	})
 }
 
 func (s setback) keelson(args ...string) string {

@@ -5,7 +5,6 @@ package shared
 import (
 	"testing"
 
-	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -16,10 +15,6 @@ func TestVersionsWithLostWrites(t *testing.T) {
 	old := s.start(*released, s.db.URL())
 	witness := s.lose(s.db.Fork, func() { s.ok(old.Kill()) })
 	s.awaitRefusal(witness)
-	await.Until(t, "the mark", func() bool {
-		n, _ := s.db.Primary.Query(t.Context(), "SELECT count(*) FROM keelson.log WHERE kind = 6")
-		return n == "1"
-	})
 	s.ok(old.Restart(t.Context()))
 	if revision, err := s.put(old); err == nil {
 		t.Fatalf("the released server gave out the revision %d", revision)
