@@ -76,7 +76,7 @@
 {{- define "keelson.checkChange" -}}
 {{- $root := .root -}}
 {{- $namespace := $root.Release.Namespace -}}
-{{- with lookup "v1" "ConfigMap" $namespace (include "keelson.record" $root) -}}
+{{- with lookup "v1" "ConfigMap" $namespace (include "keelson.lastRecord" $root) -}}
 {{- $was := get .metadata.annotations "keelson/fixed" | fromJson -}}
 {{- $size := get .metadata.annotations "keelson/size" -}}
 {{- $volumes := false -}}

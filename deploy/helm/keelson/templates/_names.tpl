@@ -32,20 +32,12 @@
 {{- $tls.existingSecret | default (printf "%s-%s-%s" (include "keelson.name" $) $role (ternary "tls" "issued" (empty $tls.issuerRef))) -}}
 {{- end }}
 
-{{/* keelson.record names the ConfigMap of record.yaml. No value may change this name. */}}
-{{- define "keelson.record" }}{{ .Release.Name }}-keelson-record{{ end }}
-
 {{/* keelson.job is the job in Prometheus. The alerts and the dashboard need one job for each store. */}}
 {{- define "keelson.job" }}keelson/{{ .Release.Namespace }}/{{ include "keelson.name" . }}{{ end }}
 
 {{- define "keelson.labels" -}}
 app.kubernetes.io/name: keelson
 app.kubernetes.io/instance: {{ quote .Release.Name }}
-{{- end }}
-
-{{- define "keelson.selector" -}}
-{{ include "keelson.labels" . }}
-app.kubernetes.io/component: server
 {{- end }}
 
 {{/* keelson.metadata takes the root and an object's name. It ends within the labels. */}}
@@ -55,5 +47,6 @@ name: {{ last . | quote }}
 namespace: {{ quote $.Release.Namespace }}
 labels:
   {{- include "keelson.labels" $ | nindent 2 }}
+  {{- include "keelson.storeLabel" $ | nindent 2 }}
   app.kubernetes.io/managed-by: {{ quote $.Release.Service }}
 {{- end }}

@@ -3,6 +3,7 @@
 {{- $ := first . -}}
 labels:
   {{- include "keelson.labels" $ | nindent 2 }}
+  {{- include "keelson.storeLabel" $ | nindent 2 }}
   app.kubernetes.io/component: {{ last . }}
   {{- with $.Values.podLabels }}{{ toYaml . | nindent 2 }}{{ end }}
 {{- with $.Values.podAnnotations }}

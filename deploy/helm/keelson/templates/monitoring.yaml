@@ -13,6 +13,7 @@ spec:
   selector:
     matchLabels:
       {{- include "keelson.labels" . | nindent 6 }}
+      {{- include "keelson.storeLabel" . | nindent 6 }}
       app.kubernetes.io/component: headless
   endpoints:
     - port: metrics

@@ -11,6 +11,7 @@ and the hook in resize.yaml reads it.
 {{- end }}
 {{- $clients := toJson (pick .Values.clientTLS "enabled" "existingSecret" "issuerRef") }}
 {{- include "keelson.checkChange" (dict "root" . "fixed" $fixed "size" $size "clients" $clients) }}
+{{- include "keelson.checkCopies" . }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -7,7 +7,7 @@ spec:
   replicas: {{ int .Values.replicas }}
   selector:
     matchLabels:
-      {{- include "keelson.selector" . | nindent 6 }}
+      {{- include "keelson.allServers" . | nindent 6 }}
   template:
     {{- include "keelson.server" . | nindent 4 }}
   {{- if not .Values.postgres.existingSecret }}

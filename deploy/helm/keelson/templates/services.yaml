@@ -23,7 +23,7 @@ spec:
   {{- /* Members must find each other before they are ready. */}}
   publishNotReadyAddresses: true
   selector:
-    {{- include "keelson.selector" . | nindent 4 }}
+    {{- include "keelson.peerSelector" . | nindent 4 }}
   ports:
     - {name: client, port: 2379, targetPort: client}
     {{- if not .Values.postgres.existingSecret }}
