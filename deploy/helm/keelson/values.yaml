@@ -19,7 +19,7 @@ clusterDomain: cluster.local
 # The volume of each member. Keep room for the store, a snapshot of it, and the data that a removed member sets aside.
 persistence:
   size: 8Gi
-  # If empty: the default class.
+  # If empty: global.storageClass, global.defaultStorageClass, or the default class.
   storageClass: ""
 
 # With a Secret, the chart runs a Deployment of equal servers on Postgres, without volumes. CloudNativePG's CLUSTER-app works as it is.

@@ -21,7 +21,11 @@ securityContext: {{ toJson .Values.podSecurityContext }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
 {{- end }}
-{{- with .Values.image.pullSecrets }}
+{{- $secrets := .Values.image.pullSecrets }}
+{{- range (.Values.global).imagePullSecrets }}
+{{- if kindIs "map" . }}{{ $secrets = append $secrets .name }}{{ else }}{{ $secrets = append $secrets . }}{{ end }}
+{{- end }}
+{{- with uniq $secrets }}
 imagePullSecrets:
   {{- range . }}
   - name: {{ quote . }}
@@ -29,10 +33,22 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
+{{/* keelson.repository is image.repository, with global.imageRegistry in the place of its registry. */}}
+{{- define "keelson.repository" -}}
+{{- $repository := .Values.image.repository -}}
+{{- with (.Values.global).imageRegistry -}}
+{{- $registry := print (trimSuffix "/" .) "/" -}}
+{{- if not (hasPrefix $registry $repository) -}}
+{{- $repository = print $registry (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "") -}}
+{{- end -}}
+{{- end -}}
+{{- $repository -}}
+{{- end }}
+
 {{/* keelson.container has the fields that all containers share. */}}
 {{- define "keelson.container" -}}
 name: keelson
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+image: {{ printf "%s:%s" (include "keelson.repository" .) (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
@@ -95,16 +111,6 @@ resources:
     secretName: {{ quote $.Values.auth.existingSecret }}
     items: [{key: {{ quote $.Values.auth.key }}, path: password}]
     optional: {{ last . }}
-{{- end }}
-{{- end }}
-
-{{/* keelson.claim is the spec of a member's claim. */}}
-{{- define "keelson.claim" -}}
-accessModes: [ReadWriteOnce]
-resources:
-  requests: {storage: {{ quote .Values.persistence.size }}}
-{{- with .Values.persistence.storageClass }}
-storageClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
