@@ -4,6 +4,7 @@
 replicas: 3
 
 image:
+  # Without a registry, keelson/etcd is never pulled, whatever pullPolicy says. Load it on each node, or name your registry.
   repository: keelson/etcd
   # If empty: the chart's appVersion.
   tag: ""

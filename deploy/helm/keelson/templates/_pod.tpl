@@ -45,11 +45,14 @@ imagePullSecrets:
 {{- $repository -}}
 {{- end }}
 
+{{/* keelson.localImage is empty unless the image has the project's name and no registry. A stranger may own that name in a public one. */}}
+{{- define "keelson.localImage" }}{{ if hasPrefix "keelson/" (include "keelson.repository" .) }}true{{ end }}{{ end }}
+
 {{/* keelson.container has the fields that all containers share. */}}
 {{- define "keelson.container" -}}
 name: keelson
 image: {{ printf "%s:%s" (include "keelson.repository" .) (.Values.image.tag | default .Chart.AppVersion) | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
+imagePullPolicy: {{ if include "keelson.localImage" . }}Never{{ else }}{{ .Values.image.pullPolicy }}{{ end }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false
