@@ -23,3 +23,31 @@ storageClassName: {{ quote $live.storageClassName }}
 {{- end -}}
 {{- toJson $spec -}}
 {{- end }}
+
+{{/* keelson.checkClaim refuses a new size or class. Kubernetes would refuse it too, but only after the hook has resized the cluster. */}}
+{{- define "keelson.checkClaim" -}}
+{{- with include "keelson.liveClaim" . | fromJson -}}
+{{- $name := include "keelson.name" $ -}}
+{{- $kubectl := print "\n  kubectl -n " $.Release.Namespace -}}
+{{- $size := $.Values.persistence.size -}}
+{{- $growth := sub (include "keelson.bytes" $size) (include "keelson.bytes" .resources.requests.storage) -}}
+{{- $class := dig "storageClassName" "(default)" (include "keelson.claim" $ | fromYaml) -}}
+{{- $oldClass := dig "storageClassName" "(default)" . -}}
+{{- $change := printf "persistence.size from %s to %s" .resources.requests.storage $size -}}
+{{- $steps := print $kubectl " delete statefulset " $name " --cascade=orphan" -}}
+{{- $then := "Only new claims get the new value" -}}
+{{- if ne $class $oldClass -}}
+{{- $change = printf "persistence.storageClass from %s to %s" $oldClass $class -}}
+{{- else if gt $growth 0 -}}
+{{- $claims := list -}}
+{{- range until 5 -}}
+{{- with lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "store-%s-%d" $name .) }}{{ $claims = append $claims .metadata.name }}{{ end -}}
+{{- end -}}
+{{- $steps = printf `%s patch pvc %s -p '{"spec":{"resources":{"requests":{"storage":%q}}}}'%s` $kubectl (join " " $claims) $size $steps -}}
+{{- $then = "If the class cannot expand volumes, the patch fails, and only new claims get the new size" -}}
+{{- end -}}
+{{- if or $growth (ne $class $oldClass) -}}
+{{- fail (printf "a StatefulSet cannot change %s, so nothing was changed. Run this, and repeat the upgrade. The pods keep running.%s\n%s: see \"Change the volumes\" in docs/helm.md" $change $steps $then) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
