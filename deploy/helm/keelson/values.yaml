@@ -86,6 +86,19 @@ migrate:
   # A Secret with ca.crt, tls.crt and tls.key for an https URL.
   tlsSecret: ""
 
+# With "snapshot" or "to", the chart starts no server. It only restores into the first member's volume. Then upgrade without these values.
+# The restore uses backup.s3's endpoint, region and Secret, backup.identitySecret, extraEnv and the extra volumes.
+restore:
+  # A snapshot of Keelson or etcd: s3://BUCKET/KEY, or a path in existingClaim.
+  snapshot: ""
+  existingClaim: ""
+  # A moment of the continuous backup: latest, a revision, a time in UTC ("yesterday 14:02"), or how long ago (1d).
+  to: ""
+  # The backup of another release: its prefix in backup.s3.bucket, or its folder in backup.existingClaim. If empty: this release's.
+  from: ""
+  # More flags for the command, as in --timeline=ID.
+  extraArgs: []
+
 # The first two need the Prometheus Operator. The dashboard is a ConfigMap for Grafana's sidecar.
 monitoring:
   serviceMonitor: false

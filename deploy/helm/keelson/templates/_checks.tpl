@@ -30,16 +30,20 @@
   "clientTLS.extraNames" (and $v.clientTLS.existingSecret $v.clientTLS.extraNames))) -}}
 {{- include "keelson.refuse" (list "needs auth.existingSecret" (dict "auth.key" (and (not $v.auth.existingSecret) (ne $v.auth.key "password")))) -}}
 
+{{- include "keelson.checkRestore" . -}}
 {{- with $v.backup -}}
+{{- /* A restore uses the key and the access to S3, even if the release has no backup. */ -}}
+{{- $identity := and .identitySecret (ne (include "keelson.seed" $) "restore") -}}
+{{- $s3 := ternary (pick .s3 "prefix") .s3 (hasPrefix "s3://" (($v.restore).snapshot | default "")) -}}
 {{- if not .s3.bucket -}}
-{{- range $key, $value := .s3 }}{{ include "keelson.refuse" (list "needs backup.s3.bucket" (dict (print "backup.s3." $key) $value)) }}{{ end -}}
+{{- range $key, $value := $s3 }}{{ include "keelson.refuse" (list "needs backup.s3.bucket" (dict (print "backup.s3." $key) $value)) }}{{ end -}}
 {{- end -}}
 {{- if not (or .s3.bucket .existingClaim) -}}
 {{- include "keelson.refuse" (list "needs backup.s3.bucket or backup.existingClaim" (dict
-  "backup.interval" (ne .interval "5s") "backup.keepFor" (ne .keepFor "30d") "backup.recipients" .recipients "backup.identitySecret" .identitySecret)) -}}
+  "backup.interval" (ne .interval "5s") "backup.keepFor" (ne .keepFor "30d") "backup.recipients" .recipients "backup.identitySecret" $identity)) -}}
 {{- end -}}
 {{- include "keelson.refuse" (list "cannot be used with backup.s3.bucket: choose one place" (dict "backup.existingClaim" (and .existingClaim .s3.bucket))) -}}
-{{- include "keelson.refuse" (list "needs backup.restoreIfEmpty" (dict "backup.identitySecret" (and .identitySecret (not .restoreIfEmpty)))) -}}
+{{- include "keelson.refuse" (list "needs backup.restoreIfEmpty" (dict "backup.identitySecret" (and $identity (not .restoreIfEmpty)))) -}}
 {{- include "keelson.refuse" (list "needs backup.identitySecret, or backup.restoreIfEmpty=false" (dict
   "backup.recipients" (and .recipients .restoreIfEmpty (not .identitySecret)))) -}}
 {{- end -}}
@@ -93,6 +97,9 @@
 {{- if and $size $root.Values.migrate.from -}}
 {{- fail (printf "migrate.from needs a new release, and this one has had members. Remove the value, or uninstall and delete the claims store-%s-*" $was.name) -}}
 {{- end -}}
+{{- if and $size (eq (include "keelson.seed" $root) "restore") -}}
+{{- fail (printf "restore needs a new release, and this one has had members. Remove the value. To give up the present data, uninstall, delete the claims store-%s-*, and install with it" $was.name) -}}
+{{- end -}}
 {{- if and $size (ne $size $.size) -}}
 {{- if $root.Release.IsInstall -}}
 {{- fail (printf "the claims store-%s-* hold a cluster of %s. Install with replicas=%s, and then upgrade to %s. To start empty, delete the claims" $was.name $size $size $.size) -}}
@@ -102,8 +109,10 @@
 {{- end -}}
 
 {{- if and (not $size) $.size -}}
-{{- if not (lookup "batch/v1" "Job" $namespace (print $was.name "-migrate") | dig "status" "succeeded" 0) -}}
-{{- fail (printf "the migration has not succeeded: see kubectl logs job/%s-migrate. If you have rolled back to the migration, delete nothing: helm rollback to the later revision. Otherwise, if the old etcd still runs, uninstall, delete the claim store-%s-0, and install with migrate.from" $was.name $was.name) -}}
+{{- $seed := get .metadata.annotations "keelson/seed" | default "migrate" -}}
+{{- if not (lookup "batch/v1" "Job" $namespace (print $was.name "-" $seed) | dig "status" "succeeded" 0) -}}
+{{- fail (printf "the %[1]s has not succeeded: see kubectl logs job/%[2]s-%[3]s. If you have rolled back to the %[1]s, delete nothing: helm rollback to the later revision. Otherwise, if its source still exists, uninstall, delete the claim store-%[2]s-0, and install with the values under %[3]s"
+  (replace "migrate" "migration" $seed) $was.name $seed) -}}
 {{- end -}}
 {{- end -}}
 

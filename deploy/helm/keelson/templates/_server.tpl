@@ -38,25 +38,13 @@
 {{- if or .s3.bucket .existingClaim }}
 - --backup-continuous={{ .interval }}
 - --backup-keep-for={{ .keepFor }}
-{{- if .existingClaim }}
-- --backup-dir=/backup/{{ $name }}
-{{- end }}
-{{- if and .s3.bucket (not .s3.prefix) }}
-- --backup-s3-prefix={{ $.Release.Namespace }}/{{ $name }}
-{{- end }}
-{{- range $key, $value := omit .s3 "existingSecret" }}
-{{- if $value }}
-- {{ printf "--backup-s3-%s=%s" $key $value | toJson }}
-{{- end }}
-{{- end }}
+{{- include "keelson.placeFlags" (list $ "") }}
+{{- include "keelson.accessFlags" $ }}
 {{- with .recipients }}
 - --backup-recipient={{ join "," . }}
 {{- end }}
 {{- if .restoreIfEmpty }}
 - --restore-if-empty
-{{- end }}
-{{- if .identitySecret }}
-- --backup-identity-file=/etc/keelson/backup/identity
 {{- end }}
 {{- end }}
 {{- end }}
@@ -100,11 +88,7 @@ spec:
         - {name: ETCDCTL_ENDPOINTS, value: {{ ternary $own (include "keelson.url" .) $members | quote }}}
         {{- end }}
         {{- include "keelson.fileEnv" . | indent 8 }}
-        {{- with .Values.backup.s3.existingSecret }}
-        {{- range $key := list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
-        - {name: {{ $key }}, valueFrom: {secretKeyRef: {name: {{ quote $.Values.backup.s3.existingSecret }}, key: {{ $key }}}}}
-        {{- end }}
-        {{- end }}
+        {{- include "keelson.backupEnv" . | indent 8 }}
         {{- include "keelson.memoryEnv" . | nindent 8 }}
         {{- with .Values.extraEnv }}{{ toYaml . | nindent 8 }}{{ end }}
       ports:
@@ -128,24 +112,14 @@ spec:
         {{- if $peerTLS }}
         - {name: peer-tls, mountPath: /etc/keelson/peer, readOnly: true}
         {{- end }}
-        {{- if .Values.backup.existingClaim }}
-        - {name: backup, mountPath: /backup}
-        {{- end }}
-        {{- if .Values.backup.identitySecret }}
-        - {name: backup-identity, mountPath: /etc/keelson/backup, readOnly: true}
-        {{- end }}
+        {{- include "keelson.backupMounts" . | indent 8 }}
         {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
   volumes:
     {{- include "keelson.clientVolumes" (list . false) | nindent 4 }}
     {{- if $peerTLS }}
     - {name: peer-tls, secret: {secretName: {{ include "keelson.tlsSecret" (list . "peer") | quote }}}}
     {{- end }}
-    {{- with .Values.backup.existingClaim }}
-    - {name: backup, persistentVolumeClaim: {claimName: {{ quote . }}}}
-    {{- end }}
-    {{- with .Values.backup.identitySecret }}
-    - {name: backup-identity, secret: {secretName: {{ quote . }}, items: [{key: identity, path: identity}]}}
-    {{- end }}
+    {{- include "keelson.backupVolumes" . | indent 4 }}
     {{- with .Values.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}
 

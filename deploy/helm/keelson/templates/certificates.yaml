@@ -2,7 +2,7 @@
 The chart's own certificates are valid for ten years. An upgrade takes them from the cluster, so that they stay the same. Members and
 clients have separate authorities. All members share one certificate, so that a new member needs no new one.
 */}}
-{{- if not .Values.migrate.from }}
+{{- if not (include "keelson.seed" .) }}
 {{- $name := include "keelson.name" . }}
 {{- $namespace := .Release.Namespace }}
 {{- $members := print "*." (include "keelson.domain" .) }}

@@ -1,7 +1,7 @@
 {{- /* The files under files/ are links to deploy/prometheus and deploy/grafana. */}}
 {{- $name := include "keelson.name" . }}
 {{- $job := include "keelson.job" . }}
-{{- if not .Values.migrate.from }}
+{{- if not (include "keelson.seed" .) }}
 {{- if .Values.monitoring.serviceMonitor }}
 ---
 apiVersion: monitoring.coreos.com/v1

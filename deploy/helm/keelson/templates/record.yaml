@@ -4,7 +4,7 @@ and the hook in resize.yaml reads it.
 */}}
 {{- include "keelson.checkValues" . }}
 {{- $name := include "keelson.name" . }}
-{{- $size := ternary (toString (int .Values.replicas)) "" (not (or .Values.postgres.existingSecret .Values.migrate.from)) }}
+{{- $size := ternary (toString (int .Values.replicas)) "" (not (or .Values.postgres.existingSecret (include "keelson.seed" .))) }}
 {{- $fixed := dict "name" $name "storage" "Postgres" "postgres.schema" .Values.postgres.schema }}
 {{- if not .Values.postgres.existingSecret }}
 {{- $fixed = dict "name" $name "storage" "volumes" "clusterDomain" .Values.clusterDomain "peerTLS.enabled" (toString .Values.peerTLS.enabled) }}
@@ -21,6 +21,7 @@ metadata:
     helm.sh/resource-policy: keep
     keelson/fixed: {{ toJson $fixed | quote }}
     keelson/size: {{ quote $size }}
+    keelson/seed: {{ include "keelson.seed" . | quote }}
     keelson/clients: {{ quote $clients }}
 data:
   {{- range list "1" "3" "5" }}

@@ -9,7 +9,7 @@ last argument from the record when it starts. That is --help, which does nothing
 
 The hook "check" runs afterwards, and always sets the size. It mends what a failed upgrade has left, and fails if no cluster answers.
 */}}
-{{- if not (or .Values.postgres.existingSecret .Values.migrate.from) }}
+{{- if not (or .Values.postgres.existingSecret (include "keelson.seed" .)) }}
 {{- $name := include "keelson.name" . }}
 {{- $size := int .Values.replicas }}
 apiVersion: v1

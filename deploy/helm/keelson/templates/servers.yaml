@@ -1,4 +1,4 @@
-{{- if not .Values.migrate.from }}
+{{- if not (include "keelson.seed" .) }}
 apiVersion: apps/v1
 kind: {{ ternary "StatefulSet" "Deployment" (empty .Values.postgres.existingSecret) }}
 metadata:

@@ -1,4 +1,4 @@
-{{- if not .Values.migrate.from }}
+{{- if not (include "keelson.seed" .) }}
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,5 +1,5 @@
 {{- /* helm test lists the members through the Service. That needs DNS, the certificates, the password and a ready server. */}}
-{{- if not .Values.migrate.from }}
+{{- if not (include "keelson.seed" .) }}
 apiVersion: v1
 kind: Pod
 metadata:
