@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -25,6 +27,8 @@ const saveUsage = `Usage:
 
 Save a snapshot of a running Keelson or etcd. The file is called FILE.part until it is complete and its sha256 is right. A
 second save to the same FILE at the same time is refused.
+
+If FILE is -, the snapshot goes to standard output. It is first checked in TMPDIR, in a file that has no name.
 
 A server that lags behind its cluster is refused, and so is one that cannot tell. --lost-quorum saves what it has.
 
@@ -58,6 +62,9 @@ func (p *program) snapshotSave(ctx context.Context, args []string) error {
 		}
 		return err
 	}
+	if c.file == standardOutput {
+		return nil
+	}
 	fmt.Fprintf(p.stdout, "Snapshot saved at %s\n", c.file)
 	if s.Version != "" {
 		fmt.Fprintf(p.stdout, "Server version %s\n", s.Version)
@@ -73,7 +80,11 @@ func (c *saveCommand) run(ctx context.Context, p *program) (etcdclient.Snapshot,
 	defer conn.Close()
 	bar := newProgressLine(p.stderr)
 	defer bar.clear()
-	return save(ctx, conn, saveOptions{path: c.file, lostQuorum: c.lostQuorum, bar: bar})
+	to := saveOptions{path: c.file, lostQuorum: c.lostQuorum, bar: bar}
+	if c.file == standardOutput {
+		return saveToStream(ctx, conn, p.stdout, to)
+	}
+	return save(ctx, conn, to)
 }
 
 func (p *program) parseSave(args []string) (*saveCommand, error) {
@@ -86,6 +97,9 @@ func (p *program) parseSave(args []string) (*saveCommand, error) {
 	c.file, err = f.parseFile(args)
 	if err != nil {
 		return nil, err
+	}
+	if c.file == standardOutput && isTerminal(p.stdout) {
+		return nil, usageError("standard output is a terminal: redirect it to a file, and give no -t to kubectl exec")
 	}
 	if all := strings.Split(c.client.endpoints, ","); len(all) > 1 {
 		return nil, usageError("snapshot must be requested to one selected node, not multiple %v", all)
@@ -101,32 +115,21 @@ type saveOptions struct {
 	bar        *progressLine
 }
 
+// standardOutput is the FILE that stands for standard output.
+const standardOutput = "-"
+
 // partSuffix marks a file that is still being downloaded.
 const partSuffix = ".part"
 
 // save downloads a snapshot. The file gets its final name only after it is verified and synced.
-// Unless to.lostQuorum is set, save fails if the snapshot lacks a write that the cluster acknowledged before the call.
 func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdclient.Snapshot, err error) {
-	var acknowledged int64
-	if !to.lostQuorum {
-		if acknowledged, err = migrate.Acknowledged(ctx, conn); err != nil {
-			return s, err
-		}
-	}
 	unfinished := to.path + partSuffix
 	file, err := createPart(unfinished)
 	if err != nil {
 		return s, err
 	}
 	// Closing the file releases its lock. So the code below must rename or remove the file before closing it.
-	to.bar.set("waiting for the server to make the snapshot")
-	show := to.bar.meter(formatBytes)
-	s, err = etcdclient.Download(ctx, conn, file, func(done, total int64) { show("saving", done, total) })
-	if err != nil {
-		err = plainError(err)
-	} else if !to.lostQuorum {
-		err = checkRevision(file, acknowledged)
-	}
+	s, err = downloadSnapshot(ctx, conn, file, to)
 	if err == nil {
 		err = file.Sync()
 	}
@@ -140,6 +143,54 @@ func save(ctx context.Context, conn *grpc.ClientConn, to saveOptions) (s etcdcli
 		return etcdclient.Snapshot{}, err
 	}
 	return s, syncdir.Sync(filepath.Dir(to.path))
+}
+
+// saveToStream is like save, but writes to w. It writes nothing before the snapshot is verified, because a pipeline may ignore the
+// exit code.
+func saveToStream(ctx context.Context, conn *grpc.ClientConn, w io.Writer, to saveOptions) (s etcdclient.Snapshot, err error) {
+	file, err := os.CreateTemp("", "keelson-snapshot-")
+	if err != nil {
+		return s, fmt.Errorf("set TMPDIR to a directory with room for the snapshot: %w", err)
+	}
+	defer file.Close()
+	if err := os.Remove(file.Name()); err != nil {
+		return s, err
+	}
+	if s, err = downloadSnapshot(ctx, conn, file, to); err != nil {
+		return s, err
+	}
+	// A write to a full pipe cannot be interrupted, and must not keep the command from ending.
+	copied := make(chan error, 1)
+	go func() {
+		_, err := io.Copy(w, io.NewSectionReader(file, 0, math.MaxInt64))
+		copied <- err
+	}()
+	select {
+	case err := <-copied:
+		return s, err
+	case <-ctx.Done():
+		return s, ctx.Err()
+	}
+}
+
+// downloadSnapshot fills and verifies the file.
+// Unless to.lostQuorum is set, it fails if the snapshot lacks a write that the cluster acknowledged before the call.
+func downloadSnapshot(ctx context.Context, conn *grpc.ClientConn, file *os.File, to saveOptions) (s etcdclient.Snapshot, err error) {
+	var acknowledged int64
+	if !to.lostQuorum {
+		if acknowledged, err = migrate.Acknowledged(ctx, conn); err != nil {
+			return s, err
+		}
+	}
+	to.bar.set("waiting for the server to make the snapshot")
+	show := to.bar.meter(formatBytes)
+	s, err = etcdclient.Download(ctx, conn, file, func(done, total int64) { show("saving", done, total) })
+	if err != nil {
+		err = plainError(err)
+	} else if !to.lostQuorum {
+		err = checkRevision(file, acknowledged)
+	}
+	return s, err
 }
 
 // checkRevision returns an error if the snapshot's revision is below the revision that the cluster has acknowledged.

@@ -314,3 +314,24 @@ func TestClientCertificate(t *testing.T) {
 		t.Error("got no error for a missing file")
 	}
 }
+
+// TestSnapshotSaveToStandardOutput checks that standard output gets exactly a sound snapshot, or nothing.
+func TestSnapshotSaveToStandardOutput(t *testing.T) {
+	blob := contents(t, snapshotFile(t, 100, plain()))
+	for name, c := range map[string]struct {
+		source *fakeSource
+		flags  []string
+		code   int
+		want   []byte
+	}{
+		"sound":       {source: &fakeSource{blob: blob}, want: blob},
+		"lost quorum": {source: &fakeSource{blob: blob, noLeader: true}, flags: []string{"--lost-quorum"}, want: blob},
+		"cut off":     {source: &fakeSource{blob: blob[:len(blob)/2]}, code: 1},
+		"lagging":     {source: &fakeSource{blob: blob, revision: 1 << 40}, code: 1},
+	} {
+		o := run(t, []string{longDial}, append([]string{"snapshot", "save", "-", "--endpoints", serveSource(t, c.source)}, c.flags...)...)
+		if o.code != c.code || o.stdout != string(c.want) {
+			t.Errorf("%s: got exit code %d, %d bytes and %q; want %d and %d bytes", name, o.code, len(o.stdout), o.stderr, c.code, len(c.want))
+		}
+	}
+}
