@@ -18,6 +18,8 @@ command beside that server, while it runs. In Kubernetes:
 
   kubectl exec POD -- keelson member accept
 
+The command also gives up the data of a server with the condition damaged_member.
+
 The server renames the directory member to member.removed, and joins anew. It refuses while no peer has a leader.
 To keep this server's data instead, see 'keelson member recover'.
 
@@ -34,7 +36,7 @@ func (p *program) memberAccept(ctx context.Context, args []string) error {
 	}
 	switch err := o.give(ctx, selfmanage.Accept); {
 	case errors.Is(err, selfmanage.ErrNoServer):
-		return fmt.Errorf("%w.\nRun the command beside the server whose log has the condition superseded, while that server runs", err)
+		return fmt.Errorf("%w.\nRun the command beside the server whose log has the condition superseded or damaged_member, while that server runs", err)
 	case err != nil:
 		return err
 	}

@@ -38,6 +38,12 @@ func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
 	}
 	out.Cluster, out.Member, out.Origin = found.Identity.Cluster, found.Identity.Member, found.Identity.Origin
 	s.replay(db)
+	out.Newest = out.End.End
+	for end := range s.vouched {
+		if end.Position > out.Newest.Position {
+			out.Newest = end
+		}
+	}
 	return out, nil
 }
 

@@ -81,6 +81,8 @@ type RaftLog struct {
 	Batches []Batch
 	// End is where the database ends once it is continued with the contiguous batches.
 	End End
+	// Newest is the highest end that is known to be committed. It is after End if a gap lies between them.
+	Newest drivers.End
 	// Later has the batches that follow a gap after End.
 	Later []Batch
 	// Certain is set if the Raft log provably had nothing after End.

@@ -16,7 +16,7 @@ type Outage struct {
 	Advice string
 	// Newest is the ID of the only member that may recover. It is 0 if none may.
 	Newest uint64
-	// Lossy is set if a backup or a superseded server may have newer data than Newest. A recovery then needs --accept-loss.
+	// Lossy is set if a backup, or a superseded or damaged server, may have newer data than Newest. A recovery then needs --accept-loss.
 	Lossy bool
 	// Backup is set if that is a backup.
 	Backup *peerspb.Backup
@@ -70,10 +70,14 @@ func (s Survey) Outage(cluster uint64) Outage {
 	if len(kept) > 0 {
 		text += fmt.Sprintf(". But %v. Give --accept-loss to the command, on the server whose data you keep", kept)
 	}
+	damaged := s.where(Answer.isDamaged)
+	if len(damaged) > 0 {
+		text += fmt.Sprintf(". But %v, which may be newer: try keelson repair there first, or give --accept-loss", damaged)
+	}
 	if newest.State.Corrupt {
 		text += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differ from those of the others: prefer a backup, or stop %[1]s and see whom the logs name", newest.Name)
 	}
-	return Outage{Advice: text, Newest: newest.State.Member, Lossy: backup != nil || len(kept) > 0, Backup: backup}
+	return Outage{Advice: text, Newest: newest.State.Member, Lossy: backup != nil || len(kept)+len(damaged) > 0, Backup: backup}
 }
 
 // byAge orders the members of one history. The last one has the newest data.

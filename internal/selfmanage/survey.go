@@ -25,6 +25,8 @@ func (a Answer) isMember() bool { return a.State.GetPhase() == peerspb.State_MEM
 
 func (a Answer) isSuperseded() bool { return a.State.GetPhase() == peerspb.State_SUPERSEDED }
 
+func (a Answer) isDamaged() bool { return a.State.GetPhase() == peerspb.State_DAMAGED }
+
 // String describes the server's state for the operator.
 func (a Answer) String() string {
 	switch s := a.State; {
@@ -40,6 +42,8 @@ func (a Answer) String() string {
 		return a.Name + " has the old data of a removed member"
 	case s.Phase == peerspb.State_SUPERSEDED:
 		return fmt.Sprintf("%s keeps another history up to revision %d, and does not serve", a.Name, s.Revision)
+	case a.isDamaged():
+		return a.Name + " has damaged data"
 	case s.Phase == peerspb.State_MISPLACED:
 		return fmt.Sprintf("%s has the volume of %s", a.Name, s.VolumeOf)
 	}

@@ -98,6 +98,7 @@ var allowed = map[string]string{
 	"internal/node/store": `compact drivers internal/usage internal/usage/usagepb internal/archive/ship internal/locks internal/quota internal/selfmanage internal/token server/etcdv3 server/history server/history/historypb
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/discovery internal/node/store internal/selfmanage internal/selfmanage/peerspb server/config
+		internal/loss internal/salvage
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers drivers/postgres internal/loss internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/archive internal/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster

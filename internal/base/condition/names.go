@@ -35,6 +35,8 @@ const (
 	RivalCluster Name = "rival_cluster"
 	// WrongVolume: the data directory belongs to another member.
 	WrongVolume Name = "wrong_volume"
+	// DamagedMember: the member cannot run on its data, and keeps them until a cluster that has its writes admits it.
+	DamagedMember Name = "damaged_member"
 )
 
 // Conditions of a shared database.
@@ -55,6 +57,7 @@ var Names = []Name{
 	BuriedSnapshot, SnapshotsUnencrypted,
 
 	Superseded, RivalCluster, WrongVolume,
+	DamagedMember,
 
 	WritesLost, CatalogWentBack,
 

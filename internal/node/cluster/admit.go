@@ -64,6 +64,10 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 	if s.Leader == 0 {
 		state.Backup = m.backup.Load()
 	}
+	if end := caller.GetEnd(); end != nil && s.Leader == id.Member {
+		state.LacksEnd = m.lacksEnd(ctx, end)
+		state.Forks = m.ownForks() // a fork may have ended meanwhile
+	}
 	if caller.GetCluster() == id.Cluster && ix.MemberByID(id.Member) != nil {
 		state.CallerUrl = m.callerURL(caller.Member)
 		for _, f := range lastOf(caller.Forks, maxForks) {

@@ -28,6 +28,8 @@ type Again struct {
 	Force bool
 	// blank is set if the member never got an entry.
 	blank bool
+	// damaged is set if the member cannot run on its data.
+	damaged bool
 	// parked is set if the server must wait for the operator first.
 	parked *parked
 	why    string

@@ -25,14 +25,16 @@ const (
 	joinTimeout = 20 * time.Second
 )
 
-// Newcomer is a server with --peers that is empty or former. It waits until it may found or join a cluster, by the rules of package
-// selfmanage. Meanwhile it answers surveys.
+// Newcomer is a server with --peers that is empty, former or damaged. It waits until it may found or join a cluster, by the rules of
+// package selfmanage. Meanwhile it answers surveys.
 type Newcomer struct {
 	peerspb.UnimplementedPeersServer
 	o     Options
 	rank  int
 	phase peerspb.State_Phase
 	terms string
+	// remains describes damaged data. It is nil if there are none, or if the operator has given them up.
+	remains *selfmanage.Remains
 
 	hush   func()
 	opened time.Time
@@ -45,11 +47,17 @@ type Newcomer struct {
 
 // NewNewcomer opens the peer port. It needs no Metrics and no ClientURLs. The caller must call Close.
 func NewNewcomer(ctx context.Context, o Options, former bool) (*Newcomer, error) {
-	n := &Newcomer{o: o, rank: o.Peers.Rank(o.Flags.Name), phase: peerspb.State_EMPTY, nonce: rand.Uint64()}
-	n.terms = fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", o.Peers, o.initialSize(), o.Flags.RestoreIfEmpty)
+	n := &Newcomer{o: o, phase: peerspb.State_EMPTY}
 	if former {
 		n.phase = peerspb.State_FORMER
 	}
+	return n, n.open(ctx)
+}
+
+func (n *Newcomer) open(ctx context.Context) error {
+	o := n.o
+	n.rank, n.nonce = o.Peers.Rank(o.Flags.Name), rand.Uint64()
+	n.terms = fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", o.Peers, o.initialSize(), o.Flags.RestoreIfEmpty)
 	refuse := func(_ any, stream grpc.ServerStream) error {
 		n.calls.note(stream)
 		return status.Errorf(codes.Unavailable, "%s is no member, and waits to found or join a cluster", o.Flags.Name)
@@ -57,7 +65,7 @@ func NewNewcomer(ctx context.Context, o Options, former bool) (*Newcomer, error)
 	var err error
 	n.hush, err = servePeerPort(ctx, o, refuse, func(g *grpc.Server) { peerspb.RegisterPeersServer(g, n) })
 	n.opened = time.Now()
-	return n, err
+	return err
 }
 
 // Close closes the peer port.
@@ -87,7 +95,7 @@ func (n *Newcomer) setJoining(joining bool) uint64 {
 	return n.nonce
 }
 
-// Await returns the admission to a cluster, or nil if this server must found one. The data of a former member are then set aside.
+// Await returns the admission to a cluster, or nil if this server must found one. Old data are set aside after the admission.
 // Await passes each reason for waiting to the callback.
 func (n *Newcomer) Await(ctx context.Context, waits func(reason error)) (*peerspb.Admission, error) {
 	for start := time.Now(); ; {
@@ -95,7 +103,7 @@ func (n *Newcomer) Await(ctx context.Context, waits func(reason error)) (*peersp
 		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case reason == nil && n.phase == peerspb.State_FORMER:
+		case reason == nil && n.phase != peerspb.State_EMPTY:
 			n.o.Logger.Warn("the data of the removed member are set aside; you may delete them", "kept", memberDir(n.o.Flags)+asideSuffix)
 			return admission, setAside(n.o.Flags)
 		case reason == nil:
@@ -114,6 +122,9 @@ func (n *Newcomer) survey(ctx context.Context) selfmanage.Survey {
 func (n *Newcomer) attempt(ctx context.Context) (*peerspb.Admission, error) {
 	if n.rank < 0 {
 		return nil, selfmanage.NotListed(n.o.Flags.Name)
+	}
+	if n.remains != nil {
+		return n.attemptDamaged(ctx)
 	}
 	first := n.survey(ctx)
 	switch led, err := first.Led(); {

@@ -58,6 +58,7 @@ func (p *Process) openCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	p.opened = true
 	c, err := cluster.Open(ctx, o)
 	if err == nil {
 		p.log, p.closer, p.group = c.Log(), c, c

@@ -44,6 +44,7 @@ type Process struct {
 	admission *peerspb.Admission // what the leader has granted a server with --peers, or nil
 	recover   bool               // "keelson member recover" has ended the last run
 	refused   bool               // the start has waited because the database had lost writes
+	opened    bool               // the start has got as far as a member's files
 	again     *cluster.Again     // why the last run has ended, or nil
 
 	ofHost  bool     // the Process has a host's sockets, and no store

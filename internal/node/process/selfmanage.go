@@ -40,7 +40,8 @@ func (p *Process) findCluster(ctx context.Context, c *comeback) error {
 	if err != nil {
 		return err
 	}
-	if !former {
+	damaged := !former && p.again.Damaged()
+	if !former && !damaged {
 		if has, err := site.HasData(ctx); has || err != nil {
 			return err
 		}
@@ -54,14 +55,18 @@ func (p *Process) findCluster(ctx context.Context, c *comeback) error {
 	}
 	var n *cluster.Newcomer
 	err = datastore.AwaitUnused(ctx, p.logger, "a peer URL's address", func() (err error) {
-		n, err = cluster.NewNewcomer(ctx, o, former)
+		if damaged {
+			n, err = cluster.NewDamaged(ctx, o)
+		} else {
+			n, err = cluster.NewNewcomer(ctx, o, former)
+		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	defer n.Close()
-	p.logger.Info("this server is no member: asking the peers for a cluster", "has_old_data", former)
+	p.logger.Info("this server is no member: asking the peers for a cluster", "has_old_data", former || damaged)
 	if p.admission, err = n.Await(ctx, p.reportWaiting()); err != nil {
 		return err
 	}
@@ -96,7 +101,7 @@ func (p *Process) reportWaiting() func(reason error) {
 	return func(reason error) {
 		p.sayWaiting(reason.Error())
 		passing := errors.As(reason, new(cluster.Passing)) && time.Since(start) < cluster.QuietTime
-		if !passing && reasons.Due(reason.Error()) {
+		if !passing && len(p.conditions.All()) == 0 && reasons.Due(reason.Error()) { // a condition logs itself
 			p.logger.Warn("this server is no member, and waits", "reason", reason.Error())
 		}
 	}
@@ -105,6 +110,9 @@ func (p *Process) reportWaiting() func(reason error) {
 // successor returns the unprepared Process that takes the place of p, if p has ended with a cluster.Again or loss.ErrSettled.
 // It then closes p. For any other error it returns nil and that error.
 func (p *Process) successor(ended error) (*Process, error) {
+	if p.opened {
+		ended = cluster.AgainIfDamaged(p.opts, ended)
+	}
 	again, ok := errors.AsType[*cluster.Again](ended)
 	if !ok && !errors.Is(ended, loss.ErrSettled) {
 		return nil, ended
@@ -115,7 +123,7 @@ func (p *Process) successor(ended error) (*Process, error) {
 	next := newProcess(p.given, p.host, nil)
 	next.opts.ForceNewCluster, next.recover, next.again, next.refused = false, ok && again.Force, again, p.refused
 	next.lobby, p.lobby = p.lobby, nil
-	if err := p.Close(); err != nil {
+	if err := p.Close(); err != nil && !again.Damaged() { // damaged files may fail to close cleanly
 		return nil, errors.Join(err, next.Close())
 	}
 	return next, nil

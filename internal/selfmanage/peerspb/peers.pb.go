@@ -37,6 +37,8 @@ const (
 	State_SUPERSEDED State_Phase = 4
 	// MISPLACED: the server has the data directory of the member volume_of.
 	State_MISPLACED State_Phase = 5
+	// DAMAGED: the server has data on which no member can run.
+	State_DAMAGED State_Phase = 6
 )
 
 // Enum value maps for State_Phase.
@@ -48,6 +50,7 @@ var (
 		3: "MEMBER",
 		4: "SUPERSEDED",
 		5: "MISPLACED",
+		6: "DAMAGED",
 	}
 	State_Phase_value = map[string]int32{
 		"UNKNOWN":    0,
@@ -56,6 +59,7 @@ var (
 		"MEMBER":     3,
 		"SUPERSEDED": 4,
 		"MISPLACED":  5,
+		"DAMAGED":    6,
 	}
 )
 
@@ -83,7 +87,7 @@ func (x State_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use State_Phase.Descriptor instead.
 func (State_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{1, 0}
+	return file_peers_proto_rawDescGZIP(), []int{2, 0}
 }
 
 type HelloRequest struct {
@@ -94,7 +98,9 @@ type HelloRequest struct {
 	// recovering is the caller's peer URL if it has accepted an order to recover. It is silent until it has restarted.
 	Recovering string `protobuf:"bytes,3,opt,name=recovering,proto3" json:"recovering,omitempty"`
 	// forks are those of the caller's history. The answer says which of them the server lacks.
-	Forks         []*Fork `protobuf:"bytes,4,rep,name=forks,proto3" json:"forks,omitempty"`
+	Forks []*Fork `protobuf:"bytes,4,rep,name=forks,proto3" json:"forks,omitempty"`
+	// end is the newest committed batch that a damaged caller can read. A leader answers with lacks_end.
+	End           *End `protobuf:"bytes,5,opt,name=end,proto3" json:"end,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,6 +163,66 @@ func (x *HelloRequest) GetForks() []*Fork {
 	return nil
 }
 
+func (x *HelloRequest) GetEnd() *End {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+// End identifies a batch of the log, by its last position and its ID.
+type End struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Position      int64                  `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"`
+	Batch         []byte                 `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *End) Reset() {
+	*x = End{}
+	mi := &file_peers_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *End) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*End) ProtoMessage() {}
+
+func (x *End) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use End.ProtoReflect.Descriptor instead.
+func (*End) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *End) GetPosition() int64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+func (x *End) GetBatch() []byte {
+	if x != nil {
+		return x.Batch
+	}
+	return nil
+}
+
 type State struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Phase State_Phase            `protobuf:"varint,1,opt,name=phase,proto3,enum=keelson.peers.v1.State_Phase" json:"phase,omitempty"`
@@ -198,15 +264,17 @@ type State struct {
 	// caller_url is the URL of --peers at which the member has found the caller, while its log has another one.
 	CallerUrl string `protobuf:"bytes,22,opt,name=caller_url,json=callerUrl,proto3" json:"caller_url,omitempty"`
 	// backup is set by a member that has a backup, and has had no leader for a while.
-	Backup        *Backup `protobuf:"bytes,23,opt,name=backup,proto3" json:"backup,omitempty"`
-	VolumeOf      string  `protobuf:"bytes,24,opt,name=volume_of,json=volumeOf,proto3" json:"volume_of,omitempty"`
+	Backup   *Backup `protobuf:"bytes,23,opt,name=backup,proto3" json:"backup,omitempty"`
+	VolumeOf string  `protobuf:"bytes,24,opt,name=volume_of,json=volumeOf,proto3" json:"volume_of,omitempty"`
+	// lacks_end says whether the log lacks the caller's end. Only a leader that a majority has just confirmed sets it.
+	LacksEnd      *bool `protobuf:"varint,25,opt,name=lacks_end,json=lacksEnd,proto3,oneof" json:"lacks_end,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *State) Reset() {
 	*x = State{}
-	mi := &file_peers_proto_msgTypes[1]
+	mi := &file_peers_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -218,7 +286,7 @@ func (x *State) String() string {
 func (*State) ProtoMessage() {}
 
 func (x *State) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[1]
+	mi := &file_peers_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -231,7 +299,7 @@ func (x *State) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use State.ProtoReflect.Descriptor instead.
 func (*State) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{1}
+	return file_peers_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *State) GetPhase() State_Phase {
@@ -402,6 +470,13 @@ func (x *State) GetVolumeOf() string {
 	return ""
 }
 
+func (x *State) GetLacksEnd() bool {
+	if x != nil && x.LacksEnd != nil {
+		return *x.LacksEnd
+	}
+	return false
+}
+
 // Fork records that one member went on alone, and removed the others without their consent.
 type Fork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -425,7 +500,7 @@ type Fork struct {
 
 func (x *Fork) Reset() {
 	*x = Fork{}
-	mi := &file_peers_proto_msgTypes[2]
+	mi := &file_peers_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -437,7 +512,7 @@ func (x *Fork) String() string {
 func (*Fork) ProtoMessage() {}
 
 func (x *Fork) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[2]
+	mi := &file_peers_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -450,7 +525,7 @@ func (x *Fork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fork.ProtoReflect.Descriptor instead.
 func (*Fork) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{2}
+	return file_peers_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Fork) GetId() uint64 {
@@ -520,7 +595,7 @@ type Removal struct {
 
 func (x *Removal) Reset() {
 	*x = Removal{}
-	mi := &file_peers_proto_msgTypes[3]
+	mi := &file_peers_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -532,7 +607,7 @@ func (x *Removal) String() string {
 func (*Removal) ProtoMessage() {}
 
 func (x *Removal) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[3]
+	mi := &file_peers_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -545,7 +620,7 @@ func (x *Removal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Removal.ProtoReflect.Descriptor instead.
 func (*Removal) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{3}
+	return file_peers_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Removal) GetMember() uint64 {
@@ -577,7 +652,7 @@ type Backup struct {
 
 func (x *Backup) Reset() {
 	*x = Backup{}
-	mi := &file_peers_proto_msgTypes[4]
+	mi := &file_peers_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -589,7 +664,7 @@ func (x *Backup) String() string {
 func (*Backup) ProtoMessage() {}
 
 func (x *Backup) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[4]
+	mi := &file_peers_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -602,7 +677,7 @@ func (x *Backup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backup.ProtoReflect.Descriptor instead.
 func (*Backup) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{4}
+	return file_peers_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Backup) GetUnknown() string {
@@ -642,7 +717,7 @@ type Notes struct {
 
 func (x *Notes) Reset() {
 	*x = Notes{}
-	mi := &file_peers_proto_msgTypes[5]
+	mi := &file_peers_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +729,7 @@ func (x *Notes) String() string {
 func (*Notes) ProtoMessage() {}
 
 func (x *Notes) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[5]
+	mi := &file_peers_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -667,7 +742,7 @@ func (x *Notes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notes.ProtoReflect.Descriptor instead.
 func (*Notes) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{5}
+	return file_peers_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Notes) GetVersion() uint32 {
@@ -718,7 +793,7 @@ type Supersession struct {
 
 func (x *Supersession) Reset() {
 	*x = Supersession{}
-	mi := &file_peers_proto_msgTypes[6]
+	mi := &file_peers_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +805,7 @@ func (x *Supersession) String() string {
 func (*Supersession) ProtoMessage() {}
 
 func (x *Supersession) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[6]
+	mi := &file_peers_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +818,7 @@ func (x *Supersession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Supersession.ProtoReflect.Descriptor instead.
 func (*Supersession) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{6}
+	return file_peers_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Supersession) GetVersion() uint32 {
@@ -800,7 +875,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_peers_proto_msgTypes[7]
+	mi := &file_peers_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -812,7 +887,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[7]
+	mi := &file_peers_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -825,7 +900,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{7}
+	return file_peers_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Member) GetId() uint64 {
@@ -870,7 +945,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_peers_proto_msgTypes[8]
+	mi := &file_peers_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +957,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[8]
+	mi := &file_peers_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +970,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{8}
+	return file_peers_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *JoinRequest) GetCluster() uint64 {
@@ -949,7 +1024,7 @@ type Admission struct {
 
 func (x *Admission) Reset() {
 	*x = Admission{}
-	mi := &file_peers_proto_msgTypes[9]
+	mi := &file_peers_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -961,7 +1036,7 @@ func (x *Admission) String() string {
 func (*Admission) ProtoMessage() {}
 
 func (x *Admission) ProtoReflect() protoreflect.Message {
-	mi := &file_peers_proto_msgTypes[9]
+	mi := &file_peers_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -974,7 +1049,7 @@ func (x *Admission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Admission.ProtoReflect.Descriptor instead.
 func (*Admission) Descriptor() ([]byte, []int) {
-	return file_peers_proto_rawDescGZIP(), []int{9}
+	return file_peers_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Admission) GetCluster() uint64 {
@@ -1023,14 +1098,18 @@ var File_peers_proto protoreflect.FileDescriptor
 
 const file_peers_proto_rawDesc = "" +
 	"\n" +
-	"\vpeers.proto\x12\x10keelson.peers.v1\"\x8e\x01\n" +
+	"\vpeers.proto\x12\x10keelson.peers.v1\"\xb7\x01\n" +
 	"\fHelloRequest\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\x06R\acluster\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\x06R\x06member\x12\x1e\n" +
 	"\n" +
 	"recovering\x18\x03 \x01(\tR\n" +
 	"recovering\x12,\n" +
-	"\x05forks\x18\x04 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\"\xc4\x06\n" +
+	"\x05forks\x18\x04 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\x12'\n" +
+	"\x03end\x18\x05 \x01(\v2\x15.keelson.peers.v1.EndR\x03end\"7\n" +
+	"\x03End\x12\x1a\n" +
+	"\bposition\x18\x01 \x01(\x03R\bposition\x12\x14\n" +
+	"\x05batch\x18\x02 \x01(\fR\x05batch\"\x81\a\n" +
 	"\x05State\x123\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1d.keelson.peers.v1.State.PhaseR\x05phase\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -1058,7 +1137,8 @@ const file_peers_proto_rawDesc = "" +
 	"\n" +
 	"caller_url\x18\x16 \x01(\tR\tcallerUrl\x120\n" +
 	"\x06backup\x18\x17 \x01(\v2\x18.keelson.peers.v1.BackupR\x06backup\x12\x1b\n" +
-	"\tvolume_of\x18\x18 \x01(\tR\bvolumeOf\"V\n" +
+	"\tvolume_of\x18\x18 \x01(\tR\bvolumeOf\x12 \n" +
+	"\tlacks_end\x18\x19 \x01(\bH\x01R\blacksEnd\x88\x01\x01\"c\n" +
 	"\x05Phase\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\t\n" +
 	"\x05EMPTY\x10\x01\x12\n" +
@@ -1068,8 +1148,11 @@ const file_peers_proto_rawDesc = "" +
 	"\x06MEMBER\x10\x03\x12\x0e\n" +
 	"\n" +
 	"SUPERSEDED\x10\x04\x12\r\n" +
-	"\tMISPLACED\x10\x05B\t\n" +
-	"\a_origin\"\xdd\x01\n" +
+	"\tMISPLACED\x10\x05\x12\v\n" +
+	"\aDAMAGED\x10\x06B\t\n" +
+	"\a_originB\f\n" +
+	"\n" +
+	"_lacks_end\"\xdd\x01\n" +
 	"\x04Fork\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -1135,42 +1218,44 @@ func file_peers_proto_rawDescGZIP() []byte {
 }
 
 var file_peers_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_peers_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_peers_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_peers_proto_goTypes = []any{
 	(State_Phase)(0),     // 0: keelson.peers.v1.State.Phase
 	(*HelloRequest)(nil), // 1: keelson.peers.v1.HelloRequest
-	(*State)(nil),        // 2: keelson.peers.v1.State
-	(*Fork)(nil),         // 3: keelson.peers.v1.Fork
-	(*Removal)(nil),      // 4: keelson.peers.v1.Removal
-	(*Backup)(nil),       // 5: keelson.peers.v1.Backup
-	(*Notes)(nil),        // 6: keelson.peers.v1.Notes
-	(*Supersession)(nil), // 7: keelson.peers.v1.Supersession
-	(*Member)(nil),       // 8: keelson.peers.v1.Member
-	(*JoinRequest)(nil),  // 9: keelson.peers.v1.JoinRequest
-	(*Admission)(nil),    // 10: keelson.peers.v1.Admission
+	(*End)(nil),          // 2: keelson.peers.v1.End
+	(*State)(nil),        // 3: keelson.peers.v1.State
+	(*Fork)(nil),         // 4: keelson.peers.v1.Fork
+	(*Removal)(nil),      // 5: keelson.peers.v1.Removal
+	(*Backup)(nil),       // 6: keelson.peers.v1.Backup
+	(*Notes)(nil),        // 7: keelson.peers.v1.Notes
+	(*Supersession)(nil), // 8: keelson.peers.v1.Supersession
+	(*Member)(nil),       // 9: keelson.peers.v1.Member
+	(*JoinRequest)(nil),  // 10: keelson.peers.v1.JoinRequest
+	(*Admission)(nil),    // 11: keelson.peers.v1.Admission
 }
 var file_peers_proto_depIdxs = []int32{
-	3,  // 0: keelson.peers.v1.HelloRequest.forks:type_name -> keelson.peers.v1.Fork
-	0,  // 1: keelson.peers.v1.State.phase:type_name -> keelson.peers.v1.State.Phase
-	8,  // 2: keelson.peers.v1.State.members:type_name -> keelson.peers.v1.Member
-	3,  // 3: keelson.peers.v1.State.forks:type_name -> keelson.peers.v1.Fork
-	5,  // 4: keelson.peers.v1.State.backup:type_name -> keelson.peers.v1.Backup
-	4,  // 5: keelson.peers.v1.Fork.removals:type_name -> keelson.peers.v1.Removal
-	3,  // 6: keelson.peers.v1.Notes.forks:type_name -> keelson.peers.v1.Fork
-	3,  // 7: keelson.peers.v1.Notes.forking:type_name -> keelson.peers.v1.Fork
-	2,  // 8: keelson.peers.v1.Supersession.own:type_name -> keelson.peers.v1.State
-	3,  // 9: keelson.peers.v1.Supersession.split:type_name -> keelson.peers.v1.Fork
-	8,  // 10: keelson.peers.v1.Admission.members:type_name -> keelson.peers.v1.Member
-	3,  // 11: keelson.peers.v1.Admission.forks:type_name -> keelson.peers.v1.Fork
-	1,  // 12: keelson.peers.v1.Peers.Hello:input_type -> keelson.peers.v1.HelloRequest
-	9,  // 13: keelson.peers.v1.Peers.Join:input_type -> keelson.peers.v1.JoinRequest
-	2,  // 14: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
-	10, // 15: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
-	14, // [14:16] is the sub-list for method output_type
-	12, // [12:14] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	4,  // 0: keelson.peers.v1.HelloRequest.forks:type_name -> keelson.peers.v1.Fork
+	2,  // 1: keelson.peers.v1.HelloRequest.end:type_name -> keelson.peers.v1.End
+	0,  // 2: keelson.peers.v1.State.phase:type_name -> keelson.peers.v1.State.Phase
+	9,  // 3: keelson.peers.v1.State.members:type_name -> keelson.peers.v1.Member
+	4,  // 4: keelson.peers.v1.State.forks:type_name -> keelson.peers.v1.Fork
+	6,  // 5: keelson.peers.v1.State.backup:type_name -> keelson.peers.v1.Backup
+	5,  // 6: keelson.peers.v1.Fork.removals:type_name -> keelson.peers.v1.Removal
+	4,  // 7: keelson.peers.v1.Notes.forks:type_name -> keelson.peers.v1.Fork
+	4,  // 8: keelson.peers.v1.Notes.forking:type_name -> keelson.peers.v1.Fork
+	3,  // 9: keelson.peers.v1.Supersession.own:type_name -> keelson.peers.v1.State
+	4,  // 10: keelson.peers.v1.Supersession.split:type_name -> keelson.peers.v1.Fork
+	9,  // 11: keelson.peers.v1.Admission.members:type_name -> keelson.peers.v1.Member
+	4,  // 12: keelson.peers.v1.Admission.forks:type_name -> keelson.peers.v1.Fork
+	1,  // 13: keelson.peers.v1.Peers.Hello:input_type -> keelson.peers.v1.HelloRequest
+	10, // 14: keelson.peers.v1.Peers.Join:input_type -> keelson.peers.v1.JoinRequest
+	3,  // 15: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
+	11, // 16: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
+	15, // [15:17] is the sub-list for method output_type
+	13, // [13:15] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_peers_proto_init() }
@@ -1178,14 +1263,14 @@ func file_peers_proto_init() {
 	if File_peers_proto != nil {
 		return
 	}
-	file_peers_proto_msgTypes[1].OneofWrappers = []any{}
+	file_peers_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peers_proto_rawDesc), len(file_peers_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,170 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/loss"
+	"github.com/keelson-io/keelson/internal/salvage"
+	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has a server with --peers whose data are damaged, or were rolled back. It waits as a Newcomer, by the rules D1 to D4 in
+// internal/selfmanage/DESIGN.md.
+
+// AgainIfDamaged takes the error that has ended a member, or its start. It returns an Again if the server should try to join anew (D1).
+// Otherwise it returns that error.
+func AgainIfDamaged(o config.Options, ended error) error {
+	if peers, _ := selfmanage.ParsePeers(o.Peers); len(peers) < 2 || o.ForceNewCluster {
+		return ended
+	}
+	for _, damage := range []error{drivers.ErrCorrupt, drivers.ErrForeign, errNoRaft, errLostRaft, errOtherRaft} {
+		if errors.Is(ended, damage) {
+			return &Again{damaged: true, why: ended.Error()}
+		}
+	}
+	return ended
+}
+
+// Damaged reports whether the server must go on with NewDamaged. It accepts a nil Again.
+func (a *Again) Damaged() bool { return a != nil && a.damaged }
+
+// NewDamaged is NewNewcomer for a server whose data are damaged.
+func NewDamaged(ctx context.Context, o Options) (*Newcomer, error) {
+	remains, err := readRemains(ctx, o.Flags)
+	if err != nil {
+		return nil, fmt.Errorf("examine the damaged data: %w", err)
+	}
+	o.Logger.Warn("do not empty the data directory: with --peers this server joins anew by itself, once a leader is known to have its writes")
+	selfmanage.VoidOrders(o.Flags.DataDir)
+	n := &Newcomer{o: o, phase: peerspb.State_DAMAGED, remains: remains}
+	return n, n.open(ctx)
+}
+
+// readRemains reads the files as keelson repair does. It changes nothing, and keeps no lock.
+func readRemains(ctx context.Context, o config.Options) (_ *selfmanage.Remains, err error) {
+	dir, err := datastore.FindRaftDir(o)
+	if err != nil {
+		return nil, err
+	}
+	db, err := sqlite.Salvage(ctx, datastore.DatabaseIn(o.DataDir))
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	log, err := raft.Salvage(dir, db)
+	if err != nil {
+		return nil, err
+	}
+	notes := new(peerspb.Notes)
+	_ = readNote(filepath.Join(memberDir(o), notesName), notes) // without notes, only a history without forks covers the data
+	end := log.Newest                                           // a copy, so that the batches can be freed
+	r := &selfmanage.Remains{
+		Cluster: cmp.Or(clusterOf(db), log.Cluster), Forks: notes.Forks, End: &peerspb.End{Position: end.Position, Batch: end.Batch[:]},
+	}
+	if log.Member != 0 {
+		r.Origin = new(log.Origin)
+	}
+	superseded, err := exists(filepath.Join(memberDir(o), supersededName))
+	switch {
+	case superseded:
+		r.Doubt = errors.New("this server may have writes that the cluster lacks")
+	case notes.Forking != nil || raft.IsForcing(dir):
+		r.Doubt = errors.New("this server was about to become a cluster of its own")
+	case log.Foreign || log.Member != 0 && log.Cluster != r.Cluster:
+		r.Doubt = errors.New("the database and the Raft log are of different histories: check --data-dir and --wal-dir")
+	}
+	return r, err
+}
+
+// clusterOf returns the cluster ID in the newest readable row of a member, or 0.
+func clusterOf(db *salvage.Database) (id uint64) {
+	for _, row := range db.Rows {
+		if row.Kind != mvcc.KindMember && row.Kind != mvcc.KindJoined {
+			continue
+		}
+		if r, err := mvcc.Decode(&drivers.Entry{Position: row.Position, Kind: row.Kind, Meta: row.Meta}); err == nil && r.Member != nil {
+			id = cmp.Or(r.Member.ClusterID, id)
+		}
+	}
+	return id
+}
+
+// attemptDamaged is Newcomer.attempt for a damaged server, which never founds.
+func (n *Newcomer) attemptDamaged(ctx context.Context) (*peerspb.Admission, error) {
+	survey := surveyor{n.o.Dialing, &peerspb.HelloRequest{End: n.remains.End}}.ask(ctx, n.o.Peers, n.state())
+	led, obstacle := survey.Led()
+	if led == nil && obstacle == nil {
+		obstacle = errors.New("no peer has a leader, so they may be the only copy of some writes")
+	}
+	if n.takeOrder(obstacle) {
+		n.remains = nil
+	} else if obstacle == nil {
+		obstacle = n.checkCovered(survey.Leader(led))
+	}
+	if obstacle == nil {
+		n.o.Conditions.Clear(condition.DamagedMember)
+		return n.join(ctx, led)
+	}
+	why := condition.Condition{
+		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps them: " + obstacle.Error(),
+		Remedy: "To see what can be saved, run keelson repair on this server. Restart it after a repair. " +
+			"To give the data up and join a cluster that has a leader, run keelson member accept on this server",
+	}
+	n.o.Conditions.Set(why)
+	return nil, why
+}
+
+// checkCovered implements the rules D2 and D3.
+func (n *Newcomer) checkCovered(leader *peerspb.State) error {
+	err := n.remains.CoveredBy(leader)
+	if n.remains.Doubt != nil || !errors.Is(err, selfmanage.ErrAhead) {
+		return err
+	}
+	n.remains.Doubt = err
+	note := &peerspb.Supersession{Version: notesVersion, Why: leader.Name + " has led another history", Revision: leader.Revision}
+	return errors.Join(err, writeNote(filepath.Join(memberDir(n.o.Flags), supersededName), note))
+}
+
+// takeOrder answers an order of the operator, and reports whether the data are given up. refusal is nil if a peer has a leader.
+func (n *Newcomer) takeOrder(refusal error) bool {
+	switch order := selfmanage.TakeOrder(n.o.Flags.DataDir); {
+	case order == selfmanage.NoOrder:
+		return false
+	case order != selfmanage.Accept:
+		refusal = errors.New("this server's data are damaged, so it cannot recover: see keelson repair, and the logs of the other servers")
+	case refusal != nil:
+		refusal = fmt.Errorf("this server keeps its data: %w", refusal)
+	default:
+		n.o.Logger.Warn("the operator has accepted the loss of the damaged data")
+		refusal = noteRemoval(n.o.Flags)
+	}
+	if err := selfmanage.AnswerOrder(n.o.Flags.DataDir, refusal); err != nil {
+		n.o.Logger.Error("the order cannot be answered", "error", err)
+	}
+	return refusal == nil
+}
+
+// lacksEnd is the leader's side of rule D2. It returns nil if it cannot tell.
+func (m *manager) lacksEnd(ctx context.Context, end *peerspb.End) *bool {
+	// A fork is among the forks of a state only once it is complete.
+	if len(end.Batch) != len(drivers.BatchID{}) || m.notes.Load().Forking != nil {
+		return nil
+	}
+	lacks, err := loss.Lacks(ctx, m.log, drivers.End{Position: end.Position, Batch: drivers.BatchID(end.Batch)})
+	if err != nil {
+		return nil
+	}
+	return &lacks
+}
