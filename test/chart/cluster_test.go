@@ -89,6 +89,11 @@ func TestLosses(t *testing.T) {
 	r.deletePods(all)
 	r.settled("all pods deleted", 3)
 
+	const smaller = "--set=persistence.size=1Gi"
+	r.refused("delete statefulset keelson --cascade=orphan", r.tryHelm("upgrade", smaller))
+	r.kubectl("delete", "statefulset", name, "--cascade=orphan")
+	r.helm("upgrade", smaller)
+
 	// The first member is the one that could found a second cluster.
 	began := time.Now()
 	r.deleteClaims(all[0])
@@ -96,6 +101,9 @@ func TestLosses(t *testing.T) {
 	r.awaitReady(3)
 	r.logf("a lost volume was healed in %.0f s", time.Since(began).Seconds())
 	r.settled("one volume lost", 3)
+	if size := r.kubectl("get", "pvc", "store-"+all[0], "-ojsonpath={.spec.resources.requests.storage}"); size != "1Gi" {
+		t.Errorf("the new claim has the size %s, want 1Gi", size)
+	}
 
 	safe := r.load.progress(r)
 	if lost := r.missing(all[2], safe); len(lost) > 0 {
@@ -129,6 +137,11 @@ func TestMistakes(t *testing.T) {
 	r.refused("name=keelson, which cannot change", r.tryHelm("upgrade", "--set=fullnameOverride=other"))
 	r.refused("cannot change together", r.tryHelm("upgrade", replicas(1), "--set=clientTLS.enabled=true"))
 	r.refused("migrate.from needs a new release", r.tryHelm("upgrade", "--set=migrate.from=http://old:2379"))
+	r.refused("restore needs a new release", r.tryHelm("upgrade", "--set=restore.snapshot=s3://bucket/key"))
+	r.refused("(?s)from 8Gi to 9Gi.*patch pvc store-keelson-0 store-keelson-1", r.tryHelm("upgrade", replicas(1), "--set=persistence.size=9Gi"))
+	r.refused("persistence.storageClass from", r.tryHelm("upgrade", "--set=persistence.storageClass=other"))
+	r.helm("upgrade", "--set=persistence.size=8192Mi,global.storageClass=other")
+	r.settled("refusals", 3)
 
 	r.scale(1)
 	r.awaitAdvice(r.member(0), "scale back to 3")
@@ -147,10 +160,13 @@ func TestMistakes(t *testing.T) {
 	r.settled("installed on the old volumes", 3)
 }
 
-// TestUpgrade replaces the image, and then turns on TLS and authentication for clients.
+// TestUpgrade replaces the released chart and the image, and then turns on TLS and authentication for clients.
 func TestUpgrade(t *testing.T) {
 	r := newRelease(t, 3)
+	r.chart = releasedChart(t)
 	r.helm("install")
+	r.chart = chart
+	r.must(run(t.Context(), "", "helm", "-n", r.namespace, "upgrade", name, chart, "--reuse-values", "--dry-run=server"))
 	r.startLoad(r.put)
 	r.settled("install", 3)
 

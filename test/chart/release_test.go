@@ -67,6 +67,7 @@ type release struct {
 	namespace string
 	api       string // the URL of kubectl proxy
 	service   string
+	chart     string // the path of the chart for the next install or upgrade
 	began     time.Time
 	load      *load
 }
@@ -81,7 +82,7 @@ func newRelease(t *testing.T, claims int64) *release {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { volumes.Release(claims) })
-	r := &release{t: t, namespace: "default", service: name, began: time.Now()}
+	r := &release{t: t, namespace: "default", service: name, chart: chart, began: time.Now()}
 	r.namespace = r.must(run(t.Context(), `{"apiVersion": "v1", "kind": "Namespace", "metadata": {"generateName": "keelson-test-",
 		"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}`, "kubectl", "create", "-f-", "-ojsonpath={.metadata.name}"))
 	t.Cleanup(r.remove)
@@ -208,9 +209,9 @@ func (r *release) tryHelm(command string, args ...string) error {
 	all := []string{"helm", "-n", r.namespace, command, name}
 	switch command {
 	case "install":
-		all = append(all, chart)
+		all = append(all, r.chart)
 	case "upgrade":
-		all = append(all, chart, "--reset-values")
+		all = append(all, r.chart, "--reset-values")
 	}
 	_, err := run(r.t.Context(), "", append(all, args...)...)
 	return err

@@ -24,8 +24,10 @@ type object struct {
 	Data     map[string]string
 	Spec     struct {
 		SecretName string
+		Selector   map[string]any
 		Template   struct {
-			Spec struct {
+			Metadata struct{ Labels map[string]string }
+			Spec     struct {
 				Containers []struct {
 					Args []string
 					Env  []struct{ Name, Value string }
@@ -43,12 +45,21 @@ type object struct {
 type objects []object
 
 func template(t *testing.T, release, values string) (string, error) {
+	return templateChart(t, chart, release, values)
+}
+
+func templateChart(t *testing.T, chart, release, values string) (string, error) {
 	return run(t.Context(), values, "helm", "template", release, chart, "--namespace=ns", "--kube-version=1.30.0", "--values=-")
 }
 
-func render(t *testing.T, release, values string) (all objects) {
+func render(t *testing.T, release, values string) objects {
 	t.Helper()
-	out, err := template(t, release, values)
+	return renderChart(t, chart, release, values)
+}
+
+func renderChart(t *testing.T, chart, release, values string) (all objects) {
+	t.Helper()
+	out, err := templateChart(t, chart, release, values)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,6 +188,11 @@ func TestRenderRefusals(t *testing.T) {
 		"backup: {s3: {prefix: x}}":                                  "backup.s3.prefix needs",
 		"backup: {existingClaim: x, s3: {bucket: x}}":                "choose one place",
 		"backup: {existingClaim: x, recipients: [age1x]}":            "needs backup.identitySecret",
+		"restore: {to: 1d}":                                          "restore.to needs backup",
+		"restore: {snapshot: a.db}":                                  "needs restore.existingClaim",
+		"restore: {snapshot: 's3://b/k', to: 1d}":                    "second source",
+		"restore: {from: other}":                                     "restore.from needs",
+		"{postgres: {existingSecret: x}, restore: {to: 1d}}":         "restore fills a volume",
 		"migrate: {tlsSecret: x}":                                    "needs an https URL",
 		"migrate: {from: 'http://root:word@old:2379'}":               "migrate.from must not have a user",
 		"backup: {s3: {bucket: x, endpoint: 'https://a:b@s3'}}":      "backup.s3.endpoint must not have a user",

@@ -1,0 +1,158 @@
+//go:build chart
+
+package chart
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func shell(t *testing.T, script string, args ...string) {
+	t.Helper()
+	if _, err := run(t.Context(), "", append([]string{"bash", "-eo", "pipefail", "-c", script, "bash"}, args...)...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// releasedChart returns the path of the first chart that was released.
+func releasedChart(t *testing.T) string {
+	dir := t.TempDir()
+	shell(t, `git -C ../.. archive f08451f0 deploy | tar -xC "$1"`, dir)
+	return filepath.Join(dir, "deploy/helm/keelson")
+}
+
+// parent returns the path of a chart that has the child once for each alias. The alias "" stands for the child's own name.
+func parent(t *testing.T, child string, aliases ...string) string {
+	dir := filepath.Join(t.TempDir(), "over-"+filepath.Base(child))
+	shell(t, `mkdir -p "$2/charts" && cp -RL "$1" "$2/charts"`, child, dir)
+	text := fmt.Sprintf("apiVersion: v2\nname: %s\nversion: 0.0.0-dev\ndependencies:\n", filepath.Base(dir))
+	for _, alias := range aliases {
+		text += fmt.Sprintf("- {name: %s, version: 0.0.0-dev, alias: %q}\n", filepath.Base(child), alias)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "Chart.yaml"), []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func (o object) selects(workload object) bool {
+	selector := o.Spec.Selector
+	if inner, ok := selector["matchLabels"].(map[string]any); ok {
+		selector = inner
+	}
+	for key, value := range selector {
+		if workload.Spec.Template.Metadata.Labels[key] != value {
+			return false
+		}
+	}
+	return true
+}
+
+func TestRenderCopies(t *testing.T) {
+	uneven := parent(t, parent(t, chart, ""), "a")
+	shell(t, `cp -RL "$1" "$2/charts"`, chart, uneven)
+	for values, path := range map[string]string{
+		"{a: {fullnameOverride: red}, b: {fullnameOverride: blue}}":                                       parent(t, chart, "a", "b"),
+		"{keelson: {fullnameOverride: red}, b: {fullnameOverride: blue, postgres: {existingSecret: db}}}": parent(t, chart, "", "b"),
+		"{a: {keelson: {fullnameOverride: red}}, keelson: {fullnameOverride: blue}}":                      uneven,
+	} {
+		all, seen := renderChart(t, path, "my", values), map[string]bool{}
+		for _, o := range all {
+			id := o.Kind + "/" + o.Metadata.Name
+			if seen[id] {
+				t.Errorf("%s: there are two %s", values, id)
+			}
+			seen[id] = true
+			if o.Kind != "Service" && o.Kind != "PodDisruptionBudget" {
+				continue
+			}
+			for _, store := range []string{"red", "blue"} {
+				if got := o.selects(all.find(t, "^(StatefulSet|Deployment)/"+store)); got != strings.HasPrefix(o.Metadata.Name, store) {
+					t.Errorf("%s: %s selects the pods of %s: %t", values, id, store, got)
+				}
+			}
+		}
+		if _, err := templateChart(t, path, "my", "{}"); err == nil || !strings.Contains(err.Error(), "its own fullnameOverride") {
+			t.Errorf("two copies with one name give the error %v", err)
+		}
+	}
+}
+
+// TestRenderSoleCopy checks that a copy under an alias keeps its names and selectors, although helm template sees no cluster.
+func TestRenderSoleCopy(t *testing.T) {
+	all := renderChart(t, parent(t, chart, "etcd"), "my", "{}")
+	for _, old := range renderChart(t, parent(t, releasedChart(t), "etcd"), "my", "{}") {
+		if o := all.find(t, "^"+old.Kind+"/"+old.Metadata.Name+"$"); !reflect.DeepEqual(o.Spec.Selector, old.Spec.Selector) {
+			t.Errorf("the %s %s selects %v, want %v", o.Kind, o.Metadata.Name, o.Spec.Selector, old.Spec.Selector)
+		}
+	}
+}
+
+// TestRenderImages checks every pod, also those of hooks and Jobs.
+func TestRenderImages(t *testing.T) {
+	path := parent(t, chart, "a")
+	for values, want := range map[string]string{
+		"{}": `"keelson/etcd:dev" imagePullPolicy: Never`,
+		"a: {image: {tag: latest, pullPolicy: Always}}":                                      `"keelson/etcd:latest" imagePullPolicy: Never`,
+		"a: {migrate: {from: 'http://old'}}":                                                 `"keelson/etcd:dev" imagePullPolicy: Never`,
+		"a: {image: {repository: mine/etcd}}":                                                `"mine/etcd:dev" imagePullPolicy: IfNotPresent`,
+		"global: {imageRegistry: r.example}":                                                 `"r.example/keelson/etcd:dev" imagePullPolicy: IfNotPresent`,
+		"{global: {imageRegistry: r.example/}, a: {image: {repository: 'old:5000/k/etcd'}}}": `"r.example/k/etcd:dev"`,
+		"{global: {imageRegistry: r.example/k}, a: {image: {repository: r.example/k/etcd}}}": `"r.example/k/etcd:dev"`,
+		"{global: {imagePullSecrets: [p, q, {name: r}]}, a: {image: {pullSecrets: [p]}}}":    `imagePullSecrets: - name: "p" - name: "q" - name: "r"`,
+	} {
+		for _, o := range renderChart(t, path, "my", values) {
+			if slices.Contains([]string{"StatefulSet", "Job", "Pod"}, o.Kind) && !strings.Contains(strings.Join(strings.Fields(o.text), " "), want) {
+				t.Errorf("%s: the %s %s lacks %s", values, o.Kind, o.Metadata.Name, want)
+			}
+		}
+	}
+}
+
+func TestRenderStorageClass(t *testing.T) {
+	path := parent(t, chart, "a")
+	for values, want := range map[string]string{
+		"global: {storageClass: fast, defaultStorageClass: slow}":                   "fast",
+		"global: {storageClass: '-'}":                                               "",
+		"{global: {defaultStorageClass: slow}, a: {migrate: {from: 'http://old'}}}": "slow",
+		"{global: {storageClass: fast}, a: {persistence: {storageClass: own}}}":     "own",
+	} {
+		if out, err := templateChart(t, path, "my", values); !strings.Contains(out, fmt.Sprintf("storageClassName: %q", want)) {
+			t.Errorf("%s does not give the class %q; error %v", values, want, err)
+		}
+	}
+}
+
+// TestCopies upgrades a parent that has the released chart, and adds a second copy in the same step.
+func TestCopies(t *testing.T) {
+	r := newRelease(t, 4)
+	r.chart = parent(t, releasedChart(t), "a")
+	r.helm("install")
+	r.until("a write", func() error { return r.put(prefix + "old") })
+
+	r.chart = parent(t, chart, "a", "b")
+	const second = "--set=b.fullnameOverride=blue,b.replicas=1"
+	r.refused("keep replicas=3", r.tryHelm("upgrade", second, "--set=a.replicas=1"))
+	r.refused("name=keelson, which cannot change", r.tryHelm("upgrade", second, "--set=a.fullnameOverride=red"))
+	for _, suffix := range []string{"", "-headless"} {
+		r.helm("upgrade", second)
+		r.kubectl("rollout", "status", "statefulset", "--timeout="+patience.String())
+		for service, want := range map[string]string{name + suffix: "keelson-0 keelson-1 keelson-2", "blue" + suffix: "blue-0"} {
+			r.until("the pods of "+service, func() error {
+				out := r.kubectl("get", "endpointslices", "-lkubernetes.io/service-name="+service, "-ojsonpath={..targetRef.name}")
+				if got := strings.Join(slices.Sorted(strings.FieldsSeq(out)), " "); got != want {
+					return fmt.Errorf("they are %q, want %q", got, want)
+				}
+				return nil
+			})
+		}
+	}
+	if old := []string{prefix + "old"}; len(r.missing(r.member(0), old)) != 0 || len(r.missing("blue-0", old)) != 1 {
+		t.Error("the key is lost, or is in both stores")
+	}
+}
