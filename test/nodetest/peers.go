@@ -37,6 +37,7 @@ type Site struct {
 	t       *testing.T
 	metrics []string
 	stops   []func()
+	faults  []chan error
 }
 
 // NewSite prepares count servers. It starts none.
@@ -44,6 +45,7 @@ func NewSite(t *testing.T, count int, flags ...string) *Site {
 	s := &Site{Members: NewMembers(t, count), Flags: flags, t: t}
 	for range count {
 		s.Logs, s.metrics, s.stops = append(s.Logs, new(kt.Log)), append(s.metrics, FreeURL(t)), append(s.stops, func() {})
+		s.faults = append(s.faults, make(chan error, 1))
 	}
 	t.Cleanup(func() {
 		s.Stop(s.All()...)
@@ -127,7 +129,7 @@ func (s *Site) StartWith(i int, more ...string) {
 		p, err := process.Open(ctx, opts, host)
 		for p != nil {
 			last := p
-			p, err = last.Next(ctx, last.Run(ctx))
+			p, err = last.Next(ctx, runUntilFault(ctx, last, s.faults[i]))
 			err = errors.Join(err, last.Close())
 		}
 		if err != nil && !errors.Is(err, context.Canceled) {
@@ -135,6 +137,23 @@ func (s *Site) StartWith(i int, more ...string) {
 		}
 	}()
 	s.stops[i] = func() { cancel(); <-done }
+}
+
+// Fail ends a server's run as if it had met the error. It does not wait.
+func (s *Site) Fail(i int, err error) { s.faults[i] <- err }
+
+func runUntilFault(ctx context.Context, p *process.Process, faults <-chan error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	ended := make(chan error, 1)
+	go func() { ended <- p.Run(ctx) }()
+	select {
+	case err := <-ended:
+		return err
+	case err := <-faults:
+		cancel()
+		return errors.Join(err, <-ended)
+	}
 }
 
 // Stop stops servers at once, and waits for them.

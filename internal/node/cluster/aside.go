@@ -54,6 +54,11 @@ func storeDirs(o config.Options) []string {
 
 // setAside renames a former member's directories. It replaces those of an earlier removal, so that they cannot fill the disk.
 func setAside(o config.Options) error {
+	if former, _ := IsFormer(o); !former { // a damaged member has no note yet
+		if err := noteRemoval(o); err != nil {
+			return err
+		}
+	}
 	for _, dir := range storeDirs(o) {
 		if err := moveAway(dir, dir+asideSuffix); err != nil {
 			return fmt.Errorf("set the old data aside: %w", err)

@@ -52,6 +52,8 @@ type Options struct {
 	Admission *peerspb.Admission
 	// Recover is set if the last run ended with Again.Force.
 	Recover bool
+	// Rejoined is set if this process has already given up damaged data.
+	Rejoined bool
 	// CompareBackup compares a member's data with the backups, for the advice after a lost majority. It may block.
 	CompareBackup func(context.Context, Holdings) *peerspb.Backup
 	// Small is set for one of many stores in a process. It saves files, memory and wakeups.

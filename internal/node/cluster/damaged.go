@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -20,7 +22,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file has a server with --peers whose data are damaged, or were rolled back. It waits as a Newcomer, by the rules D1 to D4 in
+// This file has a server with --peers whose data are damaged, or were rolled back. It waits as a Newcomer, by the rules D1 to D5 in
 // internal/selfmanage/DESIGN.md.
 
 // AgainIfDamaged takes the error that has ended a member, or its start. It returns an Again if the server should try to join anew (D1).
@@ -42,14 +44,35 @@ func (a *Again) Damaged() bool { return a != nil && a.damaged }
 
 // NewDamaged is NewNewcomer for a server whose data are damaged.
 func NewDamaged(ctx context.Context, o Options) (*Newcomer, error) {
+	files := listFiles(o.Flags)
 	remains, err := readRemains(ctx, o.Flags)
 	if err != nil {
 		return nil, fmt.Errorf("examine the damaged data: %w", err)
 	}
+	if o.Rejoined && remains.Doubt == nil {
+		remains.Doubt = errors.New("the damage has come back since this server joined anew: examine its disk")
+	}
 	o.Logger.Warn("do not empty the data directory: with --peers this server joins anew by itself, once a leader is known to have its writes")
 	selfmanage.VoidOrders(o.Flags.DataDir)
-	n := &Newcomer{o: o, phase: peerspb.State_DAMAGED, remains: remains}
+	n := &Newcomer{o: o, phase: peerspb.State_DAMAGED, remains: remains, files: files}
 	return n, n.open(ctx)
+}
+
+// listFiles returns a text that changes with the database or the Raft log. A file that cannot be listed counts as missing.
+func listFiles(o config.Options) string {
+	dir, _ := datastore.FindRaftDir(o)
+	segments, _ := os.ReadDir(dir)
+	paths := []string{datastore.DatabaseIn(o.DataDir)}
+	for _, segment := range segments {
+		paths = append(paths, filepath.Join(dir, segment.Name()))
+	}
+	var list strings.Builder
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil {
+			fmt.Fprintln(&list, path, info.Size(), info.ModTime().UnixNano())
+		}
+	}
+	return list.String()
 }
 
 // readRemains reads the files as keelson repair does. It changes nothing, and keeps no lock.
@@ -128,6 +151,9 @@ func (n *Newcomer) attemptDamaged(ctx context.Context) (*peerspb.Admission, erro
 
 // checkCovered implements the rules D2 and D3.
 func (n *Newcomer) checkCovered(leader *peerspb.State) error {
+	if listFiles(n.o.Flags) != n.files {
+		return errors.New("the files have changed since this server read them: restart it")
+	}
 	err := n.remains.CoveredBy(leader)
 	if n.remains.Doubt != nil || !errors.Is(err, selfmanage.ErrAhead) {
 		return err

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/selfmanage"
@@ -37,6 +38,7 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 		awaitWhole(s, keys)
 		s.AwaitCondition(condition.DamagedMember, 0, i)
 		nt.Must[os.FileInfo](t)(os.Stat(filepath.Join(s.Dir[i], "member.removed", "keelson.db")))
+		nt.Must[os.FileInfo](t)(os.Stat(filepath.Join(s.Dir[i], "member.removed", "removed"))) // a crash halfway leaves a former server
 	}
 	after := func(damage func(t *testing.T, dir string)) func(*testing.T) {
 		return func(t *testing.T) {
@@ -47,7 +49,15 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 		}
 	}
 	nt.Together(t, map[string]func(*testing.T){
-		"the header": after(garbleHeader),
+		"the header, and then more": func(t *testing.T) {
+			s := stopped(t, 3)
+			garbleHeader(t, s.Dir[0])
+			s.Start(s.All()...)
+			rejoins(t, s, 0, "first")
+			s.Fail(0, drivers.ErrCorrupt)
+			s.AwaitLog(0, "the damage has come back")
+			acceptLoss(t, s, "first", 0)
+		},
 		"a key": after(func(t *testing.T, dir string) {
 			garble(t, dir, "keelson.db", "first")
 			garble(t, dir, "raft/*", "first")
@@ -90,6 +100,25 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			if !maps.Equal(before, contents(t, filepath.Join(s.Dir[2], "member"))) {
 				t.Error("the damaged files have changed")
 			}
+		},
+		"newer data arrive while it waits": func(t *testing.T) {
+			s := stopped(t, 3)
+			for _, dir := range s.Dir {
+				copyDir(t, dir, dir+".image")
+			}
+			s.Start(s.All()...)
+			s.Put(2, "newest")
+			s.Stop(s.All()...)
+			copyDir(t, s.Dir[2], s.Dir[2]+".newest")
+			for _, dir := range s.Dir {
+				copyDir(t, dir+".image", dir)
+			}
+			garbleHeader(t, s.Dir[2])
+			s.Start(2)
+			keeps(t, s, 2, "no peer has a leader")
+			copyDir(t, s.Dir[2]+".newest", s.Dir[2])
+			s.Start(0, 1)
+			keeps(t, s, 2, "the files have changed")
 		},
 		"a majority is damaged": func(t *testing.T) {
 			s := stopped(t, 3)

@@ -35,6 +35,8 @@ type Newcomer struct {
 	terms string
 	// remains describes damaged data. It is nil if there are none, or if the operator has given them up.
 	remains *selfmanage.Remains
+	// files is the result of listFiles from before remains was read.
+	files string
 
 	hush   func()
 	opened time.Time

@@ -45,6 +45,7 @@ type Process struct {
 	recover   bool               // "keelson member recover" has ended the last run
 	refused   bool               // the start has waited because the database had lost writes
 	opened    bool               // the start has got as far as a member's files
+	rejoined  bool               // this run or an earlier one has given up damaged data
 	again     *cluster.Again     // why the last run has ended, or nil
 
 	ofHost  bool     // the Process has a host's sockets, and no store

@@ -53,6 +53,7 @@ func (p *Process) findCluster(ctx context.Context, c *comeback) error {
 	if err != nil {
 		return err
 	}
+	o.Rejoined = p.rejoined
 	var n *cluster.Newcomer
 	err = datastore.AwaitUnused(ctx, p.logger, "a peer URL's address", func() (err error) {
 		if damaged {
@@ -71,6 +72,7 @@ func (p *Process) findCluster(ctx context.Context, c *comeback) error {
 		return err
 	}
 	if p.admission != nil {
+		p.rejoined = p.rejoined || damaged
 		p.sayWaiting("the server is joining its cluster")
 		return site.Clear(ctx)
 	}
@@ -122,6 +124,7 @@ func (p *Process) successor(ended error) (*Process, error) {
 	}
 	next := newProcess(p.given, p.host, nil)
 	next.opts.ForceNewCluster, next.recover, next.again, next.refused = false, ok && again.Force, again, p.refused
+	next.rejoined = p.rejoined
 	next.lobby, p.lobby = p.lobby, nil
 	if err := p.Close(); err != nil && !again.Damaged() { // damaged files may fail to close cleanly
 		return nil, errors.Join(err, next.Close())
