@@ -4,6 +4,8 @@ package chart
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -56,12 +58,18 @@ func (o object) selects(workload object) bool {
 func TestRenderCopies(t *testing.T) {
 	uneven := parent(t, parent(t, chart, ""), "a")
 	shell(t, `cp -RL "$1" "$2/charts"`, chart, uneven)
-	for values, path := range map[string]string{
-		"{a: {fullnameOverride: red}, b: {fullnameOverride: blue}}":                                       parent(t, chart, "a", "b"),
-		"{keelson: {fullnameOverride: red}, b: {fullnameOverride: blue, postgres: {existingSecret: db}}}": parent(t, chart, "", "b"),
-		"{a: {keelson: {fullnameOverride: red}}, keelson: {fullnameOverride: blue}}":                      uneven,
+	two := parent(t, chart, "a", "b")
+	for _, c := range []struct{ path, values, stores string }{
+		{two, "{}", "my-a-keelson my-keelson"},
+		{two, "b: {fullnameOverride: blue}", "my-keelson blue"},
+		{two, "a: {fullnameOverride: my-keelson}", "my-keelson my-b-keelson"},
+		{two, "{a: {fullnameOverride: red}, b: {fullnameOverride: blue}}", "red blue"},
+		{parent(t, chart, "", "b", "Old_DB"), "b: {postgres: {existingSecret: db}}", "my-keelson my-b-keelson my-old-db-keelson"},
+		{parent(t, chart, "", "z"), "{}", "my-keelson-main my-keelson"},
+		{uneven, "{}", "my-keelson my-a-keelson"},
 	} {
-		all, seen := renderChart(t, path, "my", values), map[string]bool{}
+		values := c.values
+		all, seen := renderChart(t, c.path, "my", values), map[string]bool{}
 		for _, o := range all {
 			id := o.Kind + "/" + o.Metadata.Name
 			if seen[id] {
@@ -71,14 +79,50 @@ func TestRenderCopies(t *testing.T) {
 			if o.Kind != "Service" && o.Kind != "PodDisruptionBudget" {
 				continue
 			}
-			for _, store := range []string{"red", "blue"} {
-				if got := o.selects(all.find(t, "^(StatefulSet|Deployment)/"+store)); got != strings.HasPrefix(o.Metadata.Name, store) {
+			for _, store := range strings.Fields(c.stores) {
+				if got := o.selects(all.find(t, "^(StatefulSet|Deployment)/"+store+"$")); got != (strings.TrimSuffix(o.Metadata.Name, "-headless") == store) {
 					t.Errorf("%s: %s selects the pods of %s: %t", values, id, store, got)
 				}
 			}
 		}
-		if _, err := templateChart(t, path, "my", "{}"); err == nil || !strings.Contains(err.Error(), "its own fullnameOverride") {
-			t.Errorf("two copies with one name give the error %v", err)
+	}
+	_, err := templateChart(t, two, "my", "{a: {fullnameOverride: red}, b: {fullnameOverride: red}}")
+	if err == nil || !strings.Contains(err.Error(), "its own fullnameOverride") {
+		t.Errorf("two copies with one name give the error %v", err)
+	}
+}
+
+// TestRenderOwnerOfData upgrades a release of one store to two copies. Only the operator knows which of them had the store.
+func TestRenderOwnerOfData(t *testing.T) {
+	answers := map[string]string{
+		"/version":      `{"major": "1", "minor": "30", "gitVersion": "v1.30.0"}`,
+		"/api":          `{"versions": ["v1"]}`,
+		"/apis":         `{"groups": [{"name": "apps", "versions": [{"groupVersion": "apps/v1", "version": "v1"}]}]}`,
+		"/apis/apps/v1": `{"resources": [{"kind": "StatefulSet", "name": "statefulsets", "namespaced": true}]}`,
+		"/api/v1":       `{"resources": [{"kind": "ConfigMap", "name": "configmaps", "namespaced": true}]}`,
+		"/api/v1/namespaces/ns/configmaps/my-keelson-record": `{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "my-keelson-record",
+			"annotations": {"keelson/fixed": "{\"name\": \"my-keelson\"}", "keelson/size": "3"}}}`,
+	}
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if answers[r.URL.Path] == "" {
+			w.WriteHeader(http.StatusNotFound)
+		}
+		fmt.Fprint(w, answers[r.URL.Path])
+	}))
+	defer api.Close()
+	// The parent renders last. It fails, so that Helm asks the server for nothing but the lookups.
+	path := parent(t, chart, "a", "b")
+	shell(t, `mkdir "$1/templates" && echo '{{ fail "both copies have passed" }}' >"$1/templates/end.yaml"`, path)
+	for values, want := range map[string]string{
+		"{}":                                "fullnameOverride=my-keelson",
+		"a: {fullnameOverride: my-keelson}": "both copies have passed",
+		"b: {fullnameOverride: blue}":       "both copies have passed",
+	} {
+		_, err := run(t.Context(), values, "env", "KUBECACHEDIR="+t.TempDir(), "helm", "template", "my", path, "--namespace=ns", "--values=-",
+			"--is-upgrade", "--dry-run=server", "--kubeconfig="+os.DevNull, "--kube-apiserver="+api.URL)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got the error %v, want %q", values, err, want)
 		}
 	}
 }

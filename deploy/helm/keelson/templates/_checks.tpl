@@ -94,6 +94,8 @@
 {{- end -}}
 {{- end -}}
 
+{{- if eq .metadata.name (include "keelson.soleRecord" $root) }}{{ include "keelson.checkOwner" $root }}{{ end -}}
+
 {{- if and $size $root.Values.migrate.from -}}
 {{- fail (printf "migrate.from needs a new release, and this one has had members. Remove the value, or uninstall and delete the claims store-%s-*" $was.name) -}}
 {{- end -}}

@@ -5,7 +5,8 @@ Its running pods may lack the label keelson/store, and helm template cannot see 
 
 {{/* keelson.several is empty unless the release has another copy. */}}
 {{- define "keelson.several" -}}
-{{- if gt (len (.Release.keelsonCopies | default dict)) 1 }}true{{ else }}{{ $_ := set .Release "keelsonAlone" true }}{{ end -}}
+{{- $_ := set .Release "keelsonCounted" true -}}
+{{- if gt (len (.Release.keelsonCopies | default dict)) 1 }}true{{ end -}}
 {{- end }}
 
 {{- define "keelson.storeLabel" }}keelson/store: {{ include "keelson.name" . | quote }}{{ end }}
@@ -52,14 +53,31 @@ app.kubernetes.io/component: server
 {{- if not (lookup "v1" "ConfigMap" .Release.Namespace $record) -}}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (include "keelson.soleRecord" .) -}}
 {{- $was := (get .metadata.annotations "keelson/fixed" | fromJson).name -}}
-{{- $renamed := and (not (hasKey $.Release.keelsonCopies $was)) (lookup "v1" "Service" $.Release.Namespace $was) -}}
+{{- $renamed := and (not (has $was (values $.Release.keelsonNames))) (lookup "v1" "Service" $.Release.Namespace $was) -}}
 {{- if or (eq $was (include "keelson.name" $)) $renamed }}{{ $record = .metadata.name }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- $record -}}
 {{- end }}
 
-{{/* keelson.checkCopies refuses a new size in that upgrade. The hook has no record yet, and the Service may lead it to another store. */}}
+{{/* keelson.checkOwner is called for a copy that would take over the sole record. The order of aliases must not decide who gets the data. */}}
+{{- define "keelson.checkOwner" -}}
+{{- $overrides := values .Release.keelsonCopies -}}
+{{- if and (not .Values.fullnameOverride) (gt (sub (len $overrides) (len (compact $overrides))) 1) -}}
+{{- fail (printf "the store %s has data, and several copies of the chart could own it: set fullnameOverride=%[1]s for the one that does" (include "keelson.name" .)) -}}
+{{- end -}}
+{{- end }}
+
+{{/* keelson.checkName refuses two copies with one name. */}}
+{{- define "keelson.checkName" -}}
+{{- range $place, $name := omit .Release.keelsonNames .Template.BasePath -}}
+{{- if eq $name (include "keelson.name" $) -}}
+{{- fail (printf "%s and %s would both be the store %s: give each its own fullnameOverride. A store that has data must keep its name" (dir $place) (dir $.Template.BasePath) $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* keelson.checkCopies refuses a new size in the first upgrade with several copies. The hook has no record yet, and the Service may lead it to another store. */}}
 {{- define "keelson.checkCopies" -}}
 {{- if and (include "keelson.several" .) (not (lookup "v1" "ConfigMap" .Release.Namespace (include "keelson.record" .))) -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "keelson.name" .) -}}

@@ -1,8 +1,14 @@
-{{/* keelson.name has at most 52 characters, since Kubernetes adds 11 to a StatefulSet's name for a label. */}}
+{{/* keelson.name is the store's name. A parent may ask for it with a context of its own, which census.yaml does not know. */}}
 {{- define "keelson.name" -}}
-{{- $name := ternary .Release.Name (print .Release.Name "-keelson") (contains "keelson" .Release.Name) -}}
+{{- $counted := get (.Release.keelsonNames | default dict) ((.Template).BasePath | default "") -}}
+{{- coalesce .Values.fullnameOverride $counted (include "keelson.nameAfter" .Release.Name) -}}
+{{- end }}
+
+{{/* keelson.nameAfter makes a name of a text. It has at most 52 characters, since Kubernetes adds 11 to a StatefulSet's name for a label. */}}
+{{- define "keelson.nameAfter" -}}
+{{- $name := ternary . (print . "-keelson") (contains "keelson" .) -}}
 {{- if gt (len $name) 52 }}{{ $name = printf "%s-%s" (trunc 43 $name | trimSuffix "-") (sha256sum $name | trunc 8) }}{{ end -}}
-{{- .Values.fullnameOverride | default $name -}}
+{{- $name -}}
 {{- end }}
 
 {{/* keelson.domain is the domain of the members' host names. */}}

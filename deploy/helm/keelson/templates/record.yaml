@@ -3,6 +3,7 @@ The record has the settings that were last applied. Like the volumes, it outlive
 and the hook in resize.yaml reads it.
 */}}
 {{- include "keelson.checkValues" . }}
+{{- include "keelson.checkName" . }}
 {{- $name := include "keelson.name" . }}
 {{- $size := ternary (toString (int .Values.replicas)) "" (not (or .Values.postgres.existingSecret (include "keelson.seed" .))) }}
 {{- $fixed := dict "name" $name "storage" "Postgres" "postgres.schema" .Values.postgres.schema }}
