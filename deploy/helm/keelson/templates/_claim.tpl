@@ -1,6 +1,6 @@
 {{/* keelson.claim is the spec of a member's claim. A global class counts only for a new StatefulSet, whose claims cannot change later. */}}
 {{- define "keelson.claim" -}}
-{{- $global := (.Values.global).storageClass | default (.Values.global).defaultStorageClass -}}
+{{- $global := include "keelson.global" (list . "storageClass") | default (include "keelson.global" (list . "defaultStorageClass")) -}}
 {{- $live := include "keelson.liveClaim" . | fromJson -}}
 accessModes: [ReadWriteOnce]
 resources:

@@ -22,7 +22,8 @@ securityContext: {{ toJson .Values.podSecurityContext }}
 {{- end }}
 {{- end }}
 {{- $secrets := .Values.image.pullSecrets }}
-{{- range (.Values.global).imagePullSecrets }}
+{{- $global := (.Values.global).imagePullSecrets }}
+{{- range ternary $global (include "keelson.global" (list . "imagePullSecrets") | list | compact) (kindIs "slice" $global) }}
 {{- if kindIs "map" . }}{{ $secrets = append $secrets .name }}{{ else }}{{ $secrets = append $secrets . }}{{ end }}
 {{- end }}
 {{- with uniq $secrets }}
@@ -33,14 +34,23 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
-{{/* keelson.repository is image.repository, with global.imageRegistry in the place of its registry. */}}
+{{/* keelson.global takes the root and a key. It is that global value if it is text. Other charts may give the key another shape. */}}
+{{- define "keelson.global" -}}
+{{- with get ((first .).Values.global | default dict) (last .) }}{{ if kindIs "string" . }}{{ . }}{{ end }}{{ end -}}
+{{- end }}
+
+{{/*
+keelson.repository is image.repository, with global.imageRegistry in the place of its registry. A public registry is no mirror:
+a stranger may own the project's name there, or a name from another registry.
+*/}}
 {{- define "keelson.repository" -}}
 {{- $repository := .Values.image.repository -}}
-{{- with (.Values.global).imageRegistry -}}
+{{- with include "keelson.global" (list . "imageRegistry") -}}
 {{- $registry := print (trimSuffix "/" .) "/" -}}
-{{- if not (hasPrefix $registry $repository) -}}
-{{- $repository = print $registry (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "") -}}
-{{- end -}}
+{{- $path := regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "" -}}
+{{- $public := regexMatch `^([^/]*\.)?((docker|ghcr|quay|gcr)\.io|hub\.docker\.com|gitlab\.com|ecr\.aws)/$` $registry -}}
+{{- $foreign := and $public (or (ne $path $repository) (hasPrefix "keelson/" $path)) -}}
+{{- if not (or $foreign (hasPrefix $registry $repository)) }}{{ $repository = print $registry $path }}{{ end -}}
 {{- end -}}
 {{- $repository -}}
 {{- end }}
