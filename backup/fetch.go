@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
-
-	"github.com/minio/minio-go/v7"
 )
 
 // Scheme is the prefix of an object's URL: s3://bucket/key.
@@ -37,32 +34,9 @@ func Fetch(ctx context.Context, from, dir string, o S3Options) (path string, cle
 		return "", nil, fmt.Errorf("backup: fetch %s: %w", from, err)
 	}
 	cleanup = func() { os.Remove(out.Name()) }
-	err = watched(ctx, DefaultStall, func(ctx context.Context, p *watchdog) error { return s.fetch(ctx, key, out, p) })
-	if err = errors.Join(err, out.Close()); err != nil {
+	if err = errors.Join(s.fetch(ctx, key, out), out.Close()); err != nil {
 		cleanup()
 		return "", nil, fmt.Errorf("backup: fetch %s: %w", from, err)
 	}
 	return out.Name(), cleanup, nil
-}
-
-func (s *S3) fetch(ctx context.Context, key string, out io.Writer, p *watchdog) error {
-	c, err := s.client()
-	if err != nil {
-		return err
-	}
-	in, err := c.GetObject(ctx, s.o.Bucket, key, minio.GetObjectOptions{})
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	info, err := in.Stat()
-	if err != nil {
-		return err
-	}
-	p.expect(info.Size)
-	n, err := io.Copy(out, progressReader{in, p.beat})
-	if err == nil && n != info.Size {
-		err = fmt.Errorf("the download ended after %d of %d bytes", n, info.Size)
-	}
-	return err
 }

@@ -24,12 +24,17 @@ type calls chan struct{}
 
 // guarded runs do in a goroutine, and returns its result. It returns earlier if ctx ends or do makes no progress, even if do
 // ignores its context, as a file system does. So do may outlive the call, and must hand over its results only by returning them.
-func guarded[T any](ctx context.Context, running calls, do func(context.Context, *watchdog) (T, error)) (value T, err error) {
+func guarded[T any](ctx context.Context, running calls, do func(context.Context, *watchdog) (T, error)) (T, error) {
+	return guardedFor(ctx, objectStall, running, do)
+}
+
+// guardedFor is like guarded, with another limit for the time without progress.
+func guardedFor[T any](ctx context.Context, stall time.Duration, running calls, do func(context.Context, *watchdog) (T, error)) (value T, err error) {
 	type result struct {
 		value T
 		err   error
 	}
-	err = watched(ctx, objectStall, func(ctx context.Context, p *watchdog) error {
+	err = watched(ctx, stall, func(ctx context.Context, p *watchdog) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}

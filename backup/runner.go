@@ -104,6 +104,7 @@ func NewRunner(o Options) *Runner {
 
 // Run makes backups until ctx ends. If an attempt fails, Run logs the error and tries again.
 func (r *Runner) Run(ctx context.Context) error {
+	ctx = WithWarnings(ctx, func(err error) { r.o.Logger.Warn(err.Error()) })
 	r.noteStart(ctx)
 	r.probe(ctx)
 	for ctx.Err() == nil {

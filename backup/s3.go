@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -30,13 +29,16 @@ type S3Options struct {
 	Prefix string
 	// Endpoint is the S3 server's URL. The defaults are, in order: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL and Amazon's URL.
 	Endpoint string
+	// Addressing says where a URL has the bucket's name: "virtual" for the host, or "path". With "auto" or "", the endpoint decides.
+	Addressing string
 	// Region is the bucket's region. The defaults are, in order: AWS_REGION, AWS_DEFAULT_REGION and the region that the server reports.
 	Region string
 	// CredentialsFile is an AWS credentials file, reread for every request. The profile is AWS_PROFILE or "default".
 	// If the field is empty, these sources are tried in order:
 	//  1. AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
-	//  2. the file in AWS_SHARED_CREDENTIALS_FILE
-	//  3. the role from AWS_WEB_IDENTITY_TOKEN_FILE or AWS_CONTAINER_CREDENTIALS_…
+	//  2. the files in AWS_SHARED_CREDENTIALS_FILE and AWS_CONFIG_FILE. Unless there is a web identity, the defaults are
+	//     ~/.aws/credentials and ~/.aws/config
+	//  3. the role from AWS_WEB_IDENTITY_TOKEN_FILE, at AWS_ENDPOINT_URL_STS, or from AWS_CONTAINER_CREDENTIALS_…
 	//  4. the EC2 instance's IAM role, for Amazon's endpoints only
 	CredentialsFile string
 	// CAFile holds CAs to trust in addition to the system's CAs. The file is reread for every request.
@@ -55,11 +57,15 @@ var ErrNoCredentials = errors.New("backup: no credentials for the bucket: set AW
 type S3 struct {
 	o        S3Options
 	endpoint *url.URL
+	lookup   minio.BucketLookupType
+	keys     keyring
+	// answered is set once a request has succeeded.
+	answered atomic.Bool
 	// transport is called for every request, because the trusted CAs may have changed.
 	transport func() (http.RoundTripper, error)
 	sse       encrypt.ServerSide // nil if uploads ask for no encryption
 	running   calls
-	// cached is the client, or nil. It remembers the bucket's region, and credentials that expire.
+	// cached is the client, or nil. It remembers the bucket's region.
 	cached atomic.Pointer[minio.Client]
 
 	mu         sync.Mutex
@@ -81,16 +87,17 @@ func OpenS3(o S3Options) (*S3, error) {
 		o.Prefix += "/"
 	}
 	o.Region = cmp.Or(o.Region, o.Getenv("AWS_REGION"), o.Getenv("AWS_DEFAULT_REGION"))
-	endpoint, err := parseEndpoint(cmp.Or(o.Endpoint, o.Getenv("AWS_ENDPOINT_URL_S3"), o.Getenv("AWS_ENDPOINT_URL"), amazon))
+	s := &S3{o: o, running: make(calls, maxCalls), failedPuts: map[string]bool{}}
+	err := s.chooseEndpoint()
 	if err != nil {
 		return nil, err
 	}
-	t := &trust{file: o.CAFile, secure: endpoint.Scheme == "https"}
-	s := &S3{o: o, endpoint: endpoint, transport: t.transport, running: make(calls, maxCalls), failedPuts: map[string]bool{}}
+	s.transport = (&trust{file: o.CAFile, secure: s.endpoint.Scheme == "https"}).transport
+	s.keys.find = s.findSource
 	if s.sse, err = serverSide(o); err != nil {
 		return nil, err
 	}
-	if _, err = s.credentials(); err == nil {
+	if _, err = s.findSource(); err == nil {
 		_, err = s.client()
 	}
 	return s, err
@@ -157,24 +164,6 @@ func (s *S3) takesMD5() bool {
 	return !s3utils.IsGoogleEndpoint(*s.endpoint) && !s3utils.IsS3ExpressBucket(s.o.Bucket)
 }
 
-// Open implements Target.
-func (s *S3) Open(ctx context.Context, name string) (r io.ReadCloser, err error) {
-	err = s.with(func(c *minio.Client) error {
-		r, err = c.GetObject(ctx, s.o.Bucket, s.o.Prefix+name, minio.GetObjectOptions{})
-		return err
-	})
-	return r, err
-}
-
-// List implements Target.
-func (s *S3) List(ctx context.Context) ([]Backup, error) {
-	found, err := s.list(ctx, minio.ListObjectsOptions{Prefix: namePrefix})
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", s, err)
-	}
-	return found.backups(), nil
-}
-
 // Remove implements Target. In a versioned bucket Remove only adds a delete marker, and the data stay until a lifecycle rule removes
 // them. At Amazon, buckets with Object Lock are always versioned.
 func (s *S3) Remove(ctx context.Context, name string) error {
@@ -214,16 +203,16 @@ func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error
 	s.mu.Lock()
 	failedPuts := maps.Clone(s.failedPuts)
 	s.mu.Unlock()
-	return s.with(func(c *minio.Client) error {
+	sweep := func(c *minio.Client, prefix string) error {
 		var errs []error
-		for u := range c.ListIncompleteUploads(ctx, s.o.Bucket, s.o.Prefix+clusterPrefix(cluster)+"-", false) {
+		for u := range c.ListIncompleteUploads(ctx, s.o.Bucket, s.o.Prefix+prefix, false) {
 			if minio.ToErrorResponse(u.Err).Code == minio.NotImplemented {
 				break // this S3 server cannot list incomplete uploads
 			}
 			if u.Err != nil {
 				return errors.Join(append(errs, u.Err)...)
 			}
-			if _, ok := Parse(path.Base(u.Key)); ok && (failedPuts[u.Key] || time.Since(u.Initiated) > age) {
+			if b, ok := Parse(strings.TrimPrefix(u.Key, s.o.Prefix)); ok && b.Cluster == cluster && (failedPuts[u.Key] || time.Since(u.Initiated) > age) {
 				errs = append(errs, c.RemoveIncompleteUpload(ctx, s.o.Bucket, u.Key))
 			}
 		}
@@ -234,5 +223,8 @@ func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error
 			s.mu.Unlock()
 		}
 		return err
+	}
+	return s.with(func(c *minio.Client) error {
+		return s.withPrefix(clusterPrefix(cluster)+"-", func(prefix string) error { return sweep(c, prefix) })
 	})
 }

@@ -106,7 +106,7 @@ func TestS3Names(t *testing.T) {
 		{"https://storage.googleapis.com", "backups", "https://backups.storage.googleapis.com/"},
 		{"https://ceph.example:7480", "tenant:bucket", "https://ceph.example:7480/tenant:bucket/"},
 		{"https://minio.example", "Old.Bucket_1", "https://minio.example/Old.Bucket_1/"},
-		{"https://s3.us-east-1.amazonaws.com", "Old_Bucket", "https://s3.dualstack.us-east-1.amazonaws.com/Old_Bucket/"},
+		{"https://s3.us-east-1.amazonaws.com", "Old_Bucket", "https://s3.us-east-1.amazonaws.com/Old_Bucket/"},
 	} {
 		s, err := OpenS3(S3Options{Bucket: c.bucket, Endpoint: c.endpoint, Region: "us-east-1", Getenv: env(s3.Environ()...)})
 		if err != nil {

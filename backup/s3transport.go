@@ -1,7 +1,7 @@
 package backup
 
 import (
-	"bufio"
+	"bytes"
 	"errors"
 	"io"
 	"net/http"
@@ -15,6 +15,9 @@ type observer struct {
 }
 
 type observerKey struct{}
+
+// maxPage is how much of a listing's page is read at once. A page of 1,000 names has less than 1 MB.
+const maxPage = 4 << 20
 
 // transport sends the requests of an S3's client. It reports progress, and checks what minio takes on trust in a listing.
 type transport struct{ s *S3 }
@@ -41,7 +44,7 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	query := r.URL.Query()
 	lists := query.Has("list-type")
-	if lists && o.repeats(query.Get("continuation-token")) {
+	if lists && o.repeats(query.Get("start-after")+" "+query.Get("continuation-token")) {
 		return nil, errCircle
 	}
 	if r.Body != nil && r.Body != http.NoBody {
@@ -54,18 +57,15 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	var body io.Reader = progressReader{answer.Body, o.watchdog.beat}
 	if lists && answer.StatusCode == http.StatusOK {
-		// minio would take a web page for an empty listing, and a server would then start without its data.
-		peeked := bufio.NewReader(body)
-		start, err := peeked.Peek(1024)
-		if err == nil || errors.Is(err, io.EOF) {
-			if err = nil; !listingRoot.Match(start) {
-				err = errNoListing
-			}
+		// minio repeats the request if the page is cut here, but not if it is cut later.
+		page, err := io.ReadAll(io.LimitReader(body, maxPage))
+		if err == nil && !listingRoot.Match(page[:min(len(page), 1024)]) {
+			err = errNoListing // minio would take a web page for an empty listing, and a server would then start without its data
 		}
 		if err != nil {
 			return nil, errors.Join(err, answer.Body.Close())
 		}
-		body = peeked
+		body = io.MultiReader(bytes.NewReader(page), body)
 	}
 	answer.Body = readCloser{body, answer.Body}
 	return answer, nil

@@ -216,7 +216,7 @@ func (p *program) existingTarget(o config.Options) (backup.Target, error) {
 	if o.BackupDir != "" {
 		return backup.NewReadDir(o.BackupDir), nil
 	}
-	return server.BackupTarget(o, p.getenv)
+	return p.openBucket(o)
 }
 
 // show lists the continuous backups, and then the snapshots, the oldest first.

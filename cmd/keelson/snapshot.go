@@ -86,8 +86,8 @@ func (p *program) snapshotStatus(ctx context.Context, args []string) error {
 // defineSnapshotAccess defines the flags that readSnapshot uses.
 func defineSnapshotAccess(f *flags, o *config.Options) {
 	defineIdentity(f, &o.BackupIdentityFile)
-	f.server("--backup-s3-endpoint URL", "the store of s3://. --backup-s3-region, -credentials-file", &o.BackupS3Endpoint)
-	f.own("", "and -trusted-ca-file are as for the server")
+	f.server("--backup-s3-endpoint URL", "the store of s3://. --backup-s3-region, -credentials-file,", &o.BackupS3Endpoint)
+	f.own("", "-addressing and -trusted-ca-file are as for the server")
 	defineS3(f, o)
 }
 
@@ -101,7 +101,7 @@ func (p *program) readSnapshot(ctx context.Context, name string, o *config.Optio
 			return nil, fmt.Errorf("%s: %w", name, cmp.Or(err, snapshotfile.ErrNoIdentity))
 		}
 	}
-	path, cleanup, err := backup.Fetch(ctx, name, "", server.BackupS3(*o, p.getenv))
+	path, cleanup, err := backup.Fetch((&patience{program: p}).with(ctx), name, "", server.BackupS3(*o, p.getenv))
 	if err != nil {
 		return nil, err
 	}

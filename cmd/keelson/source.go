@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/restore"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -27,7 +26,7 @@ type source struct {
 
 var (
 	// s3Access are the flags that say how to reach a bucket. An s3:// snapshot needs them too.
-	s3Access    = []string{"backup-s3-endpoint", "backup-s3-region", "backup-s3-credentials-file", "backup-s3-trusted-ca-file"}
+	s3Access    = []string{"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-credentials-file", "backup-s3-trusted-ca-file"}
 	sourceFlags = append([]string{"backup-dir", "backup-s3-bucket", "backup-s3-prefix", "backup-identity-file", "backup-store", "timeline"}, s3Access...)
 )
 
@@ -35,15 +34,16 @@ var (
 func definePlace(f *flags, o *config.Options) *source {
 	f.server("--backup-dir DIR", "the directory for backups", &o.BackupDir)
 	f.server("--backup-s3-bucket NAME", "the bucket for backups. --backup-s3-endpoint, -region,", &o.BackupS3Bucket)
-	f.own("", "-prefix, -credentials-file and -trusted-ca-file are as for the server")
+	f.own("", "-prefix, -addressing, -credentials-file and -trusted-ca-file are as for the server")
 	f.server("--backup-s3-endpoint --backup-s3-prefix", "", &o.BackupS3Endpoint, &o.BackupS3Prefix)
 	defineS3(f, o)
 	return &source{flags: f, opts: o}
 }
 
-// defineS3 defines the flags for the S3 region, credentials file and CA file. They are the same as the server's flags.
+// defineS3 defines the flags for the S3 region, addressing, credentials file and CA file. They are the same as the server's flags.
 func defineS3(f *flags, o *config.Options) {
 	f.server("--backup-s3-region --backup-s3-credentials-file --backup-s3-trusted-ca-file", "", &o.BackupS3Region, &o.BackupS3CredentialsFile, &o.BackupS3CAFile)
+	f.server("--backup-s3-addressing", "", &o.BackupS3Addressing)
 }
 
 // defineSource defines the flags that name a continuous backup.
@@ -125,7 +125,7 @@ func (s *source) objects(p *program) (archive.Objects, error) {
 	case s.opts.BackupDir != "":
 		s.place = backup.NewReadDir(s.opts.BackupDir)
 	default:
-		bucket, err := backup.OpenS3(server.BackupS3(*s.opts, p.getenv))
+		bucket, err := p.openBucket(*s.opts)
 		if err != nil {
 			return nil, err
 		}

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/archive"
@@ -57,6 +59,11 @@ type Restored struct {
 	Keys, Leases int64
 	// Alarms is the number of alarms that were left out.
 	Alarms int
+}
+
+// Patiently returns the context for a server's restore. Its reads outlast an outage of the bucket, and log what they wait for.
+func Patiently(ctx context.Context, logger *slog.Logger) context.Context {
+	return backup.WithWarnings(backup.WithPatience(ctx), func(err error) { logger.Warn(err.Error()) })
 }
 
 // attempts is how often Restore opens the moment at most.

@@ -74,7 +74,7 @@ func PlaceFlags(o *config.Options) (flags []string) {
 	for _, f := range [][2]string{
 		{"bucket", o.BackupS3Bucket}, {"prefix", o.BackupS3Prefix}, {"endpoint", o.BackupS3Endpoint}, {"region", o.BackupS3Region},
 		{"credentials-file", o.BackupS3CredentialsFile}, {"trusted-ca-file", o.BackupS3CAFile},
-		{"sse", o.BackupS3SSE}, {"sse-kms-key-id", o.BackupS3SSEKMSKeyID},
+		{"addressing", o.BackupS3Addressing}, {"sse", o.BackupS3SSE}, {"sse-kms-key-id", o.BackupS3SSEKMSKeyID},
 	} {
 		if f[1] != "" {
 			flags = append(flags, "--backup-s3-"+f[0]+"="+f[1])

@@ -104,6 +104,7 @@ func (o *Options) backupAdvice() (warnings []Warning) {
 	for _, f := range []struct{ name, value string }{
 		{"backup-s3-endpoint", o.BackupS3Endpoint}, {"backup-s3-region", o.BackupS3Region}, {"backup-s3-prefix", o.BackupS3Prefix},
 		{"backup-s3-credentials-file", o.BackupS3CredentialsFile}, {"backup-s3-trusted-ca-file", o.BackupS3CAFile},
+		{"backup-s3-addressing", o.BackupS3Addressing},
 	} {
 		if f.value != "" && o.BackupS3Bucket == "" {
 			warnings = append(warnings, Warning{f.name, "has no effect without --backup-s3-bucket"})

@@ -281,9 +281,10 @@ func (f *flags) backups(o *Options) {
 	f.text(&o.BackupS3Bucket, backupBucket, "The bucket for backups, in any S3-compatible store.")
 	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of that store. Amazon's if empty.")
 	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the store reports.")
+	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "Where a URL has the bucket's name: virtual (in the host) or path. If empty or auto: virtual at Amazon, Google and Alibaba.")
 	f.text(&o.BackupS3Prefix, "backup-s3-prefix", "A folder in the bucket.")
 	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "A credentials file of AWS, read for every backup, with the profile of AWS_PROFILE or 'default'. "+
-		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the machine's role at Amazon.")
+		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or a role.")
 	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "More authorities for the store's certificate, besides those of the system.")
 	f.int(&o.BackupKeep, "backup-keep", "How many scheduled backups to keep. Older ones are removed after a new one was verified, unless --backup-keep-for keeps them. 0: only --backup-keep-for counts. If that is 0 too, all are kept.")
 	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled backup that is not older than this. A continuous backup reaches this far back.")

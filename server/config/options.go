@@ -67,6 +67,8 @@ type Options struct {
 	BackupRecipients []string `json:"backup-recipient"`
 	// BackupUnencrypted allows plain backups in a place whose newest backup is encrypted.
 	BackupUnencrypted bool `json:"backup-unencrypted"`
+	// BackupS3Addressing says where a URL has the bucket's name: "virtual", "path", or "auto" if it is empty.
+	BackupS3Addressing string `json:"backup-s3-addressing"`
 	// BackupS3SSE asks the bucket to encrypt each upload: "AES256" or "aws:kms". BackupS3SSEKMSKeyID names the key for "aws:kms".
 	BackupS3SSE         string `json:"backup-s3-sse"`
 	BackupS3SSEKMSKeyID string `json:"backup-s3-sse-kms-key-id"`

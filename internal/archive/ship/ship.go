@@ -11,6 +11,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/condition"
@@ -164,6 +165,7 @@ func (s *Shipper) ledLately() bool {
 // Run keeps the backup until ctx ends. Then it uploads the rest, for at most stopTime. The store must run until Run has returned.
 func (s *Shipper) Run(ctx context.Context) {
 	s.logger.Info("the continuous backup is on", "interval", s.opts.Interval, "keep_for", s.opts.KeepFor, "encrypted", len(s.opts.Recipients) > 0)
+	ctx = backup.WithWarnings(ctx, func(err error) { s.logger.Warn(err.Error()) })
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	keeping.Go(func() { defer contain.Catch(ctx); (&keeper{Shipper: s}).run(ctx) })

@@ -85,7 +85,7 @@ func (h *Host) Describe(s *catalog.Store) (dataFlags, backupFlags []string) {
 	}
 	for _, f := range [][2]string{
 		{"dir", absolute(o.BackupDir)}, {"s3-bucket", o.BackupS3Bucket}, {"s3-prefix", o.BackupS3Prefix},
-		{"s3-endpoint", shown(&o, "backup-s3-endpoint")}, {"s3-region", o.BackupS3Region},
+		{"s3-endpoint", shown(&o, "backup-s3-endpoint")}, {"s3-region", o.BackupS3Region}, {"s3-addressing", o.BackupS3Addressing},
 	} {
 		if f[1] != "" {
 			backupFlags = append(backupFlags, "--backup-"+f[0]+"="+f[1])

@@ -32,6 +32,7 @@ type backupRestore struct {
 // Restore implements keelson.v1.StoreData.
 func (d dataService) Restore(ctx context.Context, request *adminpb.StoreRestoreRequest) (*adminpb.StoreDataResponse, error) {
 	return d.call(ctx, request.Name, func(ctx context.Context, base *replacement) error {
+		ctx = restore.Patiently(ctx, d.logger.With("store", request.Name))
 		r := &backupRestore{replacement: base, request: request}
 		if err := r.check(ctx); err != nil || request.DryRun {
 			return withRemedy(err)

@@ -430,6 +430,7 @@ func (c *comeback) checkQuiet(s *archive.Store) error {
 }
 
 func (c *comeback) restore(ctx context.Context, s *archive.Store) error {
+	ctx = restore.Patiently(ctx, c.logger)
 	listed, start := c.seen, time.Now()
 	logged := start
 	b := restore.Backup{

@@ -1,0 +1,241 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"gopkg.in/ini.v1"
+)
+
+const (
+	// A source has sourceTime to answer, or renewalTime while the last credentials are still valid.
+	sourceTime, renewalTime = 30 * time.Second, 3 * time.Second
+	// renewalPause follows a failed renewal of credentials that expire.
+	renewalPause = 30 * time.Second
+)
+
+// source is a place that has credentials.
+type source struct {
+	name string
+	get  func(*credentials.CredContext) (credentials.Value, error)
+	// file is set for a file, which may be missing or empty while it is replaced.
+	file bool
+}
+
+// keyring gives the clients of an S3 their credentials. Those that expire, such as a role's, serve for most of their life. Others are
+// read for every request. If the source fails, the last credentials serve for as long as they are valid.
+type keyring struct {
+	find    func() (source, error)
+	doubted atomic.Bool // the bucket has refused the last credentials
+
+	mu    sync.Mutex
+	from  source // of last
+	last  credentials.Value
+	renew time.Time
+}
+
+// IsExpired implements credentials.Provider. It turns minio's own cache off.
+func (k *keyring) IsExpired() bool { return true }
+
+// Retrieve implements credentials.Provider.
+func (k *keyring) Retrieve() (credentials.Value, error) {
+	return k.RetrieveWithCredContext(&credentials.CredContext{Client: http.DefaultClient})
+}
+
+// RetrieveWithCredContext implements credentials.Provider.
+func (k *keyring) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if doubted := k.doubted.Swap(false); !doubted && k.valid() && time.Now().Before(k.renew) {
+		return k.last, nil
+	}
+	limit := sourceTime
+	if k.valid() {
+		limit = renewalTime
+	}
+	ctx, cancel := context.WithTimeout(cmp.Or(cc.Context, context.Background()), limit)
+	defer cancel()
+	err := k.load(&credentials.CredContext{Client: cc.Client, Endpoint: cc.Endpoint, Context: ctx})
+	if err != nil && !k.valid() {
+		return credentials.Value{}, err
+	}
+	if err != nil {
+		warn(ctx, fmt.Errorf("the last credentials stay in use: %w", err))
+		if !k.last.Expiration.IsZero() {
+			k.renew = time.Now().Add(renewalPause)
+		}
+	}
+	return k.last, nil
+}
+
+func (k *keyring) valid() bool {
+	return k.last.AccessKeyID != "" && (k.last.Expiration.IsZero() || time.Now().Before(k.last.Expiration))
+}
+
+func (k *keyring) load(cc *credentials.CredContext) (err error) {
+	from := k.from
+	if !from.file {
+		if from, err = k.find(); err != nil {
+			return err
+		}
+	}
+	v, err := from.read(cc)
+	if err != nil {
+		return err
+	}
+	k.from, k.last, k.renew = from, v, time.Time{}
+	if !v.Expiration.IsZero() {
+		k.renew = v.Expiration.Add(-time.Until(v.Expiration).Abs() / 5)
+	}
+	return nil
+}
+
+func (s source) read(cc *credentials.CredContext) (credentials.Value, error) {
+	v, err := s.get(cc)
+	if err == nil && (v.AccessKeyID == "" || v.SecretAccessKey == "") {
+		err = errNoKeys
+	}
+	if err != nil {
+		return v, &sourceError{s.name, err}
+	}
+	return v, nil
+}
+
+// sourceError says which source of credentials has failed. It hides its cause from errors.Is: a missing file is no missing object.
+type sourceError struct {
+	name string
+	err  error
+}
+
+func (e *sourceError) Error() string { return fmt.Sprintf("backup: %s: %v", e.name, e.err) }
+
+var (
+	errNoKeys    = errors.New("it has no aws_access_key_id and aws_secret_access_key")
+	errNoProfile = errors.New("it lacks the profile")
+)
+
+// findSource returns the first of the sources that S3Options.CredentialsFile lists. It sends no request.
+func (s *S3) findSource() (source, error) {
+	env := s.o.Getenv
+	if s.o.CredentialsFile != "" {
+		return s.fileSource(s.o.CredentialsFile)
+	}
+	if id, secret := env("AWS_ACCESS_KEY_ID"), env("AWS_SECRET_ACCESS_KEY"); id != "" && secret != "" {
+		return source{name: "AWS_ACCESS_KEY_ID", get: credentials.NewStaticV4(id, secret, env("AWS_SESSION_TOKEN")).GetWithContext}, nil
+	}
+	var passed []error
+	for _, file := range s.sharedFiles() {
+		found, err := s.fileSource(file)
+		if err == nil {
+			return found, nil
+		}
+		passed = append(passed, err)
+	}
+	role, ok := s.roleSource()
+	if !ok {
+		return source{}, errors.Join(append([]error{ErrNoCredentials}, passed...)...)
+	}
+	get := role.get
+	role.get = func(cc *credentials.CredContext) (credentials.Value, error) {
+		v, err := get(cc)
+		if err != nil {
+			return v, errors.Join(append([]error{err}, passed...)...)
+		}
+		if env("AWS_PROFILE") != "" && len(passed) > 0 {
+			warn(cc.Context, fmt.Errorf("%s is used instead of AWS_PROFILE: %w", role.name, errors.Join(passed...)))
+		}
+		return v, nil
+	}
+	return role, nil
+}
+
+// sharedFiles returns the files of AWS's tools that come before a role.
+func (s *S3) sharedFiles() (files []string) {
+	env := s.o.Getenv
+	for _, f := range [][2]string{{"AWS_SHARED_CREDENTIALS_FILE", "credentials"}, {"AWS_CONFIG_FILE", "config"}} {
+		usual := filepath.Join(env("HOME"), ".aws", f[1])
+		if named := env(f[0]); named != "" {
+			files = append(files, named)
+		} else if _, err := os.Stat(usual); err == nil && env("HOME") != "" && env("AWS_WEB_IDENTITY_TOKEN_FILE") == "" {
+			files = append(files, usual)
+		}
+	}
+	return files
+}
+
+// roleSource returns the role of a pod, a container or a machine. minio reads their other variables itself.
+func (s *S3) roleSource() (source, bool) {
+	env := s.o.Getenv
+	var name, endpoint string
+	switch {
+	case env("AWS_WEB_IDENTITY_TOKEN_FILE") != "":
+		name, endpoint = "the role of AWS_WEB_IDENTITY_TOKEN_FILE", env("AWS_ENDPOINT_URL_STS")
+		if !isAmazon(s.endpoint) { // Amazon's endpoints for S3 serve nothing else
+			endpoint = cmp.Or(endpoint, env("AWS_ENDPOINT_URL"))
+		}
+	case env("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") != "" || env("AWS_CONTAINER_CREDENTIALS_FULL_URI") != "":
+		name = "the role of the container"
+	case isAmazon(s.endpoint) && !strings.EqualFold(env("AWS_EC2_METADATA_DISABLED"), "true"):
+		name, endpoint = "the role of the machine", strings.TrimRight(env("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")
+	default:
+		return source{}, false
+	}
+	return source{name: name, get: credentials.NewIAM(endpoint).GetWithContext}, true
+}
+
+// fileSource returns a profile of a file, if that leads to credentials.
+func (s *S3) fileSource(file string) (source, error) {
+	profile := cmp.Or(s.o.Getenv("AWS_PROFILE"), "default")
+	name := fmt.Sprintf("the credentials file %s, profile %s", file, profile)
+	if err := checkProfile(file, profile); err != nil {
+		return source{}, &sourceError{name, err}
+	}
+	return source{name: name, file: true, get: func(cc *credentials.CredContext) (credentials.Value, error) {
+		v, err := credentials.NewFileAWSCredentials(file, profile).GetWithContext(cc)
+		if ini.IsErrDelimiterNotFound(err) {
+			err = errFormat
+		}
+		if err != nil {
+			err = cmp.Or(checkProfile(file, profile), err)
+		}
+		return v, err
+	}}, nil
+}
+
+// errFormat replaces the errors of the parser, which may quote a secret.
+var errFormat = errors.New("it does not have the format of AWS's tools, in UTF-8")
+
+func checkProfile(file, profile string) error {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	parsed, err := ini.Load(data)
+	if err != nil {
+		return errFormat
+	}
+	section, err := parsed.GetSection(profile)
+	if err != nil {
+		section, err = parsed.GetSection("profile " + profile)
+	}
+	has := func(key string) bool { return section.Key(key).String() != "" }
+	switch {
+	case err != nil:
+		return errNoProfile
+	case has("aws_access_key_id") && has("aws_secret_access_key"), has("credential_process"), has("sso_role_name"):
+		return nil
+	case has("role_arn"):
+		return errors.New("role_arn is not supported: use a profile whose credential_process runs aws configure export-credentials")
+	}
+	return errNoKeys
+}

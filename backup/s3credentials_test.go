@@ -1,0 +1,102 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/fstest"
+	"testing/synctest"
+	"time"
+)
+
+func profileWith(section, id string) []byte {
+	return []byte("[" + section + "]\r\naws_access_key_id = " + id + "\r\naws_secret_access_key = secret\r\n")
+}
+
+// signer returns the access key of an upload, or its error. The only STS is sts.test, whose credentials last an hour.
+func signer(t *testing.T, down *atomic.Bool, environ ...string) func(context.Context) string {
+	var key string
+	s := fakeBucket(t, S3Options{Region: "here", Getenv: env(environ...)}, answers(func(r *http.Request) (int, string) {
+		switch {
+		case r.URL.Host == "store.test":
+			key = regexp.MustCompile(`Credential=(\w*)`).FindStringSubmatch(r.Header.Get("Authorization"))[1]
+			return 200, ""
+		case r.URL.Host != "sts.test" || down.Load():
+			return 500, ""
+		}
+		return 200, `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"><AssumeRoleWithWebIdentityResult><Credentials>` +
+			"<AccessKeyId>ROLE</AccessKeyId><SecretAccessKey>s</SecretAccessKey><Expiration>" + time.Now().Add(time.Hour).Format(time.RFC3339) +
+			"</Expiration></Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>"
+	}))
+	return func(ctx context.Context) string {
+		if err := s.PutObject(ctx, "c/1", nil); err != nil {
+			return err.Error()
+		}
+		return key
+	}
+}
+
+// awsHome returns a home directory with both files of AWS's tools, and the variables of a web identity.
+func awsHome(t *testing.T) (home string, identity []string) {
+	home = t.TempDir()
+	check(t, os.CopyFS(home, fstest.MapFS{
+		".aws/credentials": {Data: slices.Concat([]byte("\ufeff"), profileWith("default", "DEFAULT"), profileWith("prod", "PROD"))},
+		".aws/config":      {Data: append(profileWith("profile other", "CONFIG"), "[profile assumed]\nrole_arn = arn\ns3 =\n  max_queue_size = 1\n"...)},
+		"token":            {},
+	}))
+	t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", home+"/token") // minio reads the variables of the process
+	return home, []string{"AWS_WEB_IDENTITY_TOKEN_FILE=" + home + "/token", "AWS_ENDPOINT_URL_STS=https://sts.test"}
+}
+
+func TestOrderOfCredentials(t *testing.T) {
+	home, identity := awsHome(t)
+	for want, environ := range map[string][]string{
+		"DEFAULT": nil, "PROD": {"AWS_PROFILE=prod"}, "CONFIG": {"AWS_PROFILE=other"}, "ROLE": identity,
+		"VARIABLE": {"AWS_PROFILE=prod", "AWS_ACCESS_KEY_ID=VARIABLE", "AWS_SECRET_ACCESS_KEY=s"},
+	} {
+		if got := signer(t, new(atomic.Bool), append(environ, "HOME="+home)...)(t.Context()); got != want {
+			t.Errorf("%q: got %s, want %s", environ, got, want)
+		}
+	}
+	for profile, want := range map[string]string{"typo": "profile typo: it lacks", "assumed": "role_arn"} {
+		_, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "store.test", Getenv: env("HOME="+home, "AWS_PROFILE="+profile)})
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("profile %s: got %v", profile, err)
+		}
+	}
+}
+
+func TestFailingSourceKeepsValidCredentials(t *testing.T) {
+	home, identity := awsHome(t)
+	synctest.Test(t, func(t *testing.T) {
+		var down atomic.Bool
+		expect := func(sign func(context.Context) string, want, warning string) {
+			t.Helper()
+			var warned string
+			got := sign(WithWarnings(t.Context(), func(err error) { warned = err.Error() }))
+			if !strings.Contains(got, want) || !strings.Contains(warned, warning) {
+				t.Errorf("got %q with the warning %q, want %q and %q", got, warned, want, warning)
+			}
+		}
+		role, file := signer(t, &down, identity...), signer(t, &down, "HOME="+home)
+		expect(role, "ROLE", "")
+		expect(file, "DEFAULT", "")
+		down.Store(true)
+		check(t, os.Remove(home+"/.aws/credentials"))
+		time.Sleep(55 * time.Minute)
+		expect(role, "ROLE", "AWS_WEB_IDENTITY_TOKEN_FILE")
+		expect(file, "DEFAULT", ".aws/credentials")
+		time.Sleep(10 * time.Minute)
+		expect(role, "AWS_WEB_IDENTITY_TOKEN_FILE", "")
+		down.Store(false)
+		check(t, os.WriteFile(home+"/.aws/credentials", profileWith("default", "NEW"), 0o600))
+		expect(role, "ROLE", "")
+		expect(file, "NEW", "")
+	})
+}

@@ -1,0 +1,89 @@
+package backup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+)
+
+const amazon = "https://s3.amazonaws.com"
+
+// amazonDomains has one domain per AWS partition (group of regions). The domains cover regional, dualstack, FIPS and VPC endpoints.
+var amazonDomains = []string{"amazonaws.com", "amazonaws.com.cn", "amazonaws.eu", "c2s.ic.gov", "sc2s.sgov.gov"}
+
+// isAmazon reports whether an endpoint belongs to Amazon. The EC2 instance's IAM role is used only for such endpoints.
+func isAmazon(endpoint *url.URL) bool {
+	host := "." + strings.TrimSuffix(strings.ToLower(endpoint.Hostname()), ".")
+	return slices.ContainsFunc(amazonDomains, func(domain string) bool { return strings.HasSuffix(host, "."+domain) })
+}
+
+// parseEndpoint parses the URL of an S3 server. The default scheme is https.
+func parseEndpoint(text string) (*url.URL, error) {
+	if !strings.Contains(text, "://") {
+		text = "https://" + text
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.Scheme != "http" && u.Scheme != "https" {
+		return nil, errors.New("backup: the bucket's endpoint must be a URL such as https://host:port")
+	}
+	// Convert the host to lower case. Otherwise minio does not recognize the endpoints of Amazon and Google.
+	return &url.URL{Scheme: u.Scheme, Host: strings.ToLower(u.Host)}, nil
+}
+
+// chooseEndpoint sets s.endpoint and s.lookup from the options.
+func (s *S3) chooseEndpoint() (err error) {
+	o := &s.o
+	o.Endpoint = cmp.Or(o.Endpoint, o.Getenv("AWS_ENDPOINT_URL_S3"), o.Getenv("AWS_ENDPOINT_URL"))
+	if s.endpoint, err = parseEndpoint(cmp.Or(o.Endpoint, amazon)); err != nil {
+		return err
+	}
+	if s3utils.IsS3ExpressBucket(o.Bucket) && s3utils.IsAmazonEndpoint(*s.endpoint) {
+		if o.Region = cmp.Or(s3utils.GetRegionFromURL(*s.endpoint), o.Region); o.Region == "" {
+			return errors.New("backup: a directory bucket needs --backup-s3-region")
+		}
+		// minio signs rightly only with this host. It sends the requests to the bucket's zone.
+		s.endpoint.Host = "s3express-control." + o.Region + ".amazonaws.com"
+	}
+	fitsHost := s3utils.CheckValidBucketNameStrict(o.Bucket) == nil
+	switch strings.ToLower(o.Addressing) {
+	case "", "auto":
+		if !fitsHost {
+			s.lookup = minio.BucketLookupPath
+		}
+	case "path":
+		s.lookup = minio.BucketLookupPath
+	case "virtual":
+		if !fitsHost || net.ParseIP(s.endpoint.Hostname()) != nil {
+			return fmt.Errorf("backup: --backup-s3-addressing=virtual needs a host name, and %s.%s is none", o.Bucket, s.endpoint.Hostname())
+		}
+		s.lookup = minio.BucketLookupDNS
+	default:
+		return fmt.Errorf("backup: --backup-s3-addressing must be auto, path or virtual: %q", o.Addressing)
+	}
+	return nil
+}
+
+// newClient returns a client that keeps to a given endpoint. minio would replace each of Amazon's by a dualstack one, which a private
+// endpoint may not serve. Only Amazon's global name still leads to the bucket's region.
+func (s *S3) newClient() (*minio.Client, error) {
+	c, err := minio.New(s.endpoint.Host, &minio.Options{
+		Creds: credentials.New(&s.keys), Secure: s.endpoint.Scheme == "https", Transport: transport{s}, Region: s.o.Region,
+		MaxRetries: tries, BucketLookup: s.lookup,
+	})
+	if err != nil || s.o.Endpoint == "" {
+		return c, err
+	}
+	c.SetS3EnableDualstack(strings.Contains(strings.ToLower(s.o.Endpoint), "dualstack"))
+	if s3utils.GetRegionFromURL(*s.endpoint) != "" && !s3utils.IsS3ExpressBucket(s.o.Bucket) && !strings.Contains(s.o.Bucket, ".") {
+		c.SetS3TransferAccelerate(s.endpoint.Host) // it only fixes the host. minio refuses it for a name with a dot
+	}
+	return c, nil
+}
