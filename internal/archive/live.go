@@ -39,6 +39,9 @@ type fetched struct {
 // value.
 func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *mvcc.Version, value []byte) error) error {
 	ctx, cancel := context.WithCancel(ctx)
+	groups, pieces := v.byPiece(LiveKeys(ix))
+	extents := v.reader.prefetch(ctx, pieces)
+	defer extents.stop()
 	ahead := make(chan chan fetched, readAhead)
 	defer func() {
 		cancel()
@@ -48,17 +51,15 @@ func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *
 	}()
 	go func() {
 		defer close(ahead)
-		for keys := LiveKeys(ix); len(keys) > 0 && ctx.Err() == nil; {
-			p := &v.pieces[v.find(keys[0].Position)]
-			n, _ := slices.BinarySearchFunc(keys, p.after+p.n+1, func(k Live, position int64) int { return cmp.Compare(k.Position, position) })
+		for i := 0; i < len(groups) && ctx.Err() == nil; i++ {
 			next := make(chan fetched, 1)
 			ahead <- next
+			extents.reach(pieces[i])
 			go func(keys []Live) {
 				var f fetched
-				f.err = contain.Call(ctx, func() error { f = v.fetchLive(ctx, p, keys); return f.err })
+				f.err = contain.Call(ctx, func() error { f = v.fetchLive(ctx, keys); return f.err })
 				next <- f
-			}(keys[:n])
-			keys = keys[n:]
+			}(groups[i])
 		}
 	}()
 	for next := range ahead {
@@ -75,7 +76,19 @@ func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *
 	return ctx.Err()
 }
 
-func (v *View) fetchLive(ctx context.Context, p *placed, keys []Live) fetched {
+// byPiece splits keys in revision order into those of each piece.
+func (v *View) byPiece(keys []Live) (groups [][]Live, pieces []*stored) {
+	for len(keys) > 0 {
+		p := &v.pieces[v.find(keys[0].Position)]
+		n, _ := slices.BinarySearchFunc(keys, p.after+p.n+1, func(k Live, position int64) int { return cmp.Compare(k.Position, position) })
+		groups, pieces = append(groups, keys[:n]), append(pieces, p.stored)
+		keys = keys[n:]
+	}
+	return groups, pieces
+}
+
+func (v *View) fetchLive(ctx context.Context, keys []Live) fetched {
+	p := &v.pieces[v.find(keys[0].Position)]
 	c, err := v.contents(ctx, p)
 	if err != nil {
 		return fetched{err: err}

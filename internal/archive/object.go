@@ -23,8 +23,8 @@ const (
 	maxBlockBytes = 3 << 30
 	// maxPieces limits the pieces of one object.
 	maxPieces = 1 << 16
-	// firstRead is how much a reader asks for before it knows the size of the table.
-	firstRead = 64 << 10
+	// tableRead covers the table of the largest object that a server merges.
+	tableRead = 256 << 10
 	version   = 1
 )
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 
 	"filippo.io/age"
@@ -29,7 +30,8 @@ type Packer struct {
 	encoder       *zstd.Encoder
 	span          Range
 	metas, values []byte
-	written       int64 // the time of the last batch in the piece
+	checked       []byte // the buffer of check
+	written       int64  // the time of the last batch in the piece
 }
 
 // NewPacker returns a Packer that encrypts for the recipients, if there are any.
@@ -144,6 +146,9 @@ func (p *Packer) seal(plain []byte) (stored []byte, b block, err error) {
 	}
 	if len(plain) > 0 {
 		stored = p.encoder.EncodeAll(plain, nil)
+		if err := p.check(stored, plain); err != nil {
+			return nil, b, err
+		}
 	}
 	if len(plain) > 0 && len(p.recipients) > 0 {
 		sealed := bytes.NewBuffer(make([]byte, 0, len(stored)+len(stored)>>10+512))
@@ -158,6 +163,15 @@ func (p *Packer) seal(plain []byte) (stored []byte, b block, err error) {
 		stored = sealed.Bytes()
 	}
 	return stored, block{int64(len(stored)), int64(len(plain)), xxhash.Sum64(stored)}, nil
+}
+
+// check decodes a new block. A fault of the encoder or of the memory would otherwise get a good checksum, and show only in a restore.
+func (p *Packer) check(compressed, plain []byte) (err error) {
+	p.checked, err = decoder().DecodeAll(compressed, slices.Grow(p.checked[:0], len(plain)+slack))
+	if err != nil || !bytes.Equal(p.checked, plain) {
+		return errors.Join(errors.New("a compressed block does not decode to its entries"), err)
+	}
+	return nil
 }
 
 // decrypt returns the compressed form of a checked block. The result shares no memory with the argument.
@@ -191,9 +205,11 @@ var decoder = sync.OnceValue(func() *zstd.Decoder {
 // maxRatio is the best compression that zstd's format allows: four bytes for a run of 128 KiB.
 const maxRatio = 128 << 10 / 4
 
+// slack lets the decoder copy in whole words.
+const slack = 16
+
 // inflate decompresses a block.
 func inflate(o *Object, b block, compressed []byte) ([]byte, error) {
-	const slack = 16 // lets the decoder copy in whole words
 	plain, err := decoder().DecodeAll(compressed, make([]byte, 0, min(b.Decoded, maxRatio*int64(len(compressed)))+slack))
 	if err != nil {
 		return nil, bad(o, "decompress: %w", err)

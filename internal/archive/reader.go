@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io/fs"
@@ -19,6 +20,7 @@ type reader struct {
 	place      Objects
 	identities []age.Identity
 	kept       atomic.Int64 // the size of the meta blocks in memory
+	extents    extentCache
 
 	mu     sync.Mutex
 	merged map[row]*location // where pieces are that a merge has moved
@@ -28,6 +30,7 @@ type reader struct {
 type location struct {
 	object            *Object
 	metasAt, valuesAt int64
+	extent            *extent // has the value block
 }
 
 // stored is a piece in the place.
@@ -39,20 +42,31 @@ type stored struct {
 
 // pieces reads the table of an object, and its meta blocks if there is room for them.
 func (r *reader) pieces(ctx context.Context, o *Object) ([]*stored, error) {
-	t, err := readTable(ctx, r.place, o, firstRead)
+	// A small object takes two requests with its values. Its metas usually lie in the first half. If not, the second request takes the rest.
+	first, small := int64(tableRead), o.Size < extentBytes
+	if small {
+		first = max(first, o.Size/2)
+	}
+	t, err := readTable(ctx, r.place, o, first)
 	if err != nil || len(t.rows) == 0 {
 		return nil, err
 	}
 	end := t.rows[0].valuesAt
 	keep := r.kept.Add(end) <= keptMetas
-	if keep {
+	if keep && end > int64(len(t.start)) {
+		if small {
+			end = o.Size
+		}
 		if err := t.extend(ctx, r.place, end); err != nil {
 			return nil, err
 		}
 	}
-	pieces := make([]*stored, len(t.rows))
+	pieces, at := make([]*stored, len(t.rows)), t.locations()
+	if e := at[0].extent; e.at+e.size <= int64(len(t.start)) {
+		r.extents.add(e, bytes.Clone(t.start[e.at:][:e.size]))
+	}
 	for i, l := range t.rows {
-		p := &stored{row: l.row, location: location{o, l.metasAt, l.valuesAt}}
+		p := &stored{row: l.row, location: at[i]}
 		if pieces[i] = p; !keep {
 			continue
 		}
@@ -71,7 +85,7 @@ func (r *reader) pieces(ctx context.Context, o *Object) ([]*stored, error) {
 func (r *reader) contents(ctx context.Context, p *stored) (c *contents, err error) {
 	compressed := p.metas
 	if compressed == nil {
-		if compressed, err = r.fetch(ctx, p, p.Metas, func(l *location) int64 { return l.metasAt }); err != nil {
+		if compressed, err = r.fetch(ctx, p, r.metaBlock); err != nil {
 			return nil, err
 		}
 	}
@@ -87,22 +101,45 @@ func (r *reader) values(ctx context.Context, p *stored) ([]byte, error) {
 	if p.Values.Decoded == 0 {
 		return nil, nil
 	}
-	compressed, err := r.fetch(ctx, p, p.Values, func(l *location) int64 { return l.valuesAt })
+	compressed, err := r.fetch(ctx, p, r.valueBlock)
 	if err != nil {
 		return nil, err
 	}
 	return inflate(p.object, p.Values, compressed)
 }
 
-// fetch reads a block, checks it and decrypts it. If the server has merged the piece's object meanwhile, fetch follows the piece.
-func (r *reader) fetch(ctx context.Context, p *stored, b block, offset func(*location) int64) ([]byte, error) {
+// metaBlock reads and checks the meta block of a piece.
+func (r *reader) metaBlock(ctx context.Context, p *row, l *location) ([]byte, error) {
+	sealed, err := readRange(ctx, r.place, l.object, l.metasAt, p.Metas.Size)
+	if err != nil {
+		return nil, err
+	}
+	return checked(l.object, p.Metas, l.metasAt, sealed)
+}
+
+// valueBlock reads and checks the value block of a piece.
+func (r *reader) valueBlock(ctx context.Context, p *row, l *location) ([]byte, error) {
+	data, err := r.extents.load(ctx, r.place, l.extent)
+	if err != nil {
+		return nil, err
+	}
+	r.extents.taken(l.extent, p.Values.Size)
+	sealed, err := checked(l.object, p.Values, l.valuesAt, data[l.valuesAt-l.extent.at:][:p.Values.Size])
+	if err != nil {
+		r.extents.taken(l.extent, l.extent.size) // the next download may be sound
+	}
+	return sealed, err
+}
+
+// fetch reads a block and decrypts it. If the server has merged the piece's object meanwhile, fetch follows the piece.
+func (r *reader) fetch(ctx context.Context, p *stored, read func(context.Context, *row, *location) ([]byte, error)) ([]byte, error) {
 	r.mu.Lock()
 	l := r.merged[p.row]
 	r.mu.Unlock()
 	if l == nil {
 		l = &p.location
 	}
-	sealed, err := readRange(ctx, r.place, l.object, offset(l), b.Size)
+	sealed, err := read(ctx, &p.row, l)
 	if missing(err) && l.object.Kind == KindLog {
 		moved, ferr := r.follow(ctx, p, l)
 		if ferr != nil {
@@ -110,11 +147,8 @@ func (r *reader) fetch(ctx context.Context, p *stored, b block, offset func(*loc
 		}
 		if moved != nil {
 			l = moved
-			sealed, err = readRange(ctx, r.place, l.object, offset(l), b.Size)
+			sealed, err = read(ctx, &p.row, l)
 		}
-	}
-	if err == nil {
-		sealed, err = checked(l.object, b, offset(l), sealed)
 	}
 	if err != nil {
 		return nil, err
@@ -138,7 +172,7 @@ func (r *reader) follow(ctx context.Context, p *stored, old *location) (*locatio
 		if o.From.Position > p.From.Position || o.To.Position < p.To.Position {
 			continue
 		}
-		t, err := readTable(ctx, r.place, o, firstRead)
+		t, err := readTable(ctx, r.place, o, tableRead)
 		if _, isBad := errors.AsType[*BadObjectError](err); isBad {
 			continue
 		}
@@ -150,9 +184,9 @@ func (r *reader) follow(ctx context.Context, p *stored, old *location) (*locatio
 		if r.merged == nil {
 			r.merged = map[row]*location{}
 		}
-		for _, l := range t.rows {
-			if r.merged[l.row] = (&location{o, l.metasAt, l.valuesAt}); l.row == p.row {
-				found = r.merged[l.row]
+		for i, l := range t.locations() {
+			if r.merged[t.rows[i].row] = &l; t.rows[i].row == p.row {
+				found = &l
 			}
 		}
 		r.mu.Unlock()

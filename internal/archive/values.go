@@ -70,9 +70,31 @@ func (v *View) Values(ctx context.Context, positions []int64, dst [][]byte) erro
 		}
 	}
 	slices.SortFunc(order, func(a, b int) int { return cmp.Compare(positions[a], positions[b]) })
+	wanted, absent := v.readSpilled(positions, order, dst)
+	extents := v.reader.prefetch(ctx, absent)
+	defer extents.stop()
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelBlocks)
-	for len(order) > 0 && gctx.Err() == nil {
+	for i := 0; i < len(wanted) && gctx.Err() == nil; i++ {
+		missed := wanted[i]
+		piece := v.find(positions[missed[0]])
+		p := &v.pieces[piece]
+		extents.reach(p.stored)
+		g.Go(contain.Task(ctx, func() error {
+			d, err := v.decoded(gctx, piece)
+			for n := 0; err == nil && n < len(missed); n++ {
+				dst[missed[n]] = bytes.Clone(d.value(d.values, positions[missed[n]]-p.after-1))
+			}
+			return err
+		}))
+	}
+	return cmp.Or(g.Wait(), ctx.Err())
+}
+
+// readSpilled fills in the values that the temporary file has. order sorts the positions. The results are the other elements of order
+// for each piece, and those of their pieces that are not in memory.
+func (v *View) readSpilled(positions []int64, order []int, dst [][]byte) (wanted [][]int, absent []*stored) {
+	for len(order) > 0 {
 		piece := v.find(positions[order[0]])
 		p := &v.pieces[piece]
 		var missed []int
@@ -82,17 +104,20 @@ func (v *View) Values(ctx context.Context, positions []int64, dst [][]byte) erro
 				missed = append(missed, i)
 			}
 		}
-		if len(missed) > 0 {
-			g.Go(contain.Task(ctx, func() error {
-				d, err := v.decoded(gctx, piece)
-				for n := 0; err == nil && n < len(missed); n++ {
-					dst[missed[n]] = bytes.Clone(d.value(d.values, positions[missed[n]]-p.after-1))
-				}
-				return err
-			}))
+		if len(missed) == 0 {
+			continue
+		}
+		if wanted = append(wanted, missed); !v.cache.has(piece) {
+			absent = append(absent, p.stored)
 		}
 	}
-	return cmp.Or(g.Wait(), ctx.Err())
+	return wanted, absent
+}
+
+func (c *valueCache) has(piece int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.ContainsFunc(c.blocks, func(d *decoded) bool { return d.piece == piece })
 }
 
 // decoded returns the value block of a piece. Concurrent callers share one fetch. If that fails, the next caller tries again.

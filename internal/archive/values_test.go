@@ -67,6 +67,7 @@ func blockView(t *testing.T) (*View, *oneObject) {
 		t.Fatal(err)
 	}
 	for _, p := range stored {
+		p.extent = &extent{object: o, at: p.valuesAt, size: p.Values.Size} // each decoding is one read
 		v.add(p, p.entries())
 	}
 	v.initValues()

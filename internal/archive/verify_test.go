@@ -88,7 +88,7 @@ func (s *sample) damages(short string, otherStore, otherTimeline *sample) map[st
 			all["swapped with "+other] = func(p *shelf) { p.data[name], p.data[o.Name()] = p.data[o.Name()], data }
 		}
 	}
-	tab, err := readTable(s.t.Context(), s.place, s.objects[short], firstRead)
+	tab, err := readTable(s.t.Context(), s.place, s.objects[short], tableRead)
 	s.must(err)
 	rowsAt := headerBytes + len(name)
 	regions := map[string]int{"magic": 0, "version": 9, "name's length": 13, "piece count": 17, "name": rowsAt - 1, "checksum": rowsAt + len(tab.rows)*rowBytes}
