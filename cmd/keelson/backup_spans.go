@@ -58,7 +58,7 @@ func printCatalog(out *printer, c *archive.Catalog, place string) {
 		for i, t := range slices.Backward(s.Timelines) {
 			line := timelineJSON{
 				Store: s.ID.String(), Timeline: t.ID.String(), Newest: i == 0, Reason: string(t.Reason), Contested: t.Contested,
-				Broken: t.Broken(), Buried: slices.Contains(buried, t), Spans: []spanJSON{}, Objects: t.Objects, Size: t.Bytes,
+				Broken: t.Broken(), Buried: slices.Contains(buried, t), Spans: []spanJSON{}, Objects: t.Objects + t.Omitted, Size: t.Bytes + t.OmittedBytes,
 			}
 			for _, span := range t.Spans {
 				line.Spans = append(line.Spans, spanJSON{newPointJSON(span.First), newPointJSON(span.Last)})
@@ -96,7 +96,7 @@ func describeTimeline(t *archive.Timeline, before *archive.Span) []string {
 	if !ok {
 		why = "began for the reason " + string(t.Reason)
 	}
-	lines := []string{fmt.Sprintf("  timeline %s %s: %s, %s", t.ID, why, units.Count(t.Objects, "object"), formatBytes(t.Bytes))}
+	lines := []string{fmt.Sprintf("  timeline %s %s: %s, %s", t.ID, why, units.Count(t.Objects+t.Omitted, "object"), formatBytes(t.Bytes+t.OmittedBytes))}
 	if t.Reason != archive.Gap {
 		before = nil
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +13,7 @@ import (
 type Catalog struct {
 	// Stores is sorted by ID.
 	Stores []*Store
-	// Strays are the other names in the folder of continuous backups.
+	// Strays are the other names in the folder of continuous backups, or a thousand of them.
 	Strays []string
 
 	place Objects
@@ -32,41 +31,29 @@ type Store struct {
 	compared bool
 }
 
-var otherFormat = regexp.MustCompile(`^` + root + `v[0-9]+/`)
-
 // List reads the catalog of a place.
 func List(ctx context.Context, place Objects) (*Catalog, error) { return list(ctx, place, root) }
 
 func list(ctx context.Context, place Objects, prefix string) (*Catalog, error) {
-	c := &Catalog{place: place}
-	found := map[StoreID]map[TimelineID][]*Object{}
-	newer := false
-	err := place.ListObjects(ctx, prefix, func(name string, size int64) {
-		o, ok := parseName(name)
-		switch {
-		case ok:
-			if o.Size = size; found[o.Store] == nil {
-				found[o.Store] = map[TimelineID][]*Object{}
-			}
-			found[o.Store][o.Timeline] = append(found[o.Store][o.Timeline], o)
-		case strings.HasSuffix(name, "/"): // some tools store folders as objects
-		case !strings.HasPrefix(name, folder) && otherFormat.MatchString(name):
-			newer = true
-		default:
-			c.Strays = append(c.Strays, name)
-		}
-	})
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("list the backup: %w", err)
-	case newer:
+	n, err := listNames(ctx, place, prefix, nil)
+	if err != nil {
+		return nil, err
+	}
+	return n.catalog(place)
+}
+
+func (n *names) catalog(place Objects) (*Catalog, error) {
+	if n.newer {
 		return nil, fmt.Errorf("%s: %w", place, ErrNewer)
 	}
+	c, found := &Catalog{place: place, Strays: n.strays}, map[StoreID][]*Timeline{}
+	for id, f := range n.folders {
+		t := newTimeline(id.timeline, slices.Concat(f.others, f.sources, f.logs))
+		t.Omitted, t.OmittedBytes = f.omitted, f.omittedBytes
+		found[id.store] = append(found[id.store], t)
+	}
 	for id, timelines := range found {
-		s := &Store{ID: id, place: place}
-		for id, objects := range timelines {
-			s.Timelines = append(s.Timelines, newTimeline(id, objects))
-		}
+		s := &Store{ID: id, Timelines: timelines, place: place}
 		slices.SortFunc(s.Timelines, func(a, b *Timeline) int {
 			return cmp.Or(cmp.Compare(b.Rank, a.Rank), cmp.Compare(b.ID.Number, a.ID.Number), cmp.Compare(b.ID.Tag, a.ID.Tag))
 		})

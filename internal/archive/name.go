@@ -165,6 +165,7 @@ func parseName(name string) (*Object, bool) {
 		o.To, o.ToRev, o.Latest, o.Keys = f.end(), f.int(), f.int(), uint32(f.hex())
 		o.Tag, o.Number, o.Final = uint32(f.hex()), f.int(), f.next() == "last"
 	case KindLog:
+		o.Kind = KindLog // the field would keep the whole name in memory
 		o.Range = Range{f.end(), f.end(), f.int(), f.int(), f.int(), f.int()}
 		o.Number, o.Tag = f.int(), uint32(f.hex())
 		ok = o.From.Position < o.To.Position && o.FromRev <= o.ToRev

@@ -20,9 +20,9 @@ type Timeline struct {
 	Contested bool
 	// Spans has the oldest first. There are several only if objects are missing.
 	Spans []Span
-	// Objects and Bytes are the totals of all objects.
-	Objects int
-	Bytes   int64
+	// Objects and Bytes are the totals of the listed objects. Omitted and OmittedBytes are those of the others: see lister.go.
+	Objects, Omitted    int
+	Bytes, OmittedBytes int64
 
 	// Claims is sorted by number. Bases and Logs are sorted by position, and include those that no span uses.
 	Claims []*Object

@@ -9,8 +9,8 @@
 //	P1  The store never waits for the place. The Shipper reads the log like any reader, and holds back nothing but the scrubber.
 //	P2  A log object is uploaded only if the log continues from the end of a span, by position and batch ID. Otherwise a new timeline
 //	    begins: first its claim, then a complete base, then log objects.
-//	P3  The Shipper remembers nothing between runs, and needs no lock. After any doubt it lists the place again. Two servers that upload
-//	    the same history at once only make duplicates.
+//	P3  The Shipper remembers nothing between runs, and needs no lock. It sends a failed upload again a few times. After any other doubt
+//	    it lists the place again. Two servers that upload the same history at once only make duplicates.
 //	P4  A server that finds a higher claim with another history writes a higher claim itself, and warns. So two such servers both warn,
 //	    and the one that runs longer has the newest timeline. A server that starts on an older timeline warns too.
 //	P5  An object is removed only if what replaces it was read back. A base goes before the log objects that follow it. The newest
@@ -25,4 +25,6 @@
 //	P10 A server without a recipient uploads nothing to a backup that was encrypted, unless the operator has allowed that.
 //	P11 A shorter retention counts in the server's own timeline only after a few listings. A clone with the longer one notes that again
 //	    meanwhile, and the server then removes nothing of the timeline.
+//	P12 A server that is not in charge keeps no log for a backup that stands still while the place can be read. The server in charge
+//	    may have another place. If its uploads only fail, it keeps the log itself.
 package ship

@@ -45,17 +45,26 @@ type keeper struct {
 	// yieldUntil is when a longer retention in the notes of the server's own timeline stops counting.
 	yieldUntil time.Time
 	// No base is tried before nextBase. baseWait is the last such wait.
-	nextBase time.Time
-	baseWait time.Duration
+	nextBase   time.Time
+	baseWait   time.Duration
+	standstill standstill
+	// soon is set while a server that has just started waits for the leader's first object.
+	soon    bool
+	started time.Time
 }
 
 func (k *keeper) run(ctx context.Context) {
 	k.proved, k.bad = map[string]bool{}, map[string]bool{}
+	k.started = time.Now()
 	for {
 		if err := k.keep(ctx); err != nil && ctx.Err() == nil {
 			k.failed(&k.reminder, "the upkeep of the continuous backup failed, and will be tried again", err)
 		}
-		if !wait.Sleep(ctx, k.betweenListings(k.round)) {
+		pause := k.betweenListings(k.round)
+		if k.soon {
+			pause = min(pause, claimTime/2)
+		}
+		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -74,7 +83,11 @@ func (k *keeper) betweenListings(round time.Duration) time.Duration {
 // keep makes one round.
 func (k *keeper) keep(ctx context.Context) error {
 	inCharge, st := k.source.InCharge(), k.current()
-	c := st.cursor
+	c, began := st.cursor, time.Now()
+	if k.soon = false; inCharge {
+		k.standstill = standstill{}
+		k.reportApart(false)
+	}
 	if inCharge && c == nil {
 		if st.refused {
 			return k.makeRoom(ctx)
@@ -83,6 +96,7 @@ func (k *keeper) keep(ctx context.Context) error {
 	}
 	catalog, err := k.list(ctx)
 	if err != nil {
+		k.standstill = standstill{} // nobody can upload to a place that is away
 		return err
 	}
 	k.objects = 0
@@ -92,7 +106,7 @@ func (k *keeper) keep(ctx context.Context) error {
 		}
 	}
 	if !inCharge {
-		return k.standBy(ctx, catalog)
+		return k.standBy(ctx, catalog, began)
 	}
 	store := catalog.Store(c.store)
 	t, err := k.check(ctx, store, c)
@@ -126,24 +140,6 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 		own = store.Timelines[slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool { return t.Head() != nil })]
 	}
 	return k.expire(ctx, store, own)
-}
-
-// standBy notes how far another server has brought the backup.
-func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog) error {
-	ix := k.source.Store.Index()
-	store := catalog.Store(archive.StoreID(ix.Identity().Store))
-	t, reason, err := k.continued(ctx, store, ix)
-	k.update(func(st *state) {
-		switch {
-		case st.cursor != nil || err != nil || k.source.InCharge():
-		case t != nil:
-			// If this server takes over, its metric counts from here.
-			st.kept, st.unchained, st.safeAt = t.Head().End, false, time.Now()
-		case reason == archive.Diverged && store.Timelines[0].Reached.Revision >= ix.Rev:
-			st.kept, st.unchained, st.safeAt = ix.End, false, time.Now() // this server is behind the backup
-		}
-	})
-	return err
 }
 
 // check compares the listing with the cursor, which is older. It returns the cursor's timeline if that may be worked on.

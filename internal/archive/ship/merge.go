@@ -86,6 +86,7 @@ func (k *keeper) read(ctx context.Context, o *archive.Object) ([]*archive.Piece,
 	pieces, err := archive.ReadPieces(ctx, k.opts.Place, o)
 	if _, bad := errors.AsType[*archive.BadObjectError](err); bad {
 		k.bad[o.Name()] = true
+		k.lister.Changed(o)
 	}
 	return pieces, err
 }

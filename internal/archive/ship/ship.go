@@ -77,6 +77,7 @@ type Shipper struct {
 	tuning tuning
 	logger *slog.Logger
 	source Source // set by Attach
+	lister archive.Lister
 	// round is the time between two listings.
 	round time.Duration
 	// wall is the clock that dates objects, and by which they expire.
@@ -225,7 +226,7 @@ func (s *Shipper) Overruled() { s.update(func(st *state) { st.overruled = true }
 
 // list reads the catalog of the place.
 func (s *Shipper) list(ctx context.Context) (*archive.Catalog, error) {
-	c, err := archive.List(ctx, s.opts.Place)
+	c, err := s.lister.List(ctx, s.opts.Place)
 	if err != nil {
 		return nil, err
 	}
@@ -245,6 +246,7 @@ func (s *Shipper) list(ctx context.Context) (*archive.Catalog, error) {
 // put uploads an object.
 func (s *Shipper) put(ctx context.Context, o *archive.Object, data []byte) error {
 	err := s.opts.Place.PutObject(ctx, o.Name(), data)
+	s.lister.Changed(o)
 	s.update(func(st *state) {
 		if st.refused = err != nil; err == nil {
 			st.count(o)

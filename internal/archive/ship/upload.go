@@ -19,6 +19,8 @@ const (
 	standby = 500 * time.Millisecond
 	// maxBackoff limits the wait after failures, in intervals.
 	maxBackoff = 6
+	// resends is how often a log object is sent again before the place is listed.
+	resends = 3
 	// damagedBaseWait spaces the attempts at a first base that meets a damaged value. Each of them uploads the store up to that value.
 	damagedBaseWait = 20
 	// maxBookkeeping is how many entries may wait for the next change (rule P6).
@@ -34,13 +36,22 @@ type uploader struct {
 	reminder reminder.Reminder
 	failures int                // in a row
 	wasted   time.Duration      // how long the last step took, if it ended at a damaged value
-	stepped  time.Time          // when the last step began
+	stepped  time.Time          // when the last step ended
 	begun    archive.TimelineID // a timeline that lacks its base
 	readable drivers.End        // an end of the backup that the log still continued at a failure
 	reported bool               // whether the present break of the chain was reported
 	warned   bool               // of other stores in the place
+	// unsent is the log object whose upload has failed. It is sent again as it is, because the place may have stored it.
+	unsent *packed
 	// shortened has the IDs of the leases that a restore would give less than their TTL.
 	shortened []int64
+}
+
+// packed is a log object with its content. logged is the size of its entries.
+type packed struct {
+	*archive.Object
+	data   []byte
+	logged int
 }
 
 // run uploads until stop is closed, and then once more.
@@ -100,7 +111,9 @@ func (u *uploader) try(ctx context.Context, forBase bool) *moment {
 		u.reminder.Over()
 		return m
 	}
-	u.update(func(st *state) { st.cursor = nil })
+	if u.unsent == nil || u.failures >= resends {
+		u.update(func(st *state) { st.cursor = nil })
+	}
 	if ctx.Err() == nil && u.source.InCharge() {
 		u.failures++
 		u.failed(&u.reminder, "the continuous backup failed, and will be tried again", err)
@@ -117,7 +130,9 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 	c := u.current().cursor
 	// After a long pause, another server may have been in charge meanwhile, and may have merged across the cursor.
 	paused := time.Since(u.stepped) > u.opts.Interval+u.round
-	if u.stepped = time.Now(); c == nil || paused {
+	defer func() { u.stepped = time.Now() }() // a slow place makes no pause
+	if c == nil || paused {
+		u.unsent = nil
 		var err error
 		if c, err = u.resume(ctx, last); err != nil {
 			return nil, err
@@ -171,7 +186,28 @@ func (u *uploader) renewed(ix *mvcc.Index, end drivers.End) bool {
 var errFull = errors.New("the piece is full")
 
 // upload sends one object, and moves m's cursor towards m's index.
-func (u *uploader) upload(ctx context.Context, m *moment) error {
+func (u *uploader) upload(ctx context.Context, m *moment) (err error) {
+	if u.unsent == nil {
+		if u.unsent, err = u.pack(ctx, m); err != nil {
+			return err
+		}
+	}
+	o := u.unsent
+	if err := u.put(ctx, o.Object, o.data); err != nil {
+		return err
+	}
+	u.unsent = nil
+	m.end, m.rev, m.data = o.To, o.ToRev, fingerprint{}
+	u.update(func(st *state) {
+		if st.kept, st.logged = o.To, st.logged+int64(o.logged); st.cursor != nil {
+			st.cursor = new(m.cursor)
+		}
+	})
+	return nil
+}
+
+// pack makes the log object that follows m's cursor.
+func (u *uploader) pack(ctx context.Context, m *moment) (*packed, error) {
 	if u.packer == nil {
 		u.packer = archive.NewPacker(u.opts.Recipients)
 	}
@@ -180,7 +216,7 @@ func (u *uploader) upload(ctx context.Context, m *moment) error {
 	end, size, logged := m.end, int64(0), 0
 	for end != m.index.End && size < u.tuning.objectBytes {
 		if end.Position >= m.index.End.Position {
-			return fmt.Errorf("the log has replaced position %d: %w", m.index.End.Position, drivers.ErrDiverged)
+			return nil, fmt.Errorf("the log has replaced position %d: %w", m.index.End.Position, drivers.ErrDiverged)
 		}
 		// A driver may hold a connection or a lock during the callback. So leave it before the slow work.
 		err := u.source.Log.Follow(ctx, end, func(b *drivers.Batch) error {
@@ -195,7 +231,7 @@ func (u *uploader) upload(ctx context.Context, m *moment) error {
 		})
 		// Upload the batches before a damaged one. The next attempt then finds that the log continues no span, and takes a base.
 		if !errors.Is(err, errFull) && (!errors.Is(err, drivers.ErrCorrupt) || end == m.end) {
-			return fmt.Errorf("read the log: %w", err)
+			return nil, fmt.Errorf("read the log: %w", err)
 		}
 		if u.packer.Empty() {
 			break
@@ -207,21 +243,12 @@ func (u *uploader) upload(ctx context.Context, m *moment) error {
 		logged += u.packer.Bytes()
 		p, err := u.packer.Pack(seen)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		pieces, size = append(pieces, p), size+p.Size()
 	}
 	o := archive.NewLog(m.store, m.timeline, 0, pieces)
-	if err := u.put(ctx, o, archive.Encode(o, pieces)); err != nil {
-		return err
-	}
-	m.end, m.rev, m.data = o.To, o.ToRev, fingerprint{}
-	u.update(func(st *state) {
-		if st.kept, st.logged = o.To, st.logged+int64(logged); st.cursor != nil {
-			st.cursor = new(m.cursor)
-		}
-	})
-	return nil
+	return &packed{o, archive.Encode(o, pieces), logged}, nil
 }
 
 // fingerprint changes with everything that clients can change. It ignores members, and the remaining time of leases.

@@ -11,6 +11,8 @@ const (
 	BackupRival Name = "backup_rival"
 	// BackupUnencrypted: the backup was encrypted, and the server has no recipient. It uploads nothing.
 	BackupUnencrypted Name = "backup_unencrypted"
+	// BackupNotShared: the uploads of the server in charge do not arrive in this server's place.
+	BackupNotShared Name = "backup_not_shared"
 	// NewerBackup: the server waits, because a backup has newer data than those that it would serve.
 	NewerBackup Name = "newer_backup"
 	// BackupInUse: an empty server waits, because another server still writes the backup.
@@ -52,7 +54,7 @@ const KinePutBack Name = "kine_put_back"
 
 // Names lists all conditions.
 var Names = []Name{
-	BuriedWrites, BackupRival, BackupUnencrypted, NewerBackup, BackupInUse, SeveralStores,
+	BuriedWrites, BackupRival, BackupUnencrypted, BackupNotShared, NewerBackup, BackupInUse, SeveralStores,
 
 	BuriedSnapshot, SnapshotsUnencrypted,
 

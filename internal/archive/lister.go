@@ -1,0 +1,233 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"sort"
+	"strings"
+	"sync/atomic"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// A bucket that refuses deletes keeps the sources of every merged object: 500,000 names a month. This file keeps such a place cheap.
+//
+//	N1  A listing leaves out a log object only if a merged one has it: the sources must lead from that one's start to its end, with no
+//	    other way on. So no span gets shorter, and no branch is hidden.
+//	N2  The oldest sources stay in the listing. So the server removes them when it may, and the next ones appear.
+//	N3  A Lister skips the names that it has left out before, and takes the merged objects among them from its memory. It does that
+//	    only in a bucket that lists in order, and never near the end of a timeline.
+//	N4  A Lister reads all names again, so rarely that this costs one page for each listing.
+
+const (
+	// pageNames is the size of a page of a listing. listedSources is the number for N2.
+	pageNames, listedSources = 1000, 2000
+	// maxStrays limits Catalog.Strays.
+	maxStrays = 1000
+	// recentMerges is more than the number of objects at the end of a timeline that were merged once, and will be merged again.
+	recentMerges = 64
+)
+
+// scanner is a place that lists without keeping the names. See backup.S3.ScanObjects.
+type scanner interface {
+	ScanObjects(ctx context.Context, prefix string, begin func() func(name string, size int64) (skipTo string)) error
+}
+
+// Lister lists one place again and again. The zero value is ready, and safe for concurrent use.
+type Lister struct{ last atomic.Pointer[memory] }
+
+// memory is what a listing leaves to the next one. It never changes.
+type memory struct {
+	// settled has the log objects of large timelines in the order of their names, up to those that may still be merged.
+	settled map[folderID][]*Object
+	// uses is the number of listings until all names are read again.
+	uses int
+}
+
+type folderID struct {
+	store    StoreID
+	timeline TimelineID
+}
+
+// List is like the function List. Timeline.Omitted lacks the names that it has skipped.
+func (l *Lister) List(ctx context.Context, place Objects) (*Catalog, error) {
+	last := l.last.Load()
+	n, err := listNames(ctx, place, root, last)
+	if err != nil {
+		return nil, err
+	}
+	l.last.CompareAndSwap(last, n.memory())
+	return n.catalog(place)
+}
+
+// Changed must be called for each object that the caller has tried to write, or has found missing.
+func (l *Lister) Changed(o *Object) {
+	if m := l.last.Load(); m != nil && o.Kind == KindLog {
+		if logs := m.settled[folderID{o.Store, o.Timeline}]; len(logs) > 0 && o.From.Position <= logs[len(logs)-1].From.Position {
+			l.last.Store(nil)
+		}
+	}
+}
+
+// names collects one listing.
+type names struct {
+	folders map[folderID]*folderNames
+	strays  []string
+	newer   bool // the place has a later format
+
+	known     *memory // may be nil
+	count     int
+	previous  string
+	unordered bool
+	// The names after skipFrom, up to skipTo, were taken from memory.
+	skipFrom, skipTo string
+}
+
+func listNames(ctx context.Context, place Objects, prefix string, known *memory) (n *names, err error) {
+	begin := func() func(string, int64) string {
+		n = &names{folders: map[folderID]*folderNames{}, known: known}
+		return n.add
+	}
+	if s, ok := place.(scanner); ok {
+		err = s.ScanObjects(ctx, prefix, begin)
+	} else {
+		known = nil
+		add := begin()
+		err = place.ListObjects(ctx, prefix, func(name string, size int64) { add(name, size) })
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list the backup: %w", err)
+	}
+	return n, nil
+}
+
+var otherFormat = regexp.MustCompile(`^` + root + `v[0-9]+/`)
+
+func (n *names) add(name string, size int64) (skipTo string) {
+	if name == n.previous || n.skipFrom < name && name <= n.skipTo {
+		return ""
+	}
+	n.unordered = n.unordered || name < n.previous
+	n.previous = name
+	n.count++
+	switch o, ok := parseName(name); {
+	case ok:
+		o.Size = size
+		return n.addObject(name, o)
+	case strings.HasSuffix(name, "/"): // some tools store folders as objects
+	case !strings.HasPrefix(name, folder) && otherFormat.MatchString(name):
+		n.newer = true
+	case len(n.strays) < maxStrays:
+		n.strays = append(n.strays, name)
+	}
+	return ""
+}
+
+func (n *names) addObject(name string, o *Object) (skipTo string) {
+	id := folderID{o.Store, o.Timeline}
+	f := n.folders[id]
+	if f == nil {
+		f = &folderNames{thinAt: listedSources + pageNames}
+		n.folders[id] = f
+	}
+	if o.Kind != KindLog {
+		f.others = append(f.others, o)
+		return ""
+	}
+	if f.logs = append(f.logs, o); len(f.logs) < f.thinAt || n.unordered {
+		return ""
+	}
+	if f.thin(o.From.Position); f.omitted == 0 || n.known == nil {
+		return ""
+	}
+	settled := n.known.settled[id]
+	rest := settled[sort.Search(len(settled), func(i int) bool { return settled[i].Name() > name }):]
+	if len(rest) == 0 {
+		return ""
+	}
+	f.logs = append(f.logs, rest...)
+	n.skipFrom, n.skipTo = name, rest[len(rest)-1].Name()
+	return n.skipTo
+}
+
+// memory returns what the next listing may rely on, or nil.
+func (n *names) memory() *memory {
+	m := &memory{settled: map[folderID][]*Object{}, uses: n.count / pageNames}
+	if n.known != nil {
+		m.uses = n.known.uses - 1
+	}
+	for id, f := range n.folders {
+		if f.omitted > 0 {
+			m.settled[id] = f.settled()
+		}
+	}
+	if n.unordered || m.uses <= 0 || len(m.settled) == 0 {
+		return nil
+	}
+	return m
+}
+
+// folderNames has the objects of one timeline.
+type folderNames struct {
+	// logs is in the order of the listing. sources has the objects of N2.
+	logs, sources, others []*Object
+	omitted               int
+	omittedBytes          int64
+	// thinAt is the length of logs at which thin is due.
+	thinAt int
+}
+
+// thin takes the sources of merged objects out of f.logs (N1). All objects that begin before the position must have been listed.
+func (f *folderNames) thin(position int64) {
+	from := map[drivers.End][]*Object{}
+	var merged []*Object
+	for _, o := range f.logs {
+		if from[o.From] = append(from[o.From], o); o.Number > 0 && o.To.Position <= position {
+			merged = append(merged, o)
+		}
+	}
+	slices.SortStableFunc(merged, func(a, b *Object) int { return cmp.Compare(a.Number, b.Number) })
+	for _, m := range merged {
+		for _, source := range sourcesOf(m, from) {
+			from[source.From] = slices.DeleteFunc(from[source.From], func(o *Object) bool { return o == source })
+			if len(f.sources) < listedSources {
+				f.sources = append(f.sources, source)
+			} else {
+				f.omitted++
+				f.omittedBytes += source.Size
+			}
+		}
+	}
+	f.logs = slices.DeleteFunc(f.logs, func(o *Object) bool { return !slices.Contains(from[o.From], o) })
+	f.thinAt = len(f.logs) + max(pageNames, len(f.logs)/2)
+}
+
+// sourcesOf returns the only chain of objects from the start of a merged one to its end, or nil.
+func sourcesOf(merged *Object, from map[drivers.End][]*Object) (chain []*Object) {
+	for at := merged.From; at != merged.To; at = chain[len(chain)-1].To {
+		before := len(chain)
+		for _, o := range from[at] {
+			if o.Number < merged.Number || at != merged.From {
+				chain = append(chain, o)
+			}
+		}
+		if len(chain) != before+1 || at.Position >= merged.To.Position {
+			return nil
+		}
+	}
+	return chain
+}
+
+// settled returns the log objects up to the last one that no merge will take.
+func (f *folderNames) settled() []*Object {
+	recent := 0
+	for i, o := range slices.Backward(f.logs) {
+		if recent += int(o.Number); o.Number > 1 || recent > recentMerges {
+			return f.logs[:i+1]
+		}
+	}
+	return nil
+}

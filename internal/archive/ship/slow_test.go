@@ -1,0 +1,81 @@
+package ship
+
+import (
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/condition"
+)
+
+func TestUploadsWaitForNoListing(t *testing.T) {
+	for name, fault := range map[string]func(*place) *atomic.Bool{
+		"no fault":      func(*place) *atomic.Bool { return new(atomic.Bool) },
+		"a refusal":     func(p *place) *atomic.Bool { return &p.away },
+		"a lost answer": func(p *place) *atomic.Bool { return &p.deaf },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorld(t)
+			w.opts.Interval, w.place.listTime = 100*time.Millisecond, 2*time.Second
+			s := w.start(true)
+			s.churn(100, w.opts.Interval)
+			for range 5 {
+				fault(w.place).Store(true)
+				s.churn(1, w.opts.Interval)
+				fault(w.place).Store(false)
+				s.churn(2, w.opts.Interval)
+				if s.current().kept != s.data.Index().End {
+					t.Errorf("%s: the backup lacks a write of the last interval", name)
+				}
+			}
+			w.hasAll(w.rev - 15)
+			w.reasons(archive.First)
+		})
+	}
+}
+
+func TestOwnPlaceKeepsNoHistory(t *testing.T) {
+	for name, lead := range map[string]func(*world) *server{
+		"from the start": func(w *world) *server { return w.startElsewhere() },
+		"after a change of leader": func(w *world) *server {
+			first := w.start(true)
+			first.churn(3, time.Second)
+			first.stop()
+			return w.startElsewhere()
+		},
+		"the leader has no backup": func(w *world) *server { return w.start(false) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				leader, follower := lead(w), w.start(false)
+				leader.churn(60, time.Second)
+				follower.reports(condition.BackupNotShared)
+				if limit, _ := follower.Limit(); limit != follower.data.Index().End.Position-1 {
+					t.Errorf("the follower keeps the log after position %d", limit)
+				}
+				leader.stop()
+				leader = w.start(true)
+				leader.churn(60, time.Second)
+				follower.reports()
+
+				w.place.away.Store(true) // an outage is no such case
+				leader.churn(120, time.Second)
+				w.place.away.Store(false)
+				for range 60 {
+					leader.churn(1, time.Second)
+					follower.reports()
+				}
+			})
+		})
+	}
+}
+
+// startElsewhere starts a server in charge, with a place of its own.
+func (w *world) startElsewhere() *server {
+	w.opts.Place = newPlace()
+	defer func() { w.opts.Place = w.place }()
+	return w.start(true)
+}
