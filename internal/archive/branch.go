@@ -29,6 +29,9 @@ func (t *Timeline) LooseEnds() (tips []*Object) {
 		return nil
 	}
 	known := map[drivers.End]bool{head.End: true}
+	for _, o := range t.sources {
+		known[o.To] = true
+	}
 	for _, o := range t.Logs {
 		known[o.From] = true
 	}

@@ -50,6 +50,7 @@ func (n *names) catalog(place Objects) (*Catalog, error) {
 	for id, f := range n.folders {
 		t := newTimeline(id.timeline, slices.Concat(f.others, f.sources, f.logs))
 		t.Omitted, t.OmittedBytes = f.omitted, f.omittedBytes
+		t.sources = f.sources
 		found[id.store] = append(found[id.store], t)
 	}
 	for id, timelines := range found {

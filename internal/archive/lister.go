@@ -41,10 +41,15 @@ type Lister struct{ last atomic.Pointer[memory] }
 
 // memory is what a listing leaves to the next one. It never changes.
 type memory struct {
-	// settled has the log objects of large timelines in the order of their names, up to those that may still be merged.
-	settled map[folderID][]*Object
+	settled map[folderID]settled // of the large timelines
 	// uses is the number of listings until all names are read again.
 	uses int
+}
+
+// settled has the log objects that begin before a position, in the order of their names. No merge will take them.
+type settled struct {
+	logs  []*Object
+	until int64
 }
 
 type folderID struct {
@@ -65,10 +70,8 @@ func (l *Lister) List(ctx context.Context, place Objects) (*Catalog, error) {
 
 // Changed must be called for each object that the caller has tried to write, or has found missing.
 func (l *Lister) Changed(o *Object) {
-	if m := l.last.Load(); m != nil && o.Kind == KindLog {
-		if logs := m.settled[folderID{o.Store, o.Timeline}]; len(logs) > 0 && o.From.Position <= logs[len(logs)-1].From.Position {
-			l.last.Store(nil)
-		}
+	if m := l.last.Load(); m != nil && o.Kind == KindLog && o.From.Position < m.settled[folderID{o.Store, o.Timeline}].until {
+		l.last.Store(nil)
 	}
 }
 
@@ -143,19 +146,25 @@ func (n *names) addObject(name string, o *Object) (skipTo string) {
 	if f.thin(o.From.Position); f.omitted == 0 || n.known == nil {
 		return ""
 	}
-	settled := n.known.settled[id]
-	rest := settled[sort.Search(len(settled), func(i int) bool { return settled[i].Name() > name }):]
-	if len(rest) == 0 {
+	known := n.known.settled[id]
+	if known.until <= o.From.Position {
 		return ""
 	}
-	f.logs = append(f.logs, rest...)
-	n.skipFrom, n.skipTo = name, rest[len(rest)-1].Name()
+	// The listing stops within a merged object. Take all of that one from memory, or its sources so far would look like a branch.
+	from := f.logs[slices.IndexFunc(f.logs, func(l *Object) bool { return l.To.Position > o.From.Position })].From.Position
+	f.logs = append(f.logs[:before(f.logs, from)], known.logs[before(known.logs, from):]...)
+	n.skipFrom, n.skipTo = name, fmt.Sprintf("%s%s-%012d", prefix(id.store, id.timeline), KindLog, known.until)
 	return n.skipTo
+}
+
+// before counts the log objects that begin before a position. They must be sorted.
+func before(logs []*Object, position int64) int {
+	return sort.Search(len(logs), func(i int) bool { return logs[i].From.Position >= position })
 }
 
 // memory returns what the next listing may rely on, or nil.
 func (n *names) memory() *memory {
-	m := &memory{settled: map[folderID][]*Object{}, uses: n.count / pageNames}
+	m := &memory{settled: map[folderID]settled{}, uses: n.count / pageNames}
 	if n.known != nil {
 		m.uses = n.known.uses - 1
 	}
@@ -221,13 +230,12 @@ func sourcesOf(merged *Object, from map[drivers.End][]*Object) (chain []*Object)
 	return chain
 }
 
-// settled returns the log objects up to the last one that no merge will take.
-func (f *folderNames) settled() []*Object {
+func (f *folderNames) settled() settled {
 	recent := 0
-	for i, o := range slices.Backward(f.logs) {
+	for _, o := range slices.Backward(f.logs) {
 		if recent += int(o.Number); o.Number > 1 || recent > recentMerges {
-			return f.logs[:i+1]
+			return settled{f.logs[:before(f.logs, o.From.Position)], o.From.Position}
 		}
 	}
-	return nil
+	return settled{}
 }

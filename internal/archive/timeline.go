@@ -32,6 +32,9 @@ type Timeline struct {
 	Notes []*Object
 	// Trunk is set for a branch. It is the timeline whose folder has the branch's objects.
 	Trunk *Timeline
+
+	// sources are known to be part of a merged object. Their successors may be omitted.
+	sources []*Object
 }
 
 // Base is the live state of a store at one end of its log.
