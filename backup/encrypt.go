@@ -31,9 +31,9 @@ func encrypted(s *Snapshot, keys []string) (io.Reader, int64, error) {
 	return r, int64(start.Len()) + s.Size + chunks*ageTag, err
 }
 
-// vouchEncrypted checks what can be checked of an encrypted backup without the secret key: it is readable to its end, it has age's
+// CheckEncrypted checks what can be checked of an encrypted backup without the secret key: it is readable to its end, it has age's
 // header, and its length fits a snapshot. It returns ErrAltered otherwise.
-func vouchEncrypted(r io.Reader) error {
+func CheckEncrypted(r io.Reader) error {
 	const maxHeader = 64 << 10 // enough for the most recipients
 	start, err := io.ReadAll(io.LimitReader(r, maxHeader))
 	if err != nil {

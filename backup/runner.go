@@ -211,7 +211,7 @@ func (r *Runner) verifyLatest(ctx context.Context) error {
 			}
 			defer stored.Close()
 			if b.Encrypted {
-				return vouchEncrypted(progressReader{stored, r.watchdog.beat})
+				return CheckEncrypted(progressReader{stored, r.watchdog.beat})
 			}
 			return r.o.Vouch(progressReader{stored, r.watchdog.beat})
 		})

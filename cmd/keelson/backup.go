@@ -34,7 +34,7 @@ const backupUsage = `Usage:
 
   keelson backup [flags]           make a backup now
   keelson backup list [flags]      list the backups, and the spans that a continuous backup can restore
-  keelson backup verify [flags]    prove a continuous backup. It has a help of its own
+  keelson backup verify [flags]    prove the backups of a place. It has a help of its own
   keelson backup accept [flags]    accept the loss of writes that only the backup has. It has a help of its own
 
 A backup is a snapshot of a running Keelson or etcd. It is read back after it was stored. Then older backups are removed, if a

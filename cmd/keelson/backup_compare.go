@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -60,6 +61,7 @@ func (c *verifyCommand) compareKeys(ctx context.Context, p *program, st *archive
 	}
 	defer view.Close()
 	rev, now := view.At.Revision, status.GetHeader().GetRevision()
+	c.served, c.servedAt = now, time.Now()
 	c.out.bar.set("reading the server's keys")
 	served, err := readSums(ctx, pb.NewKVClient(conn), rev)
 	switch {

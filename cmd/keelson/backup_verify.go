@@ -7,6 +7,9 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"time"
+
+	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
@@ -21,7 +24,14 @@ type verifyCommand struct {
 	client        clientOptions
 	compare       bool // a server was named
 	checksumsOnly bool
+	snapshotsOnly bool
+	identities    []age.Identity
+	maxLag        time.Duration
 	out           printer
+
+	// served is the revision that the server had at servedAt.
+	served   int64
+	servedAt time.Time
 
 	result verifyResult
 	locked error // the first block that could not be decrypted
@@ -33,7 +43,9 @@ type verifyResult struct {
 	Verdict string `json:"verdict"`
 	Store   string `json:"store"`
 	Faults  int    `json:"faults"`
-	// Server is equal, different, failed or not compared.
+	// Snapshots counts those without a fault.
+	Snapshots int `json:"snapshots,omitempty"`
+	// Server is equal, different, ahead, failed or not compared. With snapshots alone it is recent in place of equal.
 	Server string `json:"server"`
 }
 
@@ -42,10 +54,11 @@ const verifyUsage = `Usage:
   keelson backup verify (--backup-dir DIR | --backup-s3-bucket NAME) [--endpoints URL] [flags]
 
 Prove that a continuous backup can be restored. The command reads every object, checks the chain, replays the log, and
-checks that each base equals the replay up to it. It changes nothing, and the server may go on.
+checks that each base equals the replay up to it. It also checks the SHA-256 of every snapshot in the place, unless --timeline is
+given. It changes nothing, and the server may go on.
 
 With --endpoints or ETCDCTL_ENDPOINTS it also compares the keys at the backup's newest revision with those of the server.
-keelson snapshot status checks a scheduled backup.
+It then waits until the backup has the server's newest write, and fails if that takes longer than --max-lag.
 
 The exit code is 0 if the backup is proved, or has passed --checksums-only. It is 1 if not, and 2 for wrong usage.
 
@@ -57,21 +70,50 @@ func (p *program) backupVerify(ctx context.Context, args []string) error {
 		return err
 	}
 	defer c.out.bar.clear()
-	identities, err := c.source.identities()
+	if c.identities, err = c.source.identities(); err != nil {
+		return err
+	}
+	catalog, err := c.source.catalog(ctx, p)
 	if err != nil {
 		return err
 	}
-	st, err := c.source.store(ctx, p)
+	snapshots, err := c.listSnapshots(ctx)
 	if err != nil {
 		return err
 	}
-	c.result = verifyResult{Store: st.ID.String(), Server: "not compared"}
+	c.result.Server = "not compared"
+	switch {
+	case !c.snapshotsOnly:
+		err = c.verifyContinuous(ctx, p, catalog)
+		if errors.Is(err, archive.ErrNoBackup) && len(snapshots) > 0 {
+			err = fmt.Errorf("%w. --snapshots-only checks the snapshots there", err)
+		}
+	case len(snapshots) == 0:
+		err = fmt.Errorf("there is no snapshot in %s", c.source)
+	case c.compare:
+		err = c.compareSnapshots(ctx, snapshots)
+	}
+	if err == nil {
+		err = c.verifySnapshots(ctx, snapshots)
+	}
+	if err != nil {
+		return c.source.explain(err)
+	}
+	return c.conclude()
+}
+
+func (c *verifyCommand) verifyContinuous(ctx context.Context, p *program, catalog *archive.Catalog) error {
+	st, err := catalog.Choose(c.opts.BackupStore)
+	if err != nil {
+		return err
+	}
+	c.result.Store = st.ID.String()
 	if c.compare {
 		c.compareWithServer(ctx, p, st) // first, because the server may soon compact that revision
 	}
 	meter := c.out.bar.meter(formatBytes)
 	verdicts, err := st.Verify(ctx, archive.VerifyOptions{
-		Timeline: c.source.timeline, Identities: identities, ChecksumsOnly: c.checksumsOnly,
+		Timeline: c.source.timeline, Identities: c.identities, ChecksumsOnly: c.checksumsOnly,
 		Progress: func(done, total int64) { meter("reading the backup", done, total) },
 	})
 	if err != nil {
@@ -86,7 +128,10 @@ func (p *program) backupVerify(ctx context.Context, args []string) error {
 	if !slices.ContainsFunc(verdicts, func(v *archive.Verdict) bool { return len(v.Stretches)+len(v.Faults) > 0 }) {
 		c.fault("", errors.New("no moment can be restored: no base is complete"))
 	}
-	return c.conclude()
+	if c.result.Server == "equal" && c.source.timeline == "" {
+		return c.awaitUploads(ctx, p, st)
+	}
+	return nil
 }
 
 func (p *program) parseVerify(args []string) (*verifyCommand, error) {
@@ -95,12 +140,20 @@ func (p *program) parseVerify(args []string) (*verifyCommand, error) {
 	c.source = definePlace(f, &c.opts)
 	c.source.define("check only this timeline")
 	f.own("--checksums-only", "check only the checksums and the chain. That needs no key, and is no proof", &c.checksumsOnly)
+	f.own("--snapshots-only", "check only the snapshots, as for a server without a continuous backup", &c.snapshotsOnly)
 	f.json("print JSON: an object for each line, and one for the verdict", &c.out.json)
 	var own []string
 	f.set.VisitAll(func(fl *flag.Flag) { own = append(own, fl.Name) })
+	f.own("--max-lag DURATION", "how far the backup may lag behind the server; about two of its intervals if not given", &c.maxLag)
 	c.client.define(f)
 	if err := f.parseAlone(args); err != nil {
 		return nil, err
+	}
+	if f.given("max-lag") && (c.maxLag <= 0 || c.source.timeline != "") {
+		return nil, usageError("--max-lag must be positive, and cannot be used with --timeline")
+	}
+	if c.snapshotsOnly && (f.given("timeline") || f.given("backup-store")) {
+		return nil, usageError("--timeline and --backup-store name a continuous backup: leave out --snapshots-only")
 	}
 	named := false // any of the client's flags asks for the comparison
 	f.set.Visit(func(fl *flag.Flag) { named = named || !slices.Contains(own, fl.Name) })
@@ -182,8 +235,12 @@ func (c *verifyCommand) conclude() error {
 		r.Verdict, text = "unproved", "NOT PROVED: the backup can be restored, but it differs from the server."
 	case r.Server == "failed":
 		r.Verdict, text = "unproved", "NOT PROVED: the backup can be restored, but it could not be compared with the server."
+	case r.Server == "ahead":
+		r.Verdict, text = "unproved", "NOT PROVED: the backup can be restored, but it lags too far behind the server."
 	case c.checksumsOnly:
 		r.Verdict, text, err = "checksums", "The checksums and the chain are right. That is no proof.\n"+unchecked, nil
+	case c.snapshotsOnly:
+		r.Verdict, text, err = "proved", units.Agree(r.Snapshots, "snapshot is", "snapshots are")+" whole.", nil
 	case r.Server == "equal":
 		r.Verdict, text, err = "proved", "The backup of store "+r.Store+" is proved. At its newest revision it equals the server.", nil
 	default:

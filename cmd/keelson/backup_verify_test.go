@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/test/await"
+	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -139,7 +140,7 @@ func TestVerifyComparesWithTheServer(t *testing.T) {
 	expectOutput(t, 1, verify+other, `1 key differs at revision 3`, `The first is "z\x1b", which has another value`)
 
 	s.put("later", "1")
-	expectOutput(t, 0, verify+s.endpoint, "The server is 1 revision further")
+	expectOutput(t, 1, verify+s.endpoint+" --max-lag=1ms", "The server is 1 revision further")
 	if _, err := c.Compact(t.Context(), 4); err != nil {
 		t.Fatal(err)
 	}
@@ -237,4 +238,40 @@ func TestRepairFromContinuousBackup(t *testing.T) {
 	defer stop()
 	expectOutput(t, 0, "get app/web --rev=2 --endpoints="+endpoint, "replicas=1")
 	expectOutput(t, 0, "backup verify --endpoints="+endpoint+place, "equals the server")
+}
+
+func TestVerifyChecksSnapshots(t *testing.T) {
+	t.Parallel()
+	s := newShipped(t)
+	recipient, identity := kt.AgeKey(t)
+	for _, c := range [][2]string{{}, {" --backup-recipient " + recipient, " --backup-identity-file " + identity}} {
+		place := s.frozen()
+		file := strings.Fields(expectOutput(t, 0, "backup --backup-dir "+place+" --endpoints "+s.endpoint+c[0]).stdout)[0]
+		verify := "backup verify --backup-dir " + place
+		expectOutput(t, 0, verify+c[1], "its SHA-256 is right")
+		whole := nt.Must[[]byte](t)(os.ReadFile(file))
+		flipped := bytes.Clone(whole)
+		flipped[len(whole)/2] ^= 1
+		for _, data := range [][]byte{flipped, nil, whole[:len(whole)-100]} {
+			kt.OK(t, os.WriteFile(file, data, 0o600))
+			expectOutput(t, 1, verify+c[1], filepath.Base(file)+" was cut off or altered", "NOT PROVED")
+		}
+		expectOutput(t, 1, verify+" --checksums-only", "was cut off")
+	}
+}
+
+func TestVerifyNoticesLag(t *testing.T) {
+	t.Parallel()
+	s, snapshots := newShipped(t), t.TempDir()
+	old, verify := s.frozen(), "backup verify --endpoints "+s.endpoint+" --backup-dir "
+	expectOutput(t, 0, "backup --backup-dir "+snapshots+" --endpoints "+s.endpoint)
+	expectOutput(t, 1, verify+snapshots, "--snapshots-only")
+	snapshots += " --snapshots-only"
+	for code, text := range []string{"", "lags too far"} {
+		expectOutput(t, code, verify+old+" --max-lag 1ms", text)
+		expectOutput(t, code, verify+snapshots+" --max-lag 1ms", text)
+		s.put("k", "v")
+	}
+	expectOutput(t, 0, verify+snapshots)
+	expectOutput(t, 0, verify+s.place)
 }
