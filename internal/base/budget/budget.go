@@ -26,6 +26,7 @@ type Budget struct {
 
 	mu      *sync.Mutex // the same for a budget and its parts
 	total   account
+	beside  *Room              // the oversized room that others do not wait for (B2), or nil; total includes it
 	turns   []*share           // the shares with waiting rooms, in the order of their turns
 	shares  map[string]*share  // the shares of relays, by connection
 	relays  map[string]*Client // by token
@@ -48,7 +49,7 @@ type account struct {
 	admitted int
 }
 
-func (a *account) fits(size, limit int64) bool { return a.admitted == 0 || a.used+size <= limit }
+func (a account) fits(size, limit int64) bool { return a.admitted == 0 || a.used+size <= limit }
 
 // share is one connection's part of the budget.
 type share struct {
@@ -129,14 +130,27 @@ func (b *Budget) dispatch() {
 // next returns the room whose turn it is, if that fits. Otherwise it returns nil.
 func (b *Budget) next() *Room {
 	for _, s := range b.turns {
-		if r := s.queue[0]; s.fits(r.asked, b.opts.Bytes/2) {
-			if !b.total.fits(r.asked, b.opts.Bytes) {
-				return nil
+		switch r := s.queue[0]; {
+		case !s.fits(r.asked, b.opts.Bytes/2):
+		case r.asked > b.opts.Bytes:
+			if b.beside == nil && !(b.isHuge(r) && b.whole.huge >= maxHuge) {
+				return r
 			}
+		case b.within().fits(r.asked, b.opts.Bytes):
 			return r
+		default:
+			return nil
 		}
 	}
 	return nil
+}
+
+// within returns the account of all rooms but the one beside the budget.
+func (b *Budget) within() account {
+	if b.beside == nil {
+		return b.total
+	}
+	return account{b.total.used - b.beside.taken, b.total.admitted - 1}
 }
 
 // serve admits r, and moves its connection to the end of the line.

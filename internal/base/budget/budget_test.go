@@ -62,22 +62,21 @@ func TestConnectionsTakeTurns(t *testing.T) {
 	expect(t, "-+", second, other)
 }
 
-func TestOversizedRoomGoesAlone(t *testing.T) {
+func TestOversizedRoomGoesBeside(t *testing.T) {
 	b := newBudget(100)
-	before := b.client().Ask(10)
-	b.client().Take(5)
-	huge, after := b.client().Ask(500), b.client().Ask(10)
-	expect(t, "--", huge, after)
+	before, first, second := b.client().Ask(10), b.client().Ask(500), b.client().Ask(101)
+	fits, full := b.client().Ask(90), b.client().Ask(10)
+	expect(t, "++-+-", before, first, second, fits, full)
+	first.Done()
+	expect(t, "+-", second, full)
 	before.Done()
-	expect(t, "+-", huge, after)
-	huge.Done()
-	expect(t, "+", after)
+	expect(t, "+", full)
 }
 
 func TestLeavingWaiterLetsOthersPass(t *testing.T) {
 	b := newBudget(100)
 	b.client().Ask(10)
-	huge, after := b.client().Ask(500), b.client().Ask(10)
+	huge, after := b.client().Ask(100), b.client().Ask(10)
 	huge.Done()
 	expect(t, "+", after)
 	if got, want := b.Stats(), (Stats{Bytes: 100, Used: 20, Waits: 2}); got != want {
@@ -126,7 +125,7 @@ func TestRelayIsCutOffOnlyIfItStalls(t *testing.T) {
 			room := relay.Ask(100)
 			room.Hold(t.Context(), zeros(100))
 			room.Done()
-			waiter := b.client().Ask(1)
+			waiter := b.client().Ask(101)
 			time.Sleep(time.Hour) // the time for encoding is not the client's fault
 			relay.Write(slowWriter(pause), make([]byte, 20*step))
 			if got := b.Stats().CutOffs; got != want || ready(waiter) != (want > 0) {
@@ -171,7 +170,7 @@ func TestNothingLeaks(t *testing.T) {
 			f()
 		}
 		relay.Close()
-		if b.total != (account{}) || b.waiting+len(b.turns)+len(b.shares)+len(b.relays) != 0 {
+		if b.total != (account{}) || b.beside != nil || b.waiting+len(b.turns)+len(b.shares)+len(b.relays) != 0 {
 			t.Fatalf("left over: %+v", b)
 		}
 		for _, c := range clients {

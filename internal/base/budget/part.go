@@ -19,6 +19,9 @@ func (b *Budget) Part(logger *slog.Logger) *Budget {
 	return part
 }
 
+// isHuge reports whether b is a part, and r is larger than the whole budget.
+func (b *Budget) isHuge(r *Room) bool { return b.whole != nil && r.asked > b.whole.opts.Bytes }
+
 // charge returns what a part takes of the whole budget, if its rooms have the given size.
 func (b *Budget) charge(used int64) int64 { return min(used, b.opts.Bytes) }
 
@@ -28,7 +31,7 @@ func (b *Budget) dispatchParts() {
 	for i := 0; i < len(b.parts); {
 		part := b.parts[i]
 		r := part.next()
-		if r == nil || r.asked > b.opts.Bytes && b.huge >= maxHuge {
+		if r == nil {
 			i++
 			continue
 		}

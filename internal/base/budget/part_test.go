@@ -25,10 +25,10 @@ func TestPartIsCapped(t *testing.T) {
 	}
 }
 
-func TestOversizedAnswerIsAloneOnlyInItsPart(t *testing.T) {
+func TestOversizedAnswerGoesBesideItsPart(t *testing.T) {
 	p := partsOf(newBudget(400), 4)
 	first, second, third := p[0].client().Ask(5000), p[1].client().Ask(5000), p[2].client().Ask(5000)
-	expect(t, "++--+", first, second, third, p[0].client().Ask(1), p[3].client().Ask(300))
+	expect(t, "++-+++", first, second, third, p[0].client().Ask(1), p[2].client().Ask(1), p[3].client().Ask(300))
 	first.Done()
 	expect(t, "+", third)
 }

@@ -77,7 +77,10 @@ func (r *Room) admit() {
 	r.admitted = true
 	b.total.admitted++
 	r.client.share.admitted++
-	if r.huge = b.whole != nil && r.asked > b.whole.opts.Bytes; r.huge {
+	if r.asked > b.opts.Bytes && b.beside == nil {
+		b.beside = r
+	}
+	if r.huge = b.isHuge(r); r.huge {
 		b.whole.huge++
 	}
 	r.settle()
@@ -94,6 +97,9 @@ func (r *Room) settle() {
 		size = max(size, r.unsent, r.relayed)
 	}
 	leaves := r.admitted && size == 0
+	if leaves && c.budget.beside == r {
+		c.budget.beside = nil
+	}
 	if b := c.budget; b.whole != nil {
 		b.whole.total.used += b.charge(b.total.used+size-r.taken) - b.charge(b.total.used)
 		if leaves && r.huge {
