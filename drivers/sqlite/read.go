@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	sqlite3 "github.com/mattn/go-sqlite3"
-
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/borrow"
 )
@@ -49,12 +47,10 @@ func newReader(o connOptions) (*reader, error) {
 		{&r.sizes, 2, selectSizes + inRange},
 		{&r.space, 3, "SELECT page_count, freelist_count, page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"},
 	})
-	if err == nil {
-		r.borrowed, err = borrow.From(borrowed.s.(*sqlite3.SQLiteStmt))
-	}
 	if err != nil {
 		return nil, errors.Join(err, c.close())
 	}
+	r.borrowed = borrow.From(borrowed.s)
 	return r, nil
 }
 

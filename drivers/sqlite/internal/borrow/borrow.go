@@ -37,28 +37,36 @@ static void release(void *stmt) { sqlite3_reset(stmt); }
 import "C"
 
 import (
-	"errors"
+	"database/sql/driver"
 	"reflect"
 	"unsafe"
-
-	sqlite3 "github.com/mattn/go-sqlite3"
 )
 
 // Query is a prepared statement with one integer parameter and two columns. The rules for its connection apply to it.
 type Query struct{ stmt unsafe.Pointer }
 
 // From takes over a statement. The caller must still close it, and must use it for nothing else.
-func From(s *sqlite3.SQLiteStmt) (Query, error) {
-	handle := reflect.ValueOf(s).Elem().FieldByName("s")
-	if handle.Kind() != reflect.Pointer || handle.IsNil() || handle.Type().Elem().Name() != "_Ctype_struct_sqlite3_stmt" {
-		return Query{}, errors.New("this version of go-sqlite3 keeps its statements in another way")
+//
+// From reads a private field of go-sqlite3, whose version a program that embeds Keelson may choose. If the field has changed, the
+// result finds no rows, and the caller's ordinary queries do the work.
+func From(s driver.Stmt) Query {
+	fields := reflect.Indirect(reflect.ValueOf(s))
+	if fields.Kind() != reflect.Struct {
+		return Query{}
 	}
-	return Query{handle.UnsafePointer()}, nil
+	handle := fields.FieldByName("s")
+	if handle.Kind() != reflect.Pointer || handle.Type().Elem().Name() != "_Ctype_struct_sqlite3_stmt" {
+		return Query{}
+	}
+	return Query{handle.UnsafePointer()}
 }
 
 // Row returns the two blobs of the first row. They are valid until the next call of Row or Release. ok is false if there is no row, if
 // a column is no blob, or after any error. The caller can learn more from an ordinary query.
 func (q Query) Row(key int64) (first, second []byte, ok bool) {
+	if q.stmt == nil {
+		return nil, nil, false
+	}
 	b := C.look_up(q.stmt, C.longlong(key))
 	if b.ok == 0 {
 		return nil, nil, false
@@ -67,4 +75,8 @@ func (q Query) Row(key int64) (first, second []byte, ok bool) {
 }
 
 // Release ends the query. It must follow the last call of Row, because the query keeps a transaction open.
-func (q Query) Release() { C.release(q.stmt) }
+func (q Query) Release() {
+	if q.stmt != nil {
+		C.release(q.stmt)
+	}
+}
