@@ -90,7 +90,7 @@ func (o Options) electionTicks() int { return max(int(o.ElectionTimeout/o.Heartb
 
 func (o Options) wal() wal.Options {
 	return wal.Options{
-		Dir: o.Dir, SegmentBytes: segmentBytes, Small: o.Small,
+		Dir: o.Dir, Continues: o.Database.Path, SegmentBytes: segmentBytes, Small: o.Small,
 		ReadOnly: o.Database.ReadOnly, Synced: o.Synced, Written: o.Written, Logger: o.Logger,
 	}
 }

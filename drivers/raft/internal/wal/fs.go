@@ -161,6 +161,9 @@ func (f osFile) Size() (int64, error) {
 }
 
 func (f osFile) IsAt(path string) bool {
+	if sameInode(f.File, path) {
+		return true
+	}
 	own, err := f.Stat()
 	named, namedErr := os.Stat(path)
 	return err == nil && namedErr == nil && os.SameFile(own, named)

@@ -58,3 +58,11 @@ func (f osFile) retry(op string, do func(fd int) error) error {
 	}
 	return err
 }
+
+// sameInode reports whether a path is known to name the file. It asks for no times. If it did, Linux would give the next write an exact
+// time, and log the inode for each one.
+func sameInode(f *os.File, path string) bool {
+	var own, named unix.Statx_t
+	return unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_INO, &own) == nil && unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO, &named) == nil &&
+		own.Ino == named.Ino && own.Dev_major == named.Dev_major && own.Dev_minor == named.Dev_minor
+}

@@ -11,3 +11,5 @@ func (f osFile) Datasync() error { return f.Sync() }
 func (osFile) Allocate(int64) error { return nil }
 
 func (osFile) Uncache() {}
+
+func sameInode(*os.File, string) bool { return false }

@@ -16,6 +16,8 @@ import (
 type Options struct {
 	// Dir is the directory of the log. Its parent must exist.
 	Dir string
+	// Continues is the file with the caller's state. The log is of no use without it, so it takes no writes while it is missing. Optional.
+	Continues string
 	// SegmentBytes is the size at which a segment is closed. Default: 16 MiB.
 	SegmentBytes int64
 	// Small begins with small segments after each Open. They grow up to SegmentBytes if they fill quickly (size.go).

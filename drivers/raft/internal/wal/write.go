@@ -3,9 +3,12 @@ package wal
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 	"slices"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -36,6 +39,11 @@ func (w *WAL) write(b *batch, sync bool, room int64) ([]meta, error) {
 
 // append writes a frame to the current segment.
 func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
+	if sync {
+		if err := w.inPlace(); err != nil {
+			return nil, err
+		}
+	}
 	start := len(w.pending)
 	buf, metas, err := b.append(w.current.seal.open(w.pending), w.metas[:0], w.current.number, w.synced)
 	w.metas = metas
@@ -210,10 +218,13 @@ func (w *WAL) rotate(im image, bytes int64) error {
 }
 
 // inPlace returns an error if the log's files were deleted or moved. In that case their path may now hold a restored backup, which
-// the log must not change.
+// the log must not change. And the next start would not find what the log acknowledges.
 func (w *WAL) inPlace() error {
 	if !w.current.f.IsAt(w.current.path) {
 		return fmt.Errorf("%s was deleted, moved or replaced while the server runs", w.current.path)
+	}
+	if w.o.Continues != "" && errors.Is(unix.Access(w.o.Continues, unix.F_OK), fs.ErrNotExist) {
+		return fmt.Errorf("%s was deleted or moved while the server runs", w.o.Continues)
 	}
 	return nil
 }
