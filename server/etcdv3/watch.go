@@ -64,10 +64,11 @@ func (s *Server) progressInterval() time.Duration {
 
 type watchStream struct {
 	*Server
-	grpc    pb.Watch_WatchServer
-	watches *watch.Stream
-	end     context.CancelCauseFunc // ends the stream with an error
-	sent    *unwritten              // nil without Options.Share
+	grpc        pb.Watch_WatchServer
+	watches     *watch.Stream
+	end         context.CancelCauseFunc // ends the stream with an error
+	sent        *unwritten              // nil without Options.Share
+	nextCatchUp time.Time               // only the receiving goroutine uses it
 }
 
 // notifyEvery asks for progress notifications at an interval, until the result is called. An idle stream needs no goroutine for that.
@@ -115,8 +116,27 @@ func (ws *watchStream) receive(ctx context.Context) error {
 				_ = ws.watches.Cancel(u.CancelRequest.WatchId)
 			}
 		case *pb.WatchRequest_ProgressRequest:
+			ws.catchUp(ctx)
 			ws.watches.RequestProgress()
 		}
+	}
+}
+
+// catchUp reads the writes of other servers on a shared log. kube-apiserver holds a read until the progress covers the revision that
+// another server has told it. If that server's notification is lost, the next poll would come a second later.
+//
+// A slow database must not let the stream's requests pile up. So the stream spends at most half of its time on slow reads.
+func (ws *watchStream) catchUp(ctx context.Context) {
+	const slow, limit = 50 * time.Millisecond, time.Second
+	start := time.Now()
+	if !ws.opts.Cluster.Equal || start.Before(ws.nextCatchUp) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	_, _ = ws.opts.Store.Linearizable(ctx) // after a failure the answer is merely older
+	if took := time.Since(start); took > slow {
+		ws.nextCatchUp = time.Now().Add(took)
 	}
 }
 
