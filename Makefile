@@ -152,7 +152,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-shared test-cluster test-self-managed test-kube test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-shared test-cluster test-self-managed test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -314,6 +314,14 @@ test-self-managed: build ## Inject kills, partitions, emptied disks and bad DNS 
 .PHONY: test-kube
 test-kube: build ## Run the storage tests of k8s.io/apiserver.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
+
+APISERVER38 = ./upstream -versions ../../apiserver38 -toolchain go1.27.3
+
+.PHONY: test-apiserver38 compile-apiserver38
+test-apiserver38: build ## Run the storage tests of Kubernetes 1.38. They need Go 1.27, which the go command fetches for them.
+	cd test/kube && $(GO) test $(TEST_FLAGS) -run '^TestUpstreamPackages$$' $(APISERVER38)
+compile-apiserver38: tools ## Compile those tests ahead of test-apiserver38.
+	cd test/kube && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' $(APISERVER38)
 
 .PHONY: test-etcd
 test-etcd: build peers ## Run etcd's own single-member tests.

@@ -3,6 +3,7 @@
 package testserver
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"testing"
@@ -20,11 +21,24 @@ import (
 // NewTestConfig returns etcd's defaults. RunEtcd chooses the ports and the data directory.
 func NewTestConfig(testing.TB) *embed.Config { return embed.NewConfig() }
 
+// T is Kubernetes 1.38's name for the first parameter of RunEtcd.
+type T = testing.TB
+
 // RunEtcd starts an empty server for the duration of the test, and returns a client that records requests.
-func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
+// Kubernetes 1.37 passes a configuration or nil. Kubernetes 1.38 passes functions that change the default.
+func RunEtcd(t T, settings ...any) *kubernetes.Client {
 	t.Helper()
-	if cfg == nil {
-		cfg = NewTestConfig(t)
+	cfg := NewTestConfig(t)
+	for _, setting := range settings {
+		switch setting := setting.(type) {
+		case nil:
+		case *embed.Config:
+			cfg = cmp.Or(setting, cfg)
+		case func(*embed.Config):
+			setting(cfg)
+		default:
+			t.Fatalf("RunEtcd does not know a setting of the type %T", setting)
+		}
 	}
 	s, err := storage.Start(t.Context(), storage.Options{
 		Dir:    t.TempDir(),

@@ -6,9 +6,9 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,11 +23,24 @@ import (
 
 const apiserver = "k8s.io/apiserver"
 
-// packages lists the upstream packages that need a server. The value is the minimum number of tests that must run.
-var packages = map[string]int{
-	apiserver + "/pkg/storage/etcd3":                  70,
-	apiserver + "/pkg/storage/cacher":                 130,
-	apiserver + "/pkg/storage/storagebackend/factory": 6,
+var versions = flag.String("versions", "..", "the folder of the go.mod that has the version of k8s.io/apiserver")
+
+const storagePath = apiserver + "/pkg/storage/"
+
+// groups lists the upstream packages that need a server, with the minimum number of tests that must run.
+var groups = []struct {
+	packages []string
+	atLeast  int
+}{
+	{[]string{storagePath + "etcd3"}, 70},
+	{[]string{storagePath + "cacher", storagePath + "cacher/delegator"}, 130}, // Kubernetes 1.38 has moved some tests to the second
+	{[]string{storagePath + "storagebackend/factory"}, 6},
+}
+
+// TestMain lets the go commands of these tests use another version of Go.
+func TestMain(m *testing.M) {
+	flag.Func("toolchain", "the value of GOTOOLCHAIN for upstream's tests", func(name string) error { return os.Setenv("GOTOOLCHAIN", name) })
+	m.Run()
 }
 
 func TestUpstreamPackages(t *testing.T) {
@@ -36,10 +49,14 @@ func TestUpstreamPackages(t *testing.T) {
 		t.Fatal(err)
 	}
 	modfile := replaceTestServer(t)
-	for name, atLeast := range packages {
-		t.Run(strings.TrimPrefix(name, apiserver+"/pkg/storage/"), func(t *testing.T) {
-			if n := runPackage(t, name, modfile, binary); n < atLeast {
-				t.Errorf("%d tests ran, want %d or more", n, atLeast)
+	for _, g := range groups {
+		t.Run(strings.TrimPrefix(g.packages[0], storagePath), func(t *testing.T) {
+			n := 0
+			for _, name := range g.packages {
+				n += runPackage(t, name, modfile, binary)
+			}
+			if n < g.atLeast {
+				t.Errorf("%d tests ran, want %d or more", n, g.atLeast)
 			}
 		})
 	}
@@ -48,7 +65,10 @@ func TestUpstreamPackages(t *testing.T) {
 // TestCompile compiles upstream's tests with our test server. TestUpstreamPackages then only links them.
 func TestCompile(t *testing.T) {
 	args := []string{"list", "-export", "-test", "-mod=mod", "-modfile=" + replaceTestServer(t)}
-	goTool(t, slices.AppendSeq(args, maps.Keys(packages))...)
+	for _, g := range groups {
+		args = append(args, g.packages...)
+	}
+	goTool(t, args...)
 }
 
 // replaceTestServer returns the path of a go.mod that uses a copy of k8s.io/apiserver, in which the package testserver is ours.
@@ -56,15 +76,17 @@ func replaceTestServer(t *testing.T) (modfile string) {
 	t.Helper()
 	dir := t.TempDir()
 	for _, name := range []string{"go.mod", "go.sum"} {
-		if err := copyFile(filepath.Join(dir, name), filepath.Join("..", name)); err != nil {
+		if err := copyFile(filepath.Join(dir, name), filepath.Join(*versions, name)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	module, err := changedCopy(strings.TrimSpace(goTool(t, "list", "-m", "-f", "{{.Dir}}", apiserver)))
+	modfile = filepath.Join(dir, "go.mod")
+	goTool(t, "mod", "edit", "-module", "github.com/keelson-io/keelson/test/kube", modfile)
+	goTool(t, "mod", "download", "-modfile="+modfile, apiserver)
+	module, err := changedCopy(strings.TrimSpace(goTool(t, "list", "-m", "-modfile="+modfile, "-f", "{{.Dir}}", apiserver)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	modfile = filepath.Join(dir, "go.mod")
 	goTool(t, "mod", "edit", "-replace", apiserver+"="+module, modfile)
 	return modfile
 }
