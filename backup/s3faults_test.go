@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -170,5 +171,30 @@ func TestEndpointIsUsedAsGiven(t *testing.T) {
 		if got != c[2] || (err == nil) == (got == "") {
 			t.Errorf("%q: got %q and error %v", c, got, err)
 		}
+	}
+}
+
+// A listing of many pages may take longer than a reader's patience. Two hiccups that far apart are not one outage.
+func TestLongListingOutlastsHiccups(t *testing.T) {
+	const pages = 200
+	for _, hiccups := range [][]int{{1, 150}, {150, 1}, {150, 120, 199}} {
+		synctest.Test(t, func(t *testing.T) {
+			refused, names := 0, 0
+			s := fakeBucket(t, S3Options{}, answers(func(r *http.Request) (int, string) {
+				time.Sleep(time.Second)
+				n, _ := strconv.Atoi(r.URL.Query().Get("continuation-token"))
+				switch {
+				case refused/tries < len(hiccups) && n == hiccups[refused/tries]:
+					refused++
+					return 503, "<Error><Code>SlowDown</Code></Error>"
+				case n == pages-1:
+					return 200, page("c/last", "")
+				}
+				return 200, page("c/"+strconv.Itoa(n), strconv.Itoa(n+1))
+			}))
+			if err := s.ListObjects(WithPatience(t.Context()), "c/", func(string, int64) { names++ }); err != nil || names != pages {
+				t.Errorf("hiccups at the pages %v: got %d names and error %v", hiccups, names, err)
+			}
+		})
 	}
 }

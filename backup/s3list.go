@@ -67,21 +67,31 @@ func (s *S3) list(ctx context.Context, o minio.ListObjectsOptions) (found listin
 	return found, err
 }
 
+// maxRestarts is how often the names of a failed listing count as progress. A page that always fails must end the listing.
+const maxRestarts = 5
+
 // scan implements ScanObjects. The names and o.Prefix are relative to the bucket's folder.
+// Each attempt begins at the first page. After a pause it could otherwise miss both a merged object and its sources.
 func (s *S3) scan(ctx context.Context, o minio.ListObjectsOptions, begin func() func(string, int64) string) error {
 	o.Prefix, o.FetchOwner = s.o.Prefix+o.Prefix, new(false)
+	restarts := 0
 	for a := (attempts{s: s}); ; {
 		var mu sync.Mutex // an attempt may outlive its call
-		each := begin()
+		each, progressed := begin(), false
 		_, err := attempt(ctx, &a, func(ctx context.Context, c minio.Core) (any, error) {
 			return nil, s.pages(ctx, c, o, func(name string, size int64) string {
 				mu.Lock()
 				defer mu.Unlock()
+				progressed = true
 				return each(name, size)
 			})
 		})
 		mu.Lock()
 		each = func(string, int64) string { return "" }
+		if progressed && restarts < maxRestarts {
+			restarts++
+			a.failed = 0
+		}
 		mu.Unlock()
 		if !a.again(ctx, err) {
 			return cause(ctx, err)
