@@ -28,6 +28,7 @@ type extent struct {
 	data    []byte
 	unread  int64         // the bytes of data that nobody has taken yet
 	loading chan struct{} // closed when the fetch ends; nil if there is none
+	fetches int           // since the last true result of refetched
 	cached  *containerlist.Element
 }
 
@@ -101,6 +102,18 @@ func (c *extentCache) add(e *extent, data []byte) {
 		c.drop(c.order.Front().Value.(*extent))
 	}
 	e.data, e.unread, e.cached = data, e.size, c.order.PushBack(e)
+	e.fetches++
+}
+
+// refetched reports to one caller that an extent had to be fetched again.
+func (c *extentCache) refetched(e *extent) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e.fetches < 2 {
+		return false
+	}
+	e.fetches = 0
+	return true
 }
 
 // taken notes that so many bytes of an extent are no longer needed.

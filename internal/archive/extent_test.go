@@ -74,3 +74,31 @@ func TestBadCompressionIsNotUploaded(t *testing.T) {
 		}
 	}
 }
+
+// Each page of a list needs other blocks of every extent, and the extents of a large backup do not fit into memory together.
+func TestPagesDoNotRepeatDownloads(t *testing.T) {
+	for _, limit := range []int{1, 5000, cachedBytes} {
+		o, place := noisyObject(t, 100, 10, 100)
+		v := &View{reader: &reader{place: place}}
+		pieces, err := v.reader.pieces(t.Context(), o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, p := range pieces {
+			v.add(p, 1)
+		}
+		v.initValues()
+		defer v.Close()
+		v.cache.limit = limit
+		for page := range int64(50) {
+			v.reader.extents.taken(pieces[0].extent, o.Size) // other extents need the room
+			values := make([][]byte, 2)
+			if err := v.Values(t.Context(), []int64{page + 1, page + 51}, values); err != nil || len(slices.Concat(values...)) != 200 {
+				t.Fatalf("page %d: got %x and error %v", page, values, err)
+			}
+		}
+		if got := place.reads.Load(); got > 3 {
+			t.Errorf("with %d bytes for values, the object was read %d times", limit, got)
+		}
+	}
+}

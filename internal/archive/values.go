@@ -85,10 +85,29 @@ func (v *View) Values(ctx context.Context, positions []int64, dst [][]byte) erro
 			for n := 0; err == nil && n < len(missed); n++ {
 				dst[missed[n]] = bytes.Clone(d.value(d.values, positions[missed[n]]-p.after-1))
 			}
+			if err == nil && v.reader.extents.refetched(p.extent) {
+				v.decodeExtent(gctx, p.extent)
+			}
 			return err
 		}))
 	}
 	return cmp.Or(g.Wait(), ctx.Err())
+}
+
+// decodeExtent moves all values of an extent to memory or the temporary file. Otherwise each page of a list would fetch the whole
+// extent for a few of its blocks. A failure is left to the caller that needs the block.
+func (v *View) decodeExtent(ctx context.Context, e *extent) {
+	if v.cache.spill.isClosed() {
+		return
+	}
+	for i := range v.pieces {
+		if p := &v.pieces[i]; p.extent != e || p.metas == nil || v.cache.spill.pieces[i].Load() != nil {
+			continue
+		}
+		if _, err := v.decoded(ctx, i); err != nil {
+			return
+		}
+	}
 }
 
 // readSpilled fills in the values that the temporary file has. order sorts the positions. The results are the other elements of order

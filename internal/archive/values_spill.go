@@ -48,6 +48,12 @@ func (v *View) OnSlow(fn func(error)) { v.cache.spill.slow = fn }
 // NoSpill makes the View keep no values in a temporary file. It is for a caller that reads each value once. Call it before any read of values.
 func (v *View) NoSpill() { v.cache.spill.closed = true }
 
+func (s *spill) isClosed() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.closed
+}
+
 func nonce(position int64) []byte {
 	return binary.BigEndian.AppendUint64(make([]byte, 4, 12), uint64(position))
 }
