@@ -26,5 +26,5 @@
 //	P11 A shorter retention counts in the server's own timeline only after a few listings. A clone with the longer one notes that again
 //	    meanwhile, and the server then removes nothing of the timeline.
 //	P12 A server that is not in charge keeps no log for a backup that stands still while the place can be read. The server in charge
-//	    may have another place. If its uploads only fail, it keeps the log itself.
+//	    may have another place. But a server that has seen another one's uploads arrive keeps the log: they have only failed.
 package ship

@@ -201,7 +201,7 @@ func (r *remover) removeBase(ctx context.Context, b *archive.Base) bool {
 
 // removeBefore removes the bases before a position, and then the log up to there. A base that stays keeps the log after it.
 func (r *remover) removeBefore(ctx context.Context, t *archive.Timeline, position int64) (all bool) {
-	all = true
+	all = t.Omitted == 0 // a later listing shows the others
 	for _, b := range t.Bases {
 		if b.To.Position < position && !r.removeBase(ctx, b) {
 			position, all = b.To.Position, false

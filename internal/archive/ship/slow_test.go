@@ -1,6 +1,7 @@
 package ship
 
 import (
+	"context"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -78,4 +79,68 @@ func (w *world) startElsewhere() *server {
 	w.opts.Place = newPlace()
 	defer func() { w.opts.Place = w.place }()
 	return w.start(true)
+}
+
+// heldUploads is a way to a place on which uploads wait while held is set.
+type heldUploads struct {
+	*place
+	held atomic.Bool
+}
+
+func (r *heldUploads) PutObject(ctx context.Context, name string, data []byte) error {
+	for r.held.Load() {
+		time.Sleep(time.Second)
+	}
+	return r.place.PutObject(ctx, name, data)
+}
+
+// Another server leads during one slow upload, and merges across its end. The first server must not go on from there.
+func TestChangeOfLeaderDuringUpload(t *testing.T) {
+	for _, writes := range []int{40, 50, 55} {
+		inWorld(t, func(t *testing.T, w *world) {
+			slow := &heldUploads{place: w.place}
+			w.opts.Place = slow
+			s := w.start(true)
+			s.churn(1, time.Second)
+			slow.held.Store(true)
+			s.churn(1, time.Second)
+			s.inCharge.Store(false)
+			w.opts.Place = w.place
+			other := w.start(true)
+			other.churn(writes, time.Second)
+			other.stop()
+			s.inCharge.Store(true)
+			slow.held.Store(false)
+			s.churn(2, time.Second)
+			s.stop()
+			w.hasAll(1)
+		})
+	}
+}
+
+// A follower has seen the leader's uploads arrive. If they stop, it keeps the log, and goes on without a gap when it leads.
+func TestSharedPlaceKeepsHistory(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		follower, slow := w.start(false), &heldUploads{place: w.place}
+		defer slow.held.Store(false)
+		w.opts.Place = slow
+		leader := w.start(true)
+		leader.churn(30, time.Second)
+		slow.held.Store(true)
+		leader.churn(90, time.Second)
+		follower.reports(condition.BackupNotShared)
+		follower.compact()
+		leader.inCharge.Store(false)
+		follower.inCharge.Store(true)
+		follower.churn(3, time.Second)
+		w.reasons(archive.First)
+		w.hasAll(1)
+	})
+}
+
+// The notes of a timeline have its retention. They must stay until the objects that a listing has omitted are gone too.
+func TestOmittedObjectsKeepTheirTimeline(t *testing.T) {
+	if new(remover).removeBefore(t.Context(), &archive.Timeline{Omitted: 1}, 1<<62) {
+		t.Error("the timeline counts as removed")
+	}
 }

@@ -25,6 +25,12 @@ type standstill struct {
 	state backupState
 }
 
+// sighting is the state of the backup in one listing.
+type sighting struct {
+	at    time.Time
+	state backupState
+}
+
 type backupState struct {
 	store    archive.StoreID
 	timeline archive.TimelineID
@@ -41,7 +47,7 @@ func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began ti
 	k.update(func(st *state) {
 		switch {
 		case st.cursor != nil || err != nil || k.source.InCharge():
-		case apart:
+		case apart && !k.shared:
 			st.unchained = true // rule P12
 		case t != nil:
 			// If this server takes over, its metric counts from here.
@@ -69,6 +75,7 @@ func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed tim
 	case now.store != 0:
 		lacks, limit = true, claimTime
 	}
+	k.noteGrowth(now, listed)
 	switch {
 	case !lacks:
 		k.standstill = standstill{}
@@ -78,6 +85,16 @@ func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed tim
 	missing := lacks && listed.Sub(k.standstill.since) >= limit
 	k.soon = store == nil && !missing && time.Since(k.started) < time.Minute
 	return missing
+}
+
+// noteGrowth sets k.shared if the backup has grown since the last listing, and this server cannot have done that.
+func (k *keeper) noteGrowth(now backupState, listed time.Time) {
+	led := k.led.Load()
+	if !k.seen.at.IsZero() && now.store == k.seen.state.store && now.revision > k.seen.state.revision &&
+		(led == nil || k.seen.at.Sub(*led) > lately) {
+		k.shared = true
+	}
+	k.seen = sighting{listed, now}
 }
 
 func (k *keeper) reportApart(apart bool) {

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"hash/maphash"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -128,9 +130,9 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 		return nil, errCorrupt
 	}
 	c := u.current().cursor
-	// After a long pause, another server may have been in charge meanwhile, and may have merged across the cursor.
-	paused := time.Since(u.stepped) > u.opts.Interval+u.round
+	paused := u.pausedSince(u.stepped)
 	defer func() { u.stepped = time.Now() }() // a slow place makes no pause
+	defer u.watchCharge()()
 	if c == nil || paused {
 		u.unsent = nil
 		var err error
@@ -162,6 +164,31 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 		}
 	})
 	return m, nil
+}
+
+// pausedSince reports whether another server may have been in charge since then, and may have merged across the cursor.
+func (u *uploader) pausedSince(then time.Time) bool {
+	return time.Since(then) > u.opts.Interval+u.round
+}
+
+// watchCharge looks out for a pause or a loss of the charge while a step waits for the place. If there was one, stop drops the cursor.
+func (u *uploader) watchCharge() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	looked, lost := time.Now(), false
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for !lost && wait.Sleep(ctx, standby) {
+			lost = !u.source.InCharge() || u.pausedSince(looked)
+			looked = time.Now()
+		}
+	})
+	return func() {
+		cancel()
+		watching.Wait()
+		if lost || u.pausedSince(looked) {
+			u.update(func(st *state) { st.cursor = nil })
+		}
+	}
 }
 
 // noteShortened is called with the index at the end of the backup.
