@@ -11,7 +11,9 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 
@@ -47,6 +49,9 @@ type bucket struct {
 	struck  int           // requests that the current outage has made fail
 	changes int           // all requests that write or remove
 	late    []*http.Request
+	// latency is added to each request. downloads counts the GETs of objects.
+	latency   atomic.Int64
+	downloads int
 }
 
 func newBucket(t *testing.T) *bucket {
@@ -134,6 +139,9 @@ func (b *bucket) deliver(t *testing.T) {
 func (b *bucket) admit(r *http.Request) (outage, <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if r.Method == http.MethodGet && r.URL.RawQuery == "" {
+		b.downloads++
+	}
 	o := b.outage
 	switch {
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
@@ -161,6 +169,7 @@ func (b *bucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if len(body) > 0 {
 		out.Body = io.NopCloser(bytes.NewReader(body))
 	}
+	time.Sleep(time.Duration(b.latency.Load()))
 	o, ended := b.admit(out)
 	switch o {
 	case refuses:
