@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"unicode"
 	"unicode/utf8"
 
@@ -20,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
 )
 
 // With Options.Prefix the source is replaced by a file that has only:
@@ -121,10 +123,9 @@ func (p *part) add(kv *mvccpb.KeyValue) error {
 
 // boundToKey returns the provider of Kubernetes' encryption at rest, unless it is known not to authenticate the key with the value.
 func boundToKey(value []byte) string {
-	rest, encrypted := bytes.CutPrefix(value, []byte("k8s:enc:"))
-	provider, _, _ := bytes.Cut(rest[:min(len(rest), 20)], []byte(":"))
-	if name := string(provider); encrypted && name != "aescbc" && name != "secretbox" {
-		return name
+	name, _, _ := strings.Cut(kubeobject.Encryption(value), ":")
+	if name != "aescbc" && name != "secretbox" {
+		return name[:min(len(name), 20)]
 	}
 	return ""
 }

@@ -15,9 +15,9 @@ func FuzzShow(f *testing.F) {
 	message := func(number protowire.Number, content string) string {
 		return string(protowire.AppendString(protowire.AppendTag(nil, number, protowire.BytesType), content))
 	}
-	f.Add([]byte(kubeMagic + message(1, message(1, "v1")+message(2, "Pod")) + message(2, message(1, message(1, "web")+message(3, "default")+"\x38\x05"))))
+	f.Add([]byte("k8s\x00" + message(1, message(1, "v1")+message(2, "Pod")) + message(2, message(1, message(1, "web")+message(3, "default")+"\x38\x05"))))
 	f.Add([]byte(`{"kind":"Widget","spec":{"text":"a\u001b[2J\u202e","n":[1,2.5,null]}}`))
-	f.Add([]byte(encrypted + "aescbc:v1:key:\x00\xff"))
+	f.Add([]byte("k8s:enc:aescbc:v1:key:\x00\xff"))
 	f.Add([]byte("plain\ttext\n"))
 	f.Fuzz(func(t *testing.T, value []byte) {
 		if text := new(decoder).show(t.Context(), value); !printableText(text) || len(value) > 0 && !strings.HasSuffix(text, "\n") {

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 	"sigs.k8s.io/yaml"
 
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
@@ -438,9 +439,11 @@ func (c *historyCommand) asJSON(ctx context.Context, change *historypb.Change) *
 	if text, ok := c.values.object(ctx, change.Value); ok {
 		if object, err := yaml.YAMLToJSON([]byte(text)); err == nil {
 			j.Object = object
-			return j
 		}
 	}
-	j.Value = change.Value
+	// Older versions decoded only plain protobuf, so scripts expect the value of all other forms.
+	if j.Object == nil || !kubeobject.PlainProtobuf(change.Value) {
+		j.Value = change.Value
+	}
 	return j
 }

@@ -135,7 +135,7 @@ func TestShow(t *testing.T) {
 	}
 	meta := append(bytes(1, []byte("v1")), bytes(2, []byte("Secret"))...)
 	names := append(bytes(1, []byte("n")), bytes(3, []byte("ns"))...)
-	object := append([]byte(kubeMagic), bytes(1, meta)...)
+	object := append([]byte("k8s\x00"), bytes(1, meta)...)
 	object = append(object, bytes(2, bytes(1, names))...)
 	for value, want := range map[string]string{
 		"":                                    "",
@@ -147,6 +147,8 @@ func TestShow(t *testing.T) {
 		"k8s:enc:aescbc:v1:key1:\x00\x01\x02": "# 26 bytes, encrypted by kube-apiserver (aescbc:v1:key1)\n",
 		"k8s:enc:kms:v2:name:\x00":            "# 21 bytes, encrypted by kube-apiserver (kms:v2:name)\n",
 		`{"b":1,"a":{"c":[1,2]}}`:             "a:\n  c:\n  - 1\n  - 2\nb: 1\n",
+		"\xd9\xd9\xf7\xa1\x41a\x01":           "a: 1\n",
+		"\x00k8s\x00CRC.{\"a\":1}":            "a: 1\n",
 		"{no json":                            "{no json\n",
 		"k8s\x00\xff\xff":                     "# 6 bytes: 6b387300ffff\n",
 		string(object):                        "apiVersion: v1\nkind: Secret\nmetadata:\n  name: \"n\"\n  namespace: ns\n# The rest is not shown: 9 bytes of protobuf, which keelson-kube decodes if it is beside keelson or in PATH.\n",

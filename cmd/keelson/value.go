@@ -1,26 +1,19 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
 	"strings"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"sigs.k8s.io/yaml"
 
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
 	"github.com/keelson-io/keelson/internal/base/units"
 )
 
-// The prefixes that kube-apiserver puts before protobuf values and encrypted values.
-const (
-	kubeMagic = "k8s\x00"
-	encrypted = "k8s:enc:"
-)
-
-// show formats a value for a terminal. JSON objects and Kubernetes protobuf objects become YAML.
+// show formats a value for a terminal. JSON objects and objects of Kubernetes become YAML.
 func (d *decoder) show(ctx context.Context, value []byte) string {
 	if text, ok := d.object(ctx, value); ok {
 		return escapeControls(text)
@@ -28,16 +21,20 @@ func (d *decoder) show(ctx context.Context, value []byte) string {
 	return raw(value)
 }
 
-// object returns value as YAML, or false if value is neither a JSON object nor a Kubernetes protobuf object.
+// object returns value as YAML, or false if value is neither a JSON object nor a readable object of Kubernetes.
 func (d *decoder) object(ctx context.Context, value []byte) (string, bool) {
-	switch {
-	case bytes.HasPrefix(value, []byte(kubeMagic)):
-		if text, err := d.decode(ctx, value); err == nil {
+	switch o := kubeobject.Open(value); {
+	case o.Form == kubeobject.Protobuf:
+		if text, err := d.decode(ctx, o.Plain); err == nil {
 			return text, true
 		}
-		return envelope(value)
-	case isObject(value):
-		text, err := yaml.JSONToYAML(value)
+		return envelope(o)
+	case o.Form == kubeobject.CBOR:
+		fields := o.Fields()
+		text, err := yaml.Marshal(fields)
+		return string(text), fields != nil && err == nil
+	case isObject(o.Plain):
+		text, err := yaml.JSONToYAML(o.Plain)
 		return string(text), err == nil
 	}
 	return "", false
@@ -49,48 +46,13 @@ func isObject(value []byte) bool {
 }
 
 // envelope formats the fields that all Kubernetes protobuf objects share: API version, kind, names and UID.
-func envelope(value []byte) (string, bool) {
-	body := value[len(kubeMagic):]
-	meta, ok := field(body, 1)
-	if !ok {
+func envelope(o kubeobject.Object) (string, bool) {
+	header, size := o.Header()
+	if header == nil {
 		return "", false
 	}
-	version, _ := field(meta, 1)
-	kind, ok := field(meta, 2)
-	if !ok {
-		return "", false
-	}
-	object, _ := field(body, 2)
-	names := map[string]any{}
-	if om, ok := field(object, 1); ok {
-		for name, number := range map[string]protowire.Number{"name": 1, "generateName": 2, "namespace": 3, "uid": 5} {
-			if v, ok := field(om, number); ok && len(v) > 0 && utf8.Valid(v) {
-				names[name] = string(v)
-			}
-		}
-	}
-	text, err := yaml.Marshal(map[string]any{"apiVersion": string(version), "kind": string(kind), "metadata": names})
-	return fmt.Sprintf("%s# The rest is not shown: %d bytes of protobuf, which %s decodes if it is beside keelson or in PATH.\n", text, len(object), decoderName), err == nil
-}
-
-// field finds a protobuf field by number. The wire type must be "bytes". If the field is repeated, the last value wins.
-func field(message []byte, number protowire.Number) (value []byte, ok bool) {
-	for len(message) > 0 {
-		num, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return nil, false
-		}
-		message = message[n:]
-		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
-			return nil, false
-		}
-		if num == number && kind == protowire.BytesType {
-			value, _ = protowire.ConsumeBytes(message)
-			ok = true
-		}
-		message = message[n:]
-	}
-	return value, ok
+	text, err := yaml.Marshal(header)
+	return fmt.Sprintf("%s# The rest is not shown: %d bytes of protobuf, which %s decodes if it is beside keelson or in PATH.\n", text, size, decoderName), err == nil
 }
 
 // rawShown limits how many bytes of a binary value are printed.
@@ -101,12 +63,8 @@ func raw(value []byte) string {
 	switch text := string(value); {
 	case len(value) == 0:
 		return ""
-	case strings.HasPrefix(text, encrypted):
-		name := text[len(encrypted):]
-		if parts := strings.SplitN(name, ":", 4); len(parts) == 4 {
-			name = strings.Join(parts[:3], ":")
-		}
-		return fmt.Sprintf("# %d bytes, encrypted by kube-apiserver (%s)\n", len(value), printable(name))
+	case kubeobject.Encrypted(value):
+		return fmt.Sprintf("# %d bytes, encrypted by kube-apiserver (%s)\n", len(value), printable(kubeobject.Encryption(value)))
 	case printableText(text):
 		return strings.TrimSuffix(text, "\n") + "\n"
 	case len(value) > rawShown:

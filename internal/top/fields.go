@@ -4,22 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"strings"
 
-	"github.com/fxamacker/cbor/v2"
 	"sigs.k8s.io/yaml"
-)
 
-// The prefixes that kube-apiserver puts before its values.
-const (
-	protobufMagic  = "k8s\x00"
-	cborMagic      = "\xd9\xd9\xf7"
-	encryptedMagic = "k8s:enc:"
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
 )
 
 const (
@@ -39,7 +31,7 @@ func changingFields(ctx context.Context, versions [][]byte, decode Decoder) (fie
 	switch {
 	case len(versions) < 2:
 		return nil, "no earlier version is left to compare"
-	case bytes.HasPrefix(versions[0], []byte(encryptedMagic)):
+	case kubeobject.Encrypted(versions[0]):
 		return nil, "the value is encrypted"
 	case !slices.ContainsFunc(versions, func(v []byte) bool { return !bytes.Equal(v, versions[0]) }):
 		return nil, "the same value is written again"
@@ -75,8 +67,8 @@ func changingFields(ctx context.Context, versions [][]byte, decode Decoder) (fie
 // parseAll parses versions up to the first that is no object.
 func parseAll(ctx context.Context, versions [][]byte, decode Decoder) (objects []map[string]any) {
 	for _, value := range versions {
-		object, err := parse(ctx, value, decode)
-		if err != nil || object == nil {
+		object := parse(ctx, value, decode)
+		if object == nil {
 			break
 		}
 		objects = append(objects, object)
@@ -84,35 +76,20 @@ func parseAll(ctx context.Context, versions [][]byte, decode Decoder) (objects [
 	return objects
 }
 
-func parse(ctx context.Context, value []byte, decode Decoder) (object map[string]any, err error) {
-	switch {
-	case bytes.HasPrefix(value, []byte(cborMagic)):
-		// Kubernetes writes strings as CBOR's byte strings.
-		mode, err := cbor.DecOptions{
-			DefaultMapType: reflect.TypeOf(object), DefaultByteStringType: reflect.TypeFor[string](), ByteStringToString: cbor.ByteStringToStringAllowed,
-		}.DecMode()
-		if err == nil {
-			err = mode.Unmarshal(value, &object)
-		}
-		return object, err
-	case !bytes.HasPrefix(value, []byte(protobufMagic)):
-	case decode == nil:
-		return parseProtobuf(value[len(protobufMagic):])
-	default:
-		text, err := decode(ctx, value)
-		if err != nil {
-			return nil, err
-		}
-		if value, err = yaml.YAMLToJSON([]byte(text)); err != nil {
-			return nil, err
-		}
+// parse returns the fields of a value, or nil.
+func parse(ctx context.Context, value []byte, decode Decoder) map[string]any {
+	o := kubeobject.Open(value)
+	if o.Form != kubeobject.Protobuf || decode == nil {
+		return o.Fields()
 	}
-	d := json.NewDecoder(bytes.NewReader(value))
-	d.UseNumber() // a float would hide a change of a large integer
-	if err := d.Decode(&object); err != nil {
-		return nil, fmt.Errorf("parse JSON: %w", err)
+	text, err := decode(ctx, o.Plain)
+	if err != nil {
+		return nil
 	}
-	return object, nil
+	if value, err = yaml.YAMLToJSON([]byte(text)); err != nil {
+		return nil
+	}
+	return kubeobject.Open(value).Fields()
 }
 
 // compare adds the paths at which a and b differ to changed. The items of a list share one path, which ends in [].

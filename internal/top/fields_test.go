@@ -10,6 +10,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
+const protobufMagic, cborMagic = "k8s\x00", "\xd9\xd9\xf7"
+
 // wire encodes pairs of a field's number and its bytes.
 func wire(pairs ...any) string {
 	var b []byte
@@ -45,6 +47,7 @@ func TestChangingFields(t *testing.T) {
 		}, nil, "spec.n"},
 		{configMap, nil, "data.n, metadata.annotations.stamp"},
 		{configMap, failing, "data.n, metadata.annotations.stamp"},
+		{func(v string) string { return "\x00k8s\x00CRC." + configMap(v) }, nil, "data.n, metadata.annotations.stamp"},
 		{configMap, asYAML, "spec.deep"},
 		{func(v string) string { return kubeObject("Pod", 2, "same", 3, v) }, nil, "status"},
 		{func(v string) string { return kubeObject("Lease", 2, wire(1, "me", 4, v)) }, nil, "spec.renewTime"},

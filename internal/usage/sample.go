@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/usage/managed"
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
@@ -36,7 +36,7 @@ func (s *sampler) offer(t **tally, value []byte, now int64) {
 	if s.work >= workPerSecond {
 		return
 	}
-	s.work += sampleWork + int64(managed.Work(value))
+	s.work += sampleWork + int64(kubeobject.Work(value))
 	if *t == nil {
 		*t = new(tally)
 	}
@@ -57,11 +57,11 @@ type managerCount struct {
 
 func (t *tally) add(value []byte, now int64) {
 	t.sampled, t.tick = t.sampled+1, now/sampleEveryMS
-	if managed.Encrypted(value) {
+	if kubeobject.Encrypted(value) {
 		t.encrypted++
 		return
 	}
-	latest, ok := managed.Latest(value)
+	latest, ok := kubeobject.Latest(value)
 	if !ok {
 		t.without++
 		return

@@ -7,6 +7,8 @@ import (
 	"sort"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
 )
 
 // write is a put or a delete of a request. One of its fields is set.
@@ -108,6 +110,9 @@ type netPut struct {
 	value []byte
 	// adds is the change of use. If the request deletes the key first, the key counts as new.
 	adds use
+	// alone is set if the request has no other write.
+	alone  bool
+	opened *kubeobject.Object // see netPut.object
 }
 
 // netPuts returns the puts that are left at the end of a request.
@@ -118,7 +123,7 @@ func (ev *evaluator) netPuts(writes []write, deleted []Range) (puts []netPut, _ 
 		if w.put == nil || w.put.IgnoreValue || seen[string(w.put.Key)] {
 			continue
 		}
-		p := netPut{string(w.put.Key), w.put.Value, use{1, int64(len(w.put.Key) + len(w.put.Value))}}
+		p := netPut{key: string(w.put.Key), value: w.put.Value, adds: use{1, int64(len(w.put.Key) + len(w.put.Value))}, alone: len(writes) == 1}
 		seen[p.key] = true
 		if len(overlapping(deleted, NewRange(w.put.Key, nil))) > 0 {
 			if err := ev.effort.add(int64(len(writes) - i)); err != nil {
@@ -187,17 +192,13 @@ func (ev *evaluator) judge(g growth, deleted []Range) error {
 		return nil
 	}
 	after, limit := keys.use(r).plus(adds), g.quota.limit()
-	if after.within(limit) {
+	ofKeys := adds.keys > 0 && after.keys > limit.keys
+	ofBytes := adds.bytes > 0 && after.bytes > limit.bytes
+	if !ofKeys && !ofBytes {
 		return nil
 	}
-	for _, p := range g.puts {
-		if p.excused(after.bytes-limit.bytes, limit.bytes) {
-			adds = adds.minus(use{p.adds.keys, max(p.adds.bytes, 0)})
-		}
+	if p := g.puts[0]; p.alone && p.excused(after.bytes-limit.bytes, limit.bytes) {
+		return nil
 	}
-	ofKeys := adds.keys > 0 && after.keys > limit.keys
-	if ofKeys || adds.bytes > 0 && after.bytes > limit.bytes {
-		return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys}
-	}
-	return nil
+	return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys}
 }

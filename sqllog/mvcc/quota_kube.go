@@ -1,68 +1,55 @@
 package mvcc
 
 import (
-	"bytes"
-	"encoding/json"
+	"slices"
 
-	"google.golang.org/protobuf/encoding/protowire"
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
 )
 
 // Kubernetes must write in order to clean up. So these puts pass a full quota:
 //
 //   - A put of compact_rev_key, with a value of the size of a revision. Otherwise the API server stops compacting.
-//   - An update that grows a key by at most maxExcused, if the new value is an object with a deletionTimestamp. Kubernetes sets that
-//     field first, and then updates the object's status until the object is gone.
-//   - The same for an object of the kind Lease. The controllers that clean up stop if they cannot renew their lease.
-//   - The same for any object that the API server has encrypted, because its fields cannot be read. These updates stop when the scope
-//     exceeds its limit by more than a tenth.
+//   - An update that grows a key by at most maxExcused, if the object is being deleted or has one of the cleanupKinds.
+//   - An update that grows an encrypted object by at most maxOpaque, because its fields cannot be read. These updates stop when the
+//     scope exceeds its limit by more than a hundredth.
 //
+// The put must be the only write of its request, as each put of Kubernetes is. So a request inflates at most one value.
 // The bytes of all these puts count as use.
 
 const (
 	compactRevKey = "compact_rev_key"
 	maxRevision   = len("9223372036854775807")
 	maxExcused    = 4 << 10
+	maxOpaque     = 1000
 )
+
+// cleanupKinds lists the kinds that Kubernetes must update before it deletes an object.
+var cleanupKinds = []string{
+	"Lease",               // the controllers stop if they cannot renew it
+	"Job",                 // counts a pod before it removes the pod's finalizer
+	"PersistentVolume",    // is marked as released
+	"PodDisruptionBudget", // notes an eviction
+}
+
+// object returns the put's value. It opens the value once for all quotas.
+func (p *netPut) object() *kubeobject.Object {
+	if p.opened == nil {
+		p.opened = new(kubeobject.Open(p.value))
+	}
+	return p.opened
+}
 
 // excused reports whether p passes a full quota. The first argument is the number of bytes by which the scope would exceed its limit.
 func (p *netPut) excused(excess, limit int64) bool {
 	switch {
 	case p.key == compactRevKey && len(p.value) <= maxRevision:
 		return true
-	case p.adds.keys > 0 || p.adds.bytes <= 0 || p.adds.bytes > maxExcused:
-		return false
-	case bytes.HasPrefix(p.value, []byte("k8s:enc:")):
-		return excess <= limit/10
-	}
-	if envelope, ok := bytes.CutPrefix(p.value, []byte("k8s\x00")); ok {
-		const typeMeta, kind, raw, metadata, deletionTimestamp = 1, 2, 2, 1, 9
-		return string(protoField(envelope, typeMeta, kind)) == "Lease" || protoField(envelope, raw, metadata, deletionTimestamp) != nil
-	}
-	// Custom resources are JSON. The search keeps most values from being parsed in the commit loop.
-	if !bytes.Contains(p.value, []byte(`"deletionTimestamp":"`)) {
+	case p.adds.keys > 0 || p.adds.bytes > maxExcused:
 		return false
 	}
-	var object struct {
-		Metadata struct{ DeletionTimestamp string }
+	o := p.object()
+	if o.Form == kubeobject.Opaque {
+		return p.adds.bytes <= maxOpaque && excess <= limit/100
 	}
-	return json.Unmarshal(p.value, &object) == nil && object.Metadata.DeletionTimestamp != ""
-}
-
-// protoField returns the content of the nested, length-delimited field at path. It returns nil if there is none.
-func protoField(message []byte, path ...protowire.Number) []byte {
-	for len(path) > 0 {
-		number, typ, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return nil
-		}
-		if message = message[n:]; number == path[0] && typ == protowire.BytesType {
-			message, _ = protowire.ConsumeBytes(message)
-			path = path[1:]
-		} else if n = protowire.ConsumeFieldValue(number, typ, message); n >= 0 {
-			message = message[n:]
-		} else {
-			return nil
-		}
-	}
-	return message
+	return o.Deleting() || slices.Contains(cleanupKinds, o.Kind())
 }

@@ -1,6 +1,9 @@
 package mvcc
 
 import (
+	"bytes"
+	"compress/flate"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -193,6 +196,29 @@ func TestQuotaRefusalKeepsBatch(t *testing.T) {
 	}
 }
 
+// deflated compresses an object as Kubernetes does, but without a checksum.
+func deflated(object string) string {
+	b := bytes.NewBuffer(binary.AppendUvarint([]byte("\x00k8s\x01CRC."), uint64(len(object))))
+	w, _ := flate.NewWriter(b, flate.BestSpeed)
+	w.Write([]byte(object))
+	w.Close()
+	return b.String()
+}
+
+func TestQuotaEncrypted(t *testing.T) {
+	put := func(size int) *pb.PutRequest {
+		r := sized("k", size)
+		copy(r.Value, "k8s:enc:aescbc:v1:key:")
+		return r
+	}
+	_, results := sequence(t, NewIndex(), sized("k", 0), sized("b", 199_998), &Quota{Bytes: 200_000}, put(1001), put(1000), put(2000), put(2001))
+	for i, passes := range []bool{false, true, true, false} {
+		if err := results[3+i].Err; (err == nil) != passes {
+			t.Errorf("put %d: got %v, want passes = %v", i, err, passes)
+		}
+	}
+}
+
 func TestQuotaKubernetes(t *testing.T) {
 	field := func(n protowire.Number, content string) string {
 		return string(protowire.AppendString(protowire.AppendTag(nil, n, protowire.BytesType), content))
@@ -213,8 +239,13 @@ func TestQuotaKubernetes(t *testing.T) {
 		{"/new", object("Pod", deleted), false},
 		{"/old", `{"metadata":{"deletionTimestamp":"2026-01-01T00:00:00Z"}}`, true},
 		{"/old", `{"spec":{"deletionTimestamp":"2026-01-01T00:00:00Z"}}`, false},
-		{"/old", "k8s:enc:aescbc:v1:" + large[:80], true},
-		{"/old", "k8s:enc:aescbc:v1:" + large[:90], false},
+		{"/old", "\xd9\xd9\xf7\xa1\x48metadata\xa1\x51deletionTimestamp\x43now", true},
+		{"/old", "\xd9\xd9\xf7\xa1\x44spec\xa1\x51deletionTimestamp\x43now", false},
+		{"/old", "\x00k8s\x00CRC." + object("Pod", deleted), true},
+		{"/old", deflated(object("Pod", deleted)), true},
+		{"/old", deflated(object("Pod", "")), false},
+		{"/old", `{"kind":"Lease"}`, true},
+		{"/old", object("PodDisruptionBudget", ""), true},
 		{"/new", "k8s:enc:aescbc:v1:", false},
 		{compactRevKey, "123456", true},
 		{compactRevKey, large[:30], false},

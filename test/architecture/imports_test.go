@@ -78,7 +78,7 @@ var allowed = map[string]string{
 	"internal/restore":      "backup internal/selfmanage internal/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/archive internal/datastore server/config sqllog/mvcc",
 	"internal/tracing":      "sqllog/mvcc",
 	"internal/token":        "sqllog sqllog/mvcc",
-	"internal/usage":        "internal/usage/managed internal/usage/usagepb sqllog sqllog/mvcc",
+	"internal/usage":        "internal/usage/usagepb sqllog sqllog/mvcc",
 	"server/config":         "internal/selfmanage server/membership",
 	"server/etcdv3":         "drivers etcdfile internal/quota internal/quota/quotapb internal/selfmanage internal/selfmanage/sizepb internal/token internal/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
 	"server/history":        "server/history/historypb sqllog sqllog/mvcc",

@@ -1,4 +1,4 @@
-package managed
+package kubeobject
 
 import "bytes"
 
@@ -53,13 +53,16 @@ func jsonLength(b []byte) int {
 // cborSyntax reads items of definite length (RFC 8949). Kubernetes writes no others.
 type cborSyntax struct{}
 
-// The major types of CBOR that have content.
+// The major types of CBOR.
 const (
-	cborBytes = 2 + iota
+	cborUnsigned = iota
+	cborNegative
+	cborBytes
 	cborText
 	cborArray
 	cborMap
 	cborTag
+	cborSimple
 )
 
 // cborHead returns the major type and the argument of an item, and the length of both. That length is 0 for malformed input.
@@ -128,4 +131,26 @@ func cborLength(b []byte) (length int) {
 		}
 	}
 	return length
+}
+
+// syntax is JSON or CBOR. An item is one encoded value.
+type syntax interface {
+	// children calls yield for each item in an array, or for the keys and values of a map in turn. It stops at malformed input.
+	children(item []byte, yield func([]byte) bool)
+	// text returns the content of a string, or nil.
+	text(item []byte) []byte
+}
+
+// member returns the value of a key in a map, or nil.
+func member(s syntax, object []byte, key string) (value []byte) {
+	isKey, next := true, false
+	s.children(object, func(item []byte) bool {
+		if next {
+			value = item
+			return false
+		}
+		next, isKey = isKey && string(s.text(item)) == key, !isKey
+		return true
+	})
+	return value
 }

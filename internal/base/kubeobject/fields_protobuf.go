@@ -1,7 +1,6 @@
-package top
+package kubeobject
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -38,14 +37,12 @@ const withSpec = `Pod Node Namespace Service PersistentVolume PersistentVolumeCl
 	Deployment ReplicaSet StatefulSet DaemonSet Job CronJob HorizontalPodAutoscaler PodDisruptionBudget Ingress NetworkPolicy
 	CertificateSigningRequest VolumeAttachment CSINode ResourceClaim ResourceSlice FlowSchema APIService`
 
-var errProtobuf = errors.New("not a protobuf object of Kubernetes")
-
 // parseProtobuf returns the outer fields of a Kubernetes object. Their values stay encoded, which is enough to compare them.
-func parseProtobuf(envelope []byte) (map[string]any, error) {
+func parseProtobuf(envelope []byte) map[string]any {
 	outer := wireFields(envelope)
 	kind, fields := string(last(wireFields(last(outer[1]))[2])), wireFields(last(outer[2]))
 	if kind == "" || fields == nil {
-		return nil, errProtobuf
+		return nil
 	}
 	s, known := schemas[kind]
 	switch {
@@ -54,7 +51,7 @@ func parseProtobuf(envelope []byte) (map[string]any, error) {
 	case !known:
 		s = "metadata:ObjectMeta"
 	}
-	return s.name(fields), nil
+	return s.name(fields)
 }
 
 func (s schema) name(fields map[protowire.Number][][]byte) map[string]any {

@@ -1,4 +1,4 @@
-package managed
+package kubeobject
 
 import (
 	"fmt"
@@ -47,7 +47,10 @@ func asCBOR(entries []entry) string {
 	return "\xd9\xd9\xf7\xa3" + s("n") + "\xfb12345678" + s("list") + "\x82\x19\x01\x02\xf6" + s("metadata") + "\xa1" + s("managedFields") + list
 }
 
-var encodings = map[string]func([]entry) string{"protobuf": asProtobuf, "JSON": asJSON, "CBOR": asCBOR}
+var encodings = map[string]func([]entry) string{
+	"protobuf": asProtobuf, "JSON": asJSON, "CBOR": asCBOR,
+	"compressed": func(e []entry) string { return deflated(asProtobuf(e)) },
+}
 
 func TestLatest(t *testing.T) {
 	for want, entries := range map[string][]entry{
@@ -82,7 +85,7 @@ func FuzzLatest(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
 		for n := range min(len(value), 1000) + 1 {
-			if e, ok := Latest(value[:len(value)-n]); ok && !strings.Contains(string(value), string(e.Manager)) {
+			if e, ok := Latest(value[:len(value)-n]); ok && !hasPrefix(value, frameMagic) && !strings.Contains(string(value), string(e.Manager)) {
 				t.Errorf("%q is not in the value", e.Manager)
 			}
 		}

@@ -1,4 +1,4 @@
-package managed
+package kubeobject
 
 import (
 	"encoding/json"

@@ -1,0 +1,8 @@
+// Package kubeobject reads the values that kube-apiserver stores: protobuf, JSON and CBOR, each of them plain, compressed or
+// encrypted. No other package knows these forms. It must not import Kubernetes' libraries.
+//
+//	K1 Any client can store any value. A malformed value causes no panic: it lacks the field that was asked for.
+//	K2 The commit loop reads values. So the work is linear in the object's length, and at most maxInflated bytes are inflated.
+//
+// The package has no state, and never modifies a value.
+package kubeobject
