@@ -43,7 +43,7 @@ func (p *program) quota(_ context.Context, args []string) error {
 
 const quotaSetUsage = `Usage:
 
-  keelson quota set PREFIX [--each] [--bytes SIZE] [--keys N] [--write-rate SIZE/s] [flags]
+  keelson quota set PREFIX [--each | --exact] [--bytes SIZE] [--keys N] [--write-rate SIZE/s] [flags]
 
 Limit the keys that begin with PREFIX. The prefix '' covers all keys. A write that would pass the limit of bytes or keys
 fails. Deletes, and writes that do not grow a key, pass. Puts above the write rate wait for up to 2s, and then fail.
@@ -60,15 +60,23 @@ func (p *program) quotaSet(ctx context.Context, args []string) error {
 	f.own("--keys N", "the limit of live keys, such as 5000 or 50k", limitFlag(&l.Keys, parseKeyCount))
 	f.own("--write-rate SIZE/s", "the limit of put bytes on each server, such as 1MB/s or 10MB/min", limitFlag(&l.WriteRate, parseRate))
 	f.own("--each", "apply the limits to each child PREFIX/NAME/ separately, also to future ones", &l.Each)
+	f.own("--exact", "limit only the key PREFIX, and no longer key that begins with it", &c.exact)
 	prefix, err := c.parse(f, args)
 	if err != nil {
 		return err
+	}
+	if l.Exact = c.exact; l.Exact && l.Each {
+		return usageError("give either --each or --exact")
 	}
 	if l.Prefix = prefix; l.Bytes == 0 && l.Keys == 0 && l.WriteRate == 0 {
 		return usageError("give a limit: --bytes, --keys or --write-rate")
 	}
 	return c.call(ctx, func(ctx context.Context, server quotapb.QuotaClient) error {
-		resp, err := server.Set(ctx, &quotapb.QuotaSetRequest{Limits: l})
+		set := server.Set
+		if c.exact {
+			set = server.SetExact
+		}
+		resp, err := set(ctx, &quotapb.QuotaSetRequest{Limits: l})
 		if err != nil {
 			return err
 		}
@@ -77,9 +85,9 @@ func (p *program) quotaSet(ctx context.Context, args []string) error {
 			text += fmt.Sprintf("it replaces %s\n", limitFlags(resp.Previous))
 		}
 		// The quota is set, so a failure to read its use is no failure of the command.
-		list, _ := server.List(ctx, &quotapb.QuotaListRequest{Prefix: prefix, Children: 1})
+		list, _ := server.List(ctx, &quotapb.QuotaListRequest{Prefix: prefix, Children: 1, KnowsExact: true})
 		for _, q := range list.GetQuotas() {
-			if string(q.Limits.Prefix) == string(prefix) && q.Limits.Each == l.Each {
+			if string(q.Limits.Prefix) == string(prefix) && q.Limits.Each == l.Each && q.Limits.Exact == l.Exact {
 				text += useAfterSet(q)
 			}
 		}
@@ -92,6 +100,8 @@ func (p *program) quotaSet(ctx context.Context, args []string) error {
 func useAfterSet(q *quotapb.QuotaStatus) string {
 	if len(q.Use) == 0 || q.Use[0].Keys == 0 {
 		switch prefix := string(q.Limits.Prefix); {
+		case q.Limits.Exact:
+			return "this key does not exist yet\n"
 		case strings.Contains(prefix, "*"):
 			return "no key begins with this prefix yet. A prefix is plain text: * is no wildcard\n"
 		case strings.HasPrefix(prefix, "registry/"):
@@ -112,7 +122,7 @@ func useAfterSet(q *quotapb.QuotaStatus) string {
 
 const quotaRemoveUsage = `Usage:
 
-  keelson quota remove PREFIX [--each] [flags]
+  keelson quota remove PREFIX [--each | --exact] [flags]
 
 Remove a quota. The keys stay. With authentication on, only root may run this command.
 
@@ -123,11 +133,16 @@ func (p *program) quotaRemove(ctx context.Context, args []string) (err error) {
 	r := new(quotapb.QuotaRemoveRequest)
 	f := p.flags(quotaRemoveUsage)
 	f.own("--each", "remove the quota that was set with --each", &r.Each)
+	f.own("--exact", "remove the quota that was set with --exact", &c.exact)
 	if r.Prefix, err = c.parse(f, args); err != nil {
 		return err
 	}
 	return c.call(ctx, func(ctx context.Context, server quotapb.QuotaClient) error {
-		resp, err := server.Remove(ctx, r)
+		remove := server.Remove
+		if c.exact {
+			remove = server.RemoveExact
+		}
+		resp, err := remove(ctx, r)
 		if err == nil {
 			_, err = fmt.Fprintf(p.stdout, "removed the quota of %s: %s\n", quotaName(resp.Previous), limitFlags(resp.Previous))
 		}
@@ -139,6 +154,7 @@ func (p *program) quotaRemove(ctx context.Context, args []string) (err error) {
 type quotaClient struct {
 	clientOptions
 	timeout time.Duration
+	exact   bool
 }
 
 func (c *quotaClient) defineAll(f *flags) {
@@ -173,6 +189,8 @@ func (c *quotaClient) call(ctx context.Context, fn func(context.Context, quotapb
 	switch err := fn(ctx, quotapb.NewQuotaClient(conn)); {
 	case err == nil:
 		return nil
+	case status.Code(err) == codes.Unimplemented && c.exact:
+		return errors.New("this server or its leader has no quotas for exact keys: it is etcd, or an older version of Keelson. Upgrade all servers first")
 	case status.Code(err) == codes.Unimplemented:
 		return errors.New("this server or its leader has no quotas: it is etcd, or an older version of Keelson. Upgrade all servers first")
 	case status.Code(err) == codes.PermissionDenied:
@@ -184,6 +202,9 @@ func (c *quotaClient) call(ctx context.Context, fn func(context.Context, quotapb
 
 // quotaName names the keys of a quota in a sentence.
 func quotaName(l *quotapb.QuotaLimits) string {
+	if l.Exact {
+		return fmt.Sprintf("the exact key %q", l.Prefix)
+	}
 	if l.Each {
 		return fmt.Sprintf("each child of %q", l.Prefix)
 	}

@@ -44,7 +44,7 @@ func (p *program) quotaList(ctx context.Context, args []string) error {
 		return usageError("--children must be from 1 to 10000")
 	}
 	return c.call(ctx, func(ctx context.Context, server quotapb.QuotaClient) error {
-		r := &quotapb.QuotaListRequest{Prefix: []byte(strings.Join(rest, "")), Children: int32(children)}
+		r := &quotapb.QuotaListRequest{Prefix: []byte(strings.Join(rest, "")), Children: int32(children), KnowsExact: true}
 		list, err := server.List(ctx, r, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 		switch {
 		case err != nil:
@@ -89,7 +89,10 @@ func writeQuotas(out io.Writer, quotas []*quotapb.QuotaStatus) error {
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, full, bytes, limit(l.Bytes, quota.Size(l.Bytes)),
 				keys, limit(l.Keys, fmt.Sprint(l.Keys)), limit(l.WriteRate, quota.Size(l.WriteRate)+"/s"))
 		}
-		indent := ""
+		indent, suffix := "", ""
+		if l.Exact {
+			suffix = " --exact"
+		}
 		if l.Each {
 			count := units.Agree(q.Children, "child", "children")
 			if int64(len(q.Use)) < q.Children {
@@ -99,7 +102,7 @@ func writeQuotas(out io.Writer, quotas []*quotapb.QuotaStatus) error {
 			indent = "  "
 		}
 		for _, u := range q.Use {
-			row(indent+cmp.Or(printable(string(u.Prefix)), `""`), u)
+			row(indent+cmp.Or(printable(string(u.Prefix)), `""`)+suffix, u)
 		}
 	}
 	return w.Flush()
@@ -116,13 +119,14 @@ func quotasAsJSON(list *quotapb.QuotaListResponse) any {
 		use              // the limits
 		WriteRate int64  `json:"write_rate"`
 		Each      bool   `json:"each"`
+		Exact     bool   `json:"exact,omitempty"`
 		Children  *int64 `json:"children,omitempty"`
 		Use       []use  `json:"use"`
 	}
 	all := []one{}
 	for _, q := range list.Quotas {
 		l := q.Limits
-		o := one{use: use{string(l.Prefix), binaryKey(l.Prefix), l.Bytes, l.Keys}, WriteRate: l.WriteRate, Each: l.Each, Use: []use{}}
+		o := one{use: use{string(l.Prefix), binaryKey(l.Prefix), l.Bytes, l.Keys}, WriteRate: l.WriteRate, Each: l.Each, Exact: l.Exact, Use: []use{}}
 		if l.Each {
 			o.Children = &q.Children
 		}

@@ -60,6 +60,20 @@ func TestQuotaCommands(t *testing.T) {
 	}
 }
 
+func TestQuotaExactKey(t *testing.T) {
+	env := endpointEnviron(nt.ServeNode(t))
+	wantOutput(t, env, "quota set /app --exact --write-rate 1B/s", 0, `the exact key "/app"`, "does not exist yet")
+	mustRun(t, env, "quota set /app --keys 3", "put /app "+strings.Repeat("x", 3600), "put /app-dashboards 1", "put /app/a 1")
+	wantOutput(t, env, "put /app 1", 1, `write rate exceeded: the key "/app"`)
+	wantOutput(t, env, "put /app2 1", 1, `the prefix "/app" may hold`)
+	mustRun(t, env, "quota remove /app")
+	wantOutput(t, env, "quota list", 0, "/app --exact  -")
+	wantOutput(t, env, "quota list --json", 0, `"exact":true,"use":[{"prefix":"/app","bytes":3604,"keys":1}]`)
+	wantOutput(t, env, "quota remove /app", 1, "--exact")
+	wantOutput(t, env, "quota set /app --exact --each --keys 1", 2, "either")
+	mustRun(t, env, "quota remove /app --exact", "put /app 1")
+}
+
 func TestQuotaRights(t *testing.T) {
 	address := nt.ServeNode(t)
 	nt.Users(t, address, "red", "blue")
@@ -69,6 +83,8 @@ func TestQuotaRights(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	wantOutput(t, as("red"), "quota set red/ --keys 9", 1, "role root")
+	wantOutput(t, as("red"), "quota set red/a --exact --bytes 9", 1, "role root")
+	wantOutput(t, as("red"), "quota remove red/a --exact", 1, "role root")
 	wantOutput(t, as("red"), "quota remove blue/", 1, "role root")
 	if got := run(t, as("red"), "quota", "list"); !strings.Contains(got.stdout, "(1 child)") || !strings.Contains(got.stdout, "red/") || strings.Contains(got.stdout, "blue") {
 		t.Errorf("red's list: %+v", got)
@@ -92,7 +108,7 @@ func TestQuotaInCluster(t *testing.T) {
 		env, prefix := endpointEnviron(client), fmt.Sprint("/", i, "/")
 		mustRun(t, env, "quota set "+prefix+" --keys 1", "put "+prefix+"a 1")
 		wantOutput(t, env, "put "+prefix+"b 1", 1, `the prefix "`+prefix+`" may hold at most 1 key`)
-		mustRun(t, env, "quota remove "+prefix)
+		mustRun(t, env, "quota remove "+prefix, "quota set k --exact --bytes 1", "quota remove k --exact")
 	}
 	// Each server counts the rate for its own clients. The first put uses up the rate of an hour.
 	env := endpointEnviron(m.Clients[0])

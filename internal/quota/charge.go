@@ -16,7 +16,8 @@ type scopeID struct {
 	prefix string
 	rate   int64
 	each   bool
-	child  uint64 // a hash, because a child can be as long as a key. 0 without "each", and for the shared bucket of R4
+	exact  bool
+	child  uint64 // a hash, because a child can be as long as a key. 0 for a whole prefix, and for the shared bucket of R4
 }
 
 // Charge holds the bytes that a request puts into each scope that has a write rate. It has each scope once.
@@ -32,7 +33,7 @@ type charged struct {
 }
 
 func (c *charged) id() scopeID {
-	return scopeID{prefix: c.quota.Prefix, rate: c.quota.WriteRate, each: c.quota.Each, child: c.child}
+	return scopeID{prefix: c.quota.Prefix, rate: c.quota.WriteRate, each: c.quota.Each, exact: c.quota.Exact, child: c.child}
 }
 
 // time is how long the rate takes to pay for the bytes.
@@ -59,6 +60,9 @@ func ChargeOf(ix *mvcc.Index, request any) Charge {
 	return nil
 }
 
+// exactChild sorts the scope of an exact key apart from that of the same prefix.
+const exactChild = 1
+
 var seed = maphash.MakeSeed()
 
 func addPut(c Charge, ix *mvcc.Index, r *pb.PutRequest) Charge {
@@ -75,6 +79,8 @@ func addPut(c Charge, ix *mvcc.Index, r *pb.PutRequest) Charge {
 		}
 		if q.Each {
 			put.child = maphash.String(seed, put.scope)
+		} else if q.Exact {
+			put.child = exactChild
 		}
 		c = append(c, put)
 	}
@@ -97,7 +103,7 @@ func chargeOfOps(ix *mvcc.Index, ops []*pb.RequestOp) (c Charge) {
 	return c.merge(func(a, b int64) int64 { return a + b })
 }
 
-// merge combines the bytes of equal scopes, in place. Only a quota with "each" has children, so prefix and child identify a scope.
+// merge combines the bytes of equal scopes, in place. Prefix and child identify a scope.
 func (c Charge) merge(combine func(a, b int64) int64) Charge {
 	if len(c) < 2 {
 		return c

@@ -17,8 +17,8 @@ import (
 
 // Guard holds one server's state for the quotas of one store. The zero Guard is ready for use.
 type Guard struct {
-	// Incapable returns the names of the servers that cannot enforce quotas. It returns an error if it cannot tell. Optional.
-	Incapable func(context.Context) ([]string, error)
+	// Incapable returns the names of the servers that cannot enforce a quota. It returns an error if it cannot tell. Optional.
+	Incapable func(context.Context, *mvcc.Quota) ([]string, error)
 
 	rates                           rates
 	bytes, keys, writeRate, delayed atomic.Int64
@@ -44,6 +44,9 @@ func (g *Guard) Refusal(err error) error {
 
 // describe names a scope in an error. A child can be as long as a key, and gRPC limits the length of an error.
 func describe(q *mvcc.Quota, scope string) string {
+	if q.Exact {
+		return fmt.Sprintf("the key %.256q", scope)
+	}
 	if !q.Each {
 		return fmt.Sprintf("the prefix %.256q", scope)
 	}

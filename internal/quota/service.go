@@ -18,7 +18,7 @@ import (
 // A list has defaultChildren children for each quota, unless the client asks for more.
 const defaultChildren, maxChildren = 5, 10_000
 
-// Service implements keelson.v1.Quota. The context of a call must carry its user. Set and Remove must run on the leader.
+// Service implements keelson.v1.Quota. The context of a call must carry its user. All methods but List must run on the leader.
 type Service struct {
 	quotapb.UnsafeQuotaServer
 	Store *sqllog.Store
@@ -29,15 +29,31 @@ type Service struct {
 
 // Set implements quotapb.QuotaServer.
 func (s *Service) Set(ctx context.Context, r *quotapb.QuotaSetRequest) (*quotapb.QuotaSetResponse, error) {
-	l := r.GetLimits()
-	q := &mvcc.Quota{Prefix: string(l.GetPrefix()), Each: l.GetEach(), Bytes: l.GetBytes(), Keys: l.GetKeys(), WriteRate: l.GetWriteRate()}
+	if r.GetLimits().GetExact() {
+		return nil, status.Error(codes.InvalidArgument, "keelson: call SetExact for the quota of an exact key")
+	}
+	return s.set(ctx, fromLimits(r.GetLimits()))
+}
+
+// SetExact implements quotapb.QuotaServer.
+func (s *Service) SetExact(ctx context.Context, r *quotapb.QuotaSetRequest) (*quotapb.QuotaSetResponse, error) {
+	q := fromLimits(r.GetLimits())
+	q.Exact = true
+	return s.set(ctx, q)
+}
+
+func fromLimits(l *quotapb.QuotaLimits) *mvcc.Quota {
+	return &mvcc.Quota{Prefix: string(l.GetPrefix()), Each: l.GetEach(), Bytes: l.GetBytes(), Keys: l.GetKeys(), WriteRate: l.GetWriteRate()}
+}
+
+func (s *Service) set(ctx context.Context, q *mvcc.Quota) (*quotapb.QuotaSetResponse, error) {
 	if err := q.Validate(); err != nil {
 		return nil, status.Error(codes.InvalidArgument, "keelson: "+err.Error())
 	}
 	if q.Bytes == 0 && q.Keys == 0 && q.WriteRate == 0 {
 		return nil, status.Error(codes.InvalidArgument, "keelson: a quota needs a limit of bytes, of keys or of the write rate")
 	}
-	if err := s.checkServers(ctx); err != nil {
+	if err := s.checkServers(ctx, q); err != nil {
 		return nil, err
 	}
 	previous, err := s.commit(ctx, q)
@@ -47,25 +63,41 @@ func (s *Service) Set(ctx context.Context, r *quotapb.QuotaSetRequest) (*quotapb
 	return &quotapb.QuotaSetResponse{Previous: previous}, nil
 }
 
-// checkServers refuses the first quota unless all servers are known to enforce it. Later quotas need no check: an older server cannot
-// read a log that has one.
-func (s *Service) checkServers(ctx context.Context) error {
+// checkServers refuses the first quota, and the first for an exact key, unless all servers are known to enforce it. Later quotas need
+// no check: an older server cannot read a log that has one.
+func (s *Service) checkServers(ctx context.Context, q *mvcc.Quota) error {
 	ix, err := s.Store.Linearizable(ctx)
-	if err != nil || ix.QuotaCount() > 0 || s.Guard.Incapable == nil {
+	if err != nil || s.Guard.Incapable == nil {
 		return s.Status(err)
 	}
-	switch old, err := s.Guard.Incapable(ctx); {
+	first, sort := ix.QuotaCount() == 0, ""
+	if q.Exact {
+		first = !slices.ContainsFunc(ix.Quotas(), func(q mvcc.Quota) bool { return q.Exact })
+		sort = " for an exact key"
+	}
+	if !first {
+		return nil
+	}
+	switch old, err := s.Guard.Incapable(ctx, q); {
 	case err != nil:
-		return status.Errorf(codes.FailedPrecondition, "keelson: the first quota can be set only while all servers answer, so start or remove the missing one: %v", err)
+		return status.Errorf(codes.FailedPrecondition, "keelson: the first quota%s can be set only while all servers answer, so start or remove the missing one: %v", sort, err)
 	case len(old) > 0:
-		return status.Errorf(codes.FailedPrecondition, "keelson: a server of an older version cannot enforce quotas: upgrade or remove %s", strings.Join(old, ", "))
+		return status.Errorf(codes.FailedPrecondition, "keelson: a server of an older version cannot enforce quotas%s: upgrade or remove %s", sort, strings.Join(old, ", "))
 	}
 	return nil
 }
 
 // Remove implements quotapb.QuotaServer.
 func (s *Service) Remove(ctx context.Context, r *quotapb.QuotaRemoveRequest) (*quotapb.QuotaRemoveResponse, error) {
-	q := &mvcc.Quota{Prefix: string(r.Prefix), Each: r.Each}
+	return s.remove(ctx, &mvcc.Quota{Prefix: string(r.Prefix), Each: r.Each})
+}
+
+// RemoveExact implements quotapb.QuotaServer.
+func (s *Service) RemoveExact(ctx context.Context, r *quotapb.QuotaRemoveRequest) (*quotapb.QuotaRemoveResponse, error) {
+	return s.remove(ctx, &mvcc.Quota{Prefix: string(r.Prefix), Each: r.Each, Exact: true})
+}
+
+func (s *Service) remove(ctx context.Context, q *mvcc.Quota) (*quotapb.QuotaRemoveResponse, error) {
 	if err := q.Validate(); err != nil {
 		return nil, status.Error(codes.InvalidArgument, "keelson: "+err.Error())
 	}
@@ -74,10 +106,12 @@ func (s *Service) Remove(ctx context.Context, r *quotapb.QuotaRemoveRequest) (*q
 		return nil, err
 	case previous != nil:
 		return &quotapb.QuotaRemoveResponse{Previous: previous}, nil
-	case r.Each:
-		return nil, status.Errorf(codes.NotFound, "keelson: there is no quota for each child of %q: see keelson quota list", r.Prefix)
+	case q.Exact:
+		return nil, status.Errorf(codes.NotFound, "keelson: there is no quota for the exact key %q: see keelson quota list", q.Prefix)
+	case q.Each:
+		return nil, status.Errorf(codes.NotFound, "keelson: there is no quota for each child of %q: see keelson quota list", q.Prefix)
 	}
-	return nil, status.Errorf(codes.NotFound, "keelson: there is no quota for %q as a whole: see keelson quota list. A quota that was set with --each is removed with --each", r.Prefix)
+	return nil, status.Errorf(codes.NotFound, "keelson: there is no quota for %q as a whole: see keelson quota list. A quota that was set with --each is removed with --each, and likewise for --exact", q.Prefix)
 }
 
 func (s *Service) commit(ctx context.Context, q *mvcc.Quota) (previous *quotapb.QuotaLimits, _ error) {
@@ -90,7 +124,7 @@ func (s *Service) commit(ctx context.Context, q *mvcc.Quota) (previous *quotapb.
 
 // Limits returns q as a message.
 func Limits(q *mvcc.Quota) *quotapb.QuotaLimits {
-	return &quotapb.QuotaLimits{Prefix: []byte(q.Prefix), Each: q.Each, Bytes: q.Bytes, Keys: q.Keys, WriteRate: q.WriteRate}
+	return &quotapb.QuotaLimits{Prefix: []byte(q.Prefix), Each: q.Each, Exact: q.Exact, Bytes: q.Bytes, Keys: q.Keys, WriteRate: q.WriteRate}
 }
 
 // List implements quotapb.QuotaServer.
@@ -114,9 +148,14 @@ func (s *Service) List(ctx context.Context, r *quotapb.QuotaListRequest) (*quota
 		if err != nil {
 			return nil, s.Status(err)
 		}
-		if st != nil {
-			resp.Quotas = append(resp.Quotas, st)
+		if st == nil {
+			continue
 		}
+		if q.Exact && !r.KnowsExact {
+			marked := []byte(q.Prefix + " --exact")
+			st.Limits.Prefix, st.Use[0].Prefix = marked, marked
+		}
+		resp.Quotas = append(resp.Quotas, st)
 	}
 	return resp, nil
 }

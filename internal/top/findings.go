@@ -117,7 +117,7 @@ func (e *evidence) newKeys() {
 	for _, f := range e.floods {
 		command := ""
 		if !f.cut && f.where.Bytes > 0 {
-			command = e.quotaCommand(f.where.Prefix, float64(f.where.Bytes), 0)
+			command = e.quotaCommand(f.where.Prefix, suggestion{bytes: float64(f.where.Bytes)})
 		}
 		e.add("new_keys", command, "%s adds %s keys a second to %s: stop it, or cap the prefix near its present size.",
 			writer(f.Managers, f.ManagersNote), formatRate(f.NewKeys), prefixText(f.where.Prefix))
@@ -138,7 +138,7 @@ func (e *evidence) loops() {
 		loops++
 		key, command := Name(k.GetKey().GetPrefix()), ""
 		if !k.GetKey().GetCut() { // the limit allows one write a second, or a tenth of the writes if that is less
-			command = e.quotaCommand(key, 0, r.Bytes/max(r.Writes, 10))
+			command = e.quotaCommand(key, suggestion{exact: true, writeRate: r.Bytes / max(r.Writes, 10)})
 		}
 		e.add("hot_key", command, "%s rewrites %s %s times a second: fix its loop, or slow it down.",
 			writer(managers, note), key, formatRate(float64(k.GetWrites())/e.WindowSeconds))

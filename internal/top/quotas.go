@@ -23,7 +23,7 @@ func (c *Collector) quotas(ctx context.Context, a *answer) ([]*quotapb.QuotaStat
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
 	defer cancel()
-	resp, err := quotapb.NewQuotaClient(a.conn).List(ctx, &quotapb.QuotaListRequest{Children: maxAtQuota})
+	resp, err := quotapb.NewQuotaClient(a.conn).List(ctx, &quotapb.QuotaListRequest{Children: maxAtQuota, KnowsExact: true})
 	if status.Code(err) == codes.Unimplemented {
 		return nil, nil
 	}
@@ -38,36 +38,50 @@ func (e *evidence) fullPrefixes() {
 			switch limits := q.GetLimits(); {
 			case share(use.GetBytes(), limits.GetBytes()) >= nearlyFull:
 				has = formatBytes(use.GetBytes()) + " of " + formatBytes(limits.GetBytes())
-			case share(use.GetKeys(), limits.GetKeys()) >= nearlyFull:
+			case share(use.GetKeys(), limits.GetKeys()) >= nearlyFull && !limits.GetExact():
 				has = fmt.Sprintf("%d of %s", use.GetKeys(), units.Count(limits.GetKeys(), "key"))
 			default:
 				continue
 			}
-			if full++; full <= maxAtQuota {
+			if full++; full > maxAtQuota {
+				return
+			}
+			if q.GetLimits().GetExact() {
+				e.add("at_quota", e.command("keelson", "quota", "list"), "The key %q has used %s, and writes beyond its quota fail: shrink it, or raise the quota.", use.GetPrefix(), has)
+			} else {
 				e.add("at_quota", e.command("keelson", "quota", "list"), "The prefix %q has used %s, and writes beyond its quota fail: delete keys there, or raise the quota.", use.GetPrefix(), has)
 			}
 		}
 	}
 }
 
-// quotaCommand returns the command that sets one limit of a prefix: its bytes, or else its write rate. The command replaces the
-// prefix's quota, so it repeats the other limits. It returns "" if the limit is that low already.
-func (e *evidence) quotaCommand(prefix Name, bytes, writeRate float64) string {
+// suggestion is one limit for a prefix, or for an exact key.
+type suggestion struct {
+	exact            bool
+	bytes, writeRate float64
+}
+
+// quotaCommand returns the command that sets a limit. The command replaces the quota, so it repeats the other limits.
+// It returns "" if the limit is that low already.
+func (e *evidence) quotaCommand(prefix Name, s suggestion) string {
 	if prefix == "" || e.Restricted { // only root sets quotas
 		return ""
 	}
 	var old *quotapb.QuotaLimits
 	for _, q := range e.quotas {
-		if limits := q.GetLimits(); Name(limits.GetPrefix()) == prefix && !limits.GetEach() {
+		if limits := q.GetLimits(); Name(limits.GetPrefix()) == prefix && !limits.GetEach() && limits.GetExact() == s.exact {
 			old = limits
 		}
 	}
 	var limits []string
+	if s.exact {
+		limits = append(limits, "--exact")
+	}
 	for _, l := range []struct {
 		flag, unit string
 		old        int64
 		new        float64
-	}{{"--bytes", "", old.GetBytes(), bytes}, {"--keys", "", old.GetKeys(), 0}, {"--write-rate", "/s", old.GetWriteRate(), writeRate}} {
+	}{{"--bytes", "", old.GetBytes(), s.bytes}, {"--keys", "", old.GetKeys(), 0}, {"--write-rate", "/s", old.GetWriteRate(), s.writeRate}} {
 		rounded, _ := units.ParseSize(roundSize(l.new))
 		switch {
 		case l.new > 0 && l.old > 0 && l.old <= rounded:

@@ -59,6 +59,7 @@ func accessTo(method string) access {
 		pb.Cluster_MemberList_FullMethodName, pb.Maintenance_Status_FullMethodName, sizepb.Membership_Size_FullMethodName:
 		return users
 	case pb.KV_Compact_FullMethodName, quotapb.Quota_Set_FullMethodName, quotapb.Quota_Remove_FullMethodName,
+		quotapb.Quota_SetExact_FullMethodName, quotapb.Quota_RemoveExact_FullMethodName,
 		pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName, pb.Cluster_MemberUpdate_FullMethodName,
 		pb.Cluster_MemberPromote_FullMethodName, sizepb.Membership_Resize_FullMethodName,
 		pb.Maintenance_Defragment_FullMethodName, pb.Maintenance_Hash_FullMethodName, pb.Maintenance_HashKV_FullMethodName,

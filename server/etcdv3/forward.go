@@ -96,9 +96,9 @@ func forwarded(method string) proto.Message {
 		return new(pb.MemberUpdateResponse)
 	case pb.Cluster_MemberPromote_FullMethodName:
 		return new(pb.MemberPromoteResponse)
-	case quotapb.Quota_Set_FullMethodName:
+	case quotapb.Quota_Set_FullMethodName, quotapb.Quota_SetExact_FullMethodName:
 		return new(quotapb.QuotaSetResponse)
-	case quotapb.Quota_Remove_FullMethodName:
+	case quotapb.Quota_Remove_FullMethodName, quotapb.Quota_RemoveExact_FullMethodName:
 		return new(quotapb.QuotaRemoveResponse)
 	case sizepb.Membership_Size_FullMethodName, sizepb.Membership_Resize_FullMethodName:
 		return new(sizepb.ClusterSize)

@@ -53,7 +53,7 @@ func NewGuard(o GuardOptions) *Guard {
 // Unary is a grpc.UnaryServerInterceptor.
 func (g *Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if info.FullMethod == pb.Cluster_MemberList_FullMethodName {
-		if err := grpc.SetHeader(ctx, metadata.Pairs(keyAbilities, abilityAuth, keyAbilities, abilityQuotas)); err != nil {
+		if err := grpc.SetHeader(ctx, metadata.Pairs(keyAbilities, abilityAuth, keyAbilities, abilityQuotas, keyAbilities, abilityExactQuotas)); err != nil {
 			return nil, err
 		}
 	}

@@ -88,6 +88,11 @@ func (n *Network) EnforcesQuotas(ctx context.Context, id uint64) (bool, error) {
 	return n.hasAbility(ctx, id, abilityQuotas)
 }
 
+// EnforcesExactQuotas is like EnforcesQuotas, for quotas that name one exact key.
+func (n *Network) EnforcesExactQuotas(ctx context.Context, id uint64) (bool, error) {
+	return n.hasAbility(ctx, id, abilityExactQuotas)
+}
+
 func (n *Network) hasAbility(ctx context.Context, id uint64, ability string) (bool, error) {
 	conn, err := n.Conn(id)
 	if err != nil {

@@ -23,6 +23,8 @@ const (
 	keyAbilities  = "keelson-abilities"
 	abilityAuth   = "auth"   // the member enforces authentication when it is enabled
 	abilityQuotas = "quotas" // the member enforces quotas by prefix
+
+	abilityExactQuotas = "exact-quotas" // the member also enforces quotas for exact keys
 )
 
 // caller is the metadata of a call between members.

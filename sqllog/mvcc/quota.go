@@ -3,6 +3,7 @@ package mvcc
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -15,7 +16,7 @@ import (
 
 // Quotas
 //
-// A quota limits a prefix, or each child of a prefix. The keys that share one limit are a "scope". These rules hold:
+// A quota limits a prefix, each child of a prefix, or one exact key. The keys that share one limit are a "scope". These rules hold:
 //
 //	Q1 The use of a scope is the number of its live keys, and the total length of these keys and their values. The tree of keys has
 //	   these sums. So a quota has no state beyond its limits, and setting one visits no key.
@@ -31,7 +32,7 @@ const (
 	maxQuotaPrefix = 1024
 )
 
-// Quota holds the limits of a prefix. A limit of 0 means no limit. Prefix and Each together identify a quota.
+// Quota holds the limits of a prefix. A limit of 0 means no limit. Prefix, Each and Exact together identify a quota.
 //
 // A *Quota is also an internal request, which only root may send. It sets the quota, or removes it if it has no limit. The response is
 // the previous *Quota, which may be nil.
@@ -43,6 +44,8 @@ type Quota struct {
 	Bytes, Keys int64
 	// WriteRate limits the bytes that are put in a second. The evaluator ignores it: each server enforces it for its own clients.
 	WriteRate int64
+	// Exact says that Prefix is a whole key, and that the quota covers no other. It excludes Each.
+	Exact bool
 }
 
 // QuotaError is the error of a write that would exceed a quota.
@@ -61,6 +64,10 @@ func (q *Quota) Validate() error {
 	switch {
 	case len(q.Prefix) > maxQuotaPrefix:
 		return fmt.Errorf("the prefix has %d bytes, but the prefix of a quota may have at most %d", len(q.Prefix), maxQuotaPrefix)
+	case q.Exact && q.Each:
+		return errors.New("a quota is either for one exact key or for each child")
+	case q.Exact && q.Prefix == "":
+		return errors.New("an exact key cannot be empty")
 	case min(q.Bytes, q.Keys, q.WriteRate) < 0:
 		return fmt.Errorf("a limit of %q is negative", q.Prefix)
 	}
@@ -82,7 +89,7 @@ type scope struct {
 
 func (q *Quota) scope(key string) scope {
 	if !q.Each {
-		return scope{name: q.Prefix}
+		return scope{name: q.Prefix, single: q.Exact}
 	}
 	from := min(len(q.Prefix)+1, len(key))
 	if i := strings.IndexByte(key[from:], '/'); i >= 0 {
@@ -104,7 +111,7 @@ func (s scope) keys() Range {
 }
 
 // Range returns all keys that the quota covers.
-func (q *Quota) Range() Range { return scope{name: q.Prefix}.keys() }
+func (q *Quota) Range() Range { return scope{name: q.Prefix, single: q.Exact}.keys() }
 
 // QuotaUse is the use of one scope of a quota.
 type QuotaUse struct {
@@ -165,7 +172,24 @@ type listedQuota struct {
 	outer int
 }
 
-func (q *Quota) id() string { return string(rune(flag(q.Each))) + q.Prefix }
+// The form is the first number of a stored quota, and serves as its version. Every release refuses a form that it does not know.
+const (
+	formPrefix = iota
+	formEach
+	formExact // unknown to release f08451f0
+)
+
+func (q *Quota) form() int64 {
+	switch {
+	case q.Exact:
+		return formExact
+	case q.Each:
+		return formEach
+	}
+	return formPrefix
+}
+
+func (q *Quota) id() string { return string(rune(q.form())) + q.Prefix }
 
 func (t *quotaTable) tree() tree[*storedQuota] {
 	if t == nil {
@@ -201,7 +225,7 @@ func (t *quotaTable) head(key string) uint64 {
 	return binary.BigEndian.Uint64(b[:])
 }
 
-// covering returns the first quota that covers key, among list[i] and its outer quotas. It returns -1 if there is none.
+// covering returns the first quota whose prefix begins key, among list[i] and its outer quotas. It returns -1 if there is none.
 func covering(list []listedQuota, i int, key string) int {
 	for i >= 0 && !strings.HasPrefix(key, list[i].Prefix) {
 		i = list[i].outer
@@ -229,8 +253,10 @@ func (ix *Index) QuotasOf(key string) iter.Seq[*Quota] {
 		}
 		head := t.head(key)
 		last := sort.Search(len(list), func(i int) bool { return t.heads[i] > head || t.heads[i] == head && list[i].Prefix > key }) - 1
-		for i := covering(list, last, key); i >= 0 && yield(&list[i].Quota); {
-			i = list[i].outer
+		for i := covering(list, last, key); i >= 0; i = list[i].outer {
+			if q := &list[i].Quota; (!q.Exact || q.Prefix == key) && !yield(q) {
+				return
+			}
 		}
 	}
 }
@@ -283,16 +309,16 @@ func (r *Restorer) quotas(all []Quota) error {
 
 // Encode returns the stored form of q, for the log and for snapshots.
 func (q *Quota) Encode() []byte {
-	return append(appendInts(nil, flag(q.Each), q.Bytes, q.Keys, q.WriteRate), q.Prefix...)
+	return append(appendInts(nil, q.form(), q.Bytes, q.Keys, q.WriteRate), q.Prefix...)
 }
 
 // DecodeQuota is the inverse of Quota.Encode. It returns ErrBadEntry for malformed data.
 func DecodeQuota(data []byte) (Quota, error) {
 	d := decoder{buf: data}
-	each := d.int()
-	q := Quota{Each: each == 1, Bytes: d.int(), Keys: d.int(), WriteRate: d.int()}
+	form := d.int()
+	q := Quota{Each: form == formEach, Exact: form == formExact, Bytes: d.int(), Keys: d.int(), WriteRate: d.int()}
 	q.Prefix = string(d.buf)
-	if d.bad || each < 0 || each > 1 || q.Validate() != nil {
+	if d.bad || form != q.form() || q.Validate() != nil {
 		return Quota{}, fmt.Errorf("%w: quota", ErrBadEntry)
 	}
 	return q, nil

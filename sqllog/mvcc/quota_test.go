@@ -27,7 +27,7 @@ func sized(key string, size int) *pb.PutRequest {
 func countUse(ix *Index, q *Quota) map[string]use {
 	all := map[string]use{}
 	for key, v := range ix.Scan(Everything, ix.Rev) {
-		if strings.HasPrefix(key, q.Prefix) {
+		if key == q.Prefix || !q.Exact && strings.HasPrefix(key, q.Prefix) {
 			all[q.Scope(key)] = all[q.Scope(key)].plus(use{1, int64(len(key)) + int64(v.Size)})
 		}
 	}
@@ -93,6 +93,7 @@ func TestQuotaModel(t *testing.T) {
 			request := randomQuotaWrite(r, 0)
 			if round > 10 && r.IntN(15) == 0 {
 				q := &Quota{Prefix: []string{"", "/", "a", "/a", "/a/", "\xff", "a\xff"}[r.IntN(7)], Each: r.IntN(2) == 0}
+				q.Exact = !q.Each && q.Prefix != "" && r.IntN(3) == 0
 				if request = q; r.IntN(2) == 0 { // a limit near the use, so that both outcomes are frequent
 					u := countUse(single, q)[q.Scope(q.Prefix+"a/")]
 					q.Bytes, q.Keys = int64(r.IntN(2))*(u.bytes+int64(r.IntN(200))), int64(r.IntN(2))*(u.keys+int64(r.IntN(6)))
@@ -170,6 +171,22 @@ func TestQuotaDeepTree(t *testing.T) {
 		}
 		ix, _ = sequence(t, ix, &pb.DeleteRangeRequest{Key: fmt.Append(nil, "/", i), RangeEnd: fmt.Append(nil, "/", i, "5")}, &pb.CompactionRequest{Revision: ix.Rev + 1})
 		ix, _ = pruneAll(ix, 1000)
+	}
+}
+
+func TestQuotaExact(t *testing.T) {
+	exact := Quota{Prefix: "/app", Exact: true, Bytes: 10}
+	ix, _ := sequence(t, NewIndex(), &exact, &Quota{Prefix: "/app", Bytes: 100})
+	for key, limit := range map[string]int{"/app": 10, "/app-dashboards": 100, "/app/a": 100, "/app\x00": 100} {
+		if _, r := sequence(t, ix, sized(key, limit-len(key)), sized(key, limit-len(key)+1)); r[0].Err != nil || r[1].Err == nil {
+			t.Errorf("%q: got %v at %d bytes, and %v above", key, r[0].Err, limit, r[1].Err)
+		}
+	}
+	if got, err := DecodeQuota(exact.Encode()); got != exact {
+		t.Errorf("decoded %+v, with error %v", got, err)
+	}
+	if _, err := DecodeQuota(append(appendInts(nil, formExact+1, 1, 1, 1), 'k')); !errors.Is(err, ErrBadEntry) {
+		t.Errorf("an unknown form: got %v", err)
 	}
 }
 

@@ -210,3 +210,56 @@ func TestVersionsQuotasInCluster(t *testing.T) {
 	wantPut(t, last, "/limited/a", 1, codes.OK)
 	wantPut(t, last, "/limited/b", 1, beyond)
 }
+
+// TestVersionsExactQuota checks that a version without quotas for exact keys never takes such a key for a prefix.
+func TestVersionsExactQuota(t *testing.T) {
+	t.Parallel()
+	if !releasedHas(t, "quota") {
+		return
+	}
+	const set, unreadable = "set /app --exact --bytes 10", "malformed log entry: quota"
+	first := newServer(t, t.TempDir(), "--strict-reconfig-check=false")
+	newer, e := first.binary, expected{}
+	first.binary = *released
+	e.serve(t, first)
+	e.write(t, first, 3, "old")
+	wantText(t, first.quota(t, newer, "set /app --keys 9"), "set the quota")
+	refused := func(members ...*server) {
+		for _, s := range members {
+			await.Until(t, "the refusal", func() bool {
+				out := s.quota(t, newer, set) + s.quota(t, newer, "remove /app --exact")
+				if strings.Contains(out, "the quota of") {
+					t.Fatalf("beside an old member: %s", out)
+				}
+				return strings.Contains(out, "older version")
+			})
+		}
+	}
+	j := join(t, first, "new", newer)
+	e.awaitCopy(t, j.server)
+	refused(first, j.server)
+	j.remove(t, first, 1)
+
+	succeed(t, first.terminate())
+	first.switchTo(t, newer)
+	e.serve(t, first)
+	j = join(t, first, "old", *released)
+	e.awaitCopy(t, j.server)
+	refused(first, j.server)
+	j.remove(t, first, 1)
+
+	wantText(t, first.quota(t, newer, set), "set the quota")
+	wantText(t, first.quota(t, *released, "list"), "/app --exact")
+	wantPut(t, first, "/app", 100, codes.ResourceExhausted)
+	succeed(t, first.terminate())
+	first.binary = *released
+	succeed(t, first.launch())
+	awaitLine(t, first, unreadable)
+	_ = first.kill() // it may have exited
+
+	first.binary = newer
+	first.downgrade(t)
+	first.binary = *released
+	e.serve(t, first)
+	wantPut(t, first, "/app-dashboards", 100, codes.OK)
+}

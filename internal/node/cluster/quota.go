@@ -5,16 +5,22 @@ import (
 	"fmt"
 
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // WithoutQuotas implements store.Roster.
-func (c *Cluster) WithoutQuotas(ctx context.Context) (old []string, err error) {
+func (c *Cluster) WithoutQuotas(ctx context.Context, like *mvcc.Quota) (old []string, err error) {
 	net, self := c.connections(), c.Self()
+	enforces := net.EnforcesQuotas
+	if like.Exact {
+		enforces = net.EnforcesExactQuotas
+	}
 	for _, m := range c.store.Index().Members() {
 		if m.ID == self.Member {
 			continue
 		}
-		switch can, err := net.EnforcesQuotas(ctx, m.ID); {
+		switch can, err := enforces(ctx, m.ID); {
 		case err != nil:
 			return nil, fmt.Errorf("member %x: %s", m.ID, status.Convert(err).Message())
 		case !can:

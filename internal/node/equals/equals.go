@@ -127,7 +127,7 @@ func (e *Group) Identify(ctx context.Context) (*mvcc.Member, error) {
 	fmt.Fprintf(h, "%d %q %q %q", cluster, host, self.Name, self.ClientURLs)
 	self.ID = binary.BigEndian.Uint64(h.Sum(nil))
 	e.seat = seat(o.Sockets)
-	info, err := encodeInfo(self, &equalspb.Traits{Authentication: true, Seat: e.seat, Checksums: true, Quotas: true})
+	info, err := encodeInfo(self, &equalspb.Traits{Authentication: true, Seat: e.seat, Checksums: true, Quotas: true, ExactQuotas: true})
 	if err != nil {
 		return nil, err
 	}
@@ -203,13 +203,13 @@ func (e *Group) WithoutAuth(context.Context) (old []string, err error) {
 }
 
 // WithoutQuotas implements store.Roster.
-func (e *Group) WithoutQuotas(ctx context.Context) (old []string, err error) {
+func (e *Group) WithoutQuotas(ctx context.Context, like *mvcc.Quota) (old []string, err error) {
 	self := e.roster.Self()
 	if err := e.roster.Join(ctx, self.ID, self.Info); err != nil { // an announcement reads the current list of servers
 		return nil, errors.New(etcdv3.Explain(err))
 	}
 	for _, s := range e.roster.Servers() {
-		if !traitsOf(s).GetQuotas() {
+		if t := traitsOf(s); !t.GetQuotas() || like.Exact && !t.GetExactQuotas() {
 			old = append(old, fmt.Sprintf("server %x", s.ID))
 		}
 	}

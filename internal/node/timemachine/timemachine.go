@@ -123,7 +123,7 @@ func unblock(ctx context.Context, log *overlay, settings *mvcc.Index, a Access) 
 		requests = append(requests, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: alarm.Member, Alarm: pb.AlarmType(alarm.Type)})
 	}
 	for _, q := range settings.Quotas() {
-		requests = append(requests, &mvcc.Quota{Prefix: q.Prefix, Each: q.Each})
+		requests = append(requests, &mvcc.Quota{Prefix: q.Prefix, Each: q.Each, Exact: q.Exact})
 	}
 	if a.Lifted {
 		requests = append(requests, &mvcc.DisableAuth{})

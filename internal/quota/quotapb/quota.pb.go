@@ -32,7 +32,9 @@ type QuotaLimits struct {
 	// keys limits the number of live keys.
 	Keys int64 `protobuf:"varint,4,opt,name=keys,proto3" json:"keys,omitempty"`
 	// write_rate limits the bytes that are put in a second, on each server.
-	WriteRate     int64 `protobuf:"varint,5,opt,name=write_rate,json=writeRate,proto3" json:"write_rate,omitempty"`
+	WriteRate int64 `protobuf:"varint,5,opt,name=write_rate,json=writeRate,proto3" json:"write_rate,omitempty"`
+	// exact says that prefix is a whole key. Set refuses it, and SetExact implies it.
+	Exact         bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,6 +102,13 @@ func (x *QuotaLimits) GetWriteRate() int64 {
 		return x.WriteRate
 	}
 	return 0
+}
+
+func (x *QuotaLimits) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
 }
 
 // QuotaUse is what a prefix or a child holds.
@@ -416,7 +425,10 @@ type QuotaListRequest struct {
 	// children is how many children to return for each quota. 0 means 5. The maximum is 10,000.
 	Children int32 `protobuf:"varint,1,opt,name=children,proto3" json:"children,omitempty"`
 	// prefix selects the quotas whose prefix begins with it.
-	Prefix        []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// knows_exact says that the client reads QuotaLimits.exact. Other clients get " --exact" appended to each exact key, so that they
+	// cannot take it for a prefix.
+	KnowsExact    bool `protobuf:"varint,3,opt,name=knows_exact,json=knowsExact,proto3" json:"knows_exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -463,6 +475,13 @@ func (x *QuotaListRequest) GetPrefix() []byte {
 		return x.Prefix
 	}
 	return nil
+}
+
+func (x *QuotaListRequest) GetKnowsExact() bool {
+	if x != nil {
+		return x.KnowsExact
+	}
+	return false
 }
 
 type QuotaListResponse struct {
@@ -524,14 +543,15 @@ var File_quota_proto protoreflect.FileDescriptor
 const file_quota_proto_rawDesc = "" +
 	"\n" +
 	"\vquota.proto\x12\n" +
-	"keelson.v1\"\x82\x01\n" +
+	"keelson.v1\"\x98\x01\n" +
 	"\vQuotaLimits\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x12\n" +
 	"\x04each\x18\x02 \x01(\bR\x04each\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x12\n" +
 	"\x04keys\x18\x04 \x01(\x03R\x04keys\x12\x1d\n" +
 	"\n" +
-	"write_rate\x18\x05 \x01(\x03R\twriteRate\"L\n" +
+	"write_rate\x18\x05 \x01(\x03R\twriteRate\x12\x14\n" +
+	"\x05exact\x18\x06 \x01(\bR\x05exact\"L\n" +
 	"\bQuotaUse\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x12\n" +
@@ -548,16 +568,20 @@ const file_quota_proto_rawDesc = "" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x12\n" +
 	"\x04each\x18\x02 \x01(\bR\x04each\"J\n" +
 	"\x13QuotaRemoveResponse\x123\n" +
-	"\bprevious\x18\x01 \x01(\v2\x17.keelson.v1.QuotaLimitsR\bprevious\"F\n" +
+	"\bprevious\x18\x01 \x01(\v2\x17.keelson.v1.QuotaLimitsR\bprevious\"g\n" +
 	"\x10QuotaListRequest\x12\x1a\n" +
 	"\bchildren\x18\x01 \x01(\x05R\bchildren\x12\x16\n" +
-	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"`\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1f\n" +
+	"\vknows_exact\x18\x03 \x01(\bR\n" +
+	"knowsExact\"`\n" +
 	"\x11QuotaListResponse\x12/\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x17.keelson.v1.QuotaStatusR\x06quotas\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision2\xd9\x01\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision2\xf0\x02\n" +
 	"\x05Quota\x12@\n" +
 	"\x03Set\x12\x1b.keelson.v1.QuotaSetRequest\x1a\x1c.keelson.v1.QuotaSetResponse\x12I\n" +
-	"\x06Remove\x12\x1e.keelson.v1.QuotaRemoveRequest\x1a\x1f.keelson.v1.QuotaRemoveResponse\x12C\n" +
+	"\x06Remove\x12\x1e.keelson.v1.QuotaRemoveRequest\x1a\x1f.keelson.v1.QuotaRemoveResponse\x12E\n" +
+	"\bSetExact\x12\x1b.keelson.v1.QuotaSetRequest\x1a\x1c.keelson.v1.QuotaSetResponse\x12N\n" +
+	"\vRemoveExact\x12\x1e.keelson.v1.QuotaRemoveRequest\x1a\x1f.keelson.v1.QuotaRemoveResponse\x12C\n" +
 	"\x04List\x12\x1c.keelson.v1.QuotaListRequest\x1a\x1d.keelson.v1.QuotaListResponseB6Z4github.com/keelson-io/keelson/internal/quota/quotapbb\x06proto3"
 
 var (
@@ -585,23 +609,27 @@ var file_quota_proto_goTypes = []any{
 	(*QuotaListResponse)(nil),   // 8: keelson.v1.QuotaListResponse
 }
 var file_quota_proto_depIdxs = []int32{
-	0, // 0: keelson.v1.QuotaStatus.limits:type_name -> keelson.v1.QuotaLimits
-	1, // 1: keelson.v1.QuotaStatus.use:type_name -> keelson.v1.QuotaUse
-	0, // 2: keelson.v1.QuotaSetRequest.limits:type_name -> keelson.v1.QuotaLimits
-	0, // 3: keelson.v1.QuotaSetResponse.previous:type_name -> keelson.v1.QuotaLimits
-	0, // 4: keelson.v1.QuotaRemoveResponse.previous:type_name -> keelson.v1.QuotaLimits
-	2, // 5: keelson.v1.QuotaListResponse.quotas:type_name -> keelson.v1.QuotaStatus
-	3, // 6: keelson.v1.Quota.Set:input_type -> keelson.v1.QuotaSetRequest
-	5, // 7: keelson.v1.Quota.Remove:input_type -> keelson.v1.QuotaRemoveRequest
-	7, // 8: keelson.v1.Quota.List:input_type -> keelson.v1.QuotaListRequest
-	4, // 9: keelson.v1.Quota.Set:output_type -> keelson.v1.QuotaSetResponse
-	6, // 10: keelson.v1.Quota.Remove:output_type -> keelson.v1.QuotaRemoveResponse
-	8, // 11: keelson.v1.Quota.List:output_type -> keelson.v1.QuotaListResponse
-	9, // [9:12] is the sub-list for method output_type
-	6, // [6:9] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	0,  // 0: keelson.v1.QuotaStatus.limits:type_name -> keelson.v1.QuotaLimits
+	1,  // 1: keelson.v1.QuotaStatus.use:type_name -> keelson.v1.QuotaUse
+	0,  // 2: keelson.v1.QuotaSetRequest.limits:type_name -> keelson.v1.QuotaLimits
+	0,  // 3: keelson.v1.QuotaSetResponse.previous:type_name -> keelson.v1.QuotaLimits
+	0,  // 4: keelson.v1.QuotaRemoveResponse.previous:type_name -> keelson.v1.QuotaLimits
+	2,  // 5: keelson.v1.QuotaListResponse.quotas:type_name -> keelson.v1.QuotaStatus
+	3,  // 6: keelson.v1.Quota.Set:input_type -> keelson.v1.QuotaSetRequest
+	5,  // 7: keelson.v1.Quota.Remove:input_type -> keelson.v1.QuotaRemoveRequest
+	3,  // 8: keelson.v1.Quota.SetExact:input_type -> keelson.v1.QuotaSetRequest
+	5,  // 9: keelson.v1.Quota.RemoveExact:input_type -> keelson.v1.QuotaRemoveRequest
+	7,  // 10: keelson.v1.Quota.List:input_type -> keelson.v1.QuotaListRequest
+	4,  // 11: keelson.v1.Quota.Set:output_type -> keelson.v1.QuotaSetResponse
+	6,  // 12: keelson.v1.Quota.Remove:output_type -> keelson.v1.QuotaRemoveResponse
+	4,  // 13: keelson.v1.Quota.SetExact:output_type -> keelson.v1.QuotaSetResponse
+	6,  // 14: keelson.v1.Quota.RemoveExact:output_type -> keelson.v1.QuotaRemoveResponse
+	8,  // 15: keelson.v1.Quota.List:output_type -> keelson.v1.QuotaListResponse
+	11, // [11:16] is the sub-list for method output_type
+	6,  // [6:11] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_quota_proto_init() }

@@ -19,9 +19,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Quota_Set_FullMethodName    = "/keelson.v1.Quota/Set"
-	Quota_Remove_FullMethodName = "/keelson.v1.Quota/Remove"
-	Quota_List_FullMethodName   = "/keelson.v1.Quota/List"
+	Quota_Set_FullMethodName         = "/keelson.v1.Quota/Set"
+	Quota_Remove_FullMethodName      = "/keelson.v1.Quota/Remove"
+	Quota_SetExact_FullMethodName    = "/keelson.v1.Quota/SetExact"
+	Quota_RemoveExact_FullMethodName = "/keelson.v1.Quota/RemoveExact"
+	Quota_List_FullMethodName        = "/keelson.v1.Quota/List"
 )
 
 // QuotaClient is the client API for Quota service.
@@ -29,12 +31,17 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Quota manages the limits of prefixes. A prefix can have two quotas: one for all its keys together, and one for each child.
+// A quota can also name one exact key.
 type QuotaClient interface {
 	// Set adds a quota, or replaces all limits of an existing one. Only root may call it. Errors: INVALID_ARGUMENT, and
 	// FAILED_PRECONDITION if there are too many quotas, or if this is the first quota and some server may be unable to enforce it.
 	Set(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error)
 	// Remove removes a quota. Only root may call it. Error: NOT_FOUND.
 	Remove(ctx context.Context, in *QuotaRemoveRequest, opts ...grpc.CallOption) (*QuotaRemoveResponse, error)
+	// SetExact and RemoveExact are like Set and Remove, but take the prefix as one exact key. They are methods of their own because an
+	// older server or leader would ignore a new field, and change the quota of the prefix. It answers these with UNIMPLEMENTED.
+	SetExact(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error)
+	RemoveExact(ctx context.Context, in *QuotaRemoveRequest, opts ...grpc.CallOption) (*QuotaRemoveResponse, error)
 	// List returns the quotas and their use. It leaves out the prefixes and children that the user may not read completely.
 	// It is linearizable, and all servers give the same answer.
 	List(ctx context.Context, in *QuotaListRequest, opts ...grpc.CallOption) (*QuotaListResponse, error)
@@ -68,6 +75,26 @@ func (c *quotaClient) Remove(ctx context.Context, in *QuotaRemoveRequest, opts .
 	return out, nil
 }
 
+func (c *quotaClient) SetExact(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(QuotaSetResponse)
+	err := c.cc.Invoke(ctx, Quota_SetExact_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *quotaClient) RemoveExact(ctx context.Context, in *QuotaRemoveRequest, opts ...grpc.CallOption) (*QuotaRemoveResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(QuotaRemoveResponse)
+	err := c.cc.Invoke(ctx, Quota_RemoveExact_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *quotaClient) List(ctx context.Context, in *QuotaListRequest, opts ...grpc.CallOption) (*QuotaListResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(QuotaListResponse)
@@ -83,12 +110,17 @@ func (c *quotaClient) List(ctx context.Context, in *QuotaListRequest, opts ...gr
 // for forward compatibility.
 //
 // Quota manages the limits of prefixes. A prefix can have two quotas: one for all its keys together, and one for each child.
+// A quota can also name one exact key.
 type QuotaServer interface {
 	// Set adds a quota, or replaces all limits of an existing one. Only root may call it. Errors: INVALID_ARGUMENT, and
 	// FAILED_PRECONDITION if there are too many quotas, or if this is the first quota and some server may be unable to enforce it.
 	Set(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error)
 	// Remove removes a quota. Only root may call it. Error: NOT_FOUND.
 	Remove(context.Context, *QuotaRemoveRequest) (*QuotaRemoveResponse, error)
+	// SetExact and RemoveExact are like Set and Remove, but take the prefix as one exact key. They are methods of their own because an
+	// older server or leader would ignore a new field, and change the quota of the prefix. It answers these with UNIMPLEMENTED.
+	SetExact(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error)
+	RemoveExact(context.Context, *QuotaRemoveRequest) (*QuotaRemoveResponse, error)
 	// List returns the quotas and their use. It leaves out the prefixes and children that the user may not read completely.
 	// It is linearizable, and all servers give the same answer.
 	List(context.Context, *QuotaListRequest) (*QuotaListResponse, error)
@@ -107,6 +139,12 @@ func (UnimplementedQuotaServer) Set(context.Context, *QuotaSetRequest) (*QuotaSe
 }
 func (UnimplementedQuotaServer) Remove(context.Context, *QuotaRemoveRequest) (*QuotaRemoveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Remove not implemented")
+}
+func (UnimplementedQuotaServer) SetExact(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetExact not implemented")
+}
+func (UnimplementedQuotaServer) RemoveExact(context.Context, *QuotaRemoveRequest) (*QuotaRemoveResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveExact not implemented")
 }
 func (UnimplementedQuotaServer) List(context.Context, *QuotaListRequest) (*QuotaListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
@@ -168,6 +206,42 @@ func _Quota_Remove_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Quota_SetExact_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(QuotaSetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QuotaServer).SetExact(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Quota_SetExact_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QuotaServer).SetExact(ctx, req.(*QuotaSetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Quota_RemoveExact_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(QuotaRemoveRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QuotaServer).RemoveExact(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Quota_RemoveExact_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QuotaServer).RemoveExact(ctx, req.(*QuotaRemoveRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Quota_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(QuotaListRequest)
 	if err := dec(in); err != nil {
@@ -200,6 +274,14 @@ var Quota_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Remove",
 			Handler:    _Quota_Remove_Handler,
+		},
+		{
+			MethodName: "SetExact",
+			Handler:    _Quota_SetExact_Handler,
+		},
+		{
+			MethodName: "RemoveExact",
+			Handler:    _Quota_RemoveExact_Handler,
 		},
 		{
 			MethodName: "List",

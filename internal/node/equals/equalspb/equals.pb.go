@@ -32,7 +32,9 @@ type Traits struct {
 	// The server supports schema 2 of the log in Postgres: it writes checksums, and keeps the ledger.
 	Checksums bool `protobuf:"varint,51002,opt,name=checksums,proto3" json:"checksums,omitempty"`
 	// The server enforces quotas by prefix.
-	Quotas        bool `protobuf:"varint,51003,opt,name=quotas,proto3" json:"quotas,omitempty"`
+	Quotas bool `protobuf:"varint,51003,opt,name=quotas,proto3" json:"quotas,omitempty"`
+	// The server also enforces quotas for exact keys.
+	ExactQuotas   bool `protobuf:"varint,51004,opt,name=exact_quotas,json=exactQuotas,proto3" json:"exact_quotas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -95,16 +97,24 @@ func (x *Traits) GetQuotas() bool {
 	return false
 }
 
+func (x *Traits) GetExactQuotas() bool {
+	if x != nil {
+		return x.ExactQuotas
+	}
+	return false
+}
+
 var File_equals_proto protoreflect.FileDescriptor
 
 const file_equals_proto_rawDesc = "" +
 	"\n" +
-	"\fequals.proto\x12\x11keelson.equals.v1\"\x8a\x01\n" +
+	"\fequals.proto\x12\x11keelson.equals.v1\"\xaf\x01\n" +
 	"\x06Traits\x12(\n" +
 	"\x0eauthentication\x18\xb8\x8e\x03 \x01(\bR\x0eauthentication\x12\x14\n" +
 	"\x04seat\x18\xb9\x8e\x03 \x01(\fR\x04seat\x12\x1e\n" +
 	"\tchecksums\x18\xba\x8e\x03 \x01(\bR\tchecksums\x12\x18\n" +
-	"\x06quotas\x18\xbb\x8e\x03 \x01(\bR\x06quotasJ\x06\b\x01\x10\xb8\x8e\x03B=Z;github.com/keelson-io/keelson/internal/node/equals/equalspbb\x06proto3"
+	"\x06quotas\x18\xbb\x8e\x03 \x01(\bR\x06quotas\x12#\n" +
+	"\fexact_quotas\x18\xbc\x8e\x03 \x01(\bR\vexactQuotasJ\x06\b\x01\x10\xb8\x8e\x03B=Z;github.com/keelson-io/keelson/internal/node/equals/equalspbb\x06proto3"
 
 var (
 	file_equals_proto_rawDescOnce sync.Once
