@@ -17,6 +17,7 @@ type scopeID struct {
 	rate   int64
 	each   bool
 	exact  bool
+	lane   lane
 	child  uint64 // a hash, because a child can be as long as a key. 0 for a whole prefix, and for the shared bucket of R4
 }
 
@@ -28,17 +29,19 @@ type charged struct {
 	scope string
 	child uint64 // see scopeID
 	bytes int64
-	// bucket is set when the request is decided.
+	put   *pb.PutRequest // nil if the scope has several
+	// lane and bucket are set when the request is decided.
+	lane   lane
 	bucket *bucket
 }
 
 func (c *charged) id() scopeID {
-	return scopeID{prefix: c.quota.Prefix, rate: c.quota.WriteRate, each: c.quota.Each, exact: c.quota.Exact, child: c.child}
+	return scopeID{prefix: c.quota.Prefix, rate: c.quota.WriteRate, each: c.quota.Each, exact: c.quota.Exact, lane: c.lane, child: c.child}
 }
 
 // time is how long the rate takes to pay for the bytes.
 func (c *charged) time() time.Duration {
-	return time.Duration(float64(c.bytes) / float64(c.quota.WriteRate) * float64(time.Second))
+	return time.Duration(float64(c.bytes) / float64(c.rate()) * float64(time.Second))
 }
 
 // Largest returns the most bytes that one scope is charged.
@@ -71,7 +74,7 @@ func addPut(c Charge, ix *mvcc.Index, r *pb.PutRequest) Charge {
 		if q.WriteRate == 0 || key == "compact_rev_key" && len(r.Value) < 20 { // Kubernetes must be able to compact
 			continue
 		}
-		put := charged{quota: q, scope: q.Scope(key), bytes: int64(len(key) + len(r.Value))}
+		put := charged{quota: q, put: r, scope: q.Scope(key), bytes: int64(len(key) + len(r.Value))}
 		if r.IgnoreValue { // the old value is written again
 			if old := ix.Get(key, ix.Rev); old != nil {
 				put.bytes += int64(old.Size)
@@ -115,6 +118,7 @@ func (c Charge) merge(combine func(a, b int64) int64) Charge {
 	for _, put := range c[1:] {
 		if last := &merged[len(merged)-1]; last.id() == put.id() {
 			last.bytes = combine(last.bytes, put.bytes)
+			last.put = nil
 		} else {
 			merged = append(merged, put)
 		}

@@ -10,6 +10,8 @@
 //	R3 A request waits at most maxWait. The waiting requests have at most maxScopeWaiting bytes in one scope, and maxWaiting bytes in
 //	   all. A refused request uses none of the rate.
 //	R4 A Guard tracks at most maxBuckets scopes. While all of them are busy, further scopes share one bucket for each quota.
+//	R5 Kubernetes' leases, its other reserves and its deletions do not wait behind ordinary puts. Each of these lanes counts as a scope
+//	   of its own in R2 to R4.
 //
 // # Concurrency
 //

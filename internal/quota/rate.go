@@ -54,6 +54,7 @@ type turn struct {
 // Wait returns when the request with this charge may go on. The callback returns the request's size in memory. It is called only
 // if the request must wait. The error is a gRPC status: UNAVAILABLE, the code of a temporary failure, or that of the context's error.
 func (g *Guard) Wait(ctx context.Context, c Charge, size func() int) error {
+	c.chooseLanes()
 	t := g.rates.take(c, size)
 	if t.wait > 0 {
 		g.delayed.Add(1)
@@ -68,7 +69,7 @@ func (g *Guard) Wait(ctx context.Context, c Charge, size func() int) error {
 	}
 	g.writeRate.Add(1)
 	return status.Errorf(codes.Unavailable, "keelson: write rate exceeded: %s may take at most %s/s: try again later, or raise the limit with keelson quota set",
-		describe(t.slowest.quota, t.slowest.scope), Size(t.slowest.quota.WriteRate))
+		describe(t.slowest.quota, t.slowest.scope), Size(t.slowest.rate()))
 }
 
 func (r *rates) take(c Charge, size func() int) (t turn) {

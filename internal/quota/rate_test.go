@@ -145,3 +145,28 @@ func TestChargeOfTransaction(t *testing.T) {
 		t.Errorf("got %v, want %s", got, want)
 	}
 }
+
+// TestLanes checks rule R5. Each put uses up its lane for an hour.
+func TestLanes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLimited(mvcc.Quota{Prefix: "/", Each: true, WriteRate: 1})
+		for _, c := range []struct {
+			key, value string
+			passes     bool
+		}{
+			{"/red/configmaps/shop/a", `{"kind":"ConfigMap"}`, true},
+			{"/red/pods/shop/a", `{"kind":"Pod"}`, false},
+			{"/red/leases/kube-system/a", "no object", false},
+			{"/red/pods/shop/a", `{"metadata":{"deletionTimestamp":"now"}}`, true},
+			{"/red/clusterroles/system:new", "k8s:enc:", true},
+			{"/red/leases/kube-system/kube-scheduler", `{"kind":"Lease"}`, true},
+			{"/red/leases/shop/a", `{"kind":"Lease"}`, false},
+		} {
+			put := putOf(c.key, 3600)
+			copy(put.Value, c.value)
+			if err := l.Wait(t.Context(), ChargeOf(l.ix, put), func() int { return 3600 }); (err == nil) != c.passes {
+				t.Errorf("%s %s: got %v, want passes = %v", c.key, c.value, err, c.passes)
+			}
+		}
+	})
+}

@@ -115,12 +115,18 @@ func writer(managers []Name, note string) string {
 
 func (e *evidence) newKeys() {
 	for _, f := range e.floods {
-		command := ""
-		if !f.cut && f.where.Bytes > 0 {
+		command, remedy := "", "stop it, or cap the prefix near its present size"
+		switch {
+		case vital(f.where.Prefix):
+			remedy = "stop it, because a quota there could stop Kubernetes"
+		case f.cut || f.where.Bytes == 0:
+		case f.ManagersNote == managersEncrypted: // a limit of bytes could refuse the update that begins a deletion
+			command = e.quotaCommand(f.where.Prefix, suggestion{keys: float64(f.where.Keys)})
+		default:
 			command = e.quotaCommand(f.where.Prefix, suggestion{bytes: float64(f.where.Bytes)})
 		}
-		e.add("new_keys", command, "%s adds %s keys a second to %s: stop it, or cap the prefix near its present size.",
-			writer(f.Managers, f.ManagersNote), formatRate(f.NewKeys), prefixText(f.where.Prefix))
+		e.add("new_keys", command, "%s adds %s keys a second to %s: %s.",
+			writer(f.Managers, f.ManagersNote), formatRate(f.NewKeys), prefixText(f.where.Prefix), remedy)
 	}
 }
 
@@ -137,11 +143,17 @@ func (e *evidence) loops() {
 		}
 		loops++
 		key, command := Name(k.GetKey().GetPrefix()), ""
-		if !k.GetKey().GetCut() { // the limit allows one write a second, or a tenth of the writes if that is less
+		remedy := "or slow it down"
+		switch {
+		case vital(key):
+			remedy = "because a quota there could stop Kubernetes"
+		case note == managersEncrypted:
+			remedy = "because a write rate could keep an encrypted object from being deleted"
+		case !k.GetKey().GetCut(): // the limit allows one write a second, or a tenth of the writes if that is less
 			command = e.quotaCommand(key, suggestion{exact: true, writeRate: r.Bytes / max(r.Writes, 10)})
 		}
-		e.add("hot_key", command, "%s rewrites %s %s times a second: fix its loop, or slow it down.",
-			writer(managers, note), key, formatRate(float64(k.GetWrites())/e.WindowSeconds))
+		e.add("hot_key", command, "%s rewrites %s %s times a second: fix its loop, %s.",
+			writer(managers, note), key, formatRate(float64(k.GetWrites())/e.WindowSeconds), remedy)
 	}
 }
 

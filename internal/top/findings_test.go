@@ -59,6 +59,15 @@ func TestFindings(t *testing.T) {
 		{"flood below a quota", "new_keys", "--bytes 1.3MB --keys 5000", func(s server) { s.flood("a", "maker"); quota(s, 1e9, 5000) }},
 		{"flood at its quota", "new_keys at_quota", "size.\n\n", func(s server) { s.flood("a", "maker"); quota(s, 1.3e6, 0) }},
 		{"at a quota of keys", "at_quota", "1234 of 1234 keys", func(s server) { quota(s, 0, 1234) }},
+		{"loop on a lease", "hot_key", "stop Kubernetes.\n\n", func(s server) { s.hot("/registry/leases/a/b", "looper", 300) }},
+		{"loop on a node", "hot_key", "stop Kubernetes.\n\n", func(s server) { s.hot("/registry/minions/a", "looper", 300) }},
+		{"encrypted loop", "hot_key", "being deleted.\n\n", func(s server) {
+			s.hot("/registry/secrets/a/b", "", 300).Managers = &usagepb.Managers{Sampled: 9, Encrypted: 9}
+		}},
+		{"encrypted flood", "new_keys", "/registry/secrets/a/ --keys 1234\n", func(s server) {
+			s.flood("a", "")
+			s.activity.Prefixes[len(s.activity.Prefixes)-1].Managers = &usagepb.Managers{Sampled: 9, Encrypted: 9}
+		}},
 		{"counter", "", "", func(s server) { s.hot("/counter", "", 300) }},
 		{"key like a flag", "hot_key", "--exact --write-rate 1kB/s -- -x", func(s server) { s.hot("-x", "m", 3000) }},
 		{"no compaction", "no_compaction", "etcdctl compact 90000", func(s server) { s.overview.CompactedUnixMs, s.space[""].Total.OldBytes = 0, 200e6 }},

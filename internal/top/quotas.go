@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/quota/quotapb"
 )
@@ -57,8 +58,14 @@ func (e *evidence) fullPrefixes() {
 
 // suggestion is one limit for a prefix, or for an exact key.
 type suggestion struct {
-	exact            bool
-	bytes, writeRate float64
+	exact                  bool
+	bytes, keys, writeRate float64
+}
+
+// vital reports whether a quota of this key or prefix could stop Kubernetes, because no reserve would apply.
+func vital(prefix Name) bool {
+	_, ok := keyspace.ReserveOf(string(prefix))
+	return ok
 }
 
 // quotaCommand returns the command that sets a limit. The command replaces the quota, so it repeats the other limits.
@@ -81,13 +88,17 @@ func (e *evidence) quotaCommand(prefix Name, s suggestion) string {
 		flag, unit string
 		old        int64
 		new        float64
-	}{{"--bytes", "", old.GetBytes(), s.bytes}, {"--keys", "", old.GetKeys(), 0}, {"--write-rate", "/s", old.GetWriteRate(), s.writeRate}} {
-		rounded, _ := units.ParseSize(roundSize(l.new))
+	}{{"--bytes", "", old.GetBytes(), s.bytes}, {"--keys", "", old.GetKeys(), s.keys}, {"--write-rate", "/s", old.GetWriteRate(), s.writeRate}} {
+		text := roundSize(l.new)
+		if l.flag == "--keys" {
+			text = strconv.FormatInt(int64(l.new), 10)
+		}
+		rounded, _ := units.ParseSize(text)
 		switch {
 		case l.new > 0 && l.old > 0 && l.old <= rounded:
 			return ""
 		case l.new > 0:
-			limits = append(limits, l.flag, roundSize(l.new)+l.unit)
+			limits = append(limits, l.flag, text+l.unit)
 		case l.old > 0:
 			limits = append(limits, l.flag, strconv.FormatInt(l.old, 10)+l.unit)
 		}

@@ -197,7 +197,7 @@ func (ev *evaluator) judge(g growth, deleted []Range) error {
 	if !ofKeys && !ofBytes {
 		return nil
 	}
-	if p := g.puts[0]; p.alone && p.excused(after.bytes-limit.bytes, limit.bytes) {
+	if p, excess := g.puts[0], after.minus(limit); p.alone && (p.excused(excess.bytes, limit.bytes) || ev.b.ix.reserved(g, excess)) {
 		return nil
 	}
 	return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys}

@@ -2,12 +2,15 @@ package mvcc
 
 import (
 	"slices"
+	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/base/kubeobject"
 )
 
-// Kubernetes must write in order to clean up. So these puts pass a full quota:
+// Kubernetes must write in order to run and to clean up. So these puts pass a full quota:
 //
+//   - A put of an object into a keyspace.Reserve that has room. Only the reserve's own keys count, so no other key can use it up.
 //   - A put of compact_rev_key, with a value of the size of a revision. Otherwise the API server stops compacting.
 //   - An update that grows a key by at most maxExcused, if the object is being deleted or has one of the cleanupKinds.
 //   - An update that grows an encrypted object by at most maxOpaque, because its fields cannot be read. These updates stop when the
@@ -21,6 +24,8 @@ const (
 	maxRevision   = len("9223372036854775807")
 	maxExcused    = 4 << 10
 	maxOpaque     = 1000
+	// minObject turns the bytes of a reserve into a number of keys.
+	minObject = 200
 )
 
 // cleanupKinds lists the kinds that Kubernetes must update before it deletes an object.
@@ -52,4 +57,21 @@ func (p *netPut) excused(excess, limit int64) bool {
 		return p.adds.bytes <= maxOpaque && excess <= limit/100
 	}
 	return o.Deleting() || slices.Contains(cleanupKinds, o.Kind())
+}
+
+// reserved reports whether the only put of g fits into a reserve. The scope would exceed its limit by excess.
+func (ix *Index) reserved(g growth, excess use) bool {
+	p := g.puts[0]
+	r, ok := keyspace.ReserveOf(p.key)
+	if !ok || !r.Under(g.quota.Prefix) {
+		return false
+	}
+	room := use{r.Bytes / minObject, r.Bytes}
+	// A client can invent any number of roots below its scope, and must not get new reserves with each.
+	below := strings.Trim(r.Root[min(len(g.scope.name), len(r.Root)):], "/")
+	ownRoot := below == "" || below == "registry" || keyspace.WellKnown(r.Root)
+	if !ownRoot && !excess.within(room) {
+		return false
+	}
+	return ix.keys.atMost(scope{name: r.Prefix}, room.minus(p.adds)) && p.object().OfKubernetes()
 }

@@ -275,6 +275,38 @@ func TestQuotaKubernetes(t *testing.T) {
 	}
 }
 
+func TestQuotaReserves(t *testing.T) {
+	object := func(key string, size int) *pb.PutRequest {
+		r := sized(key, size)
+		copy(r.Value, "k8s:enc:")
+		return r
+	}
+	// Red is far above its limit, and has used up one reserve. Blue is just above its limit.
+	ix, _ := sequence(t, NewIndex(), sized("/red/configmaps/kube-system/a", 3e6), sized("/registry/pods/a/b", 3e6), sized("/blue/a", 1000),
+		&Quota{Prefix: "/", Each: true, Bytes: 1000, Keys: 1}, &Quota{Prefix: "/red/leases/ci/", Bytes: 1})
+	for key, passes := range map[string]bool{
+		"/registry/masterleases/10.0.0.1":                 true,
+		"/red/masterleases/10.0.0.1":                      true,
+		"/red/registry/masterleases/10.0.0.1":             true,
+		"/red/services/endpoints/default/kubernetes":      true,
+		"/red/leases/kube-system/kube-scheduler":          true,
+		"/red/leases/shop/operator":                       true,
+		"/red/clusterroles/system:new":                    true,
+		"/red/apiregistration.k8s.io/apiservices/v2.apps": true,
+		"/blue/other-root/masterleases/a":                 true,
+		"/red/other-root/masterleases/a":                  false,
+		"/red/configmaps/kube-system/b":                   false,
+		"/red/leases/ci/a":                                false,
+		"/red/pods/shop/a":                                false,
+		"/red/events/kube-system/a":                       false,
+	} {
+		_, r := sequence(t, ix, sized(key, 100), object(key, 100))
+		if r[0].Err == nil || (r[1].Err == nil) != passes {
+			t.Errorf("%s: got %v for plain bytes, and %v for an object; want that the object passes = %v", key, r[0].Err, r[1].Err, passes)
+		}
+	}
+}
+
 func TestQuotaRequests(t *testing.T) {
 	ix := signedIn(t).Index(drivers.End{})
 	q := &Quota{Prefix: "u", Keys: 1}

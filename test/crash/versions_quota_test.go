@@ -237,6 +237,7 @@ func TestVersionsExactQuota(t *testing.T) {
 	}
 	j := join(t, first, "new", newer)
 	e.awaitCopy(t, j.server)
+	j.promote(t, first, 2)
 	refused(first, j.server)
 	j.remove(t, first, 1)
 
@@ -245,12 +246,16 @@ func TestVersionsExactQuota(t *testing.T) {
 	e.serve(t, first)
 	j = join(t, first, "old", *released)
 	e.awaitCopy(t, j.server)
+	j.promote(t, first, 2)
 	refused(first, j.server)
 	j.remove(t, first, 1)
 
 	wantText(t, first.quota(t, newer, set), "set the quota")
 	wantText(t, first.quota(t, *released, "list"), "/app --exact")
 	wantPut(t, first, "/app", 100, codes.ResourceExhausted)
+	j = join(t, first, "late", *released)
+	awaitLine(t, j.server, unreadable)
+	j.remove(t, first, 1)
 	succeed(t, first.terminate())
 	first.binary = *released
 	succeed(t, first.launch())

@@ -22,7 +22,7 @@ var builtIn = func() map[string]bool {
 		mutatingadmissionpolicies mutatingadmissionpolicybindings mutatingwebhookconfigurations namespaces networkpolicies
 		peerserverleases persistentvolumeclaims persistentvolumes poddisruptionbudgets pods podtemplates priorityclasses
 		prioritylevelconfigurations ranges replicasets resourceclaims resourceclaimtemplates resourcequotas resourceslices rolebindings
-		roles runtimeclasses secrets serviceaccounts servicecidrs statefulsets storageclasses validatingadmissionpolicies
+		roles runtimeclasses secrets serviceaccounts servicecidrs statefulsets storageclasses storageversions validatingadmissionpolicies
 		validatingadmissionpolicybindings validatingwebhookconfigurations volumeattachments volumeattributesclasses`) {
 		set[name] = true
 	}

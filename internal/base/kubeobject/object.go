@@ -98,6 +98,9 @@ func (o Object) Kind() string {
 	return ""
 }
 
+// OfKubernetes reports whether the value looks like one that the API server has written.
+func (o Object) OfKubernetes() bool { return o.Form == Opaque || o.Kind() != "" }
+
 // Deleting reports whether the object is on its way out. It then has a deletionTimestamp, or is a pod that is marked for eviction.
 func (o Object) Deleting() bool { return o.hasDeletionTimestamp() || o.evicted() }
 
