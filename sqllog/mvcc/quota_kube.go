@@ -68,8 +68,8 @@ func (ix *Index) reserved(g growth, excess use) bool {
 	}
 	room := use{r.Bytes / minObject, r.Bytes}
 	// A client can invent any number of roots below its scope, and must not get new reserves with each.
-	below := strings.Trim(r.Root[min(len(g.scope.name), len(r.Root)):], "/")
-	ownRoot := below == "" || below == "registry" || keyspace.WellKnown(r.Root)
+	home := strings.TrimSuffix(g.scope.name, "/")
+	ownRoot := strings.HasPrefix(home+"/", r.Root) || r.Root == home+keyspace.Registry || keyspace.WellKnown(r.Root)
 	if !ownRoot && !excess.within(room) {
 		return false
 	}
