@@ -34,7 +34,7 @@ func (c Charge) chooseLanes() {
 	if len(c) == 0 || slices.ContainsFunc(c, func(s charged) bool { return s.put == nil || s.put != c[0].put }) {
 		return
 	}
-	object := kubeobject.Open(c[0].put.Value)
+	object := kubeobject.Peek(c[0].put.Value)
 	r, ok := keyspace.ReserveOf(string(c[0].put.Key))
 	ok = ok && object.OfKubernetes()
 	deleting := object.Deleting()

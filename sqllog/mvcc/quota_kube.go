@@ -13,6 +13,7 @@ import (
 //   - A put of an object into a keyspace.Reserve that has room. Only the reserve's own keys count, so no other key can use it up.
 //   - A put of compact_rev_key, with a value of the size of a revision. Otherwise the API server stops compacting.
 //   - An update that grows a key by at most maxExcused, if the object is being deleted or has one of the cleanupKinds.
+//     A kubeobject.Dense object passes unread. It cannot grow far, because a large value is never dense.
 //   - An update that grows an encrypted object by at most maxOpaque, because its fields cannot be read. These updates stop when the
 //     scope exceeds its limit by more than a hundredth.
 //
@@ -39,7 +40,7 @@ var cleanupKinds = []string{
 // object returns the put's value. It opens the value once for all quotas.
 func (p *netPut) object() *kubeobject.Object {
 	if p.opened == nil {
-		p.opened = new(kubeobject.Open(p.value))
+		p.opened = new(kubeobject.Peek(p.value))
 	}
 	return p.opened
 }
@@ -56,7 +57,7 @@ func (p *netPut) excused(excess, limit int64) bool {
 	if o.Form == kubeobject.Opaque {
 		return p.adds.bytes <= maxOpaque && excess <= limit/100
 	}
-	return o.Deleting() || slices.Contains(cleanupKinds, o.Kind())
+	return o.Form == kubeobject.Dense || o.Deleting() || slices.Contains(cleanupKinds, o.Kind())
 }
 
 // reserved reports whether the only put of g fits into a reserve. The scope would exceed its limit by excess.

@@ -261,6 +261,8 @@ func TestQuotaKubernetes(t *testing.T) {
 		{"/old", "\x00k8s\x00CRC." + object("Pod", deleted), true},
 		{"/old", deflated(object("Pod", deleted)), true},
 		{"/old", deflated(object("Pod", "")), false},
+		{"/old", deflated(object("Pod", deleted+field(12, strings.Repeat("x", 1e6)))), true},
+		{"/new", deflated(object("Pod", deleted+field(12, strings.Repeat("x", 1e6)))), false},
 		{"/old", `{"kind":"Lease"}`, true},
 		{"/old", object("PodDisruptionBudget", ""), true},
 		{"/new", "k8s:enc:aescbc:v1:", false},

@@ -2,7 +2,7 @@
 // encrypted. No other package knows these forms. It must not import Kubernetes' libraries.
 //
 //	K1 Any client can store any value. A malformed value causes no panic: it lacks the field that was asked for.
-//	K2 The commit loop reads values. So the work is linear in the object's length, and at most maxInflated bytes are inflated.
+//	K2 The commit loop reads values. So the work after Peek is linear in the stored length, and Work estimates that of Latest.
 //
 // The package has no state, and never modifies a value.
 package kubeobject

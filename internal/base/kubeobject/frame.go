@@ -21,6 +21,10 @@ const (
 
 	// maxInflated is the most that a length of three bytes can say. Kubernetes writes no longer one.
 	maxInflated = 1<<21 - 1
+	// Peek inflates an object of up to alwaysInflated bytes, or of up to maxRatio times its stored size.
+	alwaysInflated, maxRatio = 32 << 10, 16
+	// maxOverhead is more than DEFLATE adds to maxInflated bytes that it cannot compress.
+	maxOverhead = 1 << 10
 	// inflaterSize is about the memory that each inflation sets up.
 	inflaterSize = 40 << 10
 )
@@ -46,6 +50,7 @@ func unframe(frame []byte, limit uint64) []byte {
 	if size == 0 || size > limit {
 		return nil
 	}
+	body = body[:min(len(body), int(size)+maxOverhead)] // empty blocks take time, and do not count toward the size
 	object := make([]byte, size)
 	if _, err := io.ReadFull(flate.NewReader(bytes.NewReader(body)), object); err != nil {
 		return nil

@@ -20,7 +20,7 @@ type Entry struct {
 const (
 	// maxScan is the length of the part of JSON or CBOR in which the metadata must end. Latest inflates no larger object.
 	maxScan = 256 << 10
-	// maxEntries limits the entries of managedFields that are read.
+	// maxEntries limits the entries that are read of managedFields, and of conditions in JSON or CBOR.
 	maxEntries = 64
 )
 

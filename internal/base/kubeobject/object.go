@@ -18,6 +18,8 @@ const (
 	CBOR
 	// Opaque is an object that cannot be read. It is encrypted, or compressed in an unknown way.
 	Opaque
+	// Dense is an object that is compressed too well for Peek.
+	Dense
 )
 
 const (
@@ -49,7 +51,7 @@ func Encryption(value []byte) string {
 // Object is a stored value, ready to be read.
 type Object struct {
 	Form Form
-	// Plain is the value as it would be stored without compression. It is nil if the form is Opaque.
+	// Plain is the value as it would be stored without compression. It is nil if the form is Opaque or Dense.
 	Plain []byte
 
 	body   []byte // Plain without its magic
@@ -58,6 +60,14 @@ type Object struct {
 
 // Open finds the form of a value. It inflates a compressed value, and does not copy any other.
 func Open(value []byte) Object { return open(value, maxInflated) }
+
+// Peek is like Open, for the path of a write. It leaves a Dense value unread, so that a small request cannot cause much work (K2).
+func Peek(value []byte) Object {
+	if size, _ := frameBody(value); size <= maxInflated && int(size) > max(alwaysInflated, maxRatio*len(value)) {
+		return Object{Form: Dense}
+	}
+	return Open(value)
+}
 
 func open(value []byte, limit uint64) Object {
 	if hasPrefix(value, frameMagic) {
@@ -99,7 +109,7 @@ func (o Object) Kind() string {
 }
 
 // OfKubernetes reports whether the value looks like one that the API server has written.
-func (o Object) OfKubernetes() bool { return o.Form == Opaque || o.Kind() != "" }
+func (o Object) OfKubernetes() bool { return o.Form == Opaque || o.Form == Dense || o.Kind() != "" }
 
 // Deleting reports whether the object is on its way out. It then has a deletionTimestamp, or is a pod that is marked for eviction.
 func (o Object) Deleting() bool { return o.hasDeletionTimestamp() || o.evicted() }
@@ -128,9 +138,11 @@ func (o Object) evicted() (found bool) {
 		})
 		return found
 	}
+	entries := 0
 	o.syntax.children(o.item("status", "conditions"), func(condition []byte) bool {
 		found = string(o.syntax.text(member(o.syntax, condition, "type"))) == name
-		return !found
+		entries++
+		return !found && entries < maxEntries
 	})
 	return found
 }

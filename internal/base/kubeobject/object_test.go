@@ -62,6 +62,22 @@ func TestOpaque(t *testing.T) {
 	}
 }
 
+// TestWorkIsBounded checks rule K2. Each value has a mark of deletion in a place that would be costly to reach.
+func TestWorkIsBounded(t *testing.T) {
+	const mark = `"metadata":{"deletionTimestamp":"now"}}`
+	frame, emptyBlock := deflated("{"+mark), "\x00\x00\x00\xff\xff"
+	for name, value := range map[string]string{
+		"dense":           deflated(`{"a":"` + strings.Repeat("x", 2e6) + `",` + mark),
+		"empty blocks":    frame[:frameHeader+1] + strings.Repeat(emptyBlock, 1000) + frame[frameHeader+1:],
+		"many members":    "{" + strings.Repeat(`"":0,`, maxFields) + mark,
+		"many conditions": `{"kind":"Pod","status":{"conditions":[` + strings.Repeat("0,", maxEntries) + `{"type":"DisruptionTarget"}]}}`,
+	} {
+		if Peek([]byte(value)).Deleting() {
+			t.Errorf("%s: the value was read to its end", name)
+		}
+	}
+}
+
 func TestFieldsOfCBOR(t *testing.T) {
 	object := map[string]any{"a": []any{0, -300, int64(1) << 62, -1.5, 0x1p-24, 100000.5, 0.1, true, false, nil, "text", []any{}, map[string]any{}}}
 	want, _ := json.Marshal(object)

@@ -2,7 +2,7 @@ package kubeobject
 
 import "google.golang.org/protobuf/encoding/protowire"
 
-// maxFields limits the fields that are read of one protobuf message. Labels and annotations are one field each.
+// maxFields limits the fields that are read of one message or map. In protobuf, labels and annotations are one field each.
 const maxFields = 1024
 
 // Field numbers, by message.

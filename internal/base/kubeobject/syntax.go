@@ -143,14 +143,15 @@ type syntax interface {
 
 // member returns the value of a key in a map, or nil.
 func member(s syntax, object []byte, key string) (value []byte) {
-	isKey, next := true, false
+	items, next := 0, false
 	s.children(object, func(item []byte) bool {
 		if next {
 			value = item
 			return false
 		}
-		next, isKey = isKey && string(s.text(item)) == key, !isKey
-		return true
+		next = items%2 == 0 && string(s.text(item)) == key
+		items++
+		return items < 2*maxFields
 	})
 	return value
 }
