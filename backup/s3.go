@@ -93,7 +93,7 @@ func OpenS3(o S3Options) (*S3, error) {
 		return nil, err
 	}
 	s.transport = (&trust{file: o.CAFile, secure: s.endpoint.Scheme == "https"}).transport
-	s.keys.find = s.findSource
+	s.keys.find, s.keys.running = s.findSource, make(calls, maxCalls)
 	if s.sse, err = serverSide(o); err != nil {
 		return nil, err
 	}

@@ -19,8 +19,8 @@ import (
 
 const (
 	// A source has sourceTime to answer, or renewalTime while the last credentials are still valid.
-	sourceTime, renewalTime = 30 * time.Second, 3 * time.Second
-	// renewalPause follows a failed renewal of credentials that expire.
+	sourceTime, renewalTime = 30 * time.Second, 2 * time.Second
+	// renewalPause follows a failed renewal of credentials that expire, and a source that hangs.
 	renewalPause = 30 * time.Second
 )
 
@@ -36,6 +36,7 @@ type source struct {
 // read for every request. If the source fails, the last credentials serve for as long as they are valid.
 type keyring struct {
 	find    func() (source, error)
+	running calls
 	doubted atomic.Bool // the bucket has refused the last credentials
 
 	mu    sync.Mutex
@@ -71,7 +72,7 @@ func (k *keyring) RetrieveWithCredContext(cc *credentials.CredContext) (credenti
 	}
 	if err != nil {
 		warn(ctx, fmt.Errorf("the last credentials stay in use: %w", err))
-		if !k.last.Expiration.IsZero() {
+		if !k.last.Expiration.IsZero() || ctx.Err() != nil {
 			k.renew = time.Now().Add(renewalPause)
 		}
 	}
@@ -89,7 +90,11 @@ func (k *keyring) load(cc *credentials.CredContext) (err error) {
 			return err
 		}
 	}
-	v, err := from.read(cc)
+	// A credential_process or a file system may hang, whatever the context says.
+	v, err := guarded(cc.Context, k.running, func(context.Context, *watchdog) (credentials.Value, error) { return from.read(cc) })
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = &sourceError{from.name, errors.New("it does not answer")}
+	}
 	if err != nil {
 		return err
 	}

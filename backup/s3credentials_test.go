@@ -13,6 +13,8 @@ import (
 	"testing/fstest"
 	"testing/synctest"
 	"time"
+
+	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
 func profileWith(section, id string) []byte {
@@ -98,5 +100,21 @@ func TestFailingSourceKeepsValidCredentials(t *testing.T) {
 		check(t, os.WriteFile(home+"/.aws/credentials", profileWith("default", "NEW"), 0o600))
 		expect(role, "ROLE", "")
 		expect(file, "NEW", "")
+	})
+}
+
+func TestHangingSourceKeepsValidCredentials(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		answers := make(chan credentials.Value, 1)
+		defer close(answers)
+		answers <- credentials.Value{AccessKeyID: "KEY", SecretAccessKey: "secret"}
+		k := &keyring{running: make(calls, maxCalls), find: func() (source, error) {
+			return source{get: func(*credentials.CredContext) (credentials.Value, error) { return <-answers, nil }}, nil
+		}}
+		for range 2 {
+			if v, err := k.Retrieve(); v.AccessKeyID != "KEY" || err != nil {
+				t.Errorf("got the key %q and error %v", v.AccessKeyID, err)
+			}
+		}
 	})
 }
