@@ -94,7 +94,7 @@ func (m *manager) reportBackup(outage selfmanage.Outage) {
 		m.conditions.Set(condition.Condition{
 			Name:   condition.NewerBackup,
 			Text:   "the cluster has lost its majority, and the backup is newer than every member that runs: " + b.Newer,
-			Remedy: fmt.Sprintf("%s. To go on with the older data instead, run keelson member recover --accept-loss %s on %s", b.Steps, m.dataDirFlag(), m.flags.Name),
+			Remedy: fmt.Sprintf("%s. To go on with the older data instead, run keelson member recover --accept-loss %s on %s", b.Steps, dataDirFlag(m.flags.DataDir), m.flags.Name),
 		})
 		return
 	}

@@ -143,7 +143,7 @@ func (n *Newcomer) attemptDamaged(ctx context.Context) (*peerspb.Admission, erro
 	why := condition.Condition{
 		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps them: " + obstacle.Error(),
 		Remedy: "To see what can be saved, run keelson repair on this server. Restart it after a repair. " +
-			"To give the data up and join a cluster that has a leader, run keelson member accept on this server",
+			"To give the data up and join a cluster that has a leader, run keelson member accept " + dataDirFlag(n.o.Flags.DataDir) + " on this server",
 	}
 	n.o.Conditions.Set(why)
 	return nil, why

@@ -75,14 +75,14 @@ func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
 		Name: condition.Superseded,
 		Text: note.Why + "; this member may have writes that the other history lacks, so it keeps its data and does not serve",
 		Remedy: fmt.Sprintf("To give those writes up and join, run keelson member accept %s on this server. To go on with its data instead, "+
-			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss %[1]s on this server", m.dataDirFlag()),
+			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss %[1]s on this server", dataDirFlag(m.flags.DataDir)),
 	})
 }
 
 // dataDirFlag returns the flag that leads an order to this member, for a shell.
-func (m *manager) dataDirFlag() string {
-	dir, _ := filepath.Abs(m.flags.DataDir)
-	return condition.Command("--data-dir=" + cmp.Or(dir, m.flags.DataDir))
+func dataDirFlag(dataDir string) string {
+	dir, _ := filepath.Abs(dataDir)
+	return condition.Command("--data-dir=" + cmp.Or(dir, dataDir))
 }
 
 // isClientData reports whether an entry changes keys, users, roles or quotas. The other entries also appear in a cluster without clients.
