@@ -37,6 +37,7 @@ type directory struct {
 	// sums has the hash of each file as this host has last read or written it. reviewAt is when they are compared again.
 	sums     map[string][sha256.Size]byte
 	reviewAt time.Time
+	spares   int // the number of spare files
 }
 
 // OpenDir opens the catalog in a host's data directory, and creates it if it is missing. The error is drivers.ErrLocked
@@ -61,6 +62,7 @@ func OpenDir(dir string) (Catalog, error) {
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
+	d.fillReserve()
 	return d, nil
 }
 
@@ -137,6 +139,7 @@ func (d *directory) Update(ctx context.Context, name string, change func(*Listin
 	if err := syncdir.Strict(d.path); err != nil {
 		return nil, fmt.Errorf("writing the catalog: %w", err)
 	}
+	d.fillReserve()
 	return l, nil
 }
 
@@ -153,13 +156,8 @@ func (d *directory) write(name string, s *Store) error {
 	if err != nil {
 		return err
 	}
-	draft := filepath.Join(d.path, draftName)
-	f, err := os.OpenFile(draft, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	draft, err := d.writeDraft(s, body)
 	if err != nil {
-		return err
-	}
-	_, err = f.Write(body)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
 	if err := os.Rename(draft, d.file(name)); err != nil {

@@ -27,6 +27,7 @@ func (d *directory) reviewIfDue() error {
 	}
 	replaced := d.replaced()
 	d.reviewAt = time.Now().Add(min(reviewRest*time.Since(began), HostTTL))
+	d.fillReserve()
 	return d.hold(replaced)
 }
 
