@@ -81,8 +81,9 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 func (h *Host) loadAndRun(ctx context.Context, t process.Tenant, opened chan<- *process.Process) (err error) {
 	t.Logger = rationed(h.logger)
 	if h.database != nil && !t.New {
-		t.Intercept = fence{h, t.Name, t.Location}.intercept
+		t.Intercept = append(t.Intercept, fence{h, t.Name, t.Location}.intercept)
 	}
+	t.Intercept = append(t.Intercept, h.ownAddresses(t.Name))
 	p, err := h.hosting.Open(ctx, t)
 	if err != nil {
 		return err

@@ -54,7 +54,7 @@ type Tenant struct {
 	// Logger replaces the host's logger. Optional.
 	Logger *slog.Logger
 	// Intercept wraps each unary call. Optional.
-	Intercept grpc.UnaryServerInterceptor
+	Intercept []grpc.UnaryServerInterceptor
 }
 
 const (

@@ -64,7 +64,7 @@ func (p *Process) grpcOptions() []grpc.ServerOption {
 		opts = append(opts, grpc.ReadBufferSize(hostedReadBuffer))
 	}
 	if p.tenant.Intercept != nil {
-		opts = append(opts, grpc.ChainUnaryInterceptor(p.tenant.Intercept))
+		opts = append(opts, grpc.ChainUnaryInterceptor(p.tenant.Intercept...))
 	}
 	if p.opts.GRPCKeepAliveInterval > 0 && p.opts.GRPCKeepAliveTimeout > 0 {
 		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{
