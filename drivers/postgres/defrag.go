@@ -19,7 +19,12 @@ const (
 
 // Defragment implements drivers.Defragmenter. It first runs VACUUM, which frees dead rows and trims the table without blocking. If the
 // table still has much free space (see minFreePercent and minFreeBytes), Defragment then calls Rewrite.
-func (l *Log) Defragment(ctx context.Context) error {
+func (l *Log) Defragment(ctx context.Context) error { return l.defragment(ctx, minFreeBytes) }
+
+// Shrink is like Defragment, but also rewrites a small table. VACUUM alone seldom trims a log, whose newest rows are at its end.
+func (l *Log) Shrink(ctx context.Context) error { return l.defragment(ctx, 0) }
+
+func (l *Log) defragment(ctx context.Context, minFree int64) error {
 	var size, used int64
 	// Use the caller's ctx. The context that l.read passes expires after Options.Answer, which is too short for vacuuming.
 	err := l.readIn(ctx, laneChores, func(_ context.Context, c *pgconn.PgConn) error {
@@ -37,7 +42,7 @@ func (l *Log) Defragment(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("defragment: %w", classify(err))
 	}
-	if free := size - used; free < minFreeBytes || free < size*minFreePercent/100 {
+	if free := size - used; free < minFree || free < size*minFreePercent/100 {
 		return nil
 	}
 	return l.Rewrite(ctx)

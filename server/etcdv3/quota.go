@@ -51,7 +51,7 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	}
 	s.quota.measured.Store(size)
 	s.quota.since.Store(most)
-	if size+need < limit {
+	if size+need < limit || s.reclaim(ctx, need) {
 		return nil
 	}
 	alarm := &pb.AlarmRequest{

@@ -36,7 +36,7 @@ type reclaimer struct {
 	roster *roster.Roster
 
 	finishing  atomic.Int32 // the number of running calls of Finish that act as a keeper
-	impatient  atomic.Int32 // how many of those calls have run for peersTime
+	impatient  atomic.Int32 // how many calls of hurry have run for peersTime
 	unfinished atomic.Bool  // whether the last Finish failed
 }
 
@@ -68,6 +68,16 @@ func (r *reclaimer) Finish(ctx context.Context) (err error) {
 	}
 	r.finishing.Add(1)
 	defer r.finishing.Add(-1)
+	return r.hurry(ctx)
+}
+
+// Reclaim frees the dead rows that are about to raise the NOSPACE alarm. Autovacuum comes once a minute at best.
+func (r *reclaimer) Reclaim(ctx context.Context) error {
+	return errors.Join(r.hurry(ctx), r.log.Shrink(ctx))
+}
+
+// hurry finishes the scrubbing, and waits at most peersTime for the other servers.
+func (r *reclaimer) hurry(ctx context.Context) error {
 	timer := time.AfterFunc(peersTime, func() { r.impatient.Add(1) })
 	defer func() {
 		if !timer.Stop() {

@@ -67,6 +67,23 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 			}
 		})
 	}
+	// Dead rows raise no alarm. Each case writes one and a half times its quota.
+	for name, c := range map[string]struct {
+		through            pg.Target
+		quota, keys, bytes int
+	}{"large": {db, 20e6, 1, 400_000}, "small": {db, 4e6, 100, 1000}, "pooled": {bouncer, 4e6, 3, 100_000}} {
+		t.Run("dead rows/"+name, func(t *testing.T) {
+			_, client := nt.StartEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--quota-backend-bytes=", c.quota))
+			var puts []clientv3.Op
+			for i := range c.keys {
+				puts = append(puts, clientv3.OpPut(fmt.Sprint(i), strings.Repeat("v", c.bytes)))
+			}
+			for range c.quota * 3 / 2 / (c.keys * c.bytes) {
+				r := nt.Must[*clientv3.TxnResponse](t)(client.Txn(kt.Context(t)).Then(puts...).Commit())
+				nt.Must[*clientv3.CompactResponse](t)(client.Compact(kt.Context(t), r.Header.Revision))
+			}
+		})
+	}
 	t.Run("live data", func(t *testing.T) {
 		_, c := nt.StartEqual(t, db.URL("postgres"), "--quota-backend-bytes=4000000")
 		fillQuota(t, c, 1000)
