@@ -58,6 +58,9 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 		case <-ready:
 			ready = nil
 			loaded()
+			if !t.New {
+				h.disarmIfRoom(ctx, t.Name, p)
+			}
 			on.ready(p)
 		case why := <-diverged:
 			on.diverged(why)
