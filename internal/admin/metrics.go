@@ -17,6 +17,7 @@ var (
 	storesDesc = prometheus.NewDesc("keelson_host_stores", "The stores in the catalog.", []string{"state"}, nil)
 	loadedDesc = prometheus.NewDesc("keelson_host_stores_loaded", "The stores that are loaded on this host.", nil, nil)
 	upDesc     = storeDesc("up", "1 if the store is loaded on this host, 0 if it has failed here.")
+	backupDesc = storeDesc("backup_failing", "1 if this host's last attempt at a backup of the store has failed.")
 	// A thousand stores would make too many zeros, so only a condition that holds has a series.
 	conditionDesc = prometheus.NewDesc(condition.Metric, condition.Help, []string{"name", "store"}, nil)
 )
@@ -38,7 +39,7 @@ var storeSeries = []struct {
 	{storeDesc("alarms", "The store's raised alarms."), prometheus.GaugeValue, func(s Stats) int64 { return int64(len(s.Alarms)) }},
 	{storeDesc("requests_total", "The requests since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Requests }},
 	{storeDesc("writes_total", "The writes since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Writes }},
-	{storeDesc("backup_failing", "1 if this host's last attempt at a backup of the store has failed."), prometheus.GaugeValue, func(s Stats) int64 {
+	{backupDesc, prometheus.GaugeValue, func(s Stats) int64 {
 		if s.BackupFailing {
 			return 1
 		}
@@ -73,7 +74,12 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	for name, stats := range here {
 		if !stats.Loaded {
-			ch <- prometheus.MustNewConstMetric(upDesc, prometheus.GaugeValue, 0, name)
+			if !stats.Idle {
+				ch <- prometheus.MustNewConstMetric(upDesc, prometheus.GaugeValue, 0, name)
+			}
+			if stats.BackupFailing {
+				ch <- prometheus.MustNewConstMetric(backupDesc, prometheus.GaugeValue, 1, name)
+			}
 			continue
 		}
 		loaded++

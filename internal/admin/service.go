@@ -38,7 +38,7 @@ type Host interface {
 	Describe(s *catalog.Store) (dataFlags, backupFlags []string)
 	// Listing returns the listing that the host has applied. It does not wait for the database.
 	Listing() *catalog.Listing
-	// Stats returns the stores that are loaded on this host or have failed here, by name.
+	// Stats returns the stores that are loaded on this host, have failed here or have a condition here, by name.
 	Stats() map[string]Stats
 }
 
@@ -64,6 +64,8 @@ type Stats struct {
 	Conditions []condition.Condition
 	// LastError is why the store last failed, or "".
 	LastError string
+	// Idle is set for a store that is not loaded, and has not failed. Only Conditions and BackupFailing are set then.
+	Idle bool
 }
 
 // Options configure a Service. All fields are required.

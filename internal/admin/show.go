@@ -104,7 +104,7 @@ func (s *Service) describe(e *catalog.Store) *adminpb.StoreInfo {
 
 func use(stats map[string]Stats, name string) *adminpb.StoreUse {
 	st, ok := stats[name]
-	if !ok {
+	if !ok || st.Idle {
 		return nil
 	}
 	if st.BackupFailing && st.LastError == "" {

@@ -102,6 +102,8 @@ type state struct {
 	unchained bool
 	// safeAt is the last time at which the backup was known to have all changes.
 	safeAt time.Time
+	// covered is where the log ended at the last successful step.
+	covered int64
 	// firstBase and laterBase are the bases that the uploader and the keeper are taking.
 	firstBase, laterBase pin
 	// refused is set while the last upload has failed.

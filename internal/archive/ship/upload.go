@@ -159,6 +159,7 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 		if st.cursor != nil {
 			st.cursor = new(m.cursor)
 		}
+		st.covered = m.index.End.Position
 		if st.safeAt = m.at; forBase {
 			st.laterBase = pin{m.end.Position, m.at}
 		}

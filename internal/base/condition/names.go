@@ -49,6 +49,12 @@ const (
 	CatalogWentBack Name = "catalog_went_back"
 )
 
+// Conditions of a host's backup.
+const (
+	// BackupBehind: a store was unloaded before its continuous backup had all its writes.
+	BackupBehind Name = "backup_behind"
+)
+
 // KinePutBack says that kine's file was replaced or written after the takeover, which restores nothing.
 const KinePutBack Name = "kine_put_back"
 
@@ -62,6 +68,8 @@ var Names = []Name{
 	DamagedMember,
 
 	WritesLost, CatalogWentBack,
+
+	BackupBehind,
 
 	KinePutBack,
 }

@@ -50,6 +50,7 @@ func (h *Host) Resumed(name string) {
 
 // Drop implements admin.Host. The store's backups stay.
 func (h *Host) Drop(ctx context.Context, location string) error {
+	_ = h.receipts.withdraw(location) // a leftover does no harm (H5)
 	if h.database != nil {
 		return h.database.Drop(ctx, location)
 	}
@@ -156,7 +157,7 @@ func (h *Host) Stats() map[string]admin.Stats {
 		}
 		all[name] = s
 	}
-	return all
+	return h.withConditions(all)
 }
 
 // measured is a store's size at one time.

@@ -146,12 +146,13 @@ func (r *replacement) lostWrites() bool { return r.entry.Lost > 0 || r.marked > 
 // that are not known to be empty.
 func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	const remedy = "--replace discards its data, after keeping them for a day"
+	mayRun := r.entry.State == catalog.Active || r.entry.Replacing.Location == "" && r.owes(r.entry.Location)
 	ix, err := r.old(ctx)
 	switch locked := errors.Is(err, drivers.ErrLocked); {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case locked && r.entry.State == catalog.Active: // the store is being loaded or unloaded, and the second check decides
-		return nil
+	case locked && mayRun:
+		return nil // the store is being loaded or unloaded, and the second check decides
 	case locked:
 		return fmt.Errorf("another program has the data of the store %q open: stop it (%w)", r.entry.Name, err)
 	case err != nil && mayReplace:

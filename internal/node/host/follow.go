@@ -165,7 +165,7 @@ func (h *Host) switchRules(old, next *rules) (stopping []*tenant, doubtful map[*
 		was, now := old.listing.Stores[name], next.listing.Stores[name]
 		switch {
 		case !changed(name):
-		case now == nil || !now.Serves() || now.Location != t.entry.Location:
+		case now == nil || !now.Serves() || !t.entry.Serves() || now.Location != t.entry.Location:
 			t.cutOff()
 			stopping = append(stopping, t)
 			continue

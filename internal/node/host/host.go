@@ -42,6 +42,7 @@ type Host struct {
 	database *postgres.Database // nil without --datastore
 	hosting  *process.Hosting
 	service  *admin.Service
+	receipts receipts
 	// keys are those of --backup-identity-file. replacing is a semaphore.
 	keys      []age.Identity
 	replacing chan struct{}
@@ -68,6 +69,7 @@ type Host struct {
 	tenants  map[string]*tenant
 	failures map[string]*failure
 	memories map[string]memory // by location
+	debts    map[string]*debt  // by location
 	// adminConns has the open connections of administrators.
 	adminConns map[*connection]struct{}
 }
@@ -78,7 +80,7 @@ func Open(ctx context.Context, opts config.Options, program process.Host) (*Host
 		opts: opts, program: program, logger: program.Logger, loading: make(chan struct{}, maxLoading),
 		replacing: make(chan struct{}, maxReplacing),
 		tenants:   map[string]*tenant{}, failures: map[string]*failure{}, adminConns: map[*connection]struct{}{},
-		memories: map[string]memory{},
+		memories: map[string]memory{}, debts: map[string]*debt{},
 	}
 	if err := h.open(ctx); err != nil {
 		return nil, errors.Join(err, h.Close())
@@ -106,6 +108,9 @@ func (h *Host) open(ctx context.Context) (err error) {
 		return err
 	}
 	if err := h.readCatalog(ctx); err != nil {
+		return err
+	}
+	if err := h.findDebts(); err != nil {
 		return err
 	}
 	h.clients, h.metrics, err = h.hosting.Listen(ctx, func(o *listen.TLSOptions) {
@@ -195,6 +200,9 @@ func (h *Host) Run(ctx context.Context) error {
 	g.Go(func() error { return h.follow(ctx) })
 	g.Go(func() error { return h.sweep(ctx) })
 	g.Go(func() error { return h.testify(ctx) })
+	if h.opts.BackupContinuous != 0 {
+		g.Go(func() error { return h.payDebts(ctx) })
+	}
 	h.logger.Info("ready to serve client requests", "addresses", h.opts.ListenClientURLs.Strings(), "admin_socket", process.AdminSocket(h.opts),
 		"stores", len(h.rules.Load().listing.Stores))
 	if h.program.OwnsProcess {

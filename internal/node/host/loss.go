@@ -9,10 +9,8 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/headroom"
@@ -59,7 +57,7 @@ func (h *Host) remember(t *tenant, err error) {
 const lastWordTime = 2 * time.Second
 
 // testify compares the unloaded stores with this host's memories whenever the database may have gone back, until ctx ends.
-// It also repeats the conditions of the catalog in the log.
+// It also repeats the conditions of unloaded stores in the log.
 func (h *Host) testify(ctx context.Context) error {
 	var reasons reminder.Reminder
 	logged := map[string]*condition.List{}
@@ -135,32 +133,6 @@ func (h *Host) compare(ctx context.Context, location string, m memory) (err erro
 		return err
 	}
 	return h.service.NoteLoss(ctx, m.name, location, m.lost)
-}
-
-// logConditions keeps a list for each held store. The lists log when a condition begins, lasts and ends.
-func (h *Host) logConditions(lists map[string]*condition.List) {
-	stores := h.Listing().Stores
-	for name, e := range stores {
-		if e.Held() && lists[name] == nil {
-			lists[name] = condition.NewList(h.logger.With("store", name))
-		}
-	}
-	maps.DeleteFunc(lists, func(name string, list *condition.List) bool {
-		holds := map[condition.Name]bool{}
-		if e := stores[name]; e != nil {
-			for _, c := range admin.Conditions(e) {
-				holds[c.Name] = true
-				c.Remedy = strings.ReplaceAll(c.Remedy, " "+name+`"`, " "+name+" "+process.AdminFlag(h.opts)+`"`) // each command ends with the name
-				list.Set(c)
-			}
-		}
-		for _, c := range list.All() {
-			if !holds[c.Name] {
-				list.Clear(c.Name)
-			}
-		}
-		return len(holds) == 0
-	})
 }
 
 // Listing implements admin.Host.

@@ -58,7 +58,7 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 		case <-ready:
 			ready = nil
 			loaded()
-			if !t.New {
+			if !t.New && !t.Dormant {
 				h.disarmIfRoom(ctx, t.Name, p)
 			}
 			on.ready(p)
@@ -93,5 +93,5 @@ func (h *Host) loadAndRun(ctx context.Context, t process.Tenant, opened chan<- *
 	}
 	defer func() { err = errors.Join(err, p.Close()) }()
 	opened <- p
-	return p.Run(ctx)
+	return h.runOnCredit(ctx, t, p)
 }

@@ -44,6 +44,7 @@ type tenant struct {
 	idle     *time.Timer
 	stopping bool
 	resting  bool // the store stops because it is idle, and has not failed
+	visited  bool // the store stays loaded for its backup
 	weighing bool // hangUpIfHeavy runs
 	// diverged is why the store refuses all requests. In a directory it stays loaded, because a new load would hide the loss of writes.
 	diverged error
@@ -88,11 +89,7 @@ func (h *Host) startTenant(s *catalog.Store) *tenant {
 	t.idle = time.AfterFunc(h.opts.IdleTime, func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if len(t.conns) == 0 && t.diverged == nil {
-			t.resting = t.resting || !t.stopping
-			t.stop(process.ErrIdle)
-			t.unload()
-		}
+		t.unloadIfIdle()
 	})
 	h.tenants[s.Name] = t
 	h.running.Go(func() {
@@ -111,6 +108,15 @@ func (h *Host) startTenant(s *catalog.Store) *tenant {
 	return t
 }
 
+// unloadIfIdle unloads a store that nobody needs. The caller holds Host.mu.
+func (t *tenant) unloadIfIdle() {
+	if len(t.conns) == 0 && t.diverged == nil && !t.visited {
+		t.resting = t.resting || !t.stopping
+		t.stop(process.ErrIdle)
+		t.unload()
+	}
+}
+
 // unload lets the store end its requests and stop. The caller holds Host.mu.
 func (t *tenant) unload() {
 	t.stopping = true
@@ -121,7 +127,7 @@ func (t *tenant) unload() {
 // runTenant loads a store, and serves it until ctx ends or the store fails.
 func (h *Host) runTenant(ctx context.Context, t *tenant) error {
 	served := tenantOf(t.entry)
-	served.Seen = t.seen
+	served.Seen, served.Dormant = t.seen, !t.entry.Serves()
 	return h.serve(ctx, served, events{
 		ready: func(p *process.Process) {
 			t.server, t.process = p.Clients(), p

@@ -51,6 +51,8 @@ type Tenant struct {
 	Seen loss.Seen
 	// New allows Open to create the data.
 	New bool
+	// Dormant is store.Options.Dormant.
+	Dormant bool
 	// Logger replaces the host's logger. Optional.
 	Logger *slog.Logger
 	// Intercept wraps each unary call. Optional.

@@ -40,6 +40,7 @@ func (p *Process) storeOptions(tokens token.Provider) (store.Options, error) {
 		},
 		ProgressInterval: f.WatchProgressNotifyInterval,
 		SnapshotDir:      p.snapshotDir,
+		Dormant:          p.tenant.Dormant,
 		Tracer:           p.tracer,
 		GRPC:             p.grpcOptions(),
 	}

@@ -24,6 +24,8 @@ type continuous struct {
 	keptBefore, limitAt int64
 	// launched is closed when the store may be written to.
 	launched chan struct{}
+	// complete is set at the stop, if the backup has all that this server has acknowledged.
+	complete bool
 }
 
 func (s *Store) newContinuous() *continuous {
@@ -70,7 +72,19 @@ func (c *continuous) start(ctx context.Context) (stop func()) {
 		}
 	}()
 	return func() {
+		end := c.store.Data.Index().End.Position
 		cancel()
 		<-done
+		c.complete = end > 0 && c.Covers(end)
 	}
 }
+
+// BackupCovers reports whether the continuous backup is known to reach a position, and whether its last upload has failed.
+// Options.Continuous must be set.
+func (s *Store) BackupCovers(position int64) (covered, failing bool) {
+	_, failing = s.backup.Progress()
+	return s.backup.Covers(position), failing
+}
+
+// StoppedBackedUp reports whether the continuous backup had all acknowledged writes when Run returned.
+func (s *Store) StoppedBackedUp() bool { return s.backup != nil && s.backup.complete }

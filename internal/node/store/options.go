@@ -47,6 +47,8 @@ type Options struct {
 	// Hosted is set for one of many stores that belong to different customers, and may run only for minutes at a time. Such a store
 	// takes a limited part of the shared slots, keeps fewer events in memory, and compacts when it starts.
 	Hosted bool
+	// Dormant is set for a store that runs only for its backup, and gets no client. No lease ends, and nothing is compacted.
+	Dormant bool
 	// SnapshotDir returns the directory in which snapshots are made. It is called once, when the IDs are known. The argument
 	// is a name that no other store or server has. Default: a directory of that name in the system's temporary directory.
 	SnapshotDir func(own string) string

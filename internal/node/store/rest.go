@@ -18,6 +18,9 @@ const restTime = 15 * time.Second
 
 // wakeLeases charges the leases with the time since a stop by ErrIdle.
 func (s *Store) wakeLeases(ctx context.Context) error {
+	if s.opts.Dormant {
+		return nil
+	}
 	err := s.Lessor.Wake(ctx, s.Now)
 	if err == nil {
 		return nil

@@ -62,7 +62,7 @@ func (s *Store) Run(ctx context.Context, front Front) error {
 	served := contain.Call(ctx, func() error { return s.serve(serving, front, spawn) })
 	stopServing()
 
-	if s.quorate() {
+	if s.quorate() && !s.opts.Dormant {
 		s.stopLeases(storeCtx, context.Cause(ctx))
 	}
 	stopBackup()
@@ -109,9 +109,11 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 	}
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(contain.Task(ctx, func() error { return s.hub.Run(gctx) }))
-	g.Go(contain.Task(ctx, func() error { return s.Lessor.Run(gctx) }))
-	g.Go(contain.Task(ctx, func() error { return s.Compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) }))
-	g.Go(contain.Task(ctx, func() error { return s.Data.Patrol(gctx, s.opts.PatrolInterval) }))
+	if !s.opts.Dormant {
+		g.Go(contain.Task(ctx, func() error { return s.Lessor.Run(gctx) }))
+		g.Go(contain.Task(ctx, func() error { return s.Compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) }))
+		g.Go(contain.Task(ctx, func() error { return s.Data.Patrol(gctx, s.opts.PatrolInterval) }))
+	}
 	s.Group.Launch(gctx, api, spawn)
 	if s.backup != nil {
 		close(s.backup.launched)

@@ -1,0 +1,59 @@
+package host
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+// receiptsName is the folder of the receipts in the data directory.
+const receiptsName = "backed-up"
+
+// receipts is a folder with an empty file for each location whose continuous backup has all that this host has served (H15).
+// A lost receipt costs only a check. So a crash, a full disk and a new data directory all err on the safe side.
+type receipts string
+
+// openReceipts returns the receipts for a place, and removes those for other places. The place "" has none.
+func openReceipts(dataDir, place string) (receipts, error) {
+	root, own := filepath.Join(dataDir, receiptsName), fmt.Sprintf("v1-%.8x", sha256.Sum256([]byte(place)))
+	folders, _ := os.ReadDir(root) // it may be missing
+	for _, f := range folders {
+		if f.Name() != own {
+			if err := errors.Join(os.RemoveAll(filepath.Join(root, f.Name())), syncdir.Sync(root)); err != nil {
+				return "", err
+			}
+		}
+	}
+	return receipts(filepath.Join(root, own)), nil
+}
+
+func (r receipts) file(location string) string {
+	return filepath.Join(string(r), filepath.Base(location))
+}
+
+func (r receipts) has(location string) bool {
+	_, err := os.Stat(r.file(location))
+	return err == nil
+}
+
+func (r receipts) issue(location string) {
+	if os.MkdirAll(string(r), 0o700) == nil {
+		_ = os.WriteFile(r.file(location), nil, 0o600)
+	}
+}
+
+// withdraw removes a receipt durably.
+func (r receipts) withdraw(location string) error {
+	if !r.has(location) {
+		return nil
+	}
+	if err := os.Remove(r.file(location)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return syncdir.Sync(string(r))
+}
