@@ -97,6 +97,7 @@ func (p *program) command(args []string) (name string, command func(context.Cont
 		"store suspend":    p.storeSuspend,
 		"store resume":     p.storeResume,
 		"store restore":    p.storeRestore,
+		"store recover":    p.storeRecover,
 		"store accept":     p.storeAccept,
 		"store delete":     p.storeDelete,
 		"history":          p.history,

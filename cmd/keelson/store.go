@@ -21,6 +21,7 @@ const storeUsage = `Usage:
   keelson store delete NAME      suspend it, and drop its data after a day
   keelson store restore NAME     bring it back to a moment of its backup, or to a snapshot
   keelson store accept NAME      let it go on after its settings or its data have gone back
+  keelson store recover          bring back all stores of a lost host from the backup
 
 These commands manage the stores of 'keelson host'. A change returns when all running hosts have carried it out.
 Each command has a --help of its own.

@@ -19,6 +19,8 @@ a client that a lost change had removed is admitted again afterwards.
 If writes were lost, the new revision is far above every one that clients have seen, and is compacted. So all clients list again.
 'keelson store restore' may bring those writes back instead.
 
+The command also ends newer_catalog. The backup then takes this host's entry, or notes that the store is gone if the host has none.
+
 `
 
 func (p *program) storeAccept(ctx context.Context, args []string) error {
@@ -39,6 +41,9 @@ func (p *program) storeAccept(ctx context.Context, args []string) error {
 			})
 		case !resp.Changed:
 			_, err = fmt.Fprintf(p.stdout, "the store %s has no loss to accept\n", name)
+			return err
+		case resp.Store == nil:
+			_, err = fmt.Fprintf(p.stdout, "gave up the store %s. Its folder stays in the backup\n", name)
 			return err
 		}
 		lines := []string{fmt.Sprintf("the store %s goes on with what it has, and is %s", name, storeState(resp.Store))}

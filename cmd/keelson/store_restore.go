@@ -30,7 +30,7 @@ Stop the store's kube-apiservers first. The new revision is far above every earl
 The command exits with 1 if the backup has newer data that it would pass over: writes in another timeline, or a snapshot.
 --to or --timeline accepts that loss, also --to latest.
 
-If the host's catalog is lost too, create the store again, and name the old store's backup with --backup-folder.
+If the host's catalog is lost too, use 'keelson store recover'.
 
 `
 

@@ -32,6 +32,12 @@ func Conditions(e *catalog.Store) (list []condition.Condition) {
 	if e.Lost > 0 {
 		list = append(list, WritesLost(e.Name, e.Lost))
 	}
+	if e.ServerCert != "" && e.ServerKey == "" {
+		list = append(list, condition.Condition{
+			Name: condition.ServerKeyMissing, Text: "the backup had no usable key for the store's server certificate, so its clients see the host's",
+			Remedy: fmt.Sprintf(`Run "keelson store set %s --server-cert-file FILE --server-key-file FILE"`, e.Name),
+		})
+	}
 	return list
 }
 

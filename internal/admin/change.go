@@ -115,7 +115,7 @@ func (s *Service) Delete(ctx context.Context, r *adminpb.StoreDeleteRequest) (*a
 	if r.Purge {
 		message = "purged a store"
 		// Finish a purge that was interrupted.
-		if all, err := s.catalog.Read(ctx, 0); err == nil && all.Stores[r.Name] != nil && remnant(all.Stores[r.Name]) {
+		if all, err := s.catalog.Read(ctx, 0); err == nil && all.Stores[r.Name] != nil && remnant(all.Stores[r.Name]) && len(all.Stores[r.Name].Retired) > 0 {
 			return new(adminpb.StoreChangeResponse), s.dropDue(ctx, all, r.Name)
 		}
 	}

@@ -67,7 +67,7 @@ func (s *Service) reserve(want *catalog.Store, all *catalog.Listing, now time.Ti
 			delete(others.Stores, e.Name)
 		}
 		return withFilling(next, want.ID, now), s.check(new(catalog.Store), next, others, now)
-	case e.State == catalog.Deleted, e.State == catalog.Damaged:
+	case e.State == catalog.Deleted, e.State == catalog.Damaged, e.Recovering:
 		return nil, wrongState(e)
 	}
 	if list := differences(e, want); len(list) > 0 {

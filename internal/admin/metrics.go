@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -67,7 +68,12 @@ func (collector) Describe(ch chan<- *prometheus.Desc) {
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	var loaded float64
 	here := c.service.host.Stats()
-	for name, e := range c.service.host.Listing().Stores {
+	entries := map[string]*catalog.Store{}
+	for name := range here {
+		entries[name] = new(catalog.Store) // only the backup may know the store
+	}
+	maps.Copy(entries, c.service.host.Listing().Stores)
+	for name, e := range entries {
 		for _, held := range conditionsOf(e, here[name]) {
 			ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, 1, string(held.Name), name)
 		}

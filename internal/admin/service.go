@@ -196,6 +196,9 @@ func wrongState(e *catalog.Store) error {
 	if e.State == catalog.Damaged {
 		return status.Errorf(codes.FailedPrecondition, "the store %q: %s", e.Name, DamageAdvice)
 	}
+	if e.Recovering {
+		return status.Errorf(codes.FailedPrecondition, `the store %q is being recovered. If that was interrupted, run "keelson store recover" again`, e.Name)
+	}
 	if e.State == catalog.Creating {
 		return status.Errorf(codes.FailedPrecondition, `the store %q is still being created. If that was interrupted, run "keelson store create" again, or delete the store`, e.Name)
 	}

@@ -67,6 +67,11 @@ type Store struct {
 	// Raised is the revision that the store got when a loss was last accepted. A report of a lower one is late, and is ignored.
 	Raised int64 `json:"raised,omitempty"`
 
+	// Past has the stamps of the earlier entries of this name, the oldest first. An earlier release drops it when it changes the entry.
+	Past []string `json:"past,omitempty"`
+	// Recovering is set in the state Creating, if the data come from the backup.
+	Recovering bool `json:"recovering,omitempty"`
+
 	// Worn is set if one of the entry's two stored copies is damaged. The entry should be written again.
 	Worn bool `json:"-"`
 }

@@ -90,6 +90,8 @@ var allowed = map[string]string{
 	"server/restore":        "drivers etcdfile internal/restore server/config sqllog/mvcc",
 	"server/snapshot":       "etcdfile sqllog/mvcc",
 
+	"internal/catalogbackup": "internal/archive internal/catalog",
+
 	"internal/top": "internal/admin/adminpb internal/quota/quotapb internal/usage/usagepb server/history/historypb",
 
 	"internal/snapshotlog": "drivers etcdfile sqllog/mvcc",
@@ -104,7 +106,7 @@ var allowed = map[string]string{
 	"internal/node/process": `backup internal/archive internal/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
 		internal/loss internal/selfmanage internal/selfmanage/peerspb
 		internal/node/equals internal/node/store internal/restore internal/token internal/usage/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
-	"internal/node/host":     "drivers drivers/postgres etcdfile internal/loss sqllog internal/admin internal/admin/adminpb internal/archive internal/restore sqllog/mvcc internal/catalog internal/datastore internal/node/process server/config server/listen",
+	"internal/node/host":     "drivers drivers/postgres etcdfile internal/loss sqllog internal/admin internal/admin/adminpb internal/archive internal/restore sqllog/mvcc internal/catalog internal/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",

@@ -438,6 +438,155 @@ func (x *StoreDataResponse) GetNotes() []string {
 	return nil
 }
 
+type StoreRecoverRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// names chooses stores. Without any, all are meant.
+	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	// identities is as in StoreRestoreRequest.
+	Identities string `protobuf:"bytes,2,opt,name=identities,proto3" json:"identities,omitempty"`
+	DryRun     bool   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// accept_loss allows passing over newer data. A store without a continuous backup is then made empty and suspended.
+	AcceptLoss    bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreRecoverRequest) Reset() {
+	*x = StoreRecoverRequest{}
+	mi := &file_data_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreRecoverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreRecoverRequest) ProtoMessage() {}
+
+func (x *StoreRecoverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreRecoverRequest.ProtoReflect.Descriptor instead.
+func (*StoreRecoverRequest) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *StoreRecoverRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *StoreRecoverRequest) GetIdentities() string {
+	if x != nil {
+		return x.Identities
+	}
+	return ""
+}
+
+func (x *StoreRecoverRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *StoreRecoverRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
+}
+
+type StoreRecoverResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// id is also the store's folder in the place for backups.
+	Id    string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	// data is missing after an error, and if the host has the store already.
+	Data          *StoreDataResponse `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
+	Error         string             `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreRecoverResponse) Reset() {
+	*x = StoreRecoverResponse{}
+	mi := &file_data_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreRecoverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreRecoverResponse) ProtoMessage() {}
+
+func (x *StoreRecoverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreRecoverResponse.ProtoReflect.Descriptor instead.
+func (*StoreRecoverResponse) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *StoreRecoverResponse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StoreRecoverResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *StoreRecoverResponse) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *StoreRecoverResponse) GetData() *StoreDataResponse {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *StoreRecoverResponse) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 var File_data_proto protoreflect.FileDescriptor
 
 const file_data_proto_rawDesc = "" +
@@ -487,10 +636,25 @@ const file_data_proto_rawDesc = "" +
 	"\told_flags\x18\v \x03(\tR\boldFlags\x12\x14\n" +
 	"\x05quota\x18\f \x01(\x03R\x05quota\x12\x1c\n" +
 	"\tsuspended\x18\r \x01(\bR\tsuspended\x12\x14\n" +
-	"\x05notes\x18\x0e \x03(\tR\x05notes2\x9d\x01\n" +
+	"\x05notes\x18\x0e \x03(\tR\x05notes\"\x85\x01\n" +
+	"\x13StoreRecoverRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1e\n" +
+	"\n" +
+	"identities\x18\x02 \x01(\tR\n" +
+	"identities\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vaccept_loss\x18\x04 \x01(\bR\n" +
+	"acceptLoss\"\x99\x01\n" +
+	"\x14StoreRecoverResponse\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\x121\n" +
+	"\x04data\x18\x04 \x01(\v2\x1d.keelson.v1.StoreDataResponseR\x04data\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error2\xed\x01\n" +
 	"\tStoreData\x12I\n" +
 	"\aRestore\x12\x1f.keelson.v1.StoreRestoreRequest\x1a\x1d.keelson.v1.StoreDataResponse\x12E\n" +
-	"\x04Load\x12\x1c.keelson.v1.StoreLoadRequest\x1a\x1d.keelson.v1.StoreDataResponse(\x01B6Z4github.com/keelson-io/keelson/internal/admin/adminpbb\x06proto3"
+	"\x04Load\x12\x1c.keelson.v1.StoreLoadRequest\x1a\x1d.keelson.v1.StoreDataResponse(\x01\x12N\n" +
+	"\aRecover\x12\x1f.keelson.v1.StoreRecoverRequest\x1a .keelson.v1.StoreRecoverResponse0\x01B6Z4github.com/keelson-io/keelson/internal/admin/adminpbb\x06proto3"
 
 var (
 	file_data_proto_rawDescOnce sync.Once
@@ -504,24 +668,29 @@ func file_data_proto_rawDescGZIP() []byte {
 	return file_data_proto_rawDescData
 }
 
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_data_proto_goTypes = []any{
-	(*StoreRestoreRequest)(nil), // 0: keelson.v1.StoreRestoreRequest
-	(*StoreLoadRequest)(nil),    // 1: keelson.v1.StoreLoadRequest
-	(*StoreLoadHeader)(nil),     // 2: keelson.v1.StoreLoadHeader
-	(*StoreDataResponse)(nil),   // 3: keelson.v1.StoreDataResponse
+	(*StoreRestoreRequest)(nil),  // 0: keelson.v1.StoreRestoreRequest
+	(*StoreLoadRequest)(nil),     // 1: keelson.v1.StoreLoadRequest
+	(*StoreLoadHeader)(nil),      // 2: keelson.v1.StoreLoadHeader
+	(*StoreDataResponse)(nil),    // 3: keelson.v1.StoreDataResponse
+	(*StoreRecoverRequest)(nil),  // 4: keelson.v1.StoreRecoverRequest
+	(*StoreRecoverResponse)(nil), // 5: keelson.v1.StoreRecoverResponse
 }
 var file_data_proto_depIdxs = []int32{
 	2, // 0: keelson.v1.StoreLoadRequest.header:type_name -> keelson.v1.StoreLoadHeader
-	0, // 1: keelson.v1.StoreData.Restore:input_type -> keelson.v1.StoreRestoreRequest
-	1, // 2: keelson.v1.StoreData.Load:input_type -> keelson.v1.StoreLoadRequest
-	3, // 3: keelson.v1.StoreData.Restore:output_type -> keelson.v1.StoreDataResponse
-	3, // 4: keelson.v1.StoreData.Load:output_type -> keelson.v1.StoreDataResponse
-	3, // [3:5] is the sub-list for method output_type
-	1, // [1:3] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	3, // 1: keelson.v1.StoreRecoverResponse.data:type_name -> keelson.v1.StoreDataResponse
+	0, // 2: keelson.v1.StoreData.Restore:input_type -> keelson.v1.StoreRestoreRequest
+	1, // 3: keelson.v1.StoreData.Load:input_type -> keelson.v1.StoreLoadRequest
+	4, // 4: keelson.v1.StoreData.Recover:input_type -> keelson.v1.StoreRecoverRequest
+	3, // 5: keelson.v1.StoreData.Restore:output_type -> keelson.v1.StoreDataResponse
+	3, // 6: keelson.v1.StoreData.Load:output_type -> keelson.v1.StoreDataResponse
+	5, // 7: keelson.v1.StoreData.Recover:output_type -> keelson.v1.StoreRecoverResponse
+	5, // [5:8] is the sub-list for method output_type
+	2, // [2:5] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -536,7 +705,7 @@ func file_data_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

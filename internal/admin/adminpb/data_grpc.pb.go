@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	StoreData_Restore_FullMethodName = "/keelson.v1.StoreData/Restore"
 	StoreData_Load_FullMethodName    = "/keelson.v1.StoreData/Load"
+	StoreData_Recover_FullMethodName = "/keelson.v1.StoreData/Recover"
 )
 
 // StoreDataClient is the client API for StoreData service.
@@ -36,6 +37,8 @@ type StoreDataClient interface {
 	Restore(ctx context.Context, in *StoreRestoreRequest, opts ...grpc.CallOption) (*StoreDataResponse, error)
 	// Load takes the data from a snapshot. The first message has the header, and the others have the file.
 	Load(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[StoreLoadRequest, StoreDataResponse], error)
+	// Recover makes the stores again that the backup of the catalog has, and the host lacks. It answers once for each store in the backup.
+	Recover(ctx context.Context, in *StoreRecoverRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StoreRecoverResponse], error)
 }
 
 type storeDataClient struct {
@@ -69,6 +72,25 @@ func (c *storeDataClient) Load(ctx context.Context, opts ...grpc.CallOption) (gr
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type StoreData_LoadClient = grpc.ClientStreamingClient[StoreLoadRequest, StoreDataResponse]
 
+func (c *storeDataClient) Recover(ctx context.Context, in *StoreRecoverRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StoreRecoverResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &StoreData_ServiceDesc.Streams[1], StoreData_Recover_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[StoreRecoverRequest, StoreRecoverResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type StoreData_RecoverClient = grpc.ServerStreamingClient[StoreRecoverResponse]
+
 // StoreDataServer is the server API for StoreData service.
 // All implementations must embed UnimplementedStoreDataServer
 // for forward compatibility.
@@ -82,6 +104,8 @@ type StoreDataServer interface {
 	Restore(context.Context, *StoreRestoreRequest) (*StoreDataResponse, error)
 	// Load takes the data from a snapshot. The first message has the header, and the others have the file.
 	Load(grpc.ClientStreamingServer[StoreLoadRequest, StoreDataResponse]) error
+	// Recover makes the stores again that the backup of the catalog has, and the host lacks. It answers once for each store in the backup.
+	Recover(*StoreRecoverRequest, grpc.ServerStreamingServer[StoreRecoverResponse]) error
 	mustEmbedUnimplementedStoreDataServer()
 }
 
@@ -97,6 +121,9 @@ func (UnimplementedStoreDataServer) Restore(context.Context, *StoreRestoreReques
 }
 func (UnimplementedStoreDataServer) Load(grpc.ClientStreamingServer[StoreLoadRequest, StoreDataResponse]) error {
 	return status.Error(codes.Unimplemented, "method Load not implemented")
+}
+func (UnimplementedStoreDataServer) Recover(*StoreRecoverRequest, grpc.ServerStreamingServer[StoreRecoverResponse]) error {
+	return status.Error(codes.Unimplemented, "method Recover not implemented")
 }
 func (UnimplementedStoreDataServer) mustEmbedUnimplementedStoreDataServer() {}
 func (UnimplementedStoreDataServer) testEmbeddedByValue()                   {}
@@ -144,6 +171,17 @@ func _StoreData_Load_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type StoreData_LoadServer = grpc.ClientStreamingServer[StoreLoadRequest, StoreDataResponse]
 
+func _StoreData_Recover_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(StoreRecoverRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(StoreDataServer).Recover(m, &grpc.GenericServerStream[StoreRecoverRequest, StoreRecoverResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type StoreData_RecoverServer = grpc.ServerStreamingServer[StoreRecoverResponse]
+
 // StoreData_ServiceDesc is the grpc.ServiceDesc for StoreData service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -161,6 +199,11 @@ var StoreData_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "Load",
 			Handler:       _StoreData_Load_Handler,
 			ClientStreams: true,
+		},
+		{
+			StreamName:    "Recover",
+			Handler:       _StoreData_Recover_Handler,
+			ServerStreams: true,
 		},
 	},
 	Metadata: "data.proto",

@@ -53,6 +53,12 @@ const (
 const (
 	// BackupBehind: a store was unloaded before its continuous backup had all its writes.
 	BackupBehind Name = "backup_behind"
+	// CatalogUnsaved: a change of the catalog could not be backed up.
+	CatalogUnsaved Name = "catalog_unsaved"
+	// NewerCatalog: the backup has a store, or a change of one, that the catalog lacks.
+	NewerCatalog Name = "newer_catalog"
+	// ServerKeyMissing: a store was recovered without the key of its server certificate.
+	ServerKeyMissing Name = "server_key_missing"
 )
 
 // KinePutBack says that kine's file was replaced or written after the takeover, which restores nothing.
@@ -69,7 +75,7 @@ var Names = []Name{
 
 	WritesLost, CatalogWentBack,
 
-	BackupBehind,
+	BackupBehind, CatalogUnsaved, NewerCatalog, ServerKeyMissing,
 
 	KinePutBack,
 }

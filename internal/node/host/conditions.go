@@ -15,6 +15,9 @@ func (h *Host) ownConditions() map[string][]condition.Condition {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	all, stores := map[string][]condition.Condition{}, h.Listing().Stores
+	for name, c := range h.saver.conditions() {
+		all[name] = append(all[name], c)
+	}
 	for location, d := range h.debts {
 		if e := stores[d.name]; d.failed && e != nil && e.Location == location && !e.Held() {
 			all[d.name] = append(all[d.name], backupBehind())

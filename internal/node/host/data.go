@@ -146,6 +146,9 @@ func (r *replacement) lostWrites() bool { return r.entry.Lost > 0 || r.marked > 
 // that are not known to be empty.
 func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	const remedy = "--replace discards its data, after keeping them for a day"
+	if !r.entry.Exists() {
+		return nil // the store is being recovered
+	}
 	mayRun := r.entry.State == catalog.Active || r.entry.Replacing.Location == "" && r.owes(r.entry.Location)
 	ix, err := r.old(ctx)
 	switch locked := errors.Is(err, drivers.ErrLocked); {

@@ -147,7 +147,7 @@ func (r *backupRestore) fill(ctx context.Context, site restore.Site) error {
 
 // doubtEmpty helps an operator who has created a lost store again, and restores the backup of that empty store.
 func (r *backupRestore) doubtEmpty(ctx context.Context) {
-	if r.resp.Keys == 0 {
+	if r.resp.Keys == 0 && r.entry.Exists() {
 		r.note("%s", strings.TrimSpace("The backup has no keys at that moment. "+r.otherFolders(ctx)))
 	}
 }

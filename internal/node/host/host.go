@@ -43,6 +43,7 @@ type Host struct {
 	hosting  *process.Hosting
 	service  *admin.Service
 	receipts receipts
+	saver    *catalogSaver // nil without backups
 	// keys are those of --backup-identity-file. replacing is a semaphore.
 	keys      []age.Identity
 	replacing chan struct{}
@@ -105,6 +106,9 @@ func (h *Host) open(ctx context.Context) (err error) {
 	}
 	h.hosting = process.NewHosting(h.opts, h.program)
 	if err := h.hosting.Check(); err != nil {
+		return err
+	}
+	if err := h.openSaver(); err != nil {
 		return err
 	}
 	if err := h.readCatalog(ctx); err != nil {
@@ -203,6 +207,9 @@ func (h *Host) Run(ctx context.Context) error {
 	if h.opts.BackupContinuous != 0 {
 		g.Go(func() error { return h.payDebts(ctx) })
 	}
+	if h.saver != nil {
+		g.Go(func() error { return h.saveCatalog(ctx) })
+	}
 	h.logger.Info("ready to serve client requests", "addresses", h.opts.ListenClientURLs.Strings(), "admin_socket", process.AdminSocket(h.opts),
 		"stores", len(h.rules.Load().listing.Stores))
 	if h.program.OwnsProcess {
@@ -215,7 +222,7 @@ func (h *Host) Run(ctx context.Context) error {
 
 func (h *Host) adminServer(listeners []*listen.Listener) *listen.Server {
 	g := grpc.NewServer(grpc.Creds(listen.Credentials()), grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}))
-	h.service.Register(g)
+	adminpb.RegisterStoresServer(g, storesService{h.service, h})
 	adminpb.RegisterStoreDataServer(g, dataService{Host: h})
 	return listen.NewServer(listen.ServerOptions{Listeners: listeners, Name: "admin", Log: h.logger, GRPC: g})
 }

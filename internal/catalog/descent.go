@@ -1,0 +1,73 @@
+package catalog
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// This file records from which earlier entries an entry descends. So a copy elsewhere can be compared with it, without a clock.
+
+// maxPast is how many changes of one name are remembered.
+const maxPast = 64
+
+// Exists reports whether an entry is that of a finished store. s may be nil.
+func (s *Store) Exists() bool { return hasData(s) }
+
+// Settled returns the store's state, apart from a replacement of its data.
+func (s *Store) Settled() State { return cmp.Or(s.Replacing.Former, s.State) }
+
+// Terms returns a hash of the ID, the state and the settings. It is stored in backups, and must never change.
+// It leaves out the server's key, which the certificate determines.
+func (s *Store) Terms() string {
+	return shortHash(fmt.Sprintf("%+q %+q %d %+q %+q %+q %+q", s.ID, s.Settled(), s.Quota, s.ClientCA, s.ClientNames, s.ServerNames, s.ServerCert))
+}
+
+// Stamp returns a hash of the terms and of the changes that have led to them.
+func (s *Store) Stamp() string {
+	return shortHash(fmt.Sprint(s.Past[max(len(s.Past)-1, 0):], s.Terms()))
+}
+
+func shortHash(text string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(text))) }
+
+// Traced is a Catalog whose Update keeps Store.Past.
+type Traced struct {
+	Catalog
+	// KeepRemnants leaves an entry without data in place of a removed one. It proves the purge, until the caller has backed that up.
+	KeepRemnants bool
+}
+
+// Update implements Catalog.
+func (t Traced) Update(ctx context.Context, name string, change func(*Listing, time.Time) (*Store, error)) (*Listing, error) {
+	return t.Catalog.Update(ctx, name, func(all *Listing, now time.Time) (*Store, error) {
+		old := all.Stores[name]
+		next, err := change(all, now)
+		if err != nil || old == nil || next == old || old.Recovering && next.Exists() { // a recovered entry brings its own past
+			return next, err
+		}
+		past := pastAfter(old, next)
+		if next == nil {
+			if !t.KeepRemnants || len(past) == 0 {
+				return nil, nil
+			}
+			next = &Store{Name: name, ID: old.ID, State: Deleted, Reviewed: old.Reviewed}
+		}
+		traced := *next
+		traced.Past = past
+		return &traced, nil
+	})
+}
+
+// pastAfter returns the past of the entry that replaces old. next may be nil.
+func pastAfter(old, next *Store) []string {
+	past := slices.Clone(old.Past)
+	if w := old.WentBack; w != nil && w.Seen != nil && (next == nil || next.WentBack == nil) {
+		past = append(past, w.Seen.Stamp(), old.Stamp()) // an operator has dealt with the lost changes
+	} else if old.Exists() && (!next.Exists() || next.Terms() != old.Terms()) {
+		past = append(past, old.Stamp())
+	}
+	return past[max(len(past)-maxPast, 0):]
+}

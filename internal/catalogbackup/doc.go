@@ -1,0 +1,18 @@
+// Package catalogbackup keeps the entries of a host's catalog in the place for backups, and reads them back.
+//
+// Each name of a store has a history of numbered records. The records with the highest number are its heads. There are several only if
+// hosts have written at once. A listing is enough to compare a catalog with the backup:
+//
+//	catalog/v1/NAME/NUMBER.ID.TERMS.STAMP.SEAL    an entry, in JSON. SEAL names the recipients of the server's key, or is "none"
+//	catalog/v1/NAME/NUMBER.ID.purged.purged.none  the store was purged
+//
+// The package must not know a store's data, sockets or flags. Its rules:
+//
+//   - K1. No record is removed, or replaced by another entry. No clock counts.
+//   - K2. An entry is saved only if it follows each head: it descends from the head, or has the same terms. After a purge only a store
+//     with a new ID follows. So an empty or an older host buries nothing. Only Overrule makes an exception.
+//   - K3. The catalog must be read after the listing. Otherwise another host's record would look like another history.
+//   - K4. A server's key is saved encrypted, or not at all. The rest of an entry is not secret.
+//
+// A Backup is safe for concurrent use.
+package catalogbackup

@@ -1,0 +1,166 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"filippo.io/age"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/admin"
+	"github.com/keelson-io/keelson/internal/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/catalogbackup"
+	"github.com/keelson-io/keelson/internal/restore"
+)
+
+// recovery is one call of Recover.
+type recovery struct {
+	*Host
+	request    *adminpb.StoreRecoverRequest
+	identities []age.Identity
+	histories  map[string]catalogbackup.History
+	listing    *catalog.Listing
+}
+
+// Recover implements keelson.v1.StoreData.
+func (d dataService) Recover(request *adminpb.StoreRecoverRequest, stream adminpb.StoreData_RecoverServer) error {
+	r := &recovery{Host: d.Host, request: request}
+	ctx := contain.With(stream.Context(), func(err error) { d.logger.Error("the recovery of a store has caused a panic", "error", err) })
+	names, err := r.plan(ctx)
+	if err != nil {
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
+	var sending sync.Mutex
+	var g errgroup.Group
+	for _, name := range names {
+		select {
+		case d.replacing <- struct{}{}:
+		case <-ctx.Done():
+			return errors.Join(ctx.Err(), g.Wait())
+		}
+		g.Go(func() error {
+			resp := &adminpb.StoreRecoverResponse{Name: name, Id: r.histories[name].Present()}
+			if err := contain.Call(ctx, func() error { return r.store(ctx, resp) }); err != nil {
+				resp.Data, resp.Error = nil, strings.ToValidUTF8(status.Convert(err).Message(), "\ufffd")
+			}
+			<-d.replacing
+			sending.Lock()
+			defer sending.Unlock()
+			return stream.Send(resp)
+		})
+	}
+	return g.Wait()
+}
+
+// plan returns the names of the stores to look at.
+func (r *recovery) plan(ctx context.Context) (names []string, err error) {
+	if r.saver == nil {
+		return nil, errors.New("the host keeps no backups: start it with the backup flags of the lost host")
+	}
+	if r.request.Identities != "" {
+		if r.identities, err = agekeys.ParseIdentities([]byte(r.request.Identities)); err != nil {
+			return nil, fmt.Errorf("--backup-identity-file: %w", err)
+		}
+	}
+	r.identities = append(r.identities, r.keys...)
+	if r.histories, r.listing, err = r.saver.look(ctx); err != nil {
+		return nil, err
+	}
+	maps.DeleteFunc(r.histories, func(name string, h catalogbackup.History) bool {
+		e := r.listing.Stores[name]
+		return h.Present() == "" || !e.Exists() && h.LeadsTo(e) // the backup may not have this host's purge yet
+	})
+	const remedy = `Check the host's backup flags. "keelson store restore --backup-folder" reads a folder that has no entry`
+	for _, name := range r.request.Names {
+		if r.histories[name] == nil {
+			return nil, fmt.Errorf("the catalog in %s has no store %.80q. %s", r.saver.Place, name, remedy)
+		}
+	}
+	switch {
+	case len(r.histories) == 0:
+		return nil, fmt.Errorf("%s has no catalog with stores. %s", r.saver.Place, remedy)
+	case len(r.request.Names) > 0:
+		return slices.Compact(slices.Sorted(slices.Values(r.request.Names))), nil
+	}
+	return slices.Sorted(maps.Keys(r.histories)), nil
+}
+
+// store brings the store resp.Name back, unless the host has it.
+func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse) error {
+	history := r.histories[resp.Name]
+	if e := r.listing.Stores[resp.Name]; history.LeadsTo(e) {
+		resp.Id, resp.State = e.ID, string(e.State)
+		return nil
+	}
+	resp.Data = new(adminpb.StoreDataResponse)
+	b := &backupRestore{
+		replacement: &replacement{Host: r.Host, resp: resp.Data}, identities: r.identities,
+		request: &adminpb.StoreRestoreRequest{AcceptLoss: r.request.AcceptLoss},
+	}
+	saved, doubt := r.saver.Read(ctx, history, r.identities)
+	if saved == nil || doubt != nil && !r.request.AcceptLoss {
+		return recoveryRemedy(doubt)
+	}
+	if err := r.service.CheckRecreate(saved, r.listing); err != nil {
+		return err
+	}
+	b.entry = &catalog.Store{Name: saved.Name, ID: saved.ID}
+	fill := func(ctx context.Context, next *catalog.Store) error {
+		return recoveryRemedy(b.fill(ctx, r.hosting.Site(tenantOf(next))))
+	}
+	err := b.choose(ctx)
+	switch {
+	case r.request.AcceptLoss && (errors.Is(err, archive.ErrNoBackup) || errors.Is(err, archive.ErrSeveralStores)):
+		fill, err = r.Make, nil
+		if saved.State == catalog.Active {
+			saved.Past = append(saved.Past, saved.Stamp())
+			saved.State = catalog.Suspended
+		}
+		b.note(`The store is empty. Give it data with "keelson store restore %s", perhaps with --snapshot, and resume it.`, saved.Name)
+	case err == nil && r.request.DryRun:
+		err = b.check(ctx)
+	}
+	if errors.Is(doubt, catalogbackup.ErrForked) {
+		b.note("Check the settings: %v.", catalogbackup.ErrForked)
+	}
+	for _, c := range admin.Conditions(saved) {
+		b.note("%s: %v.", c.Name, c)
+	}
+	if resp.Id, resp.State = saved.ID, string(saved.State); err != nil || r.request.DryRun {
+		return recoveryRemedy(err)
+	}
+	return r.service.Recreate(ctx, saved, fill)
+}
+
+// recoveryRemedy is withRemedy for the flags of "keelson store recover".
+func recoveryRemedy(err error) error {
+	remedy := ""
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, catalogbackup.ErrSealed), errors.Is(err, archive.ErrNoIdentity), errors.Is(err, archive.ErrWrongKey):
+		remedy = "Give the file with its secret key as --backup-identity-file"
+	case errors.Is(err, catalogbackup.ErrForked):
+		remedy = "--accept-loss takes one of them"
+	case errors.Is(err, archive.ErrNoBackup):
+		return errors.New("its folder has no continuous backup. --accept-loss makes the store empty and suspended, ready for a snapshot")
+	case errors.Is(err, archive.ErrSeveralStores):
+		remedy = `--accept-loss makes the store empty and suspended, ready for "keelson store restore --backup-store"`
+	case restore.PassesOver(err):
+		remedy = `--accept-loss takes the newest timeline. "keelson store restore" can choose other data afterwards`
+	default:
+		return err
+	}
+	return fmt.Errorf("%w. %s", err, remedy)
+}
