@@ -30,7 +30,7 @@ type Host interface {
 	// Raise settles the lost writes of a store, if its entry or its data know of any. It then returns the new revision, and otherwise 0.
 	// The error wraps fs.ErrNotExist if the data are gone.
 	Raise(ctx context.Context, s *catalog.Store) (revision int64, err error)
-	// Resumed is called when a store may have become active with data that no backup has. It must not wait.
+	// Resumed is called when a store may have data that no backup has. It must not wait.
 	Resumed(name string)
 	// Drop removes the data at a location, durably. They may be incomplete or missing.
 	Drop(ctx context.Context, location string) error

@@ -46,6 +46,9 @@ func (h *Host) Resumed(name string) {
 	if backedUp && s != nil && s.Serves() && h.tenants[name] == nil && h.life.Err() == nil {
 		h.startTenant(s)
 	}
+	if h.opts.BackupContinuous != 0 && s.Exists() && !s.Serves() && h.debts[s.Location] == nil {
+		h.debts[s.Location] = &debt{name: name, due: time.Now()}
+	}
 }
 
 // Drop implements admin.Host. The store's backups stay.

@@ -112,9 +112,9 @@ func testRecoverLostHost(t *testing.T, storage func() []string) {
 		if got.Location = before[name].Location; !catalog.Alike(&got, before[name]) {
 			t.Errorf("got %+v, want %+v", got, before[name])
 		}
+		nt.AwaitBackup(t, filepath.Join(p.path(), got.ID), 1e9)
 		f.must(f.stores.Resume(nt.Patient(t), &adminpb.StoreRequest{Name: name}))
 		f.wantOwner(f.clientCA.Client(name), name)
-		nt.AwaitBackup(t, filepath.Join(p.path(), got.ID), 1e9)
 	}
 	f.wantSaved()
 	f.awaitNoCondition()

@@ -151,10 +151,11 @@ func (t *tenant) awaitBackup(ctx context.Context) bool {
 func (h *Host) endVisit(ctx context.Context, t *tenant, caughtUp bool) {
 	h.mu.Lock()
 	t.visited = false
-	if t.isLoaded() {
+	// A slow load goes on, and a later visit finds it. A condition of an active store must last long enough for an alert.
+	if t.isLoaded() && (!t.entry.Serves() || len(t.process.Conditions().All()) == 0) {
 		t.unloadIfIdle()
 	} else if !t.stopping {
-		t.idle.Reset(h.opts.IdleTime) // a slow load goes on, and a later visit finds it
+		t.idle.Reset(h.opts.IdleTime)
 	}
 	stopping := t.stopping
 	if caughtUp && !stopping {
