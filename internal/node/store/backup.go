@@ -67,8 +67,12 @@ func (c *continuous) start(ctx context.Context) (stop func()) {
 		defer contain.Catch(ctx)
 		select {
 		case <-c.launched:
-			c.Run(ctx)
 		case <-ctx.Done():
+		}
+		select {
+		case <-c.launched: // also if the store has stopped at once
+			c.Run(ctx)
+		default:
 		}
 	}()
 	return func() {
