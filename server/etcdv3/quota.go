@@ -58,6 +58,9 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 		Action: pb.AlarmRequest_ACTIVATE, MemberID: s.opts.Cluster.Member, Alarm: pb.AlarmType_NOSPACE,
 	}
 	raised := s.opts.Store.Index().Alarmed(int32(pb.AlarmType_NOSPACE))
+	// The client may have given up during reclaim. Without the alarm, each of its retries would start that work again.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reclaimTime)
+	defer cancel()
 	if _, err := s.commit(sqllog.WithCaller(ctx, mvcc.ServerItself), alarm); err != nil {
 		return err
 	}
