@@ -21,13 +21,15 @@ const (
 	peersTime = time.Second
 	// peersCheck is how often a waiting scrub looks for such a request.
 	peersCheck = 100 * time.Millisecond
+	// scrubTime limits the scrubbing in Reclaim, so that time is left for the rows that are dead already.
+	scrubTime = 10 * time.Second
 )
 
 // reclaimer frees the space of a log in Postgres when a client asks for it: by a physical compaction, or by a defragmentation.
 //
 // Normally only the keeper scrubs, and it takes its time. But a client that cures the NOSPACE alarm may ask any server, and expects the
-// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/survey.go). At other
-// times it must not: its --history-retention may be shorter than the keeper's.
+// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/survey.go). So does
+// a server that is about to raise the alarm. At other times it must not: its --history-retention may be shorter than the keeper's.
 //
 // A reclaimer implements sqllog.Peers, etcdv3.Compactor and etcdv3.Backend.
 type reclaimer struct {
@@ -35,8 +37,8 @@ type reclaimer struct {
 	log    *postgres.Log
 	roster *roster.Roster
 
-	finishing  atomic.Int32 // the number of running calls of Finish that act as a keeper
-	impatient  atomic.Int32 // how many calls of hurry have run for peersTime
+	finishing  atomic.Int32 // the number of running calls of hurry
+	impatient  atomic.Int32 // how many of those calls have run for peersTime
 	unfinished atomic.Bool  // whether the last Finish failed
 }
 
@@ -66,18 +68,24 @@ func (r *reclaimer) Finish(ctx context.Context) (err error) {
 	if !ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
 		return r.store.Compactor.Finish(ctx)
 	}
-	r.finishing.Add(1)
-	defer r.finishing.Add(-1)
 	return r.hurry(ctx)
 }
 
 // Reclaim frees the dead rows that are about to raise the NOSPACE alarm. Autovacuum comes once a minute at best.
 func (r *reclaimer) Reclaim(ctx context.Context) error {
-	return errors.Join(r.hurry(ctx), r.log.Shrink(ctx))
+	scrubbing, cancel := context.WithTimeout(ctx, scrubTime)
+	defer cancel()
+	_, err := r.store.Data.Linearizable(scrubbing)
+	if err == nil {
+		err = r.hurry(scrubbing)
+	}
+	return errors.Join(err, r.log.Shrink(ctx))
 }
 
-// hurry finishes the scrubbing, and waits at most peersTime for the other servers.
+// hurry scrubs as a keeper, and waits at most peersTime for the other servers.
 func (r *reclaimer) hurry(ctx context.Context) error {
+	r.finishing.Add(1)
+	defer r.finishing.Add(-1)
 	timer := time.AfterFunc(peersTime, func() { r.impatient.Add(1) })
 	defer func() {
 		if !timer.Stop() {

@@ -69,11 +69,18 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 	}
 	// Dead rows raise no alarm. Each case writes one and a half times its quota.
 	for name, c := range map[string]struct {
-		through            pg.Target
-		quota, keys, bytes int
-	}{"large": {db, 20e6, 1, 400_000}, "small": {db, 4e6, 100, 1000}, "pooled": {bouncer, 4e6, 3, 100_000}} {
+		through                     pg.Target
+		quota, keys, bytes, servers int
+	}{
+		"large": {db, 20e6, 1, 400_000, 1}, "small": {db, 4e6, 100, 1000, 1}, "pooled": {bouncer, 4e6, 3, 100_000, 1},
+		"second": {db, 4e6, 1, 200_000, 2},
+	} {
 		t.Run("dead rows/"+name, func(t *testing.T) {
-			_, client := nt.StartEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--quota-backend-bytes=", c.quota))
+			var client *clientv3.Client // of the last server. The first is the keeper
+			for i := range c.servers {
+				_, client = nt.StartEqual(t, c.through.URL("postgres"), "--datastore-name="+name, fmt.Sprint("--name=s", i),
+					fmt.Sprint("--quota-backend-bytes=", c.quota))
+			}
 			var puts []clientv3.Op
 			for i := range c.keys {
 				puts = append(puts, clientv3.OpPut(fmt.Sprint(i), strings.Repeat("v", c.bytes)))
