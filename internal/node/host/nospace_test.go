@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/admin/adminpb"
+	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -49,4 +50,20 @@ func testLargerQuota(t *testing.T, flags ...string) {
 			t.Fatalf("with %s the store is full: %v, want %v", c.name, !c.full, c.full)
 		}
 	}
+}
+
+func TestLargerQuotaOnTwoHosts(t *testing.T) {
+	t.Parallel()
+	flags := []string{"--datastore=" + pg.Run(t, pg.Options{}).URL("postgres"), "--quota-backend-bytes=2000000"}
+	a, b := newFixture(t, append(flags, "--name=a")...), newFixture(t, append(flags, "--name=b")...)
+	a.create("red")
+	put := func(f *fixture) error {
+		conn := f.as(f.clientCA.Client("red"))
+		defer conn.Close()
+		_, err := pb.NewKVClient(conn).Put(nt.Patient(t), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 200_000)})
+		return err
+	}
+	await.Until(t, "NOSPACE", func() bool { return errors.Is(put(b), rpctypes.ErrGRPCNoSpace) })
+	a.setQuota("red", 8e6)
+	await.Until(t, "a write on each host", func() bool { return put(b) == nil && put(a) == nil })
 }
