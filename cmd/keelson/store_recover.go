@@ -22,7 +22,8 @@ const storeRecoverUsage = `Usage:
 Bring back the stores of a lost host, or only the named ones. Start a new host with the old one's flags first. Each store gets its
 ID, settings, state and newest data from the backup. It admits no client until its data are complete.
 
-The old host must be gone, because the stores go on in their old folders. For a drill, use --dry-run or a copy of the backup.
+The old host must be gone, because the stores go on in their old folders. The command first watches the backup for about two of its
+intervals, at most 150 s, and refuses if it changes. An idle host goes unnoticed. For a drill, use --dry-run or a copy of the backup.
 
 The command changes no store that the host has, so you can run it again. If a store fails, the others go on, and it exits with 1.
 

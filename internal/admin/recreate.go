@@ -55,7 +55,14 @@ func (s *Service) Recreate(ctx context.Context, saved *catalog.Store, fill func(
 
 // CheckRecreate returns an error if a saved entry's name or clients are taken. An expired certificate or a missing key is no obstacle.
 func (s *Service) CheckRecreate(saved *catalog.Store, all *catalog.Listing) error {
-	if e := all.Stores[saved.Name]; e != nil && !remnant(e) && !e.Recovering {
+	switch e := all.Stores[saved.Name]; {
+	case e == nil, remnant(e), e.Recovering:
+	case e.State == catalog.Damaged:
+		return status.Errorf(codes.FailedPrecondition, `the host's entry of this store is damaged. Its data are untouched, and may be newer than `+
+			`the backup. To take the backup's, run "keelson store delete --forget %s", and recover again`, e.Name)
+	case e.WentBack != nil: // its purge would be backed up, and leave nothing to recover
+		return status.Errorf(codes.FailedPrecondition, `the host holds this store, because the catalog went back: see "keelson store show %s"`, e.Name)
+	default:
 		return status.Errorf(codes.AlreadyExists, `the host has a store of this name that differs from the backup's. To drop it, run `+
 			`"keelson store delete --purge %s", and recover again. To keep it, run "keelson store accept %[1]s"`, saved.Name)
 	}

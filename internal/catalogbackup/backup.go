@@ -44,9 +44,17 @@ type content struct {
 }
 
 // List returns the history of each name.
-func (b *Backup) List(ctx context.Context) (map[string]History, error) {
+func (b *Backup) List(ctx context.Context) (map[string]History, error) { return b.list(ctx, root) }
+
+// History returns the history of one name.
+func (b *Backup) History(ctx context.Context, name string) (History, error) {
+	all, err := b.list(ctx, folder+name+"/")
+	return all[name], err
+}
+
+func (b *Backup) list(ctx context.Context, prefix string) (map[string]History, error) {
 	all, newer := map[string]History{}, false
-	err := b.Place.ListObjects(ctx, root, func(name string, _ int64) {
+	err := b.Place.ListObjects(ctx, prefix, func(name string, _ int64) {
 		if r, ok := parseRecord(name); ok {
 			all[r.store] = append(all[r.store], r)
 		}

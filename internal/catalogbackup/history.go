@@ -67,6 +67,15 @@ func (h History) Present() string {
 	return ""
 }
 
+// IDs returns the set of the stores that have had the name.
+func (h History) IDs() map[string]bool {
+	ids := map[string]bool{}
+	for _, r := range h {
+		ids[r.id] = true
+	}
+	return ids
+}
+
 // Newest returns the name of the newest object. The history must not be empty.
 func (h History) Newest() string { return h[0].String() }
 

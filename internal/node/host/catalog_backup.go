@@ -36,6 +36,8 @@ const (
 type catalogSaver struct {
 	catalogbackup.Backup
 	catalog catalog.Catalog // not traced, so that remnants can be removed
+	// sleep is how a recovery waits while it watches the backup.
+	sleep func(context.Context, time.Duration) bool
 
 	// saving is held during a comparison or an acceptance. It guards saved.
 	saving sync.Mutex
@@ -55,7 +57,7 @@ func (h *Host) openSaver() error {
 	if err != nil {
 		return err
 	}
-	h.saver = &catalogSaver{Backup: catalogbackup.Backup{Place: place}, catalog: plain}
+	h.saver = &catalogSaver{Backup: catalogbackup.Backup{Place: place}, catalog: plain, sleep: wait.Sleep}
 	h.saver.Recipients, err = agekeys.Recipients(h.opts.BackupRecipients)
 	return err
 }

@@ -2,8 +2,8 @@ package host
 
 import (
 	"maps"
+	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/base/condition"
@@ -41,6 +41,9 @@ func hasCondition(list []condition.Condition, name condition.Name) bool {
 	return slices.ContainsFunc(list, func(c condition.Condition) bool { return c.Name == name })
 }
 
+// storeCommand matches a command in a remedy, up to its closing quote.
+var storeCommand = regexp.MustCompile(`"keelson store [^"]*`)
+
 // logConditions keeps a list for each store that has conditions. The lists log when a condition begins, lasts and ends.
 func (h *Host) logConditions(lists map[string]*condition.List) {
 	all := h.ownConditions()
@@ -54,7 +57,7 @@ func (h *Host) logConditions(lists map[string]*condition.List) {
 			lists[name] = condition.NewList(h.logger.With("store", name))
 		}
 		for _, c := range holding {
-			c.Remedy = strings.ReplaceAll(c.Remedy, " "+name+`"`, " "+name+" "+process.AdminFlag(h.opts)+`"`) // each command ends with the name
+			c.Remedy = storeCommand.ReplaceAllStringFunc(c.Remedy, func(command string) string { return command + " " + process.AdminFlag(h.opts) })
 			lists[name].Set(c)
 		}
 	}

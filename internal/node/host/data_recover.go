@@ -31,6 +31,7 @@ type recovery struct {
 	identities []age.Identity
 	histories  map[string]catalogbackup.History
 	listing    *catalog.Listing
+	watched    map[string]sighting // by the store's name; nil in a dry run
 }
 
 // Recover implements keelson.v1.StoreData.
@@ -63,7 +64,7 @@ func (d dataService) Recover(request *adminpb.StoreRecoverRequest, stream adminp
 	return g.Wait()
 }
 
-// plan returns the names of the stores to look at.
+// plan returns the names of the stores to look at. It watches the backup first, if any of them is to be recovered.
 func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 	if r.saver == nil {
 		return nil, errors.New("the host keeps no backups: start it with the backup flags of the lost host")
@@ -78,8 +79,7 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 		return nil, err
 	}
 	maps.DeleteFunc(r.histories, func(name string, h catalogbackup.History) bool {
-		e := r.listing.Stores[name]
-		return h.Present() == "" || !e.Exists() && h.LeadsTo(e) // the backup may not have this host's purge yet
+		return isPurged(h, r.listing.Stores[name])
 	})
 	const remedy = `Check the host's backup flags. "keelson store restore --backup-folder" reads a folder that has no entry`
 	for _, name := range r.request.Names {
@@ -91,15 +91,44 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 	case len(r.histories) == 0:
 		return nil, fmt.Errorf("%s has no catalog with stores. %s", r.saver.Place, remedy)
 	case len(r.request.Names) > 0:
-		return slices.Compact(slices.Sorted(slices.Values(r.request.Names))), nil
+		names = slices.Compact(slices.Sorted(slices.Values(r.request.Names)))
+	default:
+		names = slices.Sorted(maps.Keys(r.histories))
 	}
-	return slices.Sorted(maps.Keys(r.histories)), nil
+	if r.request.DryRun || !slices.ContainsFunc(names, func(name string) bool { return lacks(r.histories[name], r.listing.Stores[name]) }) {
+		return names, nil
+	}
+	return names, r.watch(ctx)
+}
+
+// isPurged reports whether the backup's store was purged. The backup may not have this host's purge yet. e may be nil.
+func isPurged(h catalogbackup.History, e *catalog.Store) bool {
+	return h.Present() == "" || !e.Exists() && h.LeadsTo(e)
+}
+
+// lacks reports whether the backup has a store, and the host has none of that name. e may be nil.
+func lacks(h catalogbackup.History, e *catalog.Store) bool { return !e.Exists() && !isPurged(h, e) }
+
+// reread returns a name's history and the catalog as they are now, because the plan may be hours old.
+func (r *recovery) reread(ctx context.Context, name string) (catalogbackup.History, *catalog.Listing, error) {
+	history, err := r.saver.History(ctx, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	listing, err := r.catalog.Read(ctx, 0)
+	if err == nil && isPurged(history, listing.Stores[name]) {
+		err = errors.New("the store was purged meanwhile")
+	}
+	return history, listing, err
 }
 
 // store brings the store resp.Name back, unless the host has it.
 func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse) error {
-	history := r.histories[resp.Name]
-	if e := r.listing.Stores[resp.Name]; history.LeadsTo(e) {
+	history, listing, err := r.reread(ctx, resp.Name)
+	if err != nil {
+		return err
+	}
+	if e := listing.Stores[resp.Name]; history.LeadsTo(e) {
 		resp.Id, resp.State = e.ID, string(e.State)
 		return nil
 	}
@@ -112,14 +141,17 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 	if saved == nil || doubt != nil && !r.request.AcceptLoss {
 		return recoveryRemedy(doubt)
 	}
-	if err := r.service.CheckRecreate(saved, r.listing); err != nil {
+	if err := r.service.CheckRecreate(saved, listing); err != nil {
 		return err
 	}
 	b.entry = &catalog.Store{Name: saved.Name, ID: saved.ID}
 	fill := func(ctx context.Context, next *catalog.Store) error {
-		return recoveryRemedy(b.fill(ctx, r.hosting.Site(tenantOf(next))))
+		if err := b.fill(ctx, r.hosting.Site(tenantOf(next))); err != nil {
+			return recoveryRemedy(err)
+		}
+		return r.confirm(ctx, saved.Name, saved.ID)
 	}
-	err := b.choose(ctx)
+	err = b.choose(ctx)
 	switch {
 	case r.request.AcceptLoss && (errors.Is(err, archive.ErrNoBackup) || errors.Is(err, archive.ErrSeveralStores)):
 		fill, err = r.Make, nil

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -14,10 +15,15 @@ import (
 	"time"
 
 	"filippo.io/age"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/catalogbackup"
+	"github.com/keelson-io/keelson/internal/node/process"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -46,6 +52,7 @@ func (f *fixture) loseMachine(image string, flags ...string) {
 		f.t.Fatal(err)
 	}
 	f.start(flags...)
+	f.duringWatch(func() {})
 }
 
 func (f *fixture) purge(name string) {
@@ -209,5 +216,121 @@ func TestRecoverHidesNoLoss(t *testing.T) {
 	f.awaitCondition("server_key_missing", "keyless")
 	if f.nameServer("keyless"); strings.Contains(f.page(), "server_key_missing") {
 		t.Error("the condition has outlasted its remedy")
+	}
+}
+
+// duringWatch runs fn in place of the next recovery's wait.
+func (f *fixture) duringWatch(fn func()) {
+	f.saver.sleep = func(context.Context, time.Duration) bool {
+		f.saver.sleep = func(context.Context, time.Duration) bool { return true }
+		fn()
+		return true
+	}
+}
+
+func TestRecoverBesideLiveHost(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t)
+	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + p.path()}
+	live, drill := newFixture(t, flags...), newFixture(t, flags...)
+	live.create("idle")
+	busy := pb.NewKVClient(live.as(live.create("busy")))
+	live.wantSaved()
+	for name, activity := range map[string]func(){
+		"a write": func() {
+			r := nt.Must[*pb.PutResponse](t)(busy.Put(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}))
+			nt.AwaitBackup(t, filepath.Join(p.path(), live.Listing().Stores["busy"].ID), r.Header.Revision)
+		},
+		"a setting":   func() { live.setQuota("busy", 50e6) },
+		"a new store": func() { live.create("new") },
+	} {
+		drill.duringWatch(func() { activity(); live.wantSaved() })
+		r := &recovery{Host: drill.Host, request: &adminpb.StoreRecoverRequest{Names: []string{"idle"}, AcceptLoss: true}}
+		if _, err := r.plan(nt.Patient(t)); !errors.Is(err, errOldHostRuns) {
+			t.Errorf("with %s: got %v, want a refusal", name, err)
+		}
+	}
+
+	// The old host wakes up after the watch.
+	live.stop()
+	r := &recovery{Host: drill.Host, request: new(adminpb.StoreRecoverRequest)}
+	nt.Must[[]string](t)(r.plan(nt.Patient(t)))
+	live.start(flags...)
+	nt.Must[*pb.PutResponse](t)(pb.NewKVClient(live.as(live.clientCA.Client("idle"))).Put(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}))
+	nt.AwaitBackup(t, filepath.Join(p.path(), live.Listing().Stores["idle"].ID), 3)
+	if err := r.store(nt.Patient(t), &adminpb.StoreRecoverResponse{Name: "idle"}); !strings.Contains(fmt.Sprint(err), errOldHostRuns.Error()) {
+		t.Errorf("with a late write: got %v, want a refusal", err)
+	}
+	drill.wantOwner(drill.clientCA.Client("idle"), "")
+}
+
+// A recovery of many stores takes long. Meanwhile another command may recover one of them, and the operator may go on with it.
+func TestSlowRecoveryUndoesNothing(t *testing.T) {
+	t.Parallel()
+	flags := []string{"--backup-continuous=100ms", "--backup-dir=" + t.TempDir()}
+	f := newFixture(t, flags...)
+	purged := f.create("purged")
+	f.create("kept")
+	f.loseMachine(t.TempDir(), flags...)
+	slow := &recovery{Host: f.Host, request: new(adminpb.StoreRecoverRequest)}
+	nt.Must[[]string](t)(slow.plan(nt.Patient(t)))
+	f.wantRecovery(slow.request, map[string]string{"purged": "active", "kept": "active"})
+	f.purge("purged")
+	if err := slow.store(nt.Patient(t), &adminpb.StoreRecoverResponse{Name: "purged"}); !strings.Contains(fmt.Sprint(err), "was purged") {
+		t.Errorf("the purged store: got %v, want a refusal", err)
+	}
+	f.wantOwner(purged, "")
+	if err := slow.store(nt.Patient(t), &adminpb.StoreRecoverResponse{Name: "kept"}); err != nil {
+		t.Errorf("the recovered store: %v", err)
+	}
+}
+
+// The purge of a held store is backed up, so no recovery could follow it. A damaged entry cannot be purged.
+func TestRecoverAdvisesNoFinalPurge(t *testing.T) {
+	f, saved := newFixture(t), &catalog.Store{Name: "red"}
+	for want, e := range map[string]*catalog.Store{
+		"keelson store show red": {Name: "red", State: catalog.Active, WentBack: &catalog.WentBack{Seen: saved}},
+		"--forget red":           {Name: "red", State: catalog.Damaged},
+	} {
+		got := fmt.Sprint(f.service.CheckRecreate(saved, &catalog.Listing{Stores: map[string]*catalog.Store{"red": e}}))
+		if !strings.Contains(got, want) || strings.Contains(got, "--purge") {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+// folderBucket lists only whole folders, as Amazon's directory buckets do.
+type folderBucket struct{ archive.Objects }
+
+func (b folderBucket) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+	if !strings.HasSuffix(prefix, "/") {
+		return errors.New("the prefix must end in a slash")
+	}
+	return b.Objects.ListObjects(ctx, prefix, fn)
+}
+
+func TestEarlierFoldersInDirectoryBucket(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, "--backup-continuous=100ms", "--backup-dir="+t.TempDir())
+	f.create("red")
+	f.create("red-2")
+	f.wantSaved()
+	place, red := folderBucket{f.saver.Place}, f.Listing().Stores["red"]
+	f.purge("red")
+	if got := foldersOf(t.Context(), place, red); len(got) != 1 || !got[red.ID] {
+		t.Errorf("got %v, want %s", got, red.ID)
+	}
+	if all, err := (&catalogbackup.Backup{Place: place}).List(t.Context()); len(all) != 2 {
+		t.Errorf("got %v, %v, want two names", all, err)
+	}
+}
+
+func TestLoggedRemediesNameTheSocket(t *testing.T) {
+	f, lists := newFixture(t), map[string]*condition.List{}
+	f.stop()
+	f.rules.Store(&rules{listing: &catalog.Listing{Stores: map[string]*catalog.Store{"red": {Name: "red", ServerCert: "keyless", Lost: 5}}}})
+	f.logConditions(lists)
+	if got := fmt.Sprint(lists["red"].All()); strings.Count(got, process.AdminFlag(f.opts)+`"`) != 3 {
+		t.Errorf("want three commands with the socket: %s", got)
 	}
 }

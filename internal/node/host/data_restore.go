@@ -16,6 +16,8 @@ import (
 	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/catalogbackup"
 	"github.com/keelson-io/keelson/internal/restore"
 )
 
@@ -167,16 +169,26 @@ func (r *backupRestore) otherFolders(ctx context.Context) string {
 	if err != nil {
 		return ""
 	}
-	folders := map[string]bool{}
-	_ = place.ListObjects(ctx, r.entry.ID[:strings.LastIndex(r.entry.ID, "_")+1], func(name string, _ int64) { // only a hint
-		if folder, _, ok := strings.Cut(name, "/"); ok && folder != r.entry.ID && folder != r.request.Folder {
-			folders[folder] = true
-		}
-	})
+	folders := foldersOf(ctx, place, r.entry)
+	delete(folders, r.entry.ID)
+	delete(folders, r.request.Folder)
 	if len(folders) == 0 {
 		return ""
 	}
 	return "Earlier stores of this name have backups. Give one as --backup-folder: " + strings.Join(slices.Sorted(maps.Keys(folders)), ", ")
+}
+
+// foldersOf returns the folders of all stores that have had an entry's name. The result is only a hint, so it may be incomplete.
+func foldersOf(ctx context.Context, place archive.Objects, e *catalog.Store) map[string]bool {
+	history, _ := (&catalogbackup.Backup{Place: place}).History(ctx, e.Name)
+	folders := history.IDs()
+	// Earlier releases saved no entries. A directory bucket refuses this prefix, and a listing of all stores would take too long.
+	_ = place.ListObjects(ctx, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {
+		if folder, _, ok := strings.Cut(name, "/"); ok {
+			folders[folder] = true
+		}
+	})
+	return folders
 }
 
 // withRemedy adds what the operator can do to an error of package archive.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/restore"
 	"github.com/keelson-io/keelson/server/config"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
@@ -13,7 +14,7 @@ import (
 // A backup is restored only after this server has seen it stand still, by the interval of the server that wrote it. No time in it counts.
 func TestGrowingBackupIsNotRestored(t *testing.T) {
 	for _, c := range []struct{ skew, noted, quiet time.Duration }{
-		{-30 * time.Second, 0, 55 * time.Second}, {-400 * 24 * time.Hour, 10 * time.Second, 105 * time.Second}, {time.Hour, time.Hour, maxQuiet},
+		{-30 * time.Second, 0, 55 * time.Second}, {-400 * 24 * time.Hour, 10 * time.Second, 105 * time.Second}, {time.Hour, time.Hour, restore.MaxQuiet},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			second := &comeback{Process: &Process{opts: config.Options{BackupContinuous: 5 * time.Second}}}

@@ -1,7 +1,6 @@
 package process
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,8 +41,6 @@ const (
 	minRestorePause, maxRestorePause = 100 * time.Millisecond, 10 * time.Second
 	// badBackupPause follows an attempt that could not read an object. Such an attempt may have downloaded much.
 	badBackupPause = time.Minute
-	// A backup must stand still for the interval of its server, and then for as long again, within these bounds. maxQuiet limits the sum.
-	minSlack, maxSlack, maxQuiet = time.Second, 30 * time.Second, 150 * time.Second
 	// afterGrowth multiplies that time once the backup was seen to grow.
 	afterGrowth = 5
 	// restoreLogInterval is the time between two lines about the progress.
@@ -64,7 +61,7 @@ type comeback struct {
 	vacancy   *cluster.Vacancy // nil if the server cannot be a member of a larger cluster
 	alone     bool             // --initial-cluster has no other member
 	catalog   *archive.Catalog // the last listing
-	seen      extent           // of the last listing
+	seen      restore.Extent   // of the last listing
 	seenSince time.Time
 	grown     bool // the extent has changed since the first listing
 }
@@ -72,29 +69,6 @@ type comeback struct {
 type objectTarget interface {
 	backup.Target
 	archive.Objects
-}
-
-// extent changes whenever a server writes to the backup of a store.
-type extent struct {
-	store archive.StoreID
-	// end is the sum of the timelines' ends. objects leaves out the notes, which an operator writes too.
-	revision, rank, end int64
-	objects             int
-}
-
-func extentOf(s *archive.Store) extent {
-	e := extent{store: s.ID, revision: s.Revision()}
-	for _, t := range s.Timelines {
-		if t.Trunk != nil {
-			continue
-		}
-		e.rank, e.end = max(e.rank, t.Rank), e.end+t.End().Position
-		e.objects += len(t.Logs)
-		for _, b := range t.Bases {
-			e.objects += len(b.Parts)
-		}
-	}
-	return e
 }
 
 // Restorer checks the flags of --restore-if-empty, and returns a function that does its work. The function's argument is the data
@@ -271,7 +245,7 @@ func (c *comeback) remedyFor(err error) string {
 
 // acceptCommand returns the command that gives up a timeline of the last listing. It needs the key to find a branch that has no note.
 func (c *comeback) acceptCommand(t *archive.Timeline) string {
-	flags := []string{"--backup-store=" + c.seen.store.String(), "--timeline=" + t.ID.String()}
+	flags := []string{"--backup-store=" + c.seen.Store.String(), "--timeline=" + t.ID.String()}
 	if t.Trunk != nil && c.opts.BackupIdentityFile != "" {
 		flags = append(flags, "--backup-identity-file="+restore.Absolute(c.opts.BackupIdentityFile))
 	}
@@ -408,17 +382,13 @@ var (
 // checkQuiet returns an error unless this server has seen the backup stand still for longer than its server's interval. The times in the
 // backup play no part: either clock may be wrong.
 func (c *comeback) checkQuiet(s *archive.Store) error {
-	if e := extentOf(s); e != c.seen {
-		c.grown = c.seen != extent{}
+	if e := restore.ExtentOf(s); e != c.seen {
+		c.grown = c.seen != restore.Extent{}
 		c.seen, c.seenSince = e, time.Now()
 	}
-	settings, _ := s.Timelines[0].Settings()
-	interval, quiet := cmp.Or(settings.Interval, c.opts.BackupContinuous), maxSlack
-	if interval > 0 {
-		quiet = min(interval+min(interval+minSlack, maxSlack), maxQuiet)
-	}
+	quiet := restore.QuietTime(s, c.opts.BackupContinuous)
 	if c.grown { // the writer ran a moment ago, and its clients may only be pausing
-		quiet = min(afterGrowth*quiet, maxQuiet)
+		quiet = min(afterGrowth*quiet, restore.MaxQuiet)
 	}
 	switch {
 	case time.Since(c.seenSince) >= quiet:
@@ -458,7 +428,7 @@ func (c *comeback) restore(ctx context.Context, s *archive.Store) error {
 			switch now, err := c.look(ctx); {
 			case err != nil:
 				return postponed{err}
-			case now == nil || extentOf(now) != listed:
+			case now == nil || restore.ExtentOf(now) != listed:
 				return postponed{errInUse}
 			}
 			return nil
