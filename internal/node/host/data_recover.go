@@ -38,6 +38,7 @@ type recovery struct {
 func (d dataService) Recover(request *adminpb.StoreRecoverRequest, stream adminpb.StoreData_RecoverServer) error {
 	r := &recovery{Host: d.Host, request: request}
 	ctx := contain.With(stream.Context(), func(err error) { d.logger.Error("the recovery of a store has caused a panic", "error", err) })
+	ctx = restore.Patiently(ctx, d.logger)
 	names, err := r.plan(ctx)
 	if err != nil {
 		return status.Error(codes.FailedPrecondition, err.Error())
