@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
@@ -121,13 +122,14 @@ func slowly(from io.Reader) io.Reader {
 // TestS3SlowLink also has a server that ignores the range of a read.
 func TestS3SlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var stored []byte
+		var stored atomic.Value // the first attempt is given up, and overlaps the second
 		s := fakeBucket(t, S3Options{}, replies(func(r *http.Request) (int, io.Reader) {
 			if r.Method == http.MethodPut {
-				stored, _ = io.ReadAll(slowly(r.Body))
+				data, _ := io.ReadAll(slowly(r.Body))
+				stored.Store(string(data))
 				return 200, http.NoBody
 			}
-			return 200, slowly(strings.NewReader(string(stored)))
+			return 200, slowly(strings.NewReader(stored.Load().(string)))
 		}))
 		check(t, s.PutObject(t.Context(), "c/1", []byte("0123456789")))
 		if got, err := s.ReadObject(t.Context(), "c/1", 3, 5); err != nil || string(got) != "34567" {

@@ -23,6 +23,12 @@ var (
 	errReplaced = errors.New("the object was replaced during the download")
 )
 
+// noSuchKey is fs.ErrNotExist in the words of a bucket.
+type noSuchKey struct{}
+
+func (noSuchKey) Error() string { return "the key does not exist" }
+func (noSuchKey) Unwrap() error { return fs.ErrNotExist }
+
 // ReadObject returns length bytes of an object from offset on, or fewer if the object ends. The error for a missing object is
 // fs.ErrNotExist. The error for a missing bucket is not.
 func (s *S3) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
@@ -109,7 +115,7 @@ func (d *download) get(ctx context.Context, c minio.Core) error {
 	body, info, header, err := c.GetObject(ctx, d.s.o.Bucket, d.key, o)
 	switch refusal := minio.ToErrorResponse(err); {
 	case refusal.Code == minio.NoSuchKey:
-		return fs.ErrNotExist
+		return noSuchKey{}
 	case refusal.StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return nil
 	case err != nil:
