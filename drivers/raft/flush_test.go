@@ -242,12 +242,12 @@ func TestWritesRefusedWhileSaveFails(t *testing.T) {
 	c.found(1)
 	end := c.put(10)
 	_, l := c.leader(0)
-	away := c.dirs[1] + ".away"
-	if err := os.Rename(c.dirs[1], away); err != nil {
+	last := newBatch(1, 10)
+	if err := l.Append(t.Context(), end, last); err != nil {
 		t.Fatal(err)
 	}
-	last := newBatch(1, 10)
-	if err := l.Append(t.Context(), end, last); err != nil { // succeeds, because the Raft log's file is already open
+	away := c.dirs[1] + ".away"
+	if err := os.Rename(c.dirs[1], away); err != nil {
 		t.Fatal(err)
 	}
 	l.requestSave()
