@@ -377,7 +377,7 @@ func TestExpiryFreesAFullPlace(t *testing.T) {
 		}
 		w.opts.KeepFor, w.place.listTime = time.Hour, time.Millisecond
 		w.start(true)
-		sleep(time.Hour)
+		sleep(2*w.opts.KeepFor + 3*w.opts.Interval) // the pauses might be jumps of the clock, so removal may wait that long
 		w.hasAll(w.rev)
 	})
 }
