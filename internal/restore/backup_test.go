@@ -1,6 +1,7 @@
 package restore_test
 
 import (
+	"crypto/rand"
 	"errors"
 	"log/slog"
 	"os"
@@ -37,7 +38,9 @@ func newBackup(t *testing.T) (b restore.Backup, object string) {
 	s := nt.Begin(t, *newSite(t, nt.ComebackFlags(place)...).Flags)
 	c := nt.ClientAs(t, "", s.Ready(t).Address())
 	nt.AwaitBackup(t, place, 1)
-	rev := kt.Create(t, c, "k", "v")
+	value := make([]byte, 1<<19) // too large to be read with the object's table
+	_, _ = rand.Read(value)
+	rev := kt.Create(t, c, "k", string(value))
 	kt.OK(t, s.Stop())
 	store := nt.AwaitBackup(t, place, rev)
 	logs := store.Timelines[0].Logs

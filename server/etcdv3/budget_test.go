@@ -358,9 +358,9 @@ func TestStalledClientIsCutOff(t *testing.T) {
 func TestSlowClientIsServed(t *testing.T) {
 	for name, call := range largeCalls {
 		withBudget(t, name, func(b *budgeted) {
-			b.fill("m", 5*listKeys)
+			b.fill("m", testBudget/listValue-1)
 			slow := b.begin(b.Context(), b.dialSlow(func() time.Duration { return 2 * time.Second }), call.method, call.request)
-			// This answer is larger than the budget, and so waits for all of the slow one.
+			// This answer needs nearly the whole budget, and so waits for all of the slow one.
 			huge := b.begin(b.Context(), b.dial(), pb.KV_Range_FullMethodName, &pb.RangeRequest{Key: []byte("m"), RangeEnd: []byte("n")})
 			waiting, began := b.stats().Waiting, time.Now()
 			var wg sync.WaitGroup

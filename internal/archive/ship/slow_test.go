@@ -2,6 +2,8 @@ package ship
 
 import (
 	"context"
+	"crypto/rand"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -143,4 +145,26 @@ func TestOmittedObjectsKeepTheirTimeline(t *testing.T) {
 	if new(remover).removeBefore(t.Context(), &archive.Timeline{Omitted: 1}, 1<<62) {
 		t.Error("the timeline counts as removed")
 	}
+}
+
+// The values are too large to be read when the View is opened. So the reader must find them in the merged object.
+func TestLargeValuesAreFollowedThroughAMerge(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		s, value := w.start(true), make([]byte, 300<<10)
+		for i := range 3 {
+			_, _ = rand.Read(value)
+			s.put(fmt.Sprint(i), string(value))
+			sleep(2 * time.Second)
+		}
+		s.stop()
+		v, store := got(w.open(archive.Moment{})), w.place.store(t)
+		var pieces []*archive.Piece
+		for _, o := range store.Timelines[0].Logs {
+			pieces = append(pieces, got(archive.ReadPieces(t.Context(), w.place, o))...)
+			must(w.place.RemoveObject(t.Context(), o.Name()))
+		}
+		merged := archive.NewLog(store.ID, v.Timeline, 1, pieces)
+		must(w.place.PutObject(t.Context(), merged.Name(), archive.Encode(merged, pieces)))
+		w.shows(v, w.rev)
+	})
 }

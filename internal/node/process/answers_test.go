@@ -67,8 +67,8 @@ func TestUnreadJSONAnswers(t *testing.T) {
 	if got := nt.Scrape(t, address)[budgetUsed]; got < 48e6 {
 		t.Errorf("two unread answers take %v bytes", got)
 	}
-	// The unused branch is larger than the budget, so the transaction waits until both are gone.
-	nt.Must[*pb.TxnResponse](t)(kv.Txn(nt.Patient(t), &pb.TxnRequest{Failure: slices.Repeat([]*pb.RequestOp{listOp}, 7)}))
+	// The unused branch needs most of the budget, so the transaction waits until both are gone.
+	nt.Must[*pb.TxnResponse](t)(kv.Txn(nt.Patient(t), &pb.TxnRequest{Failure: slices.Repeat([]*pb.RequestOp{listOp}, 5)}))
 	await.Until(t, "the budget to be free after the transaction", func() bool { return nt.Scrape(t, address)[budgetUsed] == 0 })
 	if got := nt.Scrape(t, address)["keelson_answer_budget_cutoffs_total"]; got != 2 {
 		t.Errorf("%v clients were cut off, want 2", got)
