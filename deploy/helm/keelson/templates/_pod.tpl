@@ -39,18 +39,13 @@ imagePullSecrets:
 {{- with get ((first .).Values.global | default dict) (last .) }}{{ if kindIs "string" . }}{{ . }}{{ end }}{{ end -}}
 {{- end }}
 
-{{/*
-keelson.repository is image.repository, with global.imageRegistry in the place of its registry. A public registry is no mirror:
-a stranger may own the project's name there, or a name from another registry.
-*/}}
+{{/* keelson.repository is image.repository, with global.imageRegistry in the place of its registry. */}}
 {{- define "keelson.repository" -}}
 {{- $repository := .Values.image.repository -}}
 {{- with include "keelson.global" (list . "imageRegistry") -}}
 {{- $registry := print (trimSuffix "/" .) "/" -}}
 {{- $path := regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "" -}}
-{{- $public := regexMatch `^([^/]*\.)?((docker|ghcr|quay|gcr)\.io|hub\.docker\.com|gitlab\.com|ecr\.aws)/$` $registry -}}
-{{- $foreign := and $public (or (ne $path $repository) (hasPrefix "keelson/" $path)) -}}
-{{- if not (or $foreign (hasPrefix $registry $repository)) }}{{ $repository = print $registry $path }}{{ end -}}
+{{- if not (hasPrefix $registry $repository) }}{{ $repository = print $registry $path }}{{ end -}}
 {{- end -}}
 {{- $repository -}}
 {{- end }}
