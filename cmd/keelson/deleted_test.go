@@ -30,9 +30,11 @@ func TestNoWriteIsAcknowledgedIntoDeletedFiles(t *testing.T) {
 			kt.OK(t, os.Rename(lost, aside))
 			_, err = c.Put(kt.Context(t), "after", "v")
 			kt.Equal(t, err != nil, true)
-			answer := nt.Must[*http.Response](t)(http.Get("http://" + address + "/readyz"))
-			defer answer.Body.Close()
-			kt.Equal(t, answer.StatusCode, http.StatusServiceUnavailable)
+			await.Until(t, "/readyz to fail", func() bool {
+				answer := nt.Must[*http.Response](t)(http.Get("http://" + address + "/readyz"))
+				defer answer.Body.Close()
+				return answer.StatusCode == http.StatusServiceUnavailable
+			})
 			mustRun(t, nil, "snapshot save "+t.TempDir()+"/db --endpoints "+address)
 
 			kt.OK(t, errors.Join(os.RemoveAll(lost), os.Rename(aside, lost)))
