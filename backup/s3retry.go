@@ -112,7 +112,7 @@ func (s *S3) mayPass(err error) bool {
 		errors.As(err, new(*url.Error)) && !errors.As(err, new(*tls.CertificateVerificationError))
 }
 
-// request runs do with the client, until it has succeeded or a.again gives up.
+// request repeats a call until it succeeds, or until attempts.again returns false.
 func request[T any](ctx context.Context, a attempts, do func(context.Context, minio.Core) (T, error)) (T, error) {
 	for {
 		if value, err := attempt(ctx, &a, do); !a.again(ctx, err) {

@@ -85,7 +85,7 @@ func (c *verifyCommand) checkSnapshot(r io.Reader, b backup.Backup) (proved bool
 	return true, etcdfile.VerifyHash(plain)
 }
 
-// firstFailure tells a place that fails from a snapshot that is bad.
+// firstFailure records the first read error, so that an outage is not reported as a bad snapshot.
 type firstFailure struct {
 	io.Reader
 	err error
