@@ -11,7 +11,7 @@ GO_WANTED := $(shell sed -n 's/^go //p' go.mod)
 .DEFAULT_GOAL := help
 
 # The targets that a newcomer needs first.
-FIRST := run build test lint fuzz kube kube-down bench docs release image clean
+FIRST := run build test lint sim fuzz kube kube-down bench docs release image clean
 
 # The targets that have a description, and the suites among them.
 TARGETS = $(shell sed -nE 's/^([a-z][a-z0-9-]*):.*\#\# .*/\1/p' Makefile)
@@ -85,23 +85,31 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 	PATH=$(BIN):$$PATH protoc -I internal/usage/usagepb \
 		--go_out=internal/usage/usagepb --go_opt=paths=source_relative \
 		--go-grpc_out=internal/usage/usagepb --go-grpc_opt=paths=source_relative usage.proto
-	PATH=$(BIN):$$PATH protoc -I internal/quota/quotapb \
-		--go_out=internal/quota/quotapb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/quota/quotapb --go-grpc_opt=paths=source_relative quota.proto
-	PATH=$(BIN):$$PATH protoc -I internal/admin/adminpb \
-		--go_out=internal/admin/adminpb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/admin/adminpb --go-grpc_opt=paths=source_relative admin.proto data.proto
-	PATH=$(BIN):$$PATH protoc -I internal/selfmanage/sizepb \
-		--go_out=internal/selfmanage/sizepb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/selfmanage/sizepb --go-grpc_opt=paths=source_relative size.proto
-	PATH=$(BIN):$$PATH protoc -I internal/selfmanage/peerspb \
-		--go_out=internal/selfmanage/peerspb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/selfmanage/peerspb --go-grpc_opt=paths=source_relative peers.proto
+	PATH=$(BIN):$$PATH protoc -I internal/usage/bugreport/bugreportpb \
+		--go_out=internal/usage/bugreport/bugreportpb --go_opt=paths=source_relative \
+		--go-grpc_out=internal/usage/bugreport/bugreportpb --go-grpc_opt=paths=source_relative bugreport.proto
+	PATH=$(BIN):$$PATH protoc -I internal/past/heal/healpb \
+		--go_out=internal/past/heal/healpb --go_opt=paths=source_relative \
+		--go-grpc_out=internal/past/heal/healpb --go-grpc_opt=paths=source_relative heal.proto
+	PATH=$(BIN):$$PATH protoc -I internal/usage/quota/quotapb \
+		--go_out=internal/usage/quota/quotapb --go_opt=paths=source_relative \
+		--go-grpc_out=internal/usage/quota/quotapb --go-grpc_opt=paths=source_relative quota.proto
+	PATH=$(BIN):$$PATH protoc -I internal/node/host/admin/adminpb \
+		--go_out=internal/node/host/admin/adminpb --go_opt=paths=source_relative \
+		--go-grpc_out=internal/node/host/admin/adminpb --go-grpc_opt=paths=source_relative admin.proto data.proto
+	PATH=$(BIN):$$PATH protoc -I internal/node/cluster/selfmanage/sizepb \
+		--go_out=internal/node/cluster/selfmanage/sizepb --go_opt=paths=source_relative \
+		--go-grpc_out=internal/node/cluster/selfmanage/sizepb --go-grpc_opt=paths=source_relative size.proto
+	PATH=$(BIN):$$PATH protoc -I internal/node/cluster/selfmanage/peerspb \
+		--go_out=internal/node/cluster/selfmanage/peerspb --go_opt=paths=source_relative \
+		--go-grpc_out=internal/node/cluster/selfmanage/peerspb --go-grpc_opt=paths=source_relative peers.proto
 	PATH=$(BIN):$$PATH protoc -I internal/node/equals/equalspb --go_out=internal/node/equals/equalspb --go_opt=paths=source_relative equals.proto
 
 .PHONY: docs
-docs: tools ## Regenerate docs/flags.md and docs/own-flags.md from the flags.
+docs: tools ## Regenerate the pages of flags, commands and conditions.
 	$(GO) test -count=1 -run '^TestFlagsPage$$' ./server/config -write
+	$(GO) test -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
+	$(GO) test -count=1 -run '^TestManualHasEachCondition$$' ./internal/base/condition -write
 
 ARCHES ?= amd64 arm64
 IMAGE  ?= keelson/etcd:latest
@@ -117,27 +125,37 @@ JOBS    := $(shell echo $$((2 * $$(nproc))))
 OVERLAP  = -p $(JOBS) -parallel $(JOBS)
 
 # Where the tests keep their temporary files.
-test: export TMPDIR = $(shell test/tools/tmpdir)
+test sim: export TMPDIR = $(shell test/tools/tmpdir)
 test-%: export TMPDIR = $(shell test/tools/tmpdir)
 
 # go test starts the packages in the order of its arguments. These take longest, so they come first.
 SLOWEST := ./internal/node/cluster ./drivers/postgres
 
 .PHONY: test
-test: build postgres ## Test every product package, and compare the server's answers with etcd's recorded ones. Five to six minutes on two cores.
-	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test
+test: build postgres ## Test every product package, run a few seeds of the simulator, and compare the server's answers with etcd's recorded ones. Five to six minutes on two cores.
+	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test sim-test
 
-.PHONY: product-tests corpus-test
+.PHONY: product-tests corpus-test sim-test
 product-tests:
 	product=$$(GO=$(GO) test/tools/packages all) && $(GO) test -short $(CACHED_FLAGS) $(OVERLAP) $(SLOWEST) $$product ./test/architecture
 corpus-test:
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
+sim-test:
+	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds 6 -workers 1
 
 .PHONY: test-full
 test-full: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Run what make test samples or leaves out: whole sweeps of faults, all settings of the drivers, tests that need etcd or an S3 server.
 	$(GO) test -tags peers $(TEST_FLAGS) $$(GO=$(GO) test/tools/packages full)
 
 TIME := 10m
+
+.PHONY: sim
+sim: tools ## Look for rare faults with new seeds of the simulator, on all cores, as in TIME=30m. SEED=7 repeats one. SIM takes flags, as in SIM="-with resize".
+	$(GO) test -count=1 -vet=off -timeout 0 -v -run '^TestSim$$' ./test/sim $(if $(SEED),-seed "$(SEED)" -retries 19,-time "$(TIME)") $(SIM)
+
+.PHONY: test-sim
+test-sim: tools ## Run fixed seeds of the simulator, for about five processor minutes. TEST_SEED is the first.
+	$(GO) test $(TEST_FLAGS) -v ./test/sim -seeds 50
 
 .PHONY: fuzz
 fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. FUZZ selects some, as in FUZZ=archive.
@@ -152,7 +170,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-shared test-cluster test-self-managed test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-history test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Leaves out only test-cluster-long. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -181,7 +199,7 @@ compile-tracing: tools ## Compile the OpenTelemetry Collector's receiver ahead o
 
 .PHONY: compile-fuzz
 compile-fuzz: tools ## Compile the server with the fuzzer's instrumentation ahead of test-fuzz.
-	$(GO) test -c -vet=off -fuzz . -o /dev/null ./cmd/keelson
+	$(GO) test -c -vet=off -fuzz . -o /dev/null ./internal/cli/keycmd
 
 .PHONY: compile-chart
 compile-chart: tools ## Compile the tests of the Helm chart ahead of test-chart.
@@ -197,9 +215,10 @@ SEQUENTIAL := ^Test(PowerLoss|ManyFaults|OneFault|CrashAtEachStep|Flipped.*|Trun
 SEQUENTIAL := $(SEQUENTIAL)|^Test(EstimateSize|Memory|BadObjects|FoldHoldsFewLines|MixedCopiesAreRefused|DamagedEndIsNeverHidden|ChangesOfManyKeys)$$
 SEQUENTIAL := $(SEQUENTIAL)|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch|Crash)$$
 
+# -timeout: the bubbles of internal/node/cluster compute for minutes on one thread, which other suites may starve.
 .PHONY: test-race
 test-race: postgres ## Run the tests with concurrency under the race detector.
-	$(GO) test -race -short $(TEST_FLAGS) -skip '$(SEQUENTIAL)' $$(GO=$(GO) test/tools/packages race)
+	$(GO) test -race -short $(TEST_FLAGS) -timeout 40m -skip '$(SEQUENTIAL)' $$(GO=$(GO) test/tools/packages race)
 	$(GO) test -race $(TEST_FLAGS) -run '^TestContractDatabase$$' -skip '$(SEQUENTIAL)' ./drivers/postgres # -short leaves it out
 
 # These tests under test/ need programs that nothing else needs. Each group has a target of its own.
@@ -213,7 +232,7 @@ HOSTED := ^TestHosted
 
 .PHONY: test-conformance
 test-conformance: build peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
-	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|$(HOSTED)' ./test/...
+	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|$(HOSTED)' $$($(GO) list ./test/... | grep -vE '/test/(conditions|sim$$)')
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
 	cd cmd/keelson-kube && $(GO) test $(TEST_FLAGS) ./...
 
@@ -264,7 +283,7 @@ test-damage: build ## Damage the files of stopped and killed servers in some hun
 
 # -parallel: these tests wait more than they compute.
 .PHONY: test-continuous
-test-continuous: build $(BIN)/versitygw postgres ## Compare 350 moments of continuous backups with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
+test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with a real S3 server. On Postgres, compare 100 moments with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
 # The released versions, oldest first. Every later version must open their stores.
@@ -290,6 +309,11 @@ test-shared: build peers postgres ## Inject faults into Postgres and the servers
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway|LostWrites)$$' ./shared $(SHARED)
 
+# -parallel: the cases wait more than they compute.
+.PHONY: test-conditions
+test-conditions: clock-server released postgres ## Bring about each condition, see it in status, top and the metric, and end it. Needs user namespaces.
+	$(GO) test $(TEST_FLAGS) -parallel 6 ./test/conditions
+
 .PHONY: clock-server
 clock-server: tools ## Build keelson with a clock that tests can set: see test/clock.
 	$(GO) build -overlay test/clock/keelson.json -ldflags=-checklinkname=0 -o $(BIN)/keelson-clock ./cmd/keelson
@@ -299,17 +323,8 @@ clock-etcd: tools ## Build etcd with a clock that tests can set, for test-cluste
 	cd test/peers/etcd && $(GO) build -overlay ../../clock/etcd.json -ldflags=-checklinkname=0 -o $(BIN)/etcd-clock ./withclock
 
 .PHONY: test-cluster
-test-cluster: build clock-server ## Inject faults into clusters of three and five members for about four minutes. Needs root or user namespaces. CLUSTER takes flags, as in CLUSTER="-seed 7".
+test-cluster: build clock-server ## Run short drills on clusters of real processes, with SIGSTOP, partitions and clock jumps. Needs root or user namespaces. CLUSTER takes flags, as in CLUSTER="-seed 7".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./cluster $(CLUSTER)
-
-.PHONY: test-cluster-long
-test-cluster-long: build clock-server ## Run test-cluster for 15 minutes. CLUSTER takes flags, as in CLUSTER="-server etcd" after make peers clock-etcd.
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./cluster -long $(CLUSTER)
-
-# -parallel: these tests wait more than they compute.
-.PHONY: test-self-managed
-test-self-managed: build ## Inject kills, partitions, emptied disks and bad DNS into servers with --peers. Needs root or user namespaces. SELF_MANAGED takes flags, as in SELF_MANAGED="-seed 7 -histories 50 -rounds 5".
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./selfmanaged $(SELF_MANAGED)
 
 .PHONY: test-kube
 test-kube: build ## Run the storage tests of k8s.io/apiserver.
@@ -371,10 +386,6 @@ test-host-storage: hosted-etcd postgres $(BIN)/pg ## Run the storage tests of k8
 .PHONY: test-differential
 test-differential: build peers ## Compare keelson with etcd on many random requests. DIFFER takes flags, as in DIFFER="-seed 7".
 	$(GO) test $(TEST_FLAGS) -v -run '^TestDifferential$$' ./test/conformance -rounds 200 $(DIFFER)
-
-.PHONY: test-history
-test-history: build ## Check the histories of concurrent clients, also with kill -9. HISTORY takes flags, as in HISTORY="-seed 7".
-	$(GO) test $(TEST_FLAGS) -v -run '^TestHistory(Killed)?$$' ./test/conformance -histories 12 -requests 500 -kills 6 $(HISTORY)
 
 .PHONY: test-etcdctl-checks
 test-etcdctl-checks: build peers ## Run the checks of etcdctl, which take a minute.

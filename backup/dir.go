@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -102,13 +103,13 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 	if n != b.Size {
 		return fmt.Errorf("%w: after %d bytes of %d", ErrShort, n, b.Size)
 	}
-	if err := f.Sync(); err != nil {
+	if err := disk.SyncFile(f); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := os.Rename(f.Name(), filepath.Join(d.path, b.Name())); err != nil {
+	if err := disk.RenameFile(f.Name(), filepath.Join(d.path, b.Name())); err != nil {
 		return err
 	}
 	whole := f

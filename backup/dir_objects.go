@@ -11,11 +11,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 const (
@@ -38,7 +39,7 @@ type dirObjects struct {
 	running calls
 	stores  []string // see Beside
 	// folders is locked while folders are made or removed, until a new folder is durable and has a file.
-	folders sync.Mutex
+	folders wait.Mutex
 }
 
 func (d *Dir) file(name string) string { return filepath.Join(d.path, filepath.FromSlash(name)) }
@@ -69,7 +70,7 @@ func (d *Dir) put(ctx context.Context, name string, data []byte, p *watchdog) er
 	if err := syncdir.Mkdir(d.path); err != nil {
 		return fmt.Errorf("the directory does not exist and cannot be created: %w", err)
 	}
-	if err := roomBeside(Need{d.path, int64(len(data))}, d.objects.stores, diskOf); err != nil {
+	if err := roomBeside(Need{d.path, int64(len(data))}, d.objects.stores, volumeOf); err != nil {
 		return err
 	}
 	f, err := d.createPart(name)
@@ -82,7 +83,7 @@ func (d *Dir) put(ctx context.Context, name string, data []byte, p *watchdog) er
 	}
 	err = writeSynced(ctx, f, data, p)
 	if err == nil {
-		err = os.Rename(f.Name(), d.file(name))
+		err = disk.RenameFile(f.Name(), d.file(name))
 	}
 	if err != nil {
 		return errors.Join(err, f.Close(), ignoreMissing(os.Remove(f.Name())))
@@ -123,7 +124,7 @@ func writeSynced(ctx context.Context, f *os.File, data []byte, p *watchdog) erro
 		p.beat()
 	}
 	p.allow(int64(len(data)))
-	if err := f.Sync(); err != nil {
+	if err := disk.SyncFile(f); err != nil {
 		return err
 	}
 	return ctx.Err()

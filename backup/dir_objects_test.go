@@ -133,14 +133,14 @@ func TestRoomBeside(t *testing.T) {
 		{"same", marginAtLeast + 100, true}, {"same", marginAtLeast + 99, false},
 		{"other", 100, true}, {"other", 99, false}, {"missing", 100, true},
 	} {
-		err := roomBeside(Need{"backups", 100}, []string{c.store}, func(dir string) (disk, error) {
+		err := roomBeside(Need{"backups", 100}, []string{c.store}, func(dir string) (volume, error) {
 			switch dir {
 			case "other":
-				return disk{id: 2}, nil
+				return volume{id: 2}, nil
 			case "missing":
-				return disk{}, fs.ErrNotExist
+				return volume{}, fs.ErrNotExist
 			}
-			return disk{id: 1, free: c.free}, nil
+			return volume{id: 1, free: c.free}, nil
 		})
 		if (err == nil) != c.fits || err != nil && !errors.Is(err, ErrNoRoom) {
 			t.Errorf("%+v: got %v", c, err)

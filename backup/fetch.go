@@ -13,7 +13,7 @@ const Scheme = "s3://"
 
 // Fetch makes a backup available as a local file. The argument "from" is a file path or a URL. A path is returned unchanged.
 // An s3://bucket/key URL is downloaded into dir (default: TMPDIR), and the returned cleanup function removes the download.
-// The URL names the bucket, so o.Bucket and o.Prefix are ignored. Fetch fails if the S3 server hangs.
+// The URL names the bucket, so o.Bucket and o.Prefix are ignored. Fetch fails if the S3 server hangs, or averages less than 64 KiB/s.
 // Fetch checks only the size of the download. The caller must verify the SHA-256 at the end of the snapshot.
 func Fetch(ctx context.Context, from, dir string, o S3Options) (path string, cleanup func(), err error) {
 	rest, ok := strings.CutPrefix(from, Scheme)

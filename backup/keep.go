@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -23,6 +24,13 @@ type verdict struct {
 	ahead int
 	// former has those from before a raise of the revision. The new backup may be that of a restore drill, and these may be production's.
 	former []Backup
+}
+
+func (v verdict) aheadError() error {
+	if v.ahead == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, v.ahead)
 }
 
 // judge applies the policy after a new backup was made. own lists the cluster's backups.

@@ -120,6 +120,25 @@ func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
 	return nil
 }
 
+// Preview returns what Make would do with a snapshot of this revision, if the target has the listed backups. It does not use the target,
+// so it knows of no locks.
+func (m *Maker) Preview(listed []Backup, revision int64) *Made {
+	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: revision, Encrypted: len(m.Recipients) > 0}}
+	if m.Keep == (Keep{}) {
+		return made
+	}
+	own := ofCluster(m.Cluster, listed)
+	if b, ok := furthestBuried(own); ok {
+		made.Left = &BuriedError{b}
+		return made
+	}
+	v := m.judge(made.Backup, own)
+	made.Removed = v.surplus
+	made.Former = v.former
+	made.Left = v.aheadError()
+	return made
+}
+
 // retain applies the retention policy after a new backup.
 func (m *Maker) retain(ctx context.Context, made *Made) error {
 	if m.Keep == (Keep{}) {
@@ -159,10 +178,8 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 		return fmt.Errorf("%w; %d more could not be removed", first, failed-1)
 	case first != nil:
 		return first
-	case v.ahead > 0:
-		return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, v.ahead)
 	}
-	return nil
+	return v.aheadError()
 }
 
 // cause returns the reason why ctx ended, if ctx has ended and err is not nil. Otherwise it returns err.

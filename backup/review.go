@@ -18,6 +18,8 @@ var ErrUnencrypted = errors.New("the snapshots in this place are encrypted, but 
 type Findings struct {
 	// Buried is set while a backup is buried.
 	Buried *BuriedError
+	// Unmarked is set if the target lacks the mark of a buried backup, because it cannot be written.
+	Unmarked bool
 	// Unencrypted is set while Options.KeepEncrypted prevents backups.
 	Unencrypted bool
 }
@@ -43,11 +45,16 @@ type start struct {
 	revision int64
 }
 
-// noteStart sets r.start, if the store answers.
+// noteStart sets r.start, if the store answers. A follower sets none: the leader may make a backup before the listing, and date it by
+// another clock.
 func (r *Runner) noteStart(ctx context.Context) {
+	if r.o.Loaded > 0 {
+		r.start = &start{r.o.LoadedAt, r.o.Loaded}
+		return
+	}
 	at := time.Now()
-	if revision, err := r.committed(ctx); err == nil && revision > r.o.RaisedBy {
-		r.start = &start{at, revision - r.o.RaisedBy}
+	if revision, err := r.committed(ctx); err == nil && revision > 0 && r.o.Leads() {
+		r.start = &start{at, revision}
 	}
 }
 
@@ -85,6 +92,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) error {
 		}
 	}
 	r.start = nil
+	r.unmarked = failed != nil
 	if failed != nil && ctx.Err() == nil {
 		r.o.Logger.Warn("a buried snapshot cannot be marked, so a restart may forget it", "error", failed)
 	}
@@ -101,6 +109,7 @@ func (r *Runner) review(all []Backup) {
 	f := Findings{Unencrypted: r.o.KeepEncrypted && len(r.o.Recipients) == 0 && LastEncrypted(all, r.o.Cluster)}
 	if b, ok := furthestBuried(ofCluster(r.o.Cluster, all)); ok {
 		f.Buried = &BuriedError{b}
+		f.Unmarked = r.unmarked
 	}
 	r.report(f)
 }

@@ -80,8 +80,8 @@ func TestBuriedSnapshotIsKept(t *testing.T) {
 		"the clock went back too": func(t *testing.T, f *fake) *guardedStore {
 			return runGuarded(t, f, 99, func(o *Options) { o.Now = func() time.Time { return time.Now().Add(-2 * day) } })
 		},
-		"the revision was raised": func(t *testing.T, f *fake) *guardedStore {
-			return runGuarded(t, f, 149, func(o *Options) { o.RaisedBy = 50 })
+		"a client writes before the runner begins": func(t *testing.T, f *fake) *guardedStore {
+			return runGuarded(t, f, 149, func(o *Options) { o.Loaded, o.LoadedAt = 99, time.Now() })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -113,6 +113,20 @@ func TestBuriedSnapshotIsKept(t *testing.T) {
 	}
 }
 
+func TestMarkThatCannotBeWritten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := daily(3)
+		f.putObject = failsFor(90 * time.Minute)
+		s := runGuarded(t, f, 99, nil)
+		defer s.stop()
+		for _, want := range []bool{true, false} {
+			if after(time.Hour); s.found.Load().Unmarked != want {
+				t.Errorf("the findings are %+v, want Unmarked %v", s.found.Load(), want)
+			}
+		}
+	})
+}
+
 func failsFor(d time.Duration) func(context.Context) error {
 	until := time.Now().Add(d)
 	return func(context.Context) error {
@@ -132,6 +146,23 @@ func TestNewLeaderFindsNothingBuried(t *testing.T) {
 		defer s.stop()
 		s.revision.Store(200)
 		_ = f.PutObject(t.Context(), Backup{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
+		leads.Store(true)
+		after(time.Minute)
+		s.wantBuried(t, 0)
+	})
+}
+
+// The leader makes a backup between a follower's start and its first listing. The follower's clock is ahead.
+func TestStartingFollowerBuriesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var leads atomic.Bool
+		f := daily(1)
+		f.list = failsFor(time.Second)
+		s := runGuarded(t, f, 100, func(o *Options) { o.Leads = leads.Load })
+		defer s.stop()
+		s.revision.Store(200)
+		_ = f.PutObject(t.Context(), Backup{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
+		after(time.Minute)
 		leads.Store(true)
 		after(time.Minute)
 		s.wantBuried(t, 0)

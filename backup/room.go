@@ -9,6 +9,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // ErrNoRoom means that there is not enough disk space for a backup or its snapshot.
@@ -21,15 +23,15 @@ type Need struct {
 }
 
 // Room checks that there is enough free space. If several directories are on one file system, their required bytes are added up.
-func Room(needs ...Need) error { return room(needs, diskOf) }
+func Room(needs ...Need) error { return room(needs, volumeOf) }
 
-// disk is a file system, and how much of it is free.
-type disk struct {
+// volume is a file system, and how much of it is free.
+type volume struct {
 	id   uint64
 	free float64
 }
 
-func room(needs []Need, of func(dir string) (disk, error)) error {
+func room(needs []Need, of func(dir string) (volume, error)) error {
 	all := map[uint64]float64{}
 	for _, n := range needs {
 		d, err := of(n.Dir)
@@ -53,7 +55,7 @@ type Places struct {
 
 // Room checks that there is free space for a snapshot of this size and for its backup.
 // If one of these files goes to a disk with live data, that disk also needs a margin for the server's own writes.
-func (p Places) Room(snapshot int64) error { return p.room(snapshot, diskOf) }
+func (p Places) Room(snapshot int64) error { return p.room(snapshot, volumeOf) }
 
 // marginAtLeast is the minimum margin. Even a small store needs it: a busy server's write-ahead log and Raft log grow during a backup.
 const marginAtLeast = 256 << 20
@@ -65,7 +67,7 @@ const marginAtLeast = 256 << 20
 // the server write 1/16 of the snapshot's size per pass. For example, if a pass runs at 100 MB/s, the server can write 6 MB/s.
 func margin(snapshot int64) int64 { return max(snapshot/4, marginAtLeast) }
 
-func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {
+func (p Places) room(snapshot int64, of func(dir string) (volume, error)) error {
 	needs := []Need{{p.Snapshots, snapshot}}
 	if p.Backups != "" {
 		needs = append(needs, Need{p.Backups, snapshot})
@@ -91,7 +93,7 @@ func (p Places) room(snapshot int64, of func(dir string) (disk, error)) error {
 }
 
 // roomBeside checks that there is free space for n. If one of the stores is on the same disk, a margin must stay free for it.
-func roomBeside(n Need, stores []string, of func(dir string) (disk, error)) error {
+func roomBeside(n Need, stores []string, of func(dir string) (volume, error)) error {
 	own, err := of(n.Dir)
 	if err != nil {
 		return err
@@ -105,22 +107,26 @@ func roomBeside(n Need, stores []string, of func(dir string) (disk, error)) erro
 			return fmt.Errorf("%w: the last %d MiB of this file system are left to the store in %s", ErrNoRoom, marginAtLeast>>20, dir)
 		}
 	}
-	return room([]Need{n}, func(string) (disk, error) { return own, nil })
+	return room([]Need{n}, func(string) (volume, error) { return own, nil })
 }
 
-func diskOf(dir string) (disk, error) {
+func volumeOf(dir string) (volume, error) {
 	info, err := os.Stat(dir)
 	if err != nil {
-		return disk{}, err
+		return volume{}, err
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
-		return disk{}, &os.PathError{Op: "statfs", Path: dir, Err: err}
+		return volume{}, &os.PathError{Op: "statfs", Path: dir, Err: err}
 	}
 	// Use floats, because an unlimited file system may report counts that overflow an integer.
-	d := disk{free: float64(fs.Bavail) * float64(unit(&fs))}
+	d := volume{free: float64(fs.Bavail) * float64(unit(&fs))}
 	if fs.Blocks == 0 {
 		d.free = math.Inf(1) // treat a file system that reports no size as unlimited
+	}
+	if device := disk.At(dir); device != nil {
+		free, _ := device.Room()
+		d.free = float64(free)
 	}
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
 		d.id = uint64(stat.Dev)

@@ -14,9 +14,9 @@ import (
 
 // TestRoom checks that the required bytes of directories on the same disk are added up.
 func TestRoom(t *testing.T) {
-	disks := map[string]disk{"snapshots": {1, 100}, "store": {1, 100}, "away": {2, 50}}
+	disks := map[string]volume{"snapshots": {1, 100}, "store": {1, 100}, "away": {2, 50}}
 	gone := errors.New("gone")
-	of := func(dir string) (disk, error) {
+	of := func(dir string) (volume, error) {
 		d, ok := disks[dir]
 		if !ok {
 			return d, gone
@@ -75,7 +75,7 @@ func TestPlaces(t *testing.T) {
 				p.Stores = []string{"store", "wal"}
 			}
 			try := func(have free) error {
-				return p.room(size, func(dir string) (disk, error) { return disk{disks[dir], have[disks[dir]]}, nil })
+				return p.room(size, func(dir string) (volume, error) { return volume{disks[dir], have[disks[dir]]}, nil })
 			}
 			if err := try(c.needs); err != nil {
 				t.Errorf("%s, %d bytes, free space %v: got error %v, want none", c.name, size, c.needs, err)
@@ -123,7 +123,7 @@ func TestDirNoRoom(t *testing.T) {
 // TestRoomOfOneDisk checks Room with two directories on the same real file system.
 func TestRoomOfOneDisk(t *testing.T) {
 	dir := t.TempDir()
-	d, err := diskOf(dir)
+	d, err := volumeOf(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

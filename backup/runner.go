@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // Options configures a Runner. The fields from Source to Logger are required, and the rest are optional.
@@ -34,8 +35,10 @@ type Options struct {
 	Revision func() int64
 	// Committed, if set, returns a revision that covers every acknowledged write. Backups above it are marked as Buried.
 	Committed func(context.Context) (int64, error)
-	// RaisedBy is how far this start of the server has raised the revision. The raise hides no buried backup.
-	RaisedBy int64
+	// Loaded, if set, is a revision that covers every write acknowledged before LoadedAt, which is a result of time.Now.
+	// Without it Run asks Committed, and a client's write may come first.
+	Loaded   int64
+	LoadedAt time.Time
 	// KeepEncrypted makes an attempt without Recipients fail with ErrUnencrypted, if the last backup is encrypted.
 	KeepEncrypted bool
 	// Report, if set, gets the findings after each listing. A server that does not lead has none.
@@ -55,13 +58,15 @@ type Runner struct {
 	slot     chan struct{} // holds a token while an operation on the target runs
 	watchdog *watchdog     // detects that the running operation hangs
 
-	// Only Run's goroutine uses the next six fields.
-	known bool     // true if the backups were listed since this server became the leader
-	have  []Backup // this cluster's backups, newest first
-	fails int      // number of consecutive failures
+	// Only Run's goroutine uses the fields of this group.
+	known  bool     // true if the backups were listed since this server became the leader
+	have   []Backup // this cluster's backups, newest first
+	fails  int      // number of consecutive failures
+	unmade bool     // the last backup that this leader began has failed
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
 	verified map[string]bool
 	findings Findings
+	unmarked bool      // see Findings.Unmarked
 	reviewed time.Time // when findings was set
 
 	// Only the operation that holds the slot uses the next two fields.
@@ -77,9 +82,6 @@ const (
 	poll = 10 * time.Second
 	// reviewInterval is the time between two listings while there are findings.
 	reviewInterval = 30 * time.Second
-	// The pause before a retry starts at firstPause, and doubles with each failure up to maxPause.
-	// A pause ends early at the time of the next scheduled backup.
-	firstPause, maxPause = 5 * time.Second, 10 * time.Minute
 	// maxClockSkew is how far in the future a backup may be dated and still count as the latest.
 	maxClockSkew = time.Hour
 	// grace is how long to wait for a cancelled operation to return.
@@ -144,10 +146,11 @@ func (r *Runner) now() time.Time { return r.o.Now().Round(0) }
 func (r *Runner) step(ctx context.Context) time.Duration {
 	if !r.o.Leads() {
 		r.known, r.fails = false, 0
+		r.unmade = false
 		r.report(Findings{})
 		return poll
 	}
-	if r.known && !r.reviewDue() {
+	if r.known && r.fails == 0 && !r.reviewDue() {
 		if pause := r.untilDue(); pause > 0 {
 			return pause
 		}
@@ -157,9 +160,13 @@ func (r *Runner) step(ctx context.Context) time.Duration {
 		return r.failed(ctx, err, "the backups that there are could not be listed")
 	}
 	if pause := r.untilDue(); pause > 0 {
+		// A good listing makes up for a failed one. It does not show that the target can be written.
+		r.fails = 0
+		r.update(func(s *Stats) { s.Failed = s.Failed && r.unmade })
 		return pause
 	}
-	if err := r.make(ctx); err != nil {
+	err := r.make(ctx)
+	if r.unmade = err != nil; r.unmade {
 		return r.failed(ctx, err, "the backup failed")
 	}
 	r.fails = 0
@@ -225,6 +232,9 @@ func (r *Runner) verifyLatest(ctx context.Context) error {
 	}
 }
 
+// backupBackoff is the pause after a failed backup. It ends early at the time of the next scheduled one.
+var backupBackoff = wait.Backoff{First: 5 * time.Second, Max: 10 * time.Minute}
+
 // failed records a failure and returns the pause before the retry.
 func (r *Runner) failed(ctx context.Context, err error, what string) time.Duration {
 	switch {
@@ -236,8 +246,8 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 	}
 	now := r.now()
 	r.update(func(s *Stats) { s.fail(now) })
-	pause := min(maxPause, firstPause<<min(r.fails, 16))
 	r.fails++
+	pause := backupBackoff.Pause(r.fails)
 	// If the next backup is due before the pause ends, retry at that time and reset the backoff.
 	if next := r.o.Schedule.Next(now); !next.IsZero() && next.Sub(now) < pause {
 		pause, r.fails = next.Sub(now), 0

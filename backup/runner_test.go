@@ -518,3 +518,18 @@ func TestMetrics(t *testing.T) {
 		b.stop()
 	})
 }
+
+func TestFailedListingEndsBeforeTheNextBackup(t *testing.T) {
+	for _, outage := range []time.Duration{time.Second, time.Minute, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			b := run(t, (&fake{list: failsFor(outage)}).with(7, "1999-12-31T02:00:01Z"), nil)
+			defer b.stop()
+			if after(0); !b.Stats().Failed {
+				t.Error("the listing has not failed")
+			}
+			if after(outage + 2*backupBackoff.Max); b.Stats().Failed || b.Stats().Successes > 0 {
+				t.Errorf("after an outage of %v: %+v", outage, b.Stats())
+			}
+		})
+	}
+}

@@ -19,6 +19,8 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // S3Options holds the location of a bucket and the credentials for it.
@@ -48,6 +50,8 @@ type S3Options struct {
 	SSE, SSEKMSKeyID string
 	// Getenv looks up an environment variable. The default is os.Getenv.
 	Getenv func(name string) string
+	// Machine replaces the system's network and wall clock. Only tests set it.
+	Machine machine.Machine
 }
 
 // ErrNoCredentials means that no source of credentials is configured.
@@ -92,7 +96,7 @@ func OpenS3(o S3Options) (*S3, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.transport = (&trust{file: o.CAFile, secure: s.endpoint.Scheme == "https"}).transport
+	s.transport = (&trust{file: o.CAFile, secure: s.endpoint.Scheme == "https", network: o.Machine.Network}).transport
 	s.keys.find, s.keys.running = s.findSource, make(calls, maxCalls)
 	if s.sse, err = serverSide(o); err != nil {
 		return nil, err
@@ -203,6 +207,7 @@ func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error
 	s.mu.Lock()
 	failedPuts := maps.Clone(s.failedPuts)
 	s.mu.Unlock()
+	abandoned := s.o.Machine.Now().Add(-age)
 	sweep := func(c *minio.Client, prefix string) error {
 		var errs []error
 		for u := range c.ListIncompleteUploads(ctx, s.o.Bucket, s.o.Prefix+prefix, false) {
@@ -212,7 +217,8 @@ func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error
 			if u.Err != nil {
 				return errors.Join(append(errs, u.Err)...)
 			}
-			if b, ok := Parse(strings.TrimPrefix(u.Key, s.o.Prefix)); ok && b.Cluster == cluster && (failedPuts[u.Key] || time.Since(u.Initiated) > age) {
+			b, ok := Parse(strings.TrimPrefix(u.Key, s.o.Prefix))
+			if ok && b.Cluster == cluster && (failedPuts[u.Key] || u.Initiated.Before(abandoned)) {
 				errs = append(errs, c.RemoveIncompleteUpload(ctx, s.o.Bucket, u.Key))
 			}
 		}

@@ -1,22 +1,30 @@
 package backup
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"sync"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
+// dialTimeout is the same as in minio's own dialer.
+const dialTimeout = 30 * time.Second
+
 // trust is a cache for the S3 client's HTTP transport. The transport holds the trusted CAs, so it is rebuilt when the CA file changes.
 type trust struct {
-	file   string // the CA file; if empty, only the system's CAs are trusted
-	secure bool
+	file    string // the CA file; if empty, only the system's CAs are trusted
+	secure  bool
+	network machine.Network // nil: minio dials
 
 	mu      sync.Mutex
 	used    *pemfile.File // the CA file that the cached transport was built from
@@ -40,6 +48,12 @@ func (t *trust) transport() (http.RoundTripper, error) {
 	next, err := minio.DefaultTransport(t.secure)
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
+	}
+	if t.network != nil {
+		next.Proxy = nil // the process's proxy is on another network
+		next.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			return t.network.Dial(ctx, &net.Dialer{Timeout: dialTimeout}, network, address)
+		}
 	}
 	if file != nil {
 		pool, err := x509.SystemCertPool()

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
-	"gopkg.in/ini.v1"
 )
 
 const (
@@ -124,27 +123,29 @@ type sourceError struct {
 
 func (e *sourceError) Error() string { return fmt.Sprintf("backup: %s: %v", e.name, e.err) }
 
-var (
-	errNoKeys    = errors.New("it has no aws_access_key_id and aws_secret_access_key")
-	errNoProfile = errors.New("it lacks the profile")
-)
-
 // findSource returns the first of the sources that S3Options.CredentialsFile lists. It sends no request.
 func (s *S3) findSource() (source, error) {
 	env := s.o.Getenv
 	if s.o.CredentialsFile != "" {
-		return s.fileSource(s.o.CredentialsFile)
+		found, err := s.fileSource(s.o.CredentialsFile)
+		return found.despite(s.refuseRole(s.o.CredentialsFile)), err
 	}
 	if id, secret := env("AWS_ACCESS_KEY_ID"), env("AWS_SECRET_ACCESS_KEY"); id != "" && secret != "" {
 		return source{name: "AWS_ACCESS_KEY_ID", get: credentials.NewStaticV4(id, secret, env("AWS_SESSION_TOKEN")).GetWithContext}, nil
 	}
+	files := s.sharedFiles()
+	// A web identity and the keys of a named file come before a profile's role. No other source may stand in for it.
+	unassumed := s.refuseRole(files...)
 	var passed []error
-	for _, file := range s.sharedFiles() {
+	for _, file := range files {
 		found, err := s.fileSource(file)
-		if err == nil {
-			return found, nil
+		if err == nil && (unassumed == nil || file == env("AWS_SHARED_CREDENTIALS_FILE")) {
+			return found.despite(unassumed), nil
 		}
 		passed = append(passed, err)
+	}
+	if unassumed != nil && env("AWS_WEB_IDENTITY_TOKEN_FILE") == "" {
+		return source{}, unassumed
 	}
 	role, ok := s.roleSource()
 	if !ok {
@@ -154,14 +155,27 @@ func (s *S3) findSource() (source, error) {
 	role.get = func(cc *credentials.CredContext) (credentials.Value, error) {
 		v, err := get(cc)
 		if err != nil {
-			return v, errors.Join(append([]error{err}, passed...)...)
+			err = errors.Join(append([]error{err}, passed...)...)
 		}
-		if env("AWS_PROFILE") != "" && len(passed) > 0 {
-			warn(cc.Context, fmt.Errorf("%s is used instead of AWS_PROFILE: %w", role.name, errors.Join(passed...)))
-		}
-		return v, nil
+		return v, err
 	}
-	return role, nil
+	if unassumed == nil && env("AWS_PROFILE") != "" {
+		return role.despite(errors.Join(passed...)), nil
+	}
+	return role.despite(unassumed), nil
+}
+
+// despite returns a source that warns at each use that it stands in for a profile. A nil reason changes nothing.
+func (s source) despite(reason error) source {
+	get := s.get
+	s.get = func(cc *credentials.CredContext) (credentials.Value, error) {
+		v, err := get(cc)
+		if err == nil && reason != nil {
+			warn(cc.Context, fmt.Errorf("%s is used instead of what the profile asks for: %w", s.name, reason))
+		}
+		return v, err
+	}
+	return s
 }
 
 // sharedFiles returns the files of AWS's tools that come before a role.
@@ -196,51 +210,4 @@ func (s *S3) roleSource() (source, bool) {
 		return source{}, false
 	}
 	return source{name: name, get: credentials.NewIAM(endpoint).GetWithContext}, true
-}
-
-// fileSource returns a profile of a file, if that leads to credentials.
-func (s *S3) fileSource(file string) (source, error) {
-	profile := cmp.Or(s.o.Getenv("AWS_PROFILE"), "default")
-	name := fmt.Sprintf("the credentials file %s, profile %s", file, profile)
-	if err := checkProfile(file, profile); err != nil {
-		return source{}, &sourceError{name, err}
-	}
-	return source{name: name, file: true, get: func(cc *credentials.CredContext) (credentials.Value, error) {
-		v, err := credentials.NewFileAWSCredentials(file, profile).GetWithContext(cc)
-		if ini.IsErrDelimiterNotFound(err) {
-			err = errFormat
-		}
-		if err != nil {
-			err = cmp.Or(checkProfile(file, profile), err)
-		}
-		return v, err
-	}}, nil
-}
-
-// errFormat replaces the errors of the parser, which may quote a secret.
-var errFormat = errors.New("it does not have the format of AWS's tools, in UTF-8")
-
-func checkProfile(file, profile string) error {
-	data, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	parsed, err := ini.Load(data)
-	if err != nil {
-		return errFormat
-	}
-	section, err := parsed.GetSection(profile)
-	if err != nil {
-		section, err = parsed.GetSection("profile " + profile)
-	}
-	has := func(key string) bool { return section.Key(key).String() != "" }
-	switch {
-	case err != nil:
-		return errNoProfile
-	case has("aws_access_key_id") && has("aws_secret_access_key"), has("credential_process"), has("sso_role_name"):
-		return nil
-	case has("role_arn"):
-		return errors.New("role_arn is not supported: use a profile whose credential_process runs aws configure export-credentials")
-	}
-	return errNoKeys
 }

@@ -118,3 +118,53 @@ func TestHangingSourceKeepsValidCredentials(t *testing.T) {
 		}
 	})
 }
+
+func TestProfileWithRoleIsRefused(t *testing.T) {
+	const role = "role_arn = arn\n"
+	keys := string(profileWith("default", "BASE"))
+	for name, c := range map[string]struct{ credentials, config, variable string }{
+		"keys in the other file": {credentials: keys, config: "[default]\n" + role},
+		"keys beside it":         {credentials: keys + role},
+		"a named profile":        {string(profileWith("prod", "BASE")), "[profile prod]\n" + role, "AWS_PROFILE=prod"},
+		"a container's role":     {config: "[default]\n" + role, variable: "AWS_CONTAINER_CREDENTIALS_FULL_URI=http://role.test"},
+	} {
+		home := t.TempDir()
+		check(t, os.CopyFS(home, fstest.MapFS{".aws/credentials": {Data: []byte(c.credentials)}, ".aws/config": {Data: []byte(c.config)}}))
+		_, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "store.test", Getenv: env("HOME="+home, c.variable)})
+		if text := fmt.Sprint(err); !strings.Contains(text, "role_arn") || !strings.Contains(text, home) {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+// Earlier releases work with these settings.
+func TestNamedCredentialsServeBesideRole(t *testing.T) {
+	home, identity := awsHome(t)
+	check(t, os.WriteFile(home+"/named", append(profileWith("default", "NAMED"), "role_arn = arn\n"...), 0o600))
+	for want, environ := range map[string][]string{
+		"NAMED": {"AWS_SHARED_CREDENTIALS_FILE=" + home + "/named"},
+		"ROLE":  append(identity, "AWS_CONFIG_FILE="+home+"/.aws/config", "AWS_PROFILE=assumed"),
+	} {
+		var warned string
+		got := signer(t, new(atomic.Bool), environ...)(WithWarnings(t.Context(), func(err error) { warned = err.Error() }))
+		if got != want || !strings.Contains(warned, "role_arn") {
+			t.Errorf("got %s with the warning %q, want %s", got, warned, want)
+		}
+	}
+}
+
+func TestCredentialProcess(t *testing.T) {
+	home := t.TempDir()
+	script := &fstest.MapFile{Mode: 0o700, Data: []byte("#!/bin/sh\n" +
+		`echo '{"Version": 1, "AccessKeyId": "ARGS'$#'", "SecretAccessKey": "s", "Expiration": "2999-01-01T00:00:00+00:00"}'`)}
+	check(t, os.CopyFS(home, fstest.MapFS{"keys": script, "my keys": script}))
+	for command, want := range map[string]string{
+		`~/keys`: "ARGS0", `"~/my keys"`: "ARGS0", `"~/my keys" --for='a b' "c d"`: "ARGS2", `"~/keys a"`: "ARGS1",
+		`false`: "credential_process: exit status 1", `echo secret`: "not the JSON", `""`: "no aws_access_key_id",
+	} {
+		check(t, os.WriteFile(home+"/config", []byte("[default]\ncredential_process = "+strings.ReplaceAll(command, "~", home)), 0o600))
+		if got := signer(t, new(atomic.Bool), "AWS_CONFIG_FILE="+home+"/config")(t.Context()); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", command, got, want)
+		}
+	}
+}

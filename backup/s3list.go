@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,11 +20,22 @@ func (s *S3) List(ctx context.Context) ([]Backup, error) {
 		found, err = s.list(ctx, minio.ListObjectsOptions{Prefix: prefix})
 		return err
 	})
+	if refusal, _ := errors.AsType[minio.ErrorResponse](err); refusal.Code == minio.AccessDenied {
+		err = forbidden{err}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s, err)
 	}
 	return found.backups(), nil
 }
+
+// ErrForbidden means that the bucket's policy does not allow S3.List. It may still allow the listing of a continuous backup.
+var ErrForbidden = errors.New("the snapshots may not be listed")
+
+// forbidden is an ErrForbidden with the bucket's words.
+type forbidden struct{ error }
+
+func (e forbidden) Unwrap() []error { return []error{e.error, ErrForbidden} }
 
 // withPrefix calls list with the start of a name in the bucket's folder. If the bucket lists only whole folders, as Amazon's directory
 // buckets do, the prefix is empty. It is not always empty, because a policy may allow only the longer one.
@@ -49,8 +61,8 @@ func (s *S3) ListObjects(ctx context.Context, prefix string, fn func(name string
 
 // ScanObjects is like ListObjects, but keeps no names in memory. They come in the bucket's order.
 //
-// Each attempt calls begin, and passes the names to its result. That function returns "", or a name up to which the caller needs none.
-// The bucket may send those anyway.
+// It calls begin whenever it starts at the first page, and passes the names to the result. That function returns "", or a name up to
+// which the caller needs none. A directory bucket sends those anyway.
 func (s *S3) ScanObjects(ctx context.Context, prefix string, begin func() func(name string, size int64) (skipTo string)) error {
 	return objectError("list", s, prefix, s.scan(ctx, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}, begin))
 }
@@ -67,52 +79,102 @@ func (s *S3) list(ctx context.Context, o minio.ListObjectsOptions) (found listin
 	return found, err
 }
 
-// maxRestarts is how often the names of a failed listing count as progress. A page that always fails must end the listing.
+// maxRestarts is how often the names of a listing that must begin again count as progress. A page that always fails must end the listing.
 const maxRestarts = 5
 
+var errLostPlace = errors.New("the listing cannot go on where it has failed")
+
 // scan implements ScanObjects. The names and o.Prefix are relative to the bucket's folder.
-// Each attempt begins at the first page. After a pause it could otherwise miss both a merged object and its sources.
 func (s *S3) scan(ctx context.Context, o minio.ListObjectsOptions, begin func() func(string, int64) string) error {
 	o.Prefix, o.FetchOwner = s.o.Prefix+o.Prefix, new(false)
-	restarts := 0
+	unordered, restarts := s3utils.IsS3ExpressBucket(s.o.Bucket), 0
+	p := &pager{s: s, each: begin()}
 	for a := (attempts{s: s}); ; {
-		var mu sync.Mutex // an attempt may outlive its call
-		each, progressed := begin(), false
-		_, err := attempt(ctx, &a, func(ctx context.Context, c minio.Core) (any, error) {
-			return nil, s.pages(ctx, c, o, func(name string, size int64) string {
-				mu.Lock()
-				defer mu.Unlock()
-				progressed = true
-				return each(name, size)
-			})
-		})
-		mu.Lock()
-		each = func(string, int64) string { return "" }
-		if progressed && restarts < maxRestarts {
-			restarts++
-			a.failed = 0
+		before := p.position()
+		_, err := attempt(ctx, &a, func(ctx context.Context, c minio.Core) (any, error) { return nil, p.read(ctx, c, o) })
+		now, lost := p.position(), errors.Is(err, errLostPlace)
+		if now != before && restarts < maxRestarts {
+			// Even a caller that tries again by itself must wait here, or it would begin at the first page each time.
+			ctx, a.failed = WithPatience(ctx), 0
 		}
-		mu.Unlock()
-		if !a.again(ctx, err) {
+		if !lost && !a.again(ctx, err) {
 			return cause(ctx, err)
+		}
+		if now != (bookmark{}) && (lost || unordered || now.unordered) {
+			p = &pager{s: s, each: begin()}
+			restarts++
 		}
 	}
 }
 
-func (s *S3) pages(ctx context.Context, c minio.Core, o minio.ListObjectsOptions, each func(string, int64) string) error {
-	for object := range c.ListObjectsIter(ctx, s.o.Bucket, o) {
+// bookmark says where a listing goes on after a failure.
+//
+// During the pause, a server may merge the objects around that place. The listing would then miss both the merged object and its sources.
+// Sources are removed in the order of their names. So the listing asks for its last key again, and goes on only if that comes first.
+type bookmark struct {
+	// The listing goes on behind after. last is the only key since then, or "".
+	after, last string
+	unordered   bool
+}
+
+// pager passes the names of one listing to its caller.
+type pager struct {
+	s *S3
+
+	// An attempt may outlive its call. It uses the other fields only under mu, and only until its context has ended.
+	mu   sync.Mutex
+	each func(name string, size int64) (skipTo string)
+	at   bookmark
+}
+
+func (p *pager) position() bookmark {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.at
+}
+
+// read requests the pages from the bookmark on.
+func (p *pager) read(ctx context.Context, c minio.Core, o minio.ListObjectsOptions) error {
+	at := p.position()
+	o.StartAfter = at.after
+	expected := at.last
+	for object := range c.ListObjectsIter(ctx, p.s.o.Bucket, o) {
 		switch {
 		case object.Err != nil:
 			return object.Err
 		case !strings.HasPrefix(object.Key, o.Prefix):
 			return fmt.Errorf("the server listed %q, which is not under the prefix", object.Key)
 		case strings.HasSuffix(object.Key, "/"): // consoles and some servers store folders as empty objects
-			continue
-		}
-		if skipTo := each(object.Key[len(s.o.Prefix):], object.Size); skipTo != "" && !s3utils.IsS3ExpressBucket(s.o.Bucket) {
-			o.StartAfter = s.o.Prefix + skipTo
-			return s.pages(ctx, c, o, each)
+		case object.Key <= at.after: // the server ignores StartAfter
+		case expected == "":
+			if skips := p.pass(ctx, object.Key, object.Size); skips {
+				return p.read(ctx, c, o)
+			}
+		case object.Key == expected:
+			expected = ""
+		default:
+			return errLostPlace
 		}
 	}
+	if expected != "" && ctx.Err() == nil {
+		return errLostPlace
+	}
 	return ctx.Err() // minio ends a listing without an error if the context ends between two pages
+}
+
+// pass gives an object to the caller, and reports whether the listing skips ahead.
+func (p *pager) pass(ctx context.Context, key string, size int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if ctx.Err() != nil {
+		return false
+	}
+	previous := cmp.Or(p.at.last, p.at.after)
+	p.at = bookmark{after: previous, last: key, unordered: p.at.unordered || key <= previous}
+	skipTo := p.each(key[len(p.s.o.Prefix):], size)
+	if skipTo == "" || s3utils.IsS3ExpressBucket(p.s.o.Bucket) {
+		return false
+	}
+	p.at.after, p.at.last = p.s.o.Prefix+skipTo, ""
+	return true
 }

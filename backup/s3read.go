@@ -11,9 +11,11 @@ import (
 	"math"
 	"net/http"
 	"strings"
-	"sync"
+	"time"
 
 	"github.com/minio/minio-go/v7"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // This file downloads objects. A download that is cut goes on at the byte that it has reached.
@@ -21,6 +23,7 @@ import (
 var (
 	errCut      = errors.New("the download was cut")
 	errReplaced = errors.New("the object was replaced during the download")
+	errTooSlow  = fmt.Errorf("%w: slower than %d KiB/s", ErrStalled, minRate>>10)
 )
 
 // noSuchKey is fs.ErrNotExist in the words of a bucket.
@@ -68,7 +71,20 @@ func (f closerFunc) Close() error {
 
 // fetch writes a whole object.
 func (s *S3) fetch(ctx context.Context, key string, to io.Writer) error {
-	return (&download{s: s, key: key, length: math.MaxInt64, to: to}).run(ctx)
+	return (&download{s: s, key: key, length: math.MaxInt64, to: &rateFloor{to, time.Now().Add(DefaultStall)}}).run(ctx)
+}
+
+// rateFloor fails a download that falls behind minRate. It spans all attempts, because each byte renews their patience.
+type rateFloor struct {
+	to  io.Writer
+	due time.Time
+}
+
+func (w *rateFloor) Write(data []byte) (int, error) {
+	if w.due = w.due.Add(time.Duration(len(data)) * time.Second / minRate); time.Now().After(w.due) {
+		return 0, errTooSlow
+	}
+	return w.to.Write(data)
 }
 
 // download copies a range of an object.
@@ -77,7 +93,7 @@ type download struct {
 	key string
 
 	// An attempt may outlive its call. It uses the other fields only under mu, and only until its context has ended.
-	mu             sync.Mutex
+	mu             wait.Mutex // a write may wait for the reader of a pipe
 	to             io.Writer
 	offset, length int64  // what is left
 	version        string // the first ETag

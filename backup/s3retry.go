@@ -23,9 +23,10 @@ const (
 	firstStall = 5 * time.Second
 	// patience is how long a patient caller goes on without progress.
 	patience = 90 * time.Second
-	// The pause between its attempts doubles within these bounds.
-	minRetryPause, maxRetryPause = 250 * time.Millisecond, 4 * time.Second
 )
+
+// requestBackoff is the pause between the attempts of a patient caller.
+var requestBackoff = wait.Backoff{First: 250 * time.Millisecond, Max: 4 * time.Second}
 
 type (
 	patienceKey struct{}
@@ -90,7 +91,7 @@ func (a *attempts) again(ctx context.Context, err error) bool {
 		err = request.Err // the name of each object would make a new reason
 	}
 	warn(ctx, fmt.Errorf("waiting up to %v for %s: %w", patience, a.s, err))
-	return wait.Sleep(ctx, min(minRetryPause<<min(a.failed-1, 8), maxRetryPause))
+	return wait.Sleep(ctx, requestBackoff.Pause(a.failed))
 }
 
 // mayPass reports whether a failure may end by itself. A wrong name, key or certificate does not.
@@ -103,7 +104,7 @@ func (s *S3) mayPass(err error) bool {
 	if name, ok := errors.AsType[*net.DNSError](err); ok && name.IsNotFound || errors.As(err, new(*sourceError)) {
 		return s.answered.Load()
 	}
-	for _, lasting := range []error{errNoListing, errCircle, http.ErrSchemeMismatch} {
+	for _, lasting := range []error{errNoListing, errCircle, errTooSlow, http.ErrSchemeMismatch} {
 		if errors.Is(err, lasting) {
 			return false
 		}

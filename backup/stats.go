@@ -14,7 +14,7 @@ type Stats struct {
 	Took time.Duration
 	// Tried is the time of this server's last backup attempt, successful or not. It is zero before the first attempt.
 	Tried time.Time
-	// Failed reports whether the last attempt failed.
+	// Failed reports whether the last attempt failed. A failed listing counts until a listing succeeds.
 	Failed bool
 	// Running reports whether a backup is in progress.
 	Running bool

@@ -63,7 +63,7 @@ func (p *watchdog) err() error {
 		return fmt.Errorf("%w: no progress for %v", ErrStalled, stalled.Round(time.Second))
 	}
 	if int64(now) > p.until.Load() {
-		return fmt.Errorf("%w: slower than %d KiB/s", ErrStalled, minRate>>10)
+		return errTooSlow
 	}
 	return nil
 }

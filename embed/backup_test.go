@@ -10,11 +10,11 @@ import (
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
-// TestComeback loses a server's directory twice. The second new directory has an empty file of kine's, which is no data.
-func TestComeback(t *testing.T) {
+// TestRestoreIfEmpty loses a server's directory twice. The second new directory has an empty file of kine's, which is no data.
+func TestRestoreIfEmpty(t *testing.T) {
 	place := t.TempDir()
 	recipient, identityFile := kt.AgeKey(t)
-	flags := append(nt.ComebackFlags(place), "--backup-recipient="+recipient)
+	flags := append(nt.RestoreIfEmptyFlags(place), "--backup-recipient="+recipient)
 	_, err := embed.Start(t.Context(), embed.Config{Dir: kt.Dir(t), Flags: flags})
 	kt.Fails(t, err, "--restore-if-empty needs --backup-identity-file")
 

@@ -28,7 +28,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/kineserver/takeover"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 )

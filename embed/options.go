@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/kineserver/takeover"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"

@@ -1,6 +1,10 @@
 package etcdfile
 
-import "os"
+import (
+	"os"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+)
 
 // freeBytes is how much disk space shrink frees in one step.
 const freeBytes = 8 << 20
@@ -15,7 +19,7 @@ func shrink(f *os.File) {
 		return
 	}
 	for size := info.Size() - freeBytes; size > 0; size -= freeBytes {
-		if f.Truncate(size) != nil || f.Sync() != nil {
+		if f.Truncate(size) != nil || disk.SyncFile(f) != nil {
 			return
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"hash"
 	"io"
 	"os"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // HashSize is the length of the sha256 at the end of a snapshot.
@@ -139,7 +141,7 @@ func AppendHash(path string) (err error) {
 	if _, err := file.Write(s.tail); err != nil {
 		return fmt.Errorf("etcdfile: append the hash: %w", err)
 	}
-	return file.Sync()
+	return disk.SyncFile(file)
 }
 
 // verify reads a snapshot of the given size in one pass. It returns ErrHash if the trailing sha256 does not match the data.

@@ -11,6 +11,7 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -166,7 +167,7 @@ func (w *Writer) commit() error {
 
 // sync makes the committed batches durable.
 func (w *Writer) sync() error {
-	if err := cmp.Or(w.syncing.Wait(), w.db.Sync()); err != nil {
+	if err := cmp.Or(w.syncing.Wait(), disk.SyncBy(w.db.Path(), w.db.Sync)); err != nil {
 		return w.fail(err)
 	}
 	return nil
@@ -253,7 +254,7 @@ func trimFile(path string, size int64) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(file.Truncate(size), file.Sync(), file.Close()); err != nil {
+	if err := errors.Join(file.Truncate(size), disk.SyncFile(file), file.Close()); err != nil {
 		return err
 	}
 	return syncdir.Sync(filepath.Dir(path))

@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/service/etcdclient"
 )
 
 var (
@@ -27,7 +29,7 @@ const acknowledgedTimeout = 30 * time.Second
 // Use the revision to detect a stale snapshot. A snapshot comes from one server, and that server may be behind the cluster.
 // First call Acknowledged, then take the snapshot on the same connection, and then pass both revisions to [CheckRevision].
 func Acknowledged(ctx context.Context, cc grpc.ClientConnInterface) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, acknowledgedTimeout)
+	ctx, cancel := etcdclient.WithCeiling(ctx, acknowledgedTimeout)
 	defer cancel()
 	resp, err := pb.NewKVClient(cc).Range(ctx, &pb.RangeRequest{Key: []byte("/")}) // kine accepts this key too
 	if status.Code(err) == codes.PermissionDenied {

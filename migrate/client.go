@@ -2,18 +2,18 @@ package migrate
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/service/etcdclient"
 )
 
 // Client holds the connection options for a server. The fields match etcdctl's flags.
@@ -22,6 +22,8 @@ type Client struct {
 	InsecureSkipTLSVerify bool
 	// User is name:password, or empty.
 	User string
+	// A duration of 0 sets no limit, and sends no pings. CommandTimeout bounds the wait for each answer.
+	DialTimeout, CommandTimeout, KeepaliveTime, KeepaliveTimeout time.Duration
 }
 
 const kineAdvice = "give its database instead: kine+sqlite:PATH, kine+postgres://… or kine+mysql://…"
@@ -31,44 +33,41 @@ func (c Client) dial(ctx context.Context, endpoints string) (*etcdclient.Conn, e
 	return etcdclient.First(endpoints, func(endpoint string) (*etcdclient.Conn, error) { return c.dialOne(ctx, endpoint) })
 }
 
-func (c Client) tls() (*tls.Config, error) {
-	return etcdclient.TLS{CAFile: c.CACert, CertFile: c.Cert, KeyFile: c.Key, SkipVerify: c.InsecureSkipTLSVerify}.Config()
+func (c Client) options() etcdclient.Options {
+	return etcdclient.Options{
+		CAFile: c.CACert, CertFile: c.Cert, KeyFile: c.Key, SkipVerify: c.InsecureSkipTLSVerify, User: c.User,
+		DialTimeout: c.DialTimeout, CommandTimeout: c.CommandTimeout, KeepaliveTime: c.KeepaliveTime, KeepaliveTimeout: c.KeepaliveTimeout,
+	}
 }
 
-func (c Client) dialOne(ctx context.Context, endpoint string) (_ *etcdclient.Conn, err error) {
-	scheme, address, ok := strings.Cut(endpoint, "://")
-	if !ok {
+func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn, error) {
+	if !strings.Contains(endpoint, "://") {
 		return nil, noPlace("%q is not a URL", endpoint)
 	}
-	var config *tls.Config
-	if scheme == "https" {
-		config, err = c.tls()
-		if err != nil {
-			return nil, err
-		}
+	o := c.options()
+	_, secure, _ := o.Target(endpoint) // Open reports an error
+	if !secure {
+		o.CAFile, o.CertFile, o.KeyFile = "", "", "" // they may be meant for the other side
 	}
-	conn, err := etcdclient.New("passthrough:///"+strings.TrimSuffix(address, "/"), config)
+	dialer, err := etcdclient.NewDialer(o)
 	if err != nil {
 		return nil, err
 	}
-	if err := handshake(ctx, conn, c.User); err != nil {
-		return nil, errors.Join(c.explain(scheme, err), conn.Close())
+	conn, err := dialer.Open(endpoint)
+	if err != nil {
+		return nil, err
 	}
-	return conn, nil
-}
-
-// explain takes an error from the function handshake, and adds advice for the user.
-func (c Client) explain(scheme string, err error) error {
-	said := errors.New(status.Convert(err).Message())
+	err = dialer.Greet(ctx, endpoint, func(ctx context.Context) error { return handshake(ctx, conn, c.User) })
+	said := etcdclient.PlainError(err)
 	switch {
+	case err == nil:
+		return conn, nil
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty):
-		return fmt.Errorf("%w: authentication is enabled there: give --user NAME:PASSWORD, or --to-user for the target", said)
-	case status.Code(err) == codes.Unavailable && scheme == "http":
-		return fmt.Errorf("%w (if the server uses TLS, its URL begins with https)", said)
-	case status.Code(err) == codes.Unavailable && c.Cert == "":
-		return fmt.Errorf("%w (give the authority of its certificate with --cacert and, if the server requires a client certificate, --cert and --key)", said)
+		said = fmt.Errorf("%w: authentication is enabled there: give --user NAME:PASSWORD, or --to-user for the target", said)
+	case status.Code(err) == codes.Unavailable && secure && c.Cert == "":
+		said = fmt.Errorf("%w (give the authority of its certificate with --cacert and, if the server requires a client certificate, --cert and --key)", said)
 	}
-	return said
+	return nil, errors.Join(said, conn.Close())
 }
 
 // handshake logs in as user. If user is empty, handshake only checks that the server answers.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -48,8 +49,16 @@ func (m *migration) findV2Keys(ctx context.Context, meta *etcdfile.Meta) {
 // v2Keys asks a running etcd for its version 2 keys. etcd does not list the names that begin with an underscore.
 func (c Client) v2Keys(ctx context.Context, endpoint string) (keys []string, err error) {
 	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
+	if scheme, socket, _ := strings.Cut(endpoint, "://"); scheme == "unix" || scheme == "unixs" {
+		transport.Proxy = nil
+		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", strings.TrimRight(socket, "/"))
+		}
+		endpoint = strings.Replace(scheme, "unix", "http", 1) + "://localhost"
+	}
 	if strings.HasPrefix(endpoint, "https:") {
-		if transport.TLSClientConfig, err = c.tls(); err != nil {
+		o := c.options()
+		if transport.TLSClientConfig, err = o.TLS(); err != nil {
 			return nil, err
 		}
 	}

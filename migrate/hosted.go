@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 )
 
 // hostedTarget is a store of "keelson host". It gets a snapshot. The host checks the file's sha256, writes new data, and compares them with
@@ -54,7 +54,7 @@ func (t *hostedTarget) plan(_ context.Context, c *Content, p *Plan) error {
 		p.Notes = append(p.Notes, "authentication stays on: a client needs a password, or a certificate whose common name is a user")
 	}
 	if c.Alarms > 0 {
-		p.Notes = append(p.Notes, "the store may refuse writes until etcdctl alarm disarm")
+		p.Notes = append(p.Notes, "the store may refuse writes because of an alarm: keelson status has its remedy")
 	}
 	if t.before.Suspended {
 		p.Notes = append(p.Notes, "the store is suspended, and stays so")

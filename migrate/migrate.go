@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
 )
@@ -54,6 +54,8 @@ type Options struct {
 	Host    grpc.ClientConnInterface
 	Replace bool
 
+	// OpenBackup returns the data of a source of the kind Backup. The migration closes the file.
+	OpenBackup func(context.Context) (*etcdfile.File, error)
 	// IdentityFile names a file with secret keys of age. They decrypt an encrypted snapshot.
 	IdentityFile string
 	// TempDir is the directory for temporary files. The default is os.TempDir.
@@ -249,7 +251,7 @@ func (m *migration) planLossless(c *Content, p *Plan) {
 	if m.From.Kind == Kine {
 		keys = "every key with its value, create and mod revision"
 	}
-	if m.Prefix == "" {
+	if m.Prefix == "" && (m.From.Kind != Backup || c.Compact < c.Revision) {
 		p.Kept = append(p.Kept, keys, "the history since the last compaction", "the compact revision and the current revision")
 	} else {
 		p.Kept = append(p.Kept, keys, "the current revision")

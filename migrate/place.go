@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/passwordfile"
 	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 
@@ -37,6 +38,8 @@ const (
 	Kine
 	// HostedStore is a store of "keelson host", by its name. It can only be a target.
 	HostedStore
+	// Backup is a directory with backups, or an s3:// URL. It can only be a source, and needs Options.OpenBackup.
+	Backup
 )
 
 // Place is the location of a source or a target.
@@ -92,6 +95,9 @@ func ParseTarget(text string) (Place, error) {
 		return Place{Kind: HostedStore, Where: name}, nil
 	}
 	p, _, err := parseScheme(text)
+	if p.Kind == Backup {
+		return Place{}, noPlace("s3://… can only be read: keelson backup writes to a bucket")
+	}
 	if err == nil && p.Kind == 0 {
 		if strings.Contains(text, "@") {
 			text = "PATH" // the text may contain a password
@@ -108,6 +114,14 @@ func parseScheme(text string) (p Place, path string, err error) {
 		before = ""
 	}
 	switch before {
+	case "unix", "unixs":
+		if strings.HasPrefix(rest, "//") {
+			return Place{Kind: Endpoint, Where: text}, "", nil
+		}
+	case "s3":
+		if source.InBucket(text) {
+			return Place{Kind: Backup, Where: text}, "", source.CheckName(text)
+		}
 	case "http", "https":
 		if strings.Contains(rest, "@") {
 			return p, "", noPlace("give the user with --user, not in the server's URL")
@@ -132,7 +146,7 @@ func parseScheme(text string) (p Place, path string, err error) {
 		return p, "", noPlace("%s:… is unknown: kine's database is kine+%s:…, Keelson's is postgres://… or dir:PATH", before, strings.TrimPrefix(before, "keelson+"))
 	}
 	if strings.HasPrefix(rest, "//") {
-		return p, "", noPlace("%s://… is unknown: use http, https, postgres, kine+sqlite, kine+postgres or kine+mysql, or dir:PATH or snapshot:PATH", before)
+		return p, "", noPlace("%s://… is unknown: use http, https, unix, unixs, s3, postgres, kine+sqlite, kine+postgres or kine+mysql, or dir:PATH or snapshot:PATH", before)
 	}
 	return p, text, nonEmpty(text, text)
 }
@@ -180,6 +194,9 @@ func detect(path string) (Place, error) {
 	if err := datastore.CheckNotHost(path); p.Kind == 0 && err != nil {
 		return Place{}, noPlace("%v", err)
 	}
+	if p.Kind == 0 && source.IsBackup(path) {
+		p.Kind = Backup
+	}
 	if p.Kind == 0 {
 		return Place{}, noPlace("%s is not a data directory: it has neither Keelson's %s nor etcd's %s", path, keelsonFile, etcdDatabase)
 	}
@@ -221,6 +238,8 @@ func (p Place) String() string {
 		return "the Keelson data directory " + p.Where
 	case Datastore:
 		return "the Keelson log in " + kine.DescribeURL(p.Where)
+	case Backup:
+		return "the backup " + p.Where
 	case HostedStore:
 		return "the store " + p.Where
 	case Kine:

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/snapshotfile"
+	"github.com/keelson-io/keelson/internal/past/source/snapshotfile"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -26,6 +26,11 @@ func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, er
 	case Snapshot:
 		identities := func() ([]age.Identity, error) { return agekeys.Identities(m.IdentityFile) }
 		return snapshotfile.Open(ctx, p.Where, snapshotfile.Options{Identities: identities, TempDir: m.TempDir})
+	case Backup:
+		if m.OpenBackup == nil || p != m.From {
+			return nil, noPlace("%v cannot be read here: restore it first", p)
+		}
+		return m.OpenBackup(ctx)
 	case EtcdDir:
 		f, err := etcdfile.Open(filepath.Join(p.Where, etcdDatabase), etcdfile.Options{})
 		switch {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/kineserver/takeover"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/migrate/kine"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )

@@ -11,8 +11,8 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/kinetable"
-	"github.com/keelson-io/keelson/internal/kinetable/kineconv"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

@@ -119,7 +119,7 @@ func BackupTarget(o config.Options, getenv func(string) string) (backup.Target, 
 func BackupS3(o config.Options, getenv func(string) string) backup.S3Options {
 	return backup.S3Options{
 		Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Endpoint: o.BackupS3Endpoint, Region: o.BackupS3Region,
-		CredentialsFile: o.BackupS3CredentialsFile, CAFile: o.BackupS3CAFile, Getenv: getenv,
+		CredentialsFile: o.BackupS3CredentialsFile, CAFile: o.BackupS3CAFile, Getenv: getenv, Machine: o.Machine,
 		Addressing: o.BackupS3Addressing, SSE: o.BackupS3SSE, SSEKMSKeyID: o.BackupS3SSEKMSKeyID,
 	}
 }

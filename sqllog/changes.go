@@ -432,7 +432,7 @@ func (s *Store) fill(ctx context.Context, changes []Change) error {
 		}
 	}
 	values := make([][]byte, len(positions))
-	err := s.log.Values(ctx, positions, values)
+	err := s.healedValues(ctx, positions, values, changes)
 	if errors.Is(err, drivers.ErrScrubbed) {
 		// Find out which values were scrubbed.
 		for i := range positions {

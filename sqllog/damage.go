@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +28,9 @@ import (
 // damages is what a store knows of damage in its log.
 type damages struct {
 	list *damage.List
+	// unreadable has the listed positions at which a scan fails.
+	unreadable sync.Map
+	healer     Healer // may be nil
 	// unplaced counts the reads that met damage at an unknown position. The first "placed" of them happened before the last complete
 	// round of the patrol began, so their damage is listed by now, or gone.
 	unplaced, placed atomic.Int64
@@ -44,6 +48,7 @@ func (s *Store) readDamaged(err error, changes []Change) error {
 	bad, ok := errors.AsType[*drivers.DamagedValues](err)
 	if !ok {
 		s.damages.unplaced.Add(1)
+		s.damages.changed()
 		if s.damages.reminder.Due("damaged") {
 			s.opts.Logger.Error("a read has met damage in the log", "error", err)
 		}
@@ -94,6 +99,7 @@ func (s *Store) listValue(position int64, v damage.Value, advice string) {
 	if !s.damages.list.Add(position, v) {
 		return
 	}
+	defer s.damages.changed()
 	if v.Revision == 0 {
 		s.opts.Logger.Error("an entry's value is damaged, but no request needs it", "position", position, "advice", advice)
 		return
@@ -101,12 +107,8 @@ func (s *Store) listValue(position int64, v damage.Value, advice string) {
 	ix := s.Index()
 	now := ix.Get(v.Key, ix.Rev)
 	current := now != nil && now.Position == position
-	remedy := "a compaction above this revision removes the value; keelson repair can restore it from a snapshot"
-	if current {
-		remedy = "overwrite or delete the key and then compact, or stop the server and run keelson repair"
-	}
 	s.opts.Logger.Error("a stored value is damaged", "key", v.Key, "revision", v.Revision, "current", current, "position", position,
-		"remedy", remedy, "advice", advice)
+		"remedy", "keelson status has it, unless the server heals the value", "advice", advice)
 }
 
 // sighted collects the damaged values of a scan with ScanOptions.Damaged.

@@ -2,15 +2,16 @@ package sqllog
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // fence lets Prune wait for running reads, which may still need the entries that Prune is about to delete. Readers take no
 // lock. There are two epochs, and a reader is counted in the epoch in which it entered. fence.pass switches epochs, and
 // waits until the old epoch has no readers.
 type fence struct {
-	mu      sync.Mutex // serializes calls of fence.pass
+	mu      wait.Mutex // serializes calls of fence.pass
 	epoch   atomic.Uint32
 	readers [2]atomic.Int64
 	drained atomic.Pointer[chan struct{}]

@@ -16,7 +16,7 @@ func (s *Store) PastValues(ctx context.Context, positions []int64) ([][]byte, er
 	values := make([][]byte, len(positions))
 	var err error
 	if len(positions) > 0 {
-		err = s.log.Values(ctx, positions, values)
+		err = s.healedValues(ctx, positions, values, nil)
 	}
 	_, damaged := errors.AsType[*drivers.DamagedValues](err)
 	if err != nil && !damaged && !errors.Is(err, drivers.ErrScrubbed) {

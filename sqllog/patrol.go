@@ -124,6 +124,8 @@ type patroller struct {
 	store   *Store
 	pace    pace
 	entries int
+	// locating is set for Store.Locate, which every server may call.
+	locating bool
 }
 
 // read reads the positions in (after, upTo]. A failed scan does not say where the damage is. So read halves its scans until a single
@@ -131,7 +133,7 @@ type patroller struct {
 func (p *patroller) read(ctx context.Context, after, upTo int64) error {
 	s := p.store
 	for span := int64(patrolSpan); after < upTo; {
-		if !s.patrols() {
+		if !s.patrols() && !p.locating || s.divergedErr() != nil {
 			return errRelieved
 		}
 		to := min(after+span, upTo)
@@ -202,6 +204,12 @@ func (s *Store) listUnreadable(position int64, err error) {
 		s.opts.Logger.Error("an entry of the log cannot be read", "position", position, "error", err,
 			"remedy", "the server may not start again: copy what it still serves, then stop it and run keelson repair")
 	}
+	if _, listed := s.damages.list.Get(position); !listed {
+		return // the list is full
+	}
+	if _, known := s.damages.unreadable.Swap(position, true); !known {
+		s.damages.changed()
+	}
 }
 
 // recheck reads the listed entries again and again, until ctx ends (rule G4 in damage.go). It sleeps while the list is empty.
@@ -220,19 +228,8 @@ func (s *Store) recheck(ctx context.Context) {
 		}
 		p := pace{rate: patrolRate}
 		for _, position := range list.Positions() {
-			damaged, cost := false, scanCost
-			opts := drivers.ScanOptions{After: position - 1, UpTo: position, Values: true, Damaged: true}
-			err := s.log.Scan(ctx, opts, func(entries []drivers.Entry) error {
-				for i := range entries {
-					damaged, cost = entries[i].Damaged, cost+len(entries[i].Value)
-				}
-				return nil
-			})
-			if err == nil && !damaged {
-				list.Remove(position)
-				s.opts.Logger.Info("a damaged entry is healed or scrubbed", "position", position)
-			}
-			if p.spend(ctx, cost) != nil {
+			size, _ := s.Examine(ctx, position) // after an error the entry stays listed
+			if p.spend(ctx, scanCost+size) != nil {
 				return
 			}
 		}

@@ -251,7 +251,7 @@ func (s *Store) fetch(ctx context.Context, positions []int64) ([][]byte, error) 
 	}
 	defer spans.Start(ctx).End(spans.ReadValues)
 	got := make([][]byte, len(missing))
-	if err := s.log.Values(ctx, missing, got); err != nil {
+	if err := s.healedValues(ctx, missing, got, nil); err != nil {
 		return nil, s.readFailed(ctx, err)
 	}
 	if s.unreadable.Load() != nil {

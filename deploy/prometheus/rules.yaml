@@ -120,7 +120,7 @@ groups:
       severity: critical
     annotations:
       summary: The store is nearly full.
-      description: 'The store of {{ $labels.instance }} has {{ $value }} % of its quota. When it is reached writes are refused: see "When the quota is reached" in docs/operate.md.'
+      description: 'The store of {{ $labels.instance }} has {{ $value }} % of its quota. When it is reached writes are refused. keelson top shows who fills it, and keelson reclaim frees old versions.'
   - alert: etcdExcessiveDatabaseGrowth
     expr: |
       predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*|.*keelson.*"}[4h], 4*60*60) > etcd_server_quota_backend_bytes{job=~".*etcd.*|.*keelson.*"}
@@ -139,7 +139,7 @@ groups:
       severity: warning
     annotations:
       summary: Half of the store is free.
-      description: '{{ $value | humanizePercentage }} of the store of {{ $labels.instance }} are in use: etcdctl defrag gives the rest back, while it serves.'
+      description: '{{ $value | humanizePercentage }} of the store of {{ $labels.instance }} are in use: keelson reclaim compacts it and gives the rest back, while it serves.'
   # The size rises and falls with each compaction, so this rule compares an hour's peak with an earlier peak, and its low with an earlier low.
   # Fast growth: the peak is higher than ten minutes ago, and 36 such steps reach the quota.
   # Slow growth: the peak and the low are both higher than an hour ago, and 6 such steps reach it. A single import never raises both at once.
@@ -191,13 +191,22 @@ groups:
       description: '{{ $labels.instance }} has not read its whole store for {{ $value | humanizeDuration }}. Damage may go unnoticed.'
   - alert: KeelsonCondition
     expr: |
-      keelson_condition{job=~".*etcd.*|.*keelson.*"} > 0
+      keelson_condition{job=~".*etcd.*|.*keelson.*", name!~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|backup_failing|certificate_expiring|certificate_unusable|check_hangs|kine_unnoted|retained|free_space|no_backup"} > 0
     for: 1m
     labels:
       severity: critical
     annotations:
       summary: A server needs the decision of an operator.
-      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. Its log has the command that ends it: see docs/conditions.md.'
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/conditions.md.'
+  - alert: KeelsonConditionWarning
+    expr: |
+      keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|backup_failing|certificate_expiring|certificate_unusable|check_hangs|kine_unnoted"} > 0
+    for: 10m
+    labels:
+      severity: warning
+    annotations:
+      summary: A server will get into trouble unless somebody acts.
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/conditions.md.'
   # Only a server with --peers or --restore-if-empty waits. It is a spare if as many other servers run as the cluster wants.
   - alert: KeelsonServerWaits
     expr: |

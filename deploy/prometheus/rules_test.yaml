@@ -59,11 +59,26 @@ tests:
     - exp_labels: {severity: critical, job: keelson, instance: a, name: buried_writes}
       exp_annotations:
         summary: A server needs the decision of an operator.
-        description: 'a has the condition buried_writes. Its log has the command that ends it: see docs/conditions.md.'
+        description: 'a has the condition buried_writes. keelson status has the remedy: see docs/conditions.md.'
   - eval_time: 15m
     alertname: KeelsonCondition
     exp_alerts:
     - exp_labels: {severity: critical, job: keelson, instance: h, name: writes_lost, store: red}
       exp_annotations:
         summary: A server needs the decision of an operator.
-        description: 'h has the condition writes_lost in the store red. Its log has the command that ends it: see docs/conditions.md.'
+        description: 'h has the condition writes_lost in the store red. keelson status has the remedy: see docs/conditions.md.'
+- name: a warning alerts after ten minutes, and advice never does
+  interval: 1m
+  input_series:
+  - {series: 'keelson_condition{job="keelson", instance="a", name="disk_low"}', values: '1x20'}
+  - {series: 'keelson_condition{job="keelson", instance="a", name="member_away"}', values: '0x9 1x10'}
+  - {series: 'keelson_condition{job="keelson", instance="a", name="no_backup"}', values: '1x20'}
+  alert_rule_test:
+  - {eval_time: 15m, alertname: KeelsonCondition, exp_alerts: []}
+  - eval_time: 15m
+    alertname: KeelsonConditionWarning
+    exp_alerts:
+    - exp_labels: {severity: warning, job: keelson, instance: a, name: disk_low}
+      exp_annotations:
+        summary: A server will get into trouble unless somebody acts.
+        description: 'a has the condition disk_low. keelson status has the remedy: see docs/conditions.md.'

@@ -26,6 +26,7 @@ func (l *Log) Shrink(ctx context.Context) error { return l.defragment(ctx, 0) }
 
 func (l *Log) defragment(ctx context.Context, minFree int64) error {
 	var size, used int64
+	var file string
 	// Use the caller's ctx. The context that l.read passes expires after Options.Answer, which is too short for vacuuming.
 	err := l.readIn(ctx, laneChores, func(_ context.Context, c *pgconn.PgConn) error {
 		// If a pooler may share this session, VACUUM runs with the role's timeouts. SET would affect the pooler's other clients.
@@ -33,11 +34,16 @@ func (l *Log) defragment(ctx context.Context, minFree int64) error {
 		if err := run(ctx, c, l.q("VACUUM (ANALYZE) {schema}.log")); err != nil {
 			return err
 		}
-		return query(ctx, c, statement{sql: l.q(usedSQL)}, func(row [][]byte) error {
+		var err error
+		if file, err = l.takeTurn(ctx, c); err != nil {
+			return err
+		}
+		_, err = pipeline(ctx, c, []statement{{sql: l.q(usedSQL)}, {sql: commitSQL}}, func(_ int, row [][]byte) error {
 			cols := columns{row: row}
 			size, used = cols.int8(), cols.int8()
 			return cols.err("size")
 		})
+		return err
 	})
 	if err != nil {
 		return fmt.Errorf("defragment: %w", classify(err))
@@ -45,7 +51,29 @@ func (l *Log) defragment(ctx context.Context, minFree int64) error {
 	if free := size - used; free < minFree || free < size*minFreePercent/100 {
 		return nil
 	}
-	return l.Rewrite(ctx)
+	return l.rewrite(ctx, file)
+}
+
+// turnWait limits the wait for a turn, and how long a frozen server keeps its turn.
+const turnWait = "20s"
+
+// turnSQL takes the lock that VACUUM takes. Neither the lock nor the wait for it blocks reads or appends.
+var turnSQL = beginSQL + "; " + tuneSQL + "; SET LOCAL lock_timeout = '" + turnWait + "'; " +
+	"SET LOCAL idle_in_transaction_session_timeout = '" + turnWait + "'; LOCK TABLE {schema}.log IN SHARE UPDATE EXCLUSIVE MODE"
+
+// takeTurn begins a transaction during which no other server vacuums, measures or rewrites the table. All servers reach the quota at
+// once, and that work may outlast rewriteWait. takeTurn returns the name of the table's file, which each rewrite changes.
+func (l *Log) takeTurn(ctx context.Context, c *pgconn.PgConn) (file string, _ error) {
+	if err := run(ctx, c, l.q(turnSQL)); code(err) == codeLockNotAvailable {
+		return "", fmt.Errorf("another session has been vacuuming or changing the log's table for more than %s; try again later: %w", turnWait, errRefused)
+	} else if err != nil {
+		return "", err
+	}
+	row, err := queryRow(ctx, c, l.q("SELECT pg_relation_filenode('{schema}.log'::regclass)::text"))
+	if err != nil {
+		return "", err
+	}
+	return row[0], nil
 }
 
 // rewriteWait is how long Rewrite may wait for its lock. All reads and appends are blocked during that wait.
@@ -53,12 +81,15 @@ const rewriteWait = "2s"
 
 // rewriteSQL copies the live rows into new files. CLUSTER does the same as VACUUM FULL, but can run in a transaction. So it gets the
 // driver's settings behind a pooler too. Without enable_sort it follows the index, and needs no temporary files.
-var rewriteSQL = beginSQL + "; " + tuneSQL + "; SET LOCAL lock_timeout = '" + rewriteWait + "'; SET LOCAL enable_sort = off; " +
+const rewriteSQL = "SET LOCAL lock_timeout = '" + rewriteWait + "'; SET LOCAL enable_sort = off; " +
 	"CLUSTER {schema}.log USING log_pkey; ANALYZE {schema}.log; COMMIT"
 
 // Rewrite releases all free space of the log's table. It blocks reads and appends for about one second per 100 MB of live data. It
 // fails if another session, such as pg_dump, keeps reading the table.
-func (l *Log) Rewrite(ctx context.Context) error {
+func (l *Log) Rewrite(ctx context.Context) error { return l.rewrite(ctx, "") }
+
+// rewrite does nothing if the caller has measured a file, and another server has replaced that file since.
+func (l *Log) rewrite(ctx context.Context, measured string) error {
 	if l.db != nil {
 		// The reads of a locked table keep their places. So only one table is locked at a time.
 		if err := l.take(ctx, l.db.rewriting); err != nil {
@@ -66,8 +97,14 @@ func (l *Log) Rewrite(ctx context.Context) error {
 		}
 		defer func() { <-l.db.rewriting }()
 	}
-	l.logger.Info("rewriting the log's table; reads and writes wait until this is done")
 	err := l.readIn(ctx, laneChores, func(_ context.Context, c *pgconn.PgConn) error {
+		switch file, err := l.takeTurn(ctx, c); {
+		case err != nil:
+			return err
+		case measured != "" && file != measured:
+			return run(ctx, c, commitSQL)
+		}
+		l.logger.Info("rewriting the log's table; reads and writes wait until this is done")
 		switch err := run(ctx, c, l.q(rewriteSQL)); code(err) {
 		case codeLockNotAvailable:
 			return fmt.Errorf("the log's table was not rewritten, because another session has been reading it for more than %s; try again later: %w", rewriteWait, errRefused)

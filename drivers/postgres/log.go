@@ -63,6 +63,9 @@ type Log struct {
 	// ledger is the last whole ledger that was read or written, or nil. A read compares it with the head row before it trusts a hole.
 	ledger atomic.Pointer[ledger.Ledger]
 
+	// healed counts the values that MendValue has written.
+	healed atomic.Int64
+
 	flights flights
 	cache   tailCache
 	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.

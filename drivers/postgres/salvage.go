@@ -22,7 +22,9 @@ func Mend(ctx context.Context, opts Options, values map[int64][]byte) (mended []
 	opts = opts.withDefaults()
 	if err = opts.validate(); err == nil {
 		l := newLog(opts)
-		mended, err = l.mend(ctx, values)
+		if err = l.connect(); err == nil {
+			mended, err = l.mend(ctx, values)
+		}
 		err = errors.Join(err, l.Close())
 	}
 	if err != nil {
@@ -31,10 +33,17 @@ func Mend(ctx context.Context, opts Options, values map[int64][]byte) (mended []
 	return mended, err
 }
 
-func (l *Log) mend(ctx context.Context, values map[int64][]byte) (mended []int64, _ error) {
-	if err := l.connect(); err != nil {
-		return nil, err
+// MendValue implements drivers.Mender.
+func (l *Log) MendValue(ctx context.Context, position int64, value []byte) (bool, error) {
+	mended, err := l.mend(ctx, map[int64][]byte{position: value})
+	if err != nil {
+		return false, fmt.Errorf("mend the value at %d: %w", position, classify(err))
 	}
+	l.healed.Add(int64(len(mended)))
+	return len(mended) > 0, nil
+}
+
+func (l *Log) mend(ctx context.Context, values map[int64][]byte) (mended []int64, _ error) {
 	for _, position := range slices.Sorted(maps.Keys(values)) {
 		var matches bool
 		err := l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {

@@ -171,7 +171,7 @@ func (l *Log) readView(ctx context.Context, c *pgconn.PgConn, q *viewQuery) (*vi
 // Integrity implements drivers.Checksummed. In schema 1 any row may lack checksums, because an older server may append.
 func (l *Log) Integrity() drivers.Integrity {
 	if h := l.head.Load(); h.version > 1 {
-		return drivers.Integrity{Unchecked: h.unchecked}
+		return drivers.Integrity{Unchecked: h.unchecked, Healed: l.healed.Load()}
 	}
 	return drivers.Integrity{Unchecked: l.cache.position()}
 }

@@ -83,6 +83,11 @@ func (n *node) admits(m *raftpb.Message) bool {
 	switch m.GetType() {
 	case raftpb.MsgVote, raftpb.MsgPreVote, raftpb.MsgTimeoutNow:
 		return n.abstaining == 0
+	case raftpb.MsgApp:
+		if err := n.checkCommitted(m); err != nil {
+			n.lost = err
+			return false
+		}
 	case raftpb.MsgHeartbeat:
 		if m.GetTerm() < n.rn.BasicStatus().GetTerm() {
 			break

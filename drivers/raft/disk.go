@@ -6,9 +6,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
-// disk tracks write failures of the Raft log or of the database. The two are written by different goroutines, and may be on different
+// diskState tracks write failures of the Raft log or of the database. The two are written by different goroutines, and may be on different
 // file systems.
-type disk struct {
+type diskState struct {
 	has      string
 	failure  atomic.Pointer[error] // nil if the last write succeeded
 	reminder reminder.Reminder
@@ -16,7 +16,7 @@ type disk struct {
 
 // setDiskError records the result of a write to d. When a failure begins or ends, setDiskError closes the channel that Log.Leader
 // returns. This wakes the server, which can then transfer the leadership away from a member with a failing disk.
-func (l *Log) setDiskError(d *disk, err error) {
+func (l *Log) setDiskError(d *diskState, err error) {
 	old := d.failure.Load()
 	switch {
 	case err != nil:
@@ -37,7 +37,7 @@ func (l *Log) setDiskError(d *disk, err error) {
 }
 
 func (l *Log) unwritable() error {
-	for _, d := range []*disk{&l.raftLog, &l.database} {
+	for _, d := range []*diskState{&l.raftLog, &l.database} {
 		if p := d.failure.Load(); p != nil {
 			return *p
 		}

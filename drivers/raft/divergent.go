@@ -6,15 +6,18 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/drivers"
 )
 
 // The logs of two members can diverge. Suppose that some members lose their data and bootstrap the cluster again, while a member with
 // the old log is down. When that member returns, Raft notices nothing: it assumes that committed entries are equal everywhere. So
-// this package has two checks. The leader checks whether a member acknowledges entries that the leader lacks (isDivergent). Each
-// member checks whether a command is consistent with the member's own log (applyToTail).
+// this package has three checks. The leader checks whether a member acknowledges entries that the leader lacks (isDivergent). A
+// follower checks the leader's terms for its committed entries (checkCommitted). Each member checks whether a command is consistent
+// with the member's own log (applyToTail).
 //
-// Neither check shows which side has the old data. The member that kept its disk may lead or follow, and its log may be the longer or the
-// shorter one. So both give the same advice, and never tell a member to go on alone.
+// No check shows which side has the old data. The member that kept its disk may lead or follow, and its log may be the longer or the
+// shorter one. So all give the same advice, and never tell a member to go on alone.
 
 const refounded = "Perhaps members that had lost their data founded the cluster again. Only a member that kept its disk has the old data. " +
 	"Stop all members, keep every data directory, and continue with that member: see \"If empty members have founded the cluster again\" in docs/lost-quorum.md"
@@ -36,6 +39,27 @@ func (n *node) isDivergent(m *raftpb.Message) bool {
 		tell(m.GetFrom())
 	}
 	return true
+}
+
+// checkCommitted fails if a MsgApp has another term for an entry that this member has committed. Raft acknowledges such entries unseen.
+// The member would then serve its own history, and reject the next MsgApp without end.
+//
+// The check is only for a message that reaches the commit index. A leader with a shorter log notices by itself (isDivergent).
+func (n *node) checkCommitted(m *raftpb.Message) error {
+	first, commit := m.GetIndex(), n.hard.GetCommit()
+	if first > commit || first+uint64(len(m.Entries)) < commit || m.GetTerm() < n.term.Load() {
+		return nil
+	}
+	for index, theirs := first, m.GetLogTerm(); index <= commit; index++ {
+		if index > first {
+			theirs = m.Entries[index-first-1].GetTerm()
+		}
+		if own, err := n.wal.Term(index); err == nil && own != theirs {
+			return fmt.Errorf("%w: this member has committed entry %d of Raft's log in term %d, and the leader has it from term %d. %s",
+				drivers.ErrDiverged, index, own, theirs, refounded)
+		}
+	}
+	return nil
 }
 
 // send sends messages, except those to divergent members.

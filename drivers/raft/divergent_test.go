@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
 )
@@ -97,5 +99,33 @@ func TestEmptiedMemberIsNotToldToGoOnAlone(t *testing.T) {
 	err := emptied.Failure()
 	if !errors.Is(err, drivers.ErrDiverged) || strings.Contains(err.Error(), "--force-new-cluster") || !strings.Contains(err.Error(), "kept its disk") {
 		t.Errorf("got %v, want the advice to continue with the member that kept its disk", err)
+	}
+}
+
+// The leader has an entry of another term where the member's log ends. The member stops, and its reads look like a lack of a leader.
+func TestCommittedEntryOfAnotherTerm(t *testing.T) {
+	for _, name := range []string{"the message follows it", "the message has it"} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t)
+			c.found(3)
+			c.same(1, 3, c.put(10))
+			c.fabric.isolate(3, true)
+			l := c.log(3)
+			await.Until(t, "the member to stop", func() bool {
+				if s, err := l.Status(t.Context()); err == nil {
+					term := s.Term + 1
+					m := &raftpb.Message{Type: raftpb.MsgApp.Enum(), From: new(uint64(1)), To: &s.ID, Term: &term, LogTerm: &term, Index: &s.Commit}
+					if name == "the message has it" {
+						m.Index, m.LogTerm = new(s.Commit-1), &s.LastTerm
+						m.Entries = []*raftpb.Entry{{Index: &s.Commit, Term: &term}}
+					}
+					_ = l.Deliver(m)
+				}
+				return errors.Is(l.Failure(), drivers.ErrDiverged)
+			})
+			if _, err := l.ReadIndex(t.Context()); !errors.Is(err, drivers.ErrNoLeader) || errors.Is(err, drivers.ErrDiverged) {
+				t.Errorf("a read: got %v, want only ErrNoLeader", err)
+			}
+		})
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -113,7 +114,7 @@ func IsForcing(dir string) bool {
 func (l *Log) createForcingFile() error {
 	f, err := os.OpenFile(l.forcing(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
-		err = errors.Join(f.Sync(), f.Close(), syncdir.Strict(filepath.Dir(l.opts.Dir)))
+		err = errors.Join(disk.SyncFile(f), f.Close(), syncdir.Strict(filepath.Dir(l.opts.Dir)))
 	}
 	if err != nil {
 		return fmt.Errorf("note that a new cluster is forced: %w", err)

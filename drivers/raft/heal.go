@@ -75,6 +75,15 @@ func (l *Log) SoundRows(ctx context.Context, positions []int64) (rows []sqlite.R
 	return rows, nil
 }
 
+// MendValue implements drivers.Mender, for this member's database.
+func (l *Log) MendValue(ctx context.Context, position int64, value []byte) (proven bool, _ error) {
+	err := l.withDB(ctx, func(ctx context.Context, db *sqlite.Log) (err error) {
+		proven, err = db.MendValue(ctx, position, value)
+		return err
+	})
+	return proven, err
+}
+
 // search collects one sound row for each of some positions.
 type search struct {
 	wanted map[int64]bool

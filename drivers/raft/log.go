@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/spans"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 var (
@@ -48,13 +49,13 @@ type Log struct {
 	// the Raft loop uses this field.
 	markSaved   bool
 	identity    atomic.Pointer[Identity] // the cluster and member that own the Raft log
-	legacyStart sync.RWMutex             // blocks appends while a function of deprecated.go starts Raft
+	legacyStart wait.RWMutex             // blocks appends while a function of deprecated.go starts Raft
 	// node is nil before Start.
 	node    atomic.Pointer[node]
 	started wake.Signal // signaled when Start has set Log.node
 
 	// dbMu guards Log.db. Users of the database take the read lock. Log.replace cancels dbCtx, then takes the write lock.
-	dbMu        sync.RWMutex
+	dbMu        wait.RWMutex
 	db          *sqlite.Log
 	dbCtx       context.Context
 	cancelDBCtx context.CancelFunc
@@ -68,11 +69,11 @@ type Log struct {
 	missed   recent[int64]  // positions that were just searched in vain
 	silent   recent[uint64] // members that have not answered in time
 
-	flushing          sync.Mutex          // held during a flush
+	flushing          wait.Mutex          // held during a flush
 	copying           *semaphore.Weighted // keeps scrubs from running during ServeCopy or Load; see lockForCopy and lockForScrub
 	freed             wake.Signal         // signaled when the semaphore above is released
 	saveRequests      chan struct{}
-	raftLog, database disk
+	raftLog, database diskState
 	// unresolved is set while the outcome of an append is not known.
 	unresolved atomic.Bool
 	copies     copies
@@ -92,7 +93,7 @@ type Log struct {
 	// diskWaitCtx limits the wait for space on a full disk. It ends when Run returns or Close is called.
 	diskWaitCtx    context.Context
 	cancelDiskWait context.CancelFunc
-	closeOnce      sync.Once
+	closeOnce      wait.Once
 	closeErr       error
 }
 
@@ -222,6 +223,7 @@ func (l *Log) append(after drivers.End, batch *drivers.Batch, steps spans.Record
 }
 
 func (l *Log) usable(ctx context.Context) error {
+	l.opts.Machine.Yield()
 	if l.ctx.Err() != nil {
 		return drivers.ErrClosed
 	}
@@ -229,7 +231,7 @@ func (l *Log) usable(ctx context.Context) error {
 }
 
 // ReadIndex implements drivers.Log; see reads.go. It returns drivers.ErrNoQuorum if no majority answers within Options.Timeout, and
-// drivers.ErrNoLeader if this member's Raft loop is stalled (see stall.go).
+// drivers.ErrNoLeader if this member's Raft loop is stalled (see stall.go), or its Raft log has proved wrong.
 func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 	if err := l.usable(ctx); err != nil {
 		return b, fmt.Errorf("read index: %w", err)
@@ -239,6 +241,10 @@ func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 		b = l.Known()
 	} else {
 		b, err = n.readIndex(ctx)
+	}
+	if errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrDiverged) {
+		// Failure has the cause. The caller must not take it for damage in the data that it reads.
+		return b, fmt.Errorf("read index: %w: %v", drivers.ErrNoLeader, err)
 	}
 	if err == nil && l.unresolved.Load() {
 		l.unresolved.Store(false)

@@ -97,7 +97,7 @@ type node struct {
 	counts        counts
 	// abstaining is the number of ticks for which this member still stays out of elections (damage.go).
 	abstaining int
-	// lost ends the loop. It is set when a message proves that the Raft log has lost entries.
+	// lost ends the loop. It is set when a message proves that the Raft log has lost entries, or has others than the leader.
 	lost error
 }
 
@@ -182,6 +182,7 @@ func (n *node) run(ctx context.Context) error {
 		case <-ctx.Done():
 			return n.persistCommitIndex()
 		case <-tick.C:
+			n.log.opts.Machine.Yield()
 			n.tick()
 		case <-n.inbox.wake:
 		case f := <-n.work:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // Options configures a Log. Database and Dir are required.
@@ -47,6 +48,8 @@ type Options struct {
 	// Small is for one of many logs in a process. The Raft log then begins with files of 128 KiB, which grow if they fill quickly.
 	// The format is the same.
 	Small bool
+	// Machine can suspend the member's ticks. Only tests set it.
+	Machine machine.Machine
 	// Logger receives messages for operators. Default: slog.Default().
 	Logger *slog.Logger
 

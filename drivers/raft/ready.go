@@ -28,9 +28,14 @@ func (n *node) ready(ctx context.Context) error {
 		n.term.Store(t)
 		n.changed.All()
 	}
-	leading := n.state == raft.StateLeader
+	sendsFirst := n.state == raft.StateLeader
+	if sendsFirst && slices.ContainsFunc(rd.CommittedEntries, changesMembers) {
+		// A removed member leaves once it learns of this commit. If the leader then forgot the commit, it would need that member's vote.
+		sendsFirst = false
+		rd.MustSync = true
+	}
 	steps := n.timeReady(rd.Entries)
-	if leading {
+	if sendsFirst {
 		n.send(rd.Messages)
 	}
 	syncing := spans.StartFor(steps)
@@ -40,7 +45,7 @@ func (n *node) ready(ctx context.Context) error {
 	syncing.End(spans.Sync)
 	n.timing.committed(rd.CommittedEntries)
 	n.progressed()
-	if !leading {
+	if !sendsFirst {
 		n.send(rd.Messages)
 	}
 	if err := n.applyAll(ctx, rd.CommittedEntries); err != nil {
@@ -54,6 +59,8 @@ func (n *node) ready(ctx context.Context) error {
 	n.rn.Advance(rd)
 	return nil
 }
+
+func changesMembers(e *raftpb.Entry) bool { return e.GetType() != raftpb.EntryNormal }
 
 func (n *node) softState(s *raft.SoftState) {
 	was := n.state
@@ -241,7 +248,7 @@ func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) e
 func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 	n.setConf(n.rn.ApplyConfChange(cc), index)
 	// Persist the commit index now. Otherwise this member would restart with the old configuration: it might need the vote of a removed
-	// member, or not know that it was itself removed. Ignore a full disk, because the other members also know the commit index.
+	// member, or not know that it was itself removed. Ignore a full disk, because the leader has synced the commit index.
 	if err := n.persistCommitIndex(); err != nil && !errors.Is(err, drivers.ErrNoSpace) {
 		return err
 	}

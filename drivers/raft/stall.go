@@ -60,6 +60,7 @@ func (n *node) runWatchdog() {
 		}
 		select {
 		case <-tick.C:
+			n.log.opts.Machine.Yield()
 			p.tick(n)
 		case <-n.done:
 			return

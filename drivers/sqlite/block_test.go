@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -13,22 +12,28 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 // cutBeforeSyncs returns a workload that loses power before each sync of a file. The most blocks are in danger at that moment.
 func cutBeforeSyncs(t *testing.T, pageSize int) *work {
-	h := &interloper{Disk: new(faultfs.Disk)}
-	w := newWorkWith(t, h.Disk, h, testseed.For(t), Options{Lazy: true, PageSize: pageSize})
+	w := newWork(t, testseed.For(t), Options{Lazy: true, PageSize: pageSize})
 	w.log.opts.CheckpointBytes = 1 << 20 // only the test saves
-	h.look = func(op faultfs.Op) {
-		if op.Kind == faultfs.Sync {
-			w.losePower()
-		}
-	}
+	w.disk.OnOp(func(op disk.Op) error {
+		w.cutBeforeSync(op)
+		return nil
+	})
 	return w
+}
+
+func (w *work) cutBeforeSync(op disk.Op) {
+	if op.Kind == disk.Sync {
+		w.losePower()
+	}
 }
 
 // growAndShrink takes a log through saves that extend the file, free pages, use free pages, and truncate the file.
@@ -104,12 +109,13 @@ func TestDestroyedBlocksOfLongerJournal(t *testing.T) {
 		t.Run(why, func(t *testing.T) {
 			w := cutBeforeSyncs(t, 1024)
 			written, saves := false, 0
-			w.disk.Fail = func(op faultfs.Op) faultfs.Verdict {
-				if written = op.Kind == faultfs.Sync && !isJournal(op); written && why == "failed" && saves%3 != 0 {
-					return faultfs.Verdict{Errno: syscall.EIO}
+			w.disk.OnOp(func(op disk.Op) error {
+				w.cutBeforeSync(op)
+				if written = op.Kind == disk.Sync && !isJournal(op); written && why == "failed" && saves%3 != 0 {
+					return syscall.EIO
 				}
-				return faultfs.Verdict{}
-			}
+				return nil
+			})
 			w.log.HoldWhile(func() bool { return written && saves%3 != 0 })
 			w.growAndShrink(func() {
 				written, saves = false, saves+1
@@ -126,7 +132,7 @@ func TestDestroyedBlocksOfLongerJournal(t *testing.T) {
 
 // The roll-back writes blocks too, and the power may fail again.
 func TestDestroyedBlocksOfRollBack(t *testing.T) {
-	if err := faultfs.Register(); err != nil {
+	if err := diskvfs.Register(); err != nil {
 		t.Fatal(err)
 	}
 	w := cutBeforeSyncs(t, 1024)
@@ -142,31 +148,50 @@ func TestDestroyedBlocksOfRollBack(t *testing.T) {
 	w.images = nil
 	for _, m := range first {
 		path := filepath.Join(m.dir, "log.db")
-		h := &interloper{Disk: new(faultfs.Disk)}
-		h.Add(path)
-		if _, err := os.Stat(path + "-journal"); err == nil {
-			h.Add(path + "-journal")
-		}
-		h.look = func(op faultfs.Op) {
-			if op.Kind == faultfs.Sync && op.Path == path {
+		d := mountDisk(t, m.dir, r.Uint64())
+		d.OnOp(func(op disk.Op) error {
+			if op.Kind == disk.Sync && op.Path == path {
 				again := image{dir: t.TempDir(), models: m.models}
-				if err := cutPower(h.Disk, again.dir, r); err != nil {
-					t.Error(err)
-				}
+				cutPower(d, again.dir, r)
 				w.images = append(w.images, again)
 			}
-		}
-		setHook(t, h)
-		l, err := Open(t.Context(), Options{Path: path, vfs: faultfs.Name, Logger: slog.New(slog.DiscardHandler)})
-		if err == nil {
-			err = l.Close()
-		}
-		if err != nil {
+			return nil
+		})
+		// These are the steps of recoverFiles. There the disk takes the whole roll-back for one operation.
+		l := &Log{opts: Options{Path: path, vfs: diskvfs.Name}.withDefaults()}
+		if err := errors.Join(removeEmptyJournal(path+"-journal"), l.replay()); err != nil {
 			t.Error(err)
 		}
+		d.Close()
 	}
 	if len(w.images) == 0 {
 		t.Error("nothing was rolled back")
+	}
+	w.checkImages()
+}
+
+// A process is killed in a save, and the next one rolls back. A later power loss must not bring back the unsynced pages of that save.
+func TestPowerLossAfterRollBack(t *testing.T) {
+	w := newWork(t, testseed.For(t), Options{})
+	w.append()
+	var next *simdisk.Disk
+	w.disk.OnOp(func(op disk.Op) error {
+		if op.Kind == disk.Sync && !isJournal(op) {
+			next = w.disk.Crash(simdisk.Kill, t.TempDir())
+		}
+		return nil
+	})
+	if err := w.log.Append(t.Context(), w.model.end, newBatch(8, make([]byte, 3000))); !errors.Is(err, syscall.EIO) {
+		t.Fatalf("got %v, want EIO", err)
+	}
+	_ = w.log.Close() // its disk is gone
+	defer next.Close()
+	if err := w.model.compareFiles(t, filepath.Join(next.Dir(), "log.db")); err != nil {
+		t.Fatal(err)
+	}
+	w.disk = next
+	for range 10 {
+		w.losePower()
 	}
 	w.checkImages()
 }

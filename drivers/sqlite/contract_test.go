@@ -4,11 +4,9 @@ import (
 	"context"
 	"path/filepath"
 	"sync"
-	"syscall"
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/drivertest"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
 	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
@@ -62,9 +60,9 @@ func TestContract(t *testing.T) {
 					return runLog(l), nil
 				},
 				Doubts: doubts(opts),
-				Doubt: func(_ *testing.T, l drivertest.Log, _ drivertest.Doubt) {
-					s := l.(*running).saver
-					s.journal.disk = &lastSyncFails{disk: s.journal.disk}
+				Doubt: func(t *testing.T, l drivertest.Log, _ drivertest.Doubt) {
+					// The open database stays on the real disk. Only the journal and the directory matter here.
+					failLastSync(mountDisk(t, filepath.Dir(l.(*running).Path()), 1))
 				},
 			})
 		})
@@ -78,30 +76,4 @@ func doubts(o Options) []drivertest.Doubt {
 		return []drivertest.Doubt{}
 	}
 	return []drivertest.Doubt{{Done: true}, {Scrub: true, Done: true}}
-}
-
-// lastSyncFails is a disk that fails the final directory sync of the next save.
-type lastSyncFails struct {
-	disk
-	removed, failed bool
-}
-
-func (d *lastSyncFails) remove(path string) error {
-	d.removed = true
-	return d.disk.remove(path)
-}
-
-func (d *lastSyncFails) syncDir(path string) error {
-	if d.removed && !d.failed {
-		d.failed = true
-		return syscall.EIO
-	}
-	return d.disk.syncDir(path)
-}
-
-// setHook installs h as the faultfs hook until the test ends.
-func setHook(t *testing.T, h faultfs.Hook) {
-	t.Helper()
-	faultfs.Set(h)
-	t.Cleanup(func() { faultfs.Set(nil) })
 }

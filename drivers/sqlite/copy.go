@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -27,8 +28,7 @@ const (
 // The file has no journal: each page is written once, and an interrupted copy is discarded.
 type Copy struct {
 	path     string
-	file     *os.File                  // holds the flock
-	direct   interface{ Sync() error } // the same file, used for syncs; tests replace it to inject faults
+	file     *os.File // holds the flock
 	conn     *conn
 	inserter inserter
 	version  int64           // of the schema
@@ -73,7 +73,6 @@ func newCopy(path string, opts Options, version int64) (*Copy, error) {
 	if c.file, err = lockFile(path, false); err != nil {
 		return nil, err // another copy now owns the path, so do not remove it
 	}
-	c.direct = c.file
 	if err := c.open(opts); err != nil {
 		return nil, errors.Join(err, c.Abort())
 	}
@@ -215,7 +214,7 @@ func (c *Copy) commit() error {
 		return nil
 	}
 	c.unsynced = 0
-	return c.direct.Sync()
+	return disk.SyncFile(c.file)
 }
 
 // Finish turns the copy into a log: a single file, closed and durable. The parameter "end" must match the last row written. The
@@ -231,7 +230,7 @@ func (c *Copy) Finish(scrubbed int64, end drivers.End) error {
 		return fmt.Errorf("finish the copy %s: %w", c.path, advise(err, copyAgain))
 	}
 	c.ended = true
-	if err := c.file.Close(); err != nil {
+	if err := unlockFile(c.file); err != nil {
 		return fmt.Errorf("finish the copy %s: %w", c.path, err)
 	}
 	return nil
@@ -255,7 +254,7 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 		return fmt.Errorf("%w: it ends at %d and should end at %d", drivers.ErrCorrupt, now.Position, end.Position)
 	}
 	// All rows must be durable before the header marks the file as a log.
-	if err := c.direct.Sync(); err != nil {
+	if err := disk.SyncFile(c.file); err != nil {
 		return err
 	}
 	if err := c.conn.exec("PRAGMA journal_mode=WAL"); err != nil {
@@ -266,7 +265,7 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 	if err != nil {
 		return err
 	}
-	if err := c.direct.Sync(); err != nil {
+	if err := disk.SyncFile(c.file); err != nil {
 		return err
 	}
 	if err := checkComplete(c.file, c.path); err != nil {
@@ -330,7 +329,7 @@ func (c *Copy) Abort() error {
 		c.conn = nil
 	}
 	// Remove the file before unlocking it. Once the file is unlocked, the path could belong to another copy.
-	errs = append(errs, removeAll(c.path), c.file.Close())
+	errs = append(errs, removeAll(c.path), unlockFile(c.file))
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("remove the copy %s: %w", c.path, classify(err))
 	}

@@ -14,8 +14,10 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 // marked appends n batches that each have a Mark.
@@ -324,16 +326,14 @@ func TestCopyReplacesLeftovers(t *testing.T) {
 	}
 }
 
-// faultyCopy copies a log while h injects faults.
-func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.End) error {
+// faultyCopy copies a log while d injects faults.
+func faultyCopy(t *testing.T, l *Log, d *simdisk.Disk, path string, end drivers.End) error {
 	t.Helper()
-	faultfs.Set(h)
-	defer faultfs.Set(nil)
-	c, err := NewCopy(path, Options{vfs: faultfs.Name, WriterCache: 8 << 10})
+	defer d.OnOp(nil)
+	c, err := NewCopy(path, Options{vfs: diskvfs.Name, WriterCache: 8 << 10})
 	if err != nil {
 		return err
 	}
-	c.direct = direct{file: c.file, hook: h, path: path}
 	err = l.Rows(t.Context(), 0, end.Position, func(rows []Row) error {
 		for i := range rows {
 			if err := c.Write(rows[i : i+1]); err != nil {
@@ -348,7 +348,7 @@ func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.E
 	if err == nil {
 		return nil
 	}
-	faultfs.Set(nil) // the fault is over
+	d.OnOp(nil) // the fault is over
 	if aerr := c.Abort(); aerr != nil {
 		t.Errorf("abort: %v", aerr)
 	}
@@ -361,7 +361,7 @@ func faultyCopy(t *testing.T, l *Log, h faultfs.Hook, path string, end drivers.E
 // A power loss during a copy must leave a whole log or no log. A finished copy must survive a power loss. Each round of the test
 // makes a different disk operation fail, and simulates a power loss at that point.
 func TestCopyWithOneFault(t *testing.T) {
-	if err := faultfs.Register(); err != nil {
+	if err := diskvfs.Register(); err != nil {
 		t.Fatal(err)
 	}
 	l := openLog(t, Options{})
@@ -374,30 +374,26 @@ func TestCopyWithOneFault(t *testing.T) {
 	for at, more := 0, true; more; at++ {
 		n := 0
 		path, image := filepath.Join(t.TempDir(), "copy.db"), t.TempDir()
-		disk := &faultfs.Disk{}
-		disk.Fail = func(op faultfs.Op) faultfs.Verdict {
-			if n++; n == at+1 {
-				return faultfs.Verdict{Errno: []syscall.Errno{syscall.EIO, syscall.ENOSPC}[at%2], Part: op.Size / 2}
-			}
-			return faultfs.Verdict{}
+		d := mountDisk(t, filepath.Dir(path), r.Uint64())
+		losePower := func() {
+			image = t.TempDir()
+			d.Image(simdisk.PowerCut, image)
 		}
-		seen := 0
-		h := &interloper{Disk: disk, look: func(faultfs.Op) {
-			if seen++; seen == at+1 || seen == at+2 {
-				image = t.TempDir()
-				if err := disk.LosePower(image, r); err != nil {
-					t.Error(err)
-				}
+		d.OnOp(func(disk.Op) error {
+			if n++; n == at+1 || n == at+2 {
+				losePower()
 			}
-		}}
-		err := faultyCopy(t, l, h, path, end)
+			if n == at+1 {
+				return []syscall.Errno{syscall.EIO, syscall.ENOSPC}[at%2]
+			}
+			return nil
+		})
+		err := faultyCopy(t, l, d, path, end)
 		more = n > at
 		if err != nil {
 			failed++
 		} else {
-			if err := disk.LosePower(image, r); err != nil {
-				t.Fatal(err)
-			}
+			losePower()
 			sameLog(t, openLog(t, Options{Path: path}), rows, bounds)
 		}
 		// Open the files that the power loss has left.

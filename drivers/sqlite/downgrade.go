@@ -60,7 +60,7 @@ func (l *Log) downgrade(ctx context.Context) error {
 	if err := removeEmptyJournal(path + "-journal"); err != nil {
 		return err
 	}
-	return classify(newSwap().held(l.file, path, path+downgradeSuffix))
+	return classify(swapLocked(l.file, path, path+downgradeSuffix))
 }
 
 // takeOwner gives a file the owner and the mode of another.

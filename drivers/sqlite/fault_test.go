@@ -8,45 +8,16 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/sweep"
 	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
-
-// hook adapts a function to faultfs.Hook.
-type hook func(op faultfs.Op) faultfs.Verdict
-
-func (h hook) Before(op faultfs.Op) faultfs.Verdict { return h(op) }
-func (h hook) Synced(string)                        {}
-
-func isJournal(op faultfs.Op) bool { return strings.HasSuffix(op.Path, "-journal") }
-
-// faulty opens a log whose saves go through h.
-func faulty(t *testing.T, h faultfs.Hook, opts Options) *Log {
-	t.Helper()
-	opts.Logger = slog.New(slog.DiscardHandler)
-	l := openLog(t, opts)
-	throughHook(l, h)
-	t.Cleanup(func() { throughHook(l, hook(func(faultfs.Op) faultfs.Verdict { return faultfs.Verdict{} })) })
-	return l
-}
-
-// throughHook routes the disk operations of a log's saves through h.
-func throughHook(l *Log, h faultfs.Hook) {
-	file := direct{file: l.file, hook: h, path: l.opts.Path}
-	l.saver.file, l.saver.journal.disk = file, hooked{h}
-	if j, ok := l.saver.journal.file.(direct); ok {
-		j.hook = h
-		l.saver.journal.file = j
-	}
-}
 
 // model is the expected content of a log.
 type model struct {
@@ -172,7 +143,7 @@ func (g *model) compareFiles(t *testing.T, path string) error {
 type work struct {
 	t      *testing.T
 	log    *Log
-	disk   *faultfs.Disk
+	disk   *simdisk.Disk
 	rand   *rand.Rand
 	model  model
 	failed int
@@ -309,13 +280,13 @@ func TestOneFault(t *testing.T) {
 					continue
 				}
 				n := 0 // operations so far
-				disk := &faultfs.Disk{Fail: func(op faultfs.Op) faultfs.Verdict {
+				w := newWork(t, seed, Options{Lazy: lazy})
+				w.disk.OnOp(func(disk.Op) error {
 					if n++; n == at+1 {
-						return faultfs.Verdict{Errno: syscall.EIO, Part: op.Size / 2}
+						return syscall.EIO
 					}
-					return faultfs.Verdict{}
-				}}
-				w := newWork(t, disk, disk, seed, lazy)
+					return nil
+				})
 				for range map[bool]int{false: 9, true: 25}[lazy] {
 					w.step()
 					w.losePower()
@@ -331,17 +302,12 @@ func TestOneFault(t *testing.T) {
 	}
 }
 
-// newWork opens a log whose saves go through h. The hook must forward each operation to the given faultfs.Disk.
-func newWork(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, lazy bool) *work {
+// newWork opens a log on a simulated disk. It takes Lazy and PageSize from opts.
+func newWork(t *testing.T, seed uint64, opts Options) *work {
 	t.Helper()
-	return newWorkWith(t, disk, h, seed, Options{Lazy: lazy})
-}
-
-// newWorkWith is like newWork. It takes Lazy and PageSize from opts.
-func newWorkWith(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, opts Options) *work {
-	t.Helper()
+	d := mountDisk(t, t.TempDir(), seed)
 	l, err := Open(t.Context(), Options{
-		Path: filepath.Join(t.TempDir(), "log.db"), CheckpointBytes: 32 << 10, Lazy: opts.Lazy, PageSize: opts.PageSize,
+		Path: filepath.Join(d.Dir(), "log.db"), CheckpointBytes: 32 << 10, Lazy: opts.Lazy, PageSize: opts.PageSize,
 		// Odd seeds get a small cache. A transaction then has to write pages to the WAL before it commits, and to
 		// read and change them there.
 		WriterCache: []int64{4 << 20, 8 << 10}[seed%2],
@@ -350,9 +316,7 @@ func newWorkWith(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	disk.Add(l.opts.Path)
-	throughHook(l, h)
-	w := &work{t: t, log: l, disk: disk, rand: rand.New(rand.NewPCG(seed, 0)), imageRand: rand.New(rand.NewPCG(seed, 1))}
+	w := &work{t: t, log: l, disk: d, rand: rand.New(rand.NewPCG(seed, 0)), imageRand: rand.New(rand.NewPCG(seed, 1))}
 	w.past = []past{{l.state.Load(), &model{}}}
 	return w
 }
@@ -360,7 +324,8 @@ func newWorkWith(t *testing.T, disk *faultfs.Disk, h faultfs.Hook, seed uint64, 
 // finish turns off the faults, and checks the log before and after closing it.
 func (w *work) finish() {
 	w.t.Helper()
-	w.disk.Fail = nil
+	w.disk.OnOp(nil)
+	defer w.disk.Close()
 	if err := w.model.compare(w.log); err != nil {
 		w.t.Errorf("before Close: %v", err)
 	}
@@ -388,18 +353,8 @@ func (w *work) losePower() {
 	for _, p := range w.possible() {
 		m.models = append(m.models, p.model)
 	}
-	if err := cutPower(w.disk, m.dir, w.imageRand); err != nil {
-		w.t.Fatal(err)
-	}
+	cutPower(w.disk, m.dir, w.imageRand)
 	w.images = append(w.images, m)
-}
-
-// cutPower writes the files that a power loss leaves to dir. Most losses destroy the blocks that were being written.
-func cutPower(disk *faultfs.Disk, dir string, r *rand.Rand) error {
-	if i := r.IntN(len(faultfs.Damages) + 2); i < len(faultfs.Damages) {
-		return disk.DestroyBlocks(dir, r, faultfs.Damages[i])
-	}
-	return disk.LosePower(dir, r)
 }
 
 func (w *work) checkImages() {
@@ -412,20 +367,6 @@ func (w *work) checkImages() {
 	w.images = nil
 }
 
-// interloper is a hook that lets a test act between disk operations. It runs a callback before each operation except reads. The
-// callback runs without the Disk's lock.
-type interloper struct {
-	*faultfs.Disk
-	look func(op faultfs.Op)
-}
-
-func (i *interloper) Before(op faultfs.Op) faultfs.Verdict {
-	if op.Kind != faultfs.Read {
-		i.look(op)
-	}
-	return i.Disk.Before(op)
-}
-
 // TestManyFaults combines random power losses, random I/O errors, and reads in the middle of saves.
 func TestManyFaults(t *testing.T) {
 	first := testseed.For(t)
@@ -434,18 +375,8 @@ func TestManyFaults(t *testing.T) {
 		r := rand.New(rand.NewPCG(seed, 2))
 		errnos := []syscall.Errno{syscall.EIO, syscall.ENOSPC, syscall.EDQUOT}
 		left := 0
-		disk := &faultfs.Disk{Fail: func(op faultfs.Op) faultfs.Verdict {
-			if left--; left > 0 || r.IntN(4) != 0 && op.Kind != faultfs.Sync {
-				return faultfs.Verdict{}
-			}
-			if left < -r.IntN(4) {
-				left = 20 + r.IntN(100)
-			}
-			return faultfs.Verdict{Errno: errnos[r.IntN(len(errnos))], Part: r.IntN(max(op.Size, 1))}
-		}}
-		h := &interloper{Disk: disk}
-		w := newWork(t, disk, h, seed, i%2 == 0)
-		h.look = func(faultfs.Op) {
+		w := newWork(t, seed, Options{Lazy: i%2 == 0})
+		w.disk.OnOp(func(op disk.Op) error {
 			switch k := r.IntN(100); {
 			case k < 4:
 				w.losePower()
@@ -454,12 +385,17 @@ func TestManyFaults(t *testing.T) {
 					t.Errorf("in the middle of a save: %v", err)
 				}
 			}
-		}
+			if left--; left > 0 || r.IntN(4) != 0 && op.Kind != disk.Sync {
+				return nil
+			}
+			if left < -r.IntN(4) {
+				left = 20 + r.IntN(100)
+			}
+			return errnos[r.IntN(len(errnos))]
+		})
 		for range 80 {
 			w.step()
 		}
-		h.look = func(faultfs.Op) {}
-		disk.Fail = nil
 		w.losePower()
 		w.checkImages()
 		w.finish()
@@ -467,68 +403,4 @@ func TestManyFaults(t *testing.T) {
 			t.Fatalf("seed %#x, %d operations failed", seed, w.failed)
 		}
 	}
-}
-
-// hooked is a disk whose operations go through a hook.
-type hooked struct{ hook faultfs.Hook }
-
-func (d hooked) create(path string) (diskFile, error) {
-	if v := d.hook.Before(faultfs.Op{Kind: faultfs.Create, Path: path}); v.Errno != 0 {
-		return nil, v.Errno
-	}
-	f, err := osDisk{}.create(path)
-	if err != nil {
-		return nil, err
-	}
-	return direct{file: f.(*os.File), hook: d.hook, path: path}, nil
-}
-
-func (d hooked) remove(path string) error {
-	if v := d.hook.Before(faultfs.Op{Kind: faultfs.Delete, Path: path}); v.Errno != 0 {
-		return v.Errno
-	}
-	return osDisk{}.remove(path)
-}
-
-func (d hooked) syncDir(path string) error {
-	if v := d.hook.Before(faultfs.Op{Kind: faultfs.SyncDir, Path: path}); v.Errno != 0 {
-		return v.Errno
-	}
-	d.hook.Synced(path)
-	return nil
-}
-
-// direct is a diskFile whose changes go through a hook.
-type direct struct {
-	file *os.File
-	hook faultfs.Hook
-	path string
-}
-
-func (d direct) ReadAt(p []byte, offset int64) (int, error) { return d.file.ReadAt(p, offset) }
-func (d direct) Close() error                               { return d.file.Close() }
-
-func (d direct) WriteAt(p []byte, offset int64) (int, error) {
-	v := d.hook.Before(faultfs.Op{Kind: faultfs.Write, Path: d.path, Offset: offset, Size: len(p), Data: p})
-	if v.Errno == 0 {
-		return d.file.WriteAt(p, offset)
-	}
-	n, err := d.file.WriteAt(p[:min(v.Part, len(p))], offset)
-	return n, errors.Join(v.Errno, err)
-}
-
-func (d direct) Truncate(size int64) error {
-	if v := d.hook.Before(faultfs.Op{Kind: faultfs.Truncate, Path: d.path, Offset: size}); v.Errno != 0 {
-		return v.Errno
-	}
-	return d.file.Truncate(size)
-}
-
-func (d direct) Sync() error {
-	if v := d.hook.Before(faultfs.Op{Kind: faultfs.Sync, Path: d.path}); v.Errno != 0 {
-		return v.Errno
-	}
-	// The hook simulates the sync, so no real one is needed.
-	d.hook.Synced(d.path)
-	return nil
 }

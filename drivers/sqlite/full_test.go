@@ -6,56 +6,13 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"sync"
 	"syscall"
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
-
-// quota is a disk with limited space. If fsync is set, only syncs report ENOSPC, as on some network file systems.
-type quota struct {
-	mu    sync.Mutex
-	room  int64
-	sizes map[string]int64
-	fsync bool
-	over  map[string]bool
-}
-
-func (q *quota) Before(op faultfs.Op) faultfs.Verdict {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	switch op.Kind {
-	case faultfs.Write:
-		used := int64(0)
-		for _, n := range q.sizes {
-			used += n
-		}
-		grown := max(op.Offset+int64(op.Size)-q.sizes[op.Path], 0)
-		if used+grown > q.room && grown > 0 {
-			if !q.fsync {
-				return faultfs.Verdict{Errno: syscall.ENOSPC}
-			}
-			q.over[op.Path] = true
-			return faultfs.Verdict{}
-		}
-		q.sizes[op.Path] += grown
-	case faultfs.Truncate:
-		q.sizes[op.Path] = min(q.sizes[op.Path], op.Offset)
-	case faultfs.Create, faultfs.Delete:
-		delete(q.sizes, op.Path)
-		delete(q.over, op.Path)
-	case faultfs.Sync:
-		if q.over[op.Path] {
-			delete(q.over, op.Path)
-			return faultfs.Verdict{Errno: syscall.ENOSPC}
-		}
-	}
-	return faultfs.Verdict{}
-}
-
-func (q *quota) Synced(string) {}
 
 // The interface "small" is a disk that a test can fill up and then enlarge.
 type small interface {
@@ -63,16 +20,42 @@ type small interface {
 	more(t *testing.T) // makes room
 }
 
-func (q *quota) open(t *testing.T, lazy bool) *Log {
-	q.sizes, q.over, q.room = make(map[string]int64), make(map[string]bool), 2<<20
-	return faulty(t, q, Options{CheckpointBytes: 256 << 10, Lazy: lazy})
+const smallBytes = 2 << 20
+
+// fullAtWrite is a simulated disk with little room.
+type fullAtWrite struct{ disk *simdisk.Disk }
+
+func (f *fullAtWrite) open(t *testing.T, lazy bool) (l *Log) {
+	l, f.disk = openOnDisk(t, Options{CheckpointBytes: 256 << 10, Lazy: lazy})
+	f.disk.SetFree(smallBytes)
+	return l
 }
 
-func (q *quota) more(*testing.T) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.room += 8 << 20
+func (f *fullAtWrite) more(*testing.T) { f.disk.SetFree(8 << 20) }
+
+// fullAtSync is a simulated disk on which only syncs report ENOSPC, as on some network file systems.
+type fullAtSync struct{ disk *simdisk.Disk }
+
+func (f *fullAtSync) open(t *testing.T, lazy bool) (l *Log) {
+	l, f.disk = openOnDisk(t, Options{CheckpointBytes: 256 << 10, Lazy: lazy})
+	granted := map[string]int64{}
+	f.disk.OnOp(func(op disk.Op) error {
+		switch op.Kind {
+		case disk.Remove:
+			delete(granted, op.Path)
+		case disk.Sync:
+			growth := fileSize(t, op.Path) - granted[op.Path]
+			if granted[l.Path()]+granted[l.Path()+"-journal"]+growth > smallBytes {
+				return syscall.ENOSPC
+			}
+			granted[op.Path] += growth
+		}
+		return nil
+	})
+	return l
 }
+
+func (f *fullAtSync) more(*testing.T) { f.disk.OnOp(nil) }
 
 // tmpfs is a real file system of a few megabytes.
 type tmpfs struct{ dir string }
@@ -110,7 +93,7 @@ func (f *tmpfs) more(t *testing.T) {
 // writes work again without a reopen.
 func TestFullDisk(t *testing.T) {
 	for _, lazy := range []bool{false, true} {
-		disks := map[string]small{"at a write": &quota{}, "at an fsync": &quota{fsync: true}}
+		disks := map[string]small{"at a write": &fullAtWrite{}, "at an fsync": &fullAtSync{}}
 		if f, ok := mountTmpfs(t); ok {
 			disks["tmpfs"] = f
 		}
@@ -176,13 +159,8 @@ func testFullDisk(t *testing.T, l *Log, disk small) {
 // While saves fail, appends succeed up to the memory limit, and are then refused. Appends work again once a save succeeds.
 func TestSavesFailForLong(t *testing.T) {
 	const checkpointBytes = 16 << 10
-	failing := true
-	l := faulty(t, hook(func(op faultfs.Op) faultfs.Verdict {
-		if failing && op.Kind == faultfs.Write && !isJournal(op) {
-			return faultfs.Verdict{Errno: syscall.EIO}
-		}
-		return faultfs.Verdict{}
-	}), Options{CheckpointBytes: checkpointBytes, Lazy: true})
+	l, d := openOnDisk(t, Options{CheckpointBytes: checkpointBytes, Lazy: true})
+	d.OnOp(databaseFails(disk.Write))
 	want := model{}
 	var err error
 	for err == nil {
@@ -206,7 +184,7 @@ func TestSavesFailForLong(t *testing.T) {
 	if end, _ := l.Saved(); end != (drivers.End{}) {
 		t.Errorf("Saved returned %v while saves fail, want the zero End", end)
 	}
-	failing = false
+	d.OnOp(nil)
 	for range 10 {
 		b := newBatch(1, make([]byte, 3000))
 		if err := l.Append(t.Context(), want.end, b); err != nil {
@@ -224,23 +202,18 @@ func TestSavesFailForLong(t *testing.T) {
 
 // If the final save fails, Close returns the error, and the file keeps the previous save.
 func TestLazyCloseFails(t *testing.T) {
-	failing := false
-	l := faulty(t, hook(func(op faultfs.Op) faultfs.Verdict {
-		if failing && op.Kind == faultfs.Sync && !isJournal(op) {
-			return faultfs.Verdict{Errno: syscall.EIO}
-		}
-		return faultfs.Verdict{}
-	}), Options{Lazy: true, Path: filepath.Join(t.TempDir(), "log.db")})
+	l, d := openOnDisk(t, Options{Lazy: true})
 	end := appendBatches(t, l, 3, 1, 1000)
 	if err := l.Save(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	appendBatches(t, l, 3, 1, 1000)
-	failing = true
+	d.OnOp(databaseFails(disk.Sync))
 	if err := l.Close(); !errors.Is(err, syscall.EIO) {
 		t.Errorf("got %v, want EIO", err)
 	}
 	l.closeErr = nil // keep the cleanup from reporting the expected error
+	d.OnOp(nil)
 	after := openLog(t, Options{Path: l.opts.Path})
 	if bounds, err := after.ReadIndex(t.Context()); err != nil || bounds.End != end {
 		t.Errorf("the log ends at %v, %v, want %v", bounds.End, err, end)

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/salvage"
+	"github.com/keelson-io/keelson/internal/datastore/salvage"
 )
 
 // specimen is a closed log, with the rows that were written to it.
@@ -124,7 +124,7 @@ func overwritten(data, edits []byte) []byte {
 
 // journalOf returns a journal that restores some pages of a database with pages of 512 bytes.
 func journalOf(t testing.TB, data []byte, pages ...uint32) []byte {
-	j := journal{disk: osDisk{}, path: filepath.Join(t.TempDir(), "journal"), pageSize: 512}
+	j := journal{path: filepath.Join(t.TempDir(), "journal"), pageSize: 512}
 	err := j.begin(binary.BigEndian.Uint32(data[counterAt:]), uint32(len(data)/512), map[uint32]bool{})
 	if err != nil {
 		t.Fatal(err)

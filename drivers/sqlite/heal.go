@@ -117,6 +117,19 @@ func (l *Log) heal(ctx context.Context, positions []int64) map[int64]Row {
 	return sound
 }
 
+// MendValue implements drivers.Mender.
+func (l *Log) MendValue(ctx context.Context, position int64, value []byte) (bool, error) {
+	row, err := l.rowAt(ctx, position, false)
+	if errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrScrubbed) {
+		return false, nil
+	}
+	row.Value, row.Damaged = value, false
+	if err != nil || !row.Checked || !row.valueSound() {
+		return false, err
+	}
+	return true, l.writeBack(ctx, row)
+}
+
 // writeBack replaces a row, unless it was scrubbed or healed meanwhile.
 func (l *Log) writeBack(ctx context.Context, row Row) error {
 	if old, err := l.rowAt(ctx, row.Position, true); err == nil && !old.Damaged {

@@ -5,11 +5,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"syscall"
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // leaveWAL creates the files that an older Keelson version leaves behind when it is killed. The last entries are in a -wal file.
@@ -62,12 +61,7 @@ func leaveWAL(t *testing.T, path string) *model {
 func leaveJournal(t *testing.T, path string) *model {
 	t.Helper()
 	g, broken := &model{}, false
-	l := faulty(t, hook(func(op faultfs.Op) faultfs.Verdict {
-		if broken && op.Kind == faultfs.Sync && !isJournal(op) {
-			return faultfs.Verdict{Errno: syscall.EIO}
-		}
-		return faultfs.Verdict{}
-	}), Options{Lazy: true})
+	l, d := openOnDisk(t, Options{Lazy: true})
 	for range 2 {
 		for range 20 {
 			b := newBatch(20, make([]byte, 500))
@@ -86,9 +80,10 @@ func leaveJournal(t *testing.T, path string) *model {
 			t.Fatal(err)
 		}
 		broken = true
+		d.OnOp(databaseFails(disk.Sync))
 	}
 	copyFiles(t, l.opts.Path, path, "", "-journal")
-	broken = false
+	d.OnOp(nil)
 	return g
 }
 

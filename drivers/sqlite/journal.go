@@ -6,7 +6,11 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
@@ -22,12 +26,11 @@ import (
 //
 // Sectors of 4 KiB would need no fillers. But released versions assume 512 bytes when they check the stamps.
 type journal struct {
-	disk     disk
 	path     string
 	pageSize int64
 
 	// file is nil if there is no journal. The fields below describe this file.
-	file   diskFile
+	file   *disk.File
 	named  bool            // the directory entry is durable
 	end    int64           // where the next segment begins
 	origin uint32          // the database's original page count
@@ -53,13 +56,17 @@ const (
 	ioBytes = 64 << 10
 )
 
+func (j *journal) create() (*disk.File, error) {
+	return disk.OpenFile(j.path, os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
+}
+
 // begin creates the journal for a database with the given stamp and page count. The pages in "unneeded" are never journaled.
 func (j *journal) begin(stamp, origin uint32, unneeded map[uint32]bool) error {
-	f, err := j.disk.create(j.path)
+	f, err := j.create()
 	if err != nil {
 		return err
 	}
-	*j = journal{disk: j.disk, path: j.path, pageSize: j.pageSize, file: f, origin: origin, nonce: rand.Uint32(), pages: unneeded}
+	*j = journal{path: j.path, pageSize: j.pageSize, file: f, origin: origin, nonce: rand.Uint32(), pages: unneeded}
 	j.oldStamp, j.stamp = stamp, stamp
 	return nil
 }
@@ -79,7 +86,7 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 		}
 	}
 	if !j.named {
-		if err := j.disk.syncDir(filepath.Dir(j.path)); err != nil {
+		if err := syncdir.Strict(filepath.Dir(j.path)); err != nil {
 			return err
 		}
 		j.named = true
@@ -177,13 +184,13 @@ var errUndecided = errors.New("it is unknown whether what was saved will last")
 
 // remove deletes the journal, which commits the save.
 func (j *journal) remove() error {
-	if err := j.disk.remove(j.path); err != nil {
+	if err := disk.RemoveFile(j.path); err != nil {
 		return err
 	}
 	_ = j.file.Close() // the content is no longer needed
 	j.file = nil
 	// Until this sync, a power loss can bring the journal back. The journal then undoes the whole save.
-	if err := j.disk.syncDir(filepath.Dir(j.path)); err != nil {
+	if err := syncdir.Strict(filepath.Dir(j.path)); err != nil {
 		return fmt.Errorf("%w: %w", errUndecided, err)
 	}
 	return nil

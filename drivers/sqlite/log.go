@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 var (
@@ -43,7 +43,7 @@ type Log struct {
 
 	// gate lets a save wait for readers of older snapshots. Each short read holds the read lock, and a save briefly takes the write
 	// lock. This lock comes last in the lock order: take it after Log.token, or after taking a connection from Log.readers.
-	gate    sync.RWMutex
+	gate    wait.RWMutex
 	readers chan *reader
 
 	// checking is a semaphore that keeps a page check (checkPages) and a save from running together. Acquire the semaphore after
@@ -71,7 +71,7 @@ type Log struct {
 	healReminder *reminder.Reminder
 
 	closed    chan struct{}
-	closeOnce sync.Once
+	closeOnce wait.Once
 	closeErr  error
 }
 
@@ -341,7 +341,7 @@ func (l *Log) closeAll() error {
 			errs = append(errs, err)
 		}
 	}
-	errs = append(errs, l.file.Close())
+	errs = append(errs, unlockFile(l.file))
 	return l.explain(errors.Join(errs...))
 }
 

@@ -126,14 +126,14 @@ func TestAppendAllRefuses(t *testing.T) {
 
 // If AppendAll returns ErrUncertain, all its batches have the same outcome.
 func TestAppendAllInDoubt(t *testing.T) {
-	l := openLog(t, Options{})
+	l, d := openOnDisk(t, Options{})
 	want := model{}
 	first, second := sizedBatches(), sizedBatches()
 	if err := l.AppendAll(t.Context(), want.end, first); err != nil {
 		t.Fatal(err)
 	}
 	want.appendAll(first)
-	l.saver.journal.disk = &lastSyncFails{disk: l.saver.journal.disk}
+	failLastSync(d)
 	if err := l.AppendAll(t.Context(), want.end, second); !errors.Is(err, drivers.ErrUncertain) {
 		t.Fatalf("got %v, want ErrUncertain", err)
 	}

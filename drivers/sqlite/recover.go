@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -72,6 +73,19 @@ func (l *Log) recoverFiles() error {
 	if err := removeEmptyJournal(l.opts.Path + "-journal"); err != nil {
 		return err
 	}
+	if err := disk.SyncBy(l.opts.Path, l.replay); err != nil {
+		return err
+	}
+	// Remove the journal. SQLite leaves it in place if there is nothing to roll back.
+	if err := disk.RemoveFile(l.opts.Path + "-journal"); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	// The removal of the -journal and -wal files must be durable before anything else is written.
+	return syncdir.Strict(filepath.Dir(l.opts.Path))
+}
+
+// replay makes SQLite write the journal or the -wal file into the database, and sync it.
+func (l *Log) replay() error {
 	c, err := connect(connOptions{path: l.opts.Path, cache: l.opts.WriterCache, vfs: l.opts.vfs})
 	if err != nil {
 		return err
@@ -82,15 +96,7 @@ func (l *Log) recoverFiles() error {
 		}
 		return errors.Join(err, c.close())
 	}
-	if err := c.close(); err != nil {
-		return err
-	}
-	// Remove the journal. SQLite leaves it in place if there is nothing to roll back.
-	if err := os.Remove(l.opts.Path + "-journal"); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	// The removal of the -journal and -wal files must be durable before anything else is written.
-	return syncdir.Strict(filepath.Dir(l.opts.Path))
+	return c.close()
 }
 
 // removeEmptyJournal removes a journal that has no pages to restore. If its first header were valid, SQLite would still truncate the
@@ -99,7 +105,7 @@ func removeEmptyJournal(path string) error {
 	if u, err := readUndo(path); err != nil || u.saves > 0 {
 		return err
 	}
-	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+	if err := disk.RemoveFile(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
@@ -117,7 +123,7 @@ func rollBack(o Options) error {
 		if err = checkFiles(l.file); err == nil {
 			err = l.recoverFiles()
 		}
-		err = errors.Join(err, l.file.Close())
+		err = errors.Join(err, unlockFile(l.file))
 	}
 	err = explainRefusal(err)
 	if err == nil || errors.Is(err, drivers.ErrLocked) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrForeign) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
@@ -19,8 +20,8 @@ import (
 type saver struct {
 	log      *Log
 	pageSize int64
-	file     diskFile // the database
-	length   uint32   // the number of pages before the file's trailer (see stamp.go); the last pages may be unused
+	file     *disk.File // the database
+	length   uint32     // the number of pages before the file's trailer (see stamp.go); the last pages may be unused
 	journal  journal
 
 	// saved is the latest state that is certainly durable.
@@ -52,10 +53,10 @@ const (
 )
 
 func newSaver(l *Log) (*saver, error) {
-	s := &saver{log: l, file: l.file, due: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	s := &saver{log: l, file: disk.Of(l.file), due: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
 	var err error
 	s.pageSize, err = l.writer.conn.getInt("PRAGMA page_size")
-	s.journal = journal{disk: osDisk{}, path: l.opts.Path + "-journal", pageSize: s.pageSize}
+	s.journal = journal{path: l.opts.Path + "-journal", pageSize: s.pageSize}
 	if err != nil {
 		return nil, err
 	}
@@ -65,11 +66,11 @@ func newSaver(l *Log) (*saver, error) {
 	}
 	s.length = uint32((info.Size() - trailerBytes + s.pageSize - 1) / s.pageSize)
 	// Fail early if no journal can be created, because every save needs one.
-	f, err := s.journal.disk.create(s.journal.path)
+	f, err := s.journal.create()
 	if err != nil {
 		return nil, err
 	}
-	return s, errors.Join(f.Close(), s.journal.disk.remove(s.journal.path))
+	return s, errors.Join(f.Close(), disk.RemoveFile(s.journal.path))
 }
 
 // OnSave registers fn to receive the duration of each save that writes something. fn must not block.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
@@ -51,8 +51,7 @@ func (c *copier) step(t *testing.T) {
 // saves. It returns an error if the copy matches no state that the log has had. It also reports whether Open refused the copy as
 // corrupt.
 func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ error) {
-	h := &interloper{Disk: new(faultfs.Disk), look: func(faultfs.Op) {}}
-	w := newWork(t, h.Disk, h, seed, true)
+	w := newWork(t, seed, Options{Lazy: true})
 	defer w.finish()
 	c := &copier{log: w.log, to: filepath.Join(t.TempDir(), "log.db"), tar: seed%4 < 2}
 	w.log.HoldWhile(func() bool { return hold && c.begun && !c.done })
@@ -70,11 +69,12 @@ func copyDuringSaves(t *testing.T, seed uint64, hold bool) (refused bool, _ erro
 		round()
 	}
 	wait, pace := w.rand.IntN(40), 1+w.rand.IntN(8)
-	h.look = func(faultfs.Op) {
+	w.disk.OnOp(func(disk.Op) error {
 		if wait--; wait < 0 && w.rand.IntN(pace) == 0 {
 			c.step(t)
 		}
-	}
+		return nil
+	})
 	for !c.done {
 		if round(); c.begun {
 			c.step(t)

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -17,21 +18,13 @@ import (
 // Swap returns ErrLocked if either file is open, and ErrForeign if the copy is unfinished. Swap also fails if either file has a -wal
 // or -journal file beside it. Such a file shows that the database was not closed cleanly.
 func Swap(path, copyPath string) error {
-	if err := newSwap().do(path, copyPath); err != nil {
+	if err := swap(path, copyPath); err != nil {
 		return fmt.Errorf("put %s in place of the log %s: %w", copyPath, path, classify(err))
 	}
 	return nil
 }
 
-// swap holds the disk operations of Swap, so that tests can replace them.
-type swap struct {
-	sync   func(path string) error
-	rename func(from, to string) error
-}
-
-func newSwap() swap { return swap{sync: syncdir.Strict, rename: os.Rename} }
-
-func (s swap) do(path, copyPath string) error {
+func swap(path, copyPath string) error {
 	// Resolve a symbolic link first, because SQLite keeps the journal next to the link's target.
 	o := Options{Path: path}
 	if err := o.followLink(); err != nil {
@@ -46,11 +39,11 @@ func (s swap) do(path, copyPath string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(s.held(old, path, copyPath), old.Close())
+	return errors.Join(swapLocked(old, path, copyPath), old.Close())
 }
 
-// held swaps the files. The caller has locked the old one.
-func (s swap) held(old *os.File, path, copyPath string) (err error) {
+// swapLocked swaps the files. The caller has locked the old one.
+func swapLocked(old *os.File, path, copyPath string) (err error) {
 	if err := cmp.Or(samePath(old, path), checkComplete(old, path)); err != nil {
 		return err
 	}
@@ -65,19 +58,19 @@ func (s swap) held(old *os.File, path, copyPath string) (err error) {
 	if err := checkComplete(f, copyPath); err != nil {
 		return err
 	}
-	if err := s.sync(copyPath); err != nil {
+	if err := syncdir.Strict(copyPath); err != nil {
 		return err
 	}
 	dir := filepath.Dir(path)
 	// The removal of the old file's journal must be durable before the rename.
-	if err := s.sync(dir); err != nil {
+	if err := syncdir.Strict(dir); err != nil {
 		return err
 	}
-	if err := s.rename(copyPath, path); err != nil {
+	if err := disk.RenameFile(copyPath, path); err != nil {
 		return err
 	}
 	// Make the rename durable. If this sync fails, the next Open syncs the directory before it creates a journal.
-	return s.sync(dir)
+	return syncdir.Strict(dir)
 }
 
 func sameDir(path, copyPath string) error {

@@ -11,26 +11,16 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 // swapFixture holds two logs with different batches at the same positions.
 type swapFixture struct {
 	dir, path, copyPath string
 	old, new            *model
-	// These are the contents of three files: the journal of the old log's last save, the old log, and the new log.
-	journal, closed, copied []byte
-}
-
-// keeper is a disk that remembers the content of a journal before it deletes the file. It remembers only the latest journal.
-type keeper struct {
-	disk
-	journal []byte
-}
-
-func (k *keeper) remove(path string) (err error) {
-	k.journal, err = os.ReadFile(path)
-	return errors.Join(err, k.disk.remove(path))
+	// These are the contents of two files: the journal of the old log's last save, and the new log.
+	journal, copied []byte
 }
 
 func newSwapFixture(t *testing.T) *swapFixture {
@@ -49,8 +39,14 @@ func newSwapFixture(t *testing.T) *swapFixture {
 	}
 	l := openLog(t, Options{Path: f.path})
 	fill(l, f.old)
-	k := &keeper{disk: l.saver.journal.disk}
-	l.saver.journal.disk = k
+	d := mountDisk(t, f.dir, 1)
+	defer d.Close()
+	d.OnOp(func(op disk.Op) error {
+		if op.Kind == disk.Remove {
+			f.journal = []byte(readFile(t, op.Path))
+		}
+		return nil
+	})
 	if err := l.Scrub(t.Context(), []int64{1, 2, 3, 50, 70}); err != nil {
 		t.Fatal(err)
 	}
@@ -58,13 +54,12 @@ func newSwapFixture(t *testing.T) *swapFixture {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	f.journal = k.journal
 	source := openLog(t, Options{})
 	fill(source, f.new)
 	if err := copyRows(t.Context(), source, f.copyPath, Options{}, f.new.end); err != nil {
 		t.Fatal(err)
 	}
-	f.closed, f.copied = []byte(readFile(t, f.path)), []byte(readFile(t, f.copyPath))
+	f.copied = []byte(readFile(t, f.copyPath))
 	return f
 }
 
@@ -175,64 +170,32 @@ func TestSwapRefuses(t *testing.T) {
 	}
 }
 
-// dirOp is a change to a directory. Until the directory is synced, a power loss may undo the change.
-type dirOp string
-
-const (
-	unlinked dirOp = "the old log's last save removes its -journal, and syncs that"
-	renamed  dirOp = "the copy gets the log's name"
-)
-
 // TestSwapCrashes checks that an interrupted swap leaves the whole old log or the whole new log. It stops a swap at each step, and
-// simulates a crash and every possible power loss there.
+// simulates a crash and many power losses there.
 func TestSwapCrashes(t *testing.T) {
 	seen := map[string]bool{}
 	for at := range 5 {
 		f := newSwapFixture(t)
-		pending, done := []dirOp(nil), map[dirOp]bool{unlinked: true}
-		n := 0
-		step := func(fn func() error) error {
+		d, n := mountDisk(t, f.dir, 1), 0
+		d.OnOp(func(disk.Op) error {
 			if n++; n > at {
 				return syscall.EIO
 			}
-			return fn()
-		}
-		s := swap{
-			sync: func(path string) error {
-				return step(func() error {
-					if path == f.dir {
-						for _, op := range pending {
-							done[op] = true
-						}
-						pending = nil
-					}
-					return syncdir.Strict(path)
-				})
-			},
-			rename: func(from, to string) error {
-				return step(func() error {
-					pending = append(pending, renamed)
-					return os.Rename(from, to)
-				})
-			},
-		}
-		if err := s.do(f.path, f.copyPath); (err == nil) != (at == 4) {
+			return nil
+		})
+		if err := Swap(f.path, f.copyPath); (err == nil) != (at == 4) {
 			t.Fatalf("after %d steps: %v", at, err)
 		}
-		for kept := range 1 << len(pending) {
-			state := map[dirOp]bool{}
-			for op := range done {
-				state[op] = true
-			}
-			for i, op := range pending {
-				state[op] = kept&(1<<i) > 0
-			}
-			got, err := f.which(t, f.image(t, state))
+		for range 8 {
+			image := t.TempDir()
+			d.Image(simdisk.PowerCut, image)
+			got, err := f.which(t, filepath.Join(image, "log.db"))
 			if err != nil {
-				t.Errorf("after %d steps and a loss of power that left %v: %v", at, state, err)
+				t.Errorf("after %d steps and a loss of power: %v", at, err)
 			}
 			seen[fmt.Sprint(at, " ", got)] = true
 		}
+		d.Close()
 		got, err := f.which(t, f.path)
 		if want := map[bool]string{false: "old", true: "new"}[at >= 3]; got != want || err != nil {
 			t.Errorf("after %d steps the log is the %q one, %v", at, got, err)
@@ -248,30 +211,12 @@ func TestSwapCrashes(t *testing.T) {
 	}
 	// Show that a save must sync the directory after removing its journal. Otherwise that journal can come back and corrupt the new file.
 	f := newSwapFixture(t)
-	if got, err := f.which(t, f.image(t, map[dirOp]bool{renamed: true})); err == nil {
+	if err := errors.Join(os.Rename(f.copyPath, f.path), os.WriteFile(f.path+"-journal", f.journal, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := f.which(t, f.path); err == nil {
 		t.Errorf("the new file with the old -journal is the %s log", got)
 	}
-}
-
-// image creates the files as a power loss would leave them if only the given directory changes survived. It returns the log's path.
-func (f *swapFixture) image(t *testing.T, state map[dirOp]bool) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "log.db")
-	write := func(path string, data []byte) {
-		if err := os.WriteFile(path, data, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if state[renamed] {
-		write(path, f.copied)
-	} else {
-		write(path, f.closed)
-		write(path+".copy", f.copied)
-	}
-	if !state[unlinked] {
-		write(path+"-journal", f.journal)
-	}
-	return path
 }
 
 // Open fails if it cannot sync the directory, because the log's directory entry may not be durable.

@@ -10,7 +10,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite/internal/faultfs"
+	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/test/await"
 )
 
@@ -76,19 +77,18 @@ func TestScrubMarkRisesBeforeRowsDisappear(t *testing.T) {
 	var once sync.Once
 	committed, looked := make(chan struct{}), make(chan struct{})
 	armed := false
-	if err := faultfs.Register(); err != nil {
+	if err := diskvfs.Register(); err != nil {
 		t.Fatal(err)
 	}
-	setHook(t, hook(func(op faultfs.Op) faultfs.Verdict {
-		if op.Kind == faultfs.Committed && armed {
+	t.Cleanup(diskvfs.OnCommit(func() {
+		if armed {
 			once.Do(func() {
 				close(committed)
 				<-looked
 			})
 		}
-		return faultfs.Verdict{}
 	}))
-	l := openLog(t, Options{Lazy: true, vfs: faultfs.Name})
+	l := openLog(t, Options{Lazy: true, vfs: diskvfs.Name})
 	end := appendBatches(t, l, 3, 3, 10)
 	first := end
 	appendBatches(t, l, 3, 3, 10)
@@ -164,7 +164,7 @@ func TestWriterWaitsForReaders(t *testing.T) {
 
 // A save must wait for readers of older snapshots, because they still need the pages that the save overwrites in the file.
 func TestSaveWaitsForOlderReads(t *testing.T) {
-	l := openLog(t, Options{Lazy: true})
+	l, d := openOnDisk(t, Options{Lazy: true})
 	appendBatches(t, l, 3, 1, 100)
 	reading, end, saved := make(chan struct{}), make(chan struct{}), make(chan error)
 	go func() {
@@ -177,7 +177,7 @@ func TestSaveWaitsForOlderReads(t *testing.T) {
 	<-reading
 	appendBatches(t, l, 3, 1, 100)
 	var writes atomic.Int32
-	throughHook(l, hook(func(faultfs.Op) faultfs.Verdict { writes.Add(1); return faultfs.Verdict{} }))
+	d.OnOp(func(disk.Op) error { writes.Add(1); return nil })
 	go func() { saved <- l.Save(t.Context()) }()
 	await.Until(t, "the save to wait for readers, or to write", func() bool {
 		if !l.gate.TryRLock() { // TryRLock fails once the save waits for readers

@@ -85,7 +85,7 @@ func CheckForeign(dataDir string) error {
 			if _, err := os.Stat(filepath.Join(dir, databaseName)); err == nil {
 				return fmt.Errorf("the data directory %s holds data of Keelson (%s) and of an etcd (%s), which must have been started on it later: decide which data you need, and move the others away", dataDir, filepath.Join("member", databaseName), filepath.Join("member", foreign))
 			}
-			return fmt.Errorf("the data directory %s holds the data of an etcd (%s): choose another --data-dir, or restore it (keelson snapshot restore)", dataDir, filepath.Join("member", foreign))
+			return fmt.Errorf("the data directory %s holds the data of an etcd (%s): choose another --data-dir, or restore a snapshot of it (keelson restore --from FILE)", dataDir, filepath.Join("member", foreign))
 		}
 	}
 	return nil
@@ -119,7 +119,7 @@ func checkNotRestoring(dataDir string) error {
 	case err != nil:
 		return fmt.Errorf("read the data directory: %w", err)
 	}
-	return fmt.Errorf("a restore to the data directory %s is running or was interrupted: wait for it, or restore again (keelson restore, keelson snapshot restore, --restore-if-empty), or remove %s to begin with an empty store", dataDir, work)
+	return fmt.Errorf("a restore to the data directory %s is running or was interrupted: wait for it, or restore again (keelson restore, --restore-if-empty), or remove %s to begin with an empty store", dataDir, work)
 }
 
 const guardText = `The data in this directory are Keelson's, in keelson.db. An etcd that is started here would begin with an empty store:

@@ -55,6 +55,9 @@ type recentClients struct {
 
 // Called counts a call that ended at the given time.
 func (c *Counters) Called(who Client, t Traffic, at time.Time) {
+	if c.machine.Clock != nil { // the caller has read the system's clock
+		at = c.machine.Now()
+	}
 	now := at.UnixMilli()
 	c.use(now)
 	c.clients.count(who, t, now/periodMS)
@@ -116,7 +119,7 @@ func (c *Counters) OpenStream(who Client) *Stream {
 
 // Add counts traffic.
 func (s *Stream) Add(t Traffic) {
-	now := unixMS()
+	now := s.counters.unixMS()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.period != now/periodMS {
@@ -146,7 +149,7 @@ func (s *Stream) flush(now int64) {
 func (s *Stream) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.flush(unixMS())
+	s.flush(s.counters.unixMS())
 	c := &s.counters.clients
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -15,6 +16,7 @@ type Counters struct {
 	clients clients
 	syncs   syncs
 	spaces  spaces
+	machine machine.Machine
 
 	// used is the last period in which something was counted. It is 0 while the counters are idle.
 	used   atomic.Int64
@@ -24,18 +26,18 @@ type Counters struct {
 }
 
 // NewCounters returns counters that begin now. The caller must close them.
-func NewCounters() *Counters {
-	return &Counters{started: unixMS(), spaces: spaces{turn: make(chan struct{}, 1)}}
+func NewCounters(m machine.Machine) *Counters {
+	return &Counters{machine: m, started: m.Now().UnixMilli(), spaces: spaces{turn: make(chan struct{}, 1)}}
 }
 
-func unixMS() int64 { return time.Now().UnixMilli() }
+func (c *Counters) unixMS() int64 { return c.machine.Now().UnixMilli() }
 
 // Observe is a sqllog.Observer.
 func (c *Counters) Observe(u sqllog.Update) {
 	if u.Kind != sqllog.Committed || len(u.Events) == 0 && !u.Compacted {
 		return
 	}
-	now := unixMS()
+	now := c.unixMS()
 	c.use(now)
 	c.writes.count(u.Events, now)
 	if u.Compacted {

@@ -142,7 +142,7 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(writesDesc, prometheus.CounterValue, float64(n.writes), label...)
 		out <- prometheus.MustNewConstMetric(writtenDesc, prometheus.CounterValue, float64(n.bytes), label...)
 	}
-	space, written := c.space(), c.Counters.writes.scrape(unixMS())
+	space, written := c.space(), c.Counters.writes.scrape(c.Counters.unixMS())
 	v := &viewer{ix: c.Index()} // after the counting, so that it has no key that was written after authentication came on
 	if v.ix.AuthEnabled() && !c.NamePrefixes {
 		gauges(space.total, "all", "")

@@ -3,6 +3,7 @@ package usage
 import (
 	"cmp"
 	"context"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -20,6 +22,8 @@ const (
 	defaultWindowMS                = 60_000
 	// sizeTimeout limits the wait for the database's size, so that the rest of the overview is there when the database hangs.
 	sizeTimeout = 2 * time.Second
+	// countTimeout limits a count of the old versions that no client waits for.
+	countTimeout = 30 * time.Second
 )
 
 // Store is the part of sqllog.Store that the service reads.
@@ -29,7 +33,7 @@ type Store interface {
 	RetentionStats() sqllog.Kept
 }
 
-// Options configures a Service. All functions are required.
+// Options configures a Service. The functions are required, unless they say otherwise.
 type Options struct {
 	Store    Store
 	Counters *Counters
@@ -48,16 +52,27 @@ type Options struct {
 	CompactEvery, Retention time.Duration
 	// Backups returns the state of each backup, or nil if it is not configured.
 	Backups func() (scheduled, continuous *usagepb.BackupState)
+	// Conditions is the server's list. The service adds those that follow from its overview. Optional.
+	Conditions *condition.List
+	// NearQuota reports whether one of the selected ranges causes the condition at_quota. It is called only while that holds.
+	NearQuota func(selected func(mvcc.Range) bool) bool
+	// Disk returns the last known state of the disk, or nil. Optional.
+	Disk func() *usagepb.Disk
 }
 
 // Service implements keelson.v1.Usage. The context of a call must carry its caller: see sqllog.WithCaller.
 type Service struct {
 	usagepb.UnsafeUsageServer
-	opts Options
+	opts   Options
+	judged *verdicts
+	// fewOld is the last count at which the old versions were too few for a condition.
+	fewOld atomic.Pointer[oldCount]
 }
 
 // New returns the service of one store.
-func New(o Options) *Service { return &Service{opts: o} }
+func New(o Options) *Service {
+	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart()}}
+}
 
 func (s *Service) responder(v *viewer, now int64) *usagepb.Responder {
 	o := &s.opts
@@ -73,43 +88,6 @@ func (s *Service) responder(v *viewer, now int64) *usagepb.Responder {
 func (s *Service) retained() *usagepb.Retained {
 	k := s.opts.Store.RetentionStats()
 	return &usagepb.Retained{Versions: max(k.Entries-k.Others, 0), Bytes: k.Bytes, RetentionMs: s.opts.Retention.Milliseconds()}
-}
-
-// Overview implements usagepb.UsageServer.
-func (s *Service) Overview(ctx context.Context, _ *usagepb.OverviewRequest) (*usagepb.OverviewResponse, error) {
-	o, ix, now := &s.opts, s.opts.Store.Index(), unixMS()
-	v, err := newViewer(ix, sqllog.CallerOf(ctx))
-	if err != nil {
-		return nil, err
-	}
-	resp := &usagepb.OverviewResponse{Responder: s.responder(v, now)}
-	leader := o.Leader()
-	for _, m := range o.Members() {
-		resp.Servers = append(resp.Servers, &usagepb.Server{MemberId: m.ID, Name: m.Name, ClientUrls: m.ClientURLs, Leader: m.ID == leader, Learner: m.IsLearner})
-	}
-	for _, a := range ix.Alarms() {
-		resp.Alarms = append(resp.Alarms, &usagepb.RaisedAlarm{MemberId: a.Member, Type: pb.AlarmType(a.Type).String()})
-	}
-	if v.restricted {
-		return resp, nil
-	}
-	resp.SharedDatabase, resp.Revision, resp.Keys, resp.QuotaBytes = o.SharedDatabase, ix.Rev, ix.Keys(), o.QuotaBytes
-	resp.Sync, resp.Retained = o.Counters.syncs.report(windowOf(now, keptMS)), s.retained()
-	resp.ScheduledBackup, resp.ContinuousBackup = o.Backups()
-
-	t := o.Counters.writes.trend(now, o.Counters.started)
-	resp.CompactRevision, resp.CompactedUnixMs, resp.AutoCompaction = max(ix.Compact, 0), t.compactedAt, o.CompactEvery > 0
-	t.everCompacted, t.autoEvery = ix.Compact > 0, o.CompactEvery.Milliseconds()
-	ctx, cancel := context.WithTimeout(ctx, sizeTimeout)
-	defer cancel()
-	if total, inUse, err := o.Size(ctx); err != nil {
-		resp.SizeError = err.Error()
-	} else {
-		resp.SizeBytes, resp.SizeInUseBytes = total, inUse
-		t.room, t.hasQuota = o.QuotaBytes-inUse, o.QuotaBytes > 0
-	}
-	resp.Growth = t.growth()
-	return resp, nil
 }
 
 // Space implements usagepb.UsageServer.
@@ -136,13 +114,13 @@ func (s *Service) Space(ctx context.Context, r *usagepb.SpaceRequest) (*usagepb.
 		q.user, q.authRev, call.readable = v.caller.User, ix.AuthRev, v.readable
 	}
 	call.query = q
-	s.opts.Counters.use(unixMS())
+	s.opts.Counters.use(s.opts.Counters.unixMS())
 	result, err := s.opts.Counters.spaces.get(ctx, call)
 	if err != nil {
 		return nil, status.FromContextError(err).Err()
 	}
 	resp := &usagepb.SpaceResponse{
-		Responder: s.responder(v, unixMS()), Revision: result.revision,
+		Responder: s.responder(v, s.opts.Counters.unixMS()), Revision: result.revision,
 		Other: result.other.message(), OtherRows: result.otherRows, Total: result.total.message(),
 	}
 	for _, row := range result.rows {
@@ -190,7 +168,7 @@ func (s *Service) Activity(ctx context.Context, r *usagepb.ActivityRequest) (*us
 	if err != nil {
 		return nil, err
 	}
-	c, now := s.opts.Counters, unixMS()
+	c, now := s.opts.Counters, s.opts.Counters.unixMS()
 	q := &activityQuery{ActivityRequest: r, viewer: v, window: windowOf(now, cmp.Or(r.WindowMs, defaultWindowMS))}
 	started := min(c.started, now) // the clock may have been set back
 	shown := window{from: max(now-keptMS+slotMS, started) / slotMS * slotMS, now: now}

@@ -23,7 +23,7 @@ type syncs struct {
 
 // Synced records the duration of a sync that made writes durable.
 func (c *Counters) Synced(took time.Duration) {
-	now, s := unixMS(), &c.syncs
+	now, s := c.unixMS(), &c.syncs
 	c.use(now)
 	bucket, _ := slices.BinarySearch(syncBounds[:len(syncBounds)-1], took.Microseconds())
 	s.mu.Lock()

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/origin"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
@@ -32,7 +33,7 @@ type world struct {
 }
 
 func newWorld(t testing.TB) *world {
-	w := &world{Counters: NewCounters(), t: t, ix: mvcc.NewIndex()}
+	w := &world{Counters: NewCounters(machine.Machine{}), t: t, ix: mvcc.NewIndex()}
 	t.Cleanup(w.Close)
 	w.service = New(Options{
 		Store: w, Counters: w.Counters, QuotaBytes: 1 << 30,
@@ -223,7 +224,7 @@ func TestSyncTime(t *testing.T) {
 				w.Synced(took)
 			}
 		}
-		if got := w.syncs.report(windowOf(unixMS(), keptMS)); got.Count != 100 || got.MedianUs != 1000 || got.P99Us != 50_000 {
+		if got := w.syncs.report(windowOf(time.Now().UnixMilli(), keptMS)); got.Count != 100 || got.MedianUs != 1000 || got.P99Us != 50_000 {
 			t.Errorf("got %v", got)
 		}
 	})

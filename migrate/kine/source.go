@@ -8,7 +8,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/keelson-io/keelson/internal/base/pgclient"
-	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
 )
 
 // errDSN replaces the parser's error, which may show a password.

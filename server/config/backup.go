@@ -1,10 +1,12 @@
 package config
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -16,7 +18,7 @@ const (
 
 	sseS3, sseKMS = "AES256", "aws:kms"
 
-	notABucket = "takes a directory: give s3://BUCKET/PREFIX as --backup-s3-bucket BUCKET --backup-s3-prefix PREFIX"
+	notABucket = "takes a directory: give s3://BUCKET/PREFIX as --backup-to"
 )
 
 // validateBackups rejects incomplete backup options, and those that would have no effect. The schedule, the directory and the
@@ -34,6 +36,7 @@ func (o *Options) validateBackups() error {
 		given, useful bool
 		needs         string
 	}{
+		{backupTo, o.BackupTo != "", uses, users},
 		{backupDir, o.BackupDir != "", uses, users},
 		{backupBucket, o.BackupS3Bucket != "", uses, users},
 		{"backup-keep", o.BackupKeep != 0, scheduled, "--backup-schedule: it counts scheduled backups. --backup-keep-for limits a continuous backup"},
@@ -42,14 +45,18 @@ func (o *Options) validateBackups() error {
 		{backupUnencrypted, o.BackupUnencrypted, writes, writers},
 		{backupSSE, o.BackupS3SSE != "", writes, writers},
 		{backupKMSKey, o.BackupS3SSEKMSKeyID != "", writes, writers},
-		{backupIdentity, o.BackupIdentityFile != "", o.RestoreIfEmpty, "--restore-if-empty: a server needs the secret key only to restore. --backup-recipient encrypts"},
+		{backupIdentity, o.BackupIdentityFile != "", o.RestoreIfEmpty || continuous, "--restore-if-empty or --backup-continuous: a server needs the secret key only to restore or to heal. --backup-recipient encrypts"},
 		{backupStore, o.BackupStore != "", o.RestoreIfEmpty, "--restore-if-empty: it chooses the store to restore"},
 	} {
 		if f.given && !f.useful {
 			return errors.New("--" + f.name + " is given without " + f.needs)
 		}
 	}
-	const needsPlace = " needs a place for the backups: --backup-dir or --backup-s3-bucket"
+	if o.BackupTo != "" {
+		checked := *o
+		return cmp.Or(checked.SetBackupPlace(o.BackupTo), errors.New("--backup-to: call EnsureDefaults before Validate"))
+	}
+	const needsPlace = " needs a place for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX"
 	switch placed := o.BackupDir != "" || o.BackupS3Bucket != ""; {
 	case !uses:
 		return nil
@@ -67,12 +74,45 @@ func (o *Options) validateBackups() error {
 	return o.ValidateBackupTarget()
 }
 
+// resolveBackupTo empties o.BackupTo, unless Validate has to refuse it.
+func (o *Options) resolveBackupTo() {
+	used := o.BackupSchedule != "" || o.BackupContinuous != 0 || o.RestoreIfEmpty
+	if o.BackupTo != "" && used && o.SetBackupPlace(o.BackupTo) == nil {
+		o.BackupTo = ""
+	}
+}
+
+// looksLikeURL matches a name with a scheme, and an s3 URL that has lost a slash.
+var looksLikeURL = regexp.MustCompile(`^\s*([A-Za-z][A-Za-z0-9+.-]*://|[sS]3:)`)
+
+// hasPort matches the address of a store. Ceph's tenant:bucket is a bucket's name.
+var hasPort = regexp.MustCompile(`:\d+$`)
+
+// SetBackupPlace sets the directory, or the bucket and its prefix, from the value of --backup-to. They must be empty before.
+func (o *Options) SetBackupPlace(place string) error {
+	rest, inBucket := strings.CutPrefix(place, "s3://")
+	bucket, prefix, _ := strings.Cut(rest, "/")
+	hasLogin := strings.ContainsAny(bucket, ":@") && strings.Contains(rest, "@") // a secret key may have slashes
+	switch {
+	case o.BackupDir+o.BackupS3Bucket+o.BackupS3Prefix != "":
+		return errors.New("--backup-to cannot be used together with --backup-dir, --backup-s3-bucket or --backup-s3-prefix")
+	case inBucket && (bucket == "" || hasLogin || hasPort.MatchString(bucket) || strings.Contains(rest, "?")), !inBucket && looksLikeURL.MatchString(place):
+		// The message leaves the URL out, because it may have a password.
+		return errors.New("the place for backups must be a directory, or s3://BUCKET/PREFIX. Give the address of a store as --backup-s3-endpoint")
+	case inBucket:
+		o.BackupS3Bucket, o.BackupS3Prefix = bucket, prefix
+	default:
+		o.BackupDir = place
+	}
+	return nil
+}
+
 // ValidateBackupTarget checks that exactly one backup target is set, and that the options for retention and encryption are valid.
 // Validate calls it if the server makes or restores backups.
 func (o *Options) ValidateBackupTarget() error {
 	switch {
 	case o.BackupDir == "" && o.BackupS3Bucket == "":
-		return errors.New("backups need a place: --backup-dir or --backup-s3-bucket")
+		return errors.New("backups need a place: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX")
 	case o.BackupDir != "" && o.BackupS3Bucket != "":
 		return errors.New("--backup-dir and --backup-s3-bucket cannot be used together")
 	case strings.HasPrefix(o.BackupDir, "s3://") && !o.onlyScheduled():
@@ -86,7 +126,7 @@ func (o *Options) ValidateBackupTarget() error {
 	case o.BackupS3SSEKMSKeyID != "" && o.BackupS3SSE != sseKMS:
 		return errors.New("--backup-s3-sse-kms-key-id needs --backup-s3-sse=" + sseKMS)
 	case o.BackupS3SSE != "" && o.BackupS3Bucket == "":
-		return errors.New("--backup-s3-sse is given without --backup-s3-bucket: --backup-recipient encrypts backups in a directory")
+		return errors.New("--backup-s3-sse is given without a bucket in --backup-to: --backup-recipient encrypts backups in a directory")
 	}
 	if _, err := agekeys.Recipients(o.BackupRecipients); err != nil {
 		return err
@@ -107,7 +147,7 @@ func (o *Options) backupAdvice() (warnings []Warning) {
 		{"backup-s3-addressing", o.BackupS3Addressing},
 	} {
 		if f.value != "" && o.BackupS3Bucket == "" {
-			warnings = append(warnings, Warning{f.name, "has no effect without --backup-s3-bucket"})
+			warnings = append(warnings, Warning{f.name, "has no effect without a bucket in --backup-to"})
 		}
 	}
 	switch {
@@ -116,7 +156,7 @@ func (o *Options) backupAdvice() (warnings []Warning) {
 	case o.BackupDir != "" && o.Datastore == "" && within(o.DataDir, o.BackupDir):
 		warnings = append(warnings, Warning{backupDir, "the backups are in the data directory, and would be lost with it: use another disk"})
 	}
-	if o.RestoreIfEmpty && o.BackupIdentityFile != "" && len(o.BackupRecipients) == 0 && !o.BackupUnencrypted && (o.BackupContinuous != 0 || o.BackupSchedule != "") {
+	if (o.RestoreIfEmpty || o.BackupContinuous != 0) && o.BackupIdentityFile != "" && len(o.BackupRecipients) == 0 && !o.BackupUnencrypted && (o.BackupContinuous != 0 || o.BackupSchedule != "") {
 		warnings = append(warnings, Warning{backupIdentity, "new backups are not encrypted: the identity file only decrypts. Add --backup-recipient"})
 	}
 	return warnings

@@ -59,7 +59,7 @@ func (o *Options) Founders() (map[string]URLs, error) {
 func (o *Options) advertiseMatches(ctx context.Context, initial URLs) error {
 	advertised := o.AdvertisePeerURLs.Strings()
 	sort.Strings(advertised)
-	why := sameURLs(ctx, o.AdvertisePeerURLs, initial)
+	why := o.sameURLs(ctx, o.AdvertisePeerURLs, initial)
 	if why == nil {
 		return nil
 	}
@@ -75,18 +75,18 @@ func (o *Options) advertiseMatches(ctx context.Context, initial URLs) error {
 }
 
 // sameURLs returns an error unless both lists resolve to the same addresses.
-func sameURLs(ctx context.Context, a, b URLs) error {
+func (o *Options) sameURLs(ctx context.Context, a, b URLs) error {
 	if len(a) != len(b) {
 		return fmt.Errorf("len(%q) != len(%q)", a.Strings(), b.Strings())
 	}
 	if differing(a, b) < 0 {
 		return nil
 	}
-	a, err := resolved(ctx, a)
+	a, err := o.resolved(ctx, a)
 	if err != nil {
 		return err
 	}
-	if b, err = resolved(ctx, b); err != nil {
+	if b, err = o.resolved(ctx, b); err != nil {
 		return err
 	}
 	if i := differing(a, b); i >= 0 {
@@ -117,7 +117,7 @@ func canonicalHost(hostport string) string {
 }
 
 // resolved returns urls with each host name replaced by an IP address. It leaves localhost and Unix sockets unchanged.
-func resolved(ctx context.Context, urls URLs) (URLs, error) {
+func (o *Options) resolved(ctx context.Context, urls URLs) (URLs, error) {
 	result := slices.Clone(urls)
 	for i, u := range urls {
 		host, port, err := net.SplitHostPort(u.Host)
@@ -127,11 +127,11 @@ func resolved(ctx context.Context, urls URLs) (URLs, error) {
 		if err != nil {
 			return nil, fmt.Errorf("failed to resolve %q (%w)", u.String(), err)
 		}
-		ips, err := net.DefaultResolver.LookupIPAddr(ctx, host)
+		ips, err := o.Machine.Net().LookupHost(ctx, host)
 		if err != nil {
 			return nil, fmt.Errorf("failed to resolve %q (%w)", u.String(), err)
 		}
-		result[i].Host = net.JoinHostPort(ips[0].String(), port)
+		result[i].Host = net.JoinHostPort(ips[0], port)
 	}
 	sort.SliceStable(result, func(i, j int) bool { return result[i].String() < result[j].String() })
 	return result, nil

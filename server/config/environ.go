@@ -25,7 +25,7 @@ func Variables(name string) []string {
 
 func (f *flags) variables(name string) []string {
 	switch name {
-	case backupContinuous, backupRecipient, backupIdentity, backupStore, backupSSE, backupKMSKey, peersFlag, initialSize, restoreIfEmpty,
+	case backupTo, backupContinuous, backupRecipient, backupIdentity, backupStore, backupSSE, backupKMSKey, peersFlag, initialSize, restoreIfEmpty,
 		initialRootPassword, adminSocket, adminCAFile, idleTime, datastoreConnections:
 		return []string{variable(ownPrefix, name)}
 	}
@@ -120,10 +120,10 @@ func (f *flags) ignored(env map[string]string) (warnings []Warning) {
 func (f *flags) parseOlder(names []string, env map[string]string) (warnings []Warning, err error) {
 	given := f.given()
 	strict := given[backupSchedule] || env[variable(etcdPrefix, backupSchedule)] != "" || f.options.BackupContinuous != 0 || f.options.RestoreIfEmpty
-	hasTarget := given[backupDir] || given[backupBucket]
+	hasTarget := given[backupDir] || given[backupBucket] || f.options.BackupTo != ""
 	for _, name := range names {
 		old, now := variable(etcdPrefix, name), variable(ownPrefix, name)
-		if given[name] || hasTarget && (name == backupDir || name == backupBucket) {
+		if given[name] || hasTarget && (name == backupDir || name == backupBucket) || name == backupPrefix && f.options.BackupTo != "" {
 			warnings = append(warnings, Warning{old, "ignored: a flag or a variable that begins with " + ownPrefix + " overrides it"})
 			continue
 		}

@@ -31,6 +31,8 @@ const (
 	configFile        = "config-file"
 	discoveryPassword = "discovery-password"
 	backupSchedule    = "backup-schedule"
+	backupTo          = "backup-to"
+	backupPrefix      = "backup-s3-prefix"
 	backupDir         = "backup-dir"
 	backupBucket      = "backup-s3-bucket"
 	backupContinuous  = "backup-continuous"
@@ -277,12 +279,10 @@ func (f *flags) backups(o *Options) {
 	f.duration(&o.BackupContinuous, backupContinuous, "Back up every change, and wait at most this long before an upload: from 10ms to 1h, such as 5s. 0: no continuous backup.")
 	f.text(&o.BackupSchedule, backupSchedule, "When to back up a snapshot: five fields as in crontab, @daily, or '@every 6h'. CRON_TZ=Zone/Name in front sets the time zone. "+
 		"A backup that was due while no server ran is made at the start. In a cluster only the leader makes backups.")
-	f.text(&o.BackupDir, backupDir, "The directory for backups.")
-	f.text(&o.BackupS3Bucket, backupBucket, "The bucket for backups, in any S3-compatible store.")
+	f.text(&o.BackupTo, backupTo, "The place for backups: a directory, or s3://BUCKET/PREFIX in any S3-compatible store.")
 	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of that store. Amazon's if empty.")
 	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the store reports.")
 	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "Where a URL has the bucket's name: virtual (in the host) or path. If empty or auto: virtual at Amazon, Google and Alibaba.")
-	f.text(&o.BackupS3Prefix, "backup-s3-prefix", "A folder in the bucket.")
 	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "A credentials file of AWS, read for every backup, with the profile of AWS_PROFILE or 'default'. "+
 		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or a role.")
 	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "More authorities for the store's certificate, besides those of the system.")
@@ -296,6 +296,9 @@ func (f *flags) backups(o *Options) {
 	f.text(&o.BackupS3SSEKMSKeyID, backupKMSKey, "The ID or ARN of the key for aws:kms. If empty, the bucket chooses the key.")
 	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. If there is no backup, the server starts empty. "+
 		"If the directory or bucket cannot be read, the server waits.")
-	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty or keelson host: the file with the secret key for an encrypted backup, as age-keygen writes it.")
+	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or keelson host: the file with the secret key for an encrypted backup, as age-keygen writes it.")
 	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has several. 'keelson backup list' shows the IDs.")
+	f.text(&o.BackupDir, backupDir, "Another spelling of --backup-to DIR.")
+	f.text(&o.BackupS3Bucket, backupBucket, "Another spelling of --backup-to s3://BUCKET.")
+	f.text(&o.BackupS3Prefix, backupPrefix, "A folder in the bucket of --backup-s3-bucket.")
 }

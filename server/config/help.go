@@ -25,20 +25,33 @@ func Help(w io.Writer) error {
 
   keelson [flags]
 
-Run a server. The flags are etcd's, and mean the same. Each has an environment variable: --data-dir is
-ETCD_DATA_DIR. The variables of Keelson's own flags begin with KEELSON_: --datastore is KEELSON_DATASTORE.
+The flags are etcd's, and mean the same. Each has an environment variable: --data-dir is
+ETCD_DATA_DIR. The variables of Keelson's own flags begin with KEELSON_, as in KEELSON_DATASTORE.
 The --experimental-* names of older etcd releases work too.
 `)
 	for _, g := range f.groups {
 		fmt.Fprintf(text, "\n%s:\n", g.title)
 		for _, name := range g.flags {
 			fl := f.Lookup(name)
-			fmt.Fprintf(text, "  --%s%s\n", name, defaultOf(fl))
+			head := "  --" + name
+			if len(head)+len(defaultOf(fl)) > helpWidth {
+				head += "\n   "
+			}
+			fmt.Fprintln(text, head+defaultOf(fl))
 			wrap(text, fl.Usage)
 		}
 	}
 	_, err := io.WriteString(w, text.String())
 	return err
+}
+
+// FlagNames returns the names of the flags that Help shows, without their dashes.
+func FlagNames() (names []string) {
+	o := Default()
+	for _, g := range newFlags(&o).groups {
+		names = append(names, g.flags...)
+	}
+	return names
 }
 
 func defaultOf(fl *flag.Flag) string {

@@ -7,6 +7,8 @@ import (
 	"math"
 	"strings"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // Options configures one server. The tags are the keys of the configuration file.
@@ -16,6 +18,8 @@ import (
 type Options struct {
 	// ConfigFile is the path of the configuration file that the options come from. It is empty if no file is used.
 	ConfigFile string `json:"-"`
+	// Machine replaces the system's network and wall clock. It has no flag: only tests set it.
+	Machine machine.Machine `json:"-"`
 	// Name is this member's name, the key of its entry in InitialCluster.
 	Name string `json:"name"`
 	// DataDir is where the server keeps its files; empty means "<name>.etcd" in the working directory.
@@ -45,6 +49,8 @@ type Options struct {
 
 	// BackupSchedule is a crontab(5) schedule; empty means no scheduled backups. The Backup options exist only in Keelson.
 	BackupSchedule string `json:"backup-schedule"`
+	// BackupTo is a directory or s3://BUCKET/PREFIX. Parse and EnsureDefaults move it to BackupDir, or to BackupS3Bucket and BackupS3Prefix.
+	BackupTo string `json:"backup-to"`
 	// BackupDir is the directory for backups, if no bucket is used.
 	BackupDir string `json:"backup-dir"`
 	// BackupS3Bucket is the bucket for backups. BackupS3Endpoint is the URL of the S3 server, and BackupS3Region is the region.
@@ -367,6 +373,7 @@ func (o *Options) RequestTimeout() time.Duration {
 // EnsureDefaults replaces zero values by etcd's defaults. It derives the data directory and the initial cluster from the name.
 // If the server listens on all addresses, EnsureDefaults also chooses the host to advertise.
 func (o *Options) EnsureDefaults() {
+	o.resolveBackupTo()
 	if o.Peers != "" {
 		o.peersDefaults()
 	} else {

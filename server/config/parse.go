@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/units"
 )
 
@@ -38,6 +39,8 @@ type Input struct {
 	Environ []string
 	// Host makes Load complete and check the options for "keelson host".
 	Host bool
+	// Machine becomes Options.Machine.
+	Machine machine.Machine
 }
 
 // Load parses the options, fills in the defaults and validates the result. It may return warnings together with an error.
@@ -70,6 +73,13 @@ func Load(in Input) (Options, []Warning, error) {
 
 // Parse reads the options from a configuration file if one is named, else from arguments and environment.
 func Parse(in Input) (Options, []Warning, error) {
+	o, warnings, err := parse(in)
+	o.Machine = in.Machine
+	o.resolveBackupTo()
+	return o, warnings, err
+}
+
+func parse(in Input) (Options, []Warning, error) {
 	o := Default()
 	before := o
 	f := newFlags(&o)

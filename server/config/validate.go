@@ -378,7 +378,7 @@ func (o *Options) advice() []Warning {
 	}
 	if o.ForceNewClusterBump > 0 && (!o.ForceNewCluster || o.Datastore != "") {
 		ws = append(ws, Warning{"force-new-cluster-bump-revision", "the revision is not raised: that needs --force-new-cluster, and no --datastore. " +
-			"keelson snapshot restore --bump-revision raises it in any store"})
+			"keelson restore raises it in any store"})
 	}
 	if inert := o.FeatureGates.inert(); len(inert) > 0 {
 		ws = append(ws, Warning{"feature-gates", "feature gates have no effect: " + inert.String()})

@@ -10,8 +10,9 @@ import (
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/keelson-io/keelson/internal/quota/quotapb"
-	"github.com/keelson-io/keelson/internal/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
+	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -59,11 +60,13 @@ func accessTo(method string) access {
 		pb.Cluster_MemberList_FullMethodName, pb.Maintenance_Status_FullMethodName, sizepb.Membership_Size_FullMethodName:
 		return users
 	case pb.KV_Compact_FullMethodName, quotapb.Quota_Set_FullMethodName, quotapb.Quota_Remove_FullMethodName,
+		healService + "Damaged", healService + "Offer",
 		quotapb.Quota_SetExact_FullMethodName, quotapb.Quota_RemoveExact_FullMethodName,
 		pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName, pb.Cluster_MemberUpdate_FullMethodName,
 		pb.Cluster_MemberPromote_FullMethodName, sizepb.Membership_Resize_FullMethodName,
 		pb.Maintenance_Defragment_FullMethodName, pb.Maintenance_Hash_FullMethodName, pb.Maintenance_HashKV_FullMethodName,
 		pb.Maintenance_Snapshot_FullMethodName, pb.Maintenance_MoveLeader_FullMethodName, pb.Maintenance_Downgrade_FullMethodName,
+		bugreportpb.BugReport_Files_FullMethodName,
 		pb.Auth_AuthEnable_FullMethodName, pb.Auth_AuthDisable_FullMethodName,
 		pb.Auth_UserAdd_FullMethodName, pb.Auth_UserDelete_FullMethodName, pb.Auth_UserList_FullMethodName,
 		pb.Auth_UserChangePassword_FullMethodName, pb.Auth_UserGrantRole_FullMethodName, pb.Auth_UserRevokeRole_FullMethodName,
@@ -87,6 +90,7 @@ func forMember(method string) bool {
 }
 
 const (
+	healService = "/keelson.v1.Heal/"
 	// memberServices is the prefix of the methods that only members call.
 	memberServices = "/keelson.peer.v1."
 	// joinService is the prefix of the methods that servers with --peers call. Its handlers check the caller's certificate themselves.

@@ -3,7 +3,6 @@ package etcdv3
 import (
 	"context"
 	"slices"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -51,6 +50,11 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 		if _, err := s.opts.Store.Linearizable(ctx); err != nil {
 			return nil, grpcError(err)
 		}
+		if members, ok := s.opts.Members.(twoStepMembers); ok {
+			if err := members.AwaitMembersInEffect(ctx); err != nil {
+				return nil, grpcError(err)
+			}
+		}
 	}
 	return &pb.MemberListResponse{Header: s.header(), Members: s.members()}, nil
 }
@@ -89,7 +93,7 @@ func (s *clusterServer) add(ctx context.Context, m *pb.Member) (*pb.MemberAddRes
 	if _, err := s.checkSize(m); err != nil {
 		return nil, err
 	}
-	m.ID = uint64(membership.AddedMemberID(m.PeerURLs, time.Now()))
+	m.ID = uint64(membership.AddedMemberID(m.PeerURLs, s.opts.Machine.Now()))
 	r := &mvcc.AddMember{Member: m, MaxLearners: s.opts.MaxLearners, Strict: s.opts.StrictReconfigCheck}
 	if err := s.mayAdd(r); err != nil {
 		return nil, grpcError(err)

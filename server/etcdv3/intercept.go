@@ -13,7 +13,9 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
+	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 // clientVersion returns the API version that the client reports, for metrics.
@@ -47,15 +49,22 @@ func (s *Server) learnerServes(ctx context.Context, req any) bool {
 		return true
 	case *pb.AuthenticateRequest, *pb.MemberListRequest:
 		return len(metadata.ValueFromIncomingContext(ctx, sizepb.MetadataKey)) > 0
+	case *usagepb.OverviewRequest:
+		return !s.lacksData() // without its data it knows no users
 	case *pb.RangeRequest:
 		return r.Serializable && !s.lacksData()
 	}
 	return false
 }
 
+// copiesOut reports whether a method is a stream for root that every member serves, once it has the data and so knows the users.
+func copiesOut(method string) bool {
+	return method == pb.Maintenance_Snapshot_FullMethodName || method == bugreportpb.BugReport_Files_FullMethodName
+}
+
 // awaitData keeps a new member from answering from its empty store, which also has no users yet.
 func (s *Server) awaitData(ctx context.Context, method string) error {
-	if s.opts.AwaitData == nil || !aboutKeys(method) && method != pb.Maintenance_Snapshot_FullMethodName {
+	if s.opts.AwaitData == nil || !aboutKeys(method) && !copiesOut(method) {
 		return nil
 	}
 	return grpcError(s.opts.AwaitData(ctx))
@@ -132,7 +141,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	start := time.Now()
-	if s.learner() && (info.FullMethod != pb.Maintenance_Snapshot_FullMethodName || s.lacksData()) {
+	if s.learner() && (!copiesOut(info.FullMethod) || s.lacksData()) {
 		return rpctypes.ErrGRPCNotSupportedForLearner
 	}
 	version, err := clientVersion(ss.Context())

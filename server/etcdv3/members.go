@@ -30,6 +30,11 @@ type Members interface {
 	MoveLeader(ctx context.Context, id uint64) error
 }
 
+// twoStepMembers is what Members also implement if a change takes effect some time after the log has it.
+type twoStepMembers interface {
+	AwaitMembersInEffect(context.Context) error
+}
+
 // Progress holds the last Raft index that a member is known to have (Match), and the leader's last index (Last).
 type Progress struct{ Match, Last uint64 }
 

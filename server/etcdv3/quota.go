@@ -3,11 +3,11 @@ package etcdv3
 import (
 	"context"
 	"fmt"
-	"sync"
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -16,7 +16,7 @@ import (
 type sizeEstimate struct {
 	measured  atomic.Int64 // the last measured size; 0 before the first measurement
 	since     atomic.Int64
-	measuring sync.Mutex // one request measures at a time
+	measuring wait.Mutex // one request measures at a time
 }
 
 // A lease counts as leaseOverhead bytes towards the quota. A put counts as kvOverhead plus its key and value. The numbers are etcd's.
@@ -66,7 +66,7 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	}
 	if !raised {
 		s.opts.Logger.Warn("the database has reached its quota; writes are refused until there is space and the alarm is disarmed",
-			"alarm", "NOSPACE", "size", size, "quota", limit, "remedy", "compact, defrag, alarm disarm")
+			"alarm", "NOSPACE", "size", size, "quota", limit, "remedy", "keelson reclaim")
 	}
 	return grpcError(mvcc.ErrNoSpace)
 }

@@ -17,12 +17,13 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/budget"
 	"github.com/keelson-io/keelson/internal/base/fair"
-	"github.com/keelson-io/keelson/internal/quota"
-	"github.com/keelson-io/keelson/internal/quota/quotapb"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/sizepb"
-	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/internal/usage"
+	"github.com/keelson-io/keelson/internal/usage/quota"
+	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
 	"github.com/keelson-io/keelson/watch"
@@ -160,6 +161,8 @@ type Options struct {
 	Observe Observer
 	// Usage counts the calls of each client. Optional.
 	Usage *usage.Counters
+	// Machine has the wall clock. Only tests set it.
+	Machine machine.Machine
 }
 
 // Observer is notified when a call starts and ends.

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // keepAlive is the interval of TCP keep-alive probes.
@@ -29,6 +31,8 @@ type Options struct {
 	ReusePort, ReuseAddress bool
 	// Private lets only this user and root connect to a Unix socket, from its first moment on.
 	Private bool
+	// Machine replaces the system's network. Only tests set it.
+	Machine machine.Machine
 }
 
 // Listener is a bound socket. It serves plaintext, TLS or both. With both, the first byte shows whether a connection uses TLS.
@@ -131,7 +135,7 @@ func bind(network, address string, o Options) (net.Listener, error) {
 		}
 		config.Control = restrict
 	}
-	return config.Listen(context.Background(), network, address)
+	return o.Machine.Net().Listen(context.Background(), &config, network, address)
 }
 
 // restrict sets the mode that Linux gives the socket's file at bind.

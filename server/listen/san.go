@@ -7,11 +7,13 @@ import (
 	"net"
 	"slices"
 	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // checkRemote checks that a client connects from a host named in its certificate. The error texts match etcd's.
 // The check is skipped for non-TCP connections, and for certificates that name no host.
-func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) error {
+func checkRemote(ctx context.Context, dns machine.Network, cert *x509.Certificate, remote net.Addr) error {
 	addr, ok := remote.(*net.TCPAddr)
 	if !ok || len(cert.IPAddresses) == 0 && len(cert.DNSNames) == 0 {
 		return nil
@@ -23,7 +25,7 @@ func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) e
 	if len(cert.DNSNames) == 0 {
 		return cert.VerifyHostname(host)
 	}
-	ok, err := comesFrom(ctx, host, cert.DNSNames)
+	ok, err := comesFrom(ctx, dns, host, cert.DNSNames)
 	switch {
 	case ok:
 		return nil
@@ -35,8 +37,8 @@ func checkRemote(ctx context.Context, cert *x509.Certificate, remote net.Addr) e
 
 // comesFrom reports whether the given IP address belongs to one of the DNS names. It tries a reverse lookup, then forward lookups. If
 // nothing matches, err is the resolver's last error.
-func comesFrom(ctx context.Context, host string, names []string) (ok bool, err error) {
-	found, err := net.DefaultResolver.LookupAddr(ctx, host)
+func comesFrom(ctx context.Context, dns machine.Network, host string, names []string) (ok bool, err error) {
+	found, err := dns.LookupAddr(ctx, host)
 	for _, name := range found {
 		name = strings.TrimSuffix(name, ".")
 		for _, allowed := range names {
@@ -50,7 +52,7 @@ func comesFrom(ctx context.Context, host string, names []string) (ok bool, err e
 		if strings.HasPrefix(name, "*.") {
 			continue
 		}
-		addrs, failed := net.DefaultResolver.LookupHost(ctx, name)
+		addrs, failed := dns.LookupHost(ctx, name)
 		if slices.Contains(addrs, host) {
 			return true, nil
 		}

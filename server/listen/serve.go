@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/fair"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // ServerOptions say what a Server serves.
@@ -220,7 +221,7 @@ func (s *Server) stop(web *http.Server) {
 func (s *Server) accept(ctx context.Context, l *Listener) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	pause := time.Duration(0)
+	failures := 0
 	for {
 		select {
 		case s.slots <- struct{}{}:
@@ -229,7 +230,7 @@ func (s *Server) accept(ctx context.Context, l *Listener) error {
 		}
 		raw, err := l.socket.Accept()
 		if err == nil {
-			pause = 0
+			failures = 0
 			c := &conn{Conn: raw, release: func() { <-s.slots }}
 			identified := s.strangers.admit(c)
 			wg.Go(func() { s.receive(ctx, l, c, identified) })
@@ -242,14 +243,14 @@ func (s *Server) accept(ctx context.Context, l *Listener) error {
 		if !isTemporary(err) {
 			return err
 		}
-		pause = min(max(2*pause, 5*time.Millisecond), time.Second)
+		failures++
+		pause := acceptBackoff.Pause(failures)
 		s.o.Log.Warn("accept failed; trying again", "endpoint", s.o.Name, "error", err, "pause", pause)
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, pause)
 	}
 }
+
+var acceptBackoff = wait.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 
 // isTemporary reports whether Accept may succeed later, for example after other connections have closed.
 func isTemporary(err error) bool {
@@ -369,7 +370,7 @@ func (s *Server) handshake(ctx context.Context, l *Listener, c *conn) (*conn, er
 	err := secured.HandshakeContext(ctx)
 	state := secured.ConnectionState()
 	if err == nil && l.tls.options.CheckRemoteSAN && len(state.PeerCertificates) > 0 {
-		err = checkRemote(ctx, state.PeerCertificates[0], c.RemoteAddr())
+		err = checkRemote(ctx, l.tls.options.Machine.Net(), state.PeerCertificates[0], c.RemoteAddr())
 	}
 	if err != nil {
 		s.logRejected(c.RemoteAddr(), state, err)

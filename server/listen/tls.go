@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 )
 
@@ -34,6 +35,8 @@ type TLSOptions struct {
 	AllowedCNs, AllowedHostnames []string
 	// CheckRemoteSAN requires a client to connect from a host named in its certificate, if the certificate names any.
 	CheckRemoteSAN bool
+	// Machine looks up the names for CheckRemoteSAN. Only tests set it.
+	Machine machine.Machine
 	// Verify, if set, demands a client certificate, and replaces all checks of it. It is called before the client has proved that it has
 	// the certificate's key, so it must only refuse. The connection's state then has no verified chains.
 	Verify func(tls.ConnectionState) error

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // served returns the certificate that a listener presents.
@@ -161,11 +163,11 @@ func TestRemoteHosts(t *testing.T) {
 		{x509.Certificate{IPAddresses: []net.IP{net.IPv4(10, 0, 0, 1)}}, false},
 		{x509.Certificate{IPAddresses: []net.IP{net.IPv4(10, 0, 0, 1)}, DNSNames: []string{"localhost"}}, true},
 	} {
-		if err := checkRemote(t.Context(), &c.cert, remote); (err == nil) != c.ok {
+		if err := checkRemote(t.Context(), (machine.Machine{}).Net(), &c.cert, remote); (err == nil) != c.ok {
 			t.Errorf("IPs %v, DNS names %v: unexpected result of checkRemote: %v", c.cert.IPAddresses, c.cert.DNSNames, err)
 		}
 	}
-	if err := checkRemote(t.Context(), &x509.Certificate{DNSNames: []string{"nowhere.invalid"}}, &net.UnixAddr{Name: "@"}); err != nil {
+	if err := checkRemote(t.Context(), (machine.Machine{}).Net(), &x509.Certificate{DNSNames: []string{"nowhere.invalid"}}, &net.UnixAddr{Name: "@"}); err != nil {
 		t.Errorf("over a socket file: %v", err)
 	}
 }

@@ -20,6 +20,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 const (
@@ -119,7 +121,7 @@ func (o dialOptions) dialer() func(context.Context, string) (net.Conn, error) {
 		if path, ok := strings.CutPrefix(address, unixPrefix); ok {
 			network, address, d = "unix", path, unix
 		}
-		conn, err := d.DialContext(ctx, network, address)
+		conn, err := o.machine.Net().Dial(ctx, d, network, address)
 		if err != nil {
 			return nil, err
 		}
@@ -186,6 +188,7 @@ func (c schemeCredentials) Clone() credentials.TransportCredentials { return c }
 func (schemeCredentials) OverrideServerName(string) error           { return errors.ErrUnsupported }
 
 type dialOptions struct {
+	machine machine.Machine
 	tls     func() *tls.Config
 	local   netip.Addr    // source address; zero means any
 	timeout time.Duration // for connecting to one address

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"net"
 	"net/url"
 	"strings"
 	"sync"
@@ -20,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -112,7 +112,7 @@ func (cluster) MemberList(context.Context, *pb.MemberListRequest) (*pb.MemberLis
 	return &pb.MemberListResponse{Header: &pb.ResponseHeader{ClusterId: testCluster}, Members: []*pb.Member{{ID: other, Name: "b"}}}, nil
 }
 
-// member is a fake remote member that listens on a real socket.
+// member is a fake remote member. It listens on a real socket, unless the test is in a bubble.
 type member struct {
 	*service
 	url  string
@@ -151,7 +151,7 @@ func start(t testing.TB, o memberOptions) *member {
 	if err != nil {
 		t.Fatal(err)
 	}
-	listeners, err := listen.Open([]url.URL{*u}, listen.Options{TLS: o.tls})
+	listeners, err := listen.Open([]url.URL{*u}, listen.Options{Machine: bubble.Machine(t), TLS: o.tls})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -198,7 +198,7 @@ func network(t testing.TB, config func() *tls.Config, urls ...string) (*Network,
 	t.Helper()
 	r := &callbacks{unreachable: make(chan uint64, 1<<16), snapshots: make(chan uint64, 1<<16), removed: make(chan uint64, 1<<16)}
 	n := NewNetwork(NetworkOptions{
-		Cluster: testCluster, Self: self, TLS: config,
+		Cluster: testCluster, Self: self, TLS: config, Machine: bubble.Machine(t),
 		Unreachable:  func(id uint64) { r.unreachable <- id },
 		SnapshotLost: func(id uint64) { r.snapshots <- id },
 		Removed:      func(by uint64) { r.removed <- by },
@@ -243,11 +243,7 @@ func reach(t testing.TB, n *Network, m *member, term uint64) {
 // silent returns a URL that accepts connections but never reads or writes.
 func silent(t testing.TB) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { l.Close() })
+	l := bubble.Listen(t, "127.0.0.1:0")
 	return "http://" + l.Addr().String()
 }
 

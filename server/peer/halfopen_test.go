@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 )
 
 // relay is a TCP proxy. After a call of relay.blackhole, the existing connections stay open but pass no data.
 type relay struct {
 	listener net.Listener
 	target   string
+	dial     func(context.Context, string) (net.Conn, error)
 
 	mu   sync.Mutex
 	lost chan struct{} // closed by blackhole
@@ -23,11 +25,8 @@ type relay struct {
 
 func newRelay(t *testing.T, target string) *relay {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := &relay{listener: l, target: target, lost: make(chan struct{})}
+	l := bubble.Listen(t, "127.0.0.1:0")
+	r := &relay{listener: l, target: target, dial: bubble.Dialer(t), lost: make(chan struct{})}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -55,7 +54,7 @@ func (r *relay) relay(ctx context.Context, a net.Conn) {
 	r.mu.Lock()
 	lost := r.lost
 	r.mu.Unlock()
-	b, err := net.Dial("tcp", r.target)
+	b, err := r.dial(ctx, r.target)
 	if err != nil {
 		return
 	}
@@ -89,13 +88,15 @@ func (r *relay) relay(ctx context.Context, a net.Conn) {
 // Connections that die silently are closed and replaced.
 func TestHalfOpen(t *testing.T) {
 	t.Parallel()
-	m := start(t, memberOptions{})
-	r := newRelay(t, m.url[len("http://"):])
-	n, reports := network(t, nil, "http://"+r.listener.Addr().String())
-	reach(t, n, m, 1)
-	r.blackhole()
-	began := time.Now()
-	await.Value(t, "the loss to be noticed", reports.unreachable)
-	reach(t, n, m, 2)
-	t.Logf("reached again after %v", time.Since(began))
+	bubble.Test(t, func(t *testing.T) {
+		m := start(t, memberOptions{})
+		r := newRelay(t, m.url[len("http://"):])
+		n, reports := network(t, nil, "http://"+r.listener.Addr().String())
+		reach(t, n, m, 1)
+		r.blackhole()
+		began := time.Now()
+		await.Value(t, "the loss to be noticed", reports.unreachable)
+		reach(t, n, m, 2)
+		t.Logf("reached again after %v", time.Since(began))
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -44,9 +45,9 @@ type link struct {
 	socket atomic.Pointer[net.Conn]
 
 	// Only the goroutine that runs link.run uses these fields.
-	since time.Time     // when the member accepted the stream; zero before that
-	pause time.Duration // backoff before the next stream, if the connection itself works
-	fails int           // consecutive failures
+	since   time.Time // when the member accepted the stream; zero before that
+	retries int       // streams in a row that have failed while the connection itself worked
+	fails   int       // consecutive failures
 }
 
 func (l *link) send(m *raftpb.Message) { l.reports.reportLoss(l.id, l.queue.push(m)) }
@@ -121,26 +122,24 @@ func (l *link) tried(err error) {
 	}
 }
 
+var streamBackoff = wait.Backoff{First: firstBackoff, Max: lastBackoff}
+
 // await pauses before the next attempt to open a stream. If the connection itself works, the pause grows exponentially.
 // If the connection is down, await waits up to a second for gRPC to reconnect.
 // If gRPC has not reconnected by then, the next attempt fails at once with the latest dial error.
 func (l *link) await(ctx context.Context) error {
 	if state := l.conn.GetState(); state == connectivity.TransientFailure {
 		// gRPC stays in TransientFailure until it has a connection. So a change of the state means that gRPC has reconnected.
-		l.pause = 0
+		l.retries = 0
 		waitCtx, cancel := context.WithTimeout(ctx, lastBackoff)
 		defer cancel()
 		l.conn.WaitForStateChange(waitCtx, state)
 		return ctx.Err()
 	}
-	paused := time.After(l.pause)
-	l.pause = min(max(2*l.pause, firstBackoff), lastBackoff)
-	select {
-	case <-paused:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	pause := streamBackoff.Pause(l.retries)
+	l.retries++
+	wait.Sleep(ctx, pause)
+	return ctx.Err()
 }
 
 // stream opens a stream and sends messages until the stream ends.
@@ -176,7 +175,7 @@ func (l *link) stream(ctx context.Context) error {
 		l.presence.invalidate()
 	}
 	if l.wasStable() {
-		l.pause = 0
+		l.retries = 0
 	}
 	return err
 }

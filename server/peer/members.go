@@ -12,6 +12,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // membersTimeout limits the request to one URL.
@@ -31,6 +33,8 @@ type Dialing struct {
 	TLS func() *tls.Config
 	// LocalAddr is the source address, which members check against the client certificate. If zero, the system chooses.
 	LocalAddr netip.Addr
+	// Machine replaces the system's network. Only tests set it.
+	Machine machine.Machine
 }
 
 // Members returns the ID and members of an existing cluster, from the first URL that answers. The answer may be out of date.
@@ -75,7 +79,7 @@ func (d Dialing) Dial(urls ...string) (*grpc.ClientConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return dialOptions{tls: d.TLS, local: d.LocalAddr, timeout: membersTimeout}.dial(addresses)
+	return dialOptions{machine: d.Machine, tls: d.TLS, local: d.LocalAddr, timeout: membersTimeout}.dial(addresses)
 }
 
 // AsksForPasswords reports whether a member supports client authentication. Older versions of Keelson do not.

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/resolver"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -31,6 +32,8 @@ type NetworkOptions struct {
 	TLS func() *tls.Config
 	// LocalAddr is the source address. If it is zero, the system chooses.
 	LocalAddr netip.Addr
+	// Machine replaces the system's network. Only tests set it.
+	Machine machine.Machine
 	// Count returns the Counter for the traffic with a member. It must always return the same Counter for an ID. Optional.
 	Count func(id uint64) Counter
 	// Logger receives connection events. Optional.
@@ -117,7 +120,7 @@ func (n *Network) SetPeers(urls map[uint64][]string) {
 		case known && p.connected():
 			p.next = list
 		default:
-			p.close()
+			n.disconnect(p)
 			delete(n.peers, id)
 		}
 	}
@@ -159,7 +162,7 @@ func (n *Network) switchURLs(id uint64, p *peer) {
 	if n.closed || n.peers[id] != p || p.next == nil || p.connected() {
 		return
 	}
-	p.close()
+	n.disconnect(p)
 	delete(n.peers, id)
 	n.add(id, p.next)
 }
@@ -207,6 +210,7 @@ func (n *Network) link(c common, name string, addresses []resolver.Address) (*li
 	l := &link{common: c, name: name, isControl: name == "control", queue: newQueue(), announcements: make(chan struct{}, 1)}
 	l.healthLog.streamDown(name)
 	o := dialOptions{tls: n.o.TLS, local: n.o.LocalAddr, timeout: n.o.DialTimeout, silence: maxSilence, count: n.counter(l.id)}
+	o.machine = n.o.Machine
 	o.dialed = func(conn net.Conn) { l.socket.Store(&conn) }
 	if !l.isControl {
 		o.beforeDial = l.presence.wait
@@ -234,10 +238,10 @@ func (p *peer) connected() bool {
 	return slices.ContainsFunc(p.links(), func(l *link) bool { return l.active.Load() != 0 })
 }
 
-// close stops the peer's goroutines. It does not wait for them; Network.Close does.
-func (p *peer) close() {
+// disconnect stops a peer's goroutines and closes its connections. It waits for neither; Network.Close does. n.mu must be held.
+func (n *Network) disconnect(p *peer) {
 	p.cancel()
-	p.closeConns()
+	n.running.Go(p.closeConns) // gRPC takes five seconds to close a connection whose send buffer is full
 }
 
 func (p *peer) closeConns() {
@@ -322,7 +326,7 @@ func (n *Network) Close() {
 	n.mu.Lock()
 	n.closed = true
 	for id, p := range n.peers {
-		p.close()
+		n.disconnect(p)
 		delete(n.peers, id)
 	}
 	n.mu.Unlock()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 )
 
 // MsgApps arrive in order, and so do heartbeats.
@@ -87,23 +88,24 @@ func TestNewStreamReopensQueue(t *testing.T) {
 
 // Messages to members that are down, unknown or silent are reported as lost.
 func TestSendToUnreachable(t *testing.T) {
-	for what, urls := range map[string][]string{
-		"closed port": {closedPort(t)}, "silent": {silent(t)}, "no such socket": {"unix://" + filepath.Join(t.TempDir(), "none")},
-		"not known": {}, "no URL": {"ftp://nowhere"},
-	} {
+	lost := func(t *testing.T, urls ...string) {
 		n, r := network(t, nil, urls...)
 		for i := range 100 {
 			n.Send([]*raftpb.Message{appendOf(uint64(i), 1<<20), heartbeat(1)})
 		}
-		if id := await.Value(t, "the report of a loss: "+what, r.unreachable); id != other {
-			t.Errorf("%s: member %x was reported, want the recipient", what, id)
+		if id := await.Value(t, "the report of a loss", r.unreachable); id != other {
+			t.Errorf("member %x was reported, want the recipient", id)
 		}
 		n.Send([]*raftpb.Message{{Type: raftpb.MsgSnap.Enum(), From: new(uint64(self)), To: new(uint64(other))}})
-		if id := await.Value(t, "the report of a failed snapshot: "+what, r.snapshots); id != other {
-			t.Errorf("%s: member %x was reported, want the recipient", what, id)
+		if id := await.Value(t, "the report of a failed snapshot", r.snapshots); id != other {
+			t.Errorf("member %x was reported, want the recipient", id)
 		}
-		n.Close()
 	}
+	t.Run("closed port", func(t *testing.T) { lost(t, closedPort(t)) })
+	t.Run("no such socket", func(t *testing.T) { lost(t, "unix://"+filepath.Join(t.TempDir(), "none")) })
+	t.Run("not known", func(t *testing.T) { lost(t) })
+	t.Run("no URL", func(t *testing.T) { lost(t, "ftp://nowhere") })
+	bubble.Run(t, "silent", func(t *testing.T) { lost(t, silent(t)) })
 }
 
 // A member that stays down is reported as unreachable once per stream, not once per message.
@@ -187,15 +189,17 @@ func TestSnapshotOnBrokenStream(t *testing.T) {
 
 // A member is reachable even if only one of its URLs works.
 func TestTwoURLs(t *testing.T) {
-	m := start(t, memberOptions{})
-	for what, urls := range map[string][]string{
-		"closed first": {closedPort(t), m.url}, "silent first": {silent(t), m.url}, "good first": {m.url, closedPort(t)},
-	} {
-		n, _ := network(t, nil, urls...)
-		reach(t, n, m, 1)
-		n.Close()
-		t.Log(what)
-	}
+	bubble.Test(t, func(t *testing.T) {
+		m := start(t, memberOptions{})
+		for what, urls := range map[string][]string{
+			"closed first": {closedPort(t), m.url}, "silent first": {silent(t), m.url}, "good first": {m.url, closedPort(t)},
+		} {
+			n, _ := network(t, nil, urls...)
+			reach(t, n, m, 1)
+			n.Close()
+			t.Log(what)
+		}
+	})
 }
 
 // Retry is safe while connections are being created.

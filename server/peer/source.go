@@ -28,7 +28,7 @@ func (o dialOptions) certified(ctx context.Context, raw net.Conn, config *tls.Co
 		}
 		// Try ip as the source address. The dial fails at once if this machine does not have that address.
 		d := net.Dialer{Timeout: o.timeout, LocalAddr: &net.TCPAddr{IP: ip}}
-		if conn, err := d.DialContext(ctx, "tcp", raw.RemoteAddr().String()); err == nil {
+		if conn, err := o.machine.Net().Dial(ctx, &d, "tcp", raw.RemoteAddr().String()); err == nil {
 			raw.Close()
 			return o.watch(conn)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -57,7 +58,7 @@ func TestTLS(t *testing.T) {
 	named.AllowedCNs = []string{"server", "x"}
 	others := tlsOptions(a, "client")
 	others.AllowedCNs = []string{"client"}
-	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server"))})
+	server := memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server"))}
 	for what, c := range map[string]struct {
 		config func() *tls.Config
 		good   bool
@@ -71,6 +72,7 @@ func TestTLS(t *testing.T) {
 		"no configuration":    {nil, false},
 		"configuration empty": {func() *tls.Config { return nil }, false},
 	} {
+		m := start(t, server) // a shared member could get a late message of the case before
 		n, r := network(t, c.config, m.url)
 		if c.good {
 			reach(t, n, m, 1)
@@ -84,6 +86,7 @@ func TestTLS(t *testing.T) {
 			}
 		}
 	}
+	m := start(t, server)
 	plain, r := network(t, nil, "http"+m.url[len("https"):])
 	await.Value(t, "a plaintext connection to fail", r.unreachable)
 	plain.Close()
@@ -168,12 +171,12 @@ func TestUnixSockets(t *testing.T) {
 	}
 }
 
-// The function Members skips URLs that are invalid or do not answer.
+// The function Members skips URLs that are invalid or refuse the connection.
 func TestMembers(t *testing.T) {
 	a := authority(t, "server")
 	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server")), GuardOptions: GuardOptions{Origin: 0xd1}})
 	config := clientTLS(t, tlsOptions(a, "server"), false)
-	known, err := Members(t.Context(), []string{"nonsense", closedPort(t), silent(t), m.url}, config)
+	known, err := Members(t.Context(), []string{"nonsense", closedPort(t), m.url}, config)
 	if err != nil || known.Cluster != testCluster || known.Origin != 0xd1 || len(known.Members) != 1 || known.Members[0].ID != other {
 		t.Errorf("Members = %+v, %v, want the test cluster with origin d1 and one member", known, err)
 	}
@@ -183,4 +186,14 @@ func TestMembers(t *testing.T) {
 	if _, err := Members(t.Context(), nil, nil); err == nil {
 		t.Error("no error without URLs")
 	}
+}
+
+func TestMembersSkipsSilentURL(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := start(t, memberOptions{})
+		known, err := Dialing{Machine: bubble.Machine(t)}.Members(t.Context(), []string{silent(t), m.url})
+		if err != nil || known.Cluster != testCluster {
+			t.Errorf("Members = %+v, %v, want the test cluster", known, err)
+		}
+	})
 }

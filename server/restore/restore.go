@@ -3,7 +3,7 @@
 // Dir and Database write the store to a temporary place (Write), verify the store (Prove), and move it into place atomically. So a
 // failed or killed restore leaves no store. If two restores to the same place overlap, one is refused.
 //
-// The package is a thin front. Package internal/restore does the work, and describes each function in full.
+// The package is a thin front. Package internal/past/restore does the work, and describes each function in full.
 package restore
 
 import (
@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -28,6 +28,10 @@ type Options struct {
 	Progress func(rows int64)
 	// Proved is called periodically with the number of rows verified. Optional.
 	Proved func(rows int64)
+}
+
+func (o Options) internal() restore.Options {
+	return restore.Options{Bump: o.Bump, Members: o.Members, Progress: o.Progress, Proved: o.Proved}
 }
 
 // Summary summarizes a restored log.
@@ -59,14 +63,14 @@ var (
 // Dir restores f to a member's data directory and --wal-dir. Restore the same file once for each member of --initial-cluster, with that
 // member's --name. An existing directory must be empty. It may be a mount point or a symlink. Existing files are never touched.
 func Dir(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Summary, error) {
-	s, err := restore.Dir(ctx, f, opts, restore.Options(o), logger)
+	s, err := restore.Dir(ctx, f, opts, o.internal(), logger)
 	return Summary(s), err
 }
 
 // Database restores f to a new log in Postgres. An existing log is never touched. No members are restored: the servers that start on the
 // log create a new cluster.
 func Database(ctx context.Context, f *etcdfile.File, opts *config.Options, o Options, logger *slog.Logger) (Summary, error) {
-	s, err := restore.Database(ctx, f, opts, restore.Options(o), logger)
+	s, err := restore.Database(ctx, f, opts, o.internal(), logger)
 	return Summary(s), err
 }
 
@@ -76,13 +80,13 @@ func Vacant(opts *config.Options) error { return restore.Vacant(opts) }
 // Write appends the contents of f to an empty log, and returns the log's end. The entries and batch IDs depend only on f and o, so all
 // members restore the same log. After an error the log is unusable.
 func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (drivers.End, error) {
-	return restore.Write(ctx, log, f, restore.Options(o))
+	return restore.Write(ctx, log, f, o.internal())
 }
 
 // Prove verifies a log that Write made from f with the same options. It reads the log twice, and keeps the index in memory. Nothing may
 // write to the log meanwhile.
 func Prove(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (Summary, error) {
-	s, err := restore.Prove(ctx, log, f, restore.Options(o))
+	s, err := restore.Prove(ctx, log, f, o.internal())
 	return Summary(s), err
 }
 

@@ -55,6 +55,8 @@ type QuotaError struct {
 	Scope string
 	// OfKeys is true if the write exceeds Quota.Keys, and false if it exceeds Quota.Bytes.
 	OfKeys bool
+	// Encrypted is true for a small update of an encrypted Kubernetes object. Such an update may be part of a deletion.
+	Encrypted bool
 }
 
 func (e *QuotaError) Error() string { return fmt.Sprintf("mvcc: the quota of %q is exceeded", e.Scope) }

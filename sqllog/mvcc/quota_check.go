@@ -200,5 +200,5 @@ func (ev *evaluator) judge(g growth, deleted []Range) error {
 	if p, excess := g.puts[0], after.minus(limit); p.alone && (p.excused(excess.bytes, limit.bytes) || ev.b.ix.reserved(g, excess)) {
 		return nil
 	}
-	return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys}
+	return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys, Encrypted: g.puts[0].mayHideDeletion()}
 }

@@ -45,12 +45,19 @@ func (p *netPut) object() *kubeobject.Object {
 	return p.opened
 }
 
+func (p *netPut) smallUpdate() bool { return p.adds.within(use{bytes: maxExcused}) }
+
+// mayHideDeletion reports whether p might have been excused without its encryption.
+func (p *netPut) mayHideDeletion() bool {
+	return p.alone && p.smallUpdate() && p.object().Form == kubeobject.Opaque
+}
+
 // excused reports whether p passes a full quota. The first argument is the number of bytes by which the scope would exceed its limit.
 func (p *netPut) excused(excess, limit int64) bool {
 	switch {
 	case p.key == compactRevKey && len(p.value) <= maxRevision:
 		return true
-	case p.adds.keys > 0 || p.adds.bytes > maxExcused:
+	case !p.smallUpdate():
 		return false
 	}
 	o := p.object()

@@ -234,6 +234,14 @@ func TestQuotaEncrypted(t *testing.T) {
 			t.Errorf("put %d: got %v, want passes = %v", i, err, passes)
 		}
 	}
+	created := put(100)
+	created.Key = []byte("new")
+	for r, want := range map[*pb.PutRequest]bool{put(30): true, put(1500): true, put(5000): false, sized("k", 30): false, created: false} {
+		_, results := sequence(t, NewIndex(), sized("k", 0), &Quota{Bytes: 1}, r)
+		if e, ok := errors.AsType[*QuotaError](results[2].Err); !ok || e.Encrypted != want {
+			t.Errorf("%d bytes in %q: got %#v, want Encrypted = %v", len(r.Value), r.Key, e, want)
+		}
+	}
 }
 
 func TestQuotaKubernetes(t *testing.T) {

@@ -15,14 +15,20 @@ const module = "github.com/keelson-io/keelson/"
 
 // layers lists the project's folders from the bottom up. A package may import its own layer and those below it.
 // The two folders of embed in the lowest layer have only types. They cannot move, because their import paths are released.
+// Two folders of internal/node stand among the services: they have the rules and messages that servers share with their clients.
 var layers = [][]string{
 	{"internal/base", "embed/kine/tls", "embed/kine/drivers"},
-	{"drivers", "etcdfile", "backup", "internal/salvage"},
+	{"drivers", "etcdfile", "backup", "internal/datastore/salvage"},
 	{"sqllog", "watch", "compact"},
-	{"server/", "internal"},
+	{
+		"server/", "internal/datastore", "internal/service", "internal/usage", "internal/kine/kinetable",
+		"internal/node/cluster/selfmanage", "internal/node/host/admin/adminpb",
+	},
+	{"internal/past", "server/restore"},
 	{"internal/node"},
-	{"server", "internal/kineserver"},
+	{"server", "internal/kine/kineserver", "internal/kine/takeover"},
 	{"migrate", "embed"},
+	{"internal/cli"},
 	{"cmd"},
 }
 
@@ -44,16 +50,16 @@ func layerOf(pkg string) int {
 var allowed = map[string]string{
 	"internal/base": "",
 
-	"backup":                  "",
-	"etcdfile":                "",
-	"drivers":                 "",
-	"drivers/drivertest":      "drivers",
-	"drivers/internal/ledger": "drivers",
-	"drivers/memory":          "drivers",
-	"drivers/postgres":        "drivers drivers/internal/checksum drivers/internal/ledger",
-	"drivers/raft":            "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/salvage",
-	"drivers/sqlite":          "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/salvage",
-	"internal/salvage":        "drivers",
+	"backup":                     "",
+	"etcdfile":                   "",
+	"drivers":                    "",
+	"drivers/drivertest":         "drivers",
+	"drivers/internal/ledger":    "drivers",
+	"drivers/memory":             "drivers",
+	"drivers/postgres":           "drivers drivers/internal/checksum drivers/internal/ledger",
+	"drivers/raft":               "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/datastore/salvage",
+	"drivers/sqlite":             "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/datastore/salvage",
+	"internal/datastore/salvage": "drivers",
 
 	"compact":       "sqllog/mvcc",
 	"sqllog":        "drivers sqllog/mvcc",
@@ -61,76 +67,121 @@ var allowed = map[string]string{
 	"sqllog/roster": "drivers",
 	"watch":         "drivers sqllog/mvcc",
 
-	"internal/archive":      "drivers sqllog/mvcc",
-	"internal/archive/ship": "backup drivers internal/archive sqllog/mvcc",
+	"internal/past/archive":      "drivers sqllog/mvcc",
+	"internal/past/archive/ship": "backup drivers internal/past/archive sqllog/mvcc",
 
-	"internal/admin":        "internal/admin/adminpb internal/catalog",
-	"internal/catalog":      "drivers",
-	"internal/datastore":    "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
-	"internal/discovery":    "server/config server/membership",
-	"internal/etcdclient":   "etcdfile",
-	"internal/loss":         "drivers sqllog sqllog/mvcc",
-	"internal/locks":        "internal/token",
-	"internal/quota":        "internal/quota/quotapb sqllog sqllog/mvcc",
-	"internal/repair":       "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/datastore internal/salvage server/config sqllog/mvcc sqllog/verify",
-	"internal/selfmanage":   "internal/selfmanage/peerspb",
-	"internal/snapshotfile": "etcdfile",
-	"internal/restore":      "backup internal/selfmanage internal/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/archive internal/datastore server/config sqllog/mvcc",
-	"internal/tracing":      "sqllog/mvcc",
-	"internal/token":        "sqllog sqllog/mvcc",
-	"internal/usage":        "internal/usage/usagepb sqllog sqllog/mvcc",
-	"server/config":         "internal/selfmanage server/membership",
-	"server/etcdv3":         "drivers etcdfile internal/quota internal/quota/quotapb internal/selfmanage internal/selfmanage/sizepb internal/token internal/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
-	"server/history":        "server/history/historypb sqllog sqllog/mvcc",
-	"server/httpapi":        "",
-	"server/listen":         "",
-	"server/membership":     "",
-	"server/metrics":        "compact sqllog sqllog/mvcc watch",
-	"server/peer":           "server/peer/peerpb",
-	"server/restore":        "drivers etcdfile internal/restore server/config sqllog/mvcc",
-	"server/snapshot":       "etcdfile sqllog/mvcc",
+	"internal/node/host/admin":          "internal/node/host/admin/adminpb internal/node/host/catalog",
+	"internal/node/host/catalog":        "drivers",
+	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
+	"internal/node/cluster/discovery":   "server/config server/membership",
+	"internal/service/etcdclient":       "etcdfile",
+	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
+	"internal/service/locks":            "internal/service/token",
+	"internal/usage/quota":              "internal/usage/quota/quotapb sqllog sqllog/mvcc",
+	"internal/usage/reclaim":            "internal/usage/health internal/usage/top internal/usage/usagepb server/history/historypb",
+	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/datastore/salvage server/config sqllog/mvcc sqllog/verify",
+	"internal/node/cluster/selfmanage":  "internal/node/cluster/selfmanage/peerspb",
+	"internal/past/source/snapshotfile": "etcdfile",
+	"internal/past/restore":             "backup internal/node/cluster/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
+	"internal/service/tracing":          "sqllog/mvcc",
+	"internal/service/token":            "sqllog sqllog/mvcc",
+	"internal/usage/bugreport":          "internal/usage/bugreport/bugreportpb",
+	"internal/usage/bugreport/bundle":   "internal/usage/bugreport internal/usage/bugreport/bugreportpb internal/usage/top internal/usage/usagepb",
+	"internal/usage/health":             "internal/usage/usagepb",
+	"internal/usage":                    "internal/usage/health internal/usage/usagepb sqllog sqllog/mvcc",
+	"server/config":                     "internal/node/cluster/selfmanage server/membership",
+	"server/etcdv3":                     "internal/usage/bugreport/bugreportpb internal/usage/usagepb drivers etcdfile internal/usage/quota internal/usage/quota/quotapb internal/node/cluster/selfmanage internal/node/cluster/selfmanage/sizepb internal/service/token internal/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
+	"server/history":                    "server/history/historypb sqllog sqllog/mvcc",
+	"server/httpapi":                    "",
+	"server/listen":                     "",
+	"server/membership":                 "",
+	"server/metrics":                    "compact sqllog sqllog/mvcc watch",
+	"server/peer":                       "server/peer/peerpb",
+	"server/restore":                    "drivers etcdfile internal/past/restore server/config sqllog/mvcc",
+	"server/snapshot":                   "etcdfile sqllog/mvcc",
 
-	"internal/catalogbackup": "internal/archive internal/catalog",
+	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
 
-	"internal/top": "internal/admin/adminpb internal/quota/quotapb internal/usage/usagepb server/history/historypb",
+	"internal/usage/top": "internal/usage/health internal/node/host/admin/adminpb internal/usage/quota/quotapb internal/usage/usagepb server/history/historypb",
 
-	"internal/snapshotlog": "drivers etcdfile sqllog/mvcc",
+	"internal/past/source/snapshotlog": "drivers etcdfile sqllog/mvcc",
 
 	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
-	"internal/node/store": `compact drivers internal/usage internal/usage/usagepb internal/archive/ship internal/locks internal/quota internal/selfmanage internal/token server/etcdv3 server/history server/history/historypb
+	"internal/node/store": `internal/usage/health compact drivers internal/usage internal/usage/usagepb internal/past/archive/ship internal/service/locks internal/usage/quota internal/node/cluster/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
+		internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
-	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/discovery internal/node/store internal/selfmanage internal/selfmanage/peerspb server/config
-		internal/loss internal/salvage
+	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/node/cluster/selfmanage internal/node/cluster/selfmanage/peerspb server/config
+		internal/datastore/loss internal/datastore/salvage
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
-	"internal/node/equals": "drivers drivers/postgres internal/loss internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
-	"internal/node/process": `backup internal/archive internal/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
-		internal/loss internal/selfmanage internal/selfmanage/peerspb
-		internal/node/equals internal/node/store internal/restore internal/token internal/usage/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
-	"internal/node/host":     "drivers drivers/postgres etcdfile internal/loss sqllog internal/admin internal/admin/adminpb internal/archive internal/restore sqllog/mvcc internal/catalog internal/catalogbackup internal/datastore internal/node/process server/config server/listen",
+	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
+	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
+		internal/past/heal
+		internal/datastore/loss internal/node/cluster/selfmanage internal/node/cluster/selfmanage/peerspb
+		internal/usage/bugreport internal/usage/bugreport/bugreportpb
+		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/usage/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
+	"internal/node/host":     "internal/past/heal/healpb internal/usage/health internal/usage/reclaim internal/usage/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/node/host/admin/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
 
-	"server":                      "backup drivers drivers/postgres internal/datastore internal/node/process server/config sqllog/mvcc",
-	"internal/kinetable":          "",
-	"internal/kinetable/kineconv": "etcdfile internal/kinetable sqllog/mvcc",
-	"internal/kineserver/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/datastore internal/kinetable/kineconv
-		internal/kinetable server/config sqllog/mvcc sqllog/verify`,
-	"internal/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/kinetable
-		internal/kineserver/takeover internal/node/instance internal/node/process server/config server/listen`,
+	"server":                           "backup drivers drivers/postgres internal/datastore internal/node/process server/config sqllog/mvcc",
+	"internal/kine/kinetable":          "",
+	"internal/kine/kinetable/kineconv": "etcdfile internal/kine/kinetable sqllog/mvcc",
+	"internal/kine/takeover": `drivers drivers/postgres drivers/sqlite etcdfile internal/datastore internal/kine/kinetable/kineconv
+		internal/kine/kinetable server/config sqllog/mvcc sqllog/verify`,
+	"internal/kine/kineserver": `drivers/postgres embed/kine/drivers embed/kine/drivers/generic embed/kine/tls internal/kine/kinetable
+		internal/kine/takeover internal/node/instance internal/node/process server/config server/listen`,
 
-	"embed":         "drivers/postgres embed/kine/tls internal/kineserver/takeover internal/node/instance internal/node/process server/config",
-	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/kineserver internal/node/instance internal/node/process",
+	"embed":         "drivers/postgres embed/kine/tls internal/kine/takeover internal/node/instance internal/node/process server/config",
+	"embed/kine":    "embed/kine/endpoint embed/kine/tls internal/kine/kineserver internal/node/instance internal/node/process",
 	"embed/s3":      "internal/node/instance server",
-	"embed/tracing": "internal/node/process internal/tracing server/config",
-	"migrate/kine":  "internal/kinetable",
-	"migrate": `internal/admin/adminpb drivers drivers/raft etcdfile internal/datastore internal/etcdclient internal/kinetable/kineconv internal/kinetable
-		internal/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
+	"embed/tracing": "internal/node/process internal/service/tracing server/config",
+	"migrate/kine":  "internal/kine/kinetable",
+	"migrate": `internal/node/host/admin/adminpb drivers drivers/raft etcdfile internal/datastore internal/service/etcdclient internal/kine/kinetable/kineconv internal/kine/kinetable
+		internal/past/source internal/past/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
 
-	"cmd": `backup drivers embed/tracing etcdfile internal/snapshotfile internal/etcdclient internal/kineserver internal/node/host internal/node/process migrate server server/config
-		internal/archive internal/datastore internal/repair server/history server/history/historypb server/restore sqllog sqllog/verify internal/restore
-		internal/snapshotlog internal/usage/usagepb sqllog/mvcc internal/top internal/loss
-		internal/admin/adminpb internal/catalog internal/node/timemachine internal/quota internal/quota/quotapb internal/selfmanage internal/selfmanage/sizepb`,
+	// A source knows no flags (server/config). History and rewind do not know its kind (archive, etcdfile).
+	"internal/past/source": `backup drivers etcdfile internal/past/archive internal/past/source/snapshotfile
+		internal/past/source/snapshotlog sqllog/mvcc`,
+	"internal/past/history": "drivers internal/past/source server/history server/history/historypb sqllog sqllog/mvcc",
+	"internal/past/rewind":  "internal/past/history internal/past/source server/history/historypb sqllog/mvcc",
+	"internal/past/heal":    "drivers internal/past/archive internal/past/heal/healpb internal/past/source sqllog sqllog/mvcc",
+	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/service/etcdclient sqllog/mvcc",
+
+	// The packages of commands do not import each other.
+	"internal/cli": `internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
+		internal/cli/servecmd internal/cli/storecmd internal/past/source server/config`,
+	"internal/cli/command": "internal/cli/display server/config",
+	"internal/cli/datacmd": `drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
+		internal/datastore/loss internal/past/repair internal/past/source internal/usage/quota migrate server
+		server/config sqllog/mvcc sqllog/verify`,
+	"internal/cli/display": "internal/past/source internal/usage/quota internal/usage/quota/quotapb",
+	"internal/cli/local":   "",
+	"internal/cli/flaggroup": `internal/cli/local
+		internal/usage/top internal/node/cluster/selfmanage/sizepb backup etcdfile internal/cli/command internal/cli/display internal/node/host/admin/adminpb
+		internal/past/history internal/past/restore internal/past/source internal/service/etcdclient server
+		server/config`,
+	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/service/etcdclient
+		internal/usage/reclaim internal/usage/bugreport/bundle internal/cli/local
+		internal/node/host/admin/adminpb
+		internal/usage/health internal/usage/top internal/usage/usagepb`,
+	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/host/admin/adminpb
+		internal/past/history internal/past/source internal/service/etcdclient internal/usage/quota
+		internal/usage/quota/quotapb internal/usage/top internal/usage/usagepb server/history/historypb sqllog/mvcc`,
+	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/cluster/selfmanage
+		internal/node/cluster/selfmanage/sizepb internal/service/etcdclient`,
+	"internal/cli/pastcmd": `backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
+		internal/node/cluster/selfmanage internal/node/timemachine internal/past/archive internal/past/history
+		internal/past/heal internal/usage/top internal/usage/usagepb
+		internal/node/host/admin/adminpb
+		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
+		internal/service/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
+	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host
+		internal/node/process server server/config server/restore`,
+	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/host/admin/adminpb
+		internal/past/archive internal/past/source internal/usage/quota internal/usage/reclaim internal/usage/top`,
+
+	"cmd": "internal/cli",
 }
 
 func rule(pkg string) ([]string, bool) {
@@ -183,16 +234,16 @@ func checkFile(t *testing.T, path, pkg string) {
 	for _, spec := range f.Imports {
 		name := strings.Trim(spec.Path.Value, `"`)
 		sql := name == "database/sql" || strings.Contains(name, "sqlite3") || strings.Contains(name, "jackc/pgx") || strings.Contains(name, "go-sql-driver")
-		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kinetable", "internal/base/pgclient", "internal/catalog"}, pkg) {
-			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kinetable", path, name)
+		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kine/kinetable", "internal/base/pgclient", "internal/node/host/catalog"}, pkg) {
+			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kine/kinetable", path, name)
 		}
 		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.
 		raft := strings.HasPrefix(name, "go.etcd.io/raft/") && strings.HasPrefix(pkg, "drivers/raft")
 		if strings.HasPrefix(name, "go.etcd.io/") && strings.HasPrefix(pkg, "drivers") && !raft {
 			t.Errorf("%s imports %s: drivers know nothing of etcd", path, name)
 		}
-		if strings.HasPrefix(name, "go.opentelemetry.io/") && pkg != "internal/tracing" {
-			t.Errorf("%s imports %s: OpenTelemetry belongs in internal/tracing, and others use internal/base/spans", path, name)
+		if strings.HasPrefix(name, "go.opentelemetry.io/") && pkg != "internal/service/tracing" {
+			t.Errorf("%s imports %s: OpenTelemetry belongs in internal/service/tracing, and others use internal/base/spans", path, name)
 		}
 		own, ok := strings.CutPrefix(name, module)
 		if !ok {

@@ -23,13 +23,13 @@ func TestEmbedDependencies(t *testing.T) {
 
 // The code that works on stopped stores must not need a server.
 func TestOfflineDependencies(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"server/restore", module+"internal/kineserver/takeover").Output()
+	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"server/restore", module+"internal/kine/takeover").Output()
 	packages := strings.Fields(string(out))
 	if err != nil || !slices.Contains(packages, module+"internal/datastore") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package datastore", len(packages), err)
 	}
 	for _, name := range packages {
-		if strings.HasPrefix(name, module+"internal/node/") {
+		if layerOf(strings.TrimPrefix(name, module)) == layerOf("internal/node") {
 			t.Errorf("they link %s", name)
 		}
 	}

@@ -4,8 +4,6 @@ package chart
 
 import (
 	"fmt"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -89,41 +87,6 @@ func TestRenderCopies(t *testing.T) {
 	_, err := templateChart(t, two, "my", "{a: {fullnameOverride: red}, b: {fullnameOverride: red}}")
 	if err == nil || !strings.Contains(err.Error(), "its own fullnameOverride") {
 		t.Errorf("two copies with one name give the error %v", err)
-	}
-}
-
-// TestRenderOwnerOfData upgrades a release of one store to two copies. Only the operator knows which of them had the store.
-func TestRenderOwnerOfData(t *testing.T) {
-	answers := map[string]string{
-		"/version":      `{"major": "1", "minor": "30", "gitVersion": "v1.30.0"}`,
-		"/api":          `{"versions": ["v1"]}`,
-		"/apis":         `{"groups": [{"name": "apps", "versions": [{"groupVersion": "apps/v1", "version": "v1"}]}]}`,
-		"/apis/apps/v1": `{"resources": [{"kind": "StatefulSet", "name": "statefulsets", "namespaced": true}]}`,
-		"/api/v1":       `{"resources": [{"kind": "ConfigMap", "name": "configmaps", "namespaced": true}]}`,
-		"/api/v1/namespaces/ns/configmaps/my-keelson-record": `{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "my-keelson-record",
-			"annotations": {"keelson/fixed": "{\"name\": \"my-keelson\"}", "keelson/size": "3"}}}`,
-	}
-	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Type", "application/json")
-		if answers[r.URL.Path] == "" {
-			w.WriteHeader(http.StatusNotFound)
-		}
-		fmt.Fprint(w, answers[r.URL.Path])
-	}))
-	defer api.Close()
-	// The parent renders last. It fails, so that Helm asks the server for nothing but the lookups.
-	path := parent(t, chart, "a", "b")
-	shell(t, `mkdir "$1/templates" && echo '{{ fail "both copies have passed" }}' >"$1/templates/end.yaml"`, path)
-	for values, want := range map[string]string{
-		"{}":                                "fullnameOverride=my-keelson",
-		"a: {fullnameOverride: my-keelson}": "both copies have passed",
-		"b: {fullnameOverride: blue}":       "both copies have passed",
-	} {
-		_, err := run(t.Context(), values, "env", "KUBECACHEDIR="+t.TempDir(), "helm", "template", "my", path, "--namespace=ns", "--values=-",
-			"--is-upgrade", "--dry-run=server", "--kubeconfig="+os.DevNull, "--kube-apiserver="+api.URL)
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got the error %v, want %q", values, err, want)
-		}
 	}
 }
 

@@ -59,7 +59,7 @@ func TestSystemdUnit(t *testing.T) {
 	}
 	// Uncommenting the backup variables must enable scheduled backups. The unit must allow writes to the backup directory.
 	var backups []string
-	for _, m := range regexp.MustCompile(`(?m)^#(KEELSON_BACKUP_(?:SCHEDULE|KEEP|DIR)=.*)$`).FindAllStringSubmatch(variables, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^#(KEELSON_BACKUP_(?:SCHEDULE|KEEP|TO)=.*)$`).FindAllStringSubmatch(variables, -1) {
 		backups = append(backups, m[1])
 	}
 	opts := load(t, config.Input{Environ: slices.Concat(environ, given, backups)})

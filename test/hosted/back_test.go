@@ -16,7 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -344,7 +344,7 @@ func TestCatalogFileIsPutBack(t *testing.T) {
 	m.awaitConditions(wentBack+"/restored", writesLost+"/restored", wentBack+"/red")
 	m.wantRefused("red", "successor", "restored")
 	m.mustPut(0, "same")
-	m.run("accept red")
+	m.paste(m.see(wentBack, "red").Command)
 	m.run("accept restored")
 	m.awaitConditions()
 	m.mustPut(0, "red")
@@ -375,7 +375,9 @@ func TestRestoreAfterLostWrites(t *testing.T) {
 	m.awaitConditions(writesLost+"/red", writesLost+"/behind")
 	check(t, errors.Join(os.RemoveAll(folders["behind"]), os.Rename(early, folders["behind"])))
 
-	m.wantShown("restore red", fmt.Sprintf("to revision %d ", seen))
+	if out := m.paste(m.see(writesLost, "red").Command); !strings.Contains(out, fmt.Sprintf("to revision %d ", seen)) {
+		t.Errorf("the remedy: %s", out)
+	}
 	if out, err := m.Command(t.Context(), "restore", "behind"); err == nil || !strings.Contains(out, "keelson store accept behind") {
 		t.Fatalf("a restore of an older backup: %s", out)
 	}

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/descriptorpb"
 
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/quota/quotapb"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/testcert"
 )
@@ -137,8 +137,9 @@ func (s *scene) state() string {
 		case *pb.LeaseLeasesResponse:
 			slices.SortFunc(m.Leases, func(a, b *pb.LeaseStatus) int { return int(a.ID - b.ID) })
 		case *adminpb.StoreListResponse:
+			m.Host = nil
 			for _, info := range m.Stores {
-				info.Use = nil
+				info.Use, info.Conditions = nil, nil // a walk raises alarms in its own store
 			}
 		}
 		fmt.Fprintln(&text, m)

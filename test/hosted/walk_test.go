@@ -30,8 +30,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	_ "github.com/keelson-io/keelson/internal/selfmanage/peerspb"
-	_ "github.com/keelson-io/keelson/internal/selfmanage/sizepb"
+	_ "github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	_ "github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	_ "github.com/keelson-io/keelson/internal/past/heal/healpb"
+	_ "github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
 	_ "github.com/keelson-io/keelson/internal/usage/usagepb"
 	_ "github.com/keelson-io/keelson/server/history/historypb"
 	_ "github.com/keelson-io/keelson/server/peer/peerpb"
@@ -50,7 +52,7 @@ func (r route) String() string { return r.transport + " " + r.path }
 
 var (
 	// reading matches the methods that a walk calls first, while there is still something to read.
-	reading = regexp.MustCompile(`^(Range|RangeStream|Watch|Snapshot|Changes|Rewound|Leader|Observe|Overview|Space|Activity|LeaseTimeToLive)$|(Get|List)$`)
+	reading = regexp.MustCompile(`^(Range|RangeStream|Watch|Snapshot|Changes|Rewound|Leader|Observe|Overview|Space|Activity|LeaseTimeToLive|Damaged|Files)$|(Get|List)$`)
 	// endless matches the streams that do not end by themselves. A walk reads their first message that has content.
 	endless = regexp.MustCompile(`^(Watch|Observe|LeaseKeepAlive)$`)
 	created = regexp.MustCompile(`"created": *true`)

@@ -19,7 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/keelson-io/keelson/internal/base/pgclient"
-	"github.com/keelson-io/keelson/internal/kinetable"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/testcert"
 )

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -26,6 +27,7 @@ func ClientAs(t *testing.T, user string, endpoints ...string) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints, Username: user, Password: user, DialTimeout: 10 * time.Second, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{bubble.DialOption(t)},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +66,8 @@ func WithToken(ctx context.Context, token string) context.Context {
 
 // PlainConn returns a connection without etcd's client, which would repeat a refused request a hundred times.
 func PlainConn(t *testing.T, address string) *grpc.ClientConn {
-	conn := Must[*grpc.ClientConn](t)(grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials())))
+	plain := grpc.WithTransportCredentials(insecure.NewCredentials())
+	conn := Must[*grpc.ClientConn](t)(grpc.NewClient(address, bubble.DialOption(t), plain))
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }

@@ -10,17 +10,23 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 )
 
 // Members holds the flag values for each member of a test cluster that runs in this process.
-type Members struct{ Dir, Names, Peers, Clients []string }
+type Members struct {
+	Dir, Names, Peers, Clients []string
+	// Machine is where all members run.
+	Machine machine.Machine
+}
 
 func NewMembers(t *testing.T, count int) Members {
 	t.Helper()
 	dir := t.TempDir()
-	var m Members
+	m := Members{Machine: bubble.Machine(t)}
 	for i := range count {
 		m.Names = append(m.Names, fmt.Sprintf("n%d", i))
 		m.Dir = append(m.Dir, filepath.Join(dir, m.Names[i]))
@@ -43,7 +49,7 @@ func (m Members) Options(i int, state string, more ...string) (config.Options, e
 	for i, name := range m.Names {
 		initial = append(initial, name+"="+m.Peers[i])
 	}
-	opts, _, err := config.Load(config.Input{Args: append([]string{
+	opts, _, err := config.Load(config.Input{Machine: m.Machine, Args: append([]string{
 		"--name=" + m.Names[i], "--data-dir=" + m.Dir[i], "--listen-client-urls=" + m.Clients[i], "--advertise-client-urls=" + m.Clients[i],
 		"--listen-peer-urls=" + m.Peers[i], "--initial-advertise-peer-urls=" + m.Peers[i], "--initial-cluster=" + strings.Join(initial, ","),
 		"--initial-cluster-state=" + state, "--bcrypt-cost=4",
@@ -72,7 +78,7 @@ func (m Members) Start(t *testing.T) (nodes []*Node, stops []func()) {
 
 // First returns the first members alone.
 func (m Members) First(count int) Members {
-	return Members{m.Dir[:count], m.Names[:count], m.Peers[:count], m.Clients[:count]}
+	return Members{m.Dir[:count], m.Names[:count], m.Peers[:count], m.Clients[:count], m.Machine}
 }
 
 func (m Members) StartOne(t *testing.T, i int, more ...string) (*Node, func()) {

@@ -1,4 +1,4 @@
-// Package nodetest runs whole servers inside a test.
+// Package nodetest runs whole servers inside a test. In a test of package bubble, servers and clients use the bubble's network.
 package nodetest
 
 import (
@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -77,7 +78,7 @@ func AwaitReady(t *testing.T, n *Node) {
 func ServeNode(t *testing.T, args ...string) string {
 	t.Helper()
 	args = append(args, "--data-dir", t.TempDir(), "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")
-	opts, _, err := config.Load(config.Input{Args: args})
+	opts, _, err := config.Load(config.Input{Machine: bubble.Machine(t), Args: args})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +104,8 @@ func ServeNode(t *testing.T, args ...string) string {
 // Scrape returns the samples of /metrics, keyed by name and labels.
 func Scrape(t *testing.T, address string) map[string]float64 {
 	t.Helper()
-	resp, err := http.Get("http://" + address + "/metrics")
+	client := http.Client{Transport: bubble.Transport(t)}
+	resp, err := client.Get("http://" + address + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
@@ -114,7 +115,7 @@ func (s *Site) Start(servers ...int) {
 // StartWith starts a server with more flags.
 func (s *Site) StartWith(i int, more ...string) {
 	s.t.Helper()
-	opts, _, err := config.Load(config.Input{Args: slices.Concat([]string{
+	opts, _, err := config.Load(config.Input{Machine: s.Machine, Args: slices.Concat([]string{
 		"--name=" + s.Names[i], "--data-dir=" + s.Dir[i], "--listen-client-urls=" + s.Clients[i], "--listen-metrics-urls=" + s.metrics[i],
 		"--peers=" + s.List(),
 	}, s.Flags, more)})
@@ -244,8 +245,7 @@ func (s *Site) Page(ctx context.Context, i int, path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	request.Close = true
-	response, err := http.DefaultClient.Do(request)
+	response, err := bubble.Transport(s.t).RoundTrip(request)
 	if err != nil {
 		return "", err
 	}
@@ -257,6 +257,9 @@ func (s *Site) Page(ctx context.Context, i int, path string) (string, error) {
 	return string(body), err
 }
 
+// scrapePause slows the polling of /metrics, because each page costs milliseconds of processor time.
+const scrapePause = 200 * time.Millisecond
+
 // AwaitCondition waits until the metric of a condition has the value 1 or 0 on each server.
 func (s *Site) AwaitCondition(name condition.Name, value int, servers ...int) {
 	s.t.Helper()
@@ -266,6 +269,7 @@ func (s *Site) AwaitCondition(name condition.Name, value int, servers ...int) {
 			page, err := s.Page(ctx, i, "/metrics")
 			if err == nil && !strings.Contains(page, line) {
 				err = errors.New("it has another value")
+				time.Sleep(scrapePause)
 			}
 			return err
 		})

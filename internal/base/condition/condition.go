@@ -1,13 +1,17 @@
-// Package condition lists the states of a server that need an operator. Each has a fixed name, one sentence, and a remedy.
+// Package condition lists the states of a server that need an operator. Each has a fixed name, a severity, one sentence, and a remedy.
 //
 // The part that finds the cause calls [List.Set] for as long as it lasts, and [List.Clear] afterwards. A List remembers nothing between
 // runs. So a condition that must outlast a restart needs a durable cause, such as an object in the backup.
+//
+// A part that would have to look for the cause registers a check with [List.Watch] instead. Every view shows this one list: keelson status,
+// top, the commands for stores, the metric and the log.
 //
 // The package knows nothing of the rest of the project.
 package condition
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"regexp"
 	"slices"
@@ -17,6 +21,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
@@ -25,14 +30,25 @@ type Condition struct {
 	Name Name
 	// Text is one sentence that says what is wrong. It has no values or secrets.
 	Text string
-	// Remedy says how to end the condition. It names the command.
+	// Remedy says how to end the condition. Like Text, it has no last full stop.
 	Remedy string
+	// Command is the remedy as the words of a client's command, if it is one. A view adds the flags with which it has reached the server.
+	// A command that needs no connection stands in Remedy instead.
+	Command []string
 	// Since is set by List.Set.
 	Since time.Time
 }
 
 // Error returns the sentence and the remedy. So a server that waits or refuses can give the condition as its reason.
-func (c Condition) Error() string { return c.Text + ". " + c.Remedy }
+func (c Condition) Error() string { return c.Text + ". " + c.FullRemedy() }
+
+// FullRemedy returns the remedy with its command.
+func (c Condition) FullRemedy() string {
+	if len(c.Command) == 0 {
+		return c.Remedy
+	}
+	return c.Remedy + ". Run: " + Command(c.Command...)
+}
 
 var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
@@ -49,10 +65,15 @@ func Command(words ...string) string {
 
 // List has the conditions that hold. It is safe for concurrent use. A nil List ignores all changes, and stays empty.
 type List struct {
-	logger *slog.Logger
+	logger  *slog.Logger
+	machine machine.Machine
 
-	mu   sync.Mutex
-	held map[Name]*held
+	mu     sync.Mutex
+	held   map[Name]*held
+	checks []*check
+
+	hanging sync.Mutex // guards hung, and orders the changes of CheckHangs
+	hung    int        // the number of checks that hang
 }
 
 type held struct {
@@ -61,7 +82,12 @@ type held struct {
 }
 
 // NewList returns an empty List that logs its changes.
-func NewList(logger *slog.Logger) *List { return &List{logger: logger, held: map[Name]*held{}} }
+func NewList(logger *slog.Logger) *List { return NewListOn(machine.Machine{}, logger) }
+
+// NewListOn is like NewList. The machine's clock dates the conditions.
+func NewListOn(m machine.Machine, logger *slog.Logger) *List {
+	return &List{logger: logger, machine: m, held: map[Name]*held{}}
+}
 
 // Set notes that a condition holds. It logs the condition at once, and again if it is set a minute later or with another text.
 func (l *List) Set(c Condition) {
@@ -71,16 +97,18 @@ func (l *List) Set(c Condition) {
 	l.mu.Lock()
 	h := l.held[c.Name]
 	if h == nil {
-		h = &held{Condition: Condition{Since: time.Now()}}
+		h = &held{Condition: Condition{Since: l.machine.Now()}}
 		l.held[c.Name] = h
 	}
 	c.Since = h.Since
 	h.Condition = c
 	l.mu.Unlock()
-	if h.reminder.Due(c.Text) {
-		l.logger.Error(c.Text, "condition", string(c.Name), "remedy", c.Remedy)
+	if level, logged := logLevels[c.Name.Kind().Severity]; logged && h.reminder.Due(c.Text) {
+		l.logger.Log(context.Background(), level, c.Text, "condition", string(c.Name), "remedy", c.FullRemedy())
 	}
 }
+
+var logLevels = map[Severity]slog.Level{Critical: slog.LevelError, Warning: slog.LevelWarn}
 
 // Clear notes that a condition does not hold.
 func (l *List) Clear(name Name) {
@@ -91,7 +119,7 @@ func (l *List) Clear(name Name) {
 	_, ended := l.held[name]
 	delete(l.held, name)
 	l.mu.Unlock()
-	if ended {
+	if ended && name.Kind().Severity != Advice {
 		l.logger.Info("a condition has ended", "condition", string(name))
 	}
 }
@@ -118,7 +146,7 @@ func (l *List) All() (all []Condition) {
 // Metric and Help describe the gauge. Its label "name" has the condition.
 const (
 	Metric = "keelson_condition"
-	Help   = "1 while a condition holds that needs an operator, else 0. The log has its remedy."
+	Help   = "1 while a condition holds that needs an operator, else 0. keelson status has its remedy."
 )
 
 var desc = prometheus.NewDesc(Metric, Help, []string{"name"}, nil)
@@ -128,7 +156,8 @@ func (l *List) Describe(out chan<- *prometheus.Desc) { out <- desc }
 
 // Collect implements prometheus.Collector. Every name has a series, so a dashboard can tell a healthy server from an older version.
 func (l *List) Collect(out chan<- prometheus.Metric) {
-	for _, name := range Names {
+	for _, kind := range Kinds {
+		name := kind.Name
 		value := 0.0
 		if l.Holds(name) {
 			value = 1

@@ -42,7 +42,7 @@ func TestList(t *testing.T) {
 		if n := strings.Count(log.String(), "condition=buried_writes remedy=Dig"); n != 2 {
 			t.Errorf("%d lines in 90 s, want 2:\n%s", n, &log)
 		}
-		if values := gauges(t, l); len(values) != len(Names) || values[BuriedWrites] != 1 || values[BackupRival] != 0 {
+		if values := gauges(t, l); len(values) != len(Kinds) || values[BuriedWrites] != 1 || values[BackupRival] != 0 {
 			t.Errorf("the metric is %v", values)
 		}
 		l.Clear(BuriedWrites)

@@ -61,21 +61,44 @@ const (
 	ServerKeyMissing Name = "server_key_missing"
 )
 
+// Conditions of a store that a host cannot serve.
+const (
+	// StoreFailed: the store cannot be loaded, has stopped with an error, or refuses all requests.
+	StoreFailed Name = "store_failed"
+	// DamagedEntry: the store's entry in the catalog cannot be read.
+	DamagedEntry Name = "damaged_entry"
+)
+
 // KinePutBack says that kine's file was replaced or written after the takeover, which restores nothing.
 const KinePutBack Name = "kine_put_back"
 
-// Names lists all conditions.
-var Names = []Name{
-	BuriedWrites, BackupRival, BackupUnencrypted, BackupNotShared, NewerBackup, BackupInUse, SeveralStores,
+// KineUnnoted says that the note on kine's file cannot be written, so KinePutBack could go unnoticed.
+const KineUnnoted Name = "kine_unnoted"
 
-	BuriedSnapshot, SnapshotsUnencrypted,
+// CheckHangs says that a Check has not returned, so its conditions are unknown. The List sets it.
+const CheckHangs Name = "check_hangs"
 
-	Superseded, RivalCluster, WrongVolume,
-	DamagedMember,
-
-	WritesLost, CatalogWentBack,
-
-	BackupBehind, CatalogUnsaved, NewerCatalog, ServerKeyMissing,
-
-	KinePutBack,
-}
+// Conditions of a store that runs. Kinds describes them.
+const (
+	DiskFull            Name = "disk_full"
+	DiskLow             Name = "disk_low"
+	SlowDisk            Name = "slow_disk"
+	StorageFailing      Name = "storage_failing"
+	NoSpace             Name = "no_space"
+	NearlyFull          Name = "nearly_full"
+	FullSoon            Name = "full_soon"
+	AtQuota             Name = "at_quota"
+	NoCompaction        Name = "no_compaction"
+	OldBytes            Name = "old_bytes"
+	Retained            Name = "retained"
+	FreeSpace           Name = "free_space"
+	Corrupt             Name = "corrupt"
+	DamagedValue        Name = "damaged_value"
+	NoLeader            Name = "no_leader"
+	MemberAway          Name = "member_away"
+	BackupFailing       Name = "backup_failing"
+	BackupLate          Name = "backup_late"
+	NoBackup            Name = "no_backup"
+	CertificateExpiring Name = "certificate_expiring"
+	CertificateUnusable Name = "certificate_unusable"
+)

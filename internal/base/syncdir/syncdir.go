@@ -1,4 +1,4 @@
-// Package syncdir makes directory entries durable, and renames files without overwriting the target. It knows nothing of the project.
+// Package syncdir makes directory entries durable, and renames files without overwriting the target.
 package syncdir
 
 import (
@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // Strict syncs a directory or a file. It fails if the file system cannot sync. Use it for stores, which must be durable.
@@ -14,7 +16,7 @@ func Strict(path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close())
+	return errors.Join(disk.SyncFile(f), f.Close())
 }
 
 // Sync is like Strict, but accepts file systems that cannot sync a directory. Backups are often kept on such file systems.
@@ -53,7 +55,7 @@ func renameLocked(work, path string) error {
 	case err == nil:
 		err = &os.LinkError{Op: "rename", Old: work, New: path, Err: syscall.EEXIST}
 	case errors.Is(err, fs.ErrNotExist):
-		err = os.Rename(work, path)
+		err = disk.RenameFile(work, path)
 	}
 	_ = lock.Close() // nothing was written
 	if err == nil || errors.Is(err, fs.ErrExist) {

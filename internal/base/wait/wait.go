@@ -1,4 +1,5 @@
-// Package wait pauses a goroutine in a way that a context can end.
+// Package wait pauses a goroutine in a way that a context can end, and computes pauses that grow.
+// It also has the locks that may be held during a wait.
 package wait
 
 import (

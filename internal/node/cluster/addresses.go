@@ -144,8 +144,8 @@ func (c *Cluster) connect(ix *mvcc.Index) {
 	c.net.SetPeers(c.routes())
 }
 
-// located is called when another member reports its own peer URLs.
-func (c *Cluster) located(id uint64, w peerLocation) {
+// recordPeerURLs is called when another member reports its own peer URLs.
+func (c *Cluster) recordPeerURLs(id uint64, w peerLocation) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ix := c.store.Index()
@@ -213,13 +213,15 @@ func (c *Cluster) connections() *peer.Network {
 // network connects this member to the others.
 func (c *Cluster) network(id raft.Identity) raft.Network {
 	net := peer.NewNetwork(peer.NetworkOptions{
+		Machine: c.dialing.Machine,
 		Count:   c.peerCounter,
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin, TLS: c.dialing.TLS, LocalAddr: c.dialing.LocalAddr, Logger: c.logger,
 		Unreachable: c.log.Unreachable, SnapshotLost: c.log.SnapshotLost, Removed: c.removedBy,
 		AwaitsFirstEntry: c.log.AwaitsFirstEntry, LostData: c.reportedDataLoss,
 	})
 	c.mu.Lock()
-	c.net, c.id = net, id
+	c.net = net
+	c.id = id
 	net.SetPeers(c.routes())
 	c.mu.Unlock()
 	return copier{net, c.counted}

@@ -17,13 +17,13 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// admitting answers the calls of servers with --peers.
-type admitting struct {
+// admissionService answers the calls of servers with --peers.
+type admissionService struct {
 	peerspb.UnimplementedPeersServer
 	m *manager
 }
@@ -31,7 +31,7 @@ type admitting struct {
 // exceptPeers lets the calls of the service Peers pass a guard that admits only members.
 func exceptPeers(guard grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-		if _, ok := info.Server.(admitting); ok {
+		if _, ok := info.Server.(admissionService); ok {
 			return next(ctx, req)
 		}
 		return guard(ctx, req, info, next)
@@ -39,7 +39,7 @@ func exceptPeers(guard grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor 
 }
 
 // Hello implements peerspb.PeersServer.
-func (a admitting) Hello(ctx context.Context, r *peerspb.HelloRequest) (*peerspb.State, error) {
+func (a admissionService) Hello(ctx context.Context, r *peerspb.HelloRequest) (*peerspb.State, error) {
 	if r.Recovering != "" && r.Cluster == a.m.Self().Cluster {
 		a.m.recoverer.Store(&r.Recovering)
 	}
@@ -53,7 +53,8 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 	if err != nil {
 		return nil, fmt.Errorf("the member is stopping, or its disk hangs: %w", err)
 	}
-	id, ix := m.Self(), m.store.Index()
+	id := m.Self()
+	ix := m.store.Index()
 	state := &peerspb.State{
 		Phase: peerspb.State_MEMBER, Name: m.flags.Name, PeerUrls: slices.Clone(m.ownURLs),
 		Cluster: id.Cluster, Member: id.Member, Leader: s.Leader, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.Last,
@@ -80,11 +81,12 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 	for _, configured := range s.Members {
 		x := &peerspb.Member{Id: configured.ID, Learner: configured.Learner}
 		if i := slices.IndexFunc(known, func(k *mvcc.Member) bool { return k.ID == x.Id }); i >= 0 {
-			x.Name, x.PeerUrls = known[i].Name, m.current(known[i].PeerURLs) // a newcomer calls the leader at these URLs
+			x.Name = known[i].Name
+			x.PeerUrls = m.currentURLs(known[i].PeerURLs) // a newcomer calls the leader at these URLs
 		}
 		if x.Id == id.Member {
 			// A URL of the log is no longer this server's if it was left behind, or if --peers gives it to another.
-			state.PeerUrls = append(state.PeerUrls, slices.DeleteFunc(m.current(x.PeerUrls), func(url string) bool {
+			state.PeerUrls = append(state.PeerUrls, slices.DeleteFunc(m.currentURLs(x.PeerUrls), func(url string) bool {
 				return m.lists(url) && m.peers.Rank(m.flags.Name) >= 0
 			})...)
 		}
@@ -111,7 +113,7 @@ var errNoCertificate = errors.New("authentication is on, so only a server with a
 	"give all servers --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")
 
 // Join implements peerspb.PeersServer.
-func (a admitting) Join(ctx context.Context, r *peerspb.JoinRequest) (admission *peerspb.Admission, err error) {
+func (a admissionService) Join(ctx context.Context, r *peerspb.JoinRequest) (admission *peerspb.Admission, err error) {
 	m := a.m
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
@@ -154,7 +156,7 @@ func (m *manager) admit(ctx context.Context, p selfmanage.Peer, r *peerspb.JoinR
 		return err
 	}
 	for checked, silent := false, uint64(0); ; {
-		if err := m.inTurn(ctx, func() error { return next(checked, silent) }); err != nil || admission != nil {
+		if err := m.withMembersLock(ctx, func() error { return next(checked, silent) }); err != nil || admission != nil {
 			return admission, err
 		}
 		if err := m.checkJoining(ctx, p, r.Nonce); err != nil {
@@ -195,7 +197,7 @@ func (m *manager) checkJoining(ctx context.Context, p selfmanage.Peer, nonce uin
 
 // checkSilent returns an error if a member answers under its ID. The URL of its successor is not called again.
 func (m *manager) checkSilent(ctx context.Context, old selfmanage.Member, successor selfmanage.Peer) error {
-	for _, url := range m.current(old.URLs) {
+	for _, url := range m.currentURLs(old.URLs) {
 		if url == successor.URL || old.Learner && old.Away {
 			continue
 		}
@@ -206,18 +208,20 @@ func (m *manager) checkSilent(ctx context.Context, old selfmanage.Member, succes
 	return nil
 }
 
-// addLearner implements rule J4. The caller has the turn.
+// addLearner implements rule J4. The caller holds membersLock.
 func (m *manager) addLearner(ctx context.Context, p selfmanage.Peer) (*peerspb.Admission, error) {
-	id, self := rand.Uint64N(math.MaxInt64)+1, m.Self() // Raft reserves 0 and the highest IDs
+	id := rand.Uint64N(math.MaxInt64) + 1 // Raft reserves 0 and the highest IDs
+	self := m.Self()
 	m.logger.Info("adding a learner", "name", p.Name, "member", fmt.Sprintf("%x", id), "peer-url", p.URL)
 	members, err := m.Change(ctx, &mvcc.AddMember{Member: &pb.Member{ID: id, Name: p.Name, PeerURLs: []string{p.URL}, IsLearner: true}, MaxLearners: 1})
 	if err != nil {
 		return nil, err
 	}
 	m.term = 0 // the next view takes a new mark, which is after this change
-	m.lookSoon()
+	m.checkSoon()
 	admission := &peerspb.Admission{Cluster: self.Cluster, Origin: self.Origin, Member: id}
-	admission.Forks, admission.LeftBehind = m.ownForks(), m.notes.Load().LeftBehind
+	admission.Forks = m.ownForks()
+	admission.LeftBehind = m.notes.Load().LeftBehind
 	for _, x := range members {
 		admission.Members = append(admission.Members, &peerspb.Member{Id: x.ID, Name: x.Name, PeerUrls: x.PeerURLs, Learner: x.IsLearner})
 	}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 )
 
 // This file compares a member that has no leader with the backups. The place may hang, so a goroutine of its own reads it.
@@ -19,10 +19,10 @@ const (
 )
 
 // backupPatience is how long an order to recover waits for a comparison. The command waits 30 s by default.
-var backupPatience = 15 * time.Second
+const backupPatience = 15 * time.Second
 
-// Holdings describes a member's data, for a comparison with the backups.
-type Holdings struct {
+// DataExtent describes a member's data, for a comparison with the backups.
+type DataExtent struct {
 	// Store is the ID in the continuous backup, or 0 if the member has none.
 	Cluster, Store     uint64
 	Revision, Position int64
@@ -52,8 +52,9 @@ func (m *manager) compare(ctx context.Context, maxAge time.Duration) {
 			return
 		}
 	}
-	ix, c := m.store.Index(), &comparison{began: time.Now(), done: make(chan struct{})}
-	own := Holdings{Cluster: m.Self().Cluster, Store: ix.Identity().Store, Revision: ix.Rev, Position: ix.End.Position}
+	ix := m.store.Index()
+	c := &comparison{began: time.Now(), done: make(chan struct{})}
+	own := DataExtent{Cluster: m.Self().Cluster, Store: ix.Identity().Store, Revision: ix.Rev, Position: ix.End.Position}
 	own.Unapplied = m.log.Unapplied()
 	m.comparison = c
 	go func() {

@@ -5,7 +5,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -22,11 +23,13 @@ func (b hungBucket) List(context.Context) ([]backup.Backup, error) {
 
 func TestHungBackupHangsNoAdvice(t *testing.T) {
 	t.Parallel()
-	s := stopped(t, 2)
-	s.Empty(1)
-	s.Bucket = hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
-	s.StartWith(0, "--backup-schedule=@yearly", "--backup-s3-bucket=backups", "--backup-s3-endpoint="+nt.FreeURL(t))
-	refused(t, s, selfmanage.Recover, 0, "The backup may be newer, but its place has not answered")
-	order(t, s, selfmanage.RecoverWithLoss, 0)
-	s.WantKeys("first", 0)
+	bubble.Test(t, func(t *testing.T) {
+		s := stopped(t, 2)
+		s.Empty(1)
+		s.Bucket = hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
+		s.StartWith(0, "--backup-schedule=@yearly", "--backup-s3-bucket=backups", "--backup-s3-endpoint="+nt.FreeURL(t))
+		refused(t, s, selfmanage.Recover, 0, "The backup may be newer, but its place has not answered")
+		order(t, s, selfmanage.RecoverWithLoss, 0)
+		s.WantKeys("first", 0)
+	})
 }

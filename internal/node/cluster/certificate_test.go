@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/keelson-io/keelson/server/history/historypb"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -21,7 +22,7 @@ import (
 // One of the two members forwards its requests.
 func TestCertificateInHistory(t *testing.T) {
 	for _, puts := range []bool{false, true} {
-		t.Run(fmt.Sprint("puts=", puts), func(t *testing.T) {
+		bubble.Run(t, fmt.Sprint("puts=", puts), func(t *testing.T) {
 			own, trusting := nt.CertificateOf(t, "member")
 			trusted, config := nt.CertificateOf(t, "apiserver")
 			config.RootCAs = trusting.RootCAs
@@ -42,14 +43,17 @@ func TestCertificateInHistory(t *testing.T) {
 			var want []string
 			for i, n := range nodes {
 				nt.AwaitReady(t, n)
-				conn := nt.Must[*grpc.ClientConn](t)(grpc.NewClient(secure[i], grpc.WithTransportCredentials(credentials.NewTLS(config))))
+				withTLS := grpc.WithTransportCredentials(credentials.NewTLS(config))
+				conn := nt.Must[*grpc.ClientConn](t)(grpc.NewClient(secure[i], bubble.DialOption(t), withTLS))
 				defer conn.Close()
 				for _, conn := range []*grpc.ClientConn{conn, nt.PlainConn(t, strings.TrimPrefix(m.Clients[i], "http://"))} {
 					kv := pb.NewKVClient(conn)
 					nt.Must[*pb.PutResponse](t)(kv.Put(ctx, &pb.PutRequest{Key: []byte("k")}))
 					nt.Must[*pb.DeleteRangeResponse](t)(kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("k")}))
 				}
-				gateway := &http.Client{Transport: &http.Transport{TLSClientConfig: config.Clone(), DisableKeepAlives: true}}
+				transport := bubble.Transport(t)
+				transport.TLSClientConfig = config.Clone()
+				gateway := &http.Client{Transport: transport}
 				for _, path := range []string{"put", "deleterange"} {
 					resp := nt.Must[*http.Response](t)(gateway.Post("https://"+secure[i]+"/v3/kv/"+path, "application/json", strings.NewReader(`{"key":"aw=="}`)))
 					if resp.Body.Close(); resp.StatusCode != http.StatusOK {

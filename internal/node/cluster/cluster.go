@@ -15,10 +15,9 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
-	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
@@ -30,7 +29,7 @@ import (
 // Options configures a Cluster. The fields from Joinable on are optional.
 type Options struct {
 	// Flags has the data directory, the initial members and Raft's settings.
-	Flags   config.Options
+	Flags   Flags
 	Logger  *slog.Logger
 	Metrics *metrics.Metrics
 	// Conditions gets the states that need an operator. Optional.
@@ -50,12 +49,12 @@ type Options struct {
 	ChecksPeers bool
 	// Admission is the result of Newcomer.Await, for a server that joins.
 	Admission *peerspb.Admission
-	// Recover is set if the last run ended with Again.Force.
+	// Recover is set if the last run ended with Restart.Force.
 	Recover bool
 	// Rejoined is set if this process has already given up damaged data.
 	Rejoined bool
 	// CompareBackup compares a member's data with the backups, for the advice after a lost majority. It may block.
-	CompareBackup func(context.Context, Holdings) *peerspb.Backup
+	CompareBackup func(context.Context, DataExtent) *peerspb.Backup
 	// Small is set for one of many stores in a process. It saves files, memory and wakeups.
 	Small bool
 }
@@ -72,7 +71,7 @@ func (o *Options) ownURLs() []string {
 
 // Cluster implements store.Replicated for a server whose log is replicated by Raft. The server may be the only member.
 type Cluster struct {
-	flags      config.Options
+	flags      Flags
 	logger     *slog.Logger
 	counted    *metrics.Metrics
 	conditions *condition.List
@@ -116,6 +115,8 @@ type Cluster struct {
 	why         error
 	goOnce      sync.Once
 	leaveOnce   sync.Once // makes removedBy schedule the stop only once
+	// publishing is set once this server has asked to publish its client URLs.
+	publishing atomic.Bool
 
 	openOnce        sync.Once
 	listeners       []*listen.Listener // on the peer URLs; guarded by mu
@@ -124,21 +125,32 @@ type Cluster struct {
 	removalReports  removalReports     // guarded by mu
 }
 
-func raftOptions(o config.Options, path, dir string, logger *slog.Logger) raft.Options {
+func raftOptions(o Flags, path, dir string, logger *slog.Logger) raft.Options {
 	return raft.Options{
-		Database: sqlite.Options{Path: path, Logger: logger}, Dir: dir, Logger: logger,
-		HeartbeatInterval: time.Duration(o.HeartbeatInterval) * time.Millisecond,
-		ElectionTimeout:   time.Duration(o.ElectionTimeout) * time.Millisecond,
+		Database: sqlite.Options{Path: path, Logger: logger}, Dir: dir, Logger: logger, Machine: o.Machine,
+		HeartbeatInterval: o.HeartbeatInterval,
+		ElectionTimeout:   o.ElectionTimeout,
 		PreVote:           o.PreVote, SnapshotCount: o.SnapshotCount, CatchUpEntries: o.SnapshotCatchUpEntries,
-		Timeout: o.RequestTimeout(), AcceptMixed: o.ForceNewCluster, NoDirectIO: o.NoDirectIO, ForgetSilentLeader: o.Peers != "",
+		Timeout: o.RequestTimeout, AcceptMixed: o.ForceNewCluster, NoDirectIO: o.NoDirectIO, ForgetSilentLeader: o.Peers != "",
 	}
 }
 
-// shrink implements Options.Small. The stores of a host share a cache of values, which makes up for their small page caches.
-func shrink(o *raft.Options) {
+// These are the settings of SQLite with Options.Small.
+const (
+	smallReaders     = 2
+	smallWriterCache = 512 << 10
+	smallReaderCache = 128 << 10
+	smallFreePages   = 25 // by default 16 MiB stay free for ten minutes, and the store may never be loaded for so long
+)
+
+// useSmallCaches implements Options.Small. The stores of a host share a cache of values, which makes up for their small page caches.
+func useSmallCaches(o *raft.Options) {
 	db := &o.Database
-	o.Small, db.Readers, db.WriterCache, db.ReaderCache = true, 2, 512<<10, 128<<10
-	db.FreePages = 25 // by default 16 MiB stay free for ten minutes, and the store may never be loaded for so long
+	o.Small = true
+	db.Readers = smallReaders
+	db.WriterCache = smallWriterCache
+	db.ReaderCache = smallReaderCache
+	db.FreePages = smallFreePages
 }
 
 // Open opens the log in the data directory. If the directory is new, Open first creates or joins a cluster. It waits a while if
@@ -153,7 +165,9 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 	}
 	c.corrupted.Store(new(make(chan struct{})))
 	if len(o.Peers) > 0 {
-		c.manager, c.admission, c.recovering = newManager(c, o), o.Admission, o.Recover
+		c.manager = newManager(c, o)
+		c.admission = o.Admission
+		c.recovering = o.Recover
 	}
 	if err := datastore.AwaitUnused(ctx, c.logger, "the data directory "+c.flags.DataDir, func() error { return c.openLog(ctx) }); err != nil {
 		return nil, err
@@ -170,12 +184,13 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.addresses, c.founders = addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}}, nil
-	dir, err := datastore.FindRaftDir(c.flags)
+	c.addresses = addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}}
+	c.founders = nil
+	dir, err := c.flags.findRaftDir()
 	if err != nil {
 		return err
 	}
-	if dir != datastore.RaftDir(c.flags) {
+	if dir != c.flags.raftDir() {
 		c.warnUnusedWALDir()
 	}
 	if c.manager != nil {
@@ -186,18 +201,23 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	o := raftOptions(c.flags, path, dir, c.logger)
 	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, true) }
 	if c.manager != nil {
-		o.MayVote, o.MayFollowStranger = c.manager.asked.Load, c.manager.compared.Load
+		o.MayVote = c.manager.asked.Load
+		o.MayFollowStranger = c.manager.compared.Load
 	}
-	o.Synced, o.Saved, o.Written, o.MarkerMoved, o.Copied = c.counted.Synced, c.counted.Committed, c.counted.Written, c.counted.Marked, c.counted.Copied
+	o.Synced = c.counted.Synced
+	o.Saved = c.counted.Committed
+	o.Written = c.counted.Written
+	o.MarkerMoved = c.counted.Marked
+	o.Copied = c.counted.Copied
 	if c.small {
-		shrink(&o)
+		useSmallCaches(&o)
 	}
 	if err := c.bootstrap(ctx, o); err != nil {
 		return err
 	}
 	mayForce, err := c.checkForcing(ctx, o)
 	if err != nil {
-		return advise(err)
+		return withRemovalAdvice(err)
 	}
 	if c.log, err = raft.Open(ctx, o); err != nil {
 		return err
@@ -210,7 +230,7 @@ func (c *Cluster) openLog(ctx context.Context) error {
 		err = c.manager.beginFork(raft.IsForcing(dir))
 	}
 	if err == nil && hasRaftLog && c.flags.ForceNewCluster {
-		err = advise(c.log.ForceNew(ctx, mayForce))
+		err = withRemovalAdvice(c.log.ForceNew(ctx, mayForce))
 	}
 	if err != nil {
 		return errors.Join(err, c.log.Close())
@@ -242,7 +262,10 @@ func (c *Cluster) checkForcing(ctx context.Context, o raft.Options) (left func(r
 
 // Start implements store.Lifecycle. It starts Raft.
 func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
-	c.store, c.lessor, c.clock, c.tracer = s.Data, s.Lessor, &s.Clock, s.Tracer
+	c.store = s.Data
+	c.lessor = s.Lessor
+	c.clock = &s.Clock
+	c.tracer = s.Tracer
 	ix := c.store.Index()
 	if c.log.EndUncertain() {
 		c.logger.Warn("writes after this revision may be missing here. A crash alone loses no acknowledged write, but a failing disk can", "last-certain-revision", ix.Rev)
@@ -285,10 +308,10 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		return net, c.initialCheck(ctx)
 	})
 	if c.manager != nil && errors.Is(err, raft.ErrRemoved) {
-		return c.manager.former()
+		return c.manager.markRemoved()
 	}
 	if err != nil {
-		return advise(err)
+		return withRemovalAdvice(err)
 	}
 	c.alarmsChanged(ix)
 	if !c.needsPeerPort(ix) {
@@ -310,8 +333,8 @@ func (c *Cluster) needsPeerPort(ix *mvcc.Index) bool {
 	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.flags.ForceNewCluster || c.manager != nil
 }
 
-// advise adds advice for the operator to raft.ErrRemoved.
-func advise(err error) error {
+// withRemovalAdvice adds advice for the operator to raft.ErrRemoved.
+func withRemovalAdvice(err error) error {
 	if errors.Is(err, raft.ErrRemoved) {
 		return fmt.Errorf("%w: its data directory cannot be used again. To add this server again, add a member (etcdctl member add) and start it with an empty data directory", err)
 	}
@@ -331,7 +354,7 @@ func (c *Cluster) leave() {
 // end stops this server.
 func (c *Cluster) end(why error) {
 	c.goOnce.Do(func() {
-		if !errors.As(why, new(*Again)) {
+		if !errors.As(why, new(*Restart)) {
 			c.logger.Error("stopping", "error", why)
 		}
 		c.why = why

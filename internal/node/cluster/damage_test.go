@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -55,44 +56,49 @@ func kill(t *testing.T, dir string, stop func()) map[string]string {
 
 // The Raft log of a killed server is cut inside its last write. The server starts, and names the revision before that write.
 func TestUncertainEndNamesRevision(t *testing.T) {
-	m := newMembers(t, 1)
-	nodes, stops := m.Start(t)
-	for _, key := range []string{"first key", "second key", "third key"} {
-		putSomewhere(t, key, nodes...)
-	}
-	for path, data := range kill(t, m.Dir[0], stops[0]) {
-		if at := strings.Index(data, "third key"); at >= 0 {
-			if err := os.Truncate(path, int64(at)); err != nil {
-				t.Fatal(err)
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 1)
+		nodes, stops := m.Start(t)
+		for _, key := range []string{"first key", "second key", "third key"} {
+			putSomewhere(t, key, nodes...)
+		}
+		for path, data := range kill(t, m.Dir[0], stops[0]) {
+			if at := strings.Index(data, "third key"); at >= 0 {
+				if err := os.Truncate(path, int64(at)); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
-	}
-	var logged bytes.Buffer
-	o := nt.Must[config.Options](t)(m.Options(0, config.ClusterStateNew))
-	n := nt.Must[*nt.Node](t)(nt.Open(t.Context(), o, slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))))
-	if err := n.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(logged.String(), "last-certain-revision=3") {
-		t.Errorf("the warnings do not name revision 3:\n%s", &logged)
-	}
+		var logged bytes.Buffer
+		o := nt.Must[config.Options](t)(m.Options(0, config.ClusterStateNew))
+		logger := slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		n := nt.Must[*nt.Node](t)(nt.Open(t.Context(), o, logger))
+		if err := n.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(logged.String(), "last-certain-revision=3") {
+			t.Errorf("the warnings do not name revision 3:\n%s", &logged)
+		}
+	})
 }
 
 // A refused --force-new-cluster changes no file, although a start would replay and repair the Raft log.
 func TestRefusedForceChangesNoFile(t *testing.T) {
-	m := newMembers(t, 2)
-	nodes, stops := m.Start(t)
-	putSomewhere(t, "k", nodes...)
-	await.Until(t, "the second member to apply the put", func() bool { return nodes[1].Data.Index().Rev >= 2 })
-	before := kill(t, m.Dir[1], stops[1])
-	n, err := m.Open(t, 1, config.ClusterStateNew, "--force-new-cluster")
-	if err == nil {
-		_ = n.Close()
-	}
-	if !errors.Is(err, cluster.ErrOthersRunning) {
-		t.Fatalf("got %v, want ErrOthersRunning", err)
-	}
-	if !maps.Equal(before, contents(t, m.Dir[1])) {
-		t.Error("the files have changed")
-	}
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 2)
+		nodes, stops := m.Start(t)
+		putSomewhere(t, "k", nodes...)
+		await.Until(t, "the second member to apply the put", func() bool { return nodes[1].Data.Index().Rev >= 2 })
+		before := kill(t, m.Dir[1], stops[1])
+		n, err := m.Open(t, 1, config.ClusterStateNew, "--force-new-cluster")
+		if err == nil {
+			_ = n.Close()
+		}
+		if !errors.Is(err, cluster.ErrOthersRunning) {
+			t.Fatalf("got %v, want ErrOthersRunning", err)
+		}
+		if !maps.Equal(before, contents(t, m.Dir[1])) {
+			t.Error("the files have changed")
+		}
+	})
 }

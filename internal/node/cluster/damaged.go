@@ -14,38 +14,44 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/loss"
-	"github.com/keelson-io/keelson/internal/salvage"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
-	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/datastore/salvage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file has a server with --peers whose data are damaged, or were rolled back. It waits as a Newcomer, by the rules D1 to D5 in
-// internal/selfmanage/DESIGN.md.
+// internal/node/cluster/selfmanage/DESIGN.md.
 
-// AgainIfDamaged takes the error that has ended a member, or its start. It returns an Again if the server should try to join anew (D1).
+// damages are the errors that a restart on the same files would meet again.
+var damages = []error{
+	drivers.ErrCorrupt, drivers.ErrForeign, drivers.ErrDiverged, errOutvoted,
+	errNoRaft, errLostRaft, errOtherRaft, // the Raft log is missing
+	errBootstrapped, errRemovedFounder, errAdded, // the Raft log is as a restore left it, but the cluster has gone on
+}
+
+// RestartIfDamaged takes the error that has ended a member, or its start. It returns a Restart if the server should try to join anew (D1).
 // Otherwise it returns that error.
-func AgainIfDamaged(o config.Options, ended error) error {
+func RestartIfDamaged(o Flags, ended error) error {
 	if peers, _ := selfmanage.ParsePeers(o.Peers); len(peers) < 2 || o.ForceNewCluster {
 		return ended
 	}
-	for _, damage := range []error{drivers.ErrCorrupt, drivers.ErrForeign, errNoRaft, errLostRaft, errOtherRaft} {
+	for _, damage := range damages {
 		if errors.Is(ended, damage) {
-			return &Again{damaged: true, why: ended.Error()}
+			return &Restart{damaged: true, why: ended.Error()}
 		}
 	}
 	return ended
 }
 
-// Damaged reports whether the server must go on with NewDamaged. It accepts a nil Again.
-func (a *Again) Damaged() bool { return a != nil && a.damaged }
+// Damaged reports whether the server must go on with NewDamaged. It accepts a nil Restart.
+func (r *Restart) Damaged() bool { return r != nil && r.damaged }
 
 // NewDamaged is NewNewcomer for a server whose data are damaged.
 func NewDamaged(ctx context.Context, o Options) (*Newcomer, error) {
-	files := listFiles(o.Flags)
-	remains, err := readRemains(ctx, o.Flags)
+	files := listFiles(o.Flags.Dirs)
+	remains, err := readRemains(ctx, o.Flags.Dirs)
 	if err != nil {
 		return nil, fmt.Errorf("examine the damaged data: %w", err)
 	}
@@ -59,8 +65,8 @@ func NewDamaged(ctx context.Context, o Options) (*Newcomer, error) {
 }
 
 // listFiles returns a text that changes with the database or the Raft log. A file that cannot be listed counts as missing.
-func listFiles(o config.Options) string {
-	dir, _ := datastore.FindRaftDir(o)
+func listFiles(o Dirs) string {
+	dir, _ := o.findRaftDir()
 	segments, _ := os.ReadDir(dir)
 	paths := []string{datastore.DatabaseIn(o.DataDir)}
 	for _, segment := range segments {
@@ -76,8 +82,8 @@ func listFiles(o config.Options) string {
 }
 
 // readRemains reads the files as keelson repair does. It changes nothing, and keeps no lock.
-func readRemains(ctx context.Context, o config.Options) (_ *selfmanage.Remains, err error) {
-	dir, err := datastore.FindRaftDir(o)
+func readRemains(ctx context.Context, o Dirs) (_ *selfmanage.Remains, err error) {
+	dir, err := o.findRaftDir()
 	if err != nil {
 		return nil, err
 	}
@@ -105,10 +111,20 @@ func readRemains(ctx context.Context, o config.Options) (_ *selfmanage.Remains, 
 		r.Doubt = errors.New("this server may have writes that the cluster lacks")
 	case notes.Forking != nil || raft.IsForcing(dir):
 		r.Doubt = errors.New("this server was about to become a cluster of its own")
-	case log.Foreign || log.Member != 0 && log.Cluster != r.Cluster:
+	case log.Member != 0 && log.Cluster != r.Cluster:
 		r.Doubt = errors.New("the database and the Raft log are of different histories: check --data-dir and --wal-dir")
+	case hasDiverged(log):
+		r.Doubt = errors.New("the Raft log goes on with another history than the database, which may have writes that the cluster lacks. " +
+			"Were the other members rolled back, or are these files from different copies?")
 	}
 	return r, err
+}
+
+// hasDiverged reports whether the Raft log has batches that do not continue this member's data, although no entry is missing.
+// They may have come from the leader. That the leader has the newest batch then proves nothing.
+func hasDiverged(log *salvage.RaftLog) bool {
+	complete := log.Exists && (log.Fault == nil || log.Certain)
+	return log.Foreign || complete && log.Newest != log.End.End
 }
 
 // clusterOf returns the cluster ID in the newest readable row of a member, or 0.
@@ -151,7 +167,7 @@ func (n *Newcomer) attemptDamaged(ctx context.Context) (*peerspb.Admission, erro
 
 // checkCovered implements the rules D2 and D3.
 func (n *Newcomer) checkCovered(leader *peerspb.State) error {
-	if listFiles(n.o.Flags) != n.files {
+	if listFiles(n.o.Flags.Dirs) != n.files {
 		return errors.New("the files have changed since this server read them: restart it")
 	}
 	err := n.remains.CoveredBy(leader)
@@ -160,21 +176,27 @@ func (n *Newcomer) checkCovered(leader *peerspb.State) error {
 	}
 	n.remains.Doubt = err
 	note := &peerspb.Supersession{Version: notesVersion, Why: leader.Name + " has led another history", Revision: leader.Revision}
-	return errors.Join(err, writeNote(filepath.Join(memberDir(n.o.Flags), supersededName), note))
+	return errors.Join(err, writeNote(filepath.Join(memberDir(n.o.Flags.Dirs), supersededName), note))
 }
 
 // takeOrder answers an order of the operator, and reports whether the data are given up. refusal is nil if a peer has a leader.
 func (n *Newcomer) takeOrder(refusal error) bool {
-	switch order := selfmanage.TakeOrder(n.o.Flags.DataDir); {
+	order, preview := selfmanage.TakeOrder(n.o.Flags.DataDir).Previewed()
+	switch {
 	case order == selfmanage.NoOrder:
 		return false
 	case order != selfmanage.Accept:
 		refusal = errors.New("this server's data are damaged, so it cannot recover: see keelson repair, and the logs of the other servers")
 	case refusal != nil:
 		refusal = fmt.Errorf("this server keeps its data: %w", refusal)
-	default:
+	}
+	if preview {
+		answerPreview(n.o, "this server's data are damaged, and may have writes that the cluster lacks", refusal)
+		return false
+	}
+	if refusal == nil {
 		n.o.Logger.Warn("the operator has accepted the loss of the damaged data")
-		refusal = noteRemoval(n.o.Flags)
+		refusal = noteRemoval(n.o.Flags.Dirs)
 	}
 	if err := selfmanage.AnswerOrder(n.o.Flags.DataDir, refusal); err != nil {
 		n.o.Logger.Error("the order cannot be answered", "error", err)

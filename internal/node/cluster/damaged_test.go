@@ -2,15 +2,22 @@ package cluster_test
 
 import (
 	"bytes"
+	"context"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -31,6 +38,57 @@ func garble(t *testing.T, dir, pattern, text string) {
 
 func garbleHeader(t *testing.T, dir string) { garble(t, dir, "keelson.db", "SQLite format 3") }
 
+// renameKey changes a key in a stopped server's database, and gives the rows valid checksums. The names must have the same length.
+func renameKey(t *testing.T, dir, from, to string) {
+	path := datastore.DatabaseIn(dir)
+	db := nt.Must[*sqlite.Log](t)(sqlite.Open(t.Context(), sqlite.Options{Path: path, ReadOnly: true}))
+	bounds := db.Bounds()
+	altered, err := sqlite.NewCopy(path+".altered", sqlite.Options{})
+	kt.OK(t, err)
+	kt.OK(t, db.Rows(t.Context(), 0, bounds.End.Position, func(rows []sqlite.Row) error {
+		for i := range rows {
+			rows[i].Meta = bytes.ReplaceAll(rows[i].Meta, []byte(from), []byte(to))
+			rows[i].Checked = false
+		}
+		return altered.Write(rows)
+	}))
+	kt.OK(t, db.Close())
+	kt.OK(t, altered.Finish(bounds.Scrubbed, bounds.End))
+	kt.OK(t, sqlite.Swap(path, path+".altered"))
+}
+
+// restoredCluster returns three servers that have begun with one snapshot, and have written "later". The last one is stopped.
+func restoredCluster(t *testing.T, snapshot drivers.BatchID) *nt.Site {
+	s := nt.NewSite(t, 3)
+	for _, i := range s.All() {
+		members{s.Members}.restore(t, i, snapshot)
+	}
+	s.Start(s.All()...)
+	s.Call(2, "all client URLs", func(ctx context.Context, conn *grpc.ClientConn) error { // they prove that a member has run
+		r, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
+		if slices.ContainsFunc(r.GetMembers(), func(m *pb.Member) bool { return len(m.ClientURLs) == 0 }) {
+			return os.ErrNotExist
+		}
+		return err
+	})
+	s.Put(2, "later")
+	s.WantKeys("later", s.All()...)
+	s.Stop(2)
+	return s
+}
+
+// putAtOnce writes the keys in one batch.
+func putAtOnce(s *nt.Site, i int, keys ...string) {
+	txn := new(pb.TxnRequest)
+	for _, key := range keys {
+		txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key)}}})
+	}
+	s.Call(i, "a transaction", func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := pb.NewKVClient(conn).Txn(ctx, txn)
+		return err
+	})
+}
+
 func TestDamagedMemberJoinsAnew(t *testing.T) {
 	t.Parallel()
 	rejoins := func(t *testing.T, s *nt.Site, i int, keys string) {
@@ -48,7 +106,7 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 			rejoins(t, s, 0, "first")
 		}
 	}
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"the header, and then more": func(t *testing.T) {
 			s := stopped(t, 3)
 			garbleHeader(t, s.Dir[0])
@@ -64,6 +122,29 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 		}),
 		"a cut file":  after(func(t *testing.T, dir string) { kt.OK(t, os.Truncate(datastore.DatabaseIn(dir), 5000)) }),
 		"no Raft log": after(func(t *testing.T, dir string) { kt.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft"))) }),
+		"an empty Raft log": func(t *testing.T) {
+			s := restoredCluster(t, drivers.BatchID{1})
+			for range 2 { // the second time, the cluster knows the server by another ID
+				members{s.Members}.again(t, 2, drivers.BatchID{1})
+				s.Start(2)
+				rejoins(t, s, 2, "later")
+				s.Stop(2)
+			}
+		},
+		"the initial check": func(t *testing.T) {
+			const check = "--feature-gates=InitialCorruptCheck=true"
+			s := stopped(t, 3)
+			renameKey(t, s.Dir[2], "first", "wrong")
+			s.Start(1, 2)
+			s.WantKeys("wrong", 2)
+			s.StartWith(0, check) // a sound member must not give way
+			s.AwaitLog(0, "the server has exited")
+			s.Stop(0, 2)
+			s.Start(0)
+			s.WantKeys("first", 0, 1)
+			s.StartWith(2, check)
+			rejoins(t, s, 2, "first")
+		},
 		"rolled back": func(t *testing.T) {
 			s := stopped(t, 3)
 			copyDir(t, s.Dir[2], s.Dir[2]+".image")
@@ -87,7 +168,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 		s.AwaitCondition(condition.DamagedMember, 1, i)
 		s.NeverLogged("are set aside", i)
 	}
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"the others are empty": func(t *testing.T) {
 			s := stopped(t, 3)
 			s.Empty(0, 1)
@@ -119,6 +200,39 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			copyDir(t, s.Dir[2]+".newest", s.Dir[2])
 			s.Start(0, 1)
 			keeps(t, s, 2, "the files have changed")
+		},
+		"an empty Raft log, and another snapshot": func(t *testing.T) {
+			s := restoredCluster(t, drivers.BatchID{1})
+			members{s.Members}.again(t, 2, drivers.BatchID{2})
+			s.Start(2)
+			keeps(t, s, 2, "leads another cluster")
+			acceptLoss(t, s, "later", 2)
+		},
+		// Whether Raft puts one history after another depends on the terms. So this test puts the files together.
+		"a diverged Raft log": func(t *testing.T) {
+			s := stopped(t, 3)
+			for _, dir := range s.Dir {
+				copyDir(t, dir, dir+".image")
+			}
+			s.Start(s.All()...)
+			s.Put(2, "newest")
+			s.Stop(s.All()...)
+			newest := nt.Must[[]byte](t)(os.ReadFile(datastore.DatabaseIn(s.Dir[2])))
+			for _, dir := range s.Dir {
+				copyDir(t, dir+".image", dir)
+			}
+			s.Start(s.All()...)
+			for range 20 {
+				putAtOnce(s, 2, "x", "y", "z") // no batch ends where "newest" did
+			}
+			copyDir(t, filepath.Join(s.Dir[2], "member", "raft"), s.Dir[2]+".raft") // without the note of a clean stop
+			s.Stop(2)
+			copyDir(t, s.Dir[2]+".raft", filepath.Join(s.Dir[2], "member", "raft"))
+			kt.OK(t, os.WriteFile(datastore.DatabaseIn(s.Dir[2]), newest, 0o600))
+			s.Start(2)
+			s.AwaitLog(2, drivers.ErrDiverged.Error())
+			keeps(t, s, 2, "goes on with another history")
+			acceptLoss(t, s, "first x y z", 2)
 		},
 		"a majority is damaged": func(t *testing.T) {
 			s := stopped(t, 3)

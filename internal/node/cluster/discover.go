@@ -9,8 +9,10 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/discovery"
+	"github.com/keelson-io/keelson/internal/node/cluster/discovery"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // discoveredName is the file in the member directory that holds the result of discovery, in the format of --initial-cluster. A member
@@ -20,7 +22,7 @@ const discoveredName = "discovered"
 // discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead.
 func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 	opts := &c.flags
-	if !opts.Discovers() || opts.InitialCluster != "" {
+	if !opts.discovers() || opts.InitialCluster != "" {
 		return nil
 	}
 	path := filepath.Join(opts.DataDir, "member", discoveredName)
@@ -38,7 +40,9 @@ func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 	case data:
 		return nil
 	}
-	list, err := discovery.Find(ctx, opts, c.logger)
+	list, err := discovery.Find(ctx, discovery.Options{
+		Source: opts.Discovery, Name: opts.Name, PeerURLs: opts.AdvertisePeerURLs, Joins: opts.ClusterState == config.ClusterStateExisting,
+	}, c.logger)
 	if err != nil {
 		return err
 	}
@@ -46,8 +50,8 @@ func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 		return fmt.Errorf("write the discovered cluster: %w", err)
 	}
 	opts.InitialCluster = list
-	if opts.DNSCluster != "" && opts.PeerTLS.TrustedCAFile == "" {
-		c.requireName(opts.DNSCluster)
+	if opts.Discovery.Domain != "" && !opts.HasPeerCA {
+		c.requireName(opts.Discovery.Domain)
 	}
 	return nil
 }
@@ -70,7 +74,7 @@ func writeDurably(path, text string) error {
 		return err
 	}
 	_, err = f.WriteString(text)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+	if err = errors.Join(err, disk.SyncFile(f), f.Close()); err != nil {
 		return err
 	}
 	return syncdir.Sync(filepath.Dir(path))

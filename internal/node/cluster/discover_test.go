@@ -21,6 +21,7 @@ import (
 
 // Members that stop before the first election remember each other, without the discovery service.
 func TestDiscoveredBeforeALeader(t *testing.T) {
+	t.Parallel()
 	service := newMembers(t, 1)
 	s, err := service.Open(t, 0, config.ClusterStateNew)
 	if err != nil {

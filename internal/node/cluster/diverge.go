@@ -38,7 +38,7 @@ func (c *Cluster) compareMembers(ctx context.Context) error {
 	logs := time.Tick(logCheck)
 	databases := time.Tick(o.CorruptCheckTime) // nil unless the interval is positive
 	var compactions <-chan time.Time
-	if o.FeatureGates.Enabled("CompactHashCheck") {
+	if o.CompactHashCheck {
 		compactions = time.Tick(o.CompactHashCheckTime)
 	}
 	var checked int64 // the compact revision at the last complete comparison of the databases
@@ -74,7 +74,8 @@ func (c *Cluster) compareMembers(ctx context.Context) error {
 // askOthers runs the callback in parallel for each other member that is reachable, and waits for all calls.
 // It returns the number of other members, including the unreachable ones.
 func (c *Cluster) askOthers(ask func(id uint64, conn *grpc.ClientConn)) (count int) {
-	self, net := c.memberID(), c.connections()
+	self := c.memberID()
+	net := c.connections()
 	var asking sync.WaitGroup
 	for _, m := range c.store.Index().Members() {
 		if m.ID == self {
@@ -105,7 +106,7 @@ func (c *Cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 		r.Positions = append(r.Positions, h.Position)
 		hashes[h.Position] = map[uint64]uint64{c.memberID(): h.Sum}
 	}
-	asking, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout())
+	asking, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
@@ -183,7 +184,7 @@ func (c *Cluster) raiseCorrupt(ctx context.Context, term uint64, members []uint6
 		if _, now, leading, _ := c.log.Leader(); !leading || now != term {
 			return nil
 		}
-		if raised(c.store.Index(), id) {
+		if hasCorruptAlarm(c.store.Index(), id) {
 			continue
 		}
 		text := "a member's data differ from those of the majority: raising the CORRUPT alarm for it"
@@ -199,8 +200,8 @@ func (c *Cluster) raiseCorrupt(ctx context.Context, term uint64, members []uint6
 	return errors.Join(errs...)
 }
 
-// raised reports whether a CORRUPT alarm names exactly this ID. An alarm for all members counts only if id is 0.
-func raised(ix *mvcc.Index, id uint64) bool {
+// hasCorruptAlarm reports whether a CORRUPT alarm names exactly this ID. An alarm for all members counts only if id is 0.
+func hasCorruptAlarm(ix *mvcc.Index, id uint64) bool {
 	return slices.ContainsFunc(ix.Alarms(), func(a mvcc.Alarm) bool { return a.Member == id && a.Type == int32(pb.AlarmType_CORRUPT) })
 }
 
@@ -212,10 +213,14 @@ func formatAnswers[A any](answers map[uint64]A) map[string]string {
 	return out
 }
 
+// errOutvoted means that a majority of the voters has one hash, and only this member has another. After any other mismatch, this member
+// may be the sound one.
+var errOutvoted = errors.New("found data inconsistency with peers")
+
 // initialCheck compares an existing database with those of the other members before Raft starts, as etcd does.
 // The check skips members that are unreachable, lag, or have another compact revision.
 func (c *Cluster) initialCheck(ctx context.Context) error {
-	if !c.flags.FeatureGates.Enabled("InitialCorruptCheck") || len(c.store.Index().Members()) == 0 {
+	if !c.flags.InitialCorruptCheck || len(c.store.Index().Members()) == 0 {
 		return nil
 	}
 	self := fmt.Sprintf("%x", c.memberID())
@@ -230,6 +235,7 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 	}
 	var mu sync.Mutex
 	differ, same := 0, 0
+	hashes := map[uint64]uint32{c.memberID(): own.Sum}
 	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
 		resp, err := hashOf(ctx, conn, own.Revision)
 		mu.Lock()
@@ -240,16 +246,21 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 			text = hashErrorText(err)
 		case resp.Hash == own.Sum:
 			same++
+			hashes[id] = resp.Hash
 			return
 		case resp.CompactRevision != own.Compact:
 			text = "found different compact revision values from remote peer"
 		default:
 			differ++
+			hashes[id] = resp.Hash
 			text = "found different hash values from remote peer"
 		}
 		c.logger.Warn(text, append(describeHash(own), "remote_peer", fmt.Sprintf("%x", id), "remote_revision", resp.GetHeader().GetRevision(),
 			"remote_compact_revision", resp.GetCompactRevision(), "remote_hash", resp.GetHash(), "error", err)...)
 	})
+	if slices.Equal(verdict(hashes, votersOf(c.store.Index())), []uint64{c.memberID()}) {
+		return fmt.Errorf("%s %w", self, errOutvoted)
+	}
 	if differ > 0 {
 		return fmt.Errorf("%s found data inconsistency with peers", self)
 	}

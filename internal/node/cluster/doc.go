@@ -2,7 +2,7 @@
 // connections in line with the members in the log, forwards requests to the leader, and serves the peer port.
 //
 // Read cluster.go first: it opens the log and starts Raft. group.go has what the store calls. The package must not know the clients'
-// sockets.
+// sockets. flags.go has all the flags that it reads.
 //
 // With --peers the members follow the rules of package selfmanage. newcomer.go is a server that is no member yet, and manager.go
 // a member.

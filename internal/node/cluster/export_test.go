@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"time"
 
 	"github.com/keelson-io/keelson/server/peer"
 )
@@ -28,6 +27,7 @@ var (
 const LeaveTime = leaveTime
 
 func (c *Cluster) RemovedBy(id uint64)                 { c.removedBy(id) }
+func (c *Cluster) ReportedDataLoss(by uint64)          { c.reportedDataLoss(by) }
 func (c *Cluster) Ended() error                        { return c.ended() }
 func (c *Cluster) Gone() <-chan struct{}               { return c.gone }
 func (c *Cluster) ForceDone() <-chan struct{}          { return c.forceDone }
@@ -46,6 +46,8 @@ func (c *Cluster) AssumeLeadership(ctx context.Context, term uint64) error {
 
 // HoldConfiguration blocks all changes of Raft's configuration.
 func (c *Cluster) HoldConfiguration() { c.configuring <- struct{}{} }
+
+func (c *Cluster) ReleaseConfiguration() { <-c.configuring }
 
 func (c *Cluster) DropPending() bool {
 	c.mu.Lock()
@@ -66,5 +68,3 @@ func (c *Cluster) ReportChecked(id uint64) bool {
 	defer c.mu.Unlock()
 	return c.removalReports.checks[id] == checked
 }
-
-func init() { silenceGrace, backupPatience = time.Second, time.Second }

@@ -112,7 +112,8 @@ func (c *Cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 // forcingRequests returns the requests that make this server the only member in the log. They may be interrupted at any point.
 // The server must become a voter first, because the store never removes the last voter.
 func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
-	id, opts := c.Self().Member, &c.flags
+	id := c.Self().Member
+	opts := &c.flags
 	self := ix.MemberByID(id)
 	switch {
 	case self == nil:
@@ -160,18 +161,19 @@ func (c *Cluster) logForcedRevision() {
 func (c *Cluster) removedBy(id uint64) {
 	leader, _, leading, _ := c.log.Leader()
 	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()
-	empty, delay := c.log.AwaitsFirstEntry(), leaveTime
+	empty := c.log.AwaitsFirstEntry()
+	delay := leaveTime
 	if empty {
 		delay = 0
 	}
 	c.mu.Lock()
-	believed := empty || !leading && leader == id || c.removalReports.believed(led, time.Now(), c.leaderTimeout())
+	shouldAct := empty || !leading && leader == id || c.removalReports.shouldAct(led, time.Now(), c.leaderTimeout())
 	c.removalReports.heard[id] = true
-	doubted := !believed && led && c.removalReports.beginCheck(id)
+	doubted := !shouldAct && led && c.removalReports.beginCheck(id)
 	c.mu.Unlock()
 	says := fmt.Sprintf("%x", id)
 	switch {
-	case believed:
+	case shouldAct:
 		c.leaveOnce.Do(func() {
 			if c.manager == nil {
 				c.logger.Error("this member was removed from the cluster", "says-member", says)
@@ -186,9 +188,10 @@ func (c *Cluster) removedBy(id uint64) {
 // checkRemovalReport logs an error if the given member belongs to a second cluster. In an ordinary removal, a follower's report may
 // merely arrive before the leader's. A linearizable read tells the cases apart: it sees every removal that this cluster has committed.
 func (c *Cluster) checkRemovalReport(id uint64) {
-	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout())
+	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout)
 	defer cancel()
-	outcome, disproved := checked, false
+	outcome := checked
+	disproved := false
 	if ix, err := c.store.Linearizable(ctx); err != nil {
 		outcome = unchecked // the next report starts another check
 	} else if disproved = !ix.Removed(c.Self().Member); disproved {
@@ -233,9 +236,9 @@ func (h *removalReports) beginCheck(id uint64) bool {
 	return true
 }
 
-// believed records a report of this server's removal, and returns true if the server should act on it.
+// shouldAct records a report of this server's removal, and returns true if the server should act on it.
 // That is the case once reports have kept arriving for the whole timeout, and there was no leader during that time.
-func (h *removalReports) believed(led bool, now time.Time, timeout time.Duration) bool {
+func (h *removalReports) shouldAct(led bool, now time.Time, timeout time.Duration) bool {
 	switch {
 	case led:
 		h.since = time.Time{}
@@ -246,8 +249,10 @@ func (h *removalReports) believed(led bool, now time.Time, timeout time.Duration
 	return !led && now.Sub(h.since) >= timeout
 }
 
+const minLeaderTimeout = 3 * time.Second
+
 // leaderTimeout returns how long a member waits for a leader: three election timeouts, as in etcd. The result is at least 3 seconds.
 // That leaves time for a removed member to receive several reports of its removal.
 func (c *Cluster) leaderTimeout() time.Duration {
-	return max(3*time.Duration(c.flags.ElectionTimeout)*time.Millisecond, 3*time.Second)
+	return max(leaderlessElections*c.flags.ElectionTimeout, minLeaderTimeout)
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -48,7 +49,7 @@ func stoppedLearner(t *testing.T, id uint64) members {
 
 func TestForceOnLearner(t *testing.T) {
 	for _, id := range []uint64{1, highID} {
-		t.Run(fmt.Sprintf("%x", id), func(t *testing.T) {
+		bubble.Run(t, fmt.Sprintf("%x", id), func(t *testing.T) {
 			m := stoppedLearner(t, id)
 			for _, flags := range [][]string{{"--force-new-cluster"}, nil} {
 				n, stop := m.StartOne(t, 1, flags...)
@@ -65,21 +66,24 @@ func TestForceOnLearner(t *testing.T) {
 
 // A new member may survive with a part of the log that does not list it yet. That part may list a predecessor with the same peer URL.
 func TestForceOnUnlistedMember(t *testing.T) {
-	m := newMembers(t, 1)
-	n, stop := m.StartOne(t, 0)
-	nt.AwaitReady(t, n)
-	putSomewhere(t, "k", n)
-	stop()
-	const id = 77
-	m.replaceIdentity(t, id)
-	for _, flags := range [][]string{{"--force-new-cluster"}, nil} {
-		n, stop := m.StartOne(t, 0, flags...)
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 1)
+		n, stop := m.StartOne(t, 0)
 		nt.AwaitReady(t, n)
-		if all := n.Group.Members(); len(all) != 1 || all[0].ID != id || all[0].Name != m.Names[0] || !slices.Equal(all[0].PeerURLs, m.Peers) {
-			t.Errorf("flags %v: the members are %v", flags, all)
-		}
+		putSomewhere(t, "k", n)
 		stop()
-	}
+		const id = 77
+		m.replaceIdentity(t, id)
+		for _, flags := range [][]string{{"--force-new-cluster"}, nil} {
+			n, stop := m.StartOne(t, 0, flags...)
+			nt.AwaitReady(t, n)
+			if all := n.Group.Members(); len(all) != 1 || all[0].ID != id || all[0].Name != m.Names[0] ||
+				!slices.Equal(all[0].PeerURLs, m.Peers) {
+				t.Errorf("flags %v: the members are %v", flags, all)
+			}
+			stop()
+		}
+	})
 }
 
 // replaceIdentity gives the first member a new Raft log with another member ID.

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -31,123 +32,133 @@ func putSomewhere(t *testing.T, key string, nodes ...*nt.Node) {
 
 // While another member runs, --force-new-cluster must fail and change nothing. This also holds if either member has lost its Raft log.
 func TestForceRefused(t *testing.T) {
-	m := newMembers(t, 3)
-	nodes, stops := m.Start(t)
-	stops[2]()
-	refused := func(who ...int) {
-		t.Helper()
-		n, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
-		if !errors.Is(err, cluster.ErrOthersRunning) {
-			t.Errorf("with others running: %v", err)
-		}
-		if err == nil {
-			_ = n.Close()
-			return
-		}
-		for _, i := range who {
-			id := clusterOf(nodes[i]).Self()
-			if want := fmt.Sprintf("%x (%s) at %s", id.Member, m.Names[i], m.Peers[i]); !strings.Contains(err.Error(), want) {
-				t.Errorf("%v: it does not name %s", err, want)
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 3)
+		nodes, stops := m.Start(t)
+		stops[2]()
+		refused := func(who ...int) {
+			t.Helper()
+			n, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
+			if !errors.Is(err, cluster.ErrOthersRunning) {
+				t.Errorf("with others running: %v", err)
+			}
+			if err == nil {
+				_ = n.Close()
+				return
+			}
+			for _, i := range who {
+				id := clusterOf(nodes[i]).Self()
+				if want := fmt.Sprintf("%x (%s) at %s", id.Member, m.Names[i], m.Peers[i]); !strings.Contains(err.Error(), want) {
+					t.Errorf("%v: it does not name %s", err, want)
+				}
 			}
 		}
-	}
-	refused(0, 1)
-	n, stop := m.StartOne(t, 2)
-	putSomewhere(t, "k", append(nodes[:2], n)...)
-	await.Until(t, "the third member to apply the put", func() bool {
-		kv, err := n.Data.Linearizable(t.Context())
-		return err == nil && kv.Rev == 2 && len(n.Group.Members()) == 3
-	})
-	stop()
-	stops[0]()
-	refused(1)
+		refused(0, 1)
+		n, stop := m.StartOne(t, 2)
+		putSomewhere(t, "k", append(nodes[:2], n)...)
+		await.Until(t, "the third member to apply the put", func() bool {
+			kv, err := n.Data.Linearizable(t.Context())
+			return err == nil && kv.Rev == 2 && len(n.Group.Members()) == 3
+		})
+		stop()
+		stops[0]()
+		refused(1)
 
-	// The flag is also refused if the running member has no quorum and no data. Member 1 starts empty, as if the cluster were new.
-	stops[1]()
-	if err := os.RemoveAll(m.Dir[1]); err != nil {
-		t.Fatal(err)
-	}
-	_, stop = m.StartOne(t, 1)
-	await.Until(t, "the forced start to notice the running members", func() bool {
-		n, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
-		if err == nil {
-			_ = n.Close()
-			t.Fatal("a new cluster was forced while an empty founder was running")
+		// The flag is also refused if the running member has no quorum and no data. Member 1 starts empty, as if the cluster were new.
+		stops[1]()
+		if err := os.RemoveAll(m.Dir[1]); err != nil {
+			t.Fatal(err)
 		}
-		return errors.Is(err, cluster.ErrOthersRunning)
+		_, stop = m.StartOne(t, 1)
+		await.Until(t, "the forced start to notice the running members", func() bool {
+			n, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
+			if err == nil {
+				_ = n.Close()
+				t.Fatal("a new cluster was forced while an empty founder was running")
+			}
+			return errors.Is(err, cluster.ErrOthersRunning)
+		})
+		if err := os.RemoveAll(filepath.Join(m.Dir[2], "member", "raft")); err != nil {
+			t.Fatal(err)
+		}
+		refused()
+		stop()
+		n, _ = m.StartOne(t, 2, "--force-new-cluster")
+		<-clusterOf(n).ForceDone()
+		if len(n.Group.Members()) != 1 {
+			t.Errorf("the members are %v", n.Group.Members())
+		}
 	})
-	if err := os.RemoveAll(filepath.Join(m.Dir[2], "member", "raft")); err != nil {
-		t.Fatal(err)
-	}
-	refused()
-	stop()
-	n, _ = m.StartOne(t, 2, "--force-new-cluster")
-	<-clusterOf(n).ForceDone()
-	if len(n.Group.Members()) != 1 {
-		t.Errorf("the members are %v", n.Group.Members())
-	}
 }
 
 func TestForceIgnoresOtherClusters(t *testing.T) {
-	m := newMembers(t, 2)
-	_, stops := m.Start(t)
-	stops[0]()
-	stops[1]()
-	strangers := newMembers(t, 2)
-	strangers.Peers[0] = m.Peers[1]
-	nodes, _ := strangers.Start(t)
-	n, _ := m.StartOne(t, 0, "--force-new-cluster")
-	<-clusterOf(n).ForceDone()
-	if len(n.Group.Members()) != 1 || len(nodes[0].Group.Members()) != 2 {
-		t.Errorf("the members are %v, those of the other cluster %v", n.Group.Members(), nodes[0].Group.Members())
-	}
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 2)
+		_, stops := m.Start(t)
+		stops[0]()
+		stops[1]()
+		strangers := newMembers(t, 2)
+		strangers.Peers[0] = m.Peers[1]
+		nodes, _ := strangers.Start(t)
+		n, _ := m.StartOne(t, 0, "--force-new-cluster")
+		<-clusterOf(n).ForceDone()
+		if len(n.Group.Members()) != 1 || len(nodes[0].Group.Members()) != 2 {
+			t.Errorf("the members are %v, those of the other cluster %v", n.Group.Members(), nodes[0].Group.Members())
+		}
+	})
 }
 
 // Using --force-new-cluster on one member must not stop the rest of the old cluster. The forced member tells the others that they were
 // removed. The others ignore that report, because they have their own leader.
 func TestForceDoesNotStopOldCluster(t *testing.T) {
-	m := newMembers(t, 3)
-	_, stops := m.Start(t)
-	for _, stop := range stops {
-		stop()
-	}
-	forced, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, _ := m.StartOne(t, 0)
-	b, _ := m.StartOne(t, 1)
-	putSomewhere(t, "k", a, b)
-	nt.Run(t, forced)
-	<-clusterOf(forced).ForceDone()
-	id := clusterOf(forced).Self()
-	for _, n := range []*nt.Node{a, b} {
-		c := clusterOf(n)
-		await.Until(t, "the old member to hear the report of its removal", func() bool { return c.ReportHeard(id.Member) || c.Ended() != nil })
-	}
-	for _, n := range []*nt.Node{a, b} {
-		if err := clusterOf(n).Ended(); err != nil || len(n.Group.Members()) != 3 {
-			t.Fatalf("stop reason %v, members %v; want a running server with 3 members", err, n.Group.Members())
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 3)
+		_, stops := m.Start(t)
+		for _, stop := range stops {
+			stop()
 		}
-	}
-	putSomewhere(t, "k", a, b)
-	if !forced.Group.InCharge() || len(forced.Group.Members()) != 1 {
-		t.Errorf("forced member: got members %v, want it to lead alone", forced.Group.Members())
-	}
+		forced, err := m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster")
+		if err != nil {
+			t.Fatal(err)
+		}
+		a, _ := m.StartOne(t, 0)
+		b, _ := m.StartOne(t, 1)
+		putSomewhere(t, "k", a, b)
+		nt.Run(t, forced)
+		<-clusterOf(forced).ForceDone()
+		id := clusterOf(forced).Self()
+		for _, n := range []*nt.Node{a, b} {
+			c := clusterOf(n)
+			await.Until(t, "the old member to hear the report of its removal", func() bool {
+				return c.ReportHeard(id.Member) || c.Ended() != nil
+			})
+		}
+		for _, n := range []*nt.Node{a, b} {
+			if err := clusterOf(n).Ended(); err != nil || len(n.Group.Members()) != 3 {
+				t.Fatalf("stop reason %v, members %v; want a running server with 3 members", err, n.Group.Members())
+			}
+		}
+		putSomewhere(t, "k", a, b)
+		if !forced.Group.InCharge() || len(forced.Group.Members()) != 1 {
+			t.Errorf("forced member: got members %v, want it to lead alone", forced.Group.Members())
+		}
+	})
 }
 
 // A member that was removed while it was down restarts without a leader. So it must accept a report of its removal from any member.
 func TestRemovedWhileAway(t *testing.T) {
-	m := newMembers(t, 3)
-	nodes, stops := m.Start(t)
-	gone := clusterOf(nodes[2]).Self()
-	stops[2]()
-	await.Until(t, "the removal to be committed", func() bool {
-		return slices.ContainsFunc(nodes[:2], func(n *nt.Node) bool {
-			_, err := clusterOf(n).Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
-			return err == nil || errors.Is(err, mvcc.ErrMemberRemoved)
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 3)
+		nodes, stops := m.Start(t)
+		gone := clusterOf(nodes[2]).Self()
+		stops[2]()
+		await.Until(t, "the removal to be committed", func() bool {
+			return slices.ContainsFunc(nodes[:2], func(n *nt.Node) bool {
+				_, err := clusterOf(n).Change(t.Context(), &mvcc.RemoveMember{ID: gone.Member})
+				return err == nil || errors.Is(err, mvcc.ErrMemberRemoved)
+			})
 		})
+		n, _ := m.StartOne(t, 2)
+		await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
 	})
-	n, _ := m.StartOne(t, 2)
-	await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
 }

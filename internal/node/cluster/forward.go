@@ -51,7 +51,7 @@ func (c *Cluster) findLeader(ctx context.Context) (uint64, *grpc.ClientConn, err
 			case <-moved.Done():
 			}
 		}()
-		conn := c.reach(moved, leader)
+		conn := c.awaitConn(moved, leader)
 		if conn == nil && leader == 0 {
 			<-moved.Done()
 		}
@@ -77,8 +77,8 @@ func (c *Cluster) Conn(id uint64) *grpc.ClientConn {
 	return nil
 }
 
-// reach waits until there is a connection to a member, or ctx ends.
-func (c *Cluster) reach(ctx context.Context, id uint64) *grpc.ClientConn {
+// awaitConn waits until there is a connection to a member, or ctx ends.
+func (c *Cluster) awaitConn(ctx context.Context, id uint64) *grpc.ClientConn {
 	net := c.connections()
 	for id != 0 && net != nil && ctx.Err() == nil {
 		conn, err := net.Conn(id)

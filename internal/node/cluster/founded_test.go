@@ -14,7 +14,7 @@ func TestClusterIDOfSingleServer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m, err := founder(&opts)
+		m, err := founder(FlagsOf(&opts).Founding)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,7 +17,6 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/peer"
@@ -35,7 +34,7 @@ import (
 
 // bootstrap creates the Raft log of a new server, by founding or joining a cluster.
 func (c *Cluster) bootstrap(ctx context.Context, o raft.Options) error {
-	opts := &c.flags
+	opts := &c.flags.Founding
 	hasRaftLog, err := raft.HasRaftLog(o.Dir)
 	if err != nil {
 		return err
@@ -45,7 +44,7 @@ func (c *Cluster) bootstrap(ctx context.Context, o raft.Options) error {
 	if err := c.discover(ctx, hasRaftLog, hasDatabase); err != nil {
 		return err
 	}
-	others, err := opts.Others()
+	others, err := opts.others()
 	if err != nil {
 		return err
 	}
@@ -60,7 +59,7 @@ func (c *Cluster) bootstrap(ctx context.Context, o raft.Options) error {
 		return nil
 	case alone:
 		return c.foundAlone(ctx, o)
-	case hasRaftLog && (opts.ClusterState != config.ClusterStateNew || opts.Discovers() && opts.InitialCluster == ""):
+	case hasRaftLog && (opts.ClusterState != config.ClusterStateNew || opts.discovers() && opts.InitialCluster == ""):
 		return nil
 	case opts.ClusterState != config.ClusterStateNew:
 		return c.join(ctx, o)
@@ -75,10 +74,10 @@ func (c *Cluster) bootstrap(ctx context.Context, o raft.Options) error {
 // foundAlone makes this server the only member of a new cluster. assumeLeadership later records the member in the log.
 // Unlike Cluster.found, foundAlone computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
 func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
-	if err := c.flags.VerifyBootstrap(ctx); err != nil {
+	if err := c.flags.verify(ctx); err != nil {
 		return err
 	}
-	id, err := founder(&c.flags)
+	id, err := founder(c.flags.Founding)
 	if err != nil {
 		return err
 	}
@@ -88,13 +87,13 @@ func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
 // founder returns the member ID and the cluster ID for a new cluster of one member. Normally both IDs follow etcd's formula.
 // With default flags the cluster ID is random instead, so that backups of different stores have different IDs.
 // The random ID is stored in the log, and members that are added later use it too. restore.Dir follows the same rule.
-func founder(o *config.Options) (raft.Identity, error) {
+func founder(o Founding) (raft.Identity, error) {
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
 	if err != nil {
 		return raft.Identity{}, err
 	}
 	id := raft.Identity{Cluster: uint64(cluster), Member: uint64(founders[0].ID)}
-	if o.HasDefaultClusterID() {
+	if o.hasDefaultClusterID() {
 		id.Cluster = rand.Uint64()
 	}
 	return id, nil
@@ -107,9 +106,9 @@ func (c *Cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	if m := ix.Member(); m != nil {
 		id = raft.Identity{Cluster: m.ClusterID, Member: m.ID}
 	} else {
-		err := c.flags.VerifyBootstrap(ctx)
+		err := c.flags.verify(ctx)
 		if err == nil {
-			id, err = founder(&c.flags)
+			id, err = founder(c.flags.Founding)
 		}
 		if err != nil {
 			return err
@@ -118,9 +117,7 @@ func (c *Cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	if c.flags.WALDir != "" {
 		c.warnUnusedWALDir()
 	}
-	o := c.flags
-	o.WALDir = ""
-	return c.log.Adopt(ctx, id, datastore.RaftDir(o))
+	return c.log.Adopt(ctx, id, Dirs{DataDir: c.flags.DataDir}.raftDir())
 }
 
 // warnUnusedWALDir is called at each start of a store that ignores its --wal-dir (see datastore.FindRaftDir).
@@ -130,18 +127,20 @@ func (c *Cluster) warnUnusedWALDir() {
 
 // found creates ("founds") a new cluster from the initial members in the flags. It writes the Raft log only if create is set.
 func (c *Cluster) found(ctx context.Context, o raft.Options, create bool) error {
-	opts := &c.flags
-	if err := opts.VerifyBootstrap(ctx); err != nil {
+	opts := &c.flags.Founding
+	if err := opts.verify(ctx); err != nil {
 		return err
 	}
-	founders, self, err := datastore.Founding(opts)
+	founders, self, err := opts.founders()
 	if err != nil {
 		return err
 	}
-	c.addresses.urls, c.founders = map[uint64][]string{}, founders
+	c.addresses.urls = map[uint64][]string{}
+	c.founders = founders
 	var voters []uint64
 	for _, m := range founders.Members {
-		voters, c.addresses.urls[m.ID] = append(voters, m.ID), m.PeerURLs
+		voters = append(voters, m.ID)
+		c.addresses.urls[m.ID] = m.PeerURLs
 	}
 	if !create {
 		return nil
@@ -156,8 +155,8 @@ func (c *Cluster) found(ctx context.Context, o raft.Options, create bool) error 
 
 // join joins an existing cluster, to which this server must have been added.
 func (c *Cluster) join(ctx context.Context, o raft.Options) error {
-	opts := &c.flags
-	if err := opts.VerifyBootstrap(ctx); err != nil {
+	opts := &c.flags.Founding
+	if err := opts.verify(ctx); err != nil {
 		return err
 	}
 	known := c.joinable
@@ -168,7 +167,7 @@ func (c *Cluster) join(ctx context.Context, o raft.Options) error {
 		}
 	}
 	members := known.Members
-	urls, err := opts.Founders()
+	urls, err := opts.founderURLs()
 	if err != nil {
 		return err
 	}
@@ -218,7 +217,7 @@ func (c *Cluster) fetchMembers(ctx context.Context) (*peer.ClusterView, error) {
 	if c.manager != nil {
 		return c.manager.surveyMembers(ctx)
 	}
-	urls, err := c.flags.Founders()
+	urls, err := c.flags.founderURLs()
 	if err != nil {
 		return nil, err
 	}

@@ -14,16 +14,15 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
-	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
 )
 
 // This file has what a member with --peers does while it knows no leader, and the ways in which such a member begins again.
 
-// Again is the error of a member with --peers that must be closed and opened again. It is no failure.
-type Again struct {
+// Restart is the error of a member with --peers that must be closed and opened again. It is no failure.
+type Restart struct {
 	// Force is set if the operator has ordered this member to recover.
 	Force bool
 	// blank is set if the member never got an entry.
@@ -35,11 +34,11 @@ type Again struct {
 	why    string
 }
 
-func (a *Again) Error() string { return a.why }
+func (r *Restart) Error() string { return r.why }
 
-var errFormer = &Again{why: "this member was removed from the cluster"}
+var errFormer = &Restart{why: "this member was removed from the cluster"}
 
-// prepare reads the notes of the member directory, before the log is opened. It returns an Again if the member must not run.
+// prepare reads the notes of the member directory, before the log is opened. It returns a Restart if the member must not run.
 func (m *manager) prepare(ctx context.Context, o raft.Options) (err error) {
 	m.loadNotes()
 	if !m.recovering {
@@ -57,9 +56,9 @@ func (m *manager) prepare(ctx context.Context, o raft.Options) (err error) {
 	return nil
 }
 
-// former records that this member was removed, and returns errFormer.
-func (m *manager) former() error {
-	if err := noteRemoval(m.flags); err != nil {
+// markRemoved records that this member was removed, and returns errFormer.
+func (m *manager) markRemoved() error {
+	if err := noteRemoval(m.flags.Dirs); err != nil {
 		return err
 	}
 	return errFormer
@@ -67,11 +66,11 @@ func (m *manager) former() error {
 
 // afterClose leaves the data directory as the reason for the stop requires. An entry that has arrived since keeps a blank member's store.
 func (m *manager) afterClose() error {
-	switch again, _ := errors.AsType[*Again](m.ended()); {
-	case again == errFormer:
-		return noteRemoval(m.flags)
-	case again != nil && again.blank && m.log.Applied() == 0:
-		return discard(m.flags)
+	switch restart, _ := errors.AsType[*Restart](m.ended()); {
+	case restart == errFormer:
+		return noteRemoval(m.flags.Dirs)
+	case restart != nil && restart.blank && m.log.Applied() == 0:
+		return discard(m.flags.Dirs)
 	}
 	return nil
 }
@@ -82,22 +81,23 @@ func (m *manager) surveyAll(ctx context.Context) (selfmanage.Survey, *peerspb.St
 	if err != nil {
 		return nil, nil, err
 	}
-	return m.surveyor().ask(ctx, m.everyone(), own), own, nil
+	return m.surveyor().ask(ctx, m.allServers(), own), own, nil
 }
 
-// everyone returns the peers, this server, and the members that --peers lacks.
-func (m *manager) everyone() selfmanage.Peers {
+// allServers returns the peers, this server, and the members that --peers lacks.
+func (m *manager) allServers() selfmanage.Peers {
 	all := slices.Clone(m.peers)
 	add := func(name string, urls []string) {
 		if len(urls) > 0 && !slices.ContainsFunc(all, func(p selfmanage.Peer) bool { return slices.Contains(urls, p.URL) }) {
 			all = append(all, selfmanage.Peer{Name: name, URL: urls[0]})
 		}
 	}
-	ix, self := m.store.Index(), m.Self().Member
+	ix := m.store.Index()
+	self := m.Self().Member
 	add(m.flags.Name, m.ownURLs)
 	for _, x := range slices.Concat(ix.Members(), ix.RemovedMembers()) {
 		if x.ID != self && m.log.Configured(x.ID) {
-			add(x.Name, m.current(x.PeerURLs))
+			add(x.Name, m.currentURLs(x.PeerURLs))
 		}
 	}
 	return all
@@ -123,7 +123,7 @@ func (m *manager) withoutLeader(ctx context.Context) {
 	switch {
 	case lasted < QuietTime || isClosed(m.gone):
 	case own.LastIndex == 0:
-		m.end(&Again{blank: true, why: "this member never got its data, and has no leader"})
+		m.end(&Restart{blank: true, why: "this member never got its data, and has no leader"})
 	default:
 		outage := m.outage(survey)
 		if m.advice.Due(outage.Advice) {
@@ -144,21 +144,21 @@ func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 }
 
 // recoveryNote returns the path of the file that keeps an accepted order to recover across a crash.
-func recoveryNote(o config.Options) string { return filepath.Join(memberDir(o), recoveringName) }
+func recoveryNote(o Dirs) string { return filepath.Join(memberDir(o), recoveringName) }
 
 const recoveringName = "recovering"
 
-func noteRecovery(o config.Options) error {
+func noteRecovery(o Dirs) error {
 	if err := writeDurably(recoveryNote(o), "This member has accepted keelson member recover. Its next start with --peers goes on with that.\n"); err != nil {
 		return errors.Join(fmt.Errorf("note the order: %w", err), forgetRecovery(o))
 	}
 	return nil
 }
 
-func forgetRecovery(o config.Options) error { return removeNote(o, recoveringName) }
+func forgetRecovery(o Dirs) error { return removeNote(o, recoveringName) }
 
 // removeNote removes a file of the member directory for good.
-func removeNote(o config.Options, name string) error {
+func removeNote(o Dirs, name string) error {
 	switch err := os.Remove(filepath.Join(memberDir(o), name)); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
@@ -171,7 +171,7 @@ func removeNote(o config.Options, name string) error {
 // resumesRecovery reports whether a start must go on with a recovery that a stop has interrupted. begun is set if the Raft log may have
 // been changed. Any time may have passed, so the others may have a leader again. Going on would then make a second cluster.
 func (m *manager) resumesRecovery(ctx context.Context, begun bool) (bool, error) {
-	if ordered, err := exists(recoveryNote(m.flags)); err != nil || !ordered && !begun {
+	if ordered, err := exists(recoveryNote(m.flags.Dirs)); err != nil || !ordered && !begun {
 		return false, err
 	}
 	survey := surveyor{m.dialing, new(peerspb.HelloRequest)}.ask(ctx, m.peers, &peerspb.State{PeerUrls: m.ownURLs})
@@ -184,32 +184,46 @@ func (m *manager) resumesRecovery(ctx context.Context, begun bool) (bool, error)
 			"To join that cluster, move this server's data away. To go on with these data instead, stop the other servers and move theirs away", survey[i])
 	}
 	m.logger.Warn("the order to recover is dropped, because the cluster has a leader again", "says", survey[i].Name)
-	return false, forgetRecovery(m.flags)
+	return false, forgetRecovery(m.flags.Dirs)
 }
 
-// obey answers "keelson member recover", and refuses "keelson member accept".
-func (m *manager) obey(ctx context.Context, order selfmanage.Order) {
-	refusal := m.mayRecover(ctx, order)
+// handleOrder answers "keelson member recover", and refuses "keelson member accept".
+func (m *manager) handleOrder(ctx context.Context, order selfmanage.Order) {
+	order, preview := order.Previewed()
+	survey, own, refusal := m.mayRecover(ctx, order)
+	if preview {
+		state := ""
+		if refusal == nil {
+			state = m.outage(survey).Advice
+		}
+		if err := selfmanage.AnswerPreview(m.flags.DataDir, state, refusal); err != nil {
+			m.logger.Error("the preview cannot be answered", "error", err)
+		}
+		return
+	}
 	if refusal == nil {
-		refusal = noteRecovery(m.flags)
+		refusal = m.announceRecovery(ctx, survey, own)
+	}
+	if refusal == nil {
+		refusal = noteRecovery(m.flags.Dirs)
 	}
 	if err := selfmanage.AnswerOrder(m.flags.DataDir, refusal); err != nil {
-		m.logger.Error("the order to recover cannot be answered, and is not carried out", "error", errors.Join(err, forgetRecovery(m.flags)))
+		m.logger.Error("the order to recover cannot be answered, and is not carried out", "error", errors.Join(err, forgetRecovery(m.flags.Dirs)))
 		return
 	}
 	if refusal != nil {
 		m.logger.Warn("the order is refused", "reason", refusal.Error())
 		return
 	}
-	m.end(&Again{Force: true, why: "the operator has ordered this member to recover the cluster"})
+	m.end(&Restart{Force: true, why: "the operator has ordered this member to recover the cluster"})
 }
 
 var errHasLeader = errors.New("the cluster has a leader, and needs no recovery")
 
-// mayRecover returns nil if this member may recover. The other members that run then know that it does.
-func (m *manager) mayRecover(ctx context.Context, order selfmanage.Order) error {
+// mayRecover returns an error unless this member may recover. Otherwise it returns the survey that shows so, and its own state in it.
+func (m *manager) mayRecover(ctx context.Context, order selfmanage.Order) (selfmanage.Survey, *peerspb.State, error) {
 	if order == selfmanage.Accept {
-		return errors.New("this member is not superseded, so there is no loss to accept")
+		return nil, nil, errors.New("this member is not superseded, so there is no loss to accept")
 	}
 	if leader, _, _, _ := m.log.Leader(); leader == 0 && order == selfmanage.Recover {
 		m.compareNow(ctx) // before the survey, which must be recent
@@ -217,17 +231,21 @@ func (m *manager) mayRecover(ctx context.Context, order selfmanage.Order) error 
 	survey, own, err := m.surveyAll(ctx)
 	switch leader, _, _, _ := m.log.Leader(); {
 	case err != nil:
-		return err
+		return nil, nil, err
 	case leader != 0 || own.Leader != 0:
-		return errHasLeader
+		return nil, nil, errHasLeader
 	}
 	switch outage := m.outage(survey); {
 	case outage.Newest != own.Member:
-		return fmt.Errorf("this member must not recover: %s", outage.Advice)
+		return nil, nil, fmt.Errorf("this member must not recover: %s", outage.Advice)
 	case outage.Lossy && order != selfmanage.RecoverWithLoss:
-		return fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice)
+		return nil, nil, fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice)
 	}
-	// Tell the others before this member falls silent. One of them would otherwise seem to have the newest data.
+	return survey, own, nil
+}
+
+// announceRecovery tells the others before this member falls silent. One of them would otherwise seem to have the newest data.
+func (m *manager) announceRecovery(ctx context.Context, survey selfmanage.Survey, own *peerspb.State) error {
 	tell := m.surveyor()
 	var others selfmanage.Peers
 	for _, a := range survey {

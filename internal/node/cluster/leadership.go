@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -86,7 +87,8 @@ func (c *Cluster) stepDownIfUnfit(ctx context.Context) bool {
 		why = "a CORRUPT alarm is raised for it"
 	case err != nil && c.handoverBackoff.over(time.Now()):
 		// This member does not know which members have a working disk. So pass the leadership to each voter in order, until one can write.
-		why, hand = err.Error(), c.log.RotateLeadership
+		why = err.Error()
+		hand = c.log.RotateLeadership
 	default:
 		return false
 	}
@@ -104,22 +106,24 @@ func (c *Cluster) stepDownIfUnfit(ctx context.Context) bool {
 // would rotate rapidly if no member can write. That would keep leases from expiring, because each transfer extends all leases.
 type handoverBackoff struct {
 	last  time.Time // time of the last handover
-	pause time.Duration
+	count int       // handovers in a row
 }
 
 const maxHandoverPause = time.Minute
 
 // over reports whether the current pause has ended. If so, the method starts a longer pause.
 func (p *handoverBackoff) over(now time.Time) bool {
-	if now.Sub(p.last) < p.pause {
+	backoff := wait.Backoff{First: leaderCheck, Max: maxHandoverPause}
+	if now.Sub(p.last) < backoff.Pause(p.count) {
 		return false
 	}
-	p.last, p.pause = now, min(max(2*p.pause, leaderCheck), maxHandoverPause)
+	p.last = now
+	p.count++
 	return true
 }
 
 // reset shortens the pause when the disk works again. A short pause remains, so that a flaky disk cannot cause rapid handovers.
-func (p *handoverBackoff) reset() { p.pause = min(p.pause, leaderCheck) }
+func (p *handoverBackoff) reset() { p.count = min(p.count, 1) }
 
 // assumeLeadership waits until all earlier commits are applied, and then does a new leader's first tasks. It is safe to call again.
 func (c *Cluster) assumeLeadership(ctx context.Context, term uint64) error {
@@ -153,7 +157,8 @@ func (c *Cluster) assumeLeadership(ctx context.Context, term uint64) error {
 
 // singleFounder returns the request that creates a cluster with this server as its only member.
 func (c *Cluster) singleFounder() *mvcc.Bootstrap {
-	id, o := c.Self(), &c.flags
+	id := c.Self()
+	o := &c.flags
 	return &mvcc.Bootstrap{ClusterID: id.Cluster, Members: []*pb.Member{
 		{ID: id.Member, Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: c.clientURLs()},
 	}}
@@ -180,7 +185,7 @@ func (c *Cluster) removeOthers(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := forgetRecovery(c.flags); err != nil {
+	if err := forgetRecovery(c.flags.Dirs); err != nil {
 		return fmt.Errorf("note that the recovery is over: %w", err)
 	}
 	if err := c.log.EndForcing(); err != nil {
@@ -218,7 +223,7 @@ func (c *Cluster) stalled() bool { return isClosed(c.log.Halted()) }
 // abandonOldLeaders fails the forwarded requests that still wait for a former leader. This happens one election timeout after the
 // leader change. The delay lets the former leader learn and report the outcome of these requests.
 func (c *Cluster) abandonOldLeaders(ctx context.Context) error {
-	grace := time.Duration(c.flags.ElectionTimeout) * time.Millisecond
+	grace := c.flags.ElectionTimeout
 	var last uint64
 	for {
 		leader, _, _, moved := c.log.Leader()
@@ -241,9 +246,12 @@ func (c *Cluster) abandonOldLeaders(ctx context.Context) error {
 	}
 }
 
+// leaderlessElections is how many election timeouts a member waits for a leader, as in etcd.
+const leaderlessElections = 3
+
 // detectNoLeader closes c.noLeader after three election timeouts without a leader. etcd uses the same delay.
 func (c *Cluster) detectNoLeader(ctx context.Context) error {
-	timeout := 3 * time.Duration(c.flags.ElectionTimeout) * time.Millisecond
+	timeout := leaderlessElections * c.flags.ElectionTimeout
 	for {
 		leader, leading, moved := c.leader()
 		if leader == 0 && !leading {
@@ -294,7 +302,8 @@ func (c *Cluster) canLead(id uint64) bool { return c.notCorrupt(id) && !c.Active
 // Quorate reports whether a majority of the voters is connected, counting this member.
 func (c *Cluster) Quorate() bool {
 	self := c.Self().Member
-	voters, connected := votersOf(c.store.Index()), 0
+	voters := votersOf(c.store.Index())
+	connected := 0
 	for _, id := range voters {
 		if id == self || !c.ActiveSince(id).IsZero() {
 			connected++
@@ -303,9 +312,12 @@ func (c *Cluster) Quorate() bool {
 	return 2*connected > len(voters)
 }
 
+// indexesTimeout is how long Indexes waits for Raft.
+const indexesTimeout = time.Second
+
 // Indexes implements store.Consensus. If Raft does not answer, both results are the applied index.
 func (c *Cluster) Indexes() (index, applied uint64) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), indexesTimeout)
 	defer cancel()
 	if !c.stalled() {
 		if s, err := c.log.Status(ctx); err == nil {

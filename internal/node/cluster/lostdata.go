@@ -11,7 +11,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/peer"
@@ -43,6 +42,9 @@ func (c *Cluster) hasPublished(id uint64) bool {
 // reportedDataLoss is called when another member reports that this server has lost its Raft entries. This server's check at startup
 // missed the loss, because the reporting member was unreachable then. That member has rejected all of this server's messages since.
 func (c *Cluster) reportedDataLoss(by uint64) {
+	if c.publishing.Load() {
+		return // the refused call is from before the first entry, and this server's own URLs have overtaken it
+	}
 	c.end(fmt.Errorf("member %x %w (as member %x says)", c.memberID(), errBootstrapped, by))
 }
 
@@ -69,7 +71,7 @@ func (c *Cluster) lacksRaft(ix *mvcc.Index) error {
 	case len(members) == 1:
 		err = fmt.Errorf("%w The name in the database is %s. If this server is that one and the log is lost, start it once with --name %[2]s --force-new-cluster", errOtherRaft, members[0].Name)
 	}
-	return fmt.Errorf("%w (looked for in %s)", err, datastore.RaftDir(c.flags))
+	return fmt.Errorf("%w (looked for in %s)", err, c.flags.raftDir())
 }
 
 // forceWithoutRaftLog implements --force-new-cluster after the Raft log was lost. Exactly one member must have this server's name;
@@ -112,7 +114,7 @@ func (c *Cluster) checkFounder(ctx context.Context, self raft.Identity, founders
 	var errs []error
 	for id, urls := range founders {
 		if c.manager != nil {
-			urls = c.manager.current(urls)
+			urls = c.manager.currentURLs(urls)
 		}
 		if id == self.Member || len(urls) == 0 {
 			continue

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -51,58 +52,73 @@ func (m members) refused(t *testing.T, i int, want error) {
 // Two members are removed, added again, and then lose their data. When they restart with their original flags, they must not create a
 // second cluster. The IDs computed from those flags are no longer in the member list, because a member that is added again gets a new ID.
 func TestLostAfterReplacement(t *testing.T) {
-	m := newMembers(t, 3)
-	nodes, stops := m.Start(t)
-	for _, i := range []int{1, 2} {
-		// Any other member may be the first to refuse the start, so each of them must know of each change.
-		founder, others := m.identity(t, i).Member, slices.Delete(slices.Clone(nodes), i, i+1)
-		removed := func(ix *mvcc.Index) bool { return ix.MemberByID(founder) == nil }
-		change(t, &mvcc.RemoveMember{ID: founder}, removed, nodes...)
-		awaitAll(t, others, removed)
-		await.Until(t, "the removed member to stop", func() bool { return clusterOf(nodes[i]).Ended() != nil })
-		stops[i]()
-		if err := os.RemoveAll(m.Dir[i]); err != nil {
-			t.Fatal(err)
-		}
-		m.refused(t, i, cluster.ErrRemovedFounder)
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 3)
+		nodes, stops := m.Start(t)
+		for _, i := range []int{1, 2} {
+			// Any other member may be the first to refuse the start, so each of them must know of each change.
+			founder, others := m.identity(t, i).Member, slices.Delete(slices.Clone(nodes), i, i+1)
+			removed := func(ix *mvcc.Index) bool { return ix.MemberByID(founder) == nil }
+			change(t, &mvcc.RemoveMember{ID: founder}, removed, nodes...)
+			awaitAll(t, others, removed)
+			await.Until(t, "the removed member to stop", func() bool { return clusterOf(nodes[i]).Ended() != nil })
+			stops[i]()
+			if err := os.RemoveAll(m.Dir[i]); err != nil {
+				t.Fatal(err)
+			}
+			m.refused(t, i, cluster.ErrRemovedFounder)
 
-		id := uint64(70 + i)
-		add := &mvcc.AddMember{Member: &pb.Member{ID: id, PeerURLs: m.Peers[i : i+1]}}
-		listed := func(ix *mvcc.Index) bool { return ix.MemberByID(id) != nil }
-		change(t, add, listed, others...)
-		awaitAll(t, others, listed)
-		m.refused(t, i, cluster.ErrAdded)
-		n, err := m.Open(t, i, "existing")
+			id := uint64(70 + i)
+			add := &mvcc.AddMember{Member: &pb.Member{ID: id, PeerURLs: m.Peers[i : i+1]}}
+			listed := func(ix *mvcc.Index) bool { return ix.MemberByID(id) != nil }
+			change(t, add, listed, others...)
+			awaitAll(t, others, listed)
+			m.refused(t, i, cluster.ErrAdded)
+			n, err := m.Open(t, i, "existing")
+			if err != nil {
+				t.Fatal(err)
+			}
+			nodes[i], stops[i] = n, nt.Run(t, n)
+			await.Until(t, "the added member to publish itself", func() bool {
+				added := nodes[0].Data.Index().MemberByID(id)
+				return added != nil && cluster.CheckUnpublished(added.Member) != nil
+			})
+		}
+		stops[1]()
+		stops[2]()
+		for _, i := range []int{1, 2} {
+			if err := os.RemoveAll(m.Dir[i]); err != nil {
+				t.Fatal(err)
+			}
+		}
+		m.refused(t, 1, cluster.ErrBootstrapped)
+		m.refused(t, 2, cluster.ErrBootstrapped)
+
+		// A member that lost its data but passed the startup check must stop when a member with data comes back. Member 1 passes the check
+		// because member 0, which has the data, is down. Member 1 alone has no majority.
+		stops[0]()
+		n, err := m.Open(t, 1, config.ClusterStateNew)
 		if err != nil {
 			t.Fatal(err)
 		}
-		nodes[i], stops[i] = n, nt.Run(t, n)
-		await.Until(t, "the added member to publish itself", func() bool {
-			added := nodes[0].Data.Index().MemberByID(id)
-			return added != nil && cluster.CheckUnpublished(added.Member) != nil
-		})
-	}
-	stops[1]()
-	stops[2]()
-	for _, i := range []int{1, 2} {
-		if err := os.RemoveAll(m.Dir[i]); err != nil {
-			t.Fatal(err)
-		}
-	}
-	m.refused(t, 1, cluster.ErrBootstrapped)
-	m.refused(t, 2, cluster.ErrBootstrapped)
+		stop := nt.Run(t, n)
+		m.StartOne(t, 0)
+		await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
+		stop()
+		m.refused(t, 1, cluster.ErrBootstrapped)
+		m.refused(t, 2, cluster.ErrBootstrapped)
+	})
+}
 
-	// A member that lost its data but passed the startup check must stop when a member with data comes back. Member 1 passes the check
-	// because member 0, which has the data, is down. Member 1 alone has no majority.
-	stops[0]()
-	n, err := m.Open(t, 1, config.ClusterStateNew)
-	if err != nil {
-		t.Fatal(err)
-	}
-	stop := nt.Run(t, n)
-	m.StartOne(t, 0)
-	await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
-	stop()
-	m.refused(t, 1, cluster.ErrBootstrapped)
-	m.refused(t, 2, cluster.ErrBootstrapped)
+// A new member's first call says that it has no entries. On a slow link it arrives after the member has published itself.
+func TestLateFirstCallStopsNoNewMember(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, _ := newMembers(t, 2).Start(t)
+		for i, n := range nodes {
+			clusterOf(n).ReportedDataLoss(clusterOf(nodes[1-i]).Self().Member)
+			if err := clusterOf(n).Ended(); err != nil {
+				t.Error(err)
+			}
+		}
+	})
 }

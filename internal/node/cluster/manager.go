@@ -15,18 +15,18 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file has what the leader does with --peers. admit.go answers other servers, and leaderless.go is for a member without a leader.
-// The rules, such as F4, are in internal/selfmanage/DESIGN.md.
+// The rules, such as F4, are in internal/node/cluster/selfmanage/DESIGN.md.
 
 const (
-	// The manager looks at the cluster every busyLook while something is changing, and else every idleLook.
-	busyLook, idleLook = 100 * time.Millisecond, time.Second
+	// The manager looks at the cluster every busyInterval while something is changing, and else every idleInterval.
+	busyInterval, idleInterval = 100 * time.Millisecond, time.Second
 	// awayTime is how long a learner may be silent while another peer waits to join.
 	awayTime = 15 * time.Second
 	// catchUpTime is how far a member may be behind the leader, and still count as caught up.
@@ -64,16 +64,16 @@ type manager struct {
 	// inherited has the members as they were when this one first caught up with a leader. It is nil until then.
 	inherited atomic.Pointer[[]*mvcc.Member]
 
-	compareBackup func(context.Context, Holdings) *peerspb.Backup // nil without backups
-	backup        atomic.Pointer[peerspb.Backup]                  // the newest comparison
+	compareBackup func(context.Context, DataExtent) *peerspb.Backup // nil without backups
+	backup        atomic.Pointer[peerspb.Backup]                    // the newest comparison
 
-	poke chan struct{} // asks for a look; capacity 1
-	// turn is a lock. It holds one element while a goroutine decides and changes the members. It guards the next fields.
-	turn     chan struct{}
-	term     uint64
-	mark     uint64 // a recent commit index
-	markedAt time.Time
-	lastSeen map[uint64]time.Time
+	wakeup chan struct{} // asks for a check; capacity 1
+	// membersLock holds one element while a goroutine decides and changes the members. It guards the next fields.
+	membersLock chan struct{}
+	term        uint64
+	mark        uint64 // a recent commit index
+	markedAt    time.Time
+	lastSeen    map[uint64]time.Time
 
 	// Only manager.run uses these fields.
 	leaderlessSince, troubleSince, surveyedAt time.Time
@@ -85,7 +85,7 @@ type manager struct {
 func newManager(c *Cluster, o Options) *manager {
 	m := &manager{
 		Cluster: c, peers: o.Peers, initialSize: o.initialSize(), ownURLs: o.ownURLs(), checksPeers: o.ChecksPeers,
-		poke: make(chan struct{}, 1), turn: make(chan struct{}, 1), compareBackup: o.CompareBackup,
+		wakeup: make(chan struct{}, 1), membersLock: make(chan struct{}, 1), compareBackup: o.CompareBackup,
 	}
 	m.forgetComparison()
 	return m
@@ -113,7 +113,7 @@ func (m *manager) firstSize(ix *mvcc.Index) *mvcc.WantedSize {
 func (m *manager) run(ctx context.Context) error {
 	m.awaitForceDone(ctx)
 	for ctx.Err() == nil && !isClosed(m.gone) {
-		pause := idleLook
+		pause := idleInterval
 		leader, _, leading, moved := m.log.Leader()
 		if leader != 0 {
 			m.leaderlessSince = time.Time{}
@@ -125,16 +125,16 @@ func (m *manager) run(ctx context.Context) error {
 		if !leading {
 			m.troubleSince = time.Time{}
 		} else if m.lead(ctx) {
-			pause = busyLook
+			pause = busyInterval
 		}
 		m.checkFlags()
 		if order := selfmanage.TakeOrder(m.flags.DataDir); order != selfmanage.NoOrder {
-			m.obey(ctx, order)
+			m.handleOrder(ctx, order)
 		}
 		select {
 		case <-ctx.Done():
 		case <-moved:
-		case <-m.poke:
+		case <-m.wakeup:
 		case <-time.After(pause):
 		}
 	}
@@ -150,24 +150,24 @@ func (m *manager) callFirstPeer(ctx context.Context) error {
 		if len(all) > 0 && !slices.ContainsFunc(all, func(x *mvcc.Member) bool { return slices.Contains(x.PeerURLs, first) }) {
 			_, _ = m.surveyor().hello(ctx, first) // only the call counts
 		}
-		if !wait.Sleep(ctx, idleLook) {
+		if !wait.Sleep(ctx, idleInterval) {
 			return nil
 		}
 	}
 }
 
-func (m *manager) lookSoon() {
+func (m *manager) checkSoon() {
 	select {
-	case m.poke <- struct{}{}:
+	case m.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// inTurn calls fn while no other goroutine changes the members by the rules.
-func (m *manager) inTurn(ctx context.Context, fn func() error) error {
+// withMembersLock calls fn while no other goroutine changes the members by the rules.
+func (m *manager) withMembersLock(ctx context.Context, fn func() error) error {
 	select {
-	case m.turn <- struct{}{}:
-		defer func() { <-m.turn }()
+	case m.membersLock <- struct{}{}:
+		defer func() { <-m.membersLock }()
 		return fn()
 	case <-ctx.Done():
 		return ctx.Err()
@@ -185,11 +185,11 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 	var obstacle error
 	stepping, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	err := m.inTurn(stepping, func() (err error) {
+	err := m.withMembersLock(stepping, func() (err error) {
 		if err := m.disarmRemoved(stepping, ix); err != nil {
 			return err
 		}
-		if err := m.mendURLs(stepping); err != nil {
+		if err := m.updateMovedURLs(stepping); err != nil {
 			return err
 		}
 		// A cluster at rest is judged from memory, and sends nothing.
@@ -203,14 +203,14 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 			return err
 		}
 		step, obstacle = v.Next()
-		return m.take(stepping, step)
+		return m.applyStep(stepping, step)
 	})
 	switch {
 	case err != nil:
 		m.warnIfLasting(func() string { return "the members cannot be changed: " + err.Error() })
 	case step.Action != 0:
 		m.troubleSince = time.Time{}
-		m.lookSoon()
+		m.checkSoon()
 	case obstacle != nil:
 		m.warnIfLasting(func() string { return "the cluster cannot shrink: " + obstacle.Error() })
 	case v.Size().Voters < v.Wanted:
@@ -236,7 +236,7 @@ func (m *manager) disarmRemoved(ctx context.Context, ix *mvcc.Index) error {
 	return nil
 }
 
-func (m *manager) take(ctx context.Context, s selfmanage.Step) (err error) {
+func (m *manager) applyStep(ctx context.Context, s selfmanage.Step) (err error) {
 	who := []any{"name", s.Member.Name, "member", fmt.Sprintf("%x", s.Member.ID)}
 	switch s.Action {
 	case selfmanage.Promote:
@@ -255,7 +255,7 @@ func (m *manager) take(ctx context.Context, s selfmanage.Step) (err error) {
 	return err
 }
 
-// currentView returns a view with every committed change, after Raft has taken up those changes. The caller has the turn.
+// currentView returns a view with every committed change, after Raft has taken up those changes. The caller holds membersLock.
 func (m *manager) currentView(ctx context.Context) (*selfmanage.View, error) {
 	if _, _, leading, _ := m.log.Leader(); !leading {
 		return nil, drivers.ErrNotLeader
@@ -268,7 +268,7 @@ func (m *manager) currentView(ctx context.Context) (*selfmanage.View, error) {
 		return nil, drivers.ErrNoLeader // assumeLeadership has not finished
 	}
 	if ix.WantedSize().Members == 0 {
-		if err := m.begin(ctx, ix); err != nil {
+		if err := m.recordFirstSize(ctx, ix); err != nil {
 			return nil, err
 		}
 	}
@@ -278,8 +278,8 @@ func (m *manager) currentView(ctx context.Context) (*selfmanage.View, error) {
 	return m.view(ctx, m.store.Index())
 }
 
-// begin records the first wanted size. A single member also records its peer URL: it may come from a restore, or have run alone.
-func (m *manager) begin(ctx context.Context, ix *mvcc.Index) error {
+// recordFirstSize records the first wanted size. A single member also records its peer URL: it may come from a restore, or have run alone.
+func (m *manager) recordFirstSize(ctx context.Context, ix *mvcc.Index) error {
 	if all := ix.Members(); len(all) == 1 && len(m.ownURLs) > 0 && !slices.Equal(all[0].PeerURLs, m.ownURLs) {
 		if _, err := m.Change(ctx, &mvcc.UpdateMember{ID: all[0].ID, PeerURLs: m.ownURLs}); err != nil {
 			return err
@@ -291,7 +291,7 @@ func (m *manager) begin(ctx context.Context, ix *mvcc.Index) error {
 	return err
 }
 
-// view describes the members of ix, as the leader sees them. The caller has the turn.
+// view describes the members of ix, as the leader sees them. The caller holds membersLock.
 func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, error) {
 	s, err := m.log.Status(ctx)
 	if err != nil {
@@ -302,9 +302,13 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	}
 	now := time.Now()
 	if s.Term != m.term {
-		m.term, m.mark, m.markedAt, m.lastSeen = s.Term, s.Last, now, nil
+		m.term = s.Term
+		m.mark = s.Last
+		m.markedAt = now
+		m.lastSeen = nil
 	}
-	size, seen := ix.WantedSize(), map[uint64]time.Time{}
+	size := ix.WantedSize()
+	seen := map[uint64]time.Time{}
 	v := &selfmanage.View{Peers: m.peers, Wanted: size.Members, Founding: size.Founding, Self: s.ID}
 	for _, x := range ix.Members() {
 		p := s.Progress[x.ID]
@@ -318,7 +322,8 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 		})
 	}
 	if m.lastSeen = seen; now.Sub(m.markedAt) > catchUpTime {
-		m.mark, m.markedAt = s.Commit, now
+		m.mark = s.Commit
+		m.markedAt = now
 	}
 	return v, nil
 }
@@ -406,7 +411,7 @@ func (c *Cluster) Resize(ctx context.Context, members int) (size selfmanage.Size
 	if m == nil {
 		return size, selfmanage.ErrUnmanaged
 	}
-	err := m.inTurn(ctx, func() error {
+	err := m.withMembersLock(ctx, func() error {
 		v, err := m.currentView(ctx)
 		if err != nil {
 			return err
@@ -417,7 +422,7 @@ func (c *Cluster) Resize(ctx context.Context, members int) (size selfmanage.Size
 			}
 			c.logger.Info("the wanted size has changed", "from", v.Wanted, "to", members)
 			v.Wanted = members
-			m.lookSoon()
+			m.checkSoon()
 		}
 		size = v.Size()
 		return nil

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ func (c *Cluster) ActiveSince(id uint64) time.Time {
 
 // Progress implements etcdv3.Members.
 func (c *Cluster) Progress(id uint64) (etcdv3.Progress, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout())
+	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout)
 	defer cancel()
 	s, err := c.log.Status(ctx)
 	switch p, known := s.Progress[id]; {
@@ -61,19 +62,47 @@ func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 		c.openOnce.Do(func() { close(c.open) })
 	}
 	resp, err := c.store.Do(ctx, request, 0)
+	if errors.Is(err, mvcc.ErrMemberRemoved) { // this may repeat a removal that is not in effect yet
+		return nil, cmp.Or(c.AwaitMembersInEffect(ctx), err)
+	}
 	if err != nil {
 		return nil, err
 	}
 	members := mvcc.Messages(resp.([]*mvcc.Member))
 	c.membersChanged(c.store.Index())
-	switch err := c.configure(ctx); {
-	case err == nil, errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader), errors.Is(err, drivers.ErrNoQuorum):
-		// Report success even if this member has lost the leadership or the quorum. The change is already in the log,
-		// and the next leader will update Raft's configuration.
-	default:
+	err = c.configure(ctx)
+	if errors.Is(err, drivers.ErrNotLeader) || errors.Is(err, drivers.ErrNoLeader) || errors.Is(err, drivers.ErrNoQuorum) {
+		err = c.AwaitMembersInEffect(ctx) // the change is in the log, so the next leader completes it
+	}
+	if err != nil {
 		return nil, err
 	}
 	return members, nil
+}
+
+// AwaitMembersInEffect waits until Raft's configuration matches the members in the log. Until then Raft may need the vote of a removed
+// member. So nobody must learn earlier that the member can be switched off.
+func (c *Cluster) AwaitMembersInEffect(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout)
+	defer cancel()
+	for !c.membersInEffect() {
+		if !wait.Sleep(ctx, c.flags.HeartbeatInterval/10) {
+			return drivers.ErrNoQuorum
+		}
+	}
+	return nil
+}
+
+func (c *Cluster) membersInEffect() bool {
+	ix := c.store.Index()
+	if want := wanted(ix); len(want) == 0 || c.log.ConfigMatches(want) {
+		return true
+	}
+	// A removed member may miss the commit. The others refuse it only after they have applied that.
+	removed := ix.Removed(c.Self().Member)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return removed && len(c.removalReports.heard) > 0
 }
 
 // configure makes Raft's configuration match the members in the log. Calls run one at a time, and a call makes no change after the Raft
@@ -136,10 +165,12 @@ func (c *Cluster) publish(ctx context.Context) error {
 		case c.log.AwaitsFirstEntry():
 			// Do not publish before the first Raft entry arrives. Other members take published URLs as proof that this member has entries.
 		case conn == nil:
+			c.publishing.Store(true)
 			if _, err = c.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.flags.Name, ClientURLs: urls}, 0); err == nil {
 				return nil
 			}
 		default:
+			c.publishing.Store(true)
 			_, err = peerpb.NewPeerClient(conn).Publish(ctx, &peerpb.PublishRequest{Name: c.flags.Name, ClientUrls: urls})
 		}
 		if err != nil {

@@ -8,13 +8,13 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file lets members find each other through --peers when the peer URLs in the log are out of date. The rules M1 to M4 are in
-// internal/selfmanage/DESIGN.md.
+// internal/node/cluster/selfmanage/DESIGN.md.
 
 func (m *manager) lists(url string) bool {
 	return slices.ContainsFunc(m.peers, func(p selfmanage.Peer) bool { return p.URL == url })
@@ -58,7 +58,7 @@ func (m *manager) leaveBehind(gone []*mvcc.Member) {
 // inheritURLs sets manager.inherited. The log of a starting member may lack an earlier move: the member was down, or was killed before it
 // had saved the commit index.
 func (m *manager) inheritURLs(ctx context.Context) error {
-	for wait.Sleep(ctx, busyLook) && !isClosed(m.gone) {
+	for wait.Sleep(ctx, busyInterval) && !isClosed(m.gone) {
 		if leader, _, _, _ := m.log.Leader(); leader == 0 {
 			continue
 		}
@@ -94,8 +94,8 @@ func (m *manager) connectedAt(x *mvcc.Member) string {
 	return ""
 }
 
-// current returns the URLs without those that the members have left behind.
-func (m *manager) current(urls []string) []string {
+// currentURLs returns the URLs without those that the members have left behind.
+func (m *manager) currentURLs(urls []string) []string {
 	onlyListed := m.onlyListed.Load() // first, because finishMove clears it last
 	old := m.notes.Load().GetLeftBehind()
 	return slices.DeleteFunc(slices.Clone(urls), func(url string) bool { return (onlyListed || slices.Contains(old, url)) && !m.lists(url) })
@@ -106,7 +106,7 @@ func (m *manager) newURL(id uint64, urls []string) string {
 	if url := m.foundAt[id]; url != "" {
 		return url
 	}
-	if x := m.store.Index().MemberByID(id); x != nil && len(urls) > 0 && len(m.current(urls)) == 0 {
+	if x := m.store.Index().MemberByID(id); x != nil && len(urls) > 0 && len(m.currentURLs(urls)) == 0 {
 		if rank := m.peers.Rank(x.Name); rank >= 0 {
 			return m.peers[rank].URL
 		}
@@ -124,7 +124,7 @@ func (c *Cluster) routes() map[uint64][]string {
 	for id, urls := range c.addresses.urls {
 		if url := m.newURL(id, urls); url != "" {
 			routes[id] = []string{url}
-		} else if urls = m.current(urls); len(urls) > 0 {
+		} else if urls = m.currentURLs(urls); len(urls) > 0 {
 			routes[id] = urls
 		}
 	}
@@ -135,7 +135,8 @@ func (c *Cluster) routes() map[uint64][]string {
 func (m *manager) relocate(h selfmanage.History, survey selfmanage.Survey) {
 	ix := m.store.Index()
 	m.mu.Lock()
-	before, known := m.foundAt, maps.Clone(m.addresses.urls)
+	before := m.foundAt
+	known := maps.Clone(m.addresses.urls)
 	m.mu.Unlock()
 	found := map[uint64]string{}
 	for _, x := range ix.Members() {
@@ -169,8 +170,8 @@ func (m *manager) callerURL(id uint64) string {
 	return m.newURL(id, m.addresses.urls[id])
 }
 
-// mendURLs implements rule M3. The caller has the turn.
-func (m *manager) mendURLs(ctx context.Context) error {
+// updateMovedURLs implements rule M3. The caller holds membersLock.
+func (m *manager) updateMovedURLs(ctx context.Context) error {
 	for _, x := range m.store.Index().Members() {
 		url := m.callerURL(x.ID)
 		if ix := m.store.Index(); x.ID == m.Self().Member {

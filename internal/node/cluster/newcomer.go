@@ -14,13 +14,14 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 )
 
+// newcomerBackoff is the pause between two attempts to found or join.
+var newcomerBackoff = wait.Backoff{First: 100 * time.Millisecond, Max: 2 * time.Second}
+
 const (
-	// The pause between two attempts of a Newcomer is an eighth of the time waited, within these bounds.
-	minNewcomerPause, maxNewcomerPause = 100 * time.Millisecond, 2 * time.Second
 	// joinTimeout limits a request to join. The leader calls back, and may commit two changes of members.
 	joinTimeout = 20 * time.Second
 )
@@ -38,9 +39,9 @@ type Newcomer struct {
 	// files is the result of listFiles from before remains was read.
 	files string
 
-	hush   func()
-	opened time.Time
-	calls  memberCalls
+	closePort func()
+	opened    time.Time
+	calls     memberCalls
 
 	mu      sync.Mutex
 	nonce   uint64
@@ -58,20 +59,21 @@ func NewNewcomer(ctx context.Context, o Options, former bool) (*Newcomer, error)
 
 func (n *Newcomer) open(ctx context.Context) error {
 	o := n.o
-	n.rank, n.nonce = o.Peers.Rank(o.Flags.Name), rand.Uint64()
+	n.rank = o.Peers.Rank(o.Flags.Name)
+	n.nonce = rand.Uint64()
 	n.terms = fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", o.Peers, o.initialSize(), o.Flags.RestoreIfEmpty)
 	refuse := func(_ any, stream grpc.ServerStream) error {
 		n.calls.note(stream)
 		return status.Errorf(codes.Unavailable, "%s is no member, and waits to found or join a cluster", o.Flags.Name)
 	}
 	var err error
-	n.hush, err = servePeerPort(ctx, o, refuse, func(g *grpc.Server) { peerspb.RegisterPeersServer(g, n) })
+	n.closePort, err = servePeerPort(ctx, o, refuse, func(g *grpc.Server) { peerspb.RegisterPeersServer(g, n) })
 	n.opened = time.Now()
 	return err
 }
 
 // Close closes the peer port.
-func (n *Newcomer) Close() { n.hush() }
+func (n *Newcomer) Close() { n.closePort() }
 
 // Hello implements peerspb.PeersServer.
 func (n *Newcomer) Hello(ctx context.Context, r *peerspb.HelloRequest) (*peerspb.State, error) {
@@ -93,7 +95,8 @@ func (n *Newcomer) state() *peerspb.State {
 func (n *Newcomer) setJoining(joining bool) uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.nonce, n.joining = rand.Uint64(), joining
+	n.nonce = rand.Uint64()
+	n.joining = joining
 	return n.nonce
 }
 
@@ -106,13 +109,13 @@ func (n *Newcomer) Await(ctx context.Context, waits func(reason error)) (*peersp
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case reason == nil && n.phase != peerspb.State_EMPTY:
-			n.o.Logger.Warn("the data of the removed member are set aside; you may delete them", "kept", memberDir(n.o.Flags)+asideSuffix)
-			return admission, setAside(n.o.Flags)
+			n.o.Logger.Warn("the data of the removed member are set aside; you may delete them", "kept", memberDir(n.o.Flags.Dirs)+asideSuffix)
+			return admission, setAside(n.o.Flags.Dirs)
 		case reason == nil:
 			return admission, nil
 		}
 		waits(reason)
-		wait.Sleep(ctx, min(max(time.Since(start)/8, minNewcomerPause), maxNewcomerPause))
+		wait.Sleep(ctx, newcomerBackoff.PollPause(time.Since(start)))
 	}
 }
 
@@ -135,25 +138,25 @@ func (n *Newcomer) attempt(ctx context.Context) (*peerspb.Admission, error) {
 	case led != nil:
 		return n.join(ctx, led)
 	case first.HasMember():
-		return nil, Passing{errors.New(first.Outage(0).Advice)}
+		return nil, Transient{errors.New(first.Outage(0).Advice)}
 	}
 	if err := first.Vacant(n.terms); err != nil {
-		return nil, Passing{err}
+		return nil, Transient{err}
 	}
 	if n.rank > 0 {
-		return nil, Passing{fmt.Errorf("all peers are empty, and %s founds the cluster: see its log", n.o.Peers[0].Name)}
+		return nil, Transient{fmt.Errorf("all peers are empty, and %s founds the cluster: see its log", n.o.Peers[0].Name)}
 	}
 	if from, ok := n.calls.recent(); ok {
-		return nil, Passing{fmt.Errorf("all of --peers are empty, but a member at %s calls this server, so a cluster exists: add its members to --peers", from)}
+		return nil, Transient{fmt.Errorf("all of --peers are empty, but a member at %s calls this server, so a cluster exists: add its members to --peers", from)}
 	}
 	if time.Since(n.opened) < callInterval {
-		return nil, Passing{errListening}
+		return nil, Transient{errListening}
 	}
 	return nil, selfmanage.MayFound(first, n.survey(ctx), n.terms)
 }
 
-// Passing marks a reason to wait that is normal for some seconds, for example during an election or while the peers start.
-type Passing struct{ error }
+// Transient marks a reason to wait that is normal for some seconds, for example during an election or while the peers start.
+type Transient struct{ error }
 
 // join asks the leader that a member knows.
 func (n *Newcomer) join(ctx context.Context, led *peerspb.State) (*peerspb.Admission, error) {
@@ -167,7 +170,7 @@ func (n *Newcomer) join(ctx context.Context, led *peerspb.State) (*peerspb.Admis
 	if led.Leader != led.Member {
 		i := slices.IndexFunc(led.Members, func(m *peerspb.Member) bool { return m.Id == led.Leader })
 		if i < 0 || len(led.Members[i].PeerUrls) == 0 {
-			return nil, Passing{fmt.Errorf("%s does not know the leader's URL yet", led.Name)}
+			return nil, Transient{fmt.Errorf("%s does not know the leader's URL yet", led.Name)}
 		}
 		urls = led.Members[i].PeerUrls
 	}
@@ -188,5 +191,5 @@ func (n *Newcomer) join(ctx context.Context, led *peerspb.State) (*peerspb.Admis
 	if status.Code(err) == codes.Unimplemented {
 		return nil, fmt.Errorf("the leader at %s admits nobody: %w", urls[0], errNoPeersFlag)
 	}
-	return nil, Passing{fmt.Errorf("the leader at %s has not admitted this server: %w", urls[0], plainError(err))}
+	return nil, Transient{fmt.Errorf("the leader at %s has not admitted this server: %w", urls[0], plainError(err))}
 }

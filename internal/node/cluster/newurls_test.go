@@ -3,7 +3,6 @@ package cluster_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -12,9 +11,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -22,8 +22,7 @@ import (
 func countCalls(t *testing.T, urls []string) *atomic.Int64 {
 	calls := new(atomic.Int64)
 	for _, url := range urls {
-		l := nt.Must[net.Listener](t)(net.Listen("tcp", strings.TrimPrefix(url, "http://")))
-		t.Cleanup(func() { _ = l.Close() })
+		l := bubble.Listen(t, strings.TrimPrefix(url, "http://"))
 		go func() {
 			for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
 				calls.Add(1)
@@ -46,7 +45,7 @@ func TestNewPeerURLs(t *testing.T) {
 			s.NeverLogged("condition=", s.All()...)
 		}
 	}
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"for all":   moves(func(t *testing.T, s *nt.Site) { s.Peers = nt.NewMembers(t, 3).Peers }),
 		"for two":   moves(func(t *testing.T, s *nt.Site) { copy(s.Peers, nt.NewMembers(t, 2).Peers) }),
 		"exchanged": moves(func(_ *testing.T, s *nt.Site) { s.Peers = append(s.Peers[1:], s.Peers[0]) }),
@@ -102,7 +101,7 @@ func TestPeerURLsMoveTwice(t *testing.T) {
 		awaitWhole(s, "first")
 		s.NeverLogged("begins again", s.All()...)
 	}
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"onward": func(t *testing.T) {
 			s, first := moveFirst(t)
 			calls := countCalls(t, slices.Concat(first, s.Peers))

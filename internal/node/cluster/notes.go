@@ -12,9 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -58,7 +59,7 @@ func writeNote(path string, note versioned) error {
 		err = writeDurably(path+".new", string(data))
 	}
 	if err == nil {
-		err = os.Rename(path+".new", path)
+		err = disk.RenameFile(path+".new", path)
 	}
 	if err == nil {
 		err = syncdir.Sync(filepath.Dir(path))
@@ -69,7 +70,7 @@ func writeNote(path string, note versioned) error {
 	return nil
 }
 
-func (m *manager) notesPath() string { return filepath.Join(memberDir(m.flags), notesName) }
+func (m *manager) notesPath() string { return filepath.Join(memberDir(m.flags.Dirs), notesName) }
 
 func (m *manager) loadNotes() {
 	notes := new(peerspb.Notes)
@@ -83,7 +84,9 @@ func (m *manager) loadNotes() {
 func (m *manager) changeNotes(change func(*peerspb.Notes)) error {
 	n := proto.CloneOf(m.notes.Load())
 	change(n)
-	n.Version, n.Forks, n.LeftBehind = notesVersion, lastOf(n.Forks, maxForks), lastOf(n.LeftBehind, maxLeftBehind)
+	n.Version = notesVersion
+	n.Forks = lastOf(n.Forks, maxForks)
+	n.LeftBehind = lastOf(n.LeftBehind, maxLeftBehind)
 	m.notes.Store(n)
 	return writeNote(m.notesPath(), n)
 }
@@ -113,7 +116,8 @@ func (m *manager) forks(ix *mvcc.Index) []*peerspb.Fork {
 
 // learnForks notes the forks of this history that other members know.
 func (m *manager) learnForks(survey selfmanage.Survey) {
-	ix, known := m.store.Index(), m.forks(m.store.Index())
+	ix := m.store.Index()
+	known := m.forks(m.store.Index())
 	all := slices.Clone(known)
 	for _, a := range survey {
 		for _, f := range lastOf(a.State.GetForks(), maxForks) {
@@ -176,11 +180,12 @@ func (m *manager) endFork(ix *mvcc.Index) error {
 		case f.GetRecovery() && m.revived != nil && len(n.Forks) > 0:
 			// The member was alone already. So the operator's decision goes to the fork that made it so.
 			last := n.Forks[len(n.Forks)-1]
-			last.Recovery, last.Overrules = true, lastOf(append(last.Overrules, f.Overrules...), maxForks)
+			last.Recovery = true
+			last.Overrules = lastOf(append(last.Overrules, f.Overrules...), maxForks)
 		}
 	})
 	if err != nil {
 		return err
 	}
-	return removeNote(m.flags, supersededName)
+	return removeNote(m.flags.Dirs, supersededName)
 }

@@ -11,6 +11,6 @@ func TestNoDirectIOReachesTheLog(t *testing.T) {
 	for arg, want := range map[string]bool{"--name=a": false, "--no-direct-io": true} {
 		flags, _, err := config.Load(config.Input{Args: []string{arg}})
 		kt.OK(t, err)
-		kt.Equal(t, raftOptions(flags, "", "", nil).NoDirectIO, want)
+		kt.Equal(t, raftOptions(FlagsOf(&flags), "", "", nil).NoDirectIO, want)
 	}
 }

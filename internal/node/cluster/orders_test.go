@@ -6,15 +6,19 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
-// order repeats an order until the server accepts it.
+// order repeats an order until the server accepts it. A preview comes first: a server that obeyed that would refuse the order.
 func order(t *testing.T, s *nt.Site, o selfmanage.Order, i int) {
 	t.Helper()
 	s.AwaitOrders(i)
+	await.Success(t, "the preview", func(context.Context) error {
+		_, err := o.Preview(nt.Patient(t), s.Dir[i])
+		return err
+	})
 	await.Success(t, "the server to accept the order", func(context.Context) error { return o.Give(nt.Patient(t), s.Dir[i]) })
 }
 
@@ -28,6 +32,9 @@ func refused(t *testing.T, s *nt.Site, o selfmanage.Order, i int, reason string)
 			return await.GiveUp(errors.New("the server has accepted the order"))
 		case !strings.Contains(err.Error(), reason):
 			return err
+		}
+		if _, err := o.Preview(nt.Patient(t), s.Dir[i]); err == nil || !strings.Contains(err.Error(), reason) {
+			return errors.Join(errors.New("the preview lacks the refusal"), err)
 		}
 		return nil
 	})

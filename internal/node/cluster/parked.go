@@ -19,8 +19,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -32,18 +32,19 @@ const supersededName = "superseded"
 
 // giveWay stops this member, because another history serves. The next Open decides about its data: only then has it stopped writing.
 func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
-	note.Version, note.Own = notesVersion, own
-	if err := writeNote(filepath.Join(memberDir(m.flags), supersededName), note); err != nil {
+	note.Version = notesVersion
+	note.Own = own
+	if err := writeNote(filepath.Join(memberDir(m.flags.Dirs), supersededName), note); err != nil {
 		m.end(fmt.Errorf("%s, so this member must not serve: %w", note.Why, err))
 		return
 	}
-	m.end(&Again{why: note.Why})
+	m.end(&Restart{why: note.Why})
 }
 
-// checkSuperseded returns an Again if this member has given way, unless the operator has ordered it to recover.
+// checkSuperseded returns a Restart if this member has given way, unless the operator has ordered it to recover.
 func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
 	note := new(peerspb.Supersession)
-	switch err := readNote(filepath.Join(memberDir(m.flags), supersededName), note); {
+	switch err := readNote(filepath.Join(memberDir(m.flags.Dirs), supersededName), note); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
@@ -53,12 +54,14 @@ func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
 		m.revived = note
 		return nil
 	}
-	o.Database.ReadOnly, o.Logger = true, slog.New(slog.DiscardHandler)
+	o.Database.ReadOnly = true
+	o.Logger = slog.New(slog.DiscardHandler)
 	log, err := raft.Open(ctx, o)
 	if err != nil {
 		return err
 	}
-	f, end := note.Split, log.Split()
+	f := note.Split
+	end := log.Split()
 	id, _ := log.Identity()
 	wrote := f == nil || log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
 	if err := log.Close(); err != nil {
@@ -66,11 +69,18 @@ func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
 	}
 	if !wrote {
 		m.logger.Info("this member has no writes that the other history lacks")
-		return m.former()
+		return m.markRemoved()
 	}
 	own := cmp.Or(note.Own, new(peerspb.State))
-	own.Phase, own.Name, own.PeerUrls, own.Leader, own.Backup = peerspb.State_SUPERSEDED, m.flags.Name, m.ownURLs, 0, nil
-	own.Cluster, own.Member, own.LastTerm, own.LastIndex = id.Cluster, id.Member, end.Term, end.Index
+	own.Phase = peerspb.State_SUPERSEDED
+	own.Name = m.flags.Name
+	own.PeerUrls = m.ownURLs
+	own.Leader = 0
+	own.Backup = nil
+	own.Cluster = id.Cluster
+	own.Member = id.Member
+	own.LastTerm = end.Term
+	own.LastIndex = end.Index
 	return park(own, condition.Condition{
 		Name: condition.Superseded,
 		Text: note.Why + "; this member may have writes that the other history lacks, so it keeps its data and does not serve",
@@ -92,8 +102,8 @@ func isClientData(e drivers.Entry) bool {
 	}, e.Kind)
 }
 
-func park(state *peerspb.State, why condition.Condition) *Again {
-	return &Again{why: why.Text, parked: &parked{state: state, why: why}}
+func park(state *peerspb.State, why condition.Condition) *Restart {
+	return &Restart{why: why.Text, parked: &parked{state: state, why: why}}
 }
 
 type parked struct {
@@ -107,31 +117,34 @@ func (p *parked) Hello(context.Context, *peerspb.HelloRequest) (*peerspb.State, 
 	return p.state, nil
 }
 
-// Parks reports whether the server must call Park before it begins again. It accepts a nil Again.
-func (a *Again) Parks() bool { return a != nil && a.parked != nil }
+// NeedsOperator reports whether the server must call AwaitOperator before it begins again. It accepts a nil Restart.
+func (r *Restart) NeedsOperator() bool { return r != nil && r.parked != nil }
 
-// Park waits for the operator, and passes the reason to the callback. If it returns nil, the server is former, or must recover.
-func (a *Again) Park(ctx context.Context, o Options, waits func(reason string)) error {
-	p := a.parked
+// AwaitOperator waits for the operator, and passes the reason to the callback. If it returns nil, the server is former, or must recover.
+func (r *Restart) AwaitOperator(ctx context.Context, o Options, waits func(reason string)) error {
+	p := r.parked
 	refuse := func(any, grpc.ServerStream) error {
 		return status.Errorf(codes.Unavailable, "%s does not serve: %s", o.Flags.Name, p.why.Text)
 	}
-	var hush func()
+	var closePort func()
 	err := datastore.AwaitUnused(ctx, o.Logger, "a peer URL's address", func() (err error) {
-		hush, err = servePeerPort(ctx, o, refuse, func(g *grpc.Server) { peerspb.RegisterPeersServer(g, p) })
+		closePort, err = servePeerPort(ctx, o, refuse, func(g *grpc.Server) { peerspb.RegisterPeersServer(g, p) })
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	defer hush()
+	defer closePort()
 	selfmanage.VoidOrders(o.Flags.DataDir)
 	defer o.Conditions.Clear(p.why.Name)
 	waits(p.why.Error())
 	for {
 		o.Conditions.Set(p.why)
-		if order := selfmanage.TakeOrder(o.Flags.DataDir); order != selfmanage.NoOrder {
-			refusal := p.obey(ctx, o, order)
+		switch order, preview := selfmanage.TakeOrder(o.Flags.DataDir).Previewed(); {
+		case preview:
+			answerPreview(o, fmt.Sprintf("this server has revision %d: %s", p.state.GetRevision(), p.why.Text), p.mayObey(ctx, o, order))
+		case order != selfmanage.NoOrder:
+			refusal := p.handleOrder(ctx, o, order)
 			if err := selfmanage.AnswerOrder(o.Flags.DataDir, refusal); err != nil {
 				o.Logger.Error("the order cannot be answered", "error", err)
 			}
@@ -141,14 +154,33 @@ func (a *Again) Park(ctx context.Context, o Options, waits func(reason string)) 
 			}
 			o.Logger.Warn("the order is refused", "reason", refusal.Error())
 		}
-		if !wait.Sleep(ctx, idleLook) {
+		if !wait.Sleep(ctx, idleInterval) {
 			return ctx.Err()
 		}
 	}
 }
 
-// obey leaves the note that the next start acts on, or returns the refusal (H6).
-func (p *parked) obey(ctx context.Context, o Options, order selfmanage.Order) error {
+// handleOrder leaves the note that the next start acts on, or returns the refusal (H6).
+func (p *parked) handleOrder(ctx context.Context, o Options, order selfmanage.Order) error {
+	if err := p.mayObey(ctx, o, order); err != nil {
+		return err
+	}
+	if order == selfmanage.Accept {
+		o.Logger.Warn("the operator has accepted the loss of this member's writes", "revision", p.state.Revision)
+		return noteRemoval(o.Flags.Dirs)
+	}
+	o.Logger.Warn("the operator has ordered this member to recover the cluster, and gives up the other history")
+	return noteRecovery(o.Flags.Dirs)
+}
+
+func answerPreview(o Options, state string, refusal error) {
+	if err := selfmanage.AnswerPreview(o.Flags.DataDir, state, refusal); err != nil {
+		o.Logger.Error("the preview cannot be answered", "error", err)
+	}
+}
+
+// mayObey returns the refusal of an order, or nil. It changes nothing.
+func (p *parked) mayObey(ctx context.Context, o Options, order selfmanage.Order) error {
 	if p.why.Name != condition.Superseded {
 		return p.why
 	}
@@ -163,8 +195,7 @@ func (p *parked) obey(ctx context.Context, o Options, order selfmanage.Order) er
 				"If a server has just started or recovered, try again in a few seconds. "+
 				"Otherwise start the servers of the history that you keep, or run keelson member recover --accept-loss on one of them", survey))
 		}
-		o.Logger.Warn("the operator has accepted the loss of this member's writes", "revision", p.state.Revision)
-		return noteRemoval(o.Flags)
+		return nil
 	}
 	if err := survey.MayRevive(p.state); err != nil {
 		return err
@@ -172,6 +203,5 @@ func (p *parked) obey(ctx context.Context, o Options, order selfmanage.Order) er
 	if order != selfmanage.RecoverWithLoss {
 		return errors.New("another history has gone on without this member, and its writes would be lost. To accept that, give --accept-loss")
 	}
-	o.Logger.Warn("the operator has ordered this member to recover the cluster, and gives up the other history")
-	return noteRecovery(o.Flags)
+	return nil
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/spans"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
@@ -54,16 +54,19 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	})
 	// A nil LeaderFinder keeps a request from being forwarded twice. If this server is not the leader, it answers a forwarded
 	// write with NotLeader. The member that sent the write then looks for the leader again.
-	api.LeaderFinder, api.Learner, api.ForMembers, api.Stopping = nil, nil, true, ctx.Done()
+	api.LeaderFinder = nil
+	api.Learner = nil
+	api.ForMembers = true
+	api.Stopping = ctx.Done()
 	api.Observe = c.counted.Forwarded() // a forwarded request is counted by the member that received it from the client
 	options := append(peer.ServerOptions(), grpc.Creds(api.Answers.Credentials(peer.Credentials(listen.Credentials()))),
 		grpc.ChainUnaryInterceptor(exceptPeers(guard.Unary), c.answerClock), grpc.ChainStreamInterceptor(guard.Stream))
 	server := etcdv3.New(api)
 	g := server.Register(options...)
 	peer.Register(g, service{c, server}, ctx.Done())
-	peerpb.RegisterHealingServer(g, healing{log: c.log})
+	peerpb.RegisterHealingServer(g, soundRowsService{log: c.log})
 	if c.manager != nil {
-		peerspb.RegisterPeersServer(g, admitting{m: c.manager})
+		peerspb.RegisterPeersServer(g, admissionService{m: c.manager})
 	}
 	return listen.NewServer(listen.ServerOptions{Listeners: c.listeners, Name: "peer", Log: c.logger, GRPC: g}).Run(ctx)
 }
@@ -91,7 +94,7 @@ func (s service) Deliver(_ context.Context, m *raftpb.Message) error {
 
 // Located implements peer.Locator.
 func (s service) Located(ctx context.Context, urls []string, position int64) {
-	s.located(peer.From(ctx), peerLocation{urls, position})
+	s.recordPeerURLs(peer.From(ctx), peerLocation{urls, position})
 }
 
 // Answer implements peer.Service.

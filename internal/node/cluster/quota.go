@@ -11,7 +11,8 @@ import (
 
 // WithoutQuotas implements store.Roster.
 func (c *Cluster) WithoutQuotas(ctx context.Context, like *mvcc.Quota) (old []string, err error) {
-	net, self := c.connections(), c.Self()
+	net := c.connections()
+	self := c.Self()
 	enforces := net.EnforcesQuotas
 	if like.Exact {
 		enforces = net.EnforcesExactQuotas

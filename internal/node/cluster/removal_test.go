@@ -2,14 +2,21 @@ package cluster_test
 
 import (
 	"bytes"
+	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -34,8 +41,7 @@ func (l *logText) has(s string) bool {
 // A follower's report of a removal means a second cluster only if this cluster has not removed the member.
 func TestTwoClustersAreReportedOnlyIfProven(t *testing.T) {
 	for name, removed := range map[string]bool{"ordinary removal": true, "second cluster": false} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		bubble.Run(t, name, func(t *testing.T) {
 			m := newMembers(t, 2)
 			var nodes [2]*nt.Node
 			var logs [2]logText
@@ -66,4 +72,27 @@ func TestTwoClustersAreReportedOnlyIfProven(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The operator may switch a member off as soon as any answer says that it is gone.
+func TestRemovalIsAnsweredOnceInEffect(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, stops := newMembers(t, 2).Start(t)
+		await.Until(t, "a leader", func() bool { return nodes[0].Group.InCharge() || nodes[1].Group.InCharge() })
+		i := slices.IndexFunc(nodes, func(n *nt.Node) bool { return n.Group.InCharge() })
+		leader, other := clusterOf(nodes[i]), clusterOf(nodes[1-i])
+		remove := &mvcc.RemoveMember{ID: leader.Self().Member}
+		other.HoldConfiguration()
+		for attempt, c := range []*cluster.Cluster{leader, other} {
+			if _, err := c.Change(t.Context(), remove); !errors.Is(err, drivers.ErrNoQuorum) {
+				t.Fatalf("attempt %d, while Raft still needs the member: got %v, want a timeout", attempt+1, err)
+			}
+		}
+		other.ReleaseConfiguration()
+		if _, err := other.Change(t.Context(), remove); !errors.Is(err, mvcc.ErrMemberRemoved) {
+			t.Fatalf("got %v, want that the member is gone", err)
+		}
+		stops[i]()
+		nt.Must[any](t)(nodes[1-i].Data.Do(t.Context(), &pb.PutRequest{Key: []byte("k")}, 1))
+	})
 }

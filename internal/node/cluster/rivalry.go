@@ -17,14 +17,14 @@ import (
 // This file keeps the condition rival_cluster. It also has the signs of another history that need no --peers. Those stop nobody:
 // without a list of all servers, neither side knows whether it is the stray one.
 
-// sign is a way in which a member learns of another history.
-type sign int
+// rivalEvidence is a way in which a member learns of another history.
+type rivalEvidence int
 
 const (
-	bySurvey     sign = iota
-	byReport          // a member says that this one was removed, and this cluster knows nothing of that
-	byRemoved         // a removed member runs with a leader of its own
-	byDivergence      // a member has entries that this leader never had
+	bySurvey     rivalEvidence = iota
+	byReport                   // a member says that this one was removed, and this cluster knows nothing of that
+	byRemoved                  // a removed member runs with a leader of its own
+	byDivergence               // a member has entries that this leader never had
 	signs
 )
 
@@ -39,7 +39,7 @@ type rivalry struct {
 }
 
 // set records what a sign shows. nil means nothing.
-func (r *rivalry) set(by sign, c *condition.Condition) {
+func (r *rivalry) set(by rivalEvidence, c *condition.Condition) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.found[by] = c
@@ -53,8 +53,8 @@ func (r *rivalry) set(by sign, c *condition.Condition) {
 	r.list.Clear(condition.RivalCluster)
 }
 
-// rivalLook is longer than the time between two calls of a running member.
-const rivalLook = 3 * time.Second
+// rivalInterval is longer than the time between two calls of a running member.
+const rivalInterval = 3 * time.Second
 
 const keepOne = "Find the cluster that has your data, stop the members of the other, and replace them (keelson member remove, keelson member add): " +
 	`see "If another member comes back" in docs/lost-quorum.md`
@@ -65,7 +65,7 @@ func (c *Cluster) watchRivals(ctx context.Context) error {
 	case <-c.open:
 	case <-ctx.Done():
 	}
-	for wait.Sleep(ctx, rivalLook) {
+	for wait.Sleep(ctx, rivalInterval) {
 		c.rivalry.set(byDivergence, c.divergence())
 		if c.manager == nil {
 			c.rivalry.set(byReport, c.falseRemoval())
@@ -96,7 +96,7 @@ func (c *Cluster) falseRemoval() *condition.Condition {
 	if h.disproved == 0 {
 		return nil
 	}
-	if time.Since(h.last) > 2*rivalLook {
+	if time.Since(h.last) > 2*rivalInterval {
 		delete(h.checks, h.disproved)
 		h.disproved = 0
 		return nil

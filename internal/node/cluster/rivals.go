@@ -9,43 +9,44 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 )
 
 // This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H6 are in
-// internal/selfmanage/DESIGN.md. parked.go has what follows for the side that gives way.
+// internal/node/cluster/selfmanage/DESIGN.md. parked.go has what follows for the side that gives way.
 
 const (
-	// startQuestion limits the survey that a starting member makes before it votes.
-	startQuestion = 2 * time.Second
+	// startSurveyTimeout limits the survey that a starting member makes before it votes.
+	startSurveyTimeout = 2 * time.Second
 	// doubtSurveys is how many surveys in a row must show a rival that no recovery ranks.
 	doubtSurveys = 3
 )
 
-// lookout is the state of watchPeers.
-type lookout struct {
+// rivalWatcher is the state of watchPeers.
+type rivalWatcher struct {
 	*manager
 	// learned is set once the leader has answered, and so has passed on its forks.
 	learned        bool
-	rivals, yields lasting
-	// calm counts the surveys that have shown no reason to give way.
-	calm int
+	rivals, yields findingStreak
+	// clearSurveys counts the surveys that have shown no reason to give way.
+	clearSurveys int
 }
 
-// lasting tells a finding that lasts from one that passes.
-type lasting struct {
+// findingStreak tells a finding that lasts from one that passes.
+type findingStreak struct {
 	since   time.Time
 	surveys int
 }
 
 // note records the result of a survey. It reports whether the finding has lasted for several surveys, and for the given time.
-func (l *lasting) note(found bool, enough time.Duration) bool {
+func (l *findingStreak) note(found bool, enough time.Duration) bool {
 	if !found {
-		*l = lasting{}
+		*l = findingStreak{}
 		return false
 	}
-	if l.surveys++; l.surveys == 1 {
+	l.surveys++
+	if l.surveys == 1 {
 		l.since = time.Now()
 	}
 	return l.surveys >= doubtSurveys && time.Since(l.since) >= enough
@@ -54,21 +55,21 @@ func (l *lasting) note(found bool, enough time.Duration) bool {
 // watchPeers asks the servers that are not connected as members who they are. A whole cluster without spares sends nothing.
 func (m *manager) watchPeers(ctx context.Context) error {
 	m.awaitForceDone(ctx)
-	l := lookout{manager: m}
-	first, cancel := context.WithTimeout(ctx, startQuestion)
-	l.look(first)
+	l := rivalWatcher{manager: m}
+	first, cancel := context.WithTimeout(ctx, startSurveyTimeout)
+	l.checkRivals(first)
 	cancel()
 	if isClosed(m.gone) {
 		return nil
 	}
 	m.asked.Store(true)
-	for wait.Sleep(ctx, idleLook) && !isClosed(m.gone) {
-		l.look(ctx)
+	for wait.Sleep(ctx, idleInterval) && !isClosed(m.gone) {
+		l.checkRivals(ctx)
 	}
 	return nil
 }
 
-func (l *lookout) look(ctx context.Context) {
+func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	if l.LacksData() {
 		l.compared.Store(true)
 		return
@@ -90,10 +91,10 @@ func (l *lookout) look(ctx context.Context) {
 			return
 		}
 	} else {
-		l.yields = lasting{}
+		l.yields = findingStreak{}
 	}
 	if v.Yield == nil {
-		l.noteCalm(survey)
+		l.noteClearSurvey(survey)
 	}
 	var found *condition.Condition
 	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
@@ -106,22 +107,22 @@ func (l *lookout) look(ctx context.Context) {
 	l.rivalry.set(bySurvey, found)
 }
 
-// noteCalm lets the member follow any leader, once a member with a leader has answered. It does not wait for ever, because --peers may
+// noteClearSurvey lets the member follow any leader, once a member with a leader has answered. It does not wait for ever, because --peers may
 // lack all such members.
-func (l *lookout) noteCalm(survey selfmanage.Survey) {
-	l.calm++
-	if l.calm >= doubtSurveys || slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetLeader() != 0 }) {
+func (l *rivalWatcher) noteClearSurvey(survey selfmanage.Survey) {
+	l.clearSurveys++
+	if l.clearSurveys >= doubtSurveys || slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetLeader() != 0 }) {
 		l.compared.Store(true)
 	}
 }
 
 // ask surveys all servers while anything is in doubt, and else only those that are not connected.
-func (l *lookout) ask(ctx context.Context) selfmanage.Survey {
+func (l *rivalWatcher) ask(ctx context.Context) selfmanage.Survey {
 	var connected []string
 	if l.learned && l.rivals.surveys+l.yields.surveys == 0 && !l.hasMoved(l.store.Index()) {
 		connected = l.connectedURLs()
 	}
-	all := slices.DeleteFunc(l.everyone(), func(p selfmanage.Peer) bool { return slices.Contains(connected, p.URL) })
+	all := slices.DeleteFunc(l.allServers(), func(p selfmanage.Peer) bool { return slices.Contains(connected, p.URL) })
 	if len(all) == 0 {
 		return nil
 	}
@@ -186,6 +187,6 @@ func (c *Cluster) leaveOnReport() {
 		if first {
 			m.logger.Warn("a member says that this one was removed, but no survey confirms that yet, so it keeps its data", "peers", survey.String())
 		}
-		time.Sleep(idleLook)
+		time.Sleep(idleInterval)
 	}
 }

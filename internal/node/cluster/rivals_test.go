@@ -11,9 +11,10 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -95,7 +96,7 @@ func hasLastKey(ctx context.Context, conn *grpc.ClientConn, keys string) error {
 
 func TestRecoveryMeetsOldSide(t *testing.T) {
 	t.Parallel()
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"starts together": func(t *testing.T) {
 			s := stopped(t, 3)
 			recoverAlone(t, s, 0, "new")
@@ -198,7 +199,7 @@ func testTwoRecoveries(t *testing.T) {
 
 func TestUnrankedHistories(t *testing.T) {
 	t.Parallel()
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"a forced member meets the majority": func(t *testing.T) {
 			s := stopped(t, 3)
 			s.StartWith(0, "--force-new-cluster", "--force-new-cluster-bump-revision=1000000000")
@@ -265,23 +266,25 @@ func TestUnrankedHistories(t *testing.T) {
 // Without --peers neither side can know that it is the stray one. Both serve, and both say so.
 func TestForcedRivalIsReported(t *testing.T) {
 	t.Parallel()
-	m := newMembers(t, 3)
-	_, stops := m.Start(t)
-	for _, stop := range stops {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 3)
+		_, stops := m.Start(t)
+		for _, stop := range stops {
+			stop()
+		}
+		forced := nt.Must[*nt.Node](t)(m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster"))
+		a, _ := m.StartOne(t, 0)
+		b, _ := m.StartOne(t, 1)
+		putSomewhere(t, "k", a, b)
+		stop := nt.Run(t, forced)
+		for _, n := range []*nt.Node{a, b, forced} {
+			await.Until(t, "the condition", func() bool { return n.Conditions().Holds(condition.RivalCluster) })
+		}
 		stop()
-	}
-	forced := nt.Must[*nt.Node](t)(m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster"))
-	a, _ := m.StartOne(t, 0)
-	b, _ := m.StartOne(t, 1)
-	putSomewhere(t, "k", a, b)
-	stop := nt.Run(t, forced)
-	for _, n := range []*nt.Node{a, b, forced} {
-		await.Until(t, "the condition", func() bool { return n.Conditions().Holds(condition.RivalCluster) })
-	}
-	stop()
-	for _, n := range []*nt.Node{a, b} {
-		await.Until(t, "the end of the condition", func() bool { return !n.Conditions().Holds(condition.RivalCluster) })
-	}
+		for _, n := range []*nt.Node{a, b} {
+			await.Until(t, "the end of the condition", func() bool { return !n.Conditions().Holds(condition.RivalCluster) })
+		}
+	})
 }
 
 func copyDir(t *testing.T, from, to string) {
@@ -329,7 +332,7 @@ func TestOldDiskImages(t *testing.T) {
 		}
 		return s
 	}
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"of one member": func(t *testing.T) {
 			s := aged(t, 2)
 			s.Start(s.All()...)

@@ -101,14 +101,14 @@ func partOf(chunk *peerpb.CopyChunk) (raft.Part, error) {
 	return raft.Part{}, errCopy
 }
 
-// healing serves sound rows to other members.
-type healing struct {
+// soundRowsService serves sound rows to other members.
+type soundRowsService struct {
 	peerpb.UnimplementedHealingServer
 	log *raft.Log
 }
 
 // SoundRows implements peerpb.HealingServer.
-func (h healing) SoundRows(ctx context.Context, r *peerpb.SoundRowsRequest) (*peerpb.CopyRows, error) {
+func (h soundRowsService) SoundRows(ctx context.Context, r *peerpb.SoundRowsRequest) (*peerpb.CopyRows, error) {
 	rows, err := h.log.SoundRows(ctx, r.GetPositions())
 	if err != nil {
 		return nil, status.Error(codes.Unavailable, err.Error())

@@ -2,7 +2,6 @@ package cluster_test
 
 import (
 	"context"
-	"net"
 	"strings"
 	"testing"
 
@@ -10,9 +9,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -29,32 +29,35 @@ func (hungMember) Hello(context.Context, *peerspb.HelloRequest) (*peerspb.State,
 // A report of the removal does not say whether it was an ordinary one. Only a survey does.
 func TestReportAloneGivesNoDataUp(t *testing.T) {
 	t.Parallel()
-	s := stopped(t, 3)
-	s.Start(0, 1)
-	s.Put(0, "old")
-	s.WantKeys("first old", 0, 1)
-	s.Stop(0, 1)
-	recoverAlone(t, s, 2, "new")
-	address := strings.TrimPrefix(s.Peers[2], "http://")
-	id := nt.Must[*peerspb.State](t)(peerspb.NewPeersClient(nt.PlainConn(t, address)).Hello(nt.Patient(t), new(peerspb.HelloRequest)))
-	s.Stop(2)
+	bubble.Test(t, func(t *testing.T) {
+		s := stopped(t, 3)
+		s.Start(0, 1)
+		s.Put(0, "old")
+		s.WantKeys("first old", 0, 1)
+		s.Stop(0, 1)
+		recoverAlone(t, s, 2, "new")
+		address := strings.TrimPrefix(s.Peers[2], "http://")
+		id := nt.Must[*peerspb.State](t)(peerspb.NewPeersClient(nt.PlainConn(t, address)).Hello(nt.Patient(t), new(peerspb.HelloRequest)))
+		s.Stop(2)
 
-	guard := peer.NewGuard(peer.GuardOptions{
-		Cluster: id.Cluster, Self: id.Member, Origin: id.GetOrigin(), Removed: func(uint64) bool { return true }, Logger: new(kt.Log).Logger(),
-	})
-	refuse := func(any, grpc.ServerStream) error { return status.Error(codes.Unavailable, "the disk hangs") }
-	g := grpc.NewServer(append(peer.ServerOptions(), grpc.StreamInterceptor(guard.Stream), grpc.UnknownServiceHandler(refuse))...)
-	peerspb.RegisterPeersServer(g, hungMember{})
-	l := nt.Must[net.Listener](t)(net.Listen("tcp", address))
-	go func() { _ = g.Serve(l) }()
-	defer g.Stop()
+		guard := peer.NewGuard(peer.GuardOptions{
+			Cluster: id.Cluster, Self: id.Member, Origin: id.GetOrigin(), Removed: func(uint64) bool { return true },
+			Logger: new(kt.Log).Logger(),
+		})
+		refuse := func(any, grpc.ServerStream) error { return status.Error(codes.Unavailable, "the disk hangs") }
+		g := grpc.NewServer(append(peer.ServerOptions(), grpc.StreamInterceptor(guard.Stream), grpc.UnknownServiceHandler(refuse))...)
+		peerspb.RegisterPeersServer(g, hungMember{})
+		l := bubble.Listen(t, address)
+		go func() { _ = g.Serve(l) }()
+		defer g.Stop()
 
-	s.Start(0)
-	await.Until(t, "the member to act on the reports", func() bool {
-		return s.Logs[0].Has("no survey confirms") == nil || s.Logs[0].Has("begins again") == nil
+		s.Start(0)
+		await.Until(t, "the member to act on the reports", func() bool {
+			return s.Logs[0].Has("no survey confirms") == nil || s.Logs[0].Has("begins again") == nil
+		})
+		g.Stop()
+		s.NeverLogged("begins again", 0)
+		s.Start(2)
+		awaitSuperseded(t, s, 0)
 	})
-	g.Stop()
-	s.NeverLogged("begins again", 0)
-	s.Start(2)
-	awaitSuperseded(t, s, 0)
 }

@@ -10,11 +10,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -38,10 +35,7 @@ import (
 // restore the same log. If their logs differ all the same, the peer port keeps them apart (R8 in package raft).
 
 // silenceGrace is how long a vacant majority waits for silent members.
-var silenceGrace = 30 * time.Second
-
-// vacantText is the answer of a vacant member. Other members parse it, so it must not change.
-const vacantText = "member %x has no data, and waits to restore cluster %x"
+const silenceGrace = 30 * time.Second
 
 // Vacancy is a member before it has data. It is not safe for concurrent use.
 type Vacancy struct {
@@ -49,42 +43,46 @@ type Vacancy struct {
 	founders *mvcc.Bootstrap
 	self     uint64
 
-	hush          func()    // closes the peer port; nil while it is closed
+	closePort     func()    // closes the peer port; nil while it is closed
 	openSince     time.Time // when the peer port was opened
 	majoritySince time.Time // zero while no majority is vacant
 	calls         memberCalls
 }
 
-// NewVacancy returns a Vacancy whose peer port is closed. It needs no Metrics and no ClientURLs. The caller must call Hush.
+// NewVacancy returns a Vacancy whose peer port is closed. It needs no Metrics and no ClientURLs. The caller must call ClosePeerPort.
 func NewVacancy(ctx context.Context, o Options) (*Vacancy, error) {
-	if err := o.Flags.VerifyBootstrap(ctx); err != nil {
+	if err := o.Flags.verify(ctx); err != nil {
 		return nil, err
 	}
-	founders, self, err := datastore.Founding(&o.Flags)
+	founders, self, err := o.Flags.founders()
 	return &Vacancy{o: o, founders: founders, self: self}, err
 }
 
-// Announce opens the peer port, and tells every caller that this member is vacant. It does nothing if the port is open.
-func (v *Vacancy) Announce(ctx context.Context) error {
-	if v.hush != nil {
+// Alone reports whether --initial-cluster has no other member.
+func (v *Vacancy) Alone() bool { return len(v.founders.Members) == 1 }
+
+// OpenPeerPort opens the peer port, and tells every caller that this member is vacant. It does nothing if the port is open.
+func (v *Vacancy) OpenPeerPort(ctx context.Context) error {
+	if v.closePort != nil {
 		return nil
 	}
-	hush, err := servePeerPort(ctx, v.o, v.answer, func(*grpc.Server) {})
-	v.openSince, v.hush = time.Now(), hush
+	closePort, err := servePeerPort(ctx, v.o, v.answer, func(*grpc.Server) {})
+	v.openSince = time.Now()
+	v.closePort = closePort
 	return err
 }
 
-// Hush closes the peer port, if it is open.
-func (v *Vacancy) Hush() {
-	if v.hush != nil {
-		v.hush()
-		v.hush = nil
+// ClosePeerPort closes the peer port, if it is open.
+func (v *Vacancy) ClosePeerPort() {
+	if v.closePort != nil {
+		v.closePort()
+		v.closePort = nil
 	}
 }
 
 func (v *Vacancy) answer(_ any, stream grpc.ServerStream) error {
 	v.calls.note(stream)
-	return status.Errorf(codes.Unavailable, vacantText, v.self, v.founders.ClusterID)
+	return vacantMember{member: v.self, cluster: v.founders.ClusterID}.refusal()
 }
 
 // Survey holds the answers of the other members.
@@ -101,7 +99,8 @@ type Survey struct {
 // Survey asks the other members of --initial-cluster.
 func (v *Vacancy) Survey(ctx context.Context) *Survey {
 	members := v.founders.Members
-	views, errs := make([]*peer.ClusterView, len(members)), make([]error, len(members))
+	views := make([]*peer.ClusterView, len(members))
+	errs := make([]error, len(members))
 	var asking sync.WaitGroup
 	var own []string
 	for i, m := range members {
@@ -112,7 +111,8 @@ func (v *Vacancy) Survey(ctx context.Context) *Survey {
 		asking.Go(func() { views[i], errs[i] = v.o.Dialing.Members(ctx, m.PeerURLs) })
 	}
 	asking.Wait()
-	s, ranBefore := new(Survey), false
+	s := new(Survey)
+	ranBefore := false
 	for i, m := range members {
 		switch known := views[i]; {
 		case m.ID == v.self:
@@ -127,14 +127,14 @@ func (v *Vacancy) Survey(ctx context.Context) *Survey {
 
 // addRefusal records a member that did not list its cluster. It is vacant or silent.
 func (s *Survey) addRefusal(m *pb.Member, cluster uint64, err error) {
-	text := rpctext.Plain(err.Error())
-	why := text[strings.LastIndexByte(text, '\n')+1:] // the error of the last URL
-	switch {
-	case strings.Contains(text+"\n", fmt.Sprintf(vacantText+"\n", m.ID, cluster)):
+	switch vacant := vacantMembersIn(err); {
+	case slices.Contains(vacant, vacantMember{member: m.ID, cluster: cluster}):
 		s.Vacant = append(s.Vacant, m.Name)
-	case strings.Contains(text, "waits to restore cluster"):
+	case len(vacant) > 0:
 		s.silent = append(s.silent, m.Name+" (it has another --initial-cluster or --initial-cluster-token: give all members the same)")
 	default:
+		text := rpctext.Plain(err.Error())
+		why := text[strings.LastIndexByte(text, '\n')+1:] // the error of the last URL
 		s.silent = append(s.silent, fmt.Sprintf("%s (%s)", m.Name, why))
 	}
 }
@@ -148,7 +148,8 @@ func (s *Survey) addRunning(name string, known *peer.ClusterView, own []string) 
 	case i < 0:
 		s.obstacle = fmt.Errorf("the member %s runs, and its cluster does not list this server: add it (etcdctl member add), and it joins", name)
 	case checkUnpublished(known.Members[i]) != nil:
-		s.Joinable, s.obstacle = nil, fmt.Errorf("the member %s still runs with its data. Remove this member (etcdctl member remove %x) and add it again, and it joins. "+
+		s.Joinable = nil
+		s.obstacle = fmt.Errorf("the member %s still runs with its data. Remove this member (etcdctl member remove %x) and add it again, and it joins. "+
 			"If the cluster has no quorum, first continue with the surviving member that has the newest data: see docs/lost-quorum.md", name, known.Members[i].ID)
 		return true
 	default:
@@ -157,7 +158,7 @@ func (s *Survey) addRunning(name string, known *peer.ClusterView, own []string) 
 	return false
 }
 
-// MayRestore returns nil if this member may restore now. Otherwise it says what the member waits for. Call Announce before Survey.
+// MayRestore returns nil if this member may restore now. Otherwise it says what the member waits for. Call OpenPeerPort before Survey.
 func (v *Vacancy) MayRestore(s *Survey) error {
 	all := len(v.founders.Members)
 	if s.obstacle != nil || len(s.Vacant)+1 <= all/2 {

@@ -7,14 +7,15 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
 func TestWrongVolume(t *testing.T) {
 	t.Parallel()
-	nt.Together(t, map[string]func(*testing.T){
+	bubble.Each(t, map[string]func(*testing.T){
 		"two are swapped": func(t *testing.T) {
 			s := stopped(t, 3)
 			slices.Reverse(s.Dir[1:])

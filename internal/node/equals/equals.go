@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/loss"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
@@ -92,7 +92,7 @@ func New(opts Options) *Group {
 	}
 	if e.roster = roster.New(o); ok {
 		e.link = &link{logger: e.logger, probe: e.probe, frozen: db.Locked, gone: make(chan struct{})}
-		e.reclaimer = &reclaimer{log: db, roster: e.roster}
+		e.reclaimer = &reclaimer{log: db, roster: e.roster, errands: &errands{roster: e.roster, asked: make(chan int64, 1)}}
 	}
 	return e
 }
@@ -157,6 +157,7 @@ func (e *Group) UpdateMember(ctx context.Context, peerURLs []string) error {
 func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) {
 	if e.link != nil {
 		spawn(e.link.run)
+		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
 	}
 	if db, ok := e.log.(*postgres.Log); ok {
 		spawn(func(ctx context.Context) error { return e.witness(ctx, db) })

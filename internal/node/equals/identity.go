@@ -51,8 +51,13 @@ type claimant struct {
 	equals *Group
 }
 
-func (c claimant) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
-	servers, err := c.log.Claim(ctx, self, drivers.BatchID{})
+func (c claimant) Announce(ctx context.Context, self drivers.Server) (servers []drivers.Server, err error) {
+	errands := c.equals.reclaimer.errands
+	if self.Info, err = errands.describe(self.Info); err != nil {
+		return nil, err
+	}
+	servers, err = c.log.Claim(ctx, self, drivers.BatchID{})
+	errands.notice(servers)
 	for _, s := range servers {
 		if s.ID == self.ID && s.Instance != self.Instance && bytes.Equal(traitsOf(s).GetSeat(), c.equals.seat) {
 			return c.log.Claim(ctx, self, s.Instance)

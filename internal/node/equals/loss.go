@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/internal/loss"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

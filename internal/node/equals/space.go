@@ -28,17 +28,18 @@ const (
 // reclaimer frees the space of a log in Postgres when a client asks for it: by a physical compaction, or by a defragmentation.
 //
 // Normally only the keeper scrubs, and it takes its time. But a client that cures the NOSPACE alarm may ask any server, and expects the
-// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/survey.go). So does
-// a server that is about to raise the alarm. At other times it must not: its --history-retention may be shorter than the keeper's.
+// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/survey.go).
+// At other times it must not: it knows neither the keeper's --history-retention, nor how far the keeper's backup has come.
 //
 // A reclaimer implements sqllog.Peers, etcdv3.Compactor and etcdv3.Backend.
 type reclaimer struct {
-	store  *store.Store
-	log    *postgres.Log
-	roster *roster.Roster
+	store   *store.Store
+	log     *postgres.Log
+	roster  *roster.Roster
+	errands *errands
 
-	finishing  atomic.Int32 // the number of running calls of hurry
-	impatient  atomic.Int32 // how many of those calls have run for peersTime
+	finishing  atomic.Int32 // the number of running calls of Finish during the alarm
+	impatient  atomic.Int32 // how many calls of hurry have run for peersTime
 	unfinished atomic.Bool  // whether the last Finish failed
 }
 
@@ -68,24 +69,42 @@ func (r *reclaimer) Finish(ctx context.Context) (err error) {
 	if !ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
 		return r.store.Compactor.Finish(ctx)
 	}
+	r.finishing.Add(1)
+	defer r.finishing.Add(-1)
 	return r.hurry(ctx)
 }
 
 // Reclaim frees the dead rows that are about to raise the NOSPACE alarm. Autovacuum comes once a minute at best.
 func (r *reclaimer) Reclaim(ctx context.Context) error {
-	scrubbing, cancel := context.WithTimeout(ctx, scrubTime)
-	defer cancel()
-	_, err := r.store.Data.Linearizable(scrubbing)
-	if err == nil {
-		err = r.hurry(scrubbing)
+	if r.roster.Keeper() {
+		return errors.Join(r.scrub(ctx), r.log.Shrink(ctx))
 	}
-	return errors.Join(err, r.log.Shrink(ctx))
+	// The keeper may take seconds to answer, and has usually scrubbed enough already.
+	if err := r.log.Shrink(ctx); err != nil {
+		return err
+	}
+	if size, _, err := r.log.Size(ctx); err != nil || size+int64(r.store.Limits.MaxRequestBytes) < r.store.Limits.QuotaBytes/100*store.PressedAt {
+		return err
+	}
+	return errors.Join(r.scrub(ctx), r.log.Shrink(ctx))
 }
 
-// hurry scrubs as a keeper, and waits at most peersTime for the other servers.
+// scrub has the keeper scrub what the compactions of all servers have freed. The keeper may be this server.
+func (r *reclaimer) scrub(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, scrubTime)
+	defer cancel()
+	switch ix, err := r.store.Data.Linearizable(ctx); {
+	case err != nil:
+		return err
+	case r.roster.Keeper():
+		return r.hurry(ctx)
+	default:
+		return r.errands.ask(ctx, ix.End.Position)
+	}
+}
+
+// hurry scrubs without pauses, and waits at most peersTime for the other servers.
 func (r *reclaimer) hurry(ctx context.Context) error {
-	r.finishing.Add(1)
-	defer r.finishing.Add(-1)
 	timer := time.AfterFunc(peersTime, func() { r.impatient.Add(1) })
 	defer func() {
 		if !timer.Stop() {

@@ -1,23 +1,19 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/catalog"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/loss"
+	"github.com/keelson-io/keelson/internal/node/host/admin"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/server/config"
 )
 
 var _ admin.Host = (*Host)(nil)
@@ -29,9 +25,10 @@ func (h *Host) Trust() catalog.Trust { return h.rules.Load().trust.Trust }
 func (h *Host) Make(ctx context.Context, s *catalog.Store) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	t, made := tenantOf(s), false
+	t := tenantOf(s)
+	made := false
 	t.New = true
-	err := h.serve(running, t, events{ready: func(*process.Process) { made = true; stop() }, diverged: func(error) {}, panicked: stop})
+	err := h.serve(running, t, events{ready: func(*process.HostedStore) { made = true; stop() }, diverged: func(error) {}, panicked: stop})
 	if err == nil && !made {
 		return ctx.Err()
 	}
@@ -42,12 +39,13 @@ func (h *Host) Make(ctx context.Context, s *catalog.Store) error {
 func (h *Host) Resumed(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s, backedUp := h.rules.Load().listing.Stores[name], h.opts.BackupContinuous != 0 || h.opts.BackupSchedule != ""
+	s := h.rules.Load().listing.Stores[name]
+	backedUp := h.settings.backup.enabled
 	if backedUp && s != nil && s.Serves() && h.tenants[name] == nil && h.life.Err() == nil {
 		h.startTenant(s)
 	}
-	if h.opts.BackupContinuous != 0 && s.Exists() && !s.Serves() && h.debts[s.Location] == nil {
-		h.debts[s.Location] = &debt{name: name, due: time.Now()}
+	if h.settings.backup.continuous != 0 && s.Exists() && !s.Serves() && h.pendingBackups[s.Location] == nil {
+		h.pendingBackups[s.Location] = &pendingBackup{name: name, due: time.Now()}
 	}
 }
 
@@ -60,7 +58,7 @@ func (h *Host) Drop(ctx context.Context, location string) error {
 	if !filepath.IsLocal(location) || filepath.Base(location) != location || location == "." {
 		return fmt.Errorf("%q is not a store's location", location)
 	}
-	stores := process.StoresDir(h.opts)
+	stores := h.settings.storesDir
 	dir := filepath.Join(stores, location)
 	// A plain keelson may be serving the directory. It holds a lock on the database's file.
 	switch lock, err := datastore.LockDir(datastore.DatabaseIn(dir), h.logger); {
@@ -74,39 +72,7 @@ func (h *Host) Drop(ctx context.Context, location string) error {
 
 // Describe implements admin.Host.
 func (h *Host) Describe(s *catalog.Store) (dataFlags, backupFlags []string) {
-	o := h.hosting.Flags(tenantOf(s))
-	absolute := func(path string) string {
-		if full, err := filepath.Abs(path); err == nil && path != "" {
-			return full
-		}
-		return path
-	}
-	if dataFlags = []string{"--data-dir=" + absolute(o.DataDir)}; o.Datastore != "" {
-		dataFlags = []string{"--datastore=" + shownDatastore(&o), "--datastore-name=" + o.DatastoreName}
-	}
-	if o.BackupContinuous == 0 && o.BackupSchedule == "" {
-		return dataFlags, nil
-	}
-	for _, f := range [][2]string{
-		{"dir", absolute(o.BackupDir)}, {"s3-bucket", o.BackupS3Bucket}, {"s3-prefix", o.BackupS3Prefix},
-		{"s3-endpoint", shown(&o, "backup-s3-endpoint")}, {"s3-region", o.BackupS3Region}, {"s3-addressing", o.BackupS3Addressing},
-	} {
-		if f[1] != "" {
-			backupFlags = append(backupFlags, "--backup-"+f[0]+"="+f[1])
-		}
-	}
-	return dataFlags, backupFlags
-}
-
-// shown returns a flag's value without its secrets.
-func shown(o *config.Options, flag string) string {
-	all := o.Settings()
-	return fmt.Sprint(all[slices.IndexFunc(all, func(s config.Setting) bool { return s.Flag == flag })].Value)
-}
-
-// shownDatastore returns --datastore with those of its parameters that are known to hold no secret.
-func shownDatastore(o *config.Options) string {
-	return cmp.Or(datastore.PublicURL(o.Datastore), shown(o, "datastore"))
+	return describeFlags(h.hosting.Flags(tenantOf(s)))
 }
 
 const (
@@ -118,40 +84,47 @@ const (
 
 // Stats implements admin.Host.
 func (h *Host) Stats() map[string]admin.Stats {
-	all, loaded := map[string]admin.Stats{}, map[string]*tenant{}
+	all := map[string]admin.Stats{}
+	loaded := map[string]*tenant{}
 	h.mu.Lock()
 	for name, f := range h.failures {
-		s := admin.Stats{LastError: f.err.Error()}
-		if lost, ok := errors.AsType[*loss.Error](f.err); ok {
-			s.Conditions = append(s.Conditions, admin.WritesLost(name, lost.Revision))
-		}
-		all[name] = s
+		all[name] = admin.Stats{LastError: f.err.Error()}
 	}
 	for name, t := range h.tenants {
 		// An idle store counts until it has stopped, because it may still have changes to upload.
 		if s := all[name]; t.isLoaded() && (!t.stopping || t.resting) {
-			if s.Loaded, s.Connections = true, len(t.conns); t.diverged != nil {
+			s.Loaded = true
+			s.Connections = len(t.conns)
+			if t.diverged != nil {
 				s.LastError = t.diverged.Error()
 			}
-			all[name], loaded[name] = s, t
+			all[name] = s
+			loaded[name] = t
 		}
 	}
 	h.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), sizeTime)
 	defer cancel()
 	for name, t := range loaded {
-		s, store := all[name], t.process.Store()
-		ix, traffic := store.Data.Index(), store.Traffic()
-		s.Revision, s.Keys, s.Quota, s.Requests, s.Writes = ix.Rev, ix.Keys(), max(store.Limits.QuotaBytes, 0), traffic.Requests, traffic.Writes
-		s.ClientBytes, s.Slowed, s.BackupFailing = store.ClientBytes(), t.process.Share().Slowed(), store.BackupFailing()
-		s.Conditions = t.process.Conditions().All()
+		s := all[name]
+		store := t.hosted.Store()
+		ix := store.Data.Index()
+		traffic := store.Traffic()
+		s.Revision = ix.Rev
+		s.Keys = ix.Keys()
+		s.Quota = max(store.Limits.QuotaBytes, 0)
+		s.Requests = traffic.Requests
+		s.Writes = traffic.Writes
+		s.ClientBytes = store.ClientBytes()
+		s.Slowed = t.hosted.Share().Slowed()
+		s.BackupFailing = store.BackupFailing()
 		for _, alarm := range store.Alarms() {
 			s.Alarms = append(s.Alarms, alarm.String())
 		}
 		size := t.size.Load()
 		if size == nil || h.database == nil || time.Since(size.at) > sizeAge {
 			if bytes, err := store.Size(ctx); err == nil {
-				size = &measured{bytes, time.Now()}
+				size = &sizeSample{bytes, time.Now()}
 				t.size.Store(size)
 			}
 		}
@@ -163,8 +136,8 @@ func (h *Host) Stats() map[string]admin.Stats {
 	return h.withConditions(all)
 }
 
-// measured is a store's size at one time.
-type measured struct {
+// sizeSample is a store's size at one time.
+type sizeSample struct {
 	bytes int64
 	at    time.Time
 }

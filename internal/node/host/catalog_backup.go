@@ -11,14 +11,14 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/admin"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/catalog"
-	"github.com/keelson-io/keelson/internal/catalogbackup"
+	"github.com/keelson-io/keelson/internal/node/host/admin"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
 )
 
 // This file implements rule H16.
@@ -40,7 +40,7 @@ type catalogSaver struct {
 	sleep func(context.Context, time.Duration) bool
 
 	// saving is held during a comparison or an acceptance. It guards saved.
-	saving sync.Mutex
+	saving wait.Mutex
 	saved  map[string]*catalog.Store // the entries that the backup is known to have
 
 	mu       sync.Mutex
@@ -49,7 +49,8 @@ type catalogSaver struct {
 
 // openSaver sets h.saver if the host keeps backups.
 func (h *Host) openSaver() error {
-	plain, backedUp := h.catalog, h.opts.BackupContinuous != 0 || h.opts.BackupSchedule != ""
+	plain := h.catalog
+	backedUp := h.settings.backup.enabled
 	if h.catalog = (catalog.Traced{Catalog: plain, KeepRemnants: backedUp}); !backedUp {
 		return nil
 	}
@@ -58,18 +59,20 @@ func (h *Host) openSaver() error {
 		return err
 	}
 	h.saver = &catalogSaver{Backup: catalogbackup.Backup{Place: place}, catalog: plain, sleep: wait.Sleep}
-	h.saver.Recipients, err = agekeys.Recipients(h.opts.BackupRecipients)
+	h.saver.Recipients, err = agekeys.Recipients(h.settings.backup.recipients)
 	return err
 }
+
+var saveBackoff = wait.Backoff{First: time.Second, Max: saveTime}
 
 // saveCatalog saves each change of the catalog, until ctx ends. No command waits for that.
 func (h *Host) saveCatalog(ctx context.Context) error {
 	var (
-		reasons reminder.Reminder
-		tried   *catalog.Listing
-		err     error
-		due     time.Time
-		pause   time.Duration
+		reasons  reminder.Reminder
+		tried    *catalog.Listing
+		err      error
+		due      time.Time
+		failures int
 	)
 	save := func(ctx context.Context, limit time.Duration) {
 		ctx, cancel := context.WithTimeout(ctx, limit)
@@ -84,11 +87,13 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 		if h.Listing() == tried && time.Now().Before(due) {
 			continue
 		}
-		if save(ctx, saveTime); err != nil || len(h.saver.conditions()) > 0 {
-			pause = min(max(2*pause, time.Second), saveTime)
-			due = time.Now().Add(pause)
+		save(ctx, saveTime)
+		if err != nil || len(h.saver.conditions()) > 0 {
+			failures++
+			due = time.Now().Add(saveBackoff.Pause(failures))
 		} else {
-			pause, due = 0, time.Now().Add(compareInterval)
+			failures = 0
+			due = time.Now().Add(compareInterval)
 		}
 		if time.Since(tidied) > sweepInterval {
 			tidied = time.Now()
@@ -101,8 +106,8 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 	return nil
 }
 
-// look lists the backup, and then reads the catalog (K3).
-func (s *catalogSaver) look(ctx context.Context) (map[string]catalogbackup.History, *catalog.Listing, error) {
+// listBackup lists the backup, and then reads the catalog (K3).
+func (s *catalogSaver) listBackup(ctx context.Context) (map[string]catalogbackup.History, *catalog.Listing, error) {
 	histories, err := s.List(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -115,7 +120,7 @@ func (s *catalogSaver) look(ctx context.Context) (map[string]catalogbackup.Histo
 func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 	s.saving.Lock()
 	defer s.saving.Unlock()
-	histories, all, failure := s.look(ctx)
+	histories, all, failure := s.listBackup(ctx)
 	if failure != nil {
 		troubles := s.conditions()
 		for name, e := range known.Stores {
@@ -142,7 +147,8 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 		case errors.Is(err, catalogbackup.ErrNewer):
 			troubles[name] = newerCatalog(name, history, e)
 		case err != nil:
-			troubles[name], failure = catalogUnsaved(), err
+			troubles[name] = catalogUnsaved()
+			failure = err
 		default:
 			s.saved[name] = e
 		}
@@ -195,17 +201,18 @@ func catalogUnsaved() condition.Condition {
 }
 
 func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) condition.Condition {
-	c := condition.Condition{Name: condition.NewerCatalog}
+	c := condition.Condition{Name: condition.NewerCatalog, Command: admin.Command("accept", name)}
 	switch id := history.Present(); {
 	case !e.Exists():
 		c.Text = "the backup has a store that this host lacks, in the folder " + id
-		c.Remedy = `Run "keelson store recover %s", or give that store up: "keelson store accept %[1]s"`
+		c.Remedy = `Bring that store back, unless you give it up with "keelson store accept %s"`
+		c.Command = admin.Command("recover", name)
 	case id == "":
 		c.Text = "the backup says that this store was purged"
-		c.Remedy = `Run "keelson store delete --purge %s", or keep the store: "keelson store accept %[1]s"`
+		c.Remedy = `Keep the store, unless you drop it with "keelson store delete --purge %s"`
 	default:
 		c.Text = "the backup has an entry of this name that the catalog does not know: " + history.Newest()
-		c.Remedy = `To take the backup's store, purge this one, and run "keelson store recover %s". To keep this one, run "keelson store accept %[1]s"`
+		c.Remedy = `To take the backup's store, purge this one, and run "keelson store recover %s". Otherwise keep this one`
 	}
 	c.Remedy = fmt.Sprintf(c.Remedy, name)
 	return c
@@ -215,7 +222,7 @@ func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) 
 func (s *catalogSaver) overrule(ctx context.Context, name string) (bool, error) {
 	s.saving.Lock()
 	defer s.saving.Unlock()
-	histories, all, err := s.look(ctx)
+	histories, all, err := s.listBackup(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -246,7 +253,8 @@ func (s storesService) Accept(ctx context.Context, r *adminpb.StoreRequest) (*ad
 	reported := h.saver.conditions()[r.Name].Name == condition.NewerCatalog
 	resp, err := s.Service.Accept(ctx, r)
 	if reported && status.Code(err) == codes.NotFound {
-		resp, err = new(adminpb.StoreAcceptResponse), nil
+		resp = new(adminpb.StoreAcceptResponse)
+		err = nil
 	}
 	if err != nil || !reported && !lostPurge {
 		return resp, err

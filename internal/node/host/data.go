@@ -4,21 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/admin"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/catalog"
-	"github.com/keelson-io/keelson/internal/loss"
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/node/host/admin"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -86,7 +85,7 @@ func (r *replacement) find(ctx context.Context, name string) error {
 		return fmt.Errorf(`the store %q is still being created: run "keelson store create" again`, name)
 	}
 	r.entry = e
-	r.resp.Quota = max(r.hosting.Flags(tenantOf(e)).QuotaBackendBytes, 0)
+	r.resp.Quota = max(r.hosting.Quota(tenantOf(e)), 0)
 	r.resp.Suspended = e.State == catalog.Suspended && e.Replacing.Former != catalog.Active
 	r.resp.OldFlags, _ = r.Describe(e)
 	return nil
@@ -97,7 +96,7 @@ func (r *replacement) note(format string, args ...any) {
 }
 
 // replace suspends the store, and calls fill. The notes of the earlier checks are dropped, because fill repeats those (D1).
-func (r *replacement) replace(ctx context.Context, fill func(context.Context, restore.Site) error) error {
+func (r *replacement) replace(ctx context.Context, fill func(context.Context, restore.Destination) error) error {
 	select {
 	case r.replacing <- struct{}{}:
 		defer func() { <-r.replacing }()
@@ -108,10 +107,7 @@ func (r *replacement) replace(ctx context.Context, fill func(context.Context, re
 		r.resp.Notes = nil
 		err := r.find(ctx, next.Name)
 		if err == nil {
-			err = contain.Call(ctx, func() error { return fill(ctx, r.hosting.Site(tenantOf(next))) })
-		}
-		if errors.Is(err, drivers.ErrNoSpace) {
-			err = fmt.Errorf("the disk is full: free twice the size of the keys and values (%w)", err)
+			err = contain.Call(ctx, func() error { return fill(ctx, r.hosting.Destination(tenantOf(next))) })
 		}
 		if err != nil {
 			return status.Errorf(codes.FailedPrecondition, "%v. The store is as it was", err)
@@ -120,11 +116,11 @@ func (r *replacement) replace(ctx context.Context, fill func(context.Context, re
 	})
 }
 
-// old returns the state of the store's present data.
-func (r *replacement) old(ctx context.Context) (ix *mvcc.Index, err error) {
+// readOldData returns the state of the store's present data.
+func (r *replacement) readOldData(ctx context.Context) (ix *mvcc.Index, err error) {
 	r.mu.Lock()
 	if t := r.tenants[r.entry.Name]; t != nil && t.isLoaded() && !t.stopping && t.entry.Location == r.entry.Location {
-		ix = t.process.Store().Data.Index()
+		ix = t.hosted.Store().Data.Index()
 	}
 	r.mu.Unlock()
 	if ix == nil {
@@ -133,8 +129,12 @@ func (r *replacement) old(ctx context.Context) (ix *mvcc.Index, err error) {
 			return err
 		})
 	}
-	if r.resp.OldRevision, r.resp.OldKeys = 0, 0; err == nil {
-		r.resp.OldRevision, r.resp.OldKeys, r.marked = ix.Rev, ix.Keys(), loss.Marked(ix.Alarms())
+	r.resp.OldRevision = 0
+	r.resp.OldKeys = 0
+	if err == nil {
+		r.resp.OldRevision = ix.Rev
+		r.resp.OldKeys = ix.Keys()
+		r.marked = loss.Marked(ix.Alarms())
 	}
 	return ix, err
 }
@@ -149,8 +149,8 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	if !r.entry.Exists() {
 		return nil // the store is being recovered
 	}
-	mayRun := r.entry.State == catalog.Active || r.entry.Replacing.Location == "" && r.owes(r.entry.Location)
-	ix, err := r.old(ctx)
+	mayRun := r.entry.State == catalog.Active || r.entry.Replacing.Location == "" && r.hasPendingBackup(r.entry.Location)
+	ix, err := r.readOldData(ctx)
 	switch locked := errors.Is(err, drivers.ErrLocked); {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -174,26 +174,36 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	return nil
 }
 
-// raise sets the new revision (D3). reached is the source's highest revision, and wanted is --new-revision. Call checkOld first.
-func (r *replacement) raise(ctx context.Context, reached, wanted int64) error {
-	reached = max(reached, r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry))
+// seenRevision returns the highest revision that the store's clients may have seen (D3). Call checkOld first.
+func (r *replacement) seenRevision(ctx context.Context) int64 {
+	reached := max(r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry))
 	switch own, err := r.list(ctx, r.entry.ID); {
 	case errors.Is(err, errNoPlace):
 	case err != nil && r.resp.OldRevision == 0:
 		r.note("The store's own backup cannot be listed (%v), so the new revision may be too low.", err)
 	case err == nil:
-		for _, s := range own.Stores {
-			reached = max(reached, s.Revision())
+		inPlace, err := source.ReachedIn(ctx, own)
+		if err != nil && r.resp.OldRevision == 0 {
+			r.note("The store's snapshots may have higher revisions: %v.", err)
 		}
+		reached = max(reached, inPlace)
 	}
-	switch {
-	case max(reached, wanted) > math.MaxInt64/2:
-		return fmt.Errorf("revision %d is too large", max(reached, wanted))
-	case wanted == 0:
-		wanted = reached + headroom.Revisions
-	case wanted <= reached:
-		return fmt.Errorf("--new-revision %d is too low: the store or its backup has reached revision %d. Leave the flag out", wanted, reached)
+	return reached
+}
+
+// record puts the result of a restore or of its preview into the response.
+func (r *replacement) record(request restore.Request, result restore.Result) {
+	r.resp.SourceRevision = result.At.Revision
+	r.resp.Revision = result.Revision
+	r.resp.Keys = result.Keys
+	r.resp.Leases = result.Leases
+	r.resp.Rows = result.Rows
+	r.resp.Hashkv = result.Hash
+	switch alarms := units.Count(result.Alarms, "alarm"); {
+	case result.Alarms == 0:
+	case request.AsIs:
+		r.note("The data have %s, so the store may refuse writes: keelson status has the remedy.", alarms)
+	default:
+		r.note("The store had %s at that moment. The restored one has none.", alarms)
 	}
-	r.resp.Revision = wanted
-	return nil
 }

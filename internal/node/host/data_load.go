@@ -11,10 +11,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // A file is larger than its rows. It may have fileFactor times the store's quota, and fileSlack more.
@@ -58,7 +58,7 @@ func (d dataService) Load(stream adminpb.StoreData_LoadServer) error {
 func (r *replacement) receive(stream adminpb.StoreData_LoadServer) (_ *os.File, size int64, err error) {
 	dir := os.TempDir()
 	if r.database == nil {
-		dir = process.StoresDir(r.opts)
+		dir = r.settings.storesDir
 	}
 	file, err := os.CreateTemp(dir, ".keelson-upload-*")
 	if err != nil {
@@ -96,29 +96,31 @@ func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader,
 	if r.resp.Quota > 0 && size > r.resp.Quota {
 		return r.errQuota("the keys and their history have " + units.Count(size, "byte"))
 	}
-	from := f.Meta().Revision
-	r.resp.SourceRevision, r.resp.Revision = from, from
-	raise := func(ctx context.Context) error {
-		if !header.Raise {
-			return nil
-		}
-		return r.raise(ctx, from, header.NewRevision)
-	}
-	if err := raise(ctx); err != nil || header.DryRun {
+	request := r.loadRequest(ctx, header, f)
+	if header.DryRun {
+		result, err := restore.Preview(ctx, request)
+		r.record(request, result)
 		return err
 	}
-	return r.replace(ctx, func(ctx context.Context, site restore.Site) error {
+	if err := restore.Check(ctx, request); err != nil {
+		return err
+	}
+	return r.replace(ctx, func(ctx context.Context, destination restore.Destination) error {
 		if err := r.checkOld(ctx, header.Replace); err != nil {
 			return err
 		}
-		if err := raise(ctx); err != nil {
-			return err
-		}
-		s, err := site.RestoreFile(ctx, f, restore.Options{Bump: r.resp.Revision - from})
-		r.resp.Revision, r.resp.Keys, r.resp.Leases, r.resp.Rows, r.resp.Hashkv = s.Revision, s.Keys, s.Leases, s.Rows, s.Hash
-		if n := len(f.Meta().Alarms); n > 0 {
-			r.note("The data have %s, so the store may refuse writes: see etcdctl alarm list, and etcdctl alarm disarm.", units.Count(n, "alarm"))
-		}
+		request := r.loadRequest(ctx, header, f)
+		result, err := destination.Restore(ctx, request)
+		r.record(request, result)
 		return err
 	})
+}
+
+// loadRequest describes the restore of a file. Call checkOld first.
+func (r *replacement) loadRequest(ctx context.Context, header *adminpb.StoreLoadHeader, f *etcdfile.File) restore.Request {
+	request := restore.Request{From: source.FromFile(f, ""), AsIs: !header.Raise, Revision: header.NewRevision}
+	if header.Raise {
+		request.Seen = max(r.seenRevision(ctx), header.SeenRevision)
+	}
+	return request
 }

@@ -14,14 +14,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/admin"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/catalog"
-	"github.com/keelson-io/keelson/internal/catalogbackup"
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/node/host/admin"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // recovery is one call of Recover.
@@ -31,7 +32,7 @@ type recovery struct {
 	identities []age.Identity
 	histories  map[string]catalogbackup.History
 	listing    *catalog.Listing
-	watched    map[string]sighting // by the store's name; nil in a dry run
+	watched    map[string]folderState // by the store's name; nil in a dry run
 }
 
 // Recover implements keelson.v1.StoreData.
@@ -54,7 +55,8 @@ func (d dataService) Recover(request *adminpb.StoreRecoverRequest, stream adminp
 		g.Go(func() error {
 			resp := &adminpb.StoreRecoverResponse{Name: name, Id: r.histories[name].Present()}
 			if err := contain.Call(ctx, func() error { return r.store(ctx, resp) }); err != nil {
-				resp.Data, resp.Error = nil, strings.ToValidUTF8(status.Convert(err).Message(), "\ufffd")
+				resp.Data = nil
+				resp.Error = strings.ToValidUTF8(status.Convert(err).Message(), "\ufffd")
 			}
 			<-d.replacing
 			sending.Lock()
@@ -76,7 +78,7 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 		}
 	}
 	r.identities = append(r.identities, r.keys...)
-	if r.histories, r.listing, err = r.saver.look(ctx); err != nil {
+	if r.histories, r.listing, err = r.saver.listBackup(ctx); err != nil {
 		return nil, err
 	}
 	maps.DeleteFunc(r.histories, func(name string, h catalogbackup.History) bool {
@@ -130,7 +132,8 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 		return err
 	}
 	if e := listing.Stores[resp.Name]; history.LeadsTo(e) {
-		resp.Id, resp.State = e.ID, string(e.State)
+		resp.Id = e.ID
+		resp.State = string(e.State)
 		return nil
 	}
 	resp.Data = new(adminpb.StoreDataResponse)
@@ -147,20 +150,24 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 	}
 	b.entry = &catalog.Store{Name: saved.Name, ID: saved.ID}
 	fill := func(ctx context.Context, next *catalog.Store) error {
-		if err := b.fill(ctx, r.hosting.Site(tenantOf(next))); err != nil {
+		if err := b.fill(ctx, r.hosting.Destination(tenantOf(next))); err != nil {
 			return recoveryRemedy(err)
 		}
 		return r.confirm(ctx, saved.Name, saved.ID)
 	}
-	err = b.choose(ctx)
+	request, err := b.choose(ctx)
+	if err == nil {
+		err = restore.Check(ctx, request)
+	}
 	switch {
 	case r.request.AcceptLoss && (errors.Is(err, archive.ErrNoBackup) || errors.Is(err, archive.ErrSeveralStores)):
-		fill, err = r.Make, nil
+		fill = r.Make
+		err = nil
 		if saved.State == catalog.Active {
 			saved.Past = append(saved.Past, saved.Stamp())
 			saved.State = catalog.Suspended
 		}
-		b.note(`The store is empty. Give it data with "keelson store restore %s", perhaps with --snapshot, and resume it.`, saved.Name)
+		b.note(`The store is empty. Give it data with "keelson store restore %s", perhaps with --from, and resume it.`, saved.Name)
 	case err == nil && r.request.DryRun:
 		err = b.check(ctx)
 	}
@@ -170,30 +177,24 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 	for _, c := range admin.Conditions(saved) {
 		b.note("%s: %v.", c.Name, c)
 	}
-	if resp.Id, resp.State = saved.ID, string(saved.State); err != nil || r.request.DryRun {
+	resp.Id = saved.ID
+	resp.State = string(saved.State)
+	if err != nil || r.request.DryRun {
 		return recoveryRemedy(err)
 	}
 	return r.service.Recreate(ctx, saved, fill)
 }
 
-// recoveryRemedy is withRemedy for the flags of "keelson store recover".
+// recoveryRemedy is withRemedy for the flags of "keelson store recover". It also knows the errors of a saved catalog.
 func recoveryRemedy(err error) error {
-	remedy := ""
+	advisor := source.Advisor{Reader: source.HostRecovery}
 	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, catalogbackup.ErrSealed), errors.Is(err, archive.ErrNoIdentity), errors.Is(err, archive.ErrWrongKey):
-		remedy = "Give the file with its secret key as --backup-identity-file"
+	case errors.Is(err, catalogbackup.ErrSealed):
+		return fmt.Errorf("%w. %s", err, advisor.Remedy(archive.ErrNoIdentity))
 	case errors.Is(err, catalogbackup.ErrForked):
-		remedy = "--accept-loss takes one of them"
+		return fmt.Errorf("%w. --accept-loss takes one of them", err)
 	case errors.Is(err, archive.ErrNoBackup):
-		return errors.New("its folder has no continuous backup. --accept-loss makes the store empty and suspended, ready for a snapshot")
-	case errors.Is(err, archive.ErrSeveralStores):
-		remedy = `--accept-loss makes the store empty and suspended, ready for "keelson store restore --backup-store"`
-	case restore.PassesOver(err):
-		remedy = `--accept-loss takes the newest timeline. "keelson store restore" can choose other data afterwards`
-	default:
-		return err
+		return errors.New("its folder has no continuous backup. " + advisor.Remedy(err))
 	}
-	return fmt.Errorf("%w. %s", err, remedy)
+	return advisor.Explain(err)
 }

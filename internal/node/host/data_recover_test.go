@@ -18,12 +18,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/archive"
-	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/catalog"
-	"github.com/keelson-io/keelson/internal/catalogbackup"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -326,11 +324,11 @@ func TestEarlierFoldersInDirectoryBucket(t *testing.T) {
 }
 
 func TestLoggedRemediesNameTheSocket(t *testing.T) {
-	f, lists := newFixture(t), map[string]*condition.List{}
+	f := newFixture(t)
 	f.stop()
 	f.rules.Store(&rules{listing: &catalog.Listing{Stores: map[string]*catalog.Store{"red": {Name: "red", ServerCert: "keyless", Lost: 5}}}})
-	f.logConditions(lists)
-	if got := fmt.Sprint(lists["red"].All()); strings.Count(got, process.AdminFlag(f.opts)+`"`) != 3 {
-		t.Errorf("want three commands with the socket: %s", got)
+	f.conditions()
+	if got := fmt.Sprint(f.board.lists["red"].All()); strings.Count(got, f.settings.adminFlag) != 2 {
+		t.Errorf("want two commands with the socket: %s", got)
 	}
 }

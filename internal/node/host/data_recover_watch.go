@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/past/restore"
 )
 
 // This file notices that the old host still writes its backup. A recovery would then bury the newer writes, and become its rival.
@@ -24,37 +24,37 @@ func stillWritten(name string) error {
 	return fmt.Errorf("the backup of the store %s has just changed, so %w", name, errOldHostRuns)
 }
 
-// sighting is the state of a store's folder at one time.
-type sighting struct {
+// folderState is the state of a store's folder at one time.
+type folderState struct {
 	extents []restore.Extent
 	quiet   time.Duration // how long the folder must stand still
 	err     error
 }
 
-func (r *recovery) sight(ctx context.Context, folder string) (s sighting) {
+func (r *recovery) listFolder(ctx context.Context, folder string) (s folderState) {
 	listed, err := r.list(ctx, folder)
 	if err != nil {
-		return sighting{err: err}
+		return folderState{err: err}
 	}
 	for _, store := range listed.Stores {
 		s.extents = append(s.extents, restore.ExtentOf(store))
-		s.quiet = max(s.quiet, restore.QuietTime(store, r.opts.BackupContinuous))
+		s.quiet = max(s.quiet, restore.QuietTime(store, r.settings.backup.continuous))
 	}
 	return s
 }
 
-// sightAll lists the folders of the stores that the host lacks, and returns them by the store's name.
-func (r *recovery) sightAll(ctx context.Context) map[string]sighting {
+// listFolders lists the folders of the stores that the host lacks, and returns them by the store's name.
+func (r *recovery) listFolders(ctx context.Context) map[string]folderState {
 	var mu sync.Mutex
 	var g errgroup.Group
 	g.SetLimit(maxListing)
-	all := map[string]sighting{}
+	all := map[string]folderState{}
 	for name, history := range r.histories {
 		if !lacks(history, r.listing.Stores[name]) {
 			continue
 		}
 		g.Go(func() error {
-			s := r.sight(ctx, history.Present())
+			s := r.listFolder(ctx, history.Present())
 			mu.Lock()
 			defer mu.Unlock()
 			all[name] = s
@@ -67,7 +67,7 @@ func (r *recovery) sightAll(ctx context.Context) map[string]sighting {
 
 // watch returns an error unless the backup stands still. It also watches the stores that were not named, because those may be busier.
 func (r *recovery) watch(ctx context.Context) error {
-	r.watched = r.sightAll(ctx)
+	r.watched = r.listFolders(ctx)
 	var quiet time.Duration
 	for _, s := range r.watched {
 		quiet = max(quiet, s.quiet)
@@ -76,8 +76,8 @@ func (r *recovery) watch(ctx context.Context) error {
 	if !r.saver.sleep(ctx, quiet) {
 		return ctx.Err()
 	}
-	later := r.sightAll(ctx)
-	histories, listing, err := r.saver.look(ctx)
+	later := r.listFolders(ctx)
+	histories, listing, err := r.saver.listBackup(ctx)
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,8 @@ func (r *recovery) watch(ctx context.Context) error {
 
 // confirm returns an error if a store's folder has changed since the start of the watch.
 func (r *recovery) confirm(ctx context.Context, name, folder string) error {
-	before, now := r.watched[name], r.sight(ctx, folder)
+	before := r.watched[name]
+	now := r.listFolder(ctx, folder)
 	if err := errors.Join(before.err, now.err); err != nil {
 		return err
 	}

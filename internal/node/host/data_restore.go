@@ -12,23 +12,22 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
-	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/catalog"
-	"github.com/keelson-io/keelson/internal/catalogbackup"
-	"github.com/keelson-io/keelson/internal/restore"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
 )
 
-var errNoPlace = errors.New("the host keeps no backups: start it with --backup-continuous and a place, or restore a file with --snapshot")
+var errNoPlace = errors.New("the host keeps no backups: start it with --backup-continuous and a place, or restore a file with --from")
 
 // backupRestore is one call of Restore.
 type backupRestore struct {
 	*replacement
 	request    *adminpb.StoreRestoreRequest
 	identities []age.Identity
-	backup     *archive.Store
 }
 
 // Restore implements keelson.v1.StoreData.
@@ -39,7 +38,9 @@ func (d dataService) Restore(ctx context.Context, request *adminpb.StoreRestoreR
 		if err := r.check(ctx); err != nil || request.DryRun {
 			return withRemedy(err)
 		}
-		return r.replace(ctx, func(ctx context.Context, site restore.Site) error { return withRemedy(r.fill(ctx, site)) })
+		return r.replace(ctx, func(ctx context.Context, destination restore.Destination) error {
+			return withRemedy(r.fill(ctx, destination))
+		})
 	})
 }
 
@@ -54,101 +55,74 @@ func (r *backupRestore) check(ctx context.Context) (err error) {
 		}
 	}
 	r.identities = append(r.identities, r.keys...)
-	if err := r.choose(ctx); err != nil {
-		return err
-	}
-	v, err := r.view(ctx)
-	if err != nil {
-		return err
-	}
-	defer v.Close()
-	ix, err := v.Index(ctx)
-	if err == nil {
-		r.resp.Keys, r.resp.Leases = ix.Keys(), int64(len(ix.Metadata().Leases))
-		r.doubtEmpty(ctx)
-	}
-	return err
+	return r.carryOut(ctx, restore.Preview)
 }
 
-// choose lists the backup, and sets the new revision.
-func (r *backupRestore) choose(ctx context.Context) error {
-	listed, err := r.list(ctx, cmp.Or(r.request.Folder, r.entry.ID))
+// choose lists the backup, and describes its restore.
+func (r *backupRestore) choose(ctx context.Context) (request restore.Request, _ error) {
+	q, folder := r.request, cmp.Or(r.request.Folder, r.entry.ID)
+	listed, err := r.list(ctx, folder)
 	if err != nil {
-		return err
+		return request, err
 	}
-	switch r.backup, err = listed.Choose(r.request.BackupStore); {
+	from, err := source.FromListing(listed, source.Options{Store: q.BackupStore, Identities: source.Keys(r.identities)})
+	switch {
 	case errors.Is(err, archive.ErrNoBackup) && len(listed.Stores) == 0:
-		return fmt.Errorf("%w. %s", err, cmp.Or(r.otherFolders(ctx), "--backup-folder names the backup of another store, and --snapshot a scheduled backup."))
+		return request, fmt.Errorf("%w. %s", err, cmp.Or(r.otherFolders(ctx), "--backup-folder names the backup of another store, and --from a scheduled backup."))
 	case err != nil:
-		return err
+		return request, err
 	}
 	if err := r.checkOld(ctx, true); err != nil {
-		return err
+		return request, err
 	}
-	if err := r.checkNewest(ctx, listed); err != nil {
-		return err
+	request = restore.Request{
+		From: from, At: source.Moment{Revision: q.Revision, Timeline: strings.TrimSpace(q.Timeline)}, AcceptLoss: q.AcceptLoss,
+		Revision: q.NewRevision, Seen: r.seenRevision(ctx),
+		Opened: func(s *source.State) {
+			for _, note := range s.Notes {
+				r.note("%s", note)
+			}
+			r.resp.SourceUnixMs = s.At.Time.UnixMilli()
+			r.resp.Source = fmt.Sprintf("the folder %s, timeline %s", folder, s.Timeline)
+		},
 	}
-	return r.raise(ctx, r.backup.Revision(), r.request.NewRevision)
-}
-
-// checkNewest refuses to pass over newer data, unless an operator has named a moment or a timeline. Call checkOld first.
-func (r *backupRestore) checkNewest(ctx context.Context, listed *archive.Catalog) error {
-	q := r.request
-	if q.AcceptLoss || q.Revision != 0 || q.UnixMs != nil || strings.TrimSpace(q.Timeline) != "" {
-		return nil
+	if q.UnixMs != nil {
+		request.At.Time = time.UnixMilli(*q.UnixMs)
 	}
-	if err := restore.CheckNewest(ctx, listed, r.backup, r.identities); err != nil {
-		return err
+	if folder != r.entry.ID {
+		request.Store = tenantOf(r.entry).BackupStore()
+		return request, nil
 	}
 	// A restore is the remedy for lost writes. But a held store uploads nothing, so its backup may lack even more than the database.
-	own := cmp.Or(q.Folder, r.entry.ID) == r.entry.ID
-	if r.lostWrites() && own && r.backup.Revision() < r.resp.OldRevision {
-		return fmt.Errorf(`the backup ends at revision %d, and the store still has revision %d. To keep the store's data, run `+
-			`"keelson store accept %s". To restore the older data, give --to latest`, r.backup.Revision(), r.resp.OldRevision, r.entry.Name)
+	if request.WantsNewest() && r.lostWrites() && from.Reached() < r.resp.OldRevision {
+		return request, fmt.Errorf(`the backup ends at revision %d, and the store still has revision %d. To keep the store's data, run `+
+			`"keelson store accept %s". To restore the older data, give --to latest`, from.Reached(), r.resp.OldRevision, r.entry.Name)
 	}
-	return nil
-}
-
-func (r *backupRestore) view(ctx context.Context) (*archive.View, error) {
-	at := archive.Moment{Revision: r.request.Revision, Timeline: r.request.Timeline}
-	if r.request.UnixMs != nil {
-		at.Time = time.UnixMilli(*r.request.UnixMs)
-	}
-	v, err := r.backup.Open(ctx, archive.OpenOptions{At: at, Identities: r.identities})
-	if err != nil {
-		return nil, err
-	}
-	for _, note := range v.Notes {
-		r.note("%s", note)
-	}
-	r.resp.SourceRevision, r.resp.SourceUnixMs = v.At.Revision, v.At.Time.UnixMilli()
-	r.resp.Source = fmt.Sprintf("the folder %s, timeline %s", cmp.Or(r.request.Folder, r.entry.ID), v.Timeline)
-	return v, nil
+	return request, nil
 }
 
 // fill lists the backup again, because the store has uploaded its last changes while it stopped.
-func (r *backupRestore) fill(ctx context.Context, site restore.Site) error {
-	if err := r.choose(ctx); err != nil {
-		return err
-	}
-	b := restore.Backup{Revision: r.resp.Revision, Open: func() (*archive.View, error) { return r.view(ctx) }}
-	if f := r.request.Folder; f != "" && f != r.entry.ID {
-		b.Store = tenantOf(r.entry).BackupStore()
-	}
-	restored, err := site.Restore(ctx, b)
+func (r *backupRestore) fill(ctx context.Context, destination restore.Destination) error {
+	return r.carryOut(ctx, destination.Restore)
+}
+
+// carryOut lists the backup, and makes the restore or its preview.
+func (r *backupRestore) carryOut(ctx context.Context, run func(context.Context, restore.Request) (restore.Result, error)) error {
+	request, err := r.choose(ctx)
 	if err != nil {
 		return err
 	}
-	r.resp.Keys, r.resp.Leases = restored.Keys, restored.Leases
-	if restored.Alarms > 0 {
-		r.note("The store had %s at that moment. Now it has none.", units.Count(restored.Alarms, "alarm"))
+	result, err := run(ctx, request)
+	if err != nil {
+		return err
 	}
-	r.doubtEmpty(ctx)
+	r.record(request, result)
+	r.adviseIfEmpty(ctx)
 	return nil
 }
 
-// doubtEmpty helps an operator who has created a lost store again, and restores the backup of that empty store.
-func (r *backupRestore) doubtEmpty(ctx context.Context) {
+// adviseIfEmpty helps an operator who has created a lost store again, and restores the backup of that empty store.
+func (r *backupRestore) adviseIfEmpty(ctx context.Context) {
 	if r.resp.Keys == 0 && r.entry.Exists() {
 		r.note("%s", strings.TrimSpace("The backup has no keys at that moment. "+r.otherFolders(ctx)))
 	}
@@ -191,25 +165,4 @@ func foldersOf(ctx context.Context, place archive.Objects, e *catalog.Store) map
 	return folders
 }
 
-// withRemedy adds what the operator can do to an error of package archive.
-func withRemedy(err error) error {
-	const list = `"keelson backup list", with the flags that "keelson store show" prints,`
-	remedy := ""
-	switch {
-	case errors.Is(err, archive.ErrNoIdentity), errors.Is(err, archive.ErrWrongKey):
-		remedy = "Give the file with its secret key as --backup-identity-file"
-	case errors.Is(err, archive.ErrSeveralStores):
-		remedy = "Choose one with --backup-store"
-	case errors.As(err, new(*restore.NewerSnapshotError)):
-		remedy = "Give it as --snapshot, or accept the loss with --to latest"
-	case errors.As(err, new(*archive.BuriedError)):
-		remedy = "Choose one with --timeline, or accept the loss with --to latest. " + list + " shows the timelines"
-	case restore.PassesOver(err), errors.Is(err, archive.ErrNoTimeline):
-		remedy = "Choose one with --timeline. " + list + " shows them"
-	case errors.As(err, new(*archive.NotWholeError)), errors.As(err, new(*archive.BadObjectError)):
-		remedy = "Give another moment as --to. " + list + " shows what can be restored"
-	default:
-		return err
-	}
-	return fmt.Errorf("%w. %s", err, remedy)
-}
+func withRemedy(err error) error { return source.Advisor{Reader: source.HostRestore}.Explain(err) }

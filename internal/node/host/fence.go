@@ -64,15 +64,18 @@ func needsCatalog(req any) bool {
 	return true
 }
 
+// catalogCheck is how often a waiting call checks whether the catalog was read.
+const catalogCheck = 50 * time.Millisecond
+
 // awaitCatalog waits until the host is up to date. By then it has closed the connections that the catalog no longer admits.
 func (h *Host) awaitCatalog(ctx context.Context) error {
 	if !h.outOfDate() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, h.opts.RequestTimeout())
+	ctx, cancel := context.WithTimeout(ctx, h.settings.requestTimeout)
 	defer cancel()
 	for h.outOfDate() {
-		if !wait.Sleep(ctx, 50*time.Millisecond) {
+		if !wait.Sleep(ctx, catalogCheck) {
 			return errOutOfDate
 		}
 	}

@@ -2,15 +2,15 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/admin"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
 )
 
 const (
@@ -40,7 +40,7 @@ func (h *Host) follow(ctx context.Context) error {
 func (h *Host) rereadTrust() error {
 	h.applying.Lock()
 	defer h.applying.Unlock()
-	next, err := h.trust.reread(&h.opts, true)
+	next, err := h.trust.reread(h.settings.trust, true)
 	if err == nil && next != h.trust {
 		h.trust = next
 		h.logger.Info("the files of the authorities have changed")
@@ -53,6 +53,9 @@ func (h *Host) readCatalog(ctx context.Context) error {
 	defer cancel()
 	began := time.Now()
 	listing, err := h.catalog.Read(ctx, h.applied())
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		h.own.catalogErr.Store(&err)
+	}
 	if err != nil {
 		return fmt.Errorf("read the catalog: %w", err)
 	}
@@ -98,11 +101,14 @@ func (h *Host) applied() int64 {
 	return 0
 }
 
+// appliedCheck is how often Apply checks whether its listing is in effect.
+const appliedCheck = 10 * time.Millisecond
+
 // Apply implements admin.Host.
 func (h *Host) Apply(ctx context.Context, listing *catalog.Listing) error {
 	h.install(listing)
 	for h.applied() < listing.Version {
-		if !wait.Sleep(ctx, 10*time.Millisecond) {
+		if !wait.Sleep(ctx, appliedCheck) {
 			return ctx.Err()
 		}
 	}
@@ -124,14 +130,9 @@ func (h *Host) install(listing *catalog.Listing) {
 		}
 		previous = old.router
 	}
-	for name, s := range listing.Stores {
-		if s.State == catalog.Damaged && (old == nil || old.listing.Stores[name] != s) {
-			h.logger.Error("a store is out of service: "+admin.DamageAdvice, "store", name)
-		}
-	}
 	next := &rules{listing: listing, trust: h.trust, router: catalog.NewRouter(listing, h.trust.Trust, previous)}
-	stopping, doubtful := h.switchRules(old, next)
-	for c, t := range doubtful {
+	stopping, dueForComparison := h.switchRules(old, next)
+	for c, t := range dueForComparison {
 		// An open connection outlives its certificate, as in etcd.
 		if route, err := next.routeAt(c.state, c.since); err != nil || (route.Store == nil) != (t == nil) || t != nil && route.Store.ID != t.entry.ID {
 			c.hangUp()
@@ -143,7 +144,7 @@ func (h *Host) install(listing *catalog.Listing) {
 }
 
 // switchRules installs new rules. It returns the tenants that must end, and the connections that the new rules may refuse.
-func (h *Host) switchRules(old, next *rules) (stopping []*tenant, doubtful map[*connection]*tenant) {
+func (h *Host) switchRules(old, next *rules) (stopping []*tenant, dueForComparison map[*connection]*tenant) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.rules.Store(next)
@@ -152,10 +153,10 @@ func (h *Host) switchRules(old, next *rules) (stopping []*tenant, doubtful map[*
 	}
 	changed := func(name string) bool { return old.listing.Stores[name] != next.listing.Stores[name] }
 	maps.DeleteFunc(h.failures, func(name string, _ *failure) bool { return changed(name) })
-	doubtful = map[*connection]*tenant{}
+	dueForComparison = map[*connection]*tenant{}
 	doubt := func(conns map[*connection]struct{}, t *tenant) {
 		for c := range conns {
-			doubtful[c] = t
+			dueForComparison[c] = t
 		}
 	}
 	if old.trust != next.trust {
@@ -166,7 +167,7 @@ func (h *Host) switchRules(old, next *rules) (stopping []*tenant, doubtful map[*
 		switch {
 		case !changed(name):
 		case now == nil || !now.Serves() || !t.entry.Serves() || now.Location != t.entry.Location:
-			t.cutOff()
+			t.disconnectAndUnload()
 			stopping = append(stopping, t)
 			continue
 		case now.Quota != t.entry.Quota && t.diverged == nil:
@@ -177,12 +178,15 @@ func (h *Host) switchRules(old, next *rules) (stopping []*tenant, doubtful map[*
 			doubt(t.conns, t)
 		}
 	}
-	return stopping, doubtful
+	return stopping, dueForComparison
 }
+
+// firstSweepDelay is the time from the start to the first sweep.
+const firstSweepDelay = time.Second
 
 // sweep drops the data whose time is over, until ctx ends.
 func (h *Host) sweep(ctx context.Context) error {
-	for pause := time.Second; wait.Sleep(ctx, pause); pause = sweepInterval {
+	for pause := firstSweepDelay; wait.Sleep(ctx, pause); pause = sweepInterval {
 		if err := h.service.Sweep(ctx); err != nil && ctx.Err() == nil {
 			h.logger.Warn("the data of deleted stores could not be dropped", "error", err)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -19,13 +20,16 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/admin"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/host/admin"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/past/heal/healpb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -35,7 +39,7 @@ const catalogConnections = 1
 
 // Host is one "keelson host".
 type Host struct {
-	opts     config.Options
+	settings settings
 	program  process.Host
 	logger   *slog.Logger
 	catalog  catalog.Catalog
@@ -44,6 +48,9 @@ type Host struct {
 	service  *admin.Service
 	receipts receipts
 	saver    *catalogSaver // nil without backups
+	findings *findings
+	board    board
+	own      ownState
 	// keys are those of --backup-identity-file. replacing is a semaphore.
 	keys      []age.Identity
 	replacing chan struct{}
@@ -53,7 +60,7 @@ type Host struct {
 	admins *listen.Server
 
 	// applying is held while new rules are installed. It guards the next two fields.
-	applying sync.Mutex
+	applying wait.Mutex
 	trust    *trustFiles
 	ending   []ending
 	// readAt is when the last successful read of the catalog began.
@@ -65,12 +72,12 @@ type Host struct {
 	loading chan struct{}  // a semaphore
 
 	// rules is replaced only while mu is held.
-	rules    atomic.Pointer[rules]
-	mu       sync.Mutex
-	tenants  map[string]*tenant
-	failures map[string]*failure
-	memories map[string]memory // by location
-	debts    map[string]*debt  // by location
+	rules          atomic.Pointer[rules]
+	mu             sync.Mutex
+	tenants        map[string]*tenant
+	failures       map[string]*failure
+	lastServed     map[string]servedState    // by location
+	pendingBackups map[string]*pendingBackup // by location
 	// adminConns has the open connections of administrators.
 	adminConns map[*connection]struct{}
 }
@@ -78,33 +85,36 @@ type Host struct {
 // Open opens the catalog and binds the sockets. It loads no store. Call Run to serve. The caller must call Close.
 func Open(ctx context.Context, opts config.Options, program process.Host) (*Host, error) {
 	h := &Host{
-		opts: opts, program: program, logger: program.Logger, loading: make(chan struct{}, maxLoading),
+		settings: settingsOf(opts), program: program, logger: program.Logger, loading: make(chan struct{}, maxLoading),
 		replacing: make(chan struct{}, maxReplacing),
 		tenants:   map[string]*tenant{}, failures: map[string]*failure{}, adminConns: map[*connection]struct{}{},
-		memories: map[string]memory{}, debts: map[string]*debt{},
+		lastServed: map[string]servedState{}, pendingBackups: map[string]*pendingBackup{},
 	}
-	if err := h.open(ctx); err != nil {
+	h.board.lists = map[string]*condition.List{}
+	h.own.checks = condition.NewList(slog.New(slog.DiscardHandler)) // the board logs
+	if err := h.open(ctx, &opts); err != nil {
 		return nil, errors.Join(err, h.Close())
 	}
 	return h, nil
 }
 
-func (h *Host) open(ctx context.Context) (err error) {
-	if h.trust, err = readTrust(&h.opts); err != nil {
+func (h *Host) open(ctx context.Context, o *config.Options) (err error) {
+	if h.trust, err = readTrust(h.settings.trust); err != nil {
 		return err
 	}
-	if h.keys, err = agekeys.Identities(h.opts.BackupIdentityFile); err != nil {
+	if h.keys, err = agekeys.Identities(o.BackupIdentityFile); err != nil {
 		return err
 	}
 	if h.keys != nil {
-		if err := agekeys.CheckPair(h.keys, h.opts.BackupRecipients); err != nil {
+		if err := agekeys.CheckPair(h.keys, o.BackupRecipients); err != nil {
 			return err
 		}
 	}
-	if err := h.openCatalog(ctx); err != nil {
+	if err := h.openCatalog(ctx, o); err != nil {
 		return err
 	}
-	h.hosting = process.NewHosting(h.opts, h.program)
+	h.findings = openFindings(h.settings.dataDir, h.logger)
+	h.hosting = process.NewHosting(*o, h.program)
 	if err := h.hosting.Check(); err != nil {
 		return err
 	}
@@ -114,7 +124,7 @@ func (h *Host) open(ctx context.Context) (err error) {
 	if err := h.readCatalog(ctx); err != nil {
 		return err
 	}
-	if err := h.findDebts(); err != nil {
+	if err := h.findPendingBackups(); err != nil {
 		return err
 	}
 	h.clients, h.metrics, err = h.hosting.Listen(ctx, func(o *listen.TLSOptions) {
@@ -131,13 +141,12 @@ func (h *Host) open(ctx context.Context) (err error) {
 	return h.openSocket()
 }
 
-func (h *Host) openCatalog(ctx context.Context) error {
-	o := &h.opts
+func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
 	if o.Datastore == "" {
 		if _, err := os.Stat(filepath.Dir(datastore.DatabaseIn(o.DataDir))); err == nil {
 			return fmt.Errorf("%s is the data directory of a single store: give the host another --data-dir, and move that store in with keelson migrate", o.DataDir)
 		}
-		if err := syncdir.MkdirAll(process.StoresDir(*o)); err != nil {
+		if err := syncdir.MkdirAll(h.settings.storesDir); err != nil {
 			return fmt.Errorf("make the data directory: %w", err)
 		}
 		var err error
@@ -161,7 +170,7 @@ func (h *Host) openCatalog(ctx context.Context) error {
 
 // openSocket binds the admin socket, for this user alone.
 func (h *Host) openSocket() (err error) {
-	path := process.AdminSocket(h.opts)
+	path := h.settings.adminSocket
 	if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("--admin-socket: %w", err)
 	}
@@ -193,6 +202,7 @@ func (h *Host) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	h.life = ctx
 	go h.hosting.KeepBackupDir(ctx)
+	g.Go(h.watchItself(ctx))
 	h.admins = h.adminServer(nil)
 	for _, s := range []*listen.Server{
 		h.admins, h.adminServer(h.socket),
@@ -203,25 +213,34 @@ func (h *Host) Run(ctx context.Context) error {
 	}
 	g.Go(func() error { return h.follow(ctx) })
 	g.Go(func() error { return h.sweep(ctx) })
-	g.Go(func() error { return h.testify(ctx) })
-	if h.opts.BackupContinuous != 0 {
-		g.Go(func() error { return h.payDebts(ctx) })
+	g.Go(func() error { return h.watchForLostWrites(ctx) })
+	g.Go(func() error { return h.watchConditions(ctx) })
+	g.Go(func() error { return h.recheckFindings(ctx) })
+	if h.settings.backup.continuous != 0 {
+		g.Go(func() error { return h.finishPendingBackups(ctx) })
 	}
 	if h.saver != nil {
 		g.Go(func() error { return h.saveCatalog(ctx) })
 	}
-	h.logger.Info("ready to serve client requests", "addresses", h.opts.ListenClientURLs.Strings(), "admin_socket", process.AdminSocket(h.opts),
+	defer h.hosting.ShowNameplate()()
+	h.logger.Info("ready to serve client requests", "addresses", h.settings.clientURLs, "admin_socket", h.settings.adminSocket,
 		"stores", len(h.rules.Load().listing.Stores))
 	if h.program.OwnsProcess {
 		h.hosting.Ready()
 	}
 	err = g.Wait()
 	h.awaitTenants()
+	h.findings.save()
 	return err
 }
 
+// minAdminPing is the shortest time that is allowed between an administrator's pings.
+const minAdminPing = time.Second
+
 func (h *Host) adminServer(listeners []*listen.Listener) *listen.Server {
-	g := grpc.NewServer(grpc.Creds(listen.Credentials()), grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}))
+	g := grpc.NewServer(grpc.Creds(listen.Credentials()), grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minAdminPing}),
+		grpc.MaxRecvMsgSize(math.MaxInt32)) // an offered value is as large as its store allows
+	healpb.RegisterHealServer(g, healService{host: h})
 	adminpb.RegisterStoresServer(g, storesService{h.service, h})
 	adminpb.RegisterStoreDataServer(g, dataService{Host: h})
 	return listen.NewServer(listen.ServerOptions{Listeners: listeners, Name: "admin", Log: h.logger, GRPC: g})

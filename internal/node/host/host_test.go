@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/archive"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -91,7 +91,7 @@ func (f *fixture) start(flags ...string) {
 	}()
 	f.Host, f.stop = h, func() { cancel(); <-done }
 	f.t.Cleanup(f.stop)
-	f.stores = adminpb.NewStoresClient(f.dial("unix://"+process.AdminSocket(h.opts), insecure.NewCredentials()))
+	f.stores = adminpb.NewStoresClient(f.dial("unix://"+h.settings.adminSocket, insecure.NewCredentials()))
 }
 
 func (f *fixture) dial(target string, creds credentials.TransportCredentials) *grpc.ClientConn {
@@ -185,7 +185,7 @@ func TestCertificateChoosesStore(t *testing.T) {
 	if r, err := adminpb.NewStoresClient(f.as(f.admins.Client("x"))).List(t.Context(), new(adminpb.StoreListRequest)); len(r.GetStores()) != 3 {
 		t.Errorf("an administrator gets %v, %v, want three stores", r, err)
 	}
-	if info, err := os.Stat(process.AdminSocket(f.opts)); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(f.settings.adminSocket); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the admin socket: %v, %v, want the mode 0600", info, err)
 	}
 }
@@ -239,7 +239,7 @@ func TestUnloadsIdleStore(t *testing.T) {
 func TestLostDataEndOneStore(t *testing.T) {
 	f := newFixture(t)
 	red, green := f.create("red"), f.create("green")
-	dir := filepath.Join(process.StoresDir(f.opts), f.must(f.stores.Suspend(t.Context(), &adminpb.StoreRequest{Name: "red"})).Location)
+	dir := filepath.Join(f.settings.storesDir, f.must(f.stores.Suspend(t.Context(), &adminpb.StoreRequest{Name: "red"})).Location)
 	if err := os.Rename(dir, dir+".away"); err != nil {
 		t.Fatal(err)
 	}
@@ -258,7 +258,7 @@ func TestLostDataEndOneStore(t *testing.T) {
 func TestDamagedEntryEndsOneStore(t *testing.T) {
 	f, ctx := newFixture(t), t.Context()
 	red, green := f.create("red"), f.create("green")
-	data := filepath.Join(process.StoresDir(f.opts), f.rules.Load().listing.Stores["red"].Location)
+	data := filepath.Join(f.settings.storesDir, f.rules.Load().listing.Stores["red"].Location)
 	f.stop()
 	f.write("data/catalog/red.store", "\x00\x00\x00")
 	read := func(name string) string {

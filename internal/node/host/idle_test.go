@@ -79,7 +79,7 @@ func TestLeasesOnTwoHosts(t *testing.T) {
 	first.Close()
 	a.awaitUnloaded("red")
 	b.mu.Lock()
-	data := b.tenants["red"].process.Store().Data
+	data := b.tenants["red"].hosted.Store().Data
 	b.mu.Unlock()
 	await.Until(t, "the host with a client has ended the rest", func() bool {
 		ix, err := data.Linearizable(ctx)
@@ -110,7 +110,7 @@ func TestUnloadedStoreLeavesNothing(t *testing.T) {
 	conn := f.as(red)
 	nt.Must[*pb.LeaseGrantResponse](t)(pb.NewLeaseClient(conn).LeaseGrant(nt.Patient(t), &pb.LeaseGrantRequest{TTL: 3600}))
 	f.mu.Lock()
-	s := f.tenants["red"].process.Store()
+	s := f.tenants["red"].hosted.Store()
 	f.mu.Unlock()
 	store, data, lessor := weak.Make(s), weak.Make(s.Data), weak.Make(s.Lessor)
 	conn.Close()

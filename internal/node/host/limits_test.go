@@ -16,8 +16,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/server/config"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -70,7 +70,7 @@ func TestWatchesHaveLimit(t *testing.T) {
 
 func TestSilentHostAcknowledgesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &Host{opts: config.Default(), database: new(postgres.Database)}
+		h := &Host{settings: settingsOf(config.Default()), database: new(postgres.Database)}
 		read := func() { h.readAt.Store(new(time.Now())) }
 		pause := func() { time.Sleep(catalog.HostTTL + time.Second) }
 		check := func(what string, req any, during func(), want error) {
@@ -102,7 +102,7 @@ func TestSilentHostAcknowledgesNothing(t *testing.T) {
 func TestStoreCannotFillLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		log := rationed(slog.New(slog.NewTextHandler(&out, nil))).With("store", "red")
+		log := rateLimited(slog.New(slog.NewTextHandler(&out, nil))).With("store", "red")
 		for range linesPerPeriod + 7 {
 			log.Warn("slow", "key", strings.Repeat("k", 3*maxLogText))
 		}

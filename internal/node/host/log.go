@@ -15,36 +15,37 @@ const (
 	maxLogText = 4 << 10
 )
 
-// rationed returns a logger for one store, whose clients must not fill the host's log. A log with debug lines has no limits.
-func rationed(l *slog.Logger) *slog.Logger {
+// rateLimited returns a logger for one store, whose clients must not fill the host's log. A log with debug lines has no limits.
+func rateLimited(l *slog.Logger) *slog.Logger {
 	if l.Enabled(context.Background(), slog.LevelDebug) {
 		return l
 	}
-	return slog.New(rationedHandler{l.Handler(), &rations{levels: map[slog.Level]ration{}}})
+	return slog.New(rateLimitedHandler{l.Handler(), &logLimits{levels: map[slog.Level]logLimit{}}})
 }
 
-type rationedHandler struct {
+type rateLimitedHandler struct {
 	slog.Handler
-	rations *rations
+	logLimits *logLimits
 }
 
-type rations struct {
+type logLimits struct {
 	mu     sync.Mutex
-	levels map[slog.Level]ration
+	levels map[slog.Level]logLimit
 }
 
-type ration struct {
+type logLimit struct {
 	since        time.Time
 	used, missed int
 }
 
 // take reports whether a line may be logged, and how many were left out before it.
-func (r *rations) take(level slog.Level, now time.Time) (missed int, ok bool) {
+func (r *logLimits) take(level slog.Level, now time.Time) (missed int, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	own := r.levels[level]
 	if now.Sub(own.since) >= logPeriod {
-		missed, own = own.missed, ration{since: now}
+		missed = own.missed
+		own = logLimit{since: now}
 	}
 	if ok = own.used < linesPerPeriod; ok {
 		own.used++
@@ -55,8 +56,8 @@ func (r *rations) take(level slog.Level, now time.Time) (missed int, ok bool) {
 	return missed, ok
 }
 
-func (h rationedHandler) Handle(ctx context.Context, r slog.Record) error {
-	missed, ok := h.rations.take(r.Level, r.Time)
+func (h rateLimitedHandler) Handle(ctx context.Context, r slog.Record) error {
+	missed, ok := h.logLimits.take(r.Level, r.Time)
 	if !ok {
 		return nil
 	}
@@ -73,10 +74,10 @@ func (h rationedHandler) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, short)
 }
 
-func (h rationedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return rationedHandler{h.Handler.WithAttrs(attrs), h.rations}
+func (h rateLimitedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return rateLimitedHandler{h.Handler.WithAttrs(attrs), h.logLimits}
 }
 
-func (h rationedHandler) WithGroup(name string) slog.Handler {
-	return rationedHandler{h.Handler.WithGroup(name), h.rations}
+func (h rateLimitedHandler) WithGroup(name string) slog.Handler {
+	return rateLimitedHandler{h.Handler.WithGroup(name), h.logLimits}
 }

@@ -11,14 +11,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/catalog"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/loss"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -26,8 +25,8 @@ import (
 
 // This file implements rules H13 and H14.
 
-// memory is what this host has served from a location that it has unloaded since.
-type memory struct {
+// servedState is what this host has served from a location that it has unloaded since.
+type servedState struct {
 	name string
 	seen loss.Seen
 	// epoch is the catalog's epoch in which the location was last found to have that state.
@@ -38,11 +37,12 @@ type memory struct {
 
 // remember is called when a tenant has diverged or ended with err. The caller holds h.mu.
 func (h *Host) remember(t *tenant, err error) {
-	m := h.memories[t.entry.Location]
+	m := h.lastServed[t.entry.Location]
 	m.name = t.entry.Name
-	if t.process != nil {
-		data := t.process.Store().Data
-		m.seen, m.epoch = loss.SeenIn(data.Index()), t.epoch
+	if t.hosted != nil {
+		data := t.hosted.Store().Data
+		m.seen = loss.SeenIn(data.Index())
+		m.epoch = t.epoch
 		err = errors.Join(err, data.Failure())
 	}
 	if marked, ok := errors.AsType[*loss.Error](err); ok {
@@ -50,19 +50,16 @@ func (h *Host) remember(t *tenant, err error) {
 	} else if t.diverged != nil {
 		m.epoch = "" // compare again: the loss may be settled
 	}
-	h.memories[t.entry.Location] = m
+	h.lastServed[t.entry.Location] = m
 }
 
 // lastWordTime is how long a stopping host looks for a loss that it has not noticed yet. Its knowledge ends with it.
 const lastWordTime = 2 * time.Second
 
-// testify compares the unloaded stores with this host's memories whenever the database may have gone back, until ctx ends.
-// It also repeats the conditions of unloaded stores in the log.
-func (h *Host) testify(ctx context.Context) error {
+// watchForLostWrites compares the unloaded stores with what this host has served whenever the database may have gone back, until ctx ends.
+func (h *Host) watchForLostWrites(ctx context.Context) error {
 	var reasons reminder.Reminder
-	logged := map[string]*condition.List{}
 	for wait.Sleep(ctx, pollInterval) {
-		h.logConditions(logged)
 		if err := h.compareAll(ctx); err != nil && ctx.Err() == nil && reasons.Due(err.Error()) {
 			h.logger.Warn("some stores cannot be checked for lost writes; trying again", "error", err)
 		}
@@ -70,7 +67,7 @@ func (h *Host) testify(ctx context.Context) error {
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWordTime)
 	defer cancel()
 	if h.readCatalog(last) == nil {
-		h.logConditions(logged)
+		h.conditions()         // for the log
 		_ = h.compareAll(last) // the database may be away, and the host must stop
 	}
 	return nil
@@ -79,7 +76,7 @@ func (h *Host) testify(ctx context.Context) error {
 // compareAll compares the doubtful memories. It returns the error of one store, the same as long as that fails.
 func (h *Host) compareAll(ctx context.Context) (first error) {
 	epoch := h.catalog.Epoch()
-	due := h.doubtful(epoch)
+	due := h.dueForComparison(epoch)
 	for _, location := range slices.Sorted(maps.Keys(due)) {
 		m := due[location]
 		if err := contain.Call(ctx, func() error { return h.compare(ctx, location, m) }); err != nil {
@@ -87,29 +84,32 @@ func (h *Host) compareAll(ctx context.Context) (first error) {
 			continue
 		}
 		h.mu.Lock()
-		if h.memories[location] == m {
-			m.epoch, m.lost = epoch, 0
-			h.memories[location] = m
+		if h.lastServed[location] == m {
+			m.epoch = epoch
+			m.lost = 0
+			h.lastServed[location] = m
 		}
 		h.mu.Unlock()
 	}
 	return first
 }
 
-// doubtful returns the memories that need a look. It forgets those of the locations that their stores have left.
-func (h *Host) doubtful(epoch string) map[string]memory {
+// dueForComparison returns the states that must be compared. It forgets those of the locations that their stores have left.
+func (h *Host) dueForComparison(epoch string) map[string]servedState {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	stores, due := h.rules.Load().listing.Stores, map[string]memory{}
-	for location, m := range h.memories {
+	stores := h.rules.Load().listing.Stores
+	due := map[string]servedState{}
+	for location, m := range h.lastServed {
 		switch e, t := stores[m.name], h.tenants[m.name]; {
 		case e != nil && e.LostLocation() == location:
 			if m.seen.Revision > e.Lost {
 				m.lost = m.seen.Revision
-				h.memories[location], due[location] = m, m
+				h.lastServed[location] = m
+				due[location] = m
 			}
 		case e == nil || e.Location != location:
-			delete(h.memories, location)
+			delete(h.lastServed, location)
 		case t != nil && t.diverged == nil: // a loaded store watches its log itself
 		case m.lost > 0 || m.epoch != epoch:
 			due[location] = m
@@ -119,13 +119,14 @@ func (h *Host) doubtful(epoch string) map[string]memory {
 }
 
 // compare marks a location that lacks what this host has served, and holds its store.
-func (h *Host) compare(ctx context.Context, location string, m memory) (err error) {
+func (h *Host) compare(ctx context.Context, location string, m servedState) (err error) {
 	if m.lost == 0 && h.database != nil {
-		m.lost, err = h.hosting.Testify(ctx, process.Tenant{Name: m.name, Location: location, Seen: m.seen})
+		m.lost, err = h.hosting.MarkLostWrites(ctx, process.Tenant{Name: m.name, Location: location, Seen: m.seen})
 		if errors.Is(err, fs.ErrNotExist) {
 			// A dump may be on its way in. So only the catalog can tell that the data are gone for good.
 			if e := h.Listing().Stores[m.name]; e != nil && e.WentBack != nil {
-				m.lost, err = m.seen.Revision, nil
+				m.lost = m.seen.Revision
+				err = nil
 			}
 		}
 	}
@@ -140,19 +141,21 @@ func (h *Host) Listing() *catalog.Listing { return h.rules.Load().listing }
 
 // Raise implements admin.Host.
 func (h *Host) Raise(ctx context.Context, s *catalog.Store) (int64, error) {
-	t, seen := tenantOf(s), h.lostRevision(ctx, s)
+	t := tenantOf(s)
+	seen := h.lostRevision(ctx, s)
 	if h.database != nil {
 		a, err := h.hosting.Accept(ctx, t, seen)
 		return a.Revision, err
 	}
-	if _, err := os.Stat(datastore.DatabaseIn(h.hosting.Flags(t).DataDir)); err != nil || seen == 0 {
+	if _, err := os.Stat(datastore.DatabaseIn(h.hosting.DataDir(t))); err != nil || seen == 0 {
 		return 0, err
 	}
 	// A store in a directory has a Raft log, so it must run to take a write.
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	revision, failed := int64(0), errors.New("the store has stopped")
-	raise := func(p *process.Process) {
+	revision := int64(0)
+	failed := errors.New("the store has stopped")
+	raise := func(p *process.HostedStore) {
 		defer stop()
 		data := p.Store().Data
 		kept := data.Index().Rev
@@ -172,7 +175,8 @@ func (h *Host) lostRevision(ctx context.Context, s *catalog.Store) int64 {
 		return s.Lost
 	}
 	// The lost restore had raised the revision, and the hosts that have served it may be gone.
-	revision, t := max(s.Lost, headroom.Revisions), tenantOf(s)
+	revision := max(s.Lost, headroom.Revisions)
+	t := tenantOf(s)
 	if ix, err := h.hosting.Index(ctx, t); err == nil {
 		revision = max(revision, ix.Rev+headroom.Revisions)
 	}

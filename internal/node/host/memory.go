@@ -22,7 +22,9 @@ func (h *Host) guardMemory(ctx context.Context) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	for wait.Sleep(ctx, memoryCheck) {
 		metrics.Read(samples)
-		live, used, stacks := int64(samples[0].Value.Uint64()), int64(samples[1].Value.Uint64()), int64(samples[2].Value.Uint64())
+		live := int64(samples[0].Value.Uint64())
+		used := int64(samples[1].Value.Uint64())
+		stacks := int64(samples[2].Value.Uint64())
 		if live+stacks > h.hosting.Memory/livePart || used+stacks > h.hosting.Memory/usedPart {
 			h.checkStores()
 		}
@@ -34,18 +36,19 @@ func (h *Host) checkStores() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, t := range h.tenants {
-		if t.isLoaded() && !t.stopping && len(t.conns) > 0 && !t.weighing {
-			t.weighing = true
-			go h.hangUpIfHeavy(t)
+		if t.isLoaded() && !t.stopping && len(t.conns) > 0 && !t.checkingMemory {
+			t.checkingMemory = true
+			go h.hangUpIfOverRoom(t)
 		}
 	}
 }
 
-func (h *Host) hangUpIfHeavy(t *tenant) {
-	held := t.process.Store().ClientBytes()
+func (h *Host) hangUpIfOverRoom(t *tenant) {
+	held := t.hosted.Store().ClientBytes()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if t.weighing = false; held <= overdraft*h.hosting.Room || len(t.conns) == 0 {
+	t.checkingMemory = false
+	if held <= overdraft*h.hosting.Room || len(t.conns) == 0 {
 		return
 	}
 	for c := range t.conns {

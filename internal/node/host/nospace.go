@@ -9,7 +9,7 @@ import (
 
 // disarmIfRoom is called when a store has been loaded, as after each change of its quota. A provider has no certificate of the store, and
 // cannot disarm NOSPACE as a client would.
-func (h *Host) disarmIfRoom(ctx context.Context, name string, p *process.Process) {
+func (h *Host) disarmIfRoom(ctx context.Context, name string, p *process.HostedStore) {
 	disarm := func() (ended bool) {
 		err := contain.Call(ctx, func() (err error) {
 			ended, err = p.Store().DisarmIfRoom(ctx)

@@ -20,7 +20,8 @@ type receipts string
 
 // openReceipts returns the receipts for a place, and removes those for other places. The place "" has none.
 func openReceipts(dataDir, place string) (receipts, error) {
-	root, own := filepath.Join(dataDir, receiptsName), fmt.Sprintf("v1-%.8x", sha256.Sum256([]byte(place)))
+	root := filepath.Join(dataDir, receiptsName)
+	own := fmt.Sprintf("v1-%.8x", sha256.Sum256([]byte(place)))
 	folders, _ := os.ReadDir(root) // it may be missing
 	for _, f := range folders {
 		if f.Name() != own {

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/admin"
-	"github.com/keelson-io/keelson/internal/catalog"
+	"github.com/keelson-io/keelson/internal/node/host/admin"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/server/listen"
 )
 
@@ -66,7 +66,7 @@ func (h *Host) route(ctx context.Context, state *tls.ConnectionState, hangUp fun
 			return nil, nil, err
 		}
 		state.VerifiedChains = route.Chains
-		t, err := h.enter(r, route.Store, c)
+		t, err := h.registerConn(r, route.Store, c)
 		switch {
 		case errors.Is(err, errRulesChanged):
 			continue
@@ -78,7 +78,7 @@ func (h *Host) route(ctx context.Context, state *tls.ConnectionState, hangUp fun
 		case err != nil:
 			return nil, nil, err
 		}
-		leave := func() { h.leave(t, c) }
+		leave := func() { h.unregisterConn(t, c) }
 		if t == nil {
 			return h.admins, leave, nil
 		}
@@ -98,9 +98,9 @@ var (
 	errUnloading    = errors.New("the store is being unloaded")
 )
 
-// enter registers a connection with the tenant of a store, and starts that tenant if needed. The tenant is nil for an administrator.
+// registerConn registers a connection with the tenant of a store, and starts that tenant if needed. The tenant is nil for an administrator.
 // Apply sees every connection that was admitted by earlier rules, because both hold h.mu (H4).
-func (h *Host) enter(r *rules, s *catalog.Store, c *connection) (*tenant, error) {
+func (h *Host) registerConn(r *rules, s *catalog.Store, c *connection) (*tenant, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
@@ -126,11 +126,12 @@ func (h *Host) enter(r *rules, s *catalog.Store, c *connection) (*tenant, error)
 		return nil, fmt.Errorf("the store %s has its %d connections", s.Name, maxConnections)
 	}
 	t.conns[c] = struct{}{}
+	t.unwanted = false
 	t.idle.Stop()
 	return t, nil
 }
 
-func (h *Host) leave(t *tenant, c *connection) {
+func (h *Host) unregisterConn(t *tenant, c *connection) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if t == nil {
@@ -138,6 +139,6 @@ func (h *Host) leave(t *tenant, c *connection) {
 		return
 	}
 	if delete(t.conns, c); len(t.conns) == 0 && !t.stopping {
-		t.idle.Reset(h.opts.IdleTime)
+		t.idle.Reset(h.settings.idleTime)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/testcert"
 )
@@ -36,7 +36,7 @@ func TestOutdatedRulesAdmitNobody(t *testing.T) {
 			t.Fatalf("%s: before the change: %v", c.name, err)
 		}
 		c.change()
-		if _, err := f.enter(outdated, route.Store, &connection{state: state, hangUp: func() {}}); !errors.Is(err, errRulesChanged) {
+		if _, err := f.registerConn(outdated, route.Store, &connection{state: state, hangUp: func() {}}); !errors.Is(err, errRulesChanged) {
 			t.Errorf("%s: got %v, want %v", c.name, err, errRulesChanged)
 		}
 		if _, _, err := f.route(ctx, state, func() {}); err == nil {

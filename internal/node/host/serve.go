@@ -11,13 +11,13 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 )
 
-// wreckTime is how long a store may take to stop after a panic. The panic may have left a lock held, so it may never stop.
-const wreckTime = 10 * time.Second
+// stopAfterPanicTime is how long a store may take to stop after a panic. The panic may have left a lock held, so it may never stop.
+const stopAfterPanicTime = 10 * time.Second
 
 // events tells what happens to a store that runs. All fields are required.
 type events struct {
 	// ready is called once the store takes connections.
-	ready    func(*process.Process)
+	ready    func(*process.HostedStore)
 	diverged func(error)
 	// panicked must end the context of serve. Any goroutine of the store may call it.
 	panicked func()
@@ -46,15 +46,17 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 			h.logger.Error("a store has panicked, which is a bug of Keelson", "store", t.Name, "error", err, "stack", string(p.Stack))
 		}
 	})
-	opened, ended := make(chan *process.Process, 1), make(chan error, 1)
+	opened := make(chan *process.HostedStore, 1)
+	ended := make(chan error, 1)
 	go func() { ended <- contain.Call(ctx, func() error { return h.loadAndRun(ctx, t, opened) }) }()
-	var p *process.Process
+	var p *process.HostedStore
 	var ready <-chan struct{}
 	var diverged <-chan error
 	for {
 		select {
 		case p = <-opened:
-			ready, diverged = p.Store().Ready(), p.Store().Diverged()
+			ready = p.Store().Ready()
+			diverged = p.Store().Diverged()
 		case <-ready:
 			ready = nil
 			loaded()
@@ -68,7 +70,7 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 			select {
 			case <-ended:
 				return cause
-			case <-time.After(wreckTime):
+			case <-time.After(stopAfterPanicTime):
 				return fmt.Errorf("%w. The store has not stopped since. If its files stay locked, restart the host", cause)
 			}
 		case err := <-ended:
@@ -81,17 +83,17 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 	}
 }
 
-func (h *Host) loadAndRun(ctx context.Context, t process.Tenant, opened chan<- *process.Process) (err error) {
-	t.Logger = rationed(h.logger)
+func (h *Host) loadAndRun(ctx context.Context, t process.Tenant, opened chan<- *process.HostedStore) (err error) {
+	t.Logger = rateLimited(h.logger)
 	if h.database != nil && !t.New {
 		t.Intercept = append(t.Intercept, fence{h, t.Name, t.Location}.intercept)
 	}
-	t.Intercept = append(t.Intercept, h.ownAddresses(t.Name))
+	t.Intercept = append(t.Intercept, h.ownAddresses(t.Name), h.forCustomer(t.Name))
 	p, err := h.hosting.Open(ctx, t)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.Close()) }()
 	opened <- p
-	return h.runOnCredit(ctx, t, p)
+	return h.runTrackingBackup(ctx, t, p)
 }

@@ -8,8 +8,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/pemfile"
-	"github.com/keelson-io/keelson/internal/catalog"
-	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
 )
 
 // trustFiles is the content of --trusted-ca-file, --admin-ca-file, --client-crl-file and --cert-file. It is immutable.
@@ -19,25 +18,29 @@ type trustFiles struct {
 	files   [4]*pemfile.File // nil for a flag that is not given
 }
 
-func readTrust(o *config.Options) (*trustFiles, error) { return new(trustFiles).reread(o, false) }
+// trustPaths names those four files.
+type trustPaths struct{ clientCA, adminCA, crl, cert string }
+
+func readTrust(paths trustPaths) (*trustFiles, error) { return new(trustFiles).reread(paths, false) }
 
 // reread returns t itself if no file has changed. With whole set, it refuses a file that can be read only in part.
-func (t *trustFiles) reread(o *config.Options, whole bool) (*trustFiles, error) {
-	next, changed := new(trustFiles), false
+func (t *trustFiles) reread(paths trustPaths, whole bool) (*trustFiles, error) {
+	next := new(trustFiles)
+	changed := false
 	sources := []struct {
 		flag, path string
 		parse      func(*pemfile.File) error
 	}{
-		{"--trusted-ca-file", o.ClientTLS.TrustedCAFile, func(f *pemfile.File) (err error) {
+		{"--trusted-ca-file", paths.clientCA, func(f *pemfile.File) (err error) {
 			next.Host, err = f.Certificates(x509.ExtKeyUsageClientAuth)
 			return err
 		}},
-		{"--admin-ca-file", o.AdminCAFile, func(f *pemfile.File) (err error) {
+		{"--admin-ca-file", paths.adminCA, func(f *pemfile.File) (err error) {
 			next.Admin, err = f.Certificates(x509.ExtKeyUsageClientAuth)
 			return err
 		}},
-		{"--client-crl-file", o.ClientTLS.CRLFile, func(f *pemfile.File) (err error) { next.revoked, err = f.Revoked(); return err }},
-		{"--cert-file", o.ClientTLS.CertFile, func(f *pemfile.File) error {
+		{"--client-crl-file", paths.crl, func(f *pemfile.File) (err error) { next.revoked, err = f.Revoked(); return err }},
+		{"--cert-file", paths.cert, func(f *pemfile.File) error {
 			chain, err := f.Certificates(x509.ExtKeyUsageServerAuth)
 			if err == nil {
 				next.Server = chain[0]
@@ -56,7 +59,8 @@ func (t *trustFiles) reread(o *config.Options, whole bool) (*trustFiles, error) 
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", s.flag, err)
 		}
-		next.files[i], changed = f, changed || !f.Same(t.files[i])
+		next.files[i] = f
+		changed = changed || !f.Same(t.files[i])
 	}
 	if !changed {
 		return t, nil

@@ -30,7 +30,7 @@ func (h *Host) webHandler() (http.Handler, error) {
 		}
 		fmt.Fprintln(w, "ok")
 	})
-	if h.opts.Pprof() {
+	if h.settings.pprof {
 		mux.HandleFunc("/debug/pprof/", pprof.Index)
 		mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 		mux.HandleFunc("/debug/pprof/trace", pprof.Trace)

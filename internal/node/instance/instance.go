@@ -28,7 +28,7 @@ const (
 
 // ErrS3 means that the options ask for S3 backups, which this server cannot make. Callers must check for S3 options before they take
 // over kine's data, because the server's own check runs only after the takeover.
-var ErrS3 = errors.New(`this program cannot keep backups in S3: use --backup-dir, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
+var ErrS3 = errors.New(`this program cannot keep backups in S3: give --backup-to a directory, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
 
 // OpenBucket is the Host.OpenBucket of an embedded server. It is nil, unless the program imports package embed/s3, which sets it
 // before main runs.
@@ -73,7 +73,8 @@ func Configure(o *config.Options, address string) error {
 	if o.Peers != "" {
 		return errors.New("this server cannot have other members: remove --peers and KEELSON_PEERS, or run keelson as a server of its own")
 	}
-	o.ListenClientURLs, o.AdvertiseClientURLs = config.URLs{u}, config.Default().AdvertiseClientURLs // the advertised URL is replaced after binding
+	o.ListenClientURLs = config.URLs{u}
+	o.AdvertiseClientURLs = config.Default().AdvertiseClientURLs // the advertised URL is replaced after binding
 	o.EnsureDefaults()
 	if err := o.Validate(); err != nil {
 		return err
@@ -100,7 +101,9 @@ func Start(ctx context.Context, o config.Options, host process.Host) (*Instance,
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	host.AdvertiseBound, host.SocketMode, host.StopTimeout = true, 0o600, requestGrace
+	host.AdvertiseBound = true
+	host.SocketMode = 0o600
+	host.StopTimeout = requestGrace
 	node, err := process.Open(ctx, o, host)
 	if err != nil {
 		return nil, err

@@ -21,16 +21,15 @@ const (
 	maxBudget       = 256 << 20
 )
 
-// newBudget returns the budget for answers, or nil if it is turned off.
-func (p *Process) newBudget() *budget.Budget {
-	size := p.opts.AnswerBudgetBytes
+// newBudget returns the budget for answers, or nil if it is turned off. size is --answer-budget-bytes.
+func (h Host) newBudget(size int64) *budget.Budget {
 	switch {
 	case size < 0:
 		return nil
 	case size == 0:
-		size = p.host.defaultBudget(memoryLimit(debug.SetMemoryLimit(-1), os.DirFS("/")))
+		size = h.defaultBudget(memoryLimit(debug.SetMemoryLimit(-1), os.DirFS("/")))
 	}
-	return budget.New(budget.Options{Bytes: size, Logger: p.logger})
+	return budget.New(budget.Options{Bytes: size, Logger: h.Logger})
 }
 
 func (h Host) defaultBudget(memory int64) int64 {
@@ -61,9 +60,11 @@ func cgroupMemory(root fs.FS) int64 {
 		case len(fields) < 3:
 			continue
 		case fields[1] == "":
-			mount, file = "sys/fs/cgroup", "memory.max"
+			mount = "sys/fs/cgroup"
+			file = "memory.max"
 		case strings.Contains(fields[1], "memory"):
-			mount, file = "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+			mount = "sys/fs/cgroup/memory"
+			file = "memory.limit_in_bytes"
 		default:
 			continue
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // sizes is a fake log that shrinks when it is defragmented.
@@ -31,9 +32,7 @@ func TestDefragAtStartHonorsThreshold(t *testing.T) {
 	} {
 		var log bytes.Buffer
 		fake := &sizes{size: 5 << 20, inUse: 3 << 20}
-		n := &Process{log: fake, logger: slog.New(slog.NewTextHandler(&log, nil))}
-		n.opts.BootstrapDefragThreshold = c.threshold
-		if err := n.defragFirst(t.Context()); err != nil {
+		if err := defragAtStart(t.Context(), fake, c.threshold, slog.New(slog.NewTextHandler(&log, nil))); err != nil {
 			t.Fatal(err)
 		}
 		if fake.size != c.size || !strings.Contains(log.String(), c.says) || c.says == "" && log.Len() > 0 {
@@ -44,14 +43,15 @@ func TestDefragAtStartHonorsThreshold(t *testing.T) {
 
 func TestRaftDefaults(t *testing.T) {
 	var log bytes.Buffer
-	n := &Process{logger: slog.New(slog.NewTextHandler(&log, nil))}
-	n.raftDefaults()
-	if n.opts.SnapshotCount != 10000 || n.opts.SnapshotCatchUpEntries != 5000 ||
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	var opts config.Options
+	setRaftDefaults(&opts, logger)
+	if opts.SnapshotCount != 10000 || opts.SnapshotCatchUpEntries != 5000 ||
 		!strings.Contains(log.String(), "updating snapshot-count to default") || !strings.Contains(log.String(), "updating snapshot catch-up entries to default") {
-		t.Errorf("got options %+v and log %s, want both defaults set and logged", n.opts, log.String())
+		t.Errorf("got options %+v and log %s, want both defaults set and logged", opts, log.String())
 	}
 	log.Reset()
-	if n.raftDefaults(); log.Len() > 0 {
+	if setRaftDefaults(&opts, logger); log.Len() > 0 {
 		t.Errorf("the second call logged %s, want nothing", log.String())
 	}
 }

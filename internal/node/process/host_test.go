@@ -19,8 +19,8 @@ func TestWaitingIsToldToSystemd(t *testing.T) {
 	systemd.SetDeadline(time.Now().Add(time.Minute))
 	t.Setenv("NOTIFY_SOCKET", path)
 	for peers, want := range map[string]string{"": "STATUS=waiting: two lines", "http://a:1": "STATUS=waiting: two lines\nREADY=1"} {
-		(&Process{}).sayWaiting("a guest in another program says nothing")
-		(&Process{opts: config.Options{Peers: peers}, host: Host{OwnsProcess: true}}).sayWaiting("two\nlines")
+		waitReporterOf(new(config.Options), Host{}).report("a guest in another program says nothing")
+		waitReporterOf(&config.Options{Peers: peers}, Host{OwnsProcess: true}).report("two\nlines")
 		got := make([]byte, 100)
 		if n, _, err := systemd.ReadFrom(got); err != nil || string(got[:n]) != want {
 			t.Errorf("--peers=%s: got %q, %v; want %q", peers, got[:n], err, want)

@@ -55,10 +55,13 @@ func manageMemory(ctx context.Context) {
 	}
 }
 
+// minReleasePart is the smallest part of the live heap that is worth releasing.
+const minReleasePart = 8
+
 // quiet reports whether the server allocates so little that its spare memory should be released.
 func (now usage) quiet(last usage) bool {
 	spare := now.free + now.objects - min(now.objects, now.live)
-	return spare >= max(minRelease, now.live/8) && now.allocated-last.allocated <= spare/quietFor
+	return spare >= max(minRelease, now.live/minReleasePart) && now.allocated-last.allocated <= spare/quietFor
 }
 
 func usageReader() func() usage {

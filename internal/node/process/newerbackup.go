@@ -3,52 +3,53 @@ package process
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/archive"
-	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/selfmanage"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/past/archive"
 )
 
 // This file tells a member with --peers whether a backup has newer data than it has. It reads only names, and compares no clocks.
 
-// backupComparer returns cluster.Options.CompareBackup, or nil if the server has no place for backups.
-func (p *Process) backupComparer(peers selfmanage.Peers) func(context.Context, cluster.Holdings) *peerspb.Backup {
-	if len(peers) == 0 || p.opts.BackupDir == "" && p.opts.BackupS3Bucket == "" {
-		return nil
-	}
-	return func(ctx context.Context, own cluster.Holdings) *peerspb.Backup {
-		found, err := p.compareBackups(ctx, own, peers[0].Name)
-		if err != nil {
-			return &peerspb.Backup{Unknown: "it cannot be read: " + err.Error()}
-		}
-		return found
-	}
+// backupComparer has the flags for that comparison, and for the advice that follows from it.
+type backupComparer struct {
+	place          backupPlace
+	continuous     bool
+	storeID        string // --backup-store
+	restoreIfEmpty bool
+	firstPeer      string // the first name in --peers
 }
 
-// compareBackups compares a member's data with the continuous backup and the snapshots. first is the name of the first peer.
-func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, first string) (*peerspb.Backup, error) {
-	target, err := p.openTarget()
+// compare implements cluster.Options.CompareBackup.
+func (c backupComparer) compare(ctx context.Context, own cluster.DataExtent) *peerspb.Backup {
+	found, err := c.findNewer(ctx, own)
+	if err != nil {
+		return &peerspb.Backup{Unknown: "it cannot be read: " + err.Error()}
+	}
+	return found
+}
+
+// findNewer compares a member's data with the continuous backup and the snapshots.
+func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (*peerspb.Backup, error) {
+	target, err := c.place.openTarget()
 	if err != nil {
 		return nil, err
 	}
-	s, err := p.ownStore(ctx, target, own)
+	s, err := c.ownStore(ctx, target, own)
 	if err != nil {
 		return nil, err
 	}
-	snapshots, err := target.List(ctx)
-	if err != nil && (p.opts.BackupDir == "" || !errors.Is(err, fs.ErrNotExist)) { // archive.List has found the parent directory
+	snapshots, err := c.place.listSnapshots(ctx, target)
+	if err != nil {
 		return nil, err
 	}
 	const stop = "To go on from the backup, stop all servers, and move their data directories away. "
-	restore := fmt.Sprintf(" with the --name, --data-dir and --peers of %s. Then start all servers", first)
-	found, newest := new(peerspb.Backup), own.Revision
+	restore := fmt.Sprintf(" with the --name, --data-dir and --peers of %s. Then start all servers", c.firstPeer)
+	found := new(peerspb.Backup)
+	newest := own.Revision
 	if t := furthest(s); t != nil && isNewer(t.Head(), own) {
 		newest = t.Head().Last.Revision
 		found.Newer = fmt.Sprintf("the continuous backup in %s has revision %d", target, newest)
@@ -57,8 +58,8 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 		}
 		lacked := lackedBy(s, t)
 		found.Newer += lacked
-		found.Steps = fmt.Sprintf("%sRun keelson restore --backup-store %s --timeline %s on that place,%s", stop, s.ID, t.ID, restore)
-		if p.opts.RestoreIfEmpty && t == s.Timelines[0] && lacked == "" {
+		found.Steps = fmt.Sprintf("%sRun keelson restore --backup-store %s --timeline %s --from that place,%s", stop, s.ID, t.ID, restore)
+		if c.restoreIfEmpty && t == s.Timelines[0] && lacked == "" {
 			found.Steps = stop + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
 		}
 	}
@@ -68,13 +69,13 @@ func (p *Process) compareBackups(ctx context.Context, own cluster.Holdings, firs
 	if len(snapshots) > 0 {
 		b := slices.MaxFunc(snapshots, func(a, b backup.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
 		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
-		found.Steps = fmt.Sprintf("%sRun keelson snapshot restore --bump-revision %d --mark-compacted on that snapshot,%s", stop, headroom.Revisions, restore)
+		found.Steps = fmt.Sprintf("%sRun keelson restore --from that snapshot,%s", stop, restore)
 	}
 	return found, nil
 }
 
 // ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.
-func (p *Process) ownStore(ctx context.Context, target backup.Target, own cluster.Holdings) (*archive.Store, error) {
+func (c backupComparer) ownStore(ctx context.Context, target backup.Target, own cluster.DataExtent) (*archive.Store, error) {
 	place, ok := target.(archive.Objects)
 	if !ok {
 		return nil, nil
@@ -83,10 +84,10 @@ func (p *Process) ownStore(ctx context.Context, target backup.Target, own cluste
 	if err != nil {
 		return nil, err
 	}
-	if own.Store != 0 || p.opts.BackupContinuous == 0 || len(catalog.Stores) == 0 {
+	if own.Store != 0 || !c.continuous || len(catalog.Stores) == 0 {
 		return catalog.Store(archive.StoreID(own.Store)), nil
 	}
-	s, err := catalog.Choose(p.opts.BackupStore)
+	s, err := catalog.Choose(c.storeID)
 	if err != nil {
 		return nil, fmt.Errorf("this member does not know the ID of its store: %w", err)
 	}
@@ -94,7 +95,7 @@ func (p *Process) ownStore(ctx context.Context, target backup.Target, own cluste
 }
 
 // isNewer reports whether a span of the backup ends after the member's log.
-func isNewer(head *archive.Span, own cluster.Holdings) bool {
+func isNewer(head *archive.Span, own cluster.DataExtent) bool {
 	later := cmp.Or(cmp.Compare(head.Last.Revision, own.Revision), cmp.Compare(head.End.Position, own.Position)) > 0
 	return later && !slices.Contains(own.Unapplied, head.End)
 }

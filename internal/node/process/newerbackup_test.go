@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/archive"
 	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/past/archive"
 )
 
 func timelineOf(number int64, reason archive.Reason, began, reached int64) *archive.Timeline {
@@ -47,7 +47,7 @@ func TestWhichTimelineIsNewer(t *testing.T) {
 		s := &archive.Store{Timelines: c.all}
 		var got int64
 		var text string
-		if best := furthest(s); best != nil && isNewer(best.Head(), cluster.Holdings{Revision: 20, Position: 20}) {
+		if best := furthest(s); best != nil && isNewer(best.Head(), cluster.DataExtent{Revision: 20, Position: 20}) {
 			got, text = best.ID.Number, lackedBy(s, best)
 		}
 		if got != c.want {

@@ -14,15 +14,15 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// peerNode returns a node with just enough state for TLS. "DIR" in args is replaced by dir.
-func peerNode(t *testing.T, dir, args string) *Process {
+// peerFlags loads the flags of a member. "DIR" in args is replaced by dir.
+func peerFlags(t *testing.T, dir, args string) *config.Options {
 	t.Helper()
 	fields := strings.Fields(strings.ReplaceAll(args, "DIR", dir))
 	opts, _, err := config.Load(config.Input{Args: append(fields, "--data-dir="+filepath.Join(t.TempDir(), "data"))})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &Process{opts: opts, logger: slog.New(slog.DiscardHandler)}
+	return &opts
 }
 
 // handshake runs a TLS handshake over a pipe, and returns the errors of both sides.
@@ -86,11 +86,11 @@ func TestPeerTLS(t *testing.T) {
 		{"a server's host that is not allowed", a, a + " --peer-cert-allowed-hostname=x", false},
 		{"a host that is allowed", a + " --peer-cert-allowed-hostname=127.0.0.1", a + " --peer-cert-allowed-hostname=127.0.0.1", true},
 	} {
-		server, _, err := peerNode(t, dir, c.server).peerTLS()
+		server, _, err := peerTLSOf(peerFlags(t, dir, c.server), slog.New(slog.DiscardHandler)).forPeers()
 		if err != nil {
 			t.Fatalf("%s: peerTLS of the server: %v", c.what, err)
 		}
-		_, client, err := peerNode(t, dir, c.client).peerTLS()
+		_, client, err := peerTLSOf(peerFlags(t, dir, c.client), slog.New(slog.DiscardHandler)).forPeers()
 		if err != nil {
 			t.Fatalf("%s: peerTLS of the client: %v", c.what, err)
 		}
@@ -98,14 +98,14 @@ func TestPeerTLS(t *testing.T) {
 			t.Errorf("%s: handshake returned %v, want the opposite outcome", c.what, err)
 		}
 	}
-	if server, client, err := peerNode(t, dir, "").peerTLS(); server != nil || client == nil || err != nil {
+	if server, client, err := peerTLSOf(peerFlags(t, dir, ""), slog.New(slog.DiscardHandler)).forPeers(); server != nil || client == nil || err != nil {
 		t.Errorf("without options: %v, %v", server, err)
 	}
 	for _, args := range []string{
 		"--peer-cert-file=DIR/a/cert.pem", a + " --peer-client-cert-file=DIR/b/cert.pem", a + " --peer-crl-file=DIR/none",
 		"--peer-trusted-ca-file=DIR/none", a + " --peer-client-cert-file=DIR/b/cert.pem --peer-client-key-file=DIR/a/key.pem",
 	} {
-		if _, _, err := peerNode(t, dir, args).peerTLS(); err == nil {
+		if _, _, err := peerTLSOf(peerFlags(t, dir, args), slog.New(slog.DiscardHandler)).forPeers(); err == nil {
 			t.Errorf("%s: no error", args)
 		}
 	}
@@ -119,7 +119,8 @@ func TestPeerLocalAddr(t *testing.T) {
 		on + "http://127.0.0.1:1,http://0.0.0.0:1,http://host.test:1,http://[2::1]:1": "2::1",
 		on + "http://localhost:1":                                                     "invalid IP",
 	} {
-		if got := peerNode(t, "", args+" --initial-cluster=default=x").peerLocalAddr(); got.String() != want {
+		o := peerFlags(t, "", args+" --initial-cluster=default=x")
+		if got := peerLocalAddr(o.FeatureGates, o.AdvertisePeerURLs, slog.New(slog.DiscardHandler)); got.String() != want {
 			t.Errorf("%s: %v, want %s", args, got, want)
 		}
 	}

@@ -3,91 +3,48 @@ package process
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
-	"log/slog"
-	"os"
-	"sync"
-	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/keelson-io/keelson/internal/base/budget"
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/base/fair"
+	"github.com/keelson-io/keelson/internal/base/nameplate"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/equals"
-	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/selfmanage/peerspb"
-	"github.com/keelson-io/keelson/internal/token"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
 )
 
-// Process is one server: its options and sockets, and the store that it serves.
+// Process is a server with one store, and with data and sockets of its own. It may wait for its data, and may have to begin again.
 type Process struct {
-	opts    config.Options
-	given   config.Options // the options before the start changed any
-	host    Host
-	logger  *slog.Logger
-	metrics *prometheus.Registry
-	counted *metrics.Metrics
-	answers *budget.Budget // nil if the budget is turned off
-	tracer  Tracer         // nil without tracing
-	// conditions are those of the start and of the store. They end with the Process.
-	conditions *condition.List
+	*standalone
+	given config.Options // the options before the start changed any
 
-	joinable  *peer.ClusterView  // a running cluster that --restore-if-empty has found, or nil
-	admission *peerspb.Admission // what the leader has granted a server with --peers, or nil
-	recover   bool               // "keelson member recover" has ended the last run
-	refused   bool               // the start has waited because the database had lost writes
-	opened    bool               // the start has got as far as a member's files
-	rejoined  bool               // this run or an earlier one has given up damaged data
-	again     *cluster.Again     // why the last run has ended, or nil
+	// These fields come from the Process before this one.
+	restart  *cluster.Restart // why the last run has ended, or nil
+	rejoined bool             // this run or an earlier one has given up damaged data
+	plate    *nameplate.Plate
 
-	ofHost  bool     // the Process has a host's sockets, and no store
-	hosting *Hosting // nil unless the store is one of a host's
-	tenant  Tenant
-	share   *fair.Share
-	clients *listen.Server // serves gRPC; set when the store runs
-
-	past   equals.Log // the log that OpenPast was given, or nil
-	walDir *os.File   // the --wal-dir, locked; nil if there is none
-	log    store.Log
-	group  store.Group
-	closer io.Closer // closes the log, and all connections to other servers
-	store  *store.Store
-
-	endpoints []endpoint
-	lobby     *lobby   // nil unless the server may wait, and has metrics URLs
-	backups   *backups // nil without a backup schedule
-	closed    bool
+	// The start sets these fields.
+	joinable    *peer.ClusterView  // a running cluster that --restore-if-empty has found, or nil
+	admission   *peerspb.Admission // what the leader has granted a server with --peers, or nil
+	openedFiles bool               // the start has got as far as a member's files
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
 // Call Run to serve. The caller must call Close.
 func Open(ctx context.Context, opts config.Options, host Host) (*Process, error) {
-	return open(ctx, opts, host, nil)
+	return newProcess(opts, host).start(ctx)
 }
 
-func open(ctx context.Context, opts config.Options, host Host, past equals.Log) (*Process, error) {
-	return newProcess(opts, host, past).start(ctx)
-}
-
-func newProcess(opts config.Options, host Host, past equals.Log) *Process {
-	return &Process{
-		opts: opts, given: opts, host: host, past: past, logger: host.Logger, conditions: condition.NewList(host.Logger),
-		metrics: prometheus.NewRegistry(),
-		counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive}),
-	}
+func newProcess(opts config.Options, host Host) *Process {
+	return &Process{standalone: newStandalone(opts, host), given: opts, plate: new(nameplate.Plate)}
 }
 
 // start prepares p, and returns it. If p turns out to be a removed member with --peers, the result is its successor.
 func (p *Process) start(ctx context.Context) (*Process, error) {
+	stopShowing := p.keepShowing(ctx)
 	err := contain.Call(ctx, func() error { return p.prepare(ctx) })
+	stopShowing()
 	if err == nil {
 		return p, nil
 	}
@@ -102,111 +59,140 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := refuseOthers(p.opts); err != nil {
 		return err
 	}
-	if err := p.openLobby(ctx); err != nil {
-		return err
+	if p.mayWait() {
+		if err := p.beginWaiting(ctx); err != nil {
+			return err
+		}
 	}
-	p.raftDefaults()
-	tokens, err := p.newTokens()
-	if err != nil {
-		return err
-	}
-	rootPassword, err := readRootPassword(p.opts.InitialRootPasswordFile)
-	if err != nil {
-		return err
-	}
-	if err := p.openTracer(); err != nil {
-		return err
-	}
-	if err := p.openBackups(); err != nil {
+	if err := p.configure(""); err != nil {
 		return err
 	}
 	if err := p.findData(ctx); err != nil {
 		return err
 	}
-	if err := p.openLog(ctx); err != nil {
+	if err := p.openLog(ctx, p); err != nil {
 		return err
 	}
-	if err := p.defragFirst(ctx); err != nil {
-		return err
-	}
-	o, err := p.storeOptions(tokens)
+	o, err := p.storeOptions(p.unshared())
 	if err != nil {
 		return err
 	}
-	o.Auth.InitialRootPassword = rootPassword
-	if p.store, err = store.Open(ctx, o); err != nil {
+	if err := p.openStore(ctx, o); err != nil {
 		return p.awaitSettled(ctx, err)
 	}
-	if err := p.bind(ctx); err != nil {
+	return p.bind(ctx)
+}
+
+// mayWait reports whether the flags can make the server wait without a limit, or a loss of writes has done so.
+func (p *Process) mayWait() bool {
+	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.begun
+}
+
+func (p *Process) beginWaiting(ctx context.Context) error {
+	return p.waiting.begin(ctx, probeSettingsOf(&p.opts, p.host), p.conditions)
+}
+
+// findData returns when the server may open its log: it has data, has restored them, may begin empty, or was admitted to a cluster.
+func (p *Process) findData(ctx context.Context) error {
+	restorer, err := p.newRestorer()
+	if err != nil {
 		return err
 	}
-	return p.finishSockets()
+	if p.opts.Peers != "" {
+		if founds, err := p.findCluster(ctx); err != nil || !founds {
+			return err
+		}
+	}
+	if restorer == nil {
+		return nil
+	}
+	err = restorer.run(ctx)
+	p.joinable = restorer.joinable
+	return err
 }
 
-func (p *Process) newTokens() (token.Provider, error) {
-	tokens, err := token.New(p.opts.AuthToken, token.Options{
-		TTL: time.Duration(p.opts.AuthTokenTTL) * time.Second, Logger: p.logger, Clock: func() (time.Time, error) { return p.store.Now() },
-		Store: p.tenant.ID,
-	})
+// newRestorer returns nil without --restore-if-empty.
+func (p *Process) newRestorer() (*restoreIfEmpty, error) {
+	if !p.opts.RestoreIfEmpty {
+		return nil, nil
+	}
+	settings, err := restoreSettingsOf(&p.opts, p.host)
 	if err != nil {
-		return nil, fmt.Errorf("--auth-token: %w", err)
+		return nil, err
 	}
-	return tokens, nil
+	return newRestoreIfEmpty(settings, p.waiting, p.conditions)
 }
 
-// Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
-// With --peers or on Postgres, pass the result to Next.
+func (p *Process) memberOptions() (cluster.Options, error) {
+	o, err := p.peersOptions()
+	if err != nil {
+		return o, err
+	}
+	o.Joinable = p.joinable
+	p.openedFiles = true
+	return o, nil
+}
+
+// awaitSettled takes the error of store.Open. If the database has lost writes, a plain server waits until an operator has decided,
+// because a server that exits would only be restarted. The result is then loss.ErrSettled.
+func (p *Process) awaitSettled(ctx context.Context, failed error) error {
+	lost, ok := errors.AsType[*loss.Error](failed)
+	if !ok {
+		return failed
+	}
+	if err := p.beginWaiting(ctx); err != nil {
+		return err
+	}
+	p.waiting.report(lost.Error() + ". " + p.lossRemedy())
+	return p.group.(*equals.Group).AwaitSettled(ctx)
+}
+
+// successor returns the unprepared Process that takes the place of p, if p has ended with a cluster.Restart or loss.ErrSettled.
+// It then closes p. For any other error it returns nil and that error.
+func (p *Process) successor(ended error) (*Process, error) {
+	if p.openedFiles {
+		ended = cluster.RestartIfDamaged(cluster.FlagsOf(&p.opts), ended)
+	}
+	restart, ok := errors.AsType[*cluster.Restart](ended)
+	if !ok && !errors.Is(ended, loss.ErrSettled) {
+		return nil, ended
+	}
+	if !ok || !restart.NeedsOperator() { // a parked server logs its condition
+		p.logger.Warn("the server begins again", "why", ended.Error())
+	}
+	next := newProcess(p.given, p.host)
+	next.opts.ForceNewCluster = false
+	next.restart = restart
+	next.rejoined = p.rejoined
+	next.waiting = p.waiting.handOver()
+	next.plate, p.plate = p.plate, next.plate               // it stays up
+	if err := p.Close(); err != nil && !restart.Damaged() { // damaged files may fail to close cleanly
+		return nil, errors.Join(err, next.Close())
+	}
+	return next, nil
+}
+
+// Run serves until ctx ends, this member is removed, or serving fails. With --peers or on Postgres, pass the result to Next.
 func (p *Process) Run(ctx context.Context) error {
-	if p.host.OwnsProcess {
-		running, stop := context.WithCancel(context.WithoutCancel(ctx))
-		var tuning sync.WaitGroup
-		defer tuning.Wait()
-		defer stop()
-		tuning.Go(func() { manageMemory(running) })
-	}
-	f := &front{Process: p}
-	defer f.close()
-	return p.store.Run(ctx, f)
+	defer p.keepShowing(ctx)()
+	return p.standalone.Run(ctx)
 }
-
-// Store returns the store that the process serves.
-func (p *Process) Store() *store.Store { return p.store }
-
-// ClientURLs returns the URLs that the server advertises to clients.
-func (p *Process) ClientURLs() []string { return p.opts.AdvertiseClientURLs.Strings() }
-
-// Conditions returns the states of this server that need an operator.
-func (p *Process) Conditions() *condition.List { return p.conditions }
-
-// Metrics returns the server's metrics. They are complete when the server is ready.
-func (p *Process) Metrics() prometheus.Collector { return p.metrics }
 
 // Close closes the sockets and the log. Run must have returned. A second call does nothing.
 func (p *Process) Close() error {
-	if p.closed {
-		return nil
+	defer p.plate.Remove()
+	return p.standalone.Close()
+}
+
+// Next takes the result of Run. If the server must begin again, Next closes p, and opens the Process to run next. That
+// may wait until ctx ends. Otherwise Next returns nil, and the server's result.
+func (p *Process) Next(ctx context.Context, ended error) (*Process, error) {
+	next, err := p.successor(ended)
+	if next == nil {
+		return nil, err
 	}
-	p.closed = true
-	var errs []error
-	p.lobby.close()
-	for _, e := range p.endpoints {
-		for _, l := range e.listeners {
-			if !e.lobby {
-				errs = append(errs, l.Close())
-			}
-		}
+	if next, err = next.start(ctx); ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+		return nil, nil
 	}
-	if p.store != nil {
-		p.store.Close()
-	}
-	if p.closer != nil {
-		errs = append(errs, p.closer.Close())
-	}
-	if p.walDir != nil {
-		errs = append(errs, p.walDir.Close())
-	}
-	if p.tracer != nil {
-		p.tracer.Close()
-	}
-	return errors.Join(errs...)
+	return next, err
 }

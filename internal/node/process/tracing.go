@@ -27,20 +27,21 @@ func CheckTracing(o *config.Options) error {
 	return nil
 }
 
-func (p *Process) openTracer() (err error) {
-	o := &p.opts
+// openTracer returns nil if tracing is off.
+func openTracer(o *config.Options, logger *slog.Logger) (Tracer, error) {
 	if !o.EnableDistributedTracing {
 		if o.DistributedTracingSamplingRate != 0 || o.DistributedTracingAddress != config.Default().DistributedTracingAddress {
-			p.logger.Warn("tracing is off: the --distributed-tracing-… flags need --enable-distributed-tracing")
+			logger.Warn("tracing is off: the --distributed-tracing-… flags need --enable-distributed-tracing")
 		}
-		return nil
+		return nil, nil
 	}
 	if err := CheckTracing(o); err != nil {
-		return err
+		return nil, err
 	}
-	if p.tracer, err = OpenTracer(*o, p.logger); err != nil {
-		return fmt.Errorf("--distributed-tracing-address: %w", err)
+	tracer, err := OpenTracer(*o, logger)
+	if err != nil {
+		return nil, fmt.Errorf("--distributed-tracing-address: %w", err)
 	}
-	p.logger.Info("distributed tracing setup enabled", "address", o.DistributedTracingAddress, "sampling_rate", o.DistributedTracingSamplingRate)
-	return nil
+	logger.Info("distributed tracing setup enabled", "address", o.DistributedTracingAddress, "sampling_rate", o.DistributedTracingSamplingRate)
+	return tracer, nil
 }

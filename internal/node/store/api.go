@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
@@ -23,6 +23,7 @@ func (s *Store) apiOptions() etcdv3.Options {
 			Members: s.Group.Members, Leader: s.Group.LeaderID, CannotGrow: o.Limits.CannotGrow,
 		},
 		Logger:               s.logger,
+		Machine:              o.Machine,
 		MaxTxnOps:            o.Limits.MaxTxnOps,
 		MaxRequestBytes:      o.Limits.MaxRequestBytes,
 		QuotaBytes:           o.Limits.QuotaBytes,
@@ -47,19 +48,31 @@ func (s *Store) apiOptions() etcdv3.Options {
 		MayEnableAuth:        s.mayEnableAuth,
 	}
 	if r := s.raft; r != nil {
-		api.Members, api.LeaderFinder, api.Timeout = r, r, o.Limits.Timeout
-		api.StrictReconfigCheck, api.MaxLearners = o.Limits.StrictReconfigCheck, o.Limits.MaxLearners
-		api.Learner, api.LeaderLost, api.Corrupted, api.Cluster.Raft = s.IsLearner, r.LeaderLost, r.Corrupted, r.Indexes
+		api.Members = r
+		api.LeaderFinder = r
+		api.Timeout = o.Limits.Timeout
+		api.StrictReconfigCheck = o.Limits.StrictReconfigCheck
+		api.MaxLearners = o.Limits.MaxLearners
+		api.Learner = s.IsLearner
+		api.LeaderLost = r.LeaderLost
+		api.Corrupted = r.Corrupted
+		api.Cluster.Raft = r.Indexes
 		api.AwaitData = s.awaitData
 		api.Sizer, _ = r.(selfmanage.Sizer)
 		return api
 	}
-	api.Cluster.Equal, api.Cluster.Update = true, s.equals.UpdateMember
+	api.Cluster.Equal = true
+	api.Cluster.Update = s.equals.UpdateMember
 	if db := s.equals.Database(); db != nil {
-		api.LeaderLost, api.Compactor, api.Backend = db.Lost, db, db
+		api.LeaderLost = db.Lost
+		api.Compactor = db
+		api.Backend = db
 	}
 	return api
 }
+
+// dataCheck is how often a waiting call checks whether the log lists this member.
+const dataCheck = 10 * time.Millisecond
 
 // awaitData implements etcdv3.Options.AwaitData. The entry that adds a member follows all older data in the log.
 func (s *Store) awaitData(ctx context.Context) error {
@@ -71,7 +84,7 @@ func (s *Store) awaitData(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.opts.Limits.Timeout)
 	defer cancel()
 	for s.Data.Index().MemberByID(s.MemberID()) == nil {
-		if !wait.Sleep(ctx, 10*time.Millisecond) {
+		if !wait.Sleep(ctx, dataCheck) {
 			return sqllog.ErrTimeout
 		}
 	}
@@ -108,4 +121,9 @@ func (s *Store) snapshotOptions() snapshot.Options {
 func (s *Store) ClientBytes() int64 {
 	shared := s.opts.Shared
 	return shared.Share.Held() + shared.Share.Unwritten() + shared.Answers.Stats().Unasked + int64(s.hub.UnsentBytes())
+}
+
+// LendRoot returns a context whose calls to this store have the rights of root, until end is called.
+func (s *Store) LendRoot(ctx context.Context) (_ context.Context, end func()) {
+	return s.passes.LendRoot(ctx)
 }

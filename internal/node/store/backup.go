@@ -4,8 +4,8 @@ import (
 	"context"
 	"math"
 
-	"github.com/keelson-io/keelson/internal/archive/ship"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -47,9 +47,11 @@ func (c *continuous) observe(u sqllog.Update) {
 // limit implements sqllog.Options.Backup. A quota limits what is kept for the backup. Without one, the disk must not fill either.
 func (c *continuous) limit() (position int64, firm bool) {
 	position, firm = c.Limit()
-	kept, quota := c.store.Data.RetentionStats().Bytes, c.store.Limits.QuotaBytes
+	kept := c.store.Data.RetentionStats().Bytes
+	quota := c.store.Limits.QuotaBytes
 	if position != c.limitAt || kept < c.keptBefore {
-		c.keptBefore, c.limitAt = kept, position
+		c.keptBefore = kept
+		c.limitAt = position
 	}
 	if quota <= 0 && kept-c.keptBefore > maxKeptForBackup {
 		c.Overruled()

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // Clock is the time on which the servers of one store agree, even if their own clocks differ by hours. It dates simple tokens.
@@ -14,8 +16,7 @@ import (
 //
 // A server asks the database or the members each time it reads the clock. If nobody answers, it counts on from the last answer.
 type Clock struct {
-	// Skew is added to this machine's clock. Only tests set it.
-	Skew time.Duration
+	machine machine.Machine
 
 	mu     sync.Mutex
 	millis int64     // the last reading, since 1970
@@ -38,7 +39,9 @@ func (c *Clock) read() (time.Time, error) {
 func (c *Clock) Set(millis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.millis, c.at, c.agreed = millis, time.Now(), true
+	c.millis = millis
+	c.at = time.Now()
+	c.agreed = true
 }
 
 // Advance moves the clock forward to another member's time, or to this machine's. It returns the new time.
@@ -46,11 +49,12 @@ func (c *Clock) Advance(millis int64) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	millis = max(millis, now.Add(c.Skew).UnixMilli())
+	millis = max(millis, c.machine.Now().UnixMilli())
 	if counted := c.millis + now.Sub(c.at).Milliseconds(); !c.at.IsZero() && counted >= millis {
 		return counted
 	}
-	c.millis, c.at = millis, now
+	c.millis = millis
+	c.at = now
 	return millis
 }
 

@@ -11,7 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -50,12 +50,17 @@ func checkTokensOnAll(t *testing.T, nodes []*nt.Node) {
 	}
 }
 
+// skewed is a wall clock that is ahead by so much.
+type skewed time.Duration
+
+func (s skewed) Now() time.Time { return time.Now().Add(time.Duration(s)) }
+
 func TestTokensWithSkewedMembers(t *testing.T) {
 	m := nt.NewMembers(t, 3)
 	nodes, stops := make([]*nt.Node, 3), make([]func(), 3)
 	start := func(i int) {
+		m.Machine.Clock = skewed(skews[i])
 		nodes[i] = nt.Must[*nt.Node](t)(m.Open(t, i, config.ClusterStateNew))
-		nodes[i].Store().Clock.Skew = skews[i]
 		stops[i] = nt.Run(t, nodes[i])
 	}
 	connected := func(nodes []*nt.Node) {
@@ -99,8 +104,8 @@ func TestTokensWithSkewedServersOnPostgres(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		opts.Machine.Clock = skewed(skew)
 		n := nt.Must[*nt.Node](t)(nt.Open(t.Context(), opts, slog.New(slog.DiscardHandler)))
-		n.Store().Clock.Skew = skew
 		nt.Run(t, n)
 		nodes = append(nodes, n)
 	}

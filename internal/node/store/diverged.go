@@ -18,16 +18,16 @@ func (s *Store) reportDiverged(err error) {
 	s.equals.Diverged(func() { s.diverged <- err })
 }
 
-// withHoldings adds what a member holds to an error that says that its history differs from the leader's. The driver cannot tell which
+// withDataDescription adds what a member holds to an error that says that its history differs from the leader's. The driver cannot tell which
 // side has the data, and the member no longer answers, so the operator has no other way to see it.
-func (s *Store) withHoldings(err error) error {
+func (s *Store) withDataDescription(err error) error {
 	if s.raft == nil || !errors.Is(err, drivers.ErrDiverged) {
 		return err
 	}
-	return fmt.Errorf("%w. %s", err, holdings(s.Data.Index()))
+	return fmt.Errorf("%w. %s", err, describeData(s.Data.Index()))
 }
 
-func holdings(ix *mvcc.Index) string {
+func describeData(ix *mvcc.Index) string {
 	if ix.Rev > 1 {
 		return fmt.Sprintf("This member has %s, at revision %d", units.Count(ix.Keys(), "key"), ix.Rev)
 	}

@@ -12,11 +12,11 @@ import (
 
 func TestHoldings(t *testing.T) {
 	empty := mvcc.NewIndex()
-	if got := holdings(empty); !strings.Contains(got, "do not continue") {
+	if got := describeData(empty); !strings.Contains(got, "do not continue") {
 		t.Errorf("an empty member says %q", got)
 	}
 	b, _ := mvcc.Evaluate(empty, mvcc.Env{}, []any{&pb.PutRequest{Key: []byte("k")}})
-	if got := holdings(b.Index(drivers.End{Position: 1})); got != "This member has 1 key, at revision 2" {
+	if got := describeData(b.Index(drivers.End{Position: 1})); got != "This member has 1 key, at revision 2" {
 		t.Errorf("a member with a key says %q", got)
 	}
 }

@@ -176,6 +176,9 @@ func AddFirstRoot(ctx context.Context, data *sqllog.Store, hash []byte) error {
 	return err
 }
 
+// rootReadRetry is the pause after a failed read of the users.
+const rootReadRetry = time.Second
+
 // watch logs whether the password is in force: at the start, and whenever that changes.
 func (r *firstRoot) watch(ctx context.Context) {
 	var last string
@@ -184,7 +187,7 @@ func (r *firstRoot) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		ix, err := r.Data.Linearizable(ctx) // a member that catches up must not judge an old state
 		if err != nil {
-			wait.Sleep(ctx, time.Second)
+			wait.Sleep(ctx, rootReadRetry)
 			continue
 		}
 		var hash []byte
@@ -192,9 +195,12 @@ func (r *firstRoot) watch(ctx context.Context) {
 			hash = root.Password
 		}
 		if !bytes.Equal(hash, compared) {
-			compared, same = hash, bcrypt.CompareHashAndPassword(hash, []byte(r.opts.Auth.InitialRootPassword)) == nil
+			compared = hash
+			same = bcrypt.CompareHashAndPassword(hash, []byte(r.opts.Auth.InitialRootPassword)) == nil
 		}
-		log, text, advice := r.logger.Warn, "", []any(nil)
+		log := r.logger.Warn
+		text := ""
+		var advice []any
 		switch {
 		case !ix.AuthEnabled():
 			text = "authentication is OFF, although --initial-root-password-file is given: the flag acts only on a store that never had a user or a role"
@@ -203,7 +209,8 @@ func (r *firstRoot) watch(ctx context.Context) {
 			text = "the password in --initial-root-password-file is not root's password: the flag never changes a password"
 			advice = []any{"advice", "set it with 'etcdctl user passwd root'. Or put root's password into the file, which is read at the next start"}
 		default:
-			log, text = r.logger.Info, "authentication is on, and root has the password in --initial-root-password-file"
+			log = r.logger.Info
+			text = "authentication is on, and root has the password in --initial-root-password-file"
 		}
 		if text != last {
 			last = text

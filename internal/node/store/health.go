@@ -48,11 +48,11 @@ func (s *Store) LinearizableRead(ctx context.Context) error {
 	if err == nil {
 		err = s.healthy(ctx)
 	}
-	return explained(err)
+	return explainForOperator(err)
 }
 
-// explained rewords err for operators. The server's log has the original error.
-func explained(err error) error {
+// explainForOperator rewords err for operators. The server's log has the original error.
+func explainForOperator(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -70,7 +70,7 @@ func (s *Store) SerializableRead(ctx context.Context) error {
 	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) || s.raft == nil {
 		return nil
 	}
-	return explained(err)
+	return explainForOperator(err)
 }
 
 // failure returns the error of the last storage operation, or nil.

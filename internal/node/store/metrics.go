@@ -12,7 +12,8 @@ import (
 )
 
 func (s *Store) registerMetrics() error {
-	r, cluster := s.opts.Reporting, Versions{}.ClusterVersion()
+	r := s.opts.Reporting
+	cluster := Versions{}.ClusterVersion()
 	m := metrics.Sources{
 		Index: s.Data.Index, Hub: s.hub.Stats, Pending: s.hub.Pending, Size: s.log.Size, Kept: s.Data.RetentionStats,
 		HasLeader: s.HasLeader, IsLearner: s.IsLearner, Members: s.memberIDs,
@@ -21,11 +22,13 @@ func (s *Store) registerMetrics() error {
 		ServerVersion: version.Version, ClusterVersion: cluster[:strings.LastIndexByte(cluster, '.')],
 	}
 	if s.raft != nil {
-		m.IsLeader, m.Consensus = s.raft.InCharge, s.raft.Counts
+		m.IsLeader = s.raft.InCharge
+		m.Consensus = s.raft.Counts
 		m.Connected = func(id uint64) bool { return !s.raft.ActiveSince(id).IsZero() }
 		m.Journaled = func() uint64 { return 0 }
 	} else {
-		m.IsLeader, m.Size = s.HasLeader, s.sizeIfLinked
+		m.IsLeader = s.HasLeader
+		m.Size = s.sizeIfLinked
 		m.Connected = func(uint64) bool { return false }
 		m.Consensus = func() metrics.Consensus {
 			last, applied := s.indexes()

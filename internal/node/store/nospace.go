@@ -9,14 +9,18 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// largeRequestPart limits the room that DisarmIfRoom demands to a part of the quota.
+const largeRequestPart = 8
+
 // DisarmIfRoom ends the NOSPACE alarms if the quota has room for a large request. It reports whether it has ended any.
 func (s *Store) DisarmIfRoom(ctx context.Context) (bool, error) {
-	ix, quota := s.Data.Index(), s.Limits.QuotaBytes
+	ix := s.Data.Index()
+	quota := s.Limits.QuotaBytes
 	if !ix.Alarmed(int32(pb.AlarmType_NOSPACE)) {
 		return false, nil
 	}
 	size, _, err := s.log.Size(ctx)
-	if err != nil || quota > 0 && size >= quota-min(int64(s.Limits.MaxRequestBytes), quota/8) {
+	if err != nil || quota > 0 && size >= quota-min(int64(s.Limits.MaxRequestBytes), quota/largeRequestPart) {
 		return false, err
 	}
 	for _, a := range ix.Alarms() {

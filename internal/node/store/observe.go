@@ -21,8 +21,8 @@ func (s *Store) tellWatchers(u sqllog.Update) {
 	}
 }
 
-// tellHousekeepers passes an update to the lessor, the compactor and the other servers.
-func (s *Store) tellHousekeepers(u sqllog.Update) {
+// notifyBackgroundTasks passes an update to the lessor, the compactor and the other servers.
+func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 	switch {
 	case len(u.Leases) > 0:
 		s.Lessor.Changed(u.Index, u.Leases)

@@ -14,11 +14,13 @@ import (
 
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/archive/ship"
 	"github.com/keelson-io/keelson/internal/base/budget"
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/fair"
-	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/past/archive/ship"
+	"github.com/keelson-io/keelson/internal/past/heal"
+	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/watch"
@@ -42,6 +44,12 @@ type Options struct {
 	Logger *slog.Logger
 	// Conditions gets the states that need an operator, and is exported as a metric. Default: a new list.
 	Conditions *condition.List
+	// Checks look for the conditions that the store cannot see itself. Optional.
+	Checks []condition.Check
+	// Dirs are the directories whose disks must have room for the store. Optional.
+	Dirs []string
+	// Paths are the files and directories with the store's data. They must not vanish while it runs. Optional.
+	Paths []string
 	// Shared is what this store shares with others. Default: it shares nothing.
 	Shared *Shared
 	// Hosted is set for one of many stores that belong to different customers, and may run only for minutes at a time. Such a store
@@ -65,10 +73,14 @@ type Options struct {
 	Past bool
 	// Continuous configures the continuous backup. Default: none.
 	Continuous *ship.Options
+	// Healing says where damaged values can be found, and where damage is noted.
+	Healing heal.Options
 	// Tracer makes the spans of requests. Default: no tracing.
 	Tracer Tracer
 	// GRPC has more options for the gRPC server, such as its credentials.
 	GRPC []grpc.ServerOption
+	// Machine has the wall clock. Only tests set it.
+	Machine machine.Machine
 }
 
 // Limits bounds what clients may ask.
@@ -151,10 +163,13 @@ func (o *Options) hubOptions() watch.Options {
 	return watch.Options{Logger: o.Logger}
 }
 
+// defaultProgressInterval is etcd's.
+const defaultProgressInterval = 10 * time.Minute
+
 func (o *Options) ensureDefaults() {
 	o.Shared = cmp.Or(o.Shared, new(Shared))
 	o.Conditions = cmp.Or(o.Conditions, condition.NewList(o.Logger))
-	o.ProgressInterval = cmp.Or(o.ProgressInterval, 10*time.Minute)
+	o.ProgressInterval = cmp.Or(o.ProgressInterval, defaultProgressInterval)
 	if o.SnapshotDir == nil {
 		o.SnapshotDir = func(own string) string { return filepath.Join(os.TempDir(), own) }
 	}

@@ -20,13 +20,13 @@ const (
 	halfFull  = 50
 )
 
-// pressed implements sqllog.Options.Pressed.
-func (s *Store) pressed(ctx context.Context, needed func() (entries, bytes int64)) bool {
-	pressed := s.nearQuota(ctx, s.Data.Index(), needed)
-	if pressed && s.backup != nil {
+// underSpacePressure implements sqllog.Options.Pressed.
+func (s *Store) underSpacePressure(ctx context.Context, needed func() (entries, bytes int64)) bool {
+	underSpacePressure := s.nearQuota(ctx, s.Data.Index(), needed)
+	if underSpacePressure && s.backup != nil {
 		s.backup.Overruled() // the scrubber asks only if a limit holds it back
 	}
-	return pressed
+	return underSpacePressure
 }
 
 // nearQuota reports whether the data nearly fill the quota. If so, the store deletes history early.

@@ -13,7 +13,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/locks"
+	"github.com/keelson-io/keelson/internal/service/locks"
 	"github.com/keelson-io/keelson/internal/usage"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/server/etcdv3"
@@ -69,7 +69,7 @@ func (s *Store) Run(ctx context.Context, front Front) error {
 	stopStore()
 	for _, err := range []error{background.Wait(), served, <-reason} {
 		if err != nil && !errors.Is(err, context.Canceled) { // a normal stop causes context.Canceled
-			return s.withHoldings(err)
+			return s.withDataDescription(err)
 		}
 	}
 	return nil
@@ -109,6 +109,7 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 	}
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(contain.Task(ctx, func() error { return s.hub.Run(gctx) }))
+	g.Go(contain.Task(ctx, func() error { return s.healer.Run(gctx) }))
 	if !s.opts.Dormant {
 		g.Go(contain.Task(ctx, func() error { return s.Lessor.Run(gctx) }))
 		g.Go(contain.Task(ctx, func() error { return s.Compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) }))
@@ -129,9 +130,12 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	defer endStreams()
 	api.Stopping = streams.Done()
 	g := etcdv3.Register(api, s.grpcOptions()...)
+	s.healer.Register(g)
 	healthpb.RegisterHealthServer(g, health.NewServer())
 	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
-	usagepb.RegisterUsageServer(g, usage.New(s.usageOptions()))
+	overview := usage.New(s.usageOptions())
+	s.overview = overview
+	usagepb.RegisterUsageServer(g, overview)
 	lockService, err := locks.Register(g, front.Dial, &s.passes)
 	if err != nil {
 		return err
@@ -150,6 +154,8 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 		endStreams()
 		stopServing()
 	})
+	defer s.watchConditions(ctx)()
+	eg.Go(contain.Task(ctx, func() error { return checkRegularly(ctx, overview) }))
 	for _, task := range tasks {
 		eg.Go(contain.Task(ctx, func() error { return task(serving) }))
 	}

@@ -8,7 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/compact"
-	"github.com/keelson-io/keelson/internal/token"
+	"github.com/keelson-io/keelson/internal/past/heal"
+	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/internal/usage"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/server/metrics"
@@ -39,18 +40,26 @@ type Store struct {
 	usage   *usage.Counters
 	log     Log
 	hub     *watch.Hub
+	healer  *heal.Healer
 	passes  token.Passes
 	backup  *continuous // nil without Options.Continuous
 	root    *firstRoot  // nil without Auth.InitialRootPassword
+
+	overview *usage.Service // set before the store is ready
 
 	// One of these is the group. The other is nil.
 	raft   Replicated
 	equals Equals
 
-	cluster, member atomic.Uint64 // the IDs, once they are known
+	cluster, member atomic.Uint64                // the IDs, once they are known
+	disk            atomic.Pointer[usagepb.Disk] // see checkRoom
+	paths           []string                     // see checkPaths
 	ready           chan struct{}
 	diverged        chan error // capacity 1
 }
+
+// dueChecksPerRetention is how often within History.Retention the compactor looks for expired history.
+const dueChecksPerRetention = 16
 
 // Open reads the log into memory, and starts the group. Call Run to serve.
 func Open(ctx context.Context, o Options) (*Store, error) {
@@ -59,22 +68,28 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		Limits: o.Limits, opts: o, logger: o.Logger, counted: o.Reporting.Counted, log: o.Log, Group: o.Group, Tracer: o.Tracer,
 		hub: watch.NewHub(o.hubOptions()), ready: make(chan struct{}), diverged: make(chan error, 1),
 	}
-	s.usage = usage.NewCounters()
+	s.usage = usage.NewCounters(o.Machine)
+	s.Clock.machine = o.Machine
 	leases := lessor.Options{Logger: s.logger, Frozen: o.Past}
 	data := sqllog.Options{
 		Log: s.log, Logger: s.logger, Server: s.member.Load, MinLeaseTTL: o.Limits.MinLeaseTTL, Timeout: o.Limits.Timeout,
-		Cache: o.Shared.Cache, Corrupt: s.corrupt, Retain: o.History.Retention, Pressed: s.pressed, NoCompactionHashes: o.Past,
+		Cache: o.Shared.Cache, Corrupt: s.corrupt, Retain: o.History.Retention, Pressed: s.underSpacePressure, NoCompactionHashes: o.Past,
 		CertificateInPuts: o.History.CertificateInPuts,
-		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.tellHousekeepers},
+		Now:               o.Machine.Now,
+		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks},
 	}
 	switch g := o.Group.(type) {
 	case Replicated:
 		s.raft = g
-		leases.Stalled, leases.Leadership = g.Halted, g.Leadership
-		data.Term, data.Observers = s.leadingTerm, slices.Insert(data.Observers, 0, g.Observe)
+		leases.Stalled = g.Halted
+		leases.Leadership = g.Leadership
+		data.Term = s.leadingTerm
+		data.Observers = slices.Insert(data.Observers, 0, g.Observe)
 	case Equals:
 		s.equals = g
-		leases.Keeper, data.Peers, data.Lost = g.InCharge, g.Peers(), g.Lost
+		leases.Keeper = g.InCharge
+		data.Peers = g.Peers()
+		data.Lost = g.Lost
 		if db := g.Database(); db != nil {
 			leases.Polled = db.Polled
 		}
@@ -83,7 +98,8 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	if o.Continuous != nil {
 		s.backup = s.newContinuous()
-		data.Backup, data.Observers = s.backup.limit, append(data.Observers, s.backup.observe)
+		data.Backup = s.backup.limit
+		data.Observers = append(data.Observers, s.backup.observe)
 	}
 	if o.Auth.InitialRootPassword != "" {
 		s.root = s.newFirstRoot()
@@ -94,6 +110,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if s.Data, err = sqllog.Open(ctx, data); err != nil {
 		return nil, err
 	}
+	s.healer = s.newHealer()
 	s.hub.Attach(s.Data)
 	s.Lessor.Attach(s.Data)
 	if s.backup != nil {
@@ -106,7 +123,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	compaction := compact.Options{
 		Store: s.counted.Compactions(s.Data), Logger: s.logger, Mode: h.Mode,
 		Period: h.Period, Revisions: h.Revisions, MinRevisions: h.MinRevisions,
-		Due: s.Data.Due, DueEvery: h.Retention / 16,
+		Due: s.Data.Due, DueEvery: h.Retention / dueChecksPerRetention,
 	}
 	if o.Hosted {
 		compaction.RevisionAt = s.revisionAt
@@ -114,7 +131,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	s.Compactor = compact.New(compaction)
 	if err := s.Group.Start(ctx, s); err != nil {
 		s.Close()
-		return nil, s.withHoldings(err)
+		return nil, s.withDataDescription(err)
 	}
 	s.counted.OnSync(s.usage.Synced)
 	return s, nil

@@ -7,6 +7,7 @@ import (
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/internal/usage"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // revisionCompactions is the time between two automatic compactions in revision mode, as in etcd.
@@ -17,9 +18,12 @@ func (s *Store) usageOptions() usage.Options {
 	o := usage.Options{
 		Store: s.Data, Counters: s.usage, Cluster: s.ClusterID(), Member: s.MemberID(), Members: s.Group.Members, Leader: s.Group.LeaderID,
 		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.backupStates,
+		Conditions: s.opts.Conditions, Disk: s.disk.Load,
+		NearQuota: func(selected func(mvcc.Range) bool) bool { return s.fullPrefixes(selected) != nil },
 	}
 	if s.equals != nil {
-		o.SharedDatabase, o.Size = true, s.sizeIfLinked
+		o.SharedDatabase = true
+		o.Size = s.sizeIfLinked
 	}
 	switch {
 	case h.Mode == compact.Periodic:
@@ -39,11 +43,18 @@ func (s *Store) backupStates() (scheduled, continuous *usagepb.BackupState) {
 		continuous = &usagepb.BackupState{IntervalMs: s.opts.Continuous.Interval.Milliseconds(), InCharge: s.Group.InCharge()}
 		if continuous.InCharge {
 			safeAt, failing := s.backup.Progress()
-			continuous.LastUnixMs, continuous.Failing = max(safeAt.UnixMilli(), 0), failing
+			continuous.LastUnixMs = max(safeAt.UnixMilli(), 0)
+			continuous.Failing = failing
 		}
 	}
 	return scheduled, continuous
 }
+
+// Backups returns the states of the two backups. One that is off is nil.
+func (s *Store) Backups() (scheduled, continuous *usagepb.BackupState) { return s.backupStates() }
+
+// CompactsItself reports whether automatic compaction is on.
+func (s *Store) CompactsItself() bool { return s.usageOptions().CompactEvery > 0 }
 
 // BackupFailing reports whether this server's last attempt at a backup has failed.
 func (s *Store) BackupFailing() bool {
@@ -58,4 +69,9 @@ func (s *Store) Traffic() usage.Traffic { return s.usage.Total() }
 func (s *Store) Size(ctx context.Context) (int64, error) {
 	total, _, err := s.usageOptions().Size(ctx)
 	return total, err
+}
+
+// Check brings the conditions of a ready store up to date. It reports whether it could measure the store.
+func (s *Store) Check(ctx context.Context) bool {
+	return s.overview.Check(ctx).SizeError == "" && ctx.Err() == nil
 }

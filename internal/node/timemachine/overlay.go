@@ -86,7 +86,8 @@ func (o *overlay) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]
 		opts.UpTo = b.End.Position
 	}
 	opts.Times = opts.Times && !o.timeless
-	n, below := o.end.Position, opts
+	n := o.end.Position
+	below := opts
 	if below.UpTo = min(opts.UpTo, n); below.After < below.UpTo {
 		var kept []drivers.Entry // the slice of the past must not be modified
 		err := o.past.Scan(ctx, below, func(entries []drivers.Entry) error {
@@ -100,7 +101,9 @@ func (o *overlay) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]
 			return err
 		}
 	}
-	if opts.After, opts.UpTo = max(opts.After-n, 0), opts.UpTo-n; opts.UpTo <= 0 {
+	opts.After = max(opts.After-n, 0)
+	opts.UpTo = opts.UpTo - n
+	if opts.UpTo <= 0 {
 		return nil
 	}
 	return o.Datastore.Scan(ctx, opts, func(entries []drivers.Entry) error {
@@ -140,7 +143,8 @@ func (o *overlay) Values(ctx context.Context, positions []int64, dst [][]byte) e
 			old = append(old, p)
 		}
 	}
-	oldValues, recentValues := make([][]byte, len(old)), make([][]byte, len(recent))
+	oldValues := make([][]byte, len(old))
+	recentValues := make([][]byte, len(recent))
 	err := o.Datastore.Values(ctx, recent, recentValues)
 	if err == nil && len(old) > 0 {
 		err = o.past.Values(ctx, old, oldValues)
@@ -148,9 +152,11 @@ func (o *overlay) Values(ctx context.Context, positions []int64, dst [][]byte) e
 	// Fill dst after an error too: with *drivers.DamagedValues it must have the other values.
 	for i, p := range positions {
 		if p > o.end.Position {
-			dst[i], recentValues = recentValues[0], recentValues[1:]
+			dst[i] = recentValues[0]
+			recentValues = recentValues[1:]
 		} else {
-			dst[i], oldValues = oldValues[0], oldValues[1:]
+			dst[i] = oldValues[0]
+			oldValues = oldValues[1:]
 		}
 	}
 	return err

@@ -46,14 +46,25 @@ func (o *Options) Validate() error {
 // Secure reports whether a URL uses TLS.
 func (o *Options) Secure() bool { return slices.ContainsFunc(o.URLs, secure) }
 
+// slowRequest is high. A request that fetches values from a bucket is slow, and that is no reason for a warning.
+const slowRequest = time.Minute
+
 func (o *Options) flags() config.Options {
 	f := config.Default()
-	f.Name, f.Datastore, f.DataDir, f.SnapshotDir, f.QuotaBackendBytes = "time-machine", config.DatastoreMemory, o.Dir, o.Dir, o.Quota
-	f.ListenClientURLs, f.ListenPeerURLs = o.URLs, nil
+	f.Name = "time-machine"
+	f.Datastore = config.DatastoreMemory
+	f.DataDir = o.Dir
+	f.SnapshotDir = o.Dir
+	f.QuotaBackendBytes = o.Quota
+	f.ListenClientURLs = o.URLs
+	f.ListenPeerURLs = nil
 	f.AdvertiseClientURLs = config.URLs{{Scheme: "unix", Path: "/unbound"}} // replaced when the sockets are bound
-	f.ClientTLS, f.CipherSuites, f.TLSMinVersion, f.TLSMaxVersion = o.TLS, o.CipherSuites, o.TLSMinVersion, o.TLSMaxVersion
-	// A request that fetches values from a bucket is slow, and that is no reason for a warning.
-	f.WarningApplyDuration, f.WarningUnaryRequestDuration = time.Minute, time.Minute
+	f.ClientTLS = o.TLS
+	f.CipherSuites = o.CipherSuites
+	f.TLSMinVersion = o.TLSMinVersion
+	f.TLSMaxVersion = o.TLSMaxVersion
+	f.WarningApplyDuration = slowRequest
+	f.WarningUnaryRequestDuration = slowRequest
 	f.EnsureDefaults()
 	f.AdvertisePeerURLs = nil // the default would name the peer port of a real server on this machine
 	return f
@@ -61,9 +72,12 @@ func (o *Options) flags() config.Options {
 
 // Machine is a server of the past. Call Run to serve, and Close at the end.
 type Machine struct {
-	*process.Process
+	*process.Past
 	Access Access
 }
+
+// stopTimeout is how long a stopping server waits for requests in progress.
+const stopTimeout = time.Second
 
 // Open loads the past and binds the sockets. The past must have no holes. The caller closes it after the Machine.
 func Open(ctx context.Context, past drivers.Log, o Options, logger *slog.Logger) (*Machine, error) {
@@ -79,13 +93,13 @@ func Open(ctx context.Context, past drivers.Log, o Options, logger *slog.Logger)
 	if err != nil {
 		return nil, err
 	}
-	if err := unblock(ctx, log, settings, access); err != nil {
+	if err := liftRestrictions(ctx, log, settings, access); err != nil {
 		return nil, err
 	}
 	flags := o.flags()
 	// Any web page in a browser on this machine could use the JSON gateway of an open address.
 	flags.EnableGRPCGateway = len(access.Open) == 0
-	host := process.Host{Logger: logger, OwnsProcess: true, AdvertiseBound: true, SocketMode: 0o600, StopTimeout: time.Second}
+	host := process.Host{Logger: logger, OwnsProcess: true, AdvertiseBound: true, SocketMode: 0o600, StopTimeout: stopTimeout}
 	p, err := process.OpenPast(ctx, flags, host, log)
 	if err != nil {
 		return nil, err
@@ -116,8 +130,8 @@ func loadSettings(ctx context.Context, past drivers.Log) (*mvcc.Index, error) {
 	return ix, err
 }
 
-// unblock appends the entries that disarm the alarms and remove the quotas of the past, and that turn its authentication off if a says so.
-func unblock(ctx context.Context, log *overlay, settings *mvcc.Index, a Access) error {
+// liftRestrictions appends the entries that disarm the alarms and remove the quotas of the past, and that turn its authentication off if a says so.
+func liftRestrictions(ctx context.Context, log *overlay, settings *mvcc.Index, a Access) error {
 	var requests []any
 	for _, alarm := range settings.Alarms() {
 		requests = append(requests, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: alarm.Member, Alarm: pb.AlarmType(alarm.Type)})

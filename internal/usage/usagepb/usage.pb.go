@@ -71,7 +71,7 @@ func (x SpaceRequest_By) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SpaceRequest_By.Descriptor instead.
 func (SpaceRequest_By) EnumDescriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{9, 0}
+	return file_usage_proto_rawDescGZIP(), []int{11, 0}
 }
 
 type KeyGroup_Kind int32
@@ -124,7 +124,7 @@ func (x KeyGroup_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyGroup_Kind.Descriptor instead.
 func (KeyGroup_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{13, 0}
+	return file_usage_proto_rawDescGZIP(), []int{15, 0}
 }
 
 // Responder describes the server that answered.
@@ -250,7 +250,7 @@ func (*OverviewRequest) Descriptor() ([]byte, []int) {
 	return file_usage_proto_rawDescGZIP(), []int{1}
 }
 
-// OverviewResponse has only the responder, the servers and the alarms if the caller is restricted.
+// OverviewResponse has only the responder, the servers, the alarms and the conditions if the caller is restricted.
 type OverviewResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Responder *Responder             `protobuf:"bytes,1,opt,name=responder,proto3" json:"responder,omitempty"`
@@ -282,8 +282,16 @@ type OverviewResponse struct {
 	// A backup is unset if this server is not configured for it. Only one server makes it at a time, so take the newest of all.
 	ScheduledBackup  *BackupState `protobuf:"bytes,17,opt,name=scheduled_backup,json=scheduledBackup,proto3" json:"scheduled_backup,omitempty"`
 	ContinuousBackup *BackupState `protobuf:"bytes,18,opt,name=continuous_backup,json=continuousBackup,proto3" json:"continuous_backup,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// conditions is the server's list. Releases up to f08451f0 have none, and do not set has_conditions.
+	Conditions    []*Condition `protobuf:"bytes,19,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	HasConditions bool         `protobuf:"varint,20,opt,name=has_conditions,json=hasConditions,proto3" json:"has_conditions,omitempty"`
+	// disk is the fullest disk that holds the server's data. It is unset if the server has none.
+	Disk *Disk `protobuf:"bytes,21,opt,name=disk,proto3" json:"disk,omitempty"`
+	// live_bytes and old_bytes are the sizes of the live keys and of their old versions. They are set only if those may be too many.
+	LiveBytes     int64 `protobuf:"varint,22,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
+	OldBytes      int64 `protobuf:"varint,23,opt,name=old_bytes,json=oldBytes,proto3" json:"old_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OverviewResponse) Reset() {
@@ -442,13 +450,187 @@ func (x *OverviewResponse) GetContinuousBackup() *BackupState {
 	return nil
 }
 
+func (x *OverviewResponse) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetHasConditions() bool {
+	if x != nil {
+		return x.HasConditions
+	}
+	return false
+}
+
+func (x *OverviewResponse) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetLiveBytes() int64 {
+	if x != nil {
+		return x.LiveBytes
+	}
+	return 0
+}
+
+func (x *OverviewResponse) GetOldBytes() int64 {
+	if x != nil {
+		return x.OldBytes
+	}
+	return 0
+}
+
+// Condition is a state that needs an operator. docs/conditions.md lists them. A restricted caller gets only a general text.
+type Condition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// severity is critical, warning or advice.
+	Severity    string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
+	SinceUnixMs int64  `protobuf:"varint,3,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	Text        string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
+	Remedy      string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	// command has the words of a remedy. The client adds the flags with which it has reached the server.
+	Command       [][]byte `protobuf:"bytes,6,rep,name=command,proto3" json:"command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Condition) Reset() {
+	*x = Condition{}
+	mi := &file_usage_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Condition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Condition) ProtoMessage() {}
+
+func (x *Condition) ProtoReflect() protoreflect.Message {
+	mi := &file_usage_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Condition.ProtoReflect.Descriptor instead.
+func (*Condition) Descriptor() ([]byte, []int) {
+	return file_usage_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Condition) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Condition) GetSeverity() string {
+	if x != nil {
+		return x.Severity
+	}
+	return ""
+}
+
+func (x *Condition) GetSinceUnixMs() int64 {
+	if x != nil {
+		return x.SinceUnixMs
+	}
+	return 0
+}
+
+func (x *Condition) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Condition) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *Condition) GetCommand() [][]byte {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+type Disk struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FreeBytes     int64                  `protobuf:"varint,1,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	TotalBytes    int64                  `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Disk) Reset() {
+	*x = Disk{}
+	mi := &file_usage_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Disk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Disk) ProtoMessage() {}
+
+func (x *Disk) ProtoReflect() protoreflect.Message {
+	mi := &file_usage_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Disk.ProtoReflect.Descriptor instead.
+func (*Disk) Descriptor() ([]byte, []int) {
+	return file_usage_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Disk) GetFreeBytes() int64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *Disk) GetTotalBytes() int64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
 type Server struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	MemberId   uint64                 `protobuf:"varint,1,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	Name       string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	ClientUrls []string               `protobuf:"bytes,3,rep,name=client_urls,json=clientUrls,proto3" json:"client_urls,omitempty"`
 	Leader     bool                   `protobuf:"varint,4,opt,name=leader,proto3" json:"leader,omitempty"`
-	// A learner refuses the calls of this service.
+	// A learner answers only Overview, once it has the data.
 	Learner       bool `protobuf:"varint,5,opt,name=learner,proto3" json:"learner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -456,7 +638,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_usage_proto_msgTypes[3]
+	mi := &file_usage_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -468,7 +650,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[3]
+	mi := &file_usage_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -481,7 +663,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{3}
+	return file_usage_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Server) GetMemberId() uint64 {
@@ -530,7 +712,7 @@ type RaisedAlarm struct {
 
 func (x *RaisedAlarm) Reset() {
 	*x = RaisedAlarm{}
-	mi := &file_usage_proto_msgTypes[4]
+	mi := &file_usage_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +724,7 @@ func (x *RaisedAlarm) String() string {
 func (*RaisedAlarm) ProtoMessage() {}
 
 func (x *RaisedAlarm) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[4]
+	mi := &file_usage_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +737,7 @@ func (x *RaisedAlarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaisedAlarm.ProtoReflect.Descriptor instead.
 func (*RaisedAlarm) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{4}
+	return file_usage_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RaisedAlarm) GetMemberId() uint64 {
@@ -588,7 +770,7 @@ type Growth struct {
 
 func (x *Growth) Reset() {
 	*x = Growth{}
-	mi := &file_usage_proto_msgTypes[5]
+	mi := &file_usage_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -600,7 +782,7 @@ func (x *Growth) String() string {
 func (*Growth) ProtoMessage() {}
 
 func (x *Growth) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[5]
+	mi := &file_usage_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -613,7 +795,7 @@ func (x *Growth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Growth.ProtoReflect.Descriptor instead.
 func (*Growth) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{5}
+	return file_usage_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Growth) GetBytesPerSecond() float64 {
@@ -649,7 +831,7 @@ type SyncTime struct {
 
 func (x *SyncTime) Reset() {
 	*x = SyncTime{}
-	mi := &file_usage_proto_msgTypes[6]
+	mi := &file_usage_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -661,7 +843,7 @@ func (x *SyncTime) String() string {
 func (*SyncTime) ProtoMessage() {}
 
 func (x *SyncTime) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[6]
+	mi := &file_usage_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -674,7 +856,7 @@ func (x *SyncTime) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncTime.ProtoReflect.Descriptor instead.
 func (*SyncTime) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{6}
+	return file_usage_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SyncTime) GetCount() int64 {
@@ -712,7 +894,7 @@ type Retained struct {
 
 func (x *Retained) Reset() {
 	*x = Retained{}
-	mi := &file_usage_proto_msgTypes[7]
+	mi := &file_usage_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +906,7 @@ func (x *Retained) String() string {
 func (*Retained) ProtoMessage() {}
 
 func (x *Retained) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[7]
+	mi := &file_usage_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +919,7 @@ func (x *Retained) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retained.ProtoReflect.Descriptor instead.
 func (*Retained) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{7}
+	return file_usage_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Retained) GetVersions() int64 {
@@ -778,7 +960,7 @@ type BackupState struct {
 
 func (x *BackupState) Reset() {
 	*x = BackupState{}
-	mi := &file_usage_proto_msgTypes[8]
+	mi := &file_usage_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +972,7 @@ func (x *BackupState) String() string {
 func (*BackupState) ProtoMessage() {}
 
 func (x *BackupState) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[8]
+	mi := &file_usage_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +985,7 @@ func (x *BackupState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupState.ProtoReflect.Descriptor instead.
 func (*BackupState) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{8}
+	return file_usage_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BackupState) GetLastUnixMs() int64 {
@@ -854,7 +1036,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_usage_proto_msgTypes[9]
+	mi := &file_usage_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +1048,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[9]
+	mi := &file_usage_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +1061,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{9}
+	return file_usage_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SpaceRequest) GetPrefix() []byte {
@@ -951,7 +1133,7 @@ type SpaceResponse struct {
 
 func (x *SpaceResponse) Reset() {
 	*x = SpaceResponse{}
-	mi := &file_usage_proto_msgTypes[10]
+	mi := &file_usage_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -963,7 +1145,7 @@ func (x *SpaceResponse) String() string {
 func (*SpaceResponse) ProtoMessage() {}
 
 func (x *SpaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[10]
+	mi := &file_usage_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -976,7 +1158,7 @@ func (x *SpaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceResponse.ProtoReflect.Descriptor instead.
 func (*SpaceResponse) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{10}
+	return file_usage_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SpaceResponse) GetResponder() *Responder {
@@ -1038,7 +1220,7 @@ type SpaceRow struct {
 
 func (x *SpaceRow) Reset() {
 	*x = SpaceRow{}
-	mi := &file_usage_proto_msgTypes[11]
+	mi := &file_usage_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1232,7 @@ func (x *SpaceRow) String() string {
 func (*SpaceRow) ProtoMessage() {}
 
 func (x *SpaceRow) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[11]
+	mi := &file_usage_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1245,7 @@ func (x *SpaceRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRow.ProtoReflect.Descriptor instead.
 func (*SpaceRow) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{11}
+	return file_usage_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SpaceRow) GetGroup() *KeyGroup {
@@ -1093,7 +1275,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_usage_proto_msgTypes[12]
+	mi := &file_usage_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1287,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[12]
+	mi := &file_usage_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1300,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{12}
+	return file_usage_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Amount) GetKeys() int64 {
@@ -1169,7 +1351,7 @@ type KeyGroup struct {
 
 func (x *KeyGroup) Reset() {
 	*x = KeyGroup{}
-	mi := &file_usage_proto_msgTypes[13]
+	mi := &file_usage_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1363,7 @@ func (x *KeyGroup) String() string {
 func (*KeyGroup) ProtoMessage() {}
 
 func (x *KeyGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[13]
+	mi := &file_usage_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1376,7 @@ func (x *KeyGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyGroup.ProtoReflect.Descriptor instead.
 func (*KeyGroup) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{13}
+	return file_usage_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KeyGroup) GetPrefix() []byte {
@@ -1260,7 +1442,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_usage_proto_msgTypes[14]
+	mi := &file_usage_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1454,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[14]
+	mi := &file_usage_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1467,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{14}
+	return file_usage_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ActivityRequest) GetWindowMs() int64 {
@@ -1342,7 +1524,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_usage_proto_msgTypes[15]
+	mi := &file_usage_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1536,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[15]
+	mi := &file_usage_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1549,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{15}
+	return file_usage_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ActivityResponse) GetResponder() *Responder {
@@ -1465,7 +1647,7 @@ type PrefixWrites struct {
 
 func (x *PrefixWrites) Reset() {
 	*x = PrefixWrites{}
-	mi := &file_usage_proto_msgTypes[16]
+	mi := &file_usage_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1659,7 @@ func (x *PrefixWrites) String() string {
 func (*PrefixWrites) ProtoMessage() {}
 
 func (x *PrefixWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[16]
+	mi := &file_usage_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1672,7 @@ func (x *PrefixWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixWrites.ProtoReflect.Descriptor instead.
 func (*PrefixWrites) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{16}
+	return file_usage_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PrefixWrites) GetGroup() *KeyGroup {
@@ -1570,7 +1752,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_usage_proto_msgTypes[17]
+	mi := &file_usage_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1582,7 +1764,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[17]
+	mi := &file_usage_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1595,7 +1777,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{17}
+	return file_usage_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HotKey) GetKey() *KeyGroup {
@@ -1675,7 +1857,7 @@ type Managers struct {
 
 func (x *Managers) Reset() {
 	*x = Managers{}
-	mi := &file_usage_proto_msgTypes[18]
+	mi := &file_usage_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1869,7 @@ func (x *Managers) String() string {
 func (*Managers) ProtoMessage() {}
 
 func (x *Managers) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[18]
+	mi := &file_usage_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1882,7 @@ func (x *Managers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Managers.ProtoReflect.Descriptor instead.
 func (*Managers) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{18}
+	return file_usage_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Managers) GetSampled() int64 {
@@ -1750,7 +1932,7 @@ type Manager struct {
 
 func (x *Manager) Reset() {
 	*x = Manager{}
-	mi := &file_usage_proto_msgTypes[19]
+	mi := &file_usage_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1944,7 @@ func (x *Manager) String() string {
 func (*Manager) ProtoMessage() {}
 
 func (x *Manager) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[19]
+	mi := &file_usage_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1957,7 @@ func (x *Manager) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Manager.ProtoReflect.Descriptor instead.
 func (*Manager) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{19}
+	return file_usage_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Manager) GetName() []byte {
@@ -1823,7 +2005,7 @@ type ClientUsage struct {
 
 func (x *ClientUsage) Reset() {
 	*x = ClientUsage{}
-	mi := &file_usage_proto_msgTypes[20]
+	mi := &file_usage_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +2017,7 @@ func (x *ClientUsage) String() string {
 func (*ClientUsage) ProtoMessage() {}
 
 func (x *ClientUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[20]
+	mi := &file_usage_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +2030,7 @@ func (x *ClientUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientUsage.ProtoReflect.Descriptor instead.
 func (*ClientUsage) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{20}
+	return file_usage_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ClientUsage) GetUser() []byte {
@@ -1923,7 +2105,7 @@ const file_usage_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18\x06 \x01(\bR\n" +
 	"restricted\"\x11\n" +
-	"\x0fOverviewRequest\"\x9b\x06\n" +
+	"\x0fOverviewRequest\"\xdb\a\n" +
 	"\x10OverviewResponse\x123\n" +
 	"\tresponder\x18\x01 \x01(\v2\x15.keelson.v1.ResponderR\tresponder\x12,\n" +
 	"\aservers\x18\x02 \x03(\v2\x12.keelson.v1.ServerR\aservers\x12/\n" +
@@ -1946,7 +2128,27 @@ const file_usage_proto_rawDesc = "" +
 	"\x0fauto_compaction\x18\x0f \x01(\bR\x0eautoCompaction\x120\n" +
 	"\bretained\x18\x10 \x01(\v2\x14.keelson.v1.RetainedR\bretained\x12B\n" +
 	"\x10scheduled_backup\x18\x11 \x01(\v2\x17.keelson.v1.BackupStateR\x0fscheduledBackup\x12D\n" +
-	"\x11continuous_backup\x18\x12 \x01(\v2\x17.keelson.v1.BackupStateR\x10continuousBackup\"\x8c\x01\n" +
+	"\x11continuous_backup\x18\x12 \x01(\v2\x17.keelson.v1.BackupStateR\x10continuousBackup\x125\n" +
+	"\n" +
+	"conditions\x18\x13 \x03(\v2\x15.keelson.v1.ConditionR\n" +
+	"conditions\x12%\n" +
+	"\x0ehas_conditions\x18\x14 \x01(\bR\rhasConditions\x12$\n" +
+	"\x04disk\x18\x15 \x01(\v2\x10.keelson.v1.DiskR\x04disk\x12\x1d\n" +
+	"\n" +
+	"live_bytes\x18\x16 \x01(\x03R\tliveBytes\x12\x1b\n" +
+	"\told_bytes\x18\x17 \x01(\x03R\boldBytes\"\xa5\x01\n" +
+	"\tCondition\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\"\n" +
+	"\rsince_unix_ms\x18\x03 \x01(\x03R\vsinceUnixMs\x12\x12\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12\x18\n" +
+	"\acommand\x18\x06 \x03(\fR\acommand\"F\n" +
+	"\x04Disk\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x02 \x01(\x03R\n" +
+	"totalBytes\"\x8c\x01\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tmember_id\x18\x01 \x01(\x04R\bmemberId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
@@ -2095,73 +2297,77 @@ func file_usage_proto_rawDescGZIP() []byte {
 }
 
 var file_usage_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_usage_proto_goTypes = []any{
 	(SpaceRequest_By)(0),     // 0: keelson.v1.SpaceRequest.By
 	(KeyGroup_Kind)(0),       // 1: keelson.v1.KeyGroup.Kind
 	(*Responder)(nil),        // 2: keelson.v1.Responder
 	(*OverviewRequest)(nil),  // 3: keelson.v1.OverviewRequest
 	(*OverviewResponse)(nil), // 4: keelson.v1.OverviewResponse
-	(*Server)(nil),           // 5: keelson.v1.Server
-	(*RaisedAlarm)(nil),      // 6: keelson.v1.RaisedAlarm
-	(*Growth)(nil),           // 7: keelson.v1.Growth
-	(*SyncTime)(nil),         // 8: keelson.v1.SyncTime
-	(*Retained)(nil),         // 9: keelson.v1.Retained
-	(*BackupState)(nil),      // 10: keelson.v1.BackupState
-	(*SpaceRequest)(nil),     // 11: keelson.v1.SpaceRequest
-	(*SpaceResponse)(nil),    // 12: keelson.v1.SpaceResponse
-	(*SpaceRow)(nil),         // 13: keelson.v1.SpaceRow
-	(*Amount)(nil),           // 14: keelson.v1.Amount
-	(*KeyGroup)(nil),         // 15: keelson.v1.KeyGroup
-	(*ActivityRequest)(nil),  // 16: keelson.v1.ActivityRequest
-	(*ActivityResponse)(nil), // 17: keelson.v1.ActivityResponse
-	(*PrefixWrites)(nil),     // 18: keelson.v1.PrefixWrites
-	(*HotKey)(nil),           // 19: keelson.v1.HotKey
-	(*Managers)(nil),         // 20: keelson.v1.Managers
-	(*Manager)(nil),          // 21: keelson.v1.Manager
-	(*ClientUsage)(nil),      // 22: keelson.v1.ClientUsage
+	(*Condition)(nil),        // 5: keelson.v1.Condition
+	(*Disk)(nil),             // 6: keelson.v1.Disk
+	(*Server)(nil),           // 7: keelson.v1.Server
+	(*RaisedAlarm)(nil),      // 8: keelson.v1.RaisedAlarm
+	(*Growth)(nil),           // 9: keelson.v1.Growth
+	(*SyncTime)(nil),         // 10: keelson.v1.SyncTime
+	(*Retained)(nil),         // 11: keelson.v1.Retained
+	(*BackupState)(nil),      // 12: keelson.v1.BackupState
+	(*SpaceRequest)(nil),     // 13: keelson.v1.SpaceRequest
+	(*SpaceResponse)(nil),    // 14: keelson.v1.SpaceResponse
+	(*SpaceRow)(nil),         // 15: keelson.v1.SpaceRow
+	(*Amount)(nil),           // 16: keelson.v1.Amount
+	(*KeyGroup)(nil),         // 17: keelson.v1.KeyGroup
+	(*ActivityRequest)(nil),  // 18: keelson.v1.ActivityRequest
+	(*ActivityResponse)(nil), // 19: keelson.v1.ActivityResponse
+	(*PrefixWrites)(nil),     // 20: keelson.v1.PrefixWrites
+	(*HotKey)(nil),           // 21: keelson.v1.HotKey
+	(*Managers)(nil),         // 22: keelson.v1.Managers
+	(*Manager)(nil),          // 23: keelson.v1.Manager
+	(*ClientUsage)(nil),      // 24: keelson.v1.ClientUsage
 }
 var file_usage_proto_depIdxs = []int32{
 	2,  // 0: keelson.v1.OverviewResponse.responder:type_name -> keelson.v1.Responder
-	5,  // 1: keelson.v1.OverviewResponse.servers:type_name -> keelson.v1.Server
-	6,  // 2: keelson.v1.OverviewResponse.alarms:type_name -> keelson.v1.RaisedAlarm
-	7,  // 3: keelson.v1.OverviewResponse.growth:type_name -> keelson.v1.Growth
-	8,  // 4: keelson.v1.OverviewResponse.sync:type_name -> keelson.v1.SyncTime
-	9,  // 5: keelson.v1.OverviewResponse.retained:type_name -> keelson.v1.Retained
-	10, // 6: keelson.v1.OverviewResponse.scheduled_backup:type_name -> keelson.v1.BackupState
-	10, // 7: keelson.v1.OverviewResponse.continuous_backup:type_name -> keelson.v1.BackupState
-	0,  // 8: keelson.v1.SpaceRequest.by:type_name -> keelson.v1.SpaceRequest.By
-	2,  // 9: keelson.v1.SpaceResponse.responder:type_name -> keelson.v1.Responder
-	13, // 10: keelson.v1.SpaceResponse.rows:type_name -> keelson.v1.SpaceRow
-	14, // 11: keelson.v1.SpaceResponse.other:type_name -> keelson.v1.Amount
-	14, // 12: keelson.v1.SpaceResponse.total:type_name -> keelson.v1.Amount
-	9,  // 13: keelson.v1.SpaceResponse.retained:type_name -> keelson.v1.Retained
-	15, // 14: keelson.v1.SpaceRow.group:type_name -> keelson.v1.KeyGroup
-	14, // 15: keelson.v1.SpaceRow.amount:type_name -> keelson.v1.Amount
-	1,  // 16: keelson.v1.KeyGroup.kind:type_name -> keelson.v1.KeyGroup.Kind
-	2,  // 17: keelson.v1.ActivityResponse.responder:type_name -> keelson.v1.Responder
-	18, // 18: keelson.v1.ActivityResponse.prefixes:type_name -> keelson.v1.PrefixWrites
-	18, // 19: keelson.v1.ActivityResponse.other:type_name -> keelson.v1.PrefixWrites
-	18, // 20: keelson.v1.ActivityResponse.total:type_name -> keelson.v1.PrefixWrites
-	19, // 21: keelson.v1.ActivityResponse.hot_keys:type_name -> keelson.v1.HotKey
-	22, // 22: keelson.v1.ActivityResponse.clients:type_name -> keelson.v1.ClientUsage
-	22, // 23: keelson.v1.ActivityResponse.other_clients:type_name -> keelson.v1.ClientUsage
-	15, // 24: keelson.v1.PrefixWrites.group:type_name -> keelson.v1.KeyGroup
-	20, // 25: keelson.v1.PrefixWrites.managers:type_name -> keelson.v1.Managers
-	15, // 26: keelson.v1.HotKey.key:type_name -> keelson.v1.KeyGroup
-	20, // 27: keelson.v1.HotKey.managers:type_name -> keelson.v1.Managers
-	21, // 28: keelson.v1.Managers.managers:type_name -> keelson.v1.Manager
-	3,  // 29: keelson.v1.Usage.Overview:input_type -> keelson.v1.OverviewRequest
-	11, // 30: keelson.v1.Usage.Space:input_type -> keelson.v1.SpaceRequest
-	16, // 31: keelson.v1.Usage.Activity:input_type -> keelson.v1.ActivityRequest
-	4,  // 32: keelson.v1.Usage.Overview:output_type -> keelson.v1.OverviewResponse
-	12, // 33: keelson.v1.Usage.Space:output_type -> keelson.v1.SpaceResponse
-	17, // 34: keelson.v1.Usage.Activity:output_type -> keelson.v1.ActivityResponse
-	32, // [32:35] is the sub-list for method output_type
-	29, // [29:32] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	7,  // 1: keelson.v1.OverviewResponse.servers:type_name -> keelson.v1.Server
+	8,  // 2: keelson.v1.OverviewResponse.alarms:type_name -> keelson.v1.RaisedAlarm
+	9,  // 3: keelson.v1.OverviewResponse.growth:type_name -> keelson.v1.Growth
+	10, // 4: keelson.v1.OverviewResponse.sync:type_name -> keelson.v1.SyncTime
+	11, // 5: keelson.v1.OverviewResponse.retained:type_name -> keelson.v1.Retained
+	12, // 6: keelson.v1.OverviewResponse.scheduled_backup:type_name -> keelson.v1.BackupState
+	12, // 7: keelson.v1.OverviewResponse.continuous_backup:type_name -> keelson.v1.BackupState
+	5,  // 8: keelson.v1.OverviewResponse.conditions:type_name -> keelson.v1.Condition
+	6,  // 9: keelson.v1.OverviewResponse.disk:type_name -> keelson.v1.Disk
+	0,  // 10: keelson.v1.SpaceRequest.by:type_name -> keelson.v1.SpaceRequest.By
+	2,  // 11: keelson.v1.SpaceResponse.responder:type_name -> keelson.v1.Responder
+	15, // 12: keelson.v1.SpaceResponse.rows:type_name -> keelson.v1.SpaceRow
+	16, // 13: keelson.v1.SpaceResponse.other:type_name -> keelson.v1.Amount
+	16, // 14: keelson.v1.SpaceResponse.total:type_name -> keelson.v1.Amount
+	11, // 15: keelson.v1.SpaceResponse.retained:type_name -> keelson.v1.Retained
+	17, // 16: keelson.v1.SpaceRow.group:type_name -> keelson.v1.KeyGroup
+	16, // 17: keelson.v1.SpaceRow.amount:type_name -> keelson.v1.Amount
+	1,  // 18: keelson.v1.KeyGroup.kind:type_name -> keelson.v1.KeyGroup.Kind
+	2,  // 19: keelson.v1.ActivityResponse.responder:type_name -> keelson.v1.Responder
+	20, // 20: keelson.v1.ActivityResponse.prefixes:type_name -> keelson.v1.PrefixWrites
+	20, // 21: keelson.v1.ActivityResponse.other:type_name -> keelson.v1.PrefixWrites
+	20, // 22: keelson.v1.ActivityResponse.total:type_name -> keelson.v1.PrefixWrites
+	21, // 23: keelson.v1.ActivityResponse.hot_keys:type_name -> keelson.v1.HotKey
+	24, // 24: keelson.v1.ActivityResponse.clients:type_name -> keelson.v1.ClientUsage
+	24, // 25: keelson.v1.ActivityResponse.other_clients:type_name -> keelson.v1.ClientUsage
+	17, // 26: keelson.v1.PrefixWrites.group:type_name -> keelson.v1.KeyGroup
+	22, // 27: keelson.v1.PrefixWrites.managers:type_name -> keelson.v1.Managers
+	17, // 28: keelson.v1.HotKey.key:type_name -> keelson.v1.KeyGroup
+	22, // 29: keelson.v1.HotKey.managers:type_name -> keelson.v1.Managers
+	23, // 30: keelson.v1.Managers.managers:type_name -> keelson.v1.Manager
+	3,  // 31: keelson.v1.Usage.Overview:input_type -> keelson.v1.OverviewRequest
+	13, // 32: keelson.v1.Usage.Space:input_type -> keelson.v1.SpaceRequest
+	18, // 33: keelson.v1.Usage.Activity:input_type -> keelson.v1.ActivityRequest
+	4,  // 34: keelson.v1.Usage.Overview:output_type -> keelson.v1.OverviewResponse
+	14, // 35: keelson.v1.Usage.Space:output_type -> keelson.v1.SpaceResponse
+	19, // 36: keelson.v1.Usage.Activity:output_type -> keelson.v1.ActivityResponse
+	34, // [34:37] is the sub-list for method output_type
+	31, // [31:34] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_usage_proto_init() }
@@ -2175,7 +2381,7 @@ func file_usage_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_usage_proto_rawDesc), len(file_usage_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   21,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

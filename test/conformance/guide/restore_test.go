@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// present lists the documentation sections whose restore commands need no --bump-revision. Each of them restores the current state or
+// present lists the documentation sections whose restore commands need no precautions. Each of them restores the current state or
 // starts a separate server. In both cases, no client sees the revision go back.
 var present = map[string]bool{
 	"migrate.md: Move back to etcd":  true, // the snapshot is saved with every kube-apiserver stopped
@@ -24,6 +24,9 @@ func TestDocumentedRestores(t *testing.T) {
 	}
 	found := 0
 	for _, path := range append(pages, "../../../README.md") {
+		if filepath.Base(path) == "commands.md" { // the reference shows syntax, and no procedure
+			continue
+		}
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -33,11 +36,12 @@ func TestDocumentedRestores(t *testing.T) {
 			name := filepath.Base(path) + ": " + heading
 			for _, block := range code.FindAllString(section, -1) {
 				for line := range strings.Lines(strings.ReplaceAll(block, "\\\n", " ")) {
-					if !strings.Contains(line, "snapshot restore") || present[name] {
+					onRequest := strings.Contains(line, "snapshot restore") // keelson restore always raises the revision
+					if !onRequest && !strings.Contains(line, "keelson restore") || present[name] {
 						continue
 					}
 					found++
-					if !strings.Contains(line, "--bump-revision") || !strings.Contains(line, "--mark-compacted") {
+					if onRequest && (!strings.Contains(line, "--bump-revision") || !strings.Contains(line, "--mark-compacted")) {
 						t.Errorf("%s: the revision is not raised:\n%s", name, line)
 					}
 					if !regexp.MustCompile(`(?i)stop[a-z]* every kube-apiserver|every kube-apiserver has to be stopped`).MatchString(section) {

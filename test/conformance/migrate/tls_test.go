@@ -62,7 +62,7 @@ func TestTLS(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	checkRefused(t, "with --cacert", from.url, "dir:"+dir)
 	checkRefused(t, "requires a client certificate, --cert and --key", from.url, "dir:"+dir, source[:2]...)
-	checkRefused(t, "its URL begins with https", "http"+from.url[len("https"):], "dir:"+dir)
+	checkRefused(t, "the port wants TLS", "http"+from.url[len("https"):], "dir:"+dir)
 	migrate(t, from.url, "dir:"+dir, source...)
 	checkRefused(t, "unknown authority", from.url, to.url, append(source, "--yes")...)
 	migrate(t, from.url, to.url, append(source, target...)...)

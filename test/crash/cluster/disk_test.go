@@ -8,10 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/conformance/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/test/conformance/history"
 )
 
 const (
@@ -26,7 +27,7 @@ const (
 // TestFullDisk fills one member's disk. That member may exit or refuse requests, but the others must keep serving.
 // The member must recover when space is freed.
 func TestFullDisk(t *testing.T) {
-	for name, is := range map[string]struct{ isLeader, separateWAL bool }{"a follower": {}, "the leader": {isLeader: true}, "the leader, and its Raft log": {true, true}} {
+	for name, is := range map[string]struct{ isLeader, separateWAL bool }{"a follower": {}, "the leader, and its Raft log": {true, true}} {
 		t.Run(name, func(t *testing.T) { fullDisk(t, is.isLeader, is.separateWAL) })
 	}
 }

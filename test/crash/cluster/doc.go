@@ -1,12 +1,12 @@
-// Package cluster injects faults into a cluster under load, and checks all responses.
+// Package cluster runs a few drills with real processes. They have what the simulator (test/sim) lacks: signals, the kernel's network,
+// and the real clock.
 //
 // A server can be any program with etcd's flags and API. A run against etcd (-server etcd) validates the tests themselves.
 // Each member runs on a host of package lab, so a test can drop a member's packets in either direction.
 //
 // Each test run is called a drill. Its clients (the load) send each request to exactly one member. Meanwhile the drill
 //
-//   - injects faults: kill -9, paused processes, one-way and two-way partitions, flapping or slow links, restarts,
-//     leadership transfers, a full disk, clock jumps and membership changes;
+//   - injects faults: kill -9, SIGSTOP, partitions, restarts, a full disk, clock jumps and membership changes;
 //   - checks that a remaining majority keeps serving, and that a member that is cut off answers serializable reads;
 //   - renews leases, which must not expire;
 //   - watches all keys on every member.

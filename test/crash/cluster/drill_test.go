@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/conformance/history"
-	"github.com/keelson-io/keelson/test/crash/lab"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
@@ -21,6 +19,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/test/conformance/history"
+	"github.com/keelson-io/keelson/test/crash/lab"
 )
 
 const (

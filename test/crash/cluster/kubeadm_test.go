@@ -24,7 +24,7 @@ func TestKubeadm(t *testing.T) {
 	d.startCluster(1)
 	d.loadAndSettle()
 	for n := 1; n < 3; n++ {
-		d.step(fmt.Sprintf("member %d joins", n), func() error { return d.join(n, 0, true) })
+		d.step(fmt.Sprintf("member %d joins", n), func() error { return d.join(n, 0) })
 	}
 	var failed []*history.Op
 	for _, op := range d.recorder.Ops() {

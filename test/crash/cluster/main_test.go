@@ -16,7 +16,6 @@ var (
 	binDir      = flag.String("bin", "../../../.build/bin", "directory of the servers' binaries")
 	serverName  = flag.String("server", cmp.Or(os.Getenv("CLUSTER_SERVER"), "keelson"), "binary to test, in -bin or with a path; CLUSTER_SERVER in the environment is the same")
 	serverFlags = flag.String("server-flags", os.Getenv("CLUSTER_SERVER_FLAGS"), "more flags for each server, between blanks; CLUSTER_SERVER_FLAGS is the same")
-	long        = flag.Bool("long", os.Getenv("CLUSTER_LONG") != "", "all faults, on three and on five members, several times")
 	seed        = flag.Uint64("seed", testseed.Value(), "seed of everything random")
 )
 

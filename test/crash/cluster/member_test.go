@@ -106,8 +106,6 @@ func (m *member) shiftClock(seconds int) error {
 	return os.Rename(next, m.clock)
 }
 
-func (m *member) deleteData() error { return os.RemoveAll(m.data()) }
-
 // smallDisk mounts a tmpfs for the member.
 func (m *member) smallDisk(megabytes int) error {
 	disk := filepath.Join(m.dir, "disk")

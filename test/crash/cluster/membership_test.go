@@ -9,36 +9,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestMembership grows a cluster under load from three members to five, replaces a member, and shrinks back to three.
-func TestMembership(t *testing.T) {
-	d := newDrill(t, 5)
-	d.form(3)
-	d.step("a member that begins as a learner is added", func() error { return d.join(3, 0, true) })
-	d.step("a member that votes at once is added", func() error { return d.join(4, 0, false) })
-	d.step("a member has lost its data, and is added anew", func() error {
-		n := d.pick([]int{1, 2, 3, 4})
-		id, err := d.id(n)
-		if err != nil {
-			return err
-		}
-		d.admit(false, n)
-		err = errors.Join(d.members[n].kill(), d.awaitProgressWithout(n), d.remove(id, 0), d.members[n].deleteData())
-		if err != nil {
-			return err
-		}
-		return d.join(n, 0, n%2 == 0)
-	})
-	d.step("a follower is removed", func() error {
-		n, err := d.follower()
-		return errors.Join(err, d.leave(n))
-	})
-	d.step("the leader is removed", func() error {
-		n, err := d.anyLeader()
-		return errors.Join(err, d.leave(n))
-	})
-	d.finish()
-}
-
 // TestLeaderLeaves checks that a cluster of four keeps serving if its leader is removed while a follower is down.
 // Two of the three remaining members are running, which is a majority.
 func TestLeaderLeaves(t *testing.T) {
@@ -82,14 +52,14 @@ func (d *drill) id(n int) (id uint64, err error) {
 	return id, err
 }
 
-// join adds member n to the cluster and starts it. If the member joins as a learner, join also promotes it.
+// join adds member n to the cluster as a learner, starts it and promotes it.
 // Afterwards the member receives load. The membership requests go to d.members[by].
-func (d *drill) join(n, by int, learner bool) error {
+func (d *drill) join(n, by int) error {
 	m := d.members[n]
 	cluster := append(d.running(), m)
 	var id uint64
 	err := d.until("a member added", func(ctx context.Context) error {
-		r, err := pb.NewClusterClient(d.conn(by)).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{m.peerURL()}, IsLearner: learner})
+		r, err := pb.NewClusterClient(d.conn(by)).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{m.peerURL()}, IsLearner: true})
 		if err == nil {
 			id = r.Member.ID
 			return nil
@@ -111,22 +81,20 @@ func (d *drill) join(n, by int, learner bool) error {
 	if err := d.begin(n); err != nil {
 		return err
 	}
-	if learner {
-		err = d.until("a learner promoted", func(ctx context.Context) error {
-			if _, err := pb.NewClusterClient(d.conn(by)).MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id}); err != nil {
-				return errors.Join(err, m.checkAlive())
-			}
-			return nil
-		})
-		// The member refuses clients until it has learned of its promotion.
-		err = errors.Join(err, d.until("a member that knows that it votes", func(ctx context.Context) error {
-			s, err := d.status(ctx, n)
-			if err == nil && s.IsLearner {
-				err = errors.New("it says that it is a learner")
-			}
-			return err
-		}))
-	}
+	err = d.until("a learner promoted", func(ctx context.Context) error {
+		if _, err := pb.NewClusterClient(d.conn(by)).MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id}); err != nil {
+			return errors.Join(err, m.checkAlive())
+		}
+		return nil
+	})
+	// The member refuses clients until it has learned of its promotion.
+	err = errors.Join(err, d.until("a member that knows that it votes", func(ctx context.Context) error {
+		s, err := d.status(ctx, n)
+		if err == nil && s.IsLearner {
+			err = errors.New("it says that it is a learner")
+		}
+		return err
+	}))
 	if err := errors.Join(err, d.serve(n)); err != nil {
 		return err
 	}

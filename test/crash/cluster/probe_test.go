@@ -10,11 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/conformance/history"
-	"github.com/keelson-io/keelson/test/crash/linear"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/test/conformance/history"
+	"github.com/keelson-io/keelson/test/crash/linear"
 )
 
 // probeTimeout limits each linearizable read of drill.probe. It is short, so that many reads are sent during a partition.
@@ -68,7 +69,7 @@ func TestStaleReads(t *testing.T) {
 	d := newDrill(t, 3)
 	d.form(3)
 	d.stale = true
-	if err := d.during(func() error { return d.partition(d.anyLeader, true, true) }); err != nil {
+	if err := d.during(func() error { return d.partition(d.anyLeader) }); err != nil {
 		t.Fatalf("-seed=%d: %v", d.seed, err)
 	}
 	if err := d.verify(); !errors.Is(err, linear.ErrIllegal) {

@@ -10,13 +10,14 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/conformance/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/test/conformance/history"
 )
 
 // loadAndSettle runs the load for a while without faults. Afterwards every member has all writes.
@@ -37,26 +38,20 @@ func TestQuorumLost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lasts := []int{leader}
-	if *long {
-		lasts = append(lasts, d.pick(d.others(leader)))
+	rest := d.others(leader)
+	if err := d.each(rest, func(n int) error { return d.members[n].kill() }); err != nil {
+		t.Fatal(err)
 	}
-	for _, last := range lasts {
-		rest := d.others(last)
-		if err := d.each(rest, func(n int) error { return d.members[n].kill() }); err != nil {
-			t.Fatal(err)
-		}
-		if err := d.checkWithoutQuorum(last); err != nil {
-			t.Fatalf("-seed=%d: member %d alone: %v\n%s", d.seed, last, err, d.tails())
-		}
-		if err := errors.Join(d.begin(rest[0]), d.serve(last, rest[0]), d.awaitStatus(last, http.StatusOK, "/health", "/readyz", "/livez")); err != nil {
-			t.Fatal(err)
-		}
-		if err := errors.Join(d.begin(rest[1]), d.serve(0, 1, 2)); err != nil {
-			t.Fatal(err)
-		}
-		d.loadAndSettle()
+	if err := d.checkWithoutQuorum(leader); err != nil {
+		t.Fatalf("-seed=%d: member %d alone: %v\n%s", d.seed, leader, err, d.tails())
 	}
+	if err := errors.Join(d.begin(rest[0]), d.serve(leader, rest[0]), d.awaitStatus(leader, http.StatusOK, "/health", "/readyz", "/livez")); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(d.begin(rest[1]), d.serve(0, 1, 2)); err != nil {
+		t.Fatal(err)
+	}
+	d.loadAndSettle()
 	d.finish()
 }
 
@@ -139,31 +134,4 @@ func (d *drill) awaitStatus(n, code int, paths ...string) error {
 		}
 	}
 	return nil
-}
-
-// TestForceNewCluster destroys two of three members. The third restarts as a cluster of one, which then grows again.
-func TestForceNewCluster(t *testing.T) {
-	d := newDrill(t, 3)
-	d.form(3)
-	d.loadAndSettle() // the survivor must have every acknowledged write
-	last := d.pick(d.up())
-	rest := d.others(last)
-	for _, n := range rest {
-		d.admit(false, n)
-		if err := errors.Join(d.members[n].kill(), d.members[n].deleteData()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	m := d.members[last]
-	if err := errors.Join(m.stop(), d.begin(last, "--force-new-cluster"), d.serve(last), d.checkMemberLists()); err != nil {
-		t.Fatal(err)
-	}
-	d.loadAndSettle()
-	if err := errors.Join(m.kill(), d.begin(last), d.serve(last), d.checkMemberLists()); err != nil {
-		t.Fatal(err)
-	}
-	for i, n := range rest {
-		d.step(fmt.Sprintf("member %d is added", n), func() error { return d.join(n, last, i == 0) })
-	}
-	d.finish()
 }

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/conformance/launch"
@@ -19,15 +17,12 @@ import (
 )
 
 var (
-	rounds  = flag.Int("rounds", 1, "how often TestMoments goes through all outages on each kind of store")
-	moments = flag.Int("moments", 50, "how many moments TestMoments opens for each round and kind of store")
+	rounds  = flag.Int("rounds", 1, "how often TestMoments goes through all outages")
+	moments = flag.Int("moments", 50, "how many moments TestMoments opens for each round")
 )
 
 // stretch is the number of acknowledged puts between two steps of a drill.
 const stretch = 100
-
-// keepFor is how far back the backup of TestRetention reaches.
-const keepFor = 4 * time.Second
 
 // A fault is something that happens to the servers while the bucket has an outage.
 type fault struct {
@@ -35,54 +30,31 @@ type fault struct {
 	do   func(*drill, *server)
 }
 
-var (
-	killed   = fault{"killed", (*drill).kill}
-	replaced = fault{"killed until another ships", (*drill).replace}
-	stopped  = fault{"stopped until another ships", (*drill).stop}
-	paused   = fault{"paused until another ships", (*drill).pause}
-	deposed  = fault{"told to give up the leadership", (*drill).moveLeader}
-	allDown  = fault{"killed with all others", (*drill).killAll}
-	spared   = fault{"left alone", func(*drill, *server) {}}
-
-	clusterFaults = []fault{replaced, paused, deposed, allDown, spared}
-)
-
-// TestMoments checks that "keelson at" serves exactly what the clients saw, whatever happened to the servers and the bucket.
-func TestMoments(t *testing.T) {
-	t.Parallel()
-	for i, kind := range []struct {
-		name   string
-		start  func(t *testing.T, b *bucket, flags ...string) store
-		faults []fault
-	}{
-		{"alone", alone, []fault{killed, killed, killed, spared, spared}},
-		{"cluster", cluster, clusterFaults},
-		{"postgres", twoOnPostgres, []fault{killed, stopped, paused, allDown, spared}},
-	} {
-		for j, name := range []string{"plain", "encrypted"} {
-			t.Run(kind.name+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				b := newBucket(t)
-				if name == "encrypted" {
-					b.encrypted(t)
-				}
-				rng := rand.New(rand.NewPCG(testseed.For(t), uint64(2*i+j)))
-				d := &drill{t: t, rng: rng, bucket: b, store: kind.start(t, b), record: newRecord()}
-				d.run(kind.faults)
-				d.judge()
-			})
-		}
-	}
+var faults = []fault{
+	{"killed", (*drill).kill},
+	{"stopped until another ships", (*drill).stop},
+	{"paused until another ships", (*drill).pause},
+	{"killed with all others", (*drill).killAll},
+	{"left alone", func(*drill, *server) {}},
 }
 
-// TestRetention is TestMoments with a short --backup-keep-for. So the servers take bases, and remove what is older.
-func TestRetention(t *testing.T) {
+// TestMoments checks that "keelson at" serves exactly what the clients saw, whatever happened to the servers and the bucket.
+// The servers share a Postgres. The simulator does the same for SQLite.
+func TestMoments(t *testing.T) {
 	t.Parallel()
-	b := newBucket(t).encrypted(t)
-	rng := rand.New(rand.NewPCG(testseed.For(t), 100))
-	d := &drill{t: t, rng: rng, bucket: b, store: cluster(t, b, "--backup-keep-for="+keepFor.String()), record: newRecord(), expires: true}
-	d.run(clusterFaults)
-	d.judge()
+	for i, name := range []string{"plain", "encrypted"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := newBucket(t)
+			if name == "encrypted" {
+				b.encrypted(t)
+			}
+			rng := rand.New(rand.NewPCG(testseed.For(t), uint64(i)))
+			d := &drill{t: t, rng: rng, bucket: b, store: twoOnPostgres(t, b), record: newRecord()}
+			d.run()
+			d.judge()
+		})
+	}
 }
 
 func twoOnPostgres(t *testing.T, b *bucket, flags ...string) (s store) {
@@ -103,8 +75,6 @@ type drill struct {
 	bucket *bucket
 	store  store
 	record *record
-	// expires is set if the servers remove moments after keepFor.
-	expires bool
 
 	began, ended time.Time // of the load
 	last         int64
@@ -112,7 +82,7 @@ type drill struct {
 	merged       bool
 }
 
-func (d *drill) run(faults []fault) {
+func (d *drill) run() {
 	t, r := d.t, d.record
 	reader := newReader(t, d.bucket.readerFlags())
 	reader.awaitSafe(t, 1)
@@ -127,13 +97,9 @@ func (d *drill) run(faults []fault) {
 			d.step(outages[j], faults[order[i]])
 		}
 	}
-	eventually(t, "merges and removals", func(ctx context.Context) error {
+	eventually(t, "a merge", func(context.Context) error {
 		if d.inspect(); !d.merged {
 			return fmt.Errorf("no merge after %d changes of the bucket", d.bucket.count(&d.bucket.changes))
-		}
-		spans, err := reader.list(ctx)
-		if d.expires && (len(spans) == 0 || spans[0].first == 1) {
-			return fmt.Errorf("the backup still has the spans %v (%v)", spans, err)
 		}
 		return nil
 	})
@@ -147,10 +113,6 @@ func (d *drill) run(faults []fault) {
 	d.inspect()
 	for _, srv := range d.store {
 		must(t, srv.Kill())
-	}
-	if d.expires {
-		d.ended = time.Now()
-		d.began = d.ended.Add(-keepFor)
 	}
 }
 
@@ -213,12 +175,6 @@ func (d *drill) takeOver(from *server) {
 	d.record.progress(d.t, stretch/10)
 }
 
-func (d *drill) replace(srv *server) {
-	must(d.t, srv.Kill())
-	d.takeOver(srv)
-	must(d.t, srv.Restart(d.t.Context()))
-}
-
 func (d *drill) stop(srv *server) {
 	d.bucket.set(works) // a stop would wait for the bucket
 	must(d.t, srv.Stop())
@@ -233,27 +189,13 @@ func (d *drill) pause(srv *server) {
 	must(d.t, srv.Resume())
 }
 
-func (d *drill) moveLeader(srv *server) {
-	next := d.store.without(srv)[d.rng.IntN(len(d.store)-1)]
-	eventually(d.t, "another leader", func(ctx context.Context) error {
-		status, err := pb.NewMaintenanceClient(next.conn).Status(ctx, &pb.StatusRequest{})
-		if err != nil || status.Leader == status.Header.MemberId {
-			return err
-		}
-		for _, leader := range d.store { // only the leader accepts the request
-			_, err = pb.NewMaintenanceClient(leader.conn).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: status.Header.MemberId})
-		}
-		return fmt.Errorf("%x leads (%v)", status.Leader, err)
-	})
-}
-
 // judge compares the backup with the record. No server runs any more.
 func (d *drill) judge() {
 	t, r := d.t, d.record
 	must(t, r.checkWrites())
 	fromBucket, fromCopy := newReader(t, d.bucket.readerFlags()), newReader(t, d.bucket.copyFlags())
 	spans := fromBucket.spans(t)
-	if len(spans) != 1 || spans[0].first != 1 && !d.expires || spans[0].last < d.last {
+	if len(spans) != 1 || spans[0].first != 1 || spans[0].last < d.last {
 		t.Fatalf("the backup has the spans %v, want one without a gap up to revision %d", spans, d.last)
 	}
 	first := spans[0].first

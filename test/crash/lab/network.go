@@ -101,7 +101,7 @@ func (h *Host) Reach(other *Host, ok bool) error {
 	return ip(h, "neigh replace %s lladdr %s nud permanent dev eth0", other.Address(), other.hardware(!ok))
 }
 
-// Heal removes all partitions and delays.
+// Heal removes all partitions.
 func (n *Network) Heal() error {
 	var errs []error
 	for _, h := range n.hosts {
@@ -110,24 +110,8 @@ func (n *Network) Heal() error {
 				errs = append(errs, h.Reach(other, true))
 			}
 		}
-		_ = tc(h, "qdisc del dev eth0 root") // an error only means that the link had no delay
 	}
 	return errors.Join(errs...)
-}
-
-// Slow delays the hosts' packets and drops some. It tries two tc queueing disciplines, and returns the first that the kernel accepts.
-func (n *Network) Slow() (string, error) {
-	var last error
-	for _, how := range []string{"netem delay 40ms 20ms loss 3%", "tbf rate 3mbit burst 8kb latency 150ms"} {
-		last = nil
-		for _, h := range n.hosts {
-			last = errors.Join(last, tc(h, "qdisc replace dev eth0 root %s", how))
-		}
-		if last == nil {
-			return how, nil
-		}
-	}
-	return "", last
 }
 
 // Do runs f in the host's network namespace. The sockets that f opens, and the processes that it starts, stay in that namespace.
@@ -156,10 +140,6 @@ func ip(h *Host, format string, args ...any) error {
 // ipWith runs the "ip" command, and passes it the given file as file descriptor 3.
 func ipWith(file *os.File, format string, args ...any) error {
 	return command([]*os.File{file}, "ip", format, args...)
-}
-
-func tc(h *Host, format string, args ...any) error {
-	return inNamespace(h, func() error { return command(nil, "tc", format, args...) })
 }
 
 func command(files []*os.File, name, format string, args ...any) error {

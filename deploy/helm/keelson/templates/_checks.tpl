@@ -89,8 +89,8 @@
 
 {{- range $key, $value := $.fixed -}}
 {{- if and (hasKey $was $key) (ne $value (get $was $key)) -}}
-{{- fail (printf "this release has data with %s=%s, which cannot change to %s. Keep the old value, or install another release and move the data with keelson migrate"
-  $key (get $was $key) $value) -}}
+{{- fail (printf "this release has data with %s=%s, which cannot change to %s. %s, or install another release and move the data with keelson migrate"
+  $key (get $was $key) $value (ternary (print "Set fullnameOverride=" $was.name) "Keep the old value" (eq $key "name"))) -}}
 {{- end -}}
 {{- end -}}
 

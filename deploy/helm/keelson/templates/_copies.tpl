@@ -68,6 +68,18 @@ app.kubernetes.io/component: server
 {{- end -}}
 {{- end }}
 
+{{/* keelson.checkHeir refuses a new copy that would get the name, and so the data, of another copy. */}}
+{{- define "keelson.checkHeir" -}}
+{{- if and .Release.IsUpgrade (not .Values.fullnameOverride) -}}
+{{- $name := include "keelson.name" . -}}
+{{- /* The copies of an older chart shared one record. Their Services lack the label. */ -}}
+{{- $runs := lookup "v1" "Service" .Release.Namespace $name | dig "metadata" "labels" "keelson/store" "" -}}
+{{- if and $runs (not (lookup "v1" "ConfigMap" .Release.Namespace (include "keelson.lastRecord" .))) -}}
+{{- fail (printf "%s is a new copy of the chart, and would get the data of the store %s: set fullnameOverride=%[2]s for the copy that should have them, or give this one another" (dir .Template.BasePath) $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* keelson.checkName refuses two copies with one name. */}}
 {{- define "keelson.checkName" -}}
 {{- range $place, $name := omit .Release.keelsonNames .Template.BasePath -}}

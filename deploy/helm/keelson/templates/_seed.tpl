@@ -25,11 +25,8 @@ The value restore is missing after --reuse-values from an older chart.
 {{- define "keelson.restoreArgs" -}}
 {{- with .Values.restore -}}
 {{- if .snapshot -}}
-- snapshot
 - restore
-- {{ print (include "keelson.snapshotDir" $) .snapshot | toJson }}
-- --bump-revision=1000000000
-- --mark-compacted
+- {{ print "--from=" (include "keelson.snapshotDir" $) .snapshot | toJson }}
 {{- else -}}
 - restore
 {{- /* A number from a file of values would be printed as 1e+09. */}}
@@ -55,7 +52,7 @@ The value restore is missing after --reuse-values from an older chart.
 {{- with $v.restore -}}
 {{- $file := and .snapshot (not (hasPrefix "s3://" .snapshot)) -}}
 {{- $any := or .snapshot .to -}}
-{{- include "keelson.refuse" (list "fills a volume: for Postgres, run keelson restore or keelson snapshot restore with --datastore yourself" (dict
+{{- include "keelson.refuse" (list "fills a volume: for Postgres, run keelson restore with --datastore yourself" (dict
   "restore" (and $any $v.postgres.existingSecret))) -}}
 {{- include "keelson.refuse" (list "is a second source: choose one of restore.snapshot, restore.to and migrate.from" (dict
   "restore.to" (and .to .snapshot) "migrate.from" (and $any $v.migrate.from))) -}}

@@ -12,6 +12,7 @@ and the hook in resize.yaml reads it.
 {{- end }}
 {{- $clients := toJson (pick .Values.clientTLS "enabled" "existingSecret" "issuerRef") }}
 {{- include "keelson.checkChange" (dict "root" . "fixed" $fixed "size" $size "clients" $clients) }}
+{{- include "keelson.checkHeir" . }}
 {{- include "keelson.checkCopies" . }}
 {{- include "keelson.checkClaim" . }}
 apiVersion: v1

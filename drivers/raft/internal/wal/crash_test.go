@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
@@ -16,9 +17,9 @@ var (
 	seedsFlag = flag.Uint64("seeds", 200, "how many seeds they try")
 )
 
-// simulation is a log on a fake disk, with its expected states.
+// simulation is a log on a simulated disk, with its expected states.
 type simulation struct {
-	d       *disk
+	d       *testDisk
 	o       Options
 	a       *actor
 	w       *WAL
@@ -27,10 +28,10 @@ type simulation struct {
 	trace   []string
 }
 
-func newSimulation(seed uint64) *simulation {
-	d := newDisk(seed)
+func newSimulation(t *testing.T, seed uint64) *simulation {
+	d := newDisk(t, seed)
 	l := &simulation{d: d, a: &actor{r: d.r, maxData: 2500}}
-	l.o = Options{Dir: "d/log", SegmentBytes: 256 << d.r.IntN(6), CacheBytes: 1 << d.r.IntN(14), fs: d, Direct: always}
+	l.o = Options{Dir: d.logDir(), SegmentBytes: 256 << d.r.IntN(6), CacheBytes: 1 << d.r.IntN(14), Direct: always}
 	l.m = created(Identity{1, seed, seed << 40}, 0, 0, "")
 	must(Create(l.o, l.m.id, nil))
 	l.allowed = []model{l.m}
@@ -54,17 +55,17 @@ func (l *simulation) actOn(act action) error {
 			l.allowed = nil
 		}
 		l.allowed = append(l.allowed, l.m)
-	case l.d.off || errors.Is(err, drivers.ErrUncertain):
+	case l.d.off() || errors.Is(err, drivers.ErrUncertain):
 		l.allowed = append(l.allowed, act.after)
 		return err
 	case errors.Is(err, ErrBroken) || errors.Is(err, drivers.ErrCorrupt):
 		return fmt.Errorf("unexpected error: %w", err)
 	}
-	if l.d.off {
+	if l.d.off() {
 		return errPower // the power failed while a segment was truncated or deleted
 	}
 	got, oerr := observe(l.w)
-	if oerr != nil && !l.d.off || got.String() != l.m.String() {
+	if oerr != nil && !l.d.off() || got.String() != l.m.String() {
 		return fmt.Errorf("after %s (%v), %v:\n got %v\nwant %v", act.name, err, oerr, got, l.m)
 	}
 	return err
@@ -80,10 +81,11 @@ func (l *simulation) open() error {
 		}
 		return err
 	}
+	kill(l.w)
 	l.w = w
 	got, err := observe(w)
 	if err != nil {
-		if l.d.off {
+		if l.d.off() {
 			return err
 		}
 		return fmt.Errorf("cannot be read: %w", err)
@@ -121,9 +123,13 @@ func (l *simulation) replace() error {
 }
 
 func (l *simulation) powerLoss() {
-	l.d = l.d.afterPowerLoss()
-	l.o.fs = l.d
+	l.o.Dir = l.d.powerLoss()
 	l.note("power loss")
+}
+
+func (l *simulation) discard() {
+	kill(l.w)
+	l.d.discard()
 }
 
 func (l *simulation) fatal(t *testing.T, seed uint64, err error) {
@@ -137,11 +143,12 @@ func (l *simulation) fatal(t *testing.T, seed uint64, err error) {
 
 // TestPowerLoss runs random actions and cuts the power at random moments, including during Open and Replace.
 func TestPowerLoss(t *testing.T) {
+	t.Parallel()
 	for seed := *seedFlag; seed < *seedFlag+sweep.Count(*seedsFlag); seed++ {
-		l := newSimulation(seed)
+		l := newSimulation(t, seed)
 		for range 8 {
 			at := l.d.ops + 1 + l.d.r.IntN(150)
-			l.d.fail = func(op int, what string) error {
+			l.d.fail = func(op int, what disk.Kind) error {
 				if op >= at {
 					return errPower
 				}
@@ -155,6 +162,7 @@ func TestPowerLoss(t *testing.T) {
 		if err := l.open(); err != nil {
 			l.fatal(t, seed, err)
 		}
+		l.discard()
 	}
 }
 
@@ -184,7 +192,7 @@ func (l *simulation) untilOff() error {
 			err = l.act()
 		}
 	}
-	if l.d.off && !isBad(err) {
+	if l.d.off() && !isBad(err) {
 		return nil
 	}
 	return err
@@ -194,9 +202,10 @@ func isBad(err error) bool { return !errors.Is(err, errPower) }
 
 // TestManyFaults is like TestPowerLoss, but disk operations also fail, once or for a while.
 func TestManyFaults(t *testing.T) {
+	t.Parallel()
 	broken, failed := 0, 0
 	for seed := *seedFlag; seed < *seedFlag+sweep.Count(*seedsFlag); seed++ {
-		l := newSimulation(seed)
+		l := newSimulation(t, seed)
 		if err := l.open(); err != nil {
 			l.fatal(t, seed, err)
 		}
@@ -207,7 +216,7 @@ func TestManyFaults(t *testing.T) {
 				switch {
 				case err == nil:
 					continue
-				case l.d.off:
+				case l.d.off():
 				case errors.Is(err, drivers.ErrUncertain):
 					broken++
 					// A broken log must refuse writes.
@@ -226,6 +235,7 @@ func TestManyFaults(t *testing.T) {
 				l.fatal(t, seed, err)
 			}
 		}
+		l.discard()
 	}
 	if seeds := int(sweep.Count(*seedsFlag)); broken < max(1, seeds/100) || failed < seeds/10 {
 		t.Errorf("only %d calls failed and %d broke the log, want more injected faults", failed, broken)
@@ -245,7 +255,7 @@ func (l *simulation) faulty() {
 		errno = syscall.ENOSPC
 	}
 	at := l.d.ops + 20 + r.IntN(300)
-	l.d.fail = func(op int, what string) error {
+	l.d.fail = func(op int, what disk.Kind) error {
 		if op >= at {
 			return errPower
 		}
@@ -265,12 +275,12 @@ func (l *simulation) faulty() {
 // The method "again" reopens the log after a power loss, a kill or a clean Close. The first attempts to open the log
 // run with injected faults.
 func (l *simulation) again() error {
-	if l.d.off || l.d.r.IntN(2) == 0 {
+	if l.d.off() || l.d.r.IntN(2) == 0 {
 		l.powerLoss()
 	} else if l.d.r.IntN(2) == 0 {
 		_ = l.w.Close() // Close may fail because of an injected fault
 	}
-	if l.d.off {
+	if l.d.off() {
 		l.powerLoss()
 	}
 	l.faulty()
@@ -281,7 +291,7 @@ func (l *simulation) again() error {
 			}
 		}
 		err := l.open()
-		if l.d.off {
+		if l.d.off() {
 			if isBad(err) && err != nil {
 				return err
 			}

@@ -7,6 +7,9 @@ import (
 	"path/filepath"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // Suffixes of the temporary directories next to the log (W10).
@@ -17,11 +20,9 @@ const (
 
 // Exists reports whether there is a log at dir. There is no log after an interrupted Create, but there is one after an interrupted
 // Replace.
-func Exists(dir string) (bool, error) { return exists(osFS{}, dir) }
-
-func exists(fsys fsys, dir string) (bool, error) {
+func Exists(dir string) (bool, error) {
 	for _, path := range []string{dir, dir + oldSuffix} {
-		if there, err := fsys.exists(path); err != nil || there {
+		if there, err := pathExists(path); err != nil || there {
 			return there, err
 		}
 	}
@@ -32,7 +33,7 @@ func exists(fsys fsys, dir string) (bool, error) {
 // 0, means an empty log. The first hard state has the snapshot's term, the snapshot's index as its commit index, and no vote.
 func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	o = o.withDefaults()
-	there, err := exists(o.fs, o.Dir)
+	there, err := Exists(o.Dir)
 	if err != nil {
 		return err
 	}
@@ -42,8 +43,8 @@ func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	if err := build(o, id, snap); err != nil {
 		return err
 	}
-	if err := moveDir(o.fs, o.Dir+newSuffix, o.Dir); err != nil {
-		err = errors.Join(fmt.Errorf("name the new Raft log: %w", classify(err)), undo(o.fs, o.Dir, o.Dir+newSuffix))
+	if err := moveDir(o.Dir+newSuffix, o.Dir); err != nil {
+		err = errors.Join(fmt.Errorf("name the new Raft log: %w", classify(err)), undo(o.Dir, o.Dir+newSuffix))
 		removeLeftover(o, o.Dir+newSuffix)
 		return err
 	}
@@ -61,15 +62,15 @@ func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 		return err
 	}
 	before, after := o.Dir+oldSuffix, o.Dir+newSuffix
-	if err := removeAll(o.fs, before); err != nil {
+	if err := removeAll(before); err != nil {
 		return fmt.Errorf("remove the Raft log before the last: %w", classify(err))
 	}
-	if err := moveDir(o.fs, o.Dir, before); err != nil {
-		return errors.Join(fmt.Errorf("move the old Raft log away: %w", classify(err)), undo(o.fs, before, o.Dir))
+	if err := moveDir(o.Dir, before); err != nil {
+		return errors.Join(fmt.Errorf("move the old Raft log away: %w", classify(err)), undo(before, o.Dir))
 	}
-	if err := moveDir(o.fs, after, o.Dir); err != nil {
+	if err := moveDir(after, o.Dir); err != nil {
 		err = fmt.Errorf("name the new Raft log: %w", classify(err))
-		return errors.Join(err, undo(o.fs, o.Dir, after), undo(o.fs, before, o.Dir))
+		return errors.Join(err, undo(o.Dir, after), undo(before, o.Dir))
 	}
 	removeLeftover(o, before)
 	return nil
@@ -79,10 +80,10 @@ func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 func Remove(o Options) error {
 	o = o.withDefaults()
 	gone := o.Dir + newSuffix
-	if err := removeAll(o.fs, gone); err != nil {
+	if err := removeAll(gone); err != nil {
 		return fmt.Errorf("remove a Raft log that was not finished: %w", classify(err))
 	}
-	if err := moveDir(o.fs, o.Dir, gone); err != nil {
+	if err := moveDir(o.Dir, gone); err != nil {
 		return fmt.Errorf("move the Raft log away: %w", classify(err))
 	}
 	removeLeftover(o, gone)
@@ -92,7 +93,7 @@ func Remove(o Options) error {
 // build creates and syncs a complete log in a temporary directory, whose name ends in newSuffix.
 func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	dir := o.Dir + newSuffix
-	if err := removeAll(o.fs, dir); err != nil {
+	if err := removeAll(dir); err != nil {
 		return fmt.Errorf("remove a Raft log that was not finished: %w", classify(err))
 	}
 	index := snap.GetMetadata().GetIndex()
@@ -105,9 +106,9 @@ func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	if err = o.fs.mkdir(dir); err == nil {
+	if err = disk.MakeDir(dir, 0o700); err == nil {
 		var s *segment
-		if s, err = im.make(o.fs, dir, max(withReserve(o.firstBytes()), im.initialSize), ""); err == nil {
+		if s, err = im.make(o.files, dir, max(withReserve(o.firstBytes()), im.initialSize), ""); err == nil {
 			err = s.release()
 		}
 	}
@@ -119,43 +120,43 @@ func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 }
 
 // moveDir renames a directory, durably.
-func moveDir(fsys fsys, from, to string) error {
-	if err := fsys.rename(from, to); err != nil {
+func moveDir(from, to string) error {
+	if err := disk.RenameFile(from, to); err != nil {
 		return err
 	}
-	return fsys.syncDir(filepath.Dir(to))
+	return syncdir.Strict(filepath.Dir(to))
 }
 
 // undo reverts a rename, if the rename happened. If the sync of the parent directory fails, the log is still intact, and the next
 // Open repeats the sync.
-func undo(fsys fsys, from, to string) error {
-	renamed, err := fsys.exists(from)
+func undo(from, to string) error {
+	renamed, err := pathExists(from)
 	if err != nil || !renamed {
 		return err
 	}
-	if there, err := fsys.exists(to); err != nil || there {
+	if there, err := pathExists(to); err != nil || there {
 		return err
 	}
-	return moveDir(fsys, from, to)
+	return moveDir(from, to)
 }
 
 // recoverDirs cleans up after an interrupted Replace (W10). It restores the old log if needed, and deletes leftovers.
 func recoverDirs(o Options) error {
-	there, err := o.fs.exists(o.Dir)
+	there, err := pathExists(o.Dir)
 	if err != nil {
 		return err
 	}
 	if !there {
-		if moved, err := o.fs.exists(o.Dir + oldSuffix); err != nil {
+		if moved, err := pathExists(o.Dir + oldSuffix); err != nil {
 			return err
 		} else if !moved {
 			return fmt.Errorf("no Raft log in %s: %w", o.Dir, fs.ErrNotExist)
 		}
-		if err := o.fs.rename(o.Dir+oldSuffix, o.Dir); err != nil {
+		if err := disk.RenameFile(o.Dir+oldSuffix, o.Dir); err != nil {
 			return fmt.Errorf("put the Raft log back: %w", classify(err))
 		}
 	}
-	if err := o.fs.syncDir(filepath.Dir(o.Dir)); err != nil {
+	if err := syncdir.Strict(filepath.Dir(o.Dir)); err != nil {
 		return fmt.Errorf("sync the parent directory of the Raft log: %w", classify(err))
 	}
 	removeLeftover(o, o.Dir+oldSuffix)
@@ -165,7 +166,7 @@ func recoverDirs(o Options) error {
 
 // removeLeftover deletes an unused directory. If that fails, the next Open tries again.
 func removeLeftover(o Options, dir string) {
-	if err := removeAll(o.fs, dir); err != nil {
+	if err := removeAll(dir); err != nil {
 		o.Logger.Warn("deleting the remains of a Raft log", "dir", dir, "error", err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -13,6 +14,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
@@ -22,12 +24,19 @@ type ending struct {
 	w    *WAL
 	r    *rand.Rand
 	from int64 // offset of the last frame
+
+	copyDir string
+	copy    *WAL // the last result of openWith
 }
 
 // newEnding returns an open log. The kind says what the file of its last segment is: "new", "reused" or "held".
-func newEnding(kind string, seed uint64) *ending {
-	e := &ending{r: rand.New(rand.NewPCG(seed, 2))}
-	e.o = Options{Dir: "d/log", SegmentBytes: 48 << 10, Direct: always, Held: func() bool { return kind == "held" }, fs: newDisk(seed)}
+func newEnding(t *testing.T, kind string, seed uint64) *ending {
+	e := &ending{r: rand.New(rand.NewPCG(seed, 2)), copyDir: t.TempDir()}
+	t.Cleanup(func() {
+		kill(e.w)
+		kill(e.copy)
+	})
+	e.o = Options{Dir: newDisk(t, seed).logDir(), SegmentBytes: 48 << 10, Direct: always, Held: func() bool { return kind == "held" }}
 	must(Create(e.o, Identity{1 << 60, 1 << 61, 0}, nil))
 	var err error
 	e.w, err = Open(e.o)
@@ -57,21 +66,30 @@ func (e *ending) save(value []byte) {
 	must(e.w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(e.w.state.last() + 1), Data: value}}, true))
 }
 
-func (e *ending) file() []byte { return slices.Clone(e.o.fs.(*disk).find(e.w.current.path).data) }
+func (e *ending) file() []byte { return readFile(e.w.current.path) }
 
-// openWith opens a copy of the log, in which the last segment has the given content.
-func (e *ending) openWith(data []byte) (*WAL, error) {
-	d := e.o.fs.(*disk).afterPowerLoss()
-	d.find(e.w.current.path).data = data
+// openWith opens a copy of the log, in which the last segment has the given content. It closes the previous copy.
+func (e *ending) openWith(data []byte) (_ *WAL, err error) {
+	kill(e.copy)
+	files := segmentsIn(e.o.Dir)
+	files[filepath.Base(e.w.current.path)] = data
+	setSegments(e.copyDir, files)
 	o := e.o
-	o.fs = d
-	return Read(o)
+	o.Dir = e.copyDir
+	e.copy, err = Read(o)
+	return e.copy, err
+}
+
+func resized(b []byte, size int64) []byte {
+	out := make([]byte, size)
+	copy(out, b)
+	return out
 }
 
 func eachEnding(t *testing.T, seeds uint64, test func(t *testing.T, kind string, e *ending)) {
 	for _, kind := range []string{"new", "reused", "held"} {
 		for seed := *seedFlag; seed < *seedFlag+sweep.Count(seeds); seed++ {
-			t.Run(fmt.Sprint(kind, seed), func(t *testing.T) { test(t, kind, newEnding(kind, seed)) })
+			t.Run(fmt.Sprint(kind, seed), func(t *testing.T) { test(t, kind, newEnding(t, kind, seed)) })
 		}
 	}
 }
@@ -116,7 +134,7 @@ func TestDamagedEndIsNeverHidden(t *testing.T) {
 				data, how := harm(e.r, e.file(), e.w.end)
 				w, err := e.openWith(data)
 				if err != nil {
-					if !errors.Is(err, drivers.ErrCorrupt) || !strings.Contains(err.Error(), e.w.current.path) {
+					if !errors.Is(err, drivers.ErrCorrupt) || !strings.Contains(err.Error(), segmentPath(e.copyDir, e.w.current.number)) {
 						t.Fatalf("%s, %s: got %v, want ErrCorrupt with the file", state, how, err)
 					}
 					continue
@@ -221,7 +239,7 @@ func TestCertainEnd(t *testing.T) {
 // The newest segment is deleted. Its predecessor was closed by Open, or because it was full.
 func TestNewestSegmentIsMissing(t *testing.T) {
 	for _, reopen := range []bool{false, true} {
-		e := newEnding("new", 1)
+		e := newEnding(t, "new", 1)
 		number := e.w.current.number
 		if reopen {
 			must(e.w.Stop(1))
@@ -230,7 +248,7 @@ func TestNewestSegmentIsMissing(t *testing.T) {
 		for e.w.current.number == number {
 			e.save(bytes.Repeat([]byte{1}, 100))
 		}
-		must(e.o.fs.remove(e.w.current.path))
+		must(disk.RemoveFile(e.w.current.path))
 		if w, err := Open(e.o); err != nil || w.Doubt() == nil {
 			t.Errorf("reopened %t: got %v and no doubt", reopen, err)
 		}
@@ -241,7 +259,7 @@ func TestNewestSegmentIsMissing(t *testing.T) {
 func TestNewestSegmentIsMissingAfterEarlySwitch(t *testing.T) {
 	for _, kind := range []string{"new", "reused"} {
 		for _, held := range []bool{false, true} {
-			e := newEnding(kind, 1)
+			e := newEnding(t, kind, 1)
 			for e.w.end%sectorBytes == 0 || e.w.end > e.o.SegmentBytes/2 {
 				e.save(e.value(300))
 			}
@@ -251,7 +269,7 @@ func TestNewestSegmentIsMissingAfterEarlySwitch(t *testing.T) {
 			} else {
 				e.save(make([]byte, e.o.SegmentBytes))
 			}
-			must(e.o.fs.remove(e.w.current.path))
+			must(disk.RemoveFile(e.w.current.path))
 			if w, err := Open(e.o); err != nil || w.Doubt() == nil {
 				t.Errorf("%s, held %t: got %v and no doubt", kind, held, err)
 			}
@@ -269,7 +287,7 @@ func TestSectorReturnsToEarlierContent(t *testing.T) {
 		{"the cleared block of a reused file", "reused", []int{2 * sectorBytes}},
 		{"a later frame in a reused file", "reused", []int{2 * blockBytes, 10}},
 	} {
-		e := newEnding(c.kind, 1)
+		e := newEnding(t, c.kind, 1)
 		for e.w.end < 2*blockBytes || e.w.end > e.o.SegmentBytes/2 || e.w.end%sectorBytes == 0 || e.w.end%blockBytes > blockBytes/2 {
 			e.save(e.value(300))
 		}
@@ -291,14 +309,14 @@ func TestSectorReturnsToEarlierContent(t *testing.T) {
 
 // A new log is certain, even on a disk that cannot preallocate.
 func TestNewLogIsCertain(t *testing.T) {
-	d := newDisk(1)
-	d.fail = func(_ int, what string) error {
-		if what == "allocate" {
+	d := newDisk(t, 1)
+	d.fail = func(_ int, what disk.Kind) error {
+		if what == disk.Allocate {
 			return syscall.ENOSPC
 		}
 		return nil
 	}
-	o := Options{Dir: "d/log", fs: d}
+	o := Options{Dir: d.logDir()}
 	must(Create(o, Identity{1, 1, 0}, nil))
 	w, err := Open(o)
 	if must(err); w.Doubt() != nil {
@@ -309,7 +327,7 @@ func TestNewLogIsCertain(t *testing.T) {
 // Flash can destroy the block that it is writing when the power fails. That write was not acknowledged, so the log must open (W14).
 func TestDestroyedBlockOfLastWrite(t *testing.T) {
 	for _, kind := range []string{"new", "held"} {
-		e := newEnding(kind, 1)
+		e := newEnding(t, kind, 1)
 		last := e.w.state.last()
 		e.save(bytes.Repeat([]byte("x"), 3*blockBytes))
 		for _, fill := range []func() byte{func() byte { return 0xff }, func() byte { return byte(e.r.Uint32()) }} {
@@ -335,7 +353,7 @@ func TestDestroyedBlockOfLastWrite(t *testing.T) {
 
 // A tear splits a frame's header. The old content of the reused file looks like the header's second half.
 func TestTornHeaderOverOldContent(t *testing.T) {
-	e := newEnding("reused", 1)
+	e := newEnding(t, "reused", 1)
 	saveUnsynced := func() {
 		must(e.w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(e.w.state.last() + 1), Data: e.value(100)}}, false))
 	}

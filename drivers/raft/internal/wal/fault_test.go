@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/sweep"
 )
 
@@ -63,7 +64,8 @@ func (a *actor) ready(do func(m model) action) func(m model) action {
 
 // TestOneFault fails each disk operation of the script in turn. It checks the log after each step and after a power loss.
 func TestOneFault(t *testing.T) {
-	reached := map[string]int{}
+	t.Parallel()
+	reached := map[disk.Kind]int{}
 	for _, errno := range []error{syscall.EIO, syscall.ENOSPC} {
 		for at := 1; ; at++ {
 			if !sweep.Takes(at) {
@@ -71,9 +73,9 @@ func TestOneFault(t *testing.T) {
 			}
 			hit := false
 			for variant := range uint64(3) {
-				l := newSimulation(variant)
+				l := newSimulation(t, variant)
 				l.o.SegmentBytes = 700
-				l.d.fail = func(op int, what string) error {
+				l.d.fail = func(op int, what disk.Kind) error {
 					if op == at+100 {
 						hit = true
 						reached[what]++
@@ -85,13 +87,16 @@ func TestOneFault(t *testing.T) {
 				if err := l.runOneFault(rand.New(rand.NewPCG(variant, 3)), errno); err != nil {
 					l.fatal(t, uint64(at), err)
 				}
+				l.discard()
 			}
 			if !hit {
 				break
 			}
 		}
 	}
-	for _, what := range []string{"create", "mkdir", "rename", "remove", "syncdir", "write", "truncate", "allocate", "sync", "datasync"} {
+	for _, what := range []disk.Kind{
+		disk.Create, disk.Mkdir, disk.Rename, disk.Remove, disk.SyncDir, disk.Write, disk.Truncate, disk.Allocate, disk.Sync,
+	} {
 		if reached[what] < 3 && !testing.Short() { // a sample can miss a rare operation
 			t.Errorf("%s failed %d times, want at least 3", what, reached[what])
 		}
@@ -132,16 +137,17 @@ func (l *simulation) runOneFault(r *rand.Rand, errno error) error {
 
 // TestCrashAtEachStep cuts the power at each disk operation of the script, with several random outcomes.
 func TestCrashAtEachStep(t *testing.T) {
+	t.Parallel()
 	for at := 1; ; at++ {
 		if !sweep.Takes(at) {
 			continue
 		}
 		hit := false
 		for variant := range uint64(8) {
-			l := newSimulation(variant)
+			l := newSimulation(t, variant)
 			l.o.SegmentBytes = 700
 			l.d.ops = 0
-			l.d.fail = func(op int, what string) error {
+			l.d.fail = func(op int, what disk.Kind) error {
 				hit = hit || op == at
 				if op >= at {
 					return errPower
@@ -162,14 +168,14 @@ func TestCrashAtEachStep(t *testing.T) {
 				l.powerLoss()
 				if l.d.r.IntN(2) == 0 {
 					end := 1 + l.d.r.IntN(6)
-					l.d.fail = func(op int, what string) error {
+					l.d.fail = func(op int, what disk.Kind) error {
 						if op >= end {
 							return errPower
 						}
 						return nil
 					}
 				}
-				if err := l.open(); err != nil && !l.d.off {
+				if err := l.open(); err != nil && !l.d.off() {
 					l.fatal(t, uint64(at), err)
 				}
 			}
@@ -177,6 +183,7 @@ func TestCrashAtEachStep(t *testing.T) {
 			if err := l.open(); err != nil {
 				l.fatal(t, uint64(at), err)
 			}
+			l.discard()
 		}
 		if !hit {
 			return
@@ -190,26 +197,24 @@ func TestCreate(t *testing.T) {
 		for at, hit := 1, true; hit; at++ {
 			hit = false
 			for variant := range uint64(10) {
-				d := newDisk(variant)
-				d.ops = 0
-				d.fail = func(op int, what string) error {
+				d := newDisk(t, variant)
+				d.fail = func(op int, what disk.Kind) error {
 					if op == at {
 						hit = true
 						return cause
 					}
 					return nil
 				}
-				o := Options{Dir: "d/log", SegmentBytes: 4096, fs: d}
+				o := Options{Dir: d.logDir(), SegmentBytes: 4096}
 				err := Create(o, Identity{1, 2, 3}, snapshotOf(5, 2, "x"))
 				d.fail = nil
 				if err != nil && cause != errPower {
-					if there, err := exists(d, o.Dir); err != nil || there {
+					if there, err := Exists(o.Dir); err != nil || there {
 						t.Fatalf("op %d: the log exists after a failed Create: %v", at, err)
 					}
 				}
-				d = d.afterPowerLoss()
-				o.fs = d
-				there, eerr := exists(d, o.Dir)
+				o.Dir = d.powerLoss()
+				there, eerr := Exists(o.Dir)
 				if eerr != nil || err == nil && !there {
 					t.Fatalf("op %d: Create = %v, then exists = %v, %v", at, err, there, eerr)
 				}
@@ -221,9 +226,11 @@ func TestCreate(t *testing.T) {
 					if m, err := observe(w); err != nil || m.snap != 5 || m.last() != 5 || m.commit != 5 {
 						t.Fatalf("op %d: observe = %v, %v, want snapshot, last index and commit at 5", at, m, err)
 					}
+					kill(w)
 				} else if err := Create(o, Identity{1, 2, 3}, nil); err != nil {
 					t.Fatalf("op %d: second Create: %v", at, err)
 				}
+				d.discard()
 			}
 		}
 	}
@@ -231,7 +238,7 @@ func TestCreate(t *testing.T) {
 
 // On a full disk Save fails cleanly and Compact still works. Save succeeds again once there is space.
 func TestFullDisk(t *testing.T) {
-	l := newSimulation(1)
+	l := newSimulation(t, 1)
 	l.o.SegmentBytes = 1 << 12
 	if err := l.open(); err != nil {
 		t.Fatal(err)
@@ -243,8 +250,8 @@ func TestFullDisk(t *testing.T) {
 	for range 20 {
 		must(l.w.Save(nil, []*raftpb.Entry{entry()}, true))
 	}
-	l.d.fail = func(_ int, what string) error { // preallocated space stays writable
-		if what == "create" || what == "allocate" {
+	l.d.fail = func(_ int, what disk.Kind) error { // preallocated space stays writable
+		if what == disk.Create || what == disk.Allocate {
 			return syscall.ENOSPC
 		}
 		return nil
@@ -257,10 +264,10 @@ func TestFullDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	before, _ := l.d.list(l.o.Dir)
+	before, _ := listDir(l.o.Dir)
 	must(l.w.SetSnapshot(snapshotOf(18, 1, "s")))
 	must(l.w.Compact(18))
-	after, _ := l.d.list(l.o.Dir)
+	after, _ := listDir(l.o.Dir)
 	l.d.fail = nil
 	must(l.w.Save(nil, []*raftpb.Entry{entry()}, true))
 	if full < 20 || len(after) >= len(before) {
@@ -277,12 +284,12 @@ func TestFullDisk(t *testing.T) {
 // survive a power loss.
 func TestSegmentInDoubt(t *testing.T) {
 	for seed := range uint64(30) {
-		l := newSimulation(seed)
+		l := newSimulation(t, seed)
 		if err := l.open(); err != nil {
 			t.Fatal(err)
 		}
-		l.d.fail = func(_ int, what string) error {
-			if what == "syncdir" || what == "remove" && seed%2 == 0 {
+		l.d.fail = func(_ int, what disk.Kind) error {
+			if what == disk.SyncDir || what == disk.Remove && seed%2 == 0 {
 				return syscall.EIO
 			}
 			return nil

@@ -10,23 +10,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
-
-// fsys is the file system that the log uses. The methods return the errors of package os.
-type fsys interface {
-	// open opens a file for reading and writing.
-	open(path string) (file, error)
-	// create creates or truncates a file, and opens it.
-	create(path string) (file, error)
-	mkdir(path string) error
-	rename(from, to string) error
-	// remove deletes a file or an empty directory.
-	remove(path string) error
-	list(dir string) ([]string, error)
-	exists(path string) (bool, error)
-	syncDir(dir string) error
-}
 
 type file interface {
 	ReadAt(p []byte, off int64) (int, error)
@@ -47,22 +32,41 @@ type file interface {
 	Close() error
 }
 
-// countedFS reports the size and duration of each write.
-type countedFS struct {
-	fsys
-	written func(bytes int, took time.Duration)
+// An opener opens the files of segments.
+type opener struct {
+	readOnly bool
+	written  func(bytes int, took time.Duration) // see Options.Written
 }
 
-func (c countedFS) open(path string) (file, error)   { return c.counted(c.fsys.open(path)) }
-func (c countedFS) create(path string) (file, error) { return c.counted(c.fsys.create(path)) }
-
-func (c countedFS) counted(f file, err error) (file, error) {
+func (o opener) open(path string) (file, error) {
+	if !o.readOnly {
+		return o.openWritable(path, 0)
+	}
+	f, err := disk.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}
-	return countedFile{f, c.written}, nil
+	return osFile{File: f}, nil
 }
 
+// create creates or truncates a file, and opens it.
+func (o opener) create(path string) (file, error) {
+	return o.openWritable(path, os.O_CREATE|os.O_TRUNC)
+}
+
+func (o opener) openWritable(path string, flags int) (file, error) {
+	f, err := disk.OpenFile(path, os.O_RDWR|flags, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	plain := osFile{File: f, direct: openDirect(path)}
+	if o.written == nil {
+		return plain, nil
+	}
+	return countedFile{plain, o.written}, nil
+}
+
+// countedFile reports the size and duration of each write.
 type countedFile struct {
 	file
 	written func(bytes int, took time.Duration)
@@ -83,34 +87,7 @@ func (f countedFile) count(write func([]byte, int64) (int, error), p []byte, off
 	return n, err
 }
 
-type readOnlyFS struct{ osFS }
-
-func (readOnlyFS) open(path string) (file, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	return osFile{File: f}, nil
-}
-
-type osFS struct{}
-
-func (osFS) open(path string) (file, error)   { return openWritable(path, 0) }
-func (osFS) create(path string) (file, error) { return openWritable(path, os.O_CREATE|os.O_TRUNC) }
-
-func openWritable(path string, flags int) (file, error) {
-	f, err := os.OpenFile(path, os.O_RDWR|flags, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	return osFile{File: f, direct: openDirect(path)}, nil
-}
-
-func (osFS) mkdir(path string) error      { return os.Mkdir(path, 0o700) }
-func (osFS) rename(from, to string) error { return os.Rename(from, to) }
-func (osFS) remove(path string) error     { return os.Remove(path) }
-
-func (osFS) list(dir string) ([]string, error) {
+func listDir(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	names := make([]string, 0, len(entries))
 	for _, e := range entries {
@@ -119,7 +96,7 @@ func (osFS) list(dir string) ([]string, error) {
 	return names, err
 }
 
-func (osFS) exists(path string) (bool, error) {
+func pathExists(path string) (bool, error) {
 	_, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -127,11 +104,9 @@ func (osFS) exists(path string) (bool, error) {
 	return err == nil, err
 }
 
-func (osFS) syncDir(dir string) error { return syncdir.Strict(dir) }
-
 type osFile struct {
-	*os.File
-	direct *os.File // the same file, opened for direct I/O; nil if the file system does not support that
+	*disk.File
+	direct *disk.File // the same file, opened for direct I/O; nil if the file system does not support that
 }
 
 func (f osFile) WriteSectors(p []byte, off int64) (int, error) {
@@ -185,19 +160,19 @@ func isNoSpace(err error) bool {
 }
 
 // removeAll deletes a directory and its files. A missing directory is not an error.
-func removeAll(fsys fsys, dir string) error {
-	there, err := fsys.exists(dir)
+func removeAll(dir string) error {
+	there, err := pathExists(dir)
 	if err != nil || !there {
 		return err
 	}
-	names, err := fsys.list(dir)
+	names, err := listDir(dir)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		if err := fsys.remove(filepath.Join(dir, name)); err != nil {
+		if err := disk.RemoveFile(filepath.Join(dir, name)); err != nil {
 			return err
 		}
 	}
-	return fsys.remove(dir)
+	return disk.RemoveFile(dir)
 }

@@ -15,7 +15,7 @@ func TestWriteSectorsIsVisibleToReads(t *testing.T) {
 	dir, err := os.MkdirTemp("/var/tmp", "wal") // the usual temporary directory may be in memory, which has no direct I/O
 	must(err)
 	defer os.RemoveAll(dir)
-	f, err := osFS{}.create(filepath.Join(dir, "file"))
+	f, err := opener{}.create(filepath.Join(dir, "file"))
 	must(err)
 	defer f.Close()
 	var st unix.Statx_t

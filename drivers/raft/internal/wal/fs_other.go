@@ -2,14 +2,10 @@
 
 package wal
 
-import "os"
+import (
+	"github.com/keelson-io/keelson/internal/base/disk"
+)
 
-func openDirect(string) *os.File { return nil }
+func openDirect(string) *disk.File { return nil }
 
-func (f osFile) Datasync() error { return f.Sync() }
-
-func (osFile) Allocate(int64) error { return nil }
-
-func (osFile) Uncache() {}
-
-func sameInode(*os.File, string) bool { return false }
+func sameInode(*disk.File, string) bool { return false }

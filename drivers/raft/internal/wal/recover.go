@@ -13,6 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // Open opens the log, repairs the effects of a crash, and syncs the result.
@@ -34,12 +36,9 @@ func Open(o Options) (*WAL, error) {
 // entries may not be on disk, so the caller must not store anything that depends on them.
 func Read(o Options) (*WAL, error) {
 	o = o.withDefaults()
-	if o.Written != nil {
-		o.fs = countedFS{o.fs, o.Written}
-	}
+	o.files = opener{readOnly: o.ReadOnly, written: o.Written}
 	if o.ReadOnly {
-		o.fs = readOnlyFS{}
-		if there, err := o.fs.exists(o.Dir); err == nil && !there {
+		if there, err := pathExists(o.Dir); err == nil && !there {
 			o.Dir += oldSuffix // Replace was interrupted, so the old directory is still the log (W10)
 		}
 	} else if err := recoverDirs(o); err != nil {
@@ -110,7 +109,7 @@ func (r *recovery) open() (*WAL, error) {
 }
 
 func (r *recovery) list() error {
-	names, err := r.o.fs.list(r.o.Dir)
+	names, err := listDir(r.o.Dir)
 	if err != nil {
 		return err
 	}
@@ -131,7 +130,7 @@ func (r *recovery) list() error {
 // openSegment opens a segment and reads its header.
 func (r *recovery) openSegment(number uint64) (*segment, error) {
 	path := segmentPath(r.o.Dir, number)
-	f, err := r.o.fs.open(path)
+	f, err := r.o.files.open(path)
 	if err != nil {
 		return nil, err
 	}
@@ -327,11 +326,11 @@ func (r *recovery) finish(w *WAL) error {
 	if err := rewrite(last.f, t.unproven, t.end-int64(len(t.unproven))); err != nil {
 		return fmt.Errorf("rewrite the end: %w", err)
 	}
-	if err := o.fs.syncDir(o.Dir); err != nil {
+	if err := syncdir.Strict(o.Dir); err != nil {
 		return fmt.Errorf("sync the directory: %w", err)
 	}
 	for _, name := range r.temps {
-		if err := o.fs.remove(filepath.Join(o.Dir, name)); err != nil {
+		if err := disk.RemoveFile(filepath.Join(o.Dir, name)); err != nil {
 			o.Logger.Warn("deleting an unfinished segment", "segment", name, "error", err)
 		}
 	}

@@ -86,7 +86,8 @@ func spiedLog(o Options) (w *WAL, spy *spyFile, save func(size int) error) {
 
 func TestOnlySmallFramesAreDirect(t *testing.T) {
 	allowed := false
-	_, spy, save := spiedLog(Options{Dir: "d/log", SegmentBytes: 1 << 20, CacheBytes: 40_000, Direct: func() bool { return allowed }, fs: newDisk(1)})
+	dir := newDisk(t, 1).logDir()
+	_, spy, save := spiedLog(Options{Dir: dir, SegmentBytes: 1 << 20, CacheBytes: 40_000, Direct: func() bool { return allowed }})
 	for _, c := range []struct {
 		allowed    bool
 		size, want int
@@ -100,15 +101,15 @@ func TestOnlySmallFramesAreDirect(t *testing.T) {
 
 // A failed direct write may damage the earlier frames in its first sector. The rollback repairs them.
 func TestRollbackRestoresCarriedBytes(t *testing.T) {
-	d := newDisk(1)
-	o := Options{Dir: "d/log", SegmentBytes: 1 << 20, Direct: always, fs: d}
+	d := newDisk(t, 1)
+	o := Options{Dir: d.logDir(), SegmentBytes: 1 << 20, Direct: always}
 	_, spy, save := spiedLog(o)
 	must(save(10))
 	spy.broken = true
 	if err := save(10); err == nil {
 		t.Fatal("the broken write succeeds")
 	}
-	o.fs = d.afterPowerLoss()
+	o.Dir = d.powerLoss()
 	w, err := Open(o)
 	if err != nil {
 		t.Fatal(err)

@@ -8,6 +8,9 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 const (
@@ -92,28 +95,28 @@ var errUndoFailed = errors.New("a failed write could not be undone")
 
 // make durably creates the segment (W6). If "reuse" is not empty, it is the path of an old file to overwrite. If make fails, the
 // segment does not exist, unless the error is errUndoFailed: then it may exist.
-func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segment, error) {
+func (im image) make(files opener, dir string, allocate int64, reuse string) (*segment, error) {
 	path := segmentPath(dir, im.number)
 	temp := path + tempSuffix
 	var f file
 	var err error
 	if reuse == "" {
-		f, err = im.write(fsys, temp, allocate)
-	} else if err = fsys.rename(reuse, temp); err == nil {
-		f, err = im.overwrite(fsys, dir, temp)
+		f, err = im.write(files, temp, allocate)
+	} else if err = disk.RenameFile(reuse, temp); err == nil {
+		f, err = im.overwrite(files, dir, temp)
 	}
 	if err != nil {
-		_ = fsys.remove(temp) // if this fails, the next attempt overwrites the file, or Open deletes it
+		_ = disk.RemoveFile(temp) // if this fails, the next attempt overwrites the file, or Open deletes it
 		return nil, err
 	}
-	if err = fsys.rename(temp, path); err == nil {
-		err = fsys.syncDir(dir)
+	if err = disk.RenameFile(temp, path); err == nil {
+		err = syncdir.Strict(dir)
 	}
 	if err == nil {
 		return newSegment(im.header, path, f), nil
 	}
 	_ = f.Close()
-	if uerr := unmake(fsys, dir, path, temp); uerr != nil {
+	if uerr := unmake(dir, path, temp); uerr != nil {
 		return nil, fmt.Errorf("%w: %w", errUndoFailed, errors.Join(err, uerr))
 	}
 	return nil, err
@@ -121,12 +124,12 @@ func (im image) make(fsys fsys, dir string, allocate int64, reuse string) (*segm
 
 // overwrite reuses an old segment's file for the image (rule W11 in doc.go). Reuse makes later syncs cheaper: the file's blocks already
 // exist, so a sync changes no metadata. On most file systems a sync then costs one disk write instead of two or three.
-func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
+func (im image) overwrite(files opener, dir, spare string) (file, error) {
 	// The file's rename must be durable before its content changes. Otherwise a crash could leave the new content under the old name.
-	if err := fsys.syncDir(dir); err != nil {
+	if err := syncdir.Strict(dir); err != nil {
 		return nil, err
 	}
-	f, err := fsys.open(spare)
+	f, err := files.open(spare)
 	if err != nil {
 		return nil, err
 	}
@@ -141,8 +144,8 @@ func (im image) overwrite(fsys fsys, dir, spare string) (file, error) {
 	return f, nil
 }
 
-func (im image) write(fsys fsys, temp string, allocate int64) (file, error) {
-	f, err := fsys.create(temp)
+func (im image) write(files opener, temp string, allocate int64) (file, error) {
+	f, err := files.create(temp)
 	if err != nil {
 		return nil, err
 	}
@@ -166,16 +169,16 @@ func (im image) write(fsys fsys, temp string, allocate int64) (file, error) {
 }
 
 // unmake durably deletes a segment whose creation failed.
-func unmake(fsys fsys, dir, path, temp string) error {
-	_ = fsys.remove(temp) // if it remains, Open deletes it
-	there, err := fsys.exists(path)
+func unmake(dir, path, temp string) error {
+	_ = disk.RemoveFile(temp) // if it remains, Open deletes it
+	there, err := pathExists(path)
 	if err == nil && there {
-		err = fsys.remove(path)
+		err = disk.RemoveFile(path)
 	}
 	if err != nil {
 		return err
 	}
-	return fsys.syncDir(dir)
+	return syncdir.Strict(dir)
 }
 
 // readAll reads a whole segment. It reuses buf if that is large enough.

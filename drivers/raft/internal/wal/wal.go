@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // Options configures a log.
@@ -47,7 +48,7 @@ type Options struct {
 	// Logger receives messages about failures and repairs. Optional.
 	Logger *slog.Logger
 
-	fs fsys
+	files opener // set by Read
 }
 
 func (o Options) withDefaults() Options {
@@ -68,9 +69,6 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	if o.fs == nil {
-		o.fs = osFS{}
 	}
 	return o
 }
@@ -93,7 +91,7 @@ type WAL struct {
 	grown atomic.Int64 // the size to which small segments have grown, or 0
 
 	// This mutex serializes writers. It guards the fields from w.current to w.metas. A writer may read w.state without locking w.mu.
-	writing sync.Mutex
+	writing wait.Mutex
 	current *segment  // the segment being written
 	begun   time.Time // when that segment was made
 	// unrepaired is set between Read and Repair.

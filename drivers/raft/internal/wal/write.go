@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // maxPending limits the unsynced bytes. They stay in memory, because they must be written again if an fsync fails (W4).
@@ -189,7 +190,7 @@ func (w *WAL) rotate(im image, bytes int64) error {
 	} else if w.spare && size == w.allocated() {
 		w.spare, reuse = false, w.sparePath()
 	}
-	s, err := im.make(w.o.fs, w.o.Dir, size, reuse)
+	s, err := im.make(w.o.files, w.o.Dir, size, reuse)
 	if err != nil {
 		err = fmt.Errorf("make a segment of the Raft log: %w", err)
 		if errors.Is(err, errUndoFailed) {
@@ -203,7 +204,7 @@ func (w *WAL) rotate(im image, bytes int64) error {
 		w.grown.Store(bytes)
 		if w.spare { // it is too small now
 			w.spare = false
-			_ = w.o.fs.remove(w.sparePath()) // if it remains, Open deletes it
+			_ = disk.RemoveFile(w.sparePath()) // if it remains, Open deletes it
 		}
 	}
 	w.mu.Lock()
@@ -260,14 +261,14 @@ func (w *WAL) sparePath() string { return filepath.Join(w.o.Dir, spareName) }
 func (w *WAL) collect(reusable []uint64) {
 	w.garbage = slices.DeleteFunc(w.garbage, func(number uint64) bool {
 		path := segmentPath(w.o.Dir, number)
-		there, err := w.o.fs.exists(path)
+		there, err := pathExists(path)
 		switch {
 		case err != nil || !there:
 		case !w.spare && slices.Contains(reusable, number):
-			err = w.o.fs.rename(path, w.sparePath())
+			err = disk.RenameFile(path, w.sparePath())
 			w.spare = err == nil
 		default:
-			err = w.o.fs.remove(path)
+			err = disk.RemoveFile(path)
 		}
 		if err != nil {
 			w.o.Logger.Warn("deleting a segment of the Raft log", "segment", path, "error", err)

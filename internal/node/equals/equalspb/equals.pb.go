@@ -34,7 +34,11 @@ type Traits struct {
 	// The server enforces quotas by prefix.
 	Quotas bool `protobuf:"varint,51003,opt,name=quotas,proto3" json:"quotas,omitempty"`
 	// The server also enforces quotas for exact keys.
-	ExactQuotas   bool `protobuf:"varint,51004,opt,name=exact_quotas,json=exactQuotas,proto3" json:"exact_quotas,omitempty"`
+	ExactQuotas bool `protobuf:"varint,51004,opt,name=exact_quotas,json=exactQuotas,proto3" json:"exact_quotas,omitempty"`
+	// The server waits for the keeper to scrub, with the log applied up to this position.
+	ScrubWanted int64 `protobuf:"varint,51005,opt,name=scrub_wanted,json=scrubWanted,proto3" json:"scrub_wanted,omitempty"`
+	// The highest scrub_wanted that the server has served as the keeper.
+	ScrubDone     int64 `protobuf:"varint,51006,opt,name=scrub_done,json=scrubDone,proto3" json:"scrub_done,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -104,17 +108,34 @@ func (x *Traits) GetExactQuotas() bool {
 	return false
 }
 
+func (x *Traits) GetScrubWanted() int64 {
+	if x != nil {
+		return x.ScrubWanted
+	}
+	return 0
+}
+
+func (x *Traits) GetScrubDone() int64 {
+	if x != nil {
+		return x.ScrubDone
+	}
+	return 0
+}
+
 var File_equals_proto protoreflect.FileDescriptor
 
 const file_equals_proto_rawDesc = "" +
 	"\n" +
-	"\fequals.proto\x12\x11keelson.equals.v1\"\xaf\x01\n" +
+	"\fequals.proto\x12\x11keelson.equals.v1\"\xf5\x01\n" +
 	"\x06Traits\x12(\n" +
 	"\x0eauthentication\x18\xb8\x8e\x03 \x01(\bR\x0eauthentication\x12\x14\n" +
 	"\x04seat\x18\xb9\x8e\x03 \x01(\fR\x04seat\x12\x1e\n" +
 	"\tchecksums\x18\xba\x8e\x03 \x01(\bR\tchecksums\x12\x18\n" +
 	"\x06quotas\x18\xbb\x8e\x03 \x01(\bR\x06quotas\x12#\n" +
-	"\fexact_quotas\x18\xbc\x8e\x03 \x01(\bR\vexactQuotasJ\x06\b\x01\x10\xb8\x8e\x03B=Z;github.com/keelson-io/keelson/internal/node/equals/equalspbb\x06proto3"
+	"\fexact_quotas\x18\xbc\x8e\x03 \x01(\bR\vexactQuotas\x12#\n" +
+	"\fscrub_wanted\x18\xbd\x8e\x03 \x01(\x03R\vscrubWanted\x12\x1f\n" +
+	"\n" +
+	"scrub_done\x18\xbe\x8e\x03 \x01(\x03R\tscrubDoneJ\x06\b\x01\x10\xb8\x8e\x03B=Z;github.com/keelson-io/keelson/internal/node/equals/equalspbb\x06proto3"
 
 var (
 	file_equals_proto_rawDescOnce sync.Once

@@ -1,6 +1,0 @@
-package main
-
-import "log/slog"
-
-// The tests run many servers in this process. So gRPC gets its logger before any of them starts.
-func init() { logGRPC(slog.New(slog.DiscardHandler)) }

@@ -1,0 +1,47 @@
+package postgres
+
+import (
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/test/await"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// A rewrite waits for another server's vacuum, and lets appends pass meanwhile.
+func TestRewriteTakesTurns(t *testing.T) {
+	for name, c := range map[string]struct {
+		other    string
+		rewrites bool
+	}{
+		"vacuum":  {"SELECT", true},
+		"measure": {usedSQL, true},
+		"rewrite": {"CLUSTER {schema}.log USING log_pkey", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const fileSQL = "SELECT pg_relation_filenode('{schema}.log')"
+			ctx, o := t.Context(), place(t)
+			l := idle(t, o)
+			measured := sql(t, o, l.q(fileSQL))
+			other, err := pgconn.Connect(ctx, o.URL)
+			kt.OK(t, err)
+			defer other.Close(ctx)
+			kt.OK(t, run(ctx, other, l.q("BEGIN; LOCK {schema}.log IN SHARE UPDATE EXCLUSIVE MODE")))
+
+			done := make(chan error, 1)
+			go func() { done <- l.rewrite(ctx, measured) }()
+			await.Until(t, "the rewrite waits", func() bool {
+				return len(done) > 0 || sql(t, o, "SELECT count(*) FROM pg_locks WHERE relation = '{s}.log'::regclass AND NOT granted") != "0"
+			})
+			put(t, l, 1)
+			left, err := queryRow(ctx, other, l.q(c.other+"; "+fileSQL))
+			kt.OK(t, err)
+			kt.OK(t, run(ctx, other, commitSQL))
+			kt.OK(t, await.Value(t, "the rewrite", done))
+			if got := sql(t, o, l.q(fileSQL)) != left[0]; got != c.rewrites {
+				t.Errorf("rewritten: got %v, want %v", got, c.rewrites)
+			}
+		})
+	}
+}

@@ -1,0 +1,3 @@
+#include "sqliteabi.h"
+
+int diskvfs_register(void);

@@ -1,3 +1,0 @@
-#include "sqliteabi.h"
-
-int faultfs_register(void);

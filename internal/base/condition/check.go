@@ -1,0 +1,140 @@
+package condition
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/contain"
+)
+
+// Part reports all conditions of one part of a server at once. No other part may report the same names. It is safe for concurrent use.
+type Part struct {
+	list *List
+
+	mu       sync.Mutex
+	reported []Condition
+}
+
+// NewPart returns a Part that reports to the list.
+func (l *List) NewPart() *Part { return &Part{list: l} }
+
+// Report sets these conditions, and clears the others that the part has reported before.
+func (p *Part) Report(conditions ...Condition) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range conditions {
+		p.list.Set(c)
+	}
+	for _, old := range p.reported {
+		if !slices.ContainsFunc(conditions, func(c Condition) bool { return c.Name == old.Name }) {
+			p.list.Clear(old.Name)
+		}
+	}
+	p.reported = conditions
+}
+
+// Check returns the conditions of one part that hold now. It should return within a second.
+type Check func(context.Context) []Condition
+
+type check struct {
+	run  func()
+	turn chan struct{} // full while the check runs, so that one which hangs takes only one goroutine
+}
+
+// Watch makes Refresh call a check, with ctx, until ctx ends. The returned function drops the check, and ends its conditions.
+func (l *List) Watch(ctx context.Context, look Check) (stop func()) {
+	if l == nil {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	part := l.NewPart()
+	var reporting sync.Mutex // keeps a late result from following the stop
+	c := &check{turn: make(chan struct{}, 1), run: func() {
+		defer contain.Catch(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		defer l.watchForHang(ctx)()
+		found := look(ctx)
+		reporting.Lock()
+		defer reporting.Unlock()
+		if ctx.Err() == nil {
+			part.Report(found...)
+		}
+	}}
+	l.mu.Lock()
+	l.checks = append(l.checks, c)
+	l.mu.Unlock()
+	return func() {
+		cancel()
+		l.mu.Lock()
+		l.checks = slices.DeleteFunc(l.checks, func(other *check) bool { return other == c })
+		l.mu.Unlock()
+		reporting.Lock()
+		defer reporting.Unlock()
+		part.Report()
+	}
+}
+
+// hangsAfter is the time after which a check counts as hanging. Kinds repeats it for the manual.
+const hangsAfter = 20 * time.Second
+
+// watchForHang makes CheckHangs hold from hangsAfter on, until ctx ends or the result is called.
+func (l *List) watchForHang(ctx context.Context) (returned func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	timer := time.AfterFunc(hangsAfter, func() {
+		if ctx.Err() == nil {
+			l.addHung(1)
+			<-ctx.Done()
+			l.addHung(-1)
+		}
+	})
+	return func() {
+		timer.Stop()
+		cancel()
+	}
+}
+
+func (l *List) addHung(delta int) {
+	l.hanging.Lock()
+	defer l.hanging.Unlock()
+	if l.hung += delta; l.hung == 0 {
+		l.Clear(CheckHangs)
+		return
+	}
+	l.Set(Condition{
+		Name: CheckHangs, Text: "one of the server's checks hangs, so a condition may be missing or out of date",
+		Remedy: "Look for a disk, mount or database that does not answer. The goroutines in keelson status --report show where the check waits",
+	})
+}
+
+// Refresh runs all checks at once. It returns when they have ended, or when ctx ends. A check that is late still reports.
+func (l *List) Refresh(ctx context.Context) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	checks := slices.Clone(l.checks)
+	l.mu.Unlock()
+	ended := make(chan struct{}, len(checks))
+	for _, c := range checks {
+		go func() {
+			select {
+			case c.turn <- struct{}{}:
+				c.run()
+				<-c.turn
+				ended <- struct{}{}
+			case <-ctx.Done():
+			}
+		}()
+	}
+	for range checks {
+		select {
+		case <-ended:
+		case <-ctx.Done():
+			return
+		}
+	}
+}

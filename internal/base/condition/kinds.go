@@ -1,0 +1,265 @@
+package condition
+
+import "slices"
+
+// Severity says how urgent a condition is.
+type Severity string
+
+const (
+	// Critical means that requests fail, or that data are at stake now.
+	Critical Severity = "critical"
+	// Warning means that it will come to that unless somebody acts.
+	Warning Severity = "warning"
+	// Advice does not count against a store's health. It is not logged, and has no alert.
+	Advice Severity = "advice"
+)
+
+// Severities lists the severities, the most urgent first.
+var Severities = []Severity{Critical, Warning, Advice}
+
+// Kind has what all conditions of one name have in common.
+type Kind struct {
+	Name     Name
+	Severity Severity
+	// OfStore is set if all servers that report the condition mean the same thing, although their numbers may differ.
+	OfStore bool
+	// Meaning and Cure are the manual's row, in Markdown. Every user may see the Meaning.
+	Meaning, Cure string
+}
+
+// Kind returns the row of Kinds. A name of a later version counts as critical.
+func (n Name) Kind() Kind {
+	if i := slices.IndexFunc(Kinds, func(k Kind) bool { return k.Name == n }); i >= 0 {
+		return Kinds[i]
+	}
+	return Kind{Name: n, Severity: Critical}
+}
+
+// Kinds lists all conditions. "make docs" writes docs/conditions.md from it.
+var Kinds = []Kind{
+	{
+		Name: DiskFull, Severity: Critical,
+		Meaning: "The disk is full, so writes fail",
+		Cure:    "[Free space on that disk](disk-failures.md). The server goes on by itself",
+	},
+	{
+		Name: DiskLow, Severity: Warning,
+		Meaning: "The disk has less than a tenth free, and less than 1 GB",
+		Cure:    "Free space on that disk, or run `keelson reclaim`",
+	},
+	{
+		Name: SlowDisk, Severity: Warning,
+		Meaning: "In the last five minutes half of the syncs took 50 ms, or one in a hundred 500 ms",
+		Cure:    "A faster disk, or one that nothing else uses",
+	},
+	{
+		Name: StorageFailing, Severity: Critical,
+		Meaning: "The disk or the database fails or hangs, or the data directory was deleted",
+		Cure:    "[Mend it](disk-failures.md)",
+	},
+	{
+		Name: NoSpace, Severity: Critical, OfStore: true,
+		Meaning: "The alarm NOSPACE stops all writes",
+		Cure:    "`keelson reclaim`. If the live keys fill the store, delete some or raise the quota first",
+	},
+	{
+		Name: NearlyFull, Severity: Warning, OfStore: true,
+		Meaning: "The store takes 90 % of its quota",
+		Cure:    "As for `no_space`",
+	},
+	{
+		Name: FullSoon, Severity: Warning, OfStore: true,
+		Meaning: "At its present rate the store is full within an hour, or within six if it is half full",
+		Cure:    "`keelson top` names the writer",
+	},
+	{
+		Name: AtQuota, Severity: Warning, OfStore: true,
+		Meaning: "A prefix has used 90 % of its quota",
+		Cure:    "[Delete keys there, or raise that quota](quotas.md)",
+	},
+	{
+		Name: NoCompaction, Severity: Warning, OfStore: true,
+		Meaning: "Nothing has compacted the store for 15 minutes, and old versions take much space",
+		Cure:    "`keelson reclaim`, and set `--auto-compaction-retention`",
+	},
+	{
+		Name: OldBytes, Severity: Warning, OfStore: true,
+		Meaning: "Old versions take a quarter of the quota, and more than the live keys",
+		Cure:    "`keelson reclaim`, and compact more often",
+	},
+	{
+		Name: Retained, Severity: Advice, OfStore: true,
+		Meaning: "Compacted history takes half of the quota",
+		Cure:    "Lower `--history-retention`, or mend the continuous backup",
+	},
+	{
+		Name: FreeSpace, Severity: Advice, OfStore: true,
+		Meaning: "Most of the database is free space",
+		Cure:    "`keelson reclaim`",
+	},
+	{
+		Name: Corrupt, Severity: Critical, OfStore: true,
+		Meaning: "The alarm CORRUPT is raised, because the members' data differ",
+		Cure:    "[Replace the member that differs](damage.md)",
+	},
+	{
+		Name: DamagedValue, Severity: Critical,
+		Meaning: "A stored value is damaged, so the reads that need it fail",
+		Cure:    "[Take it from the backup, or write the key again](damage.md)",
+	},
+	{
+		Name: NoLeader, Severity: Critical, OfStore: true,
+		Meaning: "The server knows no leader, or has lost its database. Writes fail",
+		Cure:    "Start the members that are down, or mend the network or the database. [If a majority is lost for good](lost-quorum.md), recover",
+	},
+	{
+		Name: MemberAway, Severity: Warning,
+		Meaning: "A member is not connected",
+		Cure:    "Start it, or [replace it](cluster.md)",
+	},
+	{
+		Name: BackupFailing, Severity: Warning, OfStore: true,
+		Meaning: "The last attempt at a backup has failed",
+		Cure:    "Mend the place for backups. The server tries again",
+	},
+	{
+		Name: BackupLate, Severity: Critical, OfStore: true,
+		Meaning: "A backup is older than two of its intervals and ten minutes",
+		Cure:    "As for `backup_failing`",
+	},
+	{
+		Name: NoBackup, Severity: Advice, OfStore: true,
+		Meaning: "The server makes no backups",
+		Cure:    "[Turn a backup on](backup.md)",
+	},
+	{
+		Name: CertificateExpiring, Severity: Warning,
+		Meaning: "A certificate has expired, or has less than 30 days and less than a fifth of its time left",
+		Cure:    "[Replace the file](tls.md). The server reads it without a restart",
+	},
+	{
+		Name: CertificateUnusable, Severity: Warning,
+		Meaning: "A certificate or its key can no longer be read, or they do not match. The next start would fail",
+		Cure:    "[Mend the file](tls.md). Until then the server uses what it has read before",
+	},
+	{
+		Name: CheckHangs, Severity: Warning,
+		Meaning: "One of the server's checks has not ended for 20 seconds, so a condition may be missing or out of date",
+		Cure:    "Mend the disk, mount or database that does not answer. `keelson status --report` shows where the check waits",
+	},
+	{
+		Name: KineUnnoted, Severity: Warning,
+		Meaning: "The server cannot write its note on kine's file, so a copy that is put back may go unnoticed",
+		Cure:    "Give the disk room, or mend the rights. The server tries again",
+	},
+	{
+		Name: BuriedWrites, Severity: Critical,
+		Meaning: "The continuous backup has writes that the store lacks. They do not expire",
+		Cure:    "[Restore them, or run `keelson backup accept`](backup.md#buried-writes)",
+	},
+	{
+		Name: BackupRival, Severity: Critical,
+		Meaning: "Another server writes another history of this store to the same place",
+		Cure:    "[Stop the wrong one](backup.md#timelines-gaps-and-rivals)",
+	},
+	{
+		Name: BackupUnencrypted, Severity: Critical,
+		Meaning: "The backup is encrypted, but the server has no key. It uploads nothing",
+		Cure:    "Restart with `--backup-recipient`, or [with `--backup-unencrypted`](security.md#encrypt-backups)",
+	},
+	{
+		Name: BackupNotShared, Severity: Critical,
+		Meaning: "The leader's uploads do not arrive in this server's place. If none has arrived since its start, this server keeps no history for the backup",
+		Cure:    "Give all servers [one place](backup.md), or mend the leader's uploads",
+	},
+	{
+		Name: BuriedSnapshot, Severity: Critical,
+		Meaning: "A snapshot has writes that the store lacks. No snapshot is removed",
+		Cure:    "[Restore it if you want it, and run `keelson backup accept`](scheduled-backups.md#buried-snapshots)",
+	},
+	{
+		Name: SnapshotsUnencrypted, Severity: Critical,
+		Meaning: "The snapshots are encrypted, but the server has no key. It makes none",
+		Cure:    "As for `backup_unencrypted`",
+	},
+	{
+		Name: KinePutBack, Severity: Critical,
+		Meaning: "kine's file was replaced or written, which restores nothing. If it is surely a copy, the next start is refused",
+		Cure:    "[Restore Keelson's data, or run `keelson kine accept`](kine.md#if-a-copy-of-kines-data-is-put-back)",
+	},
+	{
+		Name: StoreFailed, Severity: Critical,
+		Meaning: "A host cannot load a store, or the store has stopped or refuses all requests",
+		Cure:    "Mend the cause that `keelson store show` names, or [restore the store](host-move.md)",
+	},
+	{
+		Name: DamagedEntry, Severity: Critical,
+		Meaning: "A store's entry in the catalog of a host cannot be read, so the store admits nobody",
+		Cure:    "[Put a copy back, or create the store again](host-move.md#a-damaged-entry)",
+	},
+	{
+		Name: BackupBehind, Severity: Critical,
+		Meaning: "A host has unloaded a store whose continuous backup may lack writes",
+		Cure:    "Mend the place for backups. [The host tries again](host.md#loading-and-unloading)",
+	},
+	{
+		Name: CatalogUnsaved, Severity: Critical,
+		Meaning: "A host could not back up a store's entry in the catalog",
+		Cure:    "Mend the place for backups. The host tries again",
+	},
+	{
+		Name: NewerCatalog, Severity: Critical,
+		Meaning: "The backup has a store, or a change of one, that the host lacks",
+		Cure:    "[`keelson store recover`, or `keelson store accept`](host-move.md#if-the-backup-has-a-newer-catalog)",
+	},
+	{
+		Name: ServerKeyMissing, Severity: Critical,
+		Meaning: "A store was recovered without the key of its server certificate",
+		Cure:    "[`keelson store set`](host-move.md#after-a-lost-machine)",
+	},
+	{
+		Name: RivalCluster, Severity: Critical,
+		Meaning: "A peer holds another history of the cluster",
+		Cure:    "[Decide which one goes on](lost-quorum.md#if-another-member-comes-back)",
+	},
+	{
+		Name: NewerBackup, Severity: Critical,
+		Meaning: "An empty server, or a cluster without a majority, would go on with older data than the backup has",
+		Cure:    "[Restore the newer data](restore.md#if-other-data-may-be-newer), or accept the loss as the message says",
+	},
+	{
+		Name: BackupInUse, Severity: Critical,
+		Meaning: "An empty server would restore a backup that another server still writes",
+		Cure:    "[Stop that server](restore.md#come-back-unattended)",
+	},
+	{
+		Name: SeveralStores, Severity: Critical,
+		Meaning: "An empty server finds the backups of several stores, as after the restore of a snapshot. A server with data and `--restore-if-empty` serves, and reports it in advance",
+		Cure:    "Name one in `--backup-store`, or [remove the others](backup.md#timelines-gaps-and-rivals)",
+	},
+	{
+		Name: Superseded, Severity: Critical,
+		Meaning: "The cluster has gone on with another history. This member keeps its data",
+		Cure:    "[`keelson member accept`, or recover from this member](lost-quorum.md#if-another-member-comes-back)",
+	},
+	{
+		Name: DamagedMember, Severity: Critical,
+		Meaning: "A member with `--peers` cannot run on its data, which may be the only or the newest copy",
+		Cure:    "[A leader that has its writes, a repair, or `keelson member accept`](self-managed.md#if-a-members-data-are-damaged)",
+	},
+	{
+		Name: WrongVolume, Severity: Critical,
+		Meaning: "The data directory is another member's",
+		Cure:    "Give each server its own volume",
+	},
+	{
+		Name: WritesLost, Severity: Critical,
+		Meaning: "Postgres has lost writes that clients had seen",
+		Cure:    "[`keelson datastore accept`](postgres.md#if-a-failover-has-lost-writes), or [`keelson store accept`](host.md#if-the-catalog-or-a-store-goes-back) on a host",
+	},
+	{
+		Name: CatalogWentBack, Severity: Critical,
+		Meaning: "A host's catalog has lost changes of a store",
+		Cure:    "[Make them again, and run `keelson store accept`](host.md#if-the-catalog-or-a-store-goes-back)",
+	},
+}

@@ -1,0 +1,72 @@
+// Package machine gives a program its network and its wall clock. The simulator replaces both, and so runs many machines in one process.
+// The package knows nothing of the project.
+//
+// Durations and deadlines need no Machine: they use package time, whose monotonic clock never jumps. A time needs Machine.Now if it is
+// stored or sent, or is compared with such a time.
+package machine
+
+import (
+	"context"
+	"net"
+	"time"
+)
+
+// Network makes connections and looks up names. Its methods are safe for concurrent use, and return the errors of package net.
+type Network interface {
+	Listen(ctx context.Context, config *net.ListenConfig, network, address string) (net.Listener, error)
+	Dial(ctx context.Context, dialer *net.Dialer, network, address string) (net.Conn, error)
+	LookupHost(ctx context.Context, host string) ([]string, error)
+	LookupAddr(ctx context.Context, address string) ([]string, error)
+}
+
+// Clock is a wall clock. It may be wrong, and may jump in both directions.
+type Clock interface {
+	Now() time.Time
+}
+
+// Scheduler can suspend a program, as SIGSTOP does.
+type Scheduler interface {
+	// Yield blocks while the program is suspended.
+	Yield()
+}
+
+// Machine is where a program runs. A nil field stands for the system's own, so the zero value is the real machine.
+type Machine struct {
+	Network   Network
+	Clock     Clock
+	Scheduler Scheduler
+}
+
+// Net returns the machine's network. It is never nil.
+func (m Machine) Net() Network {
+	if m.Network == nil {
+		return system{net.DefaultResolver}
+	}
+	return m.Network
+}
+
+// Now reads the wall clock.
+func (m Machine) Now() time.Time {
+	if m.Clock == nil {
+		return time.Now()
+	}
+	return m.Clock.Now()
+}
+
+// Yield marks a point at which a real program may lose time, such as a read of the log. A loop that counts ticks calls it at each tick,
+// and so misses the ticks that a suspended program would miss.
+func (m Machine) Yield() {
+	if m.Scheduler != nil {
+		m.Scheduler.Yield()
+	}
+}
+
+type system struct{ *net.Resolver }
+
+func (system) Listen(ctx context.Context, config *net.ListenConfig, network, address string) (net.Listener, error) {
+	return config.Listen(ctx, network, address)
+}
+
+func (system) Dial(ctx context.Context, dialer *net.Dialer, network, address string) (net.Conn, error) {
+	return dialer.DialContext(ctx, network, address)
+}

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package nameplate
+
+func (p *Plate) replace([]byte) error { return nil }

@@ -1,0 +1,117 @@
+// Package nameplate lets a server describe itself to the commands on its machine.
+//
+// The description is JSON in an anonymous file that the server holds open. Others reach that file through /proc/PID/fd. So it needs no
+// directory and no room on a disk, and it vanishes with its process. Linux shows it only to root and to the server's user.
+// Other systems have no nameplates.
+//
+//  1. A nameplate has no secret. It only names the files that do.
+//  2. A reader sees one whole version, because an update replaces the file behind the descriptor. Meanwhile a second descriptor
+//     exists for a moment. Its file is incomplete, or has the same ID.
+//
+// Any process can make a nameplate. Package internal/cli/local decides which to believe.
+package nameplate
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/json"
+	"os"
+	"sync"
+	"time"
+)
+
+const (
+	// Version changes if a reader of the last version would misread the format. A new field needs no new version.
+	Version = 1
+	// Link is the target of a nameplate's link in /proc/PID/fd.
+	Link = "/memfd:" + fileName + " (deleted)"
+
+	fileName = "keelson-nameplate"
+)
+
+// Text is what a nameplate says. Paths are absolute, and as the server sees them.
+type Text struct {
+	Version int `json:"version"`
+	// ID tells the servers of one process apart. Show sets it, and the version.
+	ID   string `json:"id"`
+	Name string `json:"name"`
+	// ClientURLs are those of the flags, for listening and for advertising.
+	ClientURLs []string `json:"client_urls,omitempty"`
+	// Endpoints are the bound sockets for gRPC, as URLs with an IP address or a path. A server that waits has none.
+	Endpoints []string `json:"endpoints,omitempty"`
+	// Host is set for "keelson host". Its only endpoint is the admin socket.
+	Host bool `json:"host,omitempty"`
+
+	// ClientCAFile has the authorities of the clients, if the server asks for certificates.
+	ClientCAFile string `json:"client_ca_file,omitempty"`
+	// KeyPairs are the server's own.
+	KeyPairs         []KeyPair `json:"key_pairs,omitempty"`
+	RootPasswordFile string    `json:"root_password_file,omitempty"`
+
+	// Reason says why the server has no endpoints.
+	Reason     string      `json:"reason,omitempty"`
+	Conditions []Condition `json:"conditions,omitempty"`
+}
+
+// KeyPair names a certificate and its key.
+type KeyPair struct {
+	CertFile string `json:"cert_file"`
+	KeyFile  string `json:"key_file"`
+}
+
+// Condition is a state that needs an operator. See package condition.
+type Condition struct {
+	Name     string    `json:"name"`
+	Severity string    `json:"severity"`
+	Since    time.Time `json:"since"`
+	Text     string    `json:"text"`
+	Remedy   string    `json:"remedy"`
+	Command  []string  `json:"command,omitempty"`
+}
+
+// Plate is a server's nameplate. The zero value shows nothing. It is safe for concurrent use.
+type Plate struct {
+	mu    sync.Mutex
+	id    string
+	file  *os.File
+	shown []byte
+}
+
+// Show puts the nameplate up, or replaces its text. After an error it shows nothing, since an old text would mislead.
+func (p *Plate) Show(t Text) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.id == "" {
+		p.id = rand.Text()
+	}
+	t.ID = p.id
+	t.Version = Version
+	data, err := json.Marshal(t)
+	if err != nil {
+		return err
+	}
+	if bytes.Equal(data, p.shown) {
+		return nil
+	}
+	if err := p.replace(data); err != nil {
+		p.remove()
+		return err
+	}
+	p.shown = data
+	return nil
+}
+
+// Remove takes the nameplate down.
+func (p *Plate) Remove() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.remove()
+}
+
+func (p *Plate) remove() {
+	if p.file != nil {
+		_ = p.file.Close() // it is only in memory
+	}
+	p.file = nil
+	p.shown = nil
+}

@@ -1,0 +1,248 @@
+package command
+
+import (
+	"errors"
+	"flag"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Flags holds the flags of one command. The help lists them in the order of their definition.
+type Flags struct {
+	Program *Program
+	set     *flag.FlagSet
+	environ map[string]fromEnviron // keyed by flag name
+	// ofServer is true if the command reads some of the server's environment variables.
+	ofServer bool
+	sections []*Section
+	current  *Section
+
+	// Format is the value of -w.
+	Format string
+	// Line has the arguments as they were typed.
+	Line []string
+	// BareAtEnd is a flag that is dropped if it is the last word, and so lacks its value. Optional.
+	BareAtEnd string
+	// ArgsFromFlags has the values of flags that stand for an argument. They come before the other arguments.
+	ArgsFromFlags []string
+}
+
+// fromEnviron describes the environment variable that set a flag.
+type fromEnviron struct {
+	name string
+	rank int   // higher for names more specific to Keelson: KEELSON_X ranks above ETCD_X
+	err  error // set if the value is invalid
+}
+
+// NewFlags returns an empty set of flags.
+func NewFlags(p *Program) *Flags {
+	f := &Flags{Program: p, set: flag.NewFlagSet("", flag.ContinueOnError), environ: map[string]fromEnviron{}, Format: FormatSimple}
+	f.set.SetOutput(io.Discard)
+	f.current = &Section{Title: ownFlags}
+	f.sections = []*Section{f.current}
+	return f
+}
+
+// Section is a part of the help of a command's flags.
+type Section struct {
+	Title string
+	Rows  []FlagHelp
+}
+
+// FlagHelp is the help of one flag, or of a few that belong together.
+type FlagHelp struct {
+	Syntax, Text string
+	// Variables has the first variable of each flag that has one.
+	Variables []string
+}
+
+// Names returns the names of the flags, without dashes.
+func (h FlagHelp) Names() (names []string) {
+	for word := range strings.FieldsSeq(h.Syntax) {
+		if strings.HasPrefix(word, "-") {
+			name, _, _ := strings.Cut(strings.Trim(word, "-,"), "=")
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+const (
+	// ownFlags is the title of the first section.
+	ownFlags = "Flags"
+	// OtherSpellings is the title of the flags that the help only names. The reference describes them.
+	OtherSpellings = "Other spellings"
+)
+
+// Under puts the flags that define defines into the section with this title.
+func (f *Flags) Under(title string, define func()) {
+	before := f.current
+	i := slices.IndexFunc(f.sections, func(s *Section) bool { return s.Title == title })
+	if i < 0 {
+		i = len(f.sections)
+		f.sections = append(f.sections, &Section{Title: title})
+	}
+	f.current = f.sections[i]
+	define()
+	f.current = before
+}
+
+// Own defines flags that have no environment variables. Its parameters are:
+//   - syntax: the flags' names, as in "-n, --name VALUE".
+//   - text: their description in the help.
+//   - to: pointers that receive the flags' values, in the order of the names. The initial values are the defaults.
+//     If there are more names than pointers, the extra names share the last pointer.
+func (f *Flags) Own(syntax, text string, to ...any) { f.add(nil, syntax, text, to) }
+
+// Client is like Own, but also reads the flags' values from etcdctl's environment variables.
+func (f *Flags) Client(syntax, text string, to ...any) {
+	f.add(func(name string) []string {
+		return []string{"ETCDCTL_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))}
+	}, syntax, text, to)
+}
+
+// Server is like Own, but also reads the flags' values from the server's environment variables.
+func (f *Flags) Server(syntax, text string, to ...any) {
+	f.ofServer = true
+	f.add(config.Variables, syntax, text, to)
+}
+
+func (f *Flags) add(variables func(flag string) []string, syntax, text string, to []any) {
+	row := FlagHelp{Syntax: syntax, Text: text}
+	for i, name := range row.Names() {
+		f.bind(name, to[min(i, len(to)-1)])
+		if variables != nil {
+			all := variables(name)
+			row.Variables = append(row.Variables, all[0])
+			f.read(name, all)
+		}
+	}
+	f.current.Rows = append(f.current.Rows, row)
+}
+
+func (f *Flags) bind(name string, to any) {
+	switch to := to.(type) {
+	case *string:
+		f.set.StringVar(to, name, *to, "")
+	case *bool:
+		f.set.BoolVar(to, name, *to, "")
+	case *int:
+		f.set.IntVar(to, name, *to, "")
+	case *int64:
+		f.set.Int64Var(to, name, *to, "")
+	case *uint64:
+		f.set.Uint64Var(to, name, *to, "")
+	case *time.Duration:
+		f.set.Var(units.Duration(to), name, "")
+	case func(string) error:
+		f.set.Func(name, "", to)
+	default:
+		f.set.Var(to.(flag.Value), name, "")
+	}
+}
+
+// read sets a flag from the first non-empty environment variable in variables.
+func (f *Flags) read(name string, variables []string) {
+	for i, v := range variables {
+		text := f.Program.Getenv(v)
+		if text == "" {
+			continue
+		}
+		from := fromEnviron{name: v, rank: -i}
+		if err := f.set.Lookup(name).Value.Set(text); err != nil {
+			from.err = UsageError("the variable %s has an invalid value for --%s: %v", v, name, units.Explain(f.set, name, err))
+		}
+		f.environ[name] = from
+		return
+	}
+}
+
+// environError returns an error for invalid environment variables. It ignores a variable whose flag is on the command line.
+func (f *Flags) environError() error {
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(f.environ)) {
+		if !f.Given(name) {
+			errs = append(errs, f.environ[name].err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// warn prints a warning for each misspelt KEELSON_ variable, and for each value that ends in a carriage return.
+func (f *Flags) warn() {
+	p := f.Program
+	for _, entry := range p.Environ {
+		if name, _, _ := strings.Cut(entry, "="); f.ofServer && strings.HasPrefix(name, "KEELSON_") {
+			_, warnings, _ := config.Parse(config.Input{Environ: []string{strings.TrimRight(entry, "\r")}})
+			for _, w := range warnings {
+				p.Warn(w.Flag, w.Text)
+			}
+		}
+	}
+	f.set.VisitAll(func(fl *flag.Flag) {
+		source, value := "--"+fl.Name, fl.Value.String()
+		if from, ok := f.environ[fl.Name]; ok && !f.Given(fl.Name) {
+			source, value = from.name, p.Getenv(from.name)
+		}
+		if strings.HasSuffix(value, "\r") {
+			p.Warn(source, "the value ends in a carriage return: save the file that sets it with Unix line ends")
+		}
+	})
+}
+
+// Overrides reports whether the first flag takes precedence over the second. The command line wins over the environment.
+// Between two environment variables, the higher rank wins: KEELSON_X over ETCD_X.
+func (f *Flags) Overrides(name, other string) bool {
+	if f.Given(name) || f.Given(other) {
+		return !f.Given(other)
+	}
+	return f.InEnviron(name) && (!f.InEnviron(other) || f.environ[name].rank > f.environ[other].rank)
+}
+
+// Parse parses the flags and returns the positional arguments. As in etcdctl, flags may follow arguments.
+func (f *Flags) Parse(args []string) (rest []string, err error) {
+	f.Line = args
+	if last := len(args) - 1; last >= 0 && f.BareAtEnd != "" && args[last] == f.BareAtEnd {
+		args = args[:last]
+	}
+	for {
+		switch err := units.Parse(f.set, args); {
+		case errors.Is(err, flag.ErrHelp):
+			return nil, err
+		case err != nil:
+			return nil, AsUsage(err)
+		}
+		n := len(args) - f.set.NArg()
+		if f.set.NArg() == 0 || n > 0 && args[n-1] == "--" {
+			f.warn()
+			return slices.Concat(f.ArgsFromFlags, rest, f.set.Args()), f.environError()
+		}
+		rest, args = append(rest, f.set.Arg(0)), f.set.Args()[1:]
+	}
+}
+
+// Given reports whether a flag was set on the command line.
+func (f *Flags) Given(name string) (yes bool) {
+	f.set.Visit(func(g *flag.Flag) { yes = yes || g.Name == name })
+	return yes
+}
+
+// FirstGiven returns the first of the names whose flag is on the command line, or "".
+func (f *Flags) FirstGiven(names ...string) string {
+	if i := slices.IndexFunc(names, f.Given); i >= 0 {
+		return names[i]
+	}
+	return ""
+}
+
+// InEnviron reports whether the variable of a flag is set.
+func (f *Flags) InEnviron(name string) bool { return f.environ[name].name != "" }
+
+// Text returns the value of a flag as it can be typed.
+func (f *Flags) Text(name string) string { return f.set.Lookup(name).Value.String() }

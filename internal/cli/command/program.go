@@ -1,0 +1,111 @@
+package command
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"golang.org/x/term"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cli/display"
+)
+
+// Program holds the inputs and outputs of one run, so that tests can replace them.
+type Program struct {
+	// Name is what the program was called as.
+	Name           string
+	Args           []string
+	Environ        []string
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+	// Proc is the directory in which commands look for the servers of this machine: /proc. If it is empty, they do not look.
+	Proc string
+	// Machine has the network and the wall clock.
+	Machine machine.Machine
+	// Flags are those of the running command.
+	Flags *Flags
+
+	bar *display.ProgressLine
+}
+
+// Getenv returns the value of a variable, or "".
+func (p *Program) Getenv(name string) (value string) {
+	for _, e := range p.Environ {
+		if v, ok := strings.CutPrefix(e, name+"="); ok {
+			value = v
+		}
+	}
+	return value
+}
+
+// Warn prints a warning about a flag or a variable.
+func (p *Program) Warn(subject, text string) {
+	fmt.Fprintf(p.Stderr, "keelson: warning: %s: %s\n", subject, text)
+}
+
+// Note prints lines for the user on standard error.
+func (p *Program) Note(lines ...string) {
+	for _, line := range lines {
+		p.Progress().Clear()
+		fmt.Fprintln(p.Stderr, printable.Escape(line))
+	}
+}
+
+// Progress returns the status line. It is cleared when the command ends.
+func (p *Program) Progress() *display.ProgressLine {
+	if p.bar == nil {
+		p.bar = display.NewProgressLine(p.Stderr)
+	}
+	return p.bar
+}
+
+// WantsJSON reports whether -w asks for JSON.
+func (p *Program) WantsJSON() bool { return p.Flags.Format == FormatJSON }
+
+// Result prints v as JSON, or the text with an end of line, as -w says.
+func (p *Program) Result(v any, text string) error {
+	p.Progress().Clear()
+	if p.WantsJSON() {
+		return display.WriteJSON(p.Stdout, v)
+	}
+	_, err := fmt.Fprintln(p.Stdout, strings.TrimSuffix(text, "\n"))
+	return err
+}
+
+// Printer returns a printer for many results.
+func (p *Program) Printer() display.Printer {
+	return display.Printer{JSON: p.WantsJSON(), Stdout: p.Stdout, Bar: p.Progress()}
+}
+
+// Ask prints a question, and returns the line that the user types. It returns "" at once unless the input and the errors are on a terminal.
+func (p *Program) Ask(ctx context.Context, question string) string {
+	if !IsTerminal(p.Stdin) || !IsTerminal(p.Stderr) {
+		return ""
+	}
+	fmt.Fprint(p.Stderr, question)
+	answer := make(chan string, 1)
+	go func() {
+		line, _ := bufio.NewReader(p.Stdin).ReadString('\n') // the end of the input is an empty answer
+		answer <- line
+	}()
+	var line string
+	select {
+	case line = <-answer:
+	case <-ctx.Done():
+	}
+	if !strings.HasSuffix(line, "\n") {
+		fmt.Fprintln(p.Stderr)
+	}
+	return strings.TrimSpace(line)
+}
+
+// IsTerminal reports whether a stream is a terminal.
+func IsTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}

@@ -1,0 +1,161 @@
+package datacmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/verify"
+)
+
+// checkCommand implements "keelson check". It examines a stopped server's data directory, or a consistent view of the --datastore database.
+type checkCommand struct {
+	opts config.Options // only the options for the store's location are used
+	// database is the path of the database file. It is set by open, unless there is a --datastore.
+	database string
+}
+
+// Check is "keelson check".
+var Check = &command.Command{
+	Name:    "check",
+	Brief:   "look for damage",
+	Summary: "Examine a store without changing it.",
+	Examples: [2]string{
+		"keelson check --data-dir /var/lib/keelson",
+		"keelson check --datastore postgres://keelson@db/keelson",
+	},
+	Usage: []string{"[--data-dir DIR [--wal-dir DIR] | --datastore URL] [flags]"},
+	Details: `Stop the server of a data directory first. The servers of a database may go on.
+
+The command prints a line for each fault, and then what the store holds. The exit code is 0 if the store is sound, 1 if
+there was a fault or the store could not be read, and 2 for wrong usage.
+
+It reads the database and the Raft log together. The other members of a cluster may have more.`,
+	NewRunner: func() command.Runner { return new(checkCommand) },
+}
+
+// maxShown limits the number of printed findings. A badly damaged store has a finding for every entry.
+const maxShown = 1000
+
+func (c *checkCommand) Define(f *command.Flags) {
+	flaggroup.DefineLocation(f, &c.opts, "examine")
+	f.Output("an object for each fault, and one for the summary")
+}
+
+func (c *checkCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if err := flaggroup.CompleteLocation(p.Flags, &c.opts); err != nil {
+		return err
+	}
+	log, err := c.open(ctx)
+	if err != nil {
+		return err
+	}
+	return errors.Join(c.walk(ctx, p, log), log.Close())
+}
+
+// open opens the store read-only. It creates no files if the store does not exist.
+func (c *checkCommand) open(ctx context.Context) (server.Datastore, error) {
+	if c.opts.Datastore == "" {
+		if _, err := os.Stat(filepath.Join(c.opts.DataDir, "member")); err != nil {
+			return nil, datastore.NoStore(c.opts.DataDir, err)
+		}
+		path, err := server.DatabasePath(c.opts.DataDir)
+		if err != nil {
+			return nil, err
+		}
+		if _, err := os.Stat(path); err != nil {
+			return nil, fmt.Errorf("there is no store under %s: %w. If a server has used this directory, its database is lost. %s", c.opts.DataDir, err, repairAdvice)
+		}
+		c.database = path
+	}
+	return server.OpenDatastore(ctx, c.opts, slog.New(slog.DiscardHandler), true)
+}
+
+func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers.Log) error {
+	out := checkOutput{Printer: p.Printer()}
+	out.Bar.Set("checking the database")
+	sum, err := verify.Walk(ctx, log, verify.Options{Report: out.finding, Progress: out.progress})
+	out.Bar.Clear()
+	if sum.Findings > 0 || errors.Is(err, drivers.ErrCorrupt) {
+		defer fmt.Fprintln(p.Stderr, c.remedy())
+	}
+	if err != nil {
+		return errors.Join(err, out.Err)
+	}
+	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
+		out.summary("incomplete", sum)
+		return errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
+	}
+	if shared, ok := log.(drivers.Shared); ok && sum.Findings == 0 {
+		if err := loss.CheckLog(ctx, shared); errors.As(err, new(*loss.Error)) {
+			out.summary("incomplete", sum)
+			return fmt.Errorf("%w. Restore a backup, or run keelson datastore accept (on a host: keelson store accept)", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	out.summary("sound", sum)
+	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
+		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
+	}
+	if sum.Unchecked > 0 {
+		fmt.Fprintf(p.Stderr, "warning: the entries up to position %d have no checksums yet, so changed bytes in them go unnoticed. A server of this version adds the checksums while it runs.\n", sum.Unchecked)
+	}
+	if out.Err == nil && sum.Findings > 0 {
+		return command.ErrReported
+	}
+	return out.Err
+}
+
+// remedy says what to do about findings.
+func (c *checkCommand) remedy() string {
+	if c.opts.Datastore != "" {
+		return "The store is damaged. Overwrite or delete each key with a damaged value, and compact. For other damage see docs/damage.md."
+	}
+	return fmt.Sprintf("The store in %s is damaged. %s", c.database, repairAdvice)
+}
+
+const repairAdvice = "keelson repair shows the remedies, and changes nothing without --apply."
+
+// checkOutput prints the findings and the summary.
+type checkOutput struct {
+	display.Printer
+	shown int
+}
+
+func (o *checkOutput) progress(done, total int64) {
+	if total != 0 && o.Bar.Due() {
+		o.Bar.Set(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
+	}
+}
+
+func (o *checkOutput) finding(f verify.Finding) {
+	if o.shown++; o.shown <= maxShown {
+		o.Print(f, f.String())
+	}
+}
+
+// summary prints the last line. If there are findings, the line begins with their count. Otherwise it begins with verdict.
+func (o *checkOutput) summary(verdict string, s verify.Summary) {
+	if more := o.shown - maxShown; more > 0 && !o.JSON {
+		o.Print(nil, fmt.Sprintf("... and %d more", more))
+	}
+	if s.Findings > 0 {
+		verdict = units.Count(s.Findings, "finding")
+	}
+	o.Print(s, fmt.Sprintf("%s: %s up to position %d (scrubbed up to %d), revision %d with %s kept, %s, %s, %s, %s, %s, %s",
+		verdict, units.Count(s.Entries, "entry"), s.Position, s.Scrubbed, s.Revision, units.Count(s.Revisions, "revision"), display.CompactedAt(s.Compact),
+		units.Count(s.Keys, "key"), units.Count(s.Leases, "lease"), units.Count(s.Users, "user"), units.Count(s.Roles, "role"), units.Count(s.Members, "member")))
+}

@@ -1,0 +1,105 @@
+package datacmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Datastore is "keelson datastore".
+var Datastore = &command.Command{
+	Name:    "datastore",
+	Brief:   "after a loss in Postgres",
+	Summary: "Go on after Postgres has lost writes.",
+	Examples: [2]string{
+		"keelson datastore accept --datastore postgres://keelson@db/keelson --dry-run",
+		"keelson datastore accept --datastore postgres://keelson@db/keelson --datastore-name shop",
+	},
+}
+
+// DatastoreAccept is "keelson datastore accept".
+var DatastoreAccept = &command.Command{
+	Name:    "datastore accept",
+	Summary: "Go on with what the database has, after it has lost acknowledged writes.",
+	Examples: [2]string{
+		"keelson datastore accept --datastore postgres://keelson@db/keelson --dry-run",
+		"keelson datastore accept --datastore postgres://keelson@db/keelson --datastore-name shop",
+	},
+	Usage: []string{"--datastore URL [--datastore-name NAME] [flags]"},
+	Details: `This ends the condition writes_lost on all servers. Look first whether the old primary or a backup has those writes.
+
+The new revision is far above every one that clients have seen, and is compacted. So all clients list again. The servers may
+keep running. If no server has recorded a loss, the command changes nothing. For a store of a host, use 'keelson store
+accept'.`,
+	NewRunner: func() command.Runner { return new(datastoreAcceptCommand) },
+}
+
+type datastoreAcceptCommand struct {
+	opts   config.Options
+	dryRun bool
+}
+
+func (c *datastoreAcceptCommand) Define(f *command.Flags) {
+	c.opts = config.Default()
+	o := &c.opts
+	f.Server("--datastore URL", "the servers' --datastore", &o.Datastore)
+	f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
+	f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
+	f.DryRun("say which revisions would be given up", &c.dryRun)
+	f.Output("one object")
+}
+
+func (c *datastoreAcceptCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	o := c.opts
+	if o.Datastore == "" {
+		return command.UsageError("--datastore is missing")
+	}
+	if err := o.ValidateDatastore(); err != nil {
+		return command.AsUsage(err)
+	}
+	settle := c.accept
+	if c.dryRun {
+		settle = c.preview
+	}
+	a, err := settle(ctx)
+	switch {
+	case err != nil:
+		return err
+	case p.WantsJSON():
+		return display.WriteJSON(p.Stdout, map[string]any{"changed": a.Revision > 0 && !c.dryRun, "old_revision": a.Kept, "seen_revision": a.Seen, "revision": a.Revision})
+	case a.Revision == 0:
+		_, err = fmt.Fprintf(p.Stdout, "No server has recorded a loss of writes. The store is at revision %d. Nothing was changed.\n", a.Kept)
+	case c.dryRun:
+		_, err = fmt.Fprintf(p.Stdout, "The database has revision %d, and clients have seen %d.\n"+
+			"This would give up the lost writes, and raise the revision to %d. Nothing was changed.\n", a.Kept, a.Seen, a.Revision)
+	default:
+		_, err = fmt.Fprintf(p.Stdout, "Accepted the loss. The database had revision %d, and clients had seen %d.\n%s\n", a.Kept, a.Seen, display.RaisedLine(a.Revision))
+	}
+	return err
+}
+
+func (c *datastoreAcceptCommand) accept(ctx context.Context) (loss.Accepted, error) {
+	log, err := datastore.OpenExisting(ctx, c.opts, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return loss.Accepted{}, err
+	}
+	a, err := loss.Accept(ctx, log, 0)
+	return a, errors.Join(err, log.Close())
+}
+
+// preview opens the log only for reading, because a writer would convert an older schema.
+func (c *datastoreAcceptCommand) preview(ctx context.Context) (loss.Accepted, error) {
+	log, err := datastore.Open(ctx, c.opts, slog.New(slog.DiscardHandler), true)
+	if err != nil {
+		return loss.Accepted{}, err
+	}
+	a, err := loss.Preview(ctx, log)
+	return a, errors.Join(err, log.Close())
+}

@@ -1,0 +1,142 @@
+package datacmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/usage/quota"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/sqllog/verify"
+)
+
+type downgradeCommand struct {
+	opts   config.Options // only the options for the store's location are used
+	where  string         // names the database in messages
+	quotas []mvcc.Quota   // set by verify
+	dryRun bool
+}
+
+// Downgrade is "keelson downgrade".
+var Downgrade = &command.Command{
+	Name:    "downgrade",
+	Brief:   "for an older version",
+	Summary: "Convert a store back, for the versions of Keelson that have no checksums.",
+	Examples: [2]string{
+		"keelson downgrade --data-dir /var/lib/keelson --dry-run",
+		"keelson downgrade --datastore postgres://keelson@db/keelson",
+	},
+	Usage: []string{"[--data-dir DIR [--wal-dir DIR] | --datastore URL]"},
+	Details: `No write is lost, even if the server was killed. Stop the server first, or all servers of a database. In a cluster, stop and
+convert one member at a time. The older versions have no quotas by prefix. So the command drops all quotas, and lists them.
+
+The command checks the store first, and refuses a damaged one: the older version would serve it as sound. You can interrupt
+the command, and run it again. If this version is started on the store afterwards, it converts the store forward.
+
+For the store of keelson kine or of an embedded server, name the directory that has state.db.keelson, or that directory
+itself. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in public.`,
+	NewRunner: func() command.Runner { return new(downgradeCommand) },
+}
+
+func (c *downgradeCommand) Define(f *command.Flags) {
+	flaggroup.DefineLocation(f, &c.opts, "convert")
+	f.DryRun("check the store, list the quotas that would be dropped", &c.dryRun)
+	f.Output("an object with the dropped quotas if there are any, and one for the result")
+}
+
+func (c *downgradeCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if err := c.locate(p.Flags); err != nil {
+		return err
+	}
+	revision, err := c.verify(ctx, p)
+	if err != nil {
+		return err
+	}
+	if err := c.listQuotas(p); err != nil {
+		return err
+	}
+	if c.dryRun {
+		return p.Result(map[string]any{"changed": false, "revision": revision},
+			fmt.Sprintf("This would convert %s at revision %d, if no server runs on it. No write would be lost. Nothing was changed.", c.where, revision))
+	}
+	if err := datastore.Downgrade(ctx, c.opts, slog.New(slog.DiscardHandler)); err != nil {
+		return err
+	}
+	return p.Result(map[string]any{"changed": true, "revision": revision},
+		fmt.Sprintf("the store is ready for the older version, at revision %d. A start of this version would convert it forward again.", revision))
+}
+
+// listQuotas must run before the conversion. That can be interrupted after it has dropped the quotas, and a second run finds none.
+func (c *downgradeCommand) listQuotas(p *command.Program) error {
+	if len(c.quotas) == 0 {
+		return nil
+	}
+	list := fmt.Appendf(nil, "a downgrade drops %s, which the older version cannot enforce. Set again after an upgrade:\n", units.Count(len(c.quotas), "quota"))
+	var dropped []*display.LimitsJSON
+	for _, q := range c.quotas {
+		l := quota.Limits(&q)
+		dropped = append(dropped, display.LimitsAsJSON(l))
+		list = fmt.Appendf(list, "  %s: %s\n", display.QuotaName(l), display.LimitFlags(l))
+	}
+	return p.Result(map[string]any{"dropped_quotas": dropped}, string(list))
+}
+
+func (c *downgradeCommand) locate(f *command.Flags) (err error) {
+	o := &c.opts
+	if err := flaggroup.CompleteLocation(f, o); err != nil {
+		return err
+	}
+	if o.Datastore != "" {
+		c.where = "the schema " + o.DatastoreName
+		return nil
+	}
+	o.DataDir, c.where, err = datastore.Locate(o.DataDir)
+	return err
+}
+
+// verify reads the whole store without changing it, and returns its revision. It fails unless the store is sound.
+func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revision int64, err error) {
+	log, err := datastore.Open(ctx, c.opts, slog.New(slog.DiscardHandler), true)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, log.Close()) }()
+	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
+		return 0, errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
+	}
+	var first string
+	bar := p.Progress()
+	sum, err := verify.Walk(ctx, log, verify.Options{
+		Report: func(f verify.Finding) {
+			if first == "" {
+				first = f.String()
+			}
+		},
+		Progress: func(done, total int64) {
+			if total != 0 && bar.Due() {
+				bar.Set(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
+			}
+		},
+	})
+	bar.Clear()
+	if err != nil {
+		return 0, err
+	}
+	if sum.Findings > 0 {
+		return 0, fmt.Errorf("%s is damaged, and the older version would not notice it. Nothing was changed. keelson check lists the faults, and keelson repair the remedies. The first fault: %s", c.where, first)
+	}
+	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
+		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
+	}
+	if c.quotas, _, err = datastore.Quotas(ctx, log); err != nil {
+		return 0, err
+	}
+	return sum.Revision, warnOfCertificates(ctx, p, log)
+}

@@ -1,0 +1,281 @@
+package datacmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/migrate"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+type migrateCommand struct {
+	from, to string
+	// fromPassword and toPassword are the paths of password files.
+	fromPassword, toPassword string
+	client                   flaggroup.Client
+	source                   flaggroup.Source // for a backup
+	at                       source.Moment
+	opened                   []io.Closer
+	opts                     migrate.Options
+	check                    bool
+	host                     flaggroup.Host // for the target store:NAME
+}
+
+// Migrate is "keelson migrate".
+var Migrate = &command.Command{
+	Name:    "migrate",
+	Brief:   "from and to etcd and kine",
+	Summary: "Copy a store between etcd, Keelson and kine, and prove that the copy is complete.",
+	Examples: [2]string{
+		"keelson migrate --from http://127.0.0.1:2379 --to dir:/var/lib/keelson --dry-run",
+		"keelson migrate --from kine+sqlite:state.db --to snapshot:snapshot.db",
+	},
+	Usage: []string{
+		"--from SOURCE --to TARGET [flags]",
+		"--check --from SOURCE --to STORE [flags]",
+	},
+	Details: `The source is only read. If the target cannot keep something, the command says so before it writes, and needs --yes.
+Existing data are overwritten only on request. After an interruption, run the command again.
+
+SOURCE and TARGET are one of:
+
+  https://HOST:PORT[,…]   a running etcd or Keelson, also http://, unix:// and unixs://
+                          A target gets the current keys, at new revisions
+  dir:PATH                a data directory of Keelson. A source may be that of a stopped etcd
+  snapshot:PATH           a snapshot. A source may be a member's database (member/snap/db)
+  postgres://…            Keelson's data in Postgres. ?datastore-name=NAME names them
+                          A target must not exist yet
+  kine+sqlite:PATH        kine's SQLite file. k3s has it in server/db/state.db
+  kine+postgres://…       kine's database in Postgres
+  kine+mysql://USER:PW@tcp(H:P)/DB
+                          kine's database in MySQL or MariaDB
+  store:NAME              a store of keelson host, as the target. As a source, give the host's URL
+  PATH                    as a source: a file, a data directory or a backup directory
+  s3://BUCKET/PREFIX      as a source: a backup or a snapshot in a bucket
+
+A continuous backup gives the keys of one moment, without their history.
+
+A password on the command line is visible in the list of processes. Put it into a file and use --from-password-file or
+--to-password-file. etcdctl's variables are read too. ETCDCTL_USER is for the source only.
+
+--check copies nothing. It compares the source of an earlier migration with the store that was made from it. The store may
+have changed since. STORE is written like a SOURCE.
+
+The exit code is 0 if both sides are equal, 1 if something failed or would be lost, and 2 for wrong usage.`,
+	NewRunner: func() command.Runner { return new(migrateCommand) },
+}
+
+func (c *migrateCommand) Define(f *command.Flags) {
+	o := &c.opts
+	o.Member = config.Default()
+	f.Own("--from SOURCE", "the store to copy", &c.from)
+	f.Own("--to TARGET", "where to put the copy", &c.to)
+	f.Own("--check", "compare an earlier migration's source with the store that was made from it. Write nothing", &c.check)
+	f.Own("--yes", "continue although something will be lost", &o.Accept)
+	f.DryRun("print what would be done", &o.DryRun)
+	f.Own("--history", "write all kept changes to a running server, in order, and not only the current keys", &o.History)
+	f.Own("--merge", "add to a running server that has keys already. Keys of the same name are overwritten", &o.Merge)
+	f.Own("--renumber", "for kine: give changes that share a revision new revisions, and all later changes too", &o.Renumber)
+	f.Own("--wal-dir DIR", "the --wal-dir of the source's server, if the source is a data directory", &o.WALDir)
+	f.Own("--ignore-wal", "if the source's server was not stopped cleanly, copy what its database has", &o.IgnoreWAL)
+	f.Own("--lost-quorum", "copy from a running server although it lags behind its cluster or has no leader", &o.LostQuorum)
+	f.Own("--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given", &o.TempDir)
+	f.Own("--to-cacert FILE", "as --cacert, for the target only. With any --to-… flag of these four, the target uses no certificate or user of the source", &o.TargetClient.CACert)
+	f.Own("--to-cert FILE", "as --cert, for the target only", &o.TargetClient.Cert)
+	f.Own("--to-key FILE", "as --key, for the target only", &o.TargetClient.Key)
+	f.Own("--to-user NAME[:PASSWORD]", "as --user, for the target only", &o.TargetClient.User)
+	f.Own("--name NAME", "for a new data directory: the member's name; "+o.Member.Name+" if not given", &o.Member.Name)
+	f.Own("--initial-cluster NAME=URL[,…]", "for a new data directory: the members of the new cluster. Run the command for each member, with the same source", &o.Member.InitialCluster)
+	f.Own("--initial-cluster-token TOKEN", "the token of the new cluster", &o.Member.InitialClusterToken)
+	f.Own("--initial-advertise-peer-urls URL[,…]", "the member's peer URLs in the new cluster", &o.Member.AdvertisePeerURLs)
+	flaggroup.DefinePeers(f, &o.Member)
+	f.Own("--datastore-password-file FILE", "a file with the password of postgres://…", &o.Member.DatastorePasswordFile)
+	f.Own("--from-password-file FILE", "a file with the password for the source: of its database, or of its user NAME", &c.fromPassword)
+	f.Own("--to-password-file FILE", "the same for the target", &c.toPassword)
+	c.defineHosted(f)
+	f.Output("the plan, what is lost, and the proof")
+	f.Under("Flags for a backup as the source", func() {
+		f.Own("--at MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.at))
+		c.source.DefineIdentity(f)
+		c.source.DefineChoice(f, "the timeline; the newest that has the moment if not given")
+	})
+	c.source.DefineBucket(f)
+	c.client.Bulk = true
+	c.client.DefineForURLs(f)
+}
+
+// complete checks the flags, and fills in c.opts.
+func (c *migrateCommand) complete(f *command.Flags) error {
+	if c.from == "" || c.to == "" {
+		return command.UsageError("--from and --to are required")
+	}
+	if c.client.CommandTimeout < 0 {
+		return command.UsageError("--command-timeout must not be negative")
+	}
+	if err := c.parsePlaces(f); err != nil {
+		return command.AsUsage(err)
+	}
+	if err := c.checkHosted(f); err != nil {
+		return command.AsUsage(err)
+	}
+	complete := flaggroup.CompletePeers
+	if c.check || c.opts.To.Kind != migrate.KeelsonDir {
+		complete = flaggroup.WithoutPeers
+	}
+	if err := complete(f, &c.opts.Member); err != nil {
+		return err
+	}
+	c.opts.Member.EnsureDefaults()
+	return nil
+}
+
+// parsePlaces parses --from and --to, and resolves their credentials.
+func (c *migrateCommand) parsePlaces(f *command.Flags) (err error) {
+	o := &c.opts
+	if o.From, err = migrate.ParseSource(c.from); err != nil {
+		return fmt.Errorf("--from: %w", err)
+	}
+	parse := migrate.ParseTarget
+	if c.check {
+		parse = migrate.ParseSource // with --check the target exists and is only read
+	}
+	if o.To, err = parse(c.to); err != nil {
+		return fmt.Errorf("--to: %w", err)
+	}
+	if o.WALDir != "" && o.From.Kind != migrate.KeelsonDir && o.From.Kind != migrate.EtcdDir {
+		return fmt.Errorf("--wal-dir can only be used with a data directory, but the source is %v", o.From)
+	}
+	if name := f.FirstGiven(slices.Concat([]string{"at", "backup-store", "timeline"}, flaggroup.BucketFlags)...); name != "" && o.From.Kind != migrate.Backup {
+		return fmt.Errorf("--%s is for a backup directory or s3://, but the source is %v", name, o.From)
+	}
+	o.IdentityFile = c.source.Server.BackupIdentityFile
+	return c.resolveCredentials(f)
+}
+
+// resolveCredentials sets the passwords of the source and the target. If no client flags are given for the target, the target uses
+// those of the source. But a user from ETCDCTL_USER is never used for the target, because that user may be meant for another server.
+func (c *migrateCommand) resolveCredentials(f *command.Flags) (err error) {
+	o, client := &c.opts, &c.client
+	forSource := o.From.Kind == migrate.Endpoint && c.fromPassword == ""
+	forTarget := o.From.Kind != migrate.Endpoint && o.To.Kind == migrate.Endpoint && c.toPassword == "" && f.Given("user")
+	if forSource || forTarget || f.Given("password-file") {
+		if err := client.ReadPassword(); err != nil {
+			return err
+		}
+	}
+	o.Client = migrate.Client{CACert: client.CAFile, Cert: client.CertFile, Key: client.KeyFile, User: client.User}
+	password := "" // for the target's user
+	if o.TargetClient == (migrate.Client{}) {
+		o.TargetClient, password = o.Client, client.Password
+		switch {
+		case !f.Given("user"):
+			o.TargetClient.User = ""
+		case o.From.Kind == migrate.Endpoint && o.To.Kind == migrate.Endpoint && c.toPassword == "":
+			c.toPassword = c.fromPassword
+		}
+	}
+	for _, side := range []*migrate.Client{&o.Client, &o.TargetClient} {
+		side.InsecureSkipTLSVerify = client.SkipVerify
+		side.DialTimeout, side.CommandTimeout = client.DialTimeout, client.CommandTimeout
+		side.KeepaliveTime, side.KeepaliveTimeout = client.KeepaliveTime, client.KeepaliveTimeout
+	}
+	for _, side := range []struct {
+		place              *migrate.Place
+		user               *string
+		userFlag, fileFlag string
+		file, password     string
+	}{
+		{&o.From, &o.Client.User, "--user", "--from-password-file", c.fromPassword, client.Password},
+		{&o.To, &o.TargetClient.User, "--to-user", "--to-password-file", c.toPassword, password},
+	} {
+		switch {
+		case side.place.Kind == migrate.Endpoint:
+			if *side.user, err = flaggroup.WithPassword(*side.user, side.file, side.password); err != nil {
+				return fmt.Errorf("%s and %s: %w", side.userFlag, side.fileFlag, err)
+			}
+		case side.file != "" && !side.place.Database():
+			return fmt.Errorf("%s can only be used for a database or a server's user, not for %v", side.fileFlag, side.place)
+		default:
+			side.place.PasswordFile = side.file
+		}
+	}
+	return nil
+}
+
+// openBackup returns a moment of the source as a file.
+func (c *migrateCommand) openBackup(ctx context.Context, p *command.Program) (*etcdfile.File, error) {
+	o := c.source.Named(c.opts.From.Where)
+	o.TempDir = c.opts.TempDir
+	from, err := flaggroup.FindSource(ctx, p, o)
+	if err != nil {
+		return nil, err
+	}
+	c.opened = append(c.opened, from)
+	if !p.Flags.Given("at") {
+		if err := from.CheckNewest(ctx); err != nil {
+			return nil, err
+		}
+	}
+	state, err := from.Open(ctx, c.at)
+	if err != nil {
+		return nil, err
+	}
+	c.opened = append(c.opened, state)
+	p.Note(state.Notes...)
+	p.Note("The source is "+state.Title+".", display.DescribeAge(state.At.Time),
+		"A migration keeps the revision. If clients have seen later ones, restart them, or use keelson restore.")
+	return state.AsFile(ctx, o.TempDir)
+}
+
+func (c *migrateCommand) closeBackup() {
+	for _, opened := range slices.Backward(c.opened) {
+		_ = opened.Close() // it was only read, and the migration has closed its file
+	}
+}
+
+func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if err := c.complete(p.Flags); err != nil {
+		return err
+	}
+	defer c.closeBackup()
+	c.opts.OpenBackup = func(ctx context.Context) (*etcdfile.File, error) { return c.openBackup(ctx, p) }
+	out := &migrateOutput{p.Printer()}
+	c.opts.Plan, c.opts.Lost, c.opts.Progress = func(plan migrate.Plan) { out.plan(c, plan) }, out.lost, out.Bar.Meter(display.Count)
+	c.opts.Logger = slog.New(slog.DiscardHandler)
+	if c.check {
+		found, err := migrate.Check(ctx, c.opts)
+		out.Bar.Clear()
+		if err == nil || errors.Is(err, migrate.ErrDiffers) || errors.Is(err, migrate.ErrInconclusive) {
+			out.comparison(c, &found)
+		}
+		return errors.Join(err, out.Err)
+	}
+	if c.opts.To.Kind == migrate.HostedStore {
+		conn, err := c.host.ConnectHost(ctx)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		c.opts.Host = conn
+	}
+	start := time.Now()
+	proof, err := migrate.Run(ctx, c.opts)
+	out.Bar.Clear()
+	switch {
+	case errors.Is(err, migrate.ErrLoss):
+		return fmt.Errorf("%w (nothing was written)", err)
+	case proof.Of != "":
+		out.proof(proof, time.Since(start))
+	}
+	return errors.Join(err, out.Err)
+}

@@ -1,0 +1,87 @@
+package display
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/past/source"
+)
+
+// Time formats a log timestamp, given in Unix milliseconds.
+func Time(ms int64) string {
+	if ms == 0 {
+		return "time unknown"
+	}
+	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
+}
+
+// CompactedAt describes a compact revision.
+func CompactedAt(rev int64) string {
+	if rev <= 0 {
+		return "never compacted"
+	}
+	return fmt.Sprintf("compact revision %d", rev)
+}
+
+// Bytes formats a size as etcdutl does: 10 B, 1.5 kB, 23 MB.
+func Bytes(n int64) string {
+	if n < 10 {
+		return fmt.Sprintf("%d B", n)
+	}
+	e := math.Floor(math.Log(float64(n)) / math.Log(1000))
+	v := math.Floor(float64(n)/math.Pow(1000, e)*10+0.5) / 10
+	digits := 0
+	if v < 10 {
+		digits = 1
+	}
+	return fmt.Sprintf("%.*f %s", digits, v, [...]string{"B", "kB", "MB", "GB", "TB", "PB", "EB"}[int(e)])
+}
+
+// RoundSize formats a size for a table of limits.
+func RoundSize(n int64) string { return humanize.Bytes(uint64(n)) }
+
+// Rows is a unit for a meter.
+func Rows(n int64) string { return units.Count(n, "row") }
+
+// Keys is a unit for a meter.
+func Keys(n int64) string { return units.Count(n, "key") }
+
+// Count is a meter's unit for steps of several kinds.
+func Count(n int64) string { return fmt.Sprint(n) }
+
+// RaisedLine says that a store has a raised revision.
+func RaisedLine(revision int64) string {
+	return fmt.Sprintf("The store is at revision %d, and compacted there. So clients that watched list again.", revision)
+}
+
+// DescribeAge says how old the moment of a restore is.
+func DescribeAge(t time.Time) string {
+	switch age := time.Since(t).Round(time.Second); {
+	case t.IsZero():
+		return "The age of that moment is unknown: only the name of a scheduled snapshot has a time. Later writes are not in the new store."
+	case age < 0:
+		return fmt.Sprintf("That moment lies %v in the future: this clock or the server's is wrong.", -age)
+	default:
+		return fmt.Sprintf("That moment is %v old. Later writes are not in the new store.", age)
+	}
+}
+
+// Point formats a moment of a source. Its revision and its time can each be typed as a moment.
+func Point(at source.Point) string {
+	if at.Time.IsZero() {
+		return fmt.Sprint("revision ", at.Revision)
+	}
+	return at.String()
+}
+
+// TimeOrNull returns a time for JSON.
+func TimeOrNull(t time.Time) *time.Time {
+	if t.IsZero() {
+		return nil
+	}
+	return new(t.UTC())
+}

@@ -1,0 +1,41 @@
+package flaggroup
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+)
+
+// This file is for the commands that show either one store or a whole host.
+
+// UsesSocket reports whether the command goes to this value of --admin-socket. The socket's variable counts only if nothing names a server.
+func (c *Client) UsesSocket(socket string) (bool, error) {
+	f := c.flags
+	named := f.FirstGiven(slices.Concat(NetworkFlags, LoginFlags)...) != ""
+	switch {
+	case c.GivenFlag() == "local":
+		return false, nil
+	case !f.Given("admin-socket"):
+		return socket != "" && !named && !f.InEnviron("endpoints"), nil
+	case named:
+		return false, command.UsageError("--admin-socket needs no endpoint, certificate or user: leave them out")
+	case socket == "":
+		return false, command.UsageError("--admin-socket must not be empty")
+	}
+	return true, nil
+}
+
+// MayBeAdministrator reports whether the text of an error comes from a server without a store's services. An administrator's certificate
+// leads to one.
+func (c *Client) MayBeAdministrator(failure string) bool {
+	return c.CertFile != "" && (strings.Contains(failure, "unknown service ") || strings.Contains(failure, "has no counters"))
+}
+
+// HostFlags returns the flags that another command needs to reach the same host.
+func (c *Host) HostFlags() []string {
+	if c.Socket != "" {
+		return []string{"--admin-socket=" + c.Socket}
+	}
+	return c.ConnectionFlags()
+}

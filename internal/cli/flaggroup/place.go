@@ -1,0 +1,240 @@
+package flaggroup
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Place holds the flags that name a place for backups, and say how to read it.
+type Place struct {
+	// Server has the options that a server would have for this place.
+	Server config.Options
+	// EmptyIsNone takes an empty --from as if it were left out, as releases of keelson repair have.
+	EmptyIsNone bool
+
+	flags          *command.Flags
+	from, backupTo string
+	reads          bool           // the command has --from
+	keys           []age.Identity // see Identities
+}
+
+var (
+	// BucketFlags are the flags that say how to reach a bucket.
+	BucketFlags = []string{"backup-s3-endpoint", "backup-s3-region", "backup-s3-addressing", "backup-s3-credentials-file", "backup-s3-trusted-ca-file"}
+	// namingFlags each name a source or a place.
+	namingFlags = []string{"from", "snapshot", "backup-to", "backup-dir", "backup-s3-bucket"}
+)
+
+// DefineBucket defines the flags that say how to reach a bucket. They are the server's.
+func (s *Place) DefineBucket(f *command.Flags) {
+	s.flags = f
+	o := &s.Server
+	o.Machine = f.Program.Machine
+	f.Under("Flags for a bucket", func() {
+		f.Server("--backup-s3-endpoint URL", "the store of s3://; Amazon's if not given", &o.BackupS3Endpoint)
+		f.Server("--backup-s3-region REGION", "the bucket's region", &o.BackupS3Region)
+		f.Server("--backup-s3-addressing KIND", "where a URL has the bucket's name: virtual or path", &o.BackupS3Addressing)
+		f.Server("--backup-s3-credentials-file FILE", "a credentials file of AWS; its usual sources if not given", &o.BackupS3CredentialsFile)
+		f.Server("--backup-s3-trusted-ca-file FILE", "more authorities for the store's certificate", &o.BackupS3CAFile)
+	})
+}
+
+// DefineIdentity defines the flag for the secret key.
+func (s *Place) DefineIdentity(f *command.Flags) {
+	f.Server("--backup-identity-file FILE", "the file with the age key that decrypts the backup", &s.Server.BackupIdentityFile)
+}
+
+// DefineToRead defines the flags of a command that reads a whole place.
+func (s *Place) DefineToRead(f *command.Flags) {
+	s.defineFrom(f, "--from PLACE", "the backups: a directory, or s3://BUCKET/PREFIX")
+}
+
+func (s *Place) defineFrom(f *command.Flags, syntax, text string) {
+	s.reads = true
+	f.Own(syntax, text, &s.from)
+	s.DefineIdentity(f)
+	f.Under(command.OtherSpellings, func() { f.Server("--backup-to PLACE", "the server's flag; the same as --from PLACE", &s.backupTo) })
+	s.defineSeparate(f)
+}
+
+// DefineToWrite defines the flags of a command that makes a backup.
+func (s *Place) DefineToWrite(f *command.Flags) {
+	f.Server("--backup-to PLACE", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
+	r := &recipientsFlag{list: &s.Server.BackupRecipients}
+	f.Server("--backup-recipient KEY", "encrypt the backup to this public key of age. Repeat the flag for more keys", r)
+	r.inherited = true
+	f.Server("--backup-unencrypted", "make a plain backup although the last one is encrypted", &s.Server.BackupUnencrypted)
+	s.DefineSSE(f)
+	s.defineSeparate(f)
+}
+
+// DefineSSE defines the flags that a bucket may demand for each upload.
+func (s *Place) DefineSSE(f *command.Flags) {
+	f.Server("--backup-s3-sse KIND", "ask the bucket to encrypt the upload: AES256 or aws:kms", &s.Server.BackupS3SSE)
+	f.Server("--backup-s3-sse-kms-key-id ID", "the key for aws:kms", &s.Server.BackupS3SSEKMSKeyID)
+}
+
+// defineSeparate defines the flags that name a directory and a bucket separately.
+func (s *Place) defineSeparate(f *command.Flags) {
+	s.DefineBucket(f)
+	f.Under(command.OtherSpellings, func() {
+		f.Server("--backup-dir DIR", "the place DIR. As a source it stands only for the continuous backup", &s.Server.BackupDir)
+		f.Server("--backup-s3-bucket NAME", "the same for s3://NAME", &s.Server.BackupS3Bucket)
+		f.Server("--backup-s3-prefix PREFIX", "the folder in that bucket", &s.Server.BackupS3Prefix)
+	})
+}
+
+// choose returns the one of namingFlags that counts, and its value. The command line wins over the variables.
+func (s *Place) choose(snapshot string) (flag, value string, _ error) {
+	var rival string
+	for i, text := range []string{s.from, snapshot, s.backupTo, s.Server.BackupDir, s.Server.BackupS3Bucket} {
+		switch name := namingFlags[i]; {
+		case text == "":
+		case flag == "" || s.flags.Overrides(name, flag):
+			flag, value, rival = name, text, ""
+		case !s.flags.Overrides(flag, name):
+			rival = name
+		}
+	}
+	switch {
+	case s.from == "" && s.flags.Given("from") && !s.EmptyIsNone: // an unset shell variable must not select the server's backup
+		return "", "", command.UsageError("--from must not be empty")
+	case rival != "":
+		return "", "", command.UsageError("--%s and --%s cannot be used together: give only one", flag, rival)
+	case flag != "" && flag != "backup-dir" && flag != "backup-s3-bucket" && s.prefixCounts(flag):
+		return "", "", command.UsageError("--backup-s3-prefix is for --backup-s3-bucket: put the prefix into the URL of --%s", flag)
+	}
+	return flag, value, nil
+}
+
+// prefixCounts reports whether --backup-s3-prefix is set, and another flag does not override it.
+func (s *Place) prefixCounts(other string) bool {
+	return s.Server.BackupS3Prefix != "" && !s.flags.Overrides(other, "backup-s3-prefix")
+}
+
+// require returns a usage error unless the flags and variables name exactly one place. It leaves only that place in the options.
+func (s *Place) require() error {
+	flag, value, err := s.choose("")
+	if err != nil {
+		return err
+	}
+	o := &s.Server
+	overridden := flag != "backup-s3-bucket" && (o.BackupS3Bucket != "" || s.flags.InEnviron("backup-to"))
+	switch flag {
+	case "backup-dir":
+		o.BackupS3Bucket = ""
+	case "backup-s3-bucket":
+		o.BackupDir = ""
+	default:
+		o.BackupDir, o.BackupS3Bucket, o.BackupS3Prefix = "", "", ""
+		if err := o.SetBackupPlace(value); err != nil {
+			return command.AsUsage(err)
+		}
+	}
+	if overridden && o.BackupDir != "" && s.flags.FirstGiven("backup-s3-sse", "backup-s3-sse-kms-key-id") == "" {
+		o.BackupS3SSE, o.BackupS3SSEKMSKeyID = "", ""
+	}
+	if err := o.ValidateBackupTarget(); err != nil {
+		return command.AsUsage(err)
+	}
+	s.warnWithoutBucket(s.placeName())
+	return nil
+}
+
+// warnWithoutBucket warns of the flags for a bucket if name is a path. Releases have accepted them.
+func (s *Place) warnWithoutBucket(name string) {
+	for _, flag := range slices.Concat([]string{"backup-s3-prefix"}, BucketFlags) {
+		if !source.InBucket(name) && s.flags.Given(flag) {
+			s.flags.Program.Warn("--"+flag, "has no effect without a bucket")
+		}
+	}
+}
+
+func (s *Place) placeName() string {
+	return cmp.Or(s.Server.BackupDir, backup.Scheme+s.Server.BackupS3Bucket+"/"+s.Server.BackupS3Prefix)
+}
+
+// Open returns the place that the flags name. It creates no directory.
+func (s *Place) Open() (source.Place, error) {
+	if flag, _, err := s.choose(""); flag == "" && err == nil && s.reads {
+		return nil, command.UsageError("name the place with --from: a directory, or s3://BUCKET/PREFIX")
+	}
+	if info, err := os.Stat(s.from); err == nil && !info.IsDir() {
+		return nil, command.UsageError("%s is a file: give its directory. keelson snapshot status checks one snapshot", s.from)
+	}
+	if err := s.require(); err != nil {
+		return nil, err
+	}
+	return source.OpenPlace(s.Access(s.placeName()))
+}
+
+// Access returns the options that read a path or a URL.
+func (s *Place) Access(name string) source.Options {
+	p := s.flags.Program
+	var printing sync.Mutex
+	var reasons reminder.Reminder
+	return source.Options{
+		Name: name, S3: server.BackupS3(s.Server, p.Getenv), Identities: s.Identities, Machine: p.Machine,
+		Warn: func(err error) {
+			printing.Lock()
+			defer printing.Unlock()
+			if reasons.Due(err.Error()) {
+				fmt.Fprintln(p.Stderr, "keelson: warning:", printable.Escape(err.Error()))
+			}
+		},
+	}
+}
+
+// Identities returns the secret keys, or nil without --backup-identity-file. It reads the file only once, because it may be a pipe.
+func (s *Place) Identities() (_ []age.Identity, err error) {
+	if s.keys == nil {
+		s.keys, err = agekeys.Identities(s.Server.BackupIdentityFile)
+	}
+	return s.keys, err
+}
+
+// IdentitiesText returns the secret keys as lines, for a host.
+func (s *Place) IdentitiesText() (text string, _ error) {
+	keys, err := s.Identities()
+	for _, key := range keys {
+		text += fmt.Sprintln(key)
+	}
+	return text, err
+}
+
+// recipientsFlag is the flag.Value of --backup-recipient. The keys on the command line add up, and replace those of the variable.
+type recipientsFlag struct {
+	list      *[]string
+	inherited bool // the list is that of the variable
+}
+
+func (r *recipientsFlag) String() string {
+	if r.list == nil {
+		return ""
+	}
+	return strings.Join(*r.list, ",")
+}
+
+// Set accepts anything, because package flag would print a refused value, which may be a secret key.
+func (r *recipientsFlag) Set(value string) error {
+	if r.inherited {
+		*r.list, r.inherited = nil, false
+	}
+	*r.list = append(*r.list, value)
+	return nil
+}

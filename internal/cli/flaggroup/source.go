@@ -1,0 +1,124 @@
+package flaggroup
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/past/source"
+)
+
+// sourceHelp says what --from takes.
+const sourceHelp = "a snapshot file, a backup directory, or s3://BUCKET/PREFIX"
+
+// Source holds the flags that name the past of a store.
+type Source struct {
+	Place
+	// Store may come from a variable.
+	Store, Timeline string
+
+	snapshot string
+	skipHash bool
+}
+
+// Define defines --from, and the flags that go with it.
+func (s *Source) Define(f *command.Flags) {
+	f.Under("Flags of a source", func() {
+		s.defineFrom(f, "--from SOURCE", sourceHelp)
+		s.DefineChoice(f, "the timeline; the newest that has the moment if not given")
+		s.DefineSkipHash(f)
+	})
+	f.Under(command.OtherSpellings, func() { f.Own("--snapshot FILE", "the same as --from, for a snapshot only", &s.snapshot) })
+}
+
+// DefineChoice defines the flags that name a continuous backup within a place. The argument is the help of --timeline.
+func (s *Source) DefineChoice(f *command.Flags, timeline string) {
+	f.Server("--backup-store ID", "the store, if the place has several. keelson backup list shows them", &s.Store)
+	f.Own("--timeline ID", timeline, &s.Timeline)
+}
+
+// DefineSkipHash defines --skip-hash-check.
+func (s *Source) DefineSkipHash(f *command.Flags) {
+	f.Own("--skip-hash-check", "do not check a snapshot's sha256. Needed for files without one, such as member/snap/db", &s.skipHash)
+}
+
+// Given reports whether the command line names a source. A variable does not count: it may be meant for the server.
+func (s *Source) Given() bool {
+	return slices.ContainsFunc(namingFlags, func(name string) bool {
+		return s.flags.Given(name) && (name != "from" || s.from != "" || !s.EmptyIsNone)
+	})
+}
+
+// Refuse is for a run without a source. It returns a usage error if a flag would be ignored. The arguments are those that the caller uses.
+func (s *Source) Refuse(used ...string) error {
+	for _, name := range slices.Concat([]string{"backup-s3-prefix", "backup-identity-file", "backup-store", "timeline", "skip-hash-check"}, BucketFlags) {
+		if s.flags.Given(name) && !slices.Contains(used, name) {
+			return command.UsageError("--%s is for a continuous backup or a snapshot: give --from too", name)
+		}
+	}
+	return nil
+}
+
+// Options returns the source that the flags and variables name. It refuses moments that this source is known to lack.
+func (s *Source) Options(moments ...source.Moment) (o source.Options, _ error) {
+	switch flag, name, err := s.choose(s.snapshot); {
+	case err != nil:
+		return o, err
+	case s.flags.Given("snapshot") && s.snapshot == "":
+		return o, command.UsageError("--snapshot must not be empty")
+	case flag == "":
+		return o, command.UsageError("name the backup with --from: " + sourceHelp)
+	case flag == "snapshot":
+		o = s.Named(name)
+		o.Kind = source.Snapshot
+	case flag == "from" || flag == "backup-to":
+		s.warnWithoutBucket(name)
+		o = s.Named(name)
+	default:
+		if err := s.require(); err != nil {
+			return o, err
+		}
+		o = s.Named(s.placeName())
+		o.Kind = source.Continuous
+	}
+	return o, o.Check(moments...)
+}
+
+// Named returns the options for a source whose name comes from elsewhere.
+func (s *Source) Named(name string) source.Options {
+	o := s.Access(name)
+	o.Timeline = s.Timeline
+	o.Hash = etcdfile.Options{NeedHash: !s.skipHash, SkipHash: s.skipHash}
+	if s.flags.Given("backup-store") {
+		o.Store = s.Store
+	} else {
+		o.DefaultStore = s.Store
+	}
+	return o
+}
+
+// FindSource opens a source, and prints its notes. The caller must close it.
+func FindSource(ctx context.Context, p *command.Program, o source.Options) (*source.Source, error) {
+	p.Progress().Set("reading " + printable.Name(o.Name))
+	defer p.Progress().Clear()
+	from, err := source.Find(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	p.Note(from.Notes...)
+	return from, nil
+}
+
+// NoteNewerSnapshot is for a command that reads the newest moment without asking. It says so if a snapshot is newer still.
+func NoteNewerSnapshot(ctx context.Context, p *command.Program, from *source.Source, at source.Moment) {
+	if at != (source.Moment{}) {
+		return
+	}
+	// Other errors either do not concern the moment, or come again when it is opened.
+	if newer, ok := errors.AsType[*source.NewerSnapshotError](from.CheckNewest(ctx)); ok {
+		p.Note("warning: " + newer.Error() + ". To read that snapshot, give it as --from.")
+	}
+}

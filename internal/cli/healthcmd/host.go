@@ -1,0 +1,153 @@
+package healthcmd
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/usage/health"
+	"github.com/keelson-io/keelson/internal/usage/top"
+)
+
+const (
+	// hostAnswerTime is how long a host has for its answer, after its checks.
+	hostAnswerTime = 10 * time.Second
+	// namedStores is how many further stores the screen names for one condition.
+	namedStores = 8
+)
+
+// hostStatus is what "keelson status" prints about a host. Scripts read its JSON.
+type hostStatus struct {
+	Well bool `json:"well"`
+	// Error says why the host has not answered.
+	Error         string              `json:"error,omitempty"`
+	Machine       string              `json:"machine"`
+	Stores        int                 `json:"stores"`
+	Loaded        int                 `json:"loaded"`
+	LoadedBytes   int64               `json:"loaded_bytes"`
+	FreeDiskBytes *int64              `json:"free_disk_bytes,omitempty"`
+	Conditions    []top.HostCondition `json:"conditions"`
+	Notes         []string            `json:"notes,omitempty"`
+	// Backups has the oldest of each kind among the loaded stores. BackedUp counts the others whose continuous backup is complete.
+	Backups  []backupStatus `json:"backups,omitempty"`
+	BackedUp *int64         `json:"backed_up,omitempty"`
+}
+
+// askHost returns the status of a host. If socket is "", it connects to the endpoints.
+func (c *statusCommand) askHost(ctx context.Context, socket string) *hostStatus {
+	client := &flaggroup.Host{Client: c.client, Socket: socket}
+	list, err := checkHost(ctx, client)
+	if err != nil {
+		return &hostStatus{Error: rpctext.Plain(err.Error()), Machine: client.Machine, Conditions: []top.HostCondition{}}
+	}
+	s := &hostStatus{Machine: client.Machine, Stores: len(list.Stores), Conditions: top.HostConditions(list, client.HostFlags())}
+	for _, store := range list.Stores {
+		if store.Use.GetLoaded() {
+			s.Loaded++
+			s.LoadedBytes += store.Use.Bytes
+		}
+	}
+	if list.Host == nil {
+		s.Notes = append(s.Notes, "The host runs an older Keelson, which reports only some conditions. See keelson store list.")
+		return s
+	}
+	s.FreeDiskBytes = list.Host.FreeDiskBytes
+	s.BackedUp = list.Host.BackedUp
+	for _, kind := range slices.Sorted(maps.Keys(list.Host.BackupAgeSeconds)) {
+		age := list.Host.BackupAgeSeconds[kind]
+		s.Backups = append(s.Backups, backupStatus{Kind: kind, AgeSeconds: &age})
+	}
+	s.Well = !slices.ContainsFunc(s.Conditions, func(c top.HostCondition) bool { return c.Severity != condition.Advice })
+	return s
+}
+
+func checkHost(ctx context.Context, client *flaggroup.Host) (*adminpb.StoreListResponse, error) {
+	conn, err := client.ConnectHost(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout()+hostAnswerTime)
+	defer cancel()
+	return adminpb.NewStoresClient(conn).List(ctx, &adminpb.StoreListRequest{Applied: true, CheckMs: client.SurveyTimeout().Milliseconds()})
+}
+
+func (s *hostStatus) print(p *command.Program) error {
+	if err := p.Result(s, s.String()); err != nil || s.Well {
+		return err
+	}
+	return command.ErrReported
+}
+
+// String returns the screen. A condition that many stores have stands once.
+func (s *hostStatus) String() string {
+	var b strings.Builder
+	if s.Error != "" {
+		b.WriteString("The host has not told its state:\n" + s.Error)
+	} else {
+		fmt.Fprintf(&b, "The host on %s has loaded %d of %s, with %s.", s.Machine, s.Loaded, units.Count(s.Stores, "store"), display.Bytes(s.LoadedBytes))
+	}
+	if s.FreeDiskBytes != nil {
+		fmt.Fprintf(&b, " Its disk has %s free.", display.Bytes(*s.FreeDiskBytes))
+	}
+	b.WriteString("\n")
+	for _, backup := range s.Backups {
+		fmt.Fprintf(&b, "The oldest %s backup of a loaded store is %s old.\n", backup.Kind, units.Roughly(time.Duration(*backup.AgeSeconds)*time.Second))
+	}
+	if unloaded := s.Stores - s.Loaded; s.BackedUp != nil && unloaded > 0 {
+		fmt.Fprintf(&b, "The continuous backup is known to be complete for %d of %s.\n", min(*s.BackedUp, int64(unloaded)), units.Count(unloaded, "unloaded store"))
+	}
+	sum := storeStatus{Well: s.Well}
+	for _, group := range grouped(s.Conditions) {
+		c := group[0]
+		line := conditionLine{Entry: health.Entry{Name: c.Name, Severity: c.Severity, Since: c.Since, Text: c.Text, Remedy: c.Remedy}, Line: c.Command}
+		sum.Conditions = append(sum.Conditions, line)
+		if c.Store != "" {
+			line.Name += condition.Name(" in the store " + c.Store)
+		}
+		b.WriteString("\n" + line.text(false) + alsoIn(group[1:]))
+	}
+	b.WriteString("\n")
+	for _, note := range s.Notes {
+		b.WriteString(note + "\n")
+	}
+	return printable.Escape(b.String() + sum.verdict())
+}
+
+// grouped puts the stores' conditions of one name together.
+func grouped(all []top.HostCondition) (groups [][]top.HostCondition) {
+	for _, c := range all {
+		i := slices.IndexFunc(groups, func(g []top.HostCondition) bool { return g[0].Name == c.Name && g[0].Store != "" && c.Store != "" })
+		if i < 0 {
+			groups = append(groups, []top.HostCondition{c})
+		} else {
+			groups[i] = append(groups[i], c)
+		}
+	}
+	return groups
+}
+
+func alsoIn(others []top.HostCondition) string {
+	if len(others) == 0 {
+		return ""
+	}
+	var names []string
+	for _, c := range others[:min(len(others), namedStores)] {
+		names = append(names, c.Store)
+	}
+	if more := len(others) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
+	}
+	return "  Also in " + strings.Join(names, ", ") + ". -w json has each.\n"
+}

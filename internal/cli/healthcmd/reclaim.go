@@ -1,0 +1,68 @@
+package healthcmd
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/usage/reclaim"
+)
+
+// Reclaim is "keelson reclaim".
+var Reclaim = &command.Command{
+	Name:    "reclaim",
+	Brief:   "free space",
+	Summary: "Free the space of old versions, and let a full store write again.",
+	Examples: [2]string{
+		"keelson reclaim --dry-run",
+		"keelson reclaim --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
+	},
+	Usage: []string{"[flags]"},
+	Details: `The command compacts the store, defragments one member at a time, and disarms the alarm NOSPACE if there is room. It deletes
+no live key. It leaves the last five minutes of history to the watchers, unless they take too much space. It needs the role root.
+
+The exit code is 1 if a member is left out, or if a condition of space remains. The command then says what would end it.`,
+	NewRunner: func() command.Runner { return new(reclaimCommand) },
+}
+
+type reclaimCommand struct {
+	client flaggroup.Client
+	dryRun bool
+	upTo   int64
+}
+
+func (c *reclaimCommand) Define(f *command.Flags) {
+	f.Own("--up-to REVISION", "compact up to this revision, however recent it is, and no further", &c.upTo)
+	f.DryRun("say what would be done", &c.dryRun)
+	f.Output("one object, with sizes in bytes")
+	c.client.Bulk = true
+	c.client.FindsLocal = true
+	c.client.UsualTimeout = reclaim.DefaultTimeout.String()
+	c.client.Define(f)
+}
+
+func (c *reclaimCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if p.Flags.Given("up-to") && c.upTo < 1 {
+		return command.UsageError("--up-to must be at least 1")
+	}
+	servers, err := c.client.Survey()
+	if err != nil {
+		return err
+	}
+	o := reclaim.Options{Servers: servers, DryRun: c.dryRun, UpTo: c.upTo, Timeout: c.client.CommandTimeout}
+	if command.IsTerminal(p.Stderr) {
+		o.Progress = func(step string) { p.Note(step + "…") }
+	}
+	result, err := reclaim.Run(ctx, o)
+	if err != nil && c.client.MayBeAdministrator(err.Error()) {
+		return fmt.Errorf("%w. With an administrator's certificate of a host, use 'keelson store reclaim NAME'", err)
+	}
+	if err != nil {
+		return err
+	}
+	if err := p.Result(result, result.String()); err != nil || result.Done {
+		return err
+	}
+	return command.ErrReported
+}

@@ -1,0 +1,102 @@
+package healthcmd
+
+import (
+	"context"
+	"errors"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/usage/top"
+)
+
+// Status is "keelson status".
+var Status = &command.Command{
+	Name:    "status",
+	Brief:   "is it well? What to do",
+	Summary: "Say whether a store is well, and what to do if it is not.",
+	Examples: [2]string{
+		"keelson status",
+		"keelson status --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
+	},
+	Usage: []string{"[flags]"},
+	Details: `The command prints the members, the size against the quota, the free disk, the age of the backup, and each condition with
+its remedy. It asks all members, and needs no majority. docs/conditions.md lists the conditions.
+
+The exit code is 0 if all members have answered and all is well, and 1 otherwise. Advice, such as a missing backup, does not count.`,
+	Synonyms:  []string{"health", "doctor"},
+	NewRunner: func() command.Runner { return new(statusCommand) },
+}
+
+type statusCommand struct {
+	report string
+	client flaggroup.Client
+	socket string
+}
+
+func (c *statusCommand) Define(f *command.Flags) {
+	f.Server("--admin-socket PATH", "show the 'keelson host' that has this socket, and all its stores. So does an administrator's certificate", &c.socket)
+	f.Output("one object, with sizes in bytes", command.FormatTable)
+	f.Own("--report FILE", "also write a new .tar.gz for a bug report: versions, flags, conditions, metrics and profiles", &c.report)
+	c.client.UsualTimeout = "--dial-timeout"
+	c.client.FindsLocal = true
+	c.client.Define(f)
+}
+
+func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	switch onHost, err := c.client.UsesSocket(c.socket); {
+	case err != nil:
+		return err
+	case onHost:
+		return c.runOnHost(ctx, p, c.socket)
+	case p.Flags.Given("report") && (c.report == "" || c.report == "-"):
+		return command.UsageError("--report needs the name of a new file, such as report.tar.gz")
+	}
+	s, err := c.collect(ctx)
+	if host, found := errors.AsType[flaggroup.HostError](err); found {
+		return c.runOnHost(ctx, p, host.Socket)
+	}
+	if err != nil {
+		return err
+	}
+	if c.client.MayBeAdministrator(s.Error) {
+		switch host := c.askHost(ctx, ""); {
+		case host.Error != "":
+		case c.report != "":
+			return errReportOfHost
+		default:
+			return host.print(p)
+		}
+	}
+	if c.report != "" {
+		return c.printWithReport(ctx, p, s)
+	}
+	if err := p.Result(s, s.String()); err != nil || s.Well {
+		return err
+	}
+	return command.ErrReported
+}
+
+var errReportOfHost = command.UsageError("--report is for a server, or for one store of a host. For the host, send its log and the output of 'keelson status -w json'")
+
+func (c *statusCommand) runOnHost(ctx context.Context, p *command.Program, socket string) error {
+	if p.Flags.Given("report") {
+		return errReportOfHost
+	}
+	return c.askHost(ctx, socket).print(p)
+}
+
+// collect asks the servers. If none answers, that is a status too.
+func (c *statusCommand) collect(ctx context.Context) (*storeStatus, error) {
+	c.client.NeedsLeaderToLogIn = true
+	o, err := c.client.Survey()
+	if err != nil {
+		return statusIfWaiting(&c.client, err)
+	}
+	collector := top.NewCollector(o.WithOlderServers())
+	defer collector.Close()
+	overviews, servers, err := collector.Overviews(ctx)
+	if err != nil {
+		return explainSilence(&c.client, unanswered(err)), ctx.Err()
+	}
+	return newStatus(overviews, servers, o.Flags), nil
+}

@@ -1,0 +1,182 @@
+package keycmd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/usage/top"
+)
+
+// Top is "keelson top".
+var Top = &command.Command{
+	Name:    "top",
+	Brief:   "who writes, what fills up",
+	Summary: "Show what fills the store and who writes to it, and say what to do about it.",
+	Examples: [2]string{
+		"keelson top",
+		"keelson top /registry/events/ --once",
+	},
+	Usage: []string{"[PREFIX] [flags]"},
+	Details: `The command finds the store's other servers, and adds them up. On a terminal it is a live view: 1 to 5 choose a tab, Enter
+opens a prefix, the left arrow goes back, and q quits. Otherwise it prints one table. Give a row's prefix as PREFIX to look
+into it.
+
+With --admin-socket, or an administrator's certificate, it shows the stores of a 'keelson host' by size, writes and
+connections.`,
+	MaxArgs:   1,
+	NewRunner: func() command.Runner { return new(topCommand) },
+}
+
+const (
+	maxTopLimit    = 1000
+	minTopInterval = 100 * time.Millisecond
+)
+
+type topCommand struct {
+	client     flaggroup.Client
+	query      top.Query
+	once, json bool
+	html       string
+	socket     string
+	interval   time.Duration
+	flags      *command.Flags
+}
+
+func (c *topCommand) Define(f *command.Flags) {
+	c.flags = f
+	c.interval = 2 * time.Second
+	flaggroup.DefinePrefix(f)
+	f.Own("--once", "print one table, also on a terminal", &c.once)
+	f.Own("--html FILE", "write the report as one page that needs no other file. It has no values. -: the standard output", &c.html)
+	f.Own("--limit N", "the rows of each list, at most 1000. If not given: what fits the terminal, or 10; 20 with --html", &c.query.Limit)
+	f.Own("--window DURATION", "average the rates over this time, from 30s to 5m. If not given: 30s, or 5m while an alarm is raised", &c.query.Window)
+	f.Own("--interval DURATION", "the pause between two updates of the live view; 2s if not given", &c.interval)
+	f.Server("--admin-socket PATH", "show the stores of the 'keelson host' that has this socket", &c.socket)
+	f.Output("one object, with sizes in bytes. table is the same as --once", command.FormatTable)
+	c.client.UsualTimeout = "--dial-timeout"
+	c.client.FindsLocal = true
+	c.client.Define(f)
+}
+
+func (c *topCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	c.json = p.WantsJSON()
+	c.once = c.once || p.Flags.Format == command.FormatTable
+	if err := c.check(args); err != nil {
+		return err
+	}
+	switch local, err := c.client.UsesSocket(c.socket); {
+	case err != nil:
+		return err
+	case local:
+		return c.showStores(ctx, p, c.socket)
+	}
+	decoder := display.NewDecoder()
+	defer decoder.Close()
+	o, err := c.client.Survey()
+	if host, ok := errors.AsType[flaggroup.HostError](err); ok {
+		return c.showStores(ctx, p, host.Socket)
+	}
+	if err != nil {
+		return err
+	}
+	decoder.Timeout = min(decoder.Timeout, o.Timeout)
+	o.Decode = decoder.Decode
+	collector := top.NewCollector(o)
+	defer collector.Close()
+
+	window, live := c.screen(p)
+	switch {
+	case c.query.Limit > 0:
+	case live:
+		c.query.Limit = 200
+	case c.html != "":
+		c.query.Limit = 20
+	default:
+		c.query.Limit = 10
+	}
+	report, err := collector.Collect(ctx, c.query)
+	// An administrator's certificate leads to a server without etcd's services.
+	if err != nil && c.client.MayBeAdministrator(err.Error()) {
+		if hostErr := c.showStores(ctx, p, ""); !errors.As(hostErr, new(errNoHost)) {
+			return hostErr
+		}
+	}
+	switch {
+	case err != nil:
+		return err
+	case c.html != "":
+		return c.writePage(p, report)
+	case c.json:
+		return display.WriteJSON(p.Stdout, report)
+	case live:
+		err := top.Live{Collector: collector, Query: c.query, Interval: c.interval, NoColor: p.Getenv("NO_COLOR") != ""}.Run(ctx, report)
+		if !errors.Is(err, top.ErrNoTerminal) {
+			return err
+		}
+		fmt.Fprintf(p.Stderr, "keelson: top: %v\n", err)
+	}
+	return top.WriteTable(p.Stdout, report, window)
+}
+
+// screen returns the size that a table should have, and reports whether to show the live view instead.
+func (c *topCommand) screen(p *command.Program) (window top.Window, live bool) {
+	file, _ := p.Stdout.(*os.File)
+	terminal := file != nil && term.IsTerminal(int(file.Fd()))
+	if terminal && c.query.Limit == 0 {
+		window.Width, window.Height, _ = term.GetSize(int(file.Fd())) // an unknown size is no limit
+	}
+	return window, terminal && !c.once && !c.json && c.html == "" && !slices.Contains([]string{"", "dumb"}, p.Getenv("TERM"))
+}
+
+func (c *topCommand) check(args []string) error {
+	switch f := c.flags; {
+	case f.Given("limit") && (c.query.Limit < 1 || c.query.Limit > maxTopLimit):
+		return command.UsageError("--limit must be between 1 and %d", maxTopLimit)
+	case f.Given("window") && (c.query.Window < top.MinWindow || c.query.Window > top.MaxWindow):
+		return command.UsageError("--window must be between 30s and 5m")
+	case f.Given("html") && (c.html == "" || strings.HasPrefix(c.html, "--")):
+		return command.UsageError("--html needs the name of a file")
+	case c.html != "" && c.json:
+		return command.UsageError("--html and --json exclude each other")
+	case f.Given("interval") && (c.once || c.json || c.html != ""):
+		return command.UsageError("--interval is for the live view: leave it out with --once, --json and --html")
+	case c.interval < minTopInterval:
+		return command.UsageError("--interval must be at least %v", minTopInterval)
+	case len(args) == 1:
+		c.query.Prefix = top.Name(args[0])
+	}
+	if c.html != "" {
+		c.query.Below = 2
+	}
+	return nil
+}
+
+func (c *topCommand) writePage(p *command.Program, report *top.Report) error {
+	if c.html == "-" {
+		return top.WriteHTML(p.Stdout, report)
+	}
+	var page bytes.Buffer
+	if err := top.WriteHTML(&page, report); err != nil {
+		return err
+	}
+	if err := os.WriteFile(c.html, page.Bytes(), 0o600); err != nil {
+		return err
+	}
+	for _, note := range report.Notes {
+		fmt.Fprintln(p.Stderr, note)
+	}
+	_, err := fmt.Fprintf(p.Stdout, "Wrote %s. It has the names of keys and clients, and no values.\n", printable.Name(c.html))
+	return err
+}

@@ -1,0 +1,48 @@
+package keycmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/usage/top"
+)
+
+// errNoHost wraps the error of a connection that does not lead to the admin service of a host.
+type errNoHost struct{ error }
+
+// showStores shows the stores of a host. If socket is "", it connects to the endpoints.
+func (c *topCommand) showStores(ctx context.Context, p *command.Program, socket string) error {
+	client := &flaggroup.Host{Client: c.client, Socket: socket}
+	conn, err := client.ConnectHost(ctx)
+	if err != nil {
+		return errNoHost{err}
+	}
+	defer conn.Close()
+	if c.query.Prefix != "" || c.html != "" || c.flags.Given("window") {
+		return command.UsageError("a PREFIX, --html and --window are for one store: connect with a certificate of that store")
+	}
+	stores := &top.Stores{Client: adminpb.NewStoresClient(conn), Machine: top.Name(client.Machine), Timeout: c.client.SurveyTimeout()}
+	stores.Flags = client.HostFlags()
+	if c.flags.Given("limit") {
+		stores.Limit = c.query.Limit
+	}
+	report, err := stores.Collect(ctx)
+	switch _, live := c.screen(p); {
+	case err != nil:
+		return err
+	case c.json:
+		return display.WriteJSON(p.Stdout, report)
+	case live:
+		err := stores.Run(ctx, report, c.interval)
+		if !errors.Is(err, top.ErrNoTerminal) {
+			return err
+		}
+		fmt.Fprintf(p.Stderr, "keelson: top: %v\n", err)
+	}
+	return stores.WriteTable(p.Stdout, report)
+}

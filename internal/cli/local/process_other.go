@@ -1,0 +1,21 @@
+//go:build !linux
+
+package local
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"net"
+	"os"
+)
+
+// Only Linux has nameplates, so these functions are never reached.
+
+func ownerOf(fs.FileInfo) int { return -1 }
+
+func (p *process) open(string, int) (*os.File, error) { return nil, errors.ErrUnsupported }
+
+func (p *process) dialUnix(context.Context, string) (net.Conn, error) {
+	return nil, errors.ErrUnsupported
+}

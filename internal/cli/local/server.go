@@ -1,0 +1,106 @@
+package local
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/nameplate"
+	"github.com/keelson-io/keelson/internal/base/printable"
+)
+
+// Server is a server or a host on this machine.
+type Server struct {
+	nameplate.Text
+	process *process
+}
+
+func (s *Server) String() string {
+	kind := "server"
+	if s.Host {
+		kind = "host"
+	}
+	return fmt.Sprintf("the %s %s (process %d)", kind, printable.Name(s.Name), s.process.pid)
+}
+
+// Waits reports whether the server has no client port yet.
+func (s *Server) Waits() bool { return len(s.Endpoints) == 0 }
+
+// Endpoint returns the URL that Dial connects to, or will once the server serves.
+func (s *Server) Endpoint() string {
+	urls := s.Endpoints
+	if s.Waits() {
+		urls = s.ClientURLs
+	}
+	if len(urls) == 0 {
+		return ""
+	}
+	scheme, address := split(slices.MinFunc(urls, func(a, b string) int { return rank(a) - rank(b) }))
+	return scheme + "://" + address
+}
+
+// rank puts the URLs without TLS first, because they need no certificate. Among equals, the loopback address comes first.
+func rank(url string) (n int) {
+	if secure(url) {
+		n += 2
+	}
+	if _, address := split(url); !strings.HasPrefix(address, "127.0.0.1:") {
+		n++
+	}
+	return n
+}
+
+// Address returns Endpoint without its scheme.
+func (s *Server) Address() string {
+	_, address := split(s.Endpoint())
+	return address
+}
+
+// Secure reports whether Endpoint has TLS.
+func (s *Server) Secure() bool { return secure(s.Endpoint()) }
+
+// Flag returns the flag that names the server, for a shell.
+func (s *Server) Flag() string {
+	flag := "--endpoints=" + s.Endpoint()
+	if s.Host {
+		flag = "--admin-socket=" + s.Address()
+	}
+	return printable.Escape(condition.Command(flag))
+}
+
+// Dial connects to Endpoint, under rule 2. It has the signature of a dialer of gRPC, and ignores the address.
+func (s *Server) Dial(ctx context.Context, _ string) (net.Conn, error) {
+	if strings.HasPrefix(s.Endpoint(), "unix") {
+		return s.process.dialUnix(ctx, s.Address())
+	}
+	return s.process.dialTCP(ctx, s.Address())
+}
+
+func (s *Server) has(endpoint string) bool {
+	_, wanted := split(endpoint)
+	return slices.ContainsFunc(slices.Concat(s.Endpoints, s.ClientURLs), func(u string) bool {
+		_, address := split(u)
+		return address == wanted
+	})
+}
+
+func secure(url string) bool {
+	scheme, _ := split(url)
+	return scheme == "https" || scheme == "unixs"
+}
+
+// split returns the parts of an endpoint. It replaces localhost and the wildcards with the loopback address.
+func split(endpoint string) (scheme, address string) {
+	scheme, address, ok := strings.Cut(endpoint, "://")
+	if !ok {
+		scheme, address = "http", endpoint
+	}
+	address = strings.TrimRight(address, "/")
+	if host, port, err := net.SplitHostPort(address); err == nil && slices.Contains([]string{"", "localhost", "0.0.0.0", "::"}, host) {
+		address = net.JoinHostPort("127.0.0.1", port)
+	}
+	return scheme, address
+}

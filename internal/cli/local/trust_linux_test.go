@@ -1,0 +1,138 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/base/nameplate"
+	"github.com/keelson-io/keelson/test/child"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// disguise returns a copy of /proc that has only this process. The entries of "other" lead elsewhere.
+func disguise(t *testing.T, other map[string]string) (proc string) {
+	proc = t.TempDir()
+	dir := filepath.Join(proc, strconv.Itoa(os.Getpid()))
+	check(t, os.Mkdir(dir, 0o700))
+	for _, name := range []string{"fd", "status", "ns", "net", "root"} {
+		check(t, os.Symlink(cmp.Or(other[name], "/proc/self/"+name), filepath.Join(dir, name)))
+	}
+	return proc
+}
+
+func TestWhoIsBelieved(t *testing.T) {
+	var plate nameplate.Plate
+	check(t, plate.Show(nameplate.Text{Name: "its own words"}))
+	defer plate.Remove()
+	const stranger = 54321
+	dir, me := t.TempDir(), os.Geteuid()
+	check(t, os.WriteFile(dir+"/status", []byte("Uid:\t54321\t0\t0\t0\nGid:\t1\t1\t1\t1\n"), 0o600))
+	check(t, os.Symlink("net:[1]", dir+"/net"))
+	for name, c := range map[string]struct {
+		other   map[string]string
+		trusted int
+		refusal string
+	}{
+		"the caller's own":            {nil, me, ""},
+		"another user's":              {map[string]string{"status": dir + "/status"}, me, "belongs to the user 54321"},
+		"in a container":              {map[string]string{"ns": dir}, me, "has a network of its own"},
+		"handed over by another user": {map[string]string{"status": dir + "/status"}, stranger, "No server runs"},
+	} {
+		m, err := search(disguise(t, c.other), []int{c.trusted})
+		check(t, err)
+		_, err = m.Only()
+		if text := fmt.Sprint(err); (err == nil) != (c.refusal == "") || !strings.Contains(text, c.refusal) || strings.Contains(text, "own words") {
+			t.Errorf("%s: got the error %v, want %q", name, err, c.refusal)
+		}
+	}
+}
+
+func TestUpdateIsSeenWholeAndOnce(t *testing.T) {
+	var plate nameplate.Plate
+	check(t, plate.Show(nameplate.Text{}))
+	defer plate.Remove()
+	ctx, stop := context.WithCancel(t.Context())
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	defer stop()
+	writer.Go(func() {
+		for i := 0; ctx.Err() == nil; i++ {
+			if err := plate.Show(nameplate.Text{Reason: strings.Repeat("x", i%9*1000)}); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	proc := disguise(t, nil)
+	for range 200 {
+		m, err := Search(proc)
+		check(t, err)
+		_, err = m.Only()
+		check(t, err)
+	}
+}
+
+func TestOnlyItsOwnSockets(t *testing.T) {
+	processOf := func(pid int) *process {
+		return &process{pid: pid, dir: "/proc/" + strconv.Itoa(pid), uid: os.Geteuid()}
+	}
+	self, other := processOf(os.Getpid()), processOf(child.Run(t, exec.Command("sleep", "600")).Pid())
+	dir := t.TempDir()
+	for _, c := range []struct{ scheme, network, address string }{
+		{"http", "tcp", "127.0.0.1:0"}, {"http", "tcp", ":0"}, {"unix", "unix", dir + "/s"}, {"unix", "unix", "@" + dir},
+	} {
+		l, err := net.Listen(c.network, c.address)
+		check(t, err)
+		defer l.Close()
+		text := nameplate.Text{Endpoints: []string{c.scheme + "://" + l.Addr().String()}}
+		conn, err := (&Server{text, self}).Dial(t.Context(), "")
+		check(t, err)
+		conn.Close()
+		if _, err := (&Server{text, other}).Dial(t.Context(), ""); !errors.Is(err, errNotListening) {
+			t.Errorf("%s: got the error %v for the socket of another process", c.address, err)
+		}
+	}
+}
+
+func TestOnlyItsOwnFiles(t *testing.T) {
+	dir := t.TempDir()
+	root := dir + "/root"
+	check(t, errors.Join(
+		os.Mkdir(root, 0o755), os.Chmod(root, 0o755), syscall.Mkfifo(root+"/pipe", 0o600),
+		os.WriteFile(root+"/inside", []byte("a"), 0o640), os.WriteFile(dir+"/outside", []byte("b"), 0o644),
+		os.Symlink("inside", root+"/link"), os.Symlink(dir+"/outside", root+"/absolute"), os.Symlink("../outside", root+"/relative"),
+	))
+	p := &process{dir: dir, uid: os.Geteuid()}
+	for path, want := range map[string]string{"/inside": "a", "/link": "a", "/absolute": "", "/relative": "", "/../outside": "", "/pipe": ""} {
+		if got, err := readFile(p, path, os.ReadFile); string(got) != want || (err == nil) != (want != "") {
+			t.Errorf("%s: got %q and the error %v, want %q", path, got, err, want)
+		}
+	}
+	p = &process{dir: dir, uid: 54321, gid: 54321}
+	if _, err := readFile(p, "/inside", os.ReadFile); !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("got the error %v for a file that the server's user may not read", err)
+	}
+	// Only root can act as another user.
+	check(t, os.Chmod(root+"/inside", 0o640))
+	p.groups = []int{os.Getegid()}
+	if _, err := readFile(p, "/inside", os.ReadFile); (err == nil) != (os.Geteuid() == 0) {
+		t.Errorf("got the error %v for a file of the server's group", err)
+	}
+}

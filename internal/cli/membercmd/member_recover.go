@@ -1,0 +1,125 @@
+package membercmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+)
+
+// MemberRecover is "keelson member recover".
+var MemberRecover = &command.Command{
+	Name:    "member recover",
+	Summary: "Restart a cluster with --peers from one member, after it has lost its majority for good.",
+	Examples: [2]string{
+		"keelson member recover --data-dir /var/lib/keelson --dry-run",
+		"keelson member recover --data-dir /var/lib/keelson",
+	},
+	Usage: []string{"[--data-dir DIR] [--accept-loss] [--dry-run]"},
+	Details: `Run the command beside the running member with the newest data. The members' logs name that member. In Kubernetes:
+
+  kubectl exec POD -- keelson member recover
+
+The member refuses if the cluster can still elect a leader, or if another member that answers has newer data. Otherwise it
+becomes the only member, and the other servers join it. Writes that only the lost members had are gone. If those members
+return with their data, they stop serving as soon as they reach this one.
+
+Without --accept-loss the member also refuses if a backup has newer data, if the backup cannot be read, or if the member is
+superseded. It then says how to go on from the newer data.
+
+The command needs the right to write the data directory, and no password.`,
+	Synonyms:  []string{"recover"},
+	NewRunner: func() command.Runner { return new(memberRecoverCommand) },
+}
+
+// memberOrder has the flags of a command that gives an order through the data directory.
+type memberOrder struct {
+	dataDir string
+	timeout time.Duration
+	dryRun  bool
+}
+
+func (o *memberOrder) Define(f *command.Flags) {
+	o.timeout = 30 * time.Second
+	f.Server("--data-dir DIR", "the running member's data directory; ETCD_DATA_DIR if not given", &o.dataDir)
+	f.Own("--timeout DURATION", "how long to wait for the member's answer; 30s if not given", &o.timeout)
+	f.DryRun("ask the member whether it would obey, say what would be lost", &o.dryRun)
+	f.Output(`"changed"`)
+}
+
+// give returns nil if the server has accepted the order. The error wraps selfmanage.ErrNoServer if nobody has taken it in time.
+func (o *memberOrder) give(ctx context.Context, order selfmanage.Order) error {
+	return o.call(ctx, order.Give)
+}
+
+// preview prints the server's view and the effect of the order, or returns the server's refusal.
+func (o *memberOrder) preview(ctx context.Context, p *command.Program, order selfmanage.Order, effect string) error {
+	var state string
+	err := o.call(ctx, func(ctx context.Context, dataDir string) (err error) {
+		state, err = order.Preview(ctx, dataDir)
+		return err
+	})
+	switch {
+	case errors.Is(err, selfmanage.ErrNoServer):
+		return fmt.Errorf("%w.\nIf one does run there, it is of an older version, which cannot answer --dry-run. Its log says what would be lost", err)
+	case err != nil:
+		return err
+	}
+	return p.Result(map[string]any{"changed": false, "state": state},
+		fmt.Sprintf("The server says: %s.\n%s Nothing was changed.", printable.Escape(state), effect))
+}
+
+// call checks the flags, and runs ask within --timeout.
+func (o *memberOrder) call(ctx context.Context, ask func(ctx context.Context, dataDir string) error) error {
+	switch {
+	case o.dataDir == "":
+		return command.UsageError("give the member's data directory, with --data-dir or ETCD_DATA_DIR")
+	case o.timeout <= 0:
+		return command.UsageError("--timeout must be more than 0")
+	}
+	bounded, cancel := context.WithTimeout(ctx, o.timeout)
+	defer cancel()
+	switch err := ask(bounded, o.dataDir); {
+	case errors.Is(err, selfmanage.ErrNoServer) && ctx.Err() != nil:
+		return errors.New("interrupted: the order is withdrawn, and nothing has changed")
+	case errors.Is(err, selfmanage.ErrNoServer):
+		return fmt.Errorf("%s: %w, so nothing has changed", printable.Name(o.dataDir), err)
+	case err != nil:
+		return errors.New(printable.Escape(err.Error()))
+	}
+	return nil
+}
+
+type memberRecoverCommand struct {
+	memberOrder
+	acceptLoss bool
+}
+
+func (o *memberRecoverCommand) Define(f *command.Flags) {
+	f.Own("--accept-loss", "recover although a backup or another history has writes that this member lacks", &o.acceptLoss)
+	o.memberOrder.Define(f)
+}
+
+func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	order := selfmanage.Recover
+	if o.acceptLoss {
+		order = selfmanage.RecoverWithLoss
+	}
+	if o.dryRun {
+		return o.preview(ctx, p, order, "This would make it the only member, and raise the revision by 1,000,000,000. Writes that it lacks would be lost.")
+	}
+	switch err := o.give(ctx, order); {
+	case errors.Is(err, selfmanage.ErrNoServer):
+		return fmt.Errorf("%w.\nIf the member is stopped, or runs without --peers, start it once with --force-new-cluster instead.\n"+
+			"A server without data cannot recover: use the member with the newest data, or restore a backup", err)
+	case err != nil:
+		return err
+	}
+	return p.Result(map[string]any{"changed": true},
+		"the member has accepted. It now restarts within its process as the only member, and raises the revision by 1,000,000,000.\n"+
+			"The other wanted servers then join by themselves. Follow that in its log, or with keelson member list")
+}

@@ -1,0 +1,220 @@
+package pastcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/node/timemachine"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// At is "keelson at".
+var At = &command.Command{
+	Name:    "at",
+	Brief:   "serve a past moment",
+	Summary: "Serve a past moment as an etcd endpoint, and print the lines for etcdctl and a kube-apiserver.",
+	Examples: [2]string{
+		"keelson at yesterday 14:02 --from /mnt/backups",
+		"keelson at --from snapshot.db",
+	},
+	Usage: []string{"[MOMENT] --from SOURCE [flags]"},
+	Details: `MOMENT is ` + source.MomentForms + `. Without it, or with "latest", the newest moment is served.
+
+The endpoint takes writes, and forgets them at the end. Leases stand still. The backup is only read. Stop with Ctrl-C. Never
+start controllers or kubelets on it: they would act on the real world.
+
+By default it listens on a private unix socket, and asks for no login. On a TCP address the backup's authentication is
+enforced, if it had any. An address beyond loopback needs that authentication, or client certificates.
+
+Of the server's variables, only those that say where the backup is and how to decrypt it are read.`,
+	MaxArgs:   command.AnyNumber,
+	NewRunner: func() command.Runner { return new(atCommand) },
+}
+
+type atCommand struct {
+	moment   source.Moment
+	source   flaggroup.Source
+	server   timemachine.Options
+	tlsFlags []string
+}
+
+func (c *atCommand) Define(f *command.Flags) {
+	c.server = timemachine.Options{Quota: timemachine.DefaultQuota, TLSMinVersion: config.Default().TLSMinVersion}
+	f.Own("--quota-backend-bytes SIZE", "the memory for new writes; 256MiB if not given", units.Size(&c.server.Quota))
+	f.Own("--listen-client-urls LIST", "listen here instead of on a private socket", &c.server.URLs)
+	f.Output("one object with the endpoints, printed when they are ready")
+	c.source.Define(f)
+	f.Under("Flags for an https URL", func() { c.tlsFlags = defineServerTLS(f, &c.server) })
+}
+
+func (c *atCommand) check(f *command.Flags, words []string) (err error) {
+	if len(words) > 0 { // a time may be typed without quotes
+		if c.moment, err = source.ParseMomentOrLatest(strings.Join(words, " "), f.Program.Machine.Now()); err != nil {
+			if _, missing := os.Stat(words[0]); missing == nil || source.InBucket(words[0]) {
+				err = fmt.Errorf("%q is not a moment: give it as --from", words[0])
+			}
+			return command.AsUsage(err)
+		}
+	}
+	if name := f.FirstGiven(c.tlsFlags...); name != "" && !c.server.Secure() {
+		return command.UsageError("--%s would have no effect: give an https URL in --listen-client-urls", name)
+	}
+	if t := c.server.TLS; (t.CRLFile != "" || len(t.AllowedHostnames) > 0) && t.TrustedCAFile == "" && !t.ClientCertAuth {
+		return command.UsageError("--client-crl-file and --client-cert-allowed-hostname would have no effect: give --trusted-ca-file too")
+	}
+	if err := c.server.Validate(); err != nil {
+		return command.AsUsage(err)
+	}
+	return nil
+}
+
+func (c *atCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	if err := c.check(p.Flags, args); err != nil {
+		return err
+	}
+	o, err := c.source.Options(c.moment)
+	if err != nil {
+		return err
+	}
+	// A closed terminal must not leave the private directory with its credentials behind. Under nohup the signal stays ignored.
+	if !signal.Ignored(syscall.SIGHUP) {
+		var stop func()
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
+	if err = c.openAndServe(ctx, p, o); ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+		return errors.New("stopped before the moment was served")
+	}
+	return err
+}
+
+// defineServerTLS defines the server's flags for TLS, and returns their names. They read no variables: those are the real server's.
+func defineServerTLS(f *command.Flags, o *timemachine.Options) (names []string) {
+	define := func(syntax, text string, to any) {
+		f.Own(syntax, text, to)
+		names = append(names, strings.Fields(syntax)[0][len("--"):])
+	}
+	list := func(to *[]string) func(string) error {
+		return func(text string) error {
+			*to = strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' })
+			return nil
+		}
+	}
+	define("--cert-file FILE", "the certificate for https URLs", &o.TLS.CertFile)
+	define("--key-file FILE", "the key of that certificate", &o.TLS.KeyFile)
+	define("--auto-tls", "create a self-signed certificate if none is given", &o.TLS.AutoTLS)
+	define("--trusted-ca-file FILE", "demand a client certificate of these authorities", &o.TLS.TrustedCAFile)
+	define("--client-cert-auth", "take the certificate's common name as the user", &o.TLS.ClientCertAuth)
+	define("--client-crl-file FILE", "a revocation list for client certificates", &o.TLS.CRLFile)
+	define("--client-cert-allowed-hostname LIST", "a client certificate must have one of these host names", list(&o.TLS.AllowedHostnames))
+	define("--cipher-suites LIST", "the cipher suites for TLS 1.2", list(&o.CipherSuites))
+	define("--tls-min-version VERSION", "TLS1.2 or TLS1.3", &o.TLSMinVersion)
+	define("--tls-max-version VERSION", "TLS1.2 or TLS1.3", &o.TLSMaxVersion)
+	return names
+}
+
+func (c *atCommand) openAndServe(ctx context.Context, p *command.Program, o source.Options) (err error) {
+	from, err := flaggroup.FindSource(ctx, p, o)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	flaggroup.NoteNewerSnapshot(ctx, p, from, c.moment)
+	past, err := from.Open(ctx, c.moment)
+	if err != nil {
+		return err
+	}
+	defer past.Close()
+	p.Note(past.Notes...)
+	if past.Inexact != "" {
+		p.Note(past.Inexact + ".")
+	}
+	dir, err := privateDir(os.TempDir())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	c.server.Dir = dir
+	if len(c.server.URLs) == 0 {
+		socketDir := dir
+		if !plainSocketDir.MatchString(dir) {
+			if socketDir, err = privateDir("/tmp"); err != nil {
+				return fmt.Errorf("the path of TMPDIR is too long or too odd for a socket: %w", err)
+			}
+			defer os.RemoveAll(socketDir)
+		}
+		c.server.URLs = config.URLs{{Scheme: "unix", Path: filepath.Join(socketDir, "etcd.sock")}}
+	}
+	return c.serve(ctx, p, past)
+}
+
+// plainSocketDir matches a directory in which a socket's path has at most 103 bytes, and needs no escaping in a URL.
+var plainSocketDir = regexp.MustCompile(`^[\w./-]{1,93}$`)
+
+// privateDir creates a directory that only this user can enter, and returns its absolute path.
+func privateDir(parent string) (dir string, err error) {
+	if parent, err = filepath.Abs(parent); err == nil {
+		dir, err = os.MkdirTemp(parent, "keelson-at-")
+	}
+	if err != nil {
+		return "", fmt.Errorf("make a private directory; set TMPDIR to another place: %w", err)
+	}
+	return dir, nil
+}
+
+// serve serves until ctx ends.
+func (c *atCommand) serve(ctx context.Context, p *command.Program, past *source.State) error {
+	log, err := past.Log(ctx)
+	if err != nil {
+		return err
+	}
+	logger := slog.New(slog.NewTextHandler(p.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	m, err := timemachine.Open(ctx, log, c.server, logger)
+	if err != nil {
+		return err
+	}
+	defer m.Close()
+	guide, err := c.guide(printable.Escape(past.Title), m)
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	ended := make(chan error, 1)
+	go func() { ended <- m.Run(ctx) }()
+	select {
+	case err := <-ended:
+		return cmp.Or(err, ctx.Err())
+	case <-m.Store().Ready():
+	}
+	ready := map[string]any{
+		"endpoints": m.ClientURLs(), "revision": past.At.Revision, "time": display.TimeOrNull(past.At.Time), "login": m.Access.Login, "directory": c.server.Dir,
+	}
+	if p.WantsJSON() {
+		fmt.Fprint(p.Stderr, guide) // for its warnings
+	}
+	if err := p.Result(ready, guide); err != nil {
+		stop()
+		return errors.Join(err, <-ended)
+	}
+	if err := <-ended; err != nil {
+		return err
+	}
+	fmt.Fprintln(p.Stderr, "Stopped. All writes are forgotten.")
+	return nil
+}

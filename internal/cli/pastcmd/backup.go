@@ -1,0 +1,224 @@
+package pastcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/server"
+)
+
+// Backup is "keelson backup".
+var Backup = &command.Command{
+	Name:    "backup",
+	Brief:   "make, list, verify backups",
+	Summary: "Make a backup now.",
+	Examples: [2]string{
+		"keelson backup --backup-to /mnt/backups",
+		"keelson backup --backup-to s3://backups/shop --backup-keep 7 --dry-run",
+	},
+	Usage: []string{"--backup-to PLACE [flags]"},
+	Details: `A backup is a snapshot of a running Keelson or etcd. It is read back after it was stored. Then older backups are removed, if
+a flag says so. A server that makes backups in the same place removes this one by its own rules. Names, places and flags are
+those of --backup-schedule, and the server's KEELSON_BACKUP_* variables count here too.
+
+keelson restore restores it.`,
+	NewRunner: func() command.Runner { return new(backupCommand) },
+}
+
+type backupCommand struct {
+	place      flaggroup.Place
+	client     flaggroup.Client
+	lostQuorum bool // accept a server that may lag behind its cluster
+	dryRun     bool
+}
+
+func (c *backupCommand) Define(f *command.Flags) {
+	c.place.DefineToWrite(f)
+	f.Server("--backup-keep N", "keep the newest N backups", &c.place.Server.BackupKeep)
+	f.Server("--backup-keep-for DURATION", "keep every backup that is not older than this", &c.place.Server.BackupKeepFor)
+	f.Own("--lost-quorum", lostQuorumHelp, &c.lostQuorum)
+	f.DryRun("list the backups that would be removed", &c.dryRun)
+	f.Output("one object")
+	c.client.Bulk = true
+	c.client.Define(f)
+}
+
+func (c *backupCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	place, err := c.place.Open()
+	if err != nil {
+		return err
+	}
+	if c.dryRun {
+		return c.preview(ctx, p, place)
+	}
+	target, err := server.BackupTarget(c.place.Server, p.Getenv)
+	if err != nil {
+		return err
+	}
+	conn, status, err := c.client.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	cluster := status.GetHeader().GetClusterId()
+	before, err := c.listBefore(ctx, p, place, cluster)
+	if err != nil {
+		return err
+	}
+	bar := p.Progress()
+	defer bar.Clear()
+	dir, err := os.MkdirTemp("", "keelson-backup-*")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	path := filepath.Join(dir, "db")
+	if _, err := save(ctx, conn, saveOptions{path: path, lostQuorum: c.lostQuorum, bar: bar}); err != nil {
+		return fmt.Errorf("take a snapshot: %w", err)
+	}
+	s, err := checkedSnapshot(path)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	_ = os.RemoveAll(dir) // the open file stays readable, and a kill now leaves no plain copy
+	bar.Set("storing the backup")
+	m := c.maker(target, cluster)
+	buried := c.markBuried(ctx, target, before, s.Revision)
+	if buried != nil {
+		m.Keep = backup.Keep{} // the place may lack the mark
+	}
+	made, err := m.MakeWatched(ctx, s, 0)
+	bar.Clear()
+	if err != nil {
+		return fmt.Errorf("%s: %w", target, err)
+	}
+	if err := printSnapshots(p, target, made.Backup); err != nil {
+		return err
+	}
+	return c.reportKept(p.Stderr, made, buried)
+}
+
+func (c *backupCommand) maker(target backup.Target, cluster uint64) *backup.Maker {
+	return &backup.Maker{
+		Target: target, Cluster: cluster, Now: c.place.Server.Machine.Now, Recipients: c.place.Server.BackupRecipients,
+		Keep: backup.Keep{Count: c.place.Server.BackupKeep, For: c.place.Server.BackupKeepFor},
+	}
+}
+
+// preview takes no snapshot, and only lists the place.
+func (c *backupCommand) preview(ctx context.Context, p *command.Program, place backup.Target) error {
+	conn, status, err := c.client.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	cluster := status.GetHeader().GetClusterId()
+	revision := status.GetHeader().GetRevision()
+	before, err := c.listBefore(ctx, p, place, cluster)
+	if err != nil {
+		return err
+	}
+	made := c.maker(place, cluster).Preview(before, revision)
+	if err := c.reportKept(p.Stderr, made, c.markBuried(ctx, place, before, revision)); err != nil {
+		return err
+	}
+	text := ""
+	names := []string{}
+	for _, old := range made.Removed {
+		names = append(names, old.Name())
+		text += old.Name() + "\n"
+	}
+	text += fmt.Sprintf("This would back up revision %d to %s, and remove %s. Nothing was changed.", revision, place, units.Count(len(names), "older backup"))
+	return p.Result(map[string]any{"changed": false, "revision": revision, "would_remove": names}, text)
+}
+
+// listBefore returns the cluster's snapshots before the new one is taken. It refuses to end their encryption by mistake.
+func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, target backup.Target, cluster uint64) ([]backup.Backup, error) {
+	all, err := target.List(ctx)
+	if err != nil && c.dryRun && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	if err != nil { // credentials that may not list can still make backups
+		fmt.Fprintf(p.Stderr, "warning: the backup is not compared with earlier ones: %v\n", err)
+	}
+	if len(c.place.Server.BackupRecipients) == 0 && !c.place.Server.BackupUnencrypted && backup.LastEncrypted(all, cluster) {
+		return nil, fmt.Errorf("%w. Give that flag, or --backup-unencrypted", backup.ErrUnencrypted)
+	}
+	return slices.DeleteFunc(all, func(b backup.Backup) bool { return b.Cluster != cluster }), nil
+}
+
+// markBuried marks the earlier snapshots above the store's revision. It returns an error with the remedy if any snapshot is buried.
+func (c *backupCommand) markBuried(ctx context.Context, target backup.Target, before []backup.Backup, revision int64) (err error) {
+	var furthest backup.Backup
+	for _, b := range before {
+		if b.Mark == "" && b.Revision > revision && !c.lostQuorum { // a member without a majority may merely lag
+			if b.Mark = backup.Buried; err == nil && !c.dryRun {
+				err = backup.PutMark(ctx, target, b, b.Mark)
+			}
+		}
+		if b.Mark == backup.Buried && b.Revision >= furthest.Revision {
+			furthest = b
+		}
+	}
+	if furthest.Mark == "" {
+		return nil
+	}
+	return errors.Join(fmt.Errorf("%w. %s", &backup.BuriedError{Backup: furthest}, restore.BuriedRemedy(&c.place.Server, furthest)), err)
+}
+
+// reportKept says why old backups have stayed. A buried one fails the command only if the command was to remove some.
+func (c *backupCommand) reportKept(w io.Writer, made *backup.Made, buried error) error {
+	if len(made.Former) > 0 {
+		fmt.Fprintf(w, "Backups from before a restore or a recovery are kept. To let them expire, run: %s\n",
+			restore.AcceptCommand(&c.place.Server, "--snapshot="+made.Former[0].Name()))
+	}
+	if buried != nil && c.place.Server.BackupKeep == 0 && c.place.Server.BackupKeepFor == 0 {
+		fmt.Fprintf(w, "warning: %v\n", buried)
+		buried = nil
+	}
+	if buried != nil && c.dryRun {
+		return fmt.Errorf("the backup would be made, but %w", buried)
+	}
+	if made.Left != nil && c.dryRun { // the others would still be removed, so they must be listed
+		fmt.Fprintf(w, "warning: a real run would end with this error: %v\n", made.Left)
+		return nil
+	}
+	if err := errors.Join(buried, made.Left); err != nil {
+		return fmt.Errorf("the backup was made, but old backups could not be removed: %w", err)
+	}
+	return nil
+}
+
+// checkedSnapshot verifies a snapshot file and opens it for upload.
+func checkedSnapshot(path string) (*backup.Snapshot, error) {
+	whole, err := etcdfile.Open(path, etcdfile.Options{})
+	if err != nil {
+		return nil, err
+	}
+	revision := whole.Meta().Revision
+	if err := whole.Close(); err != nil {
+		return nil, err
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	info, err := f.Stat()
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return &backup.Snapshot{ReadCloser: f, Size: info.Size(), Revision: revision}, nil
+}

@@ -1,0 +1,119 @@
+package pastcmd
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
+)
+
+// BackupAccept is "keelson backup accept".
+var BackupAccept = &command.Command{
+	Name:    "backup accept",
+	Summary: "Accept the loss of writes that only the backup has.",
+	Examples: [2]string{
+		"keelson backup accept --from /mnt/backups --timeline 2 --dry-run",
+		"keelson backup accept --from /mnt/backups --timeline 2",
+	},
+	Usage: []string{
+		"--from PLACE --timeline ID [flags]",
+		"--from PLACE --snapshot NAME [flags]",
+	},
+	Details: `The server then ends the condition buried_writes at its next listing, and a restore no longer asks. The command removes
+nothing. The timeline can still be restored until it expires by --backup-keep-for. A key is needed only for a branch that
+keelson backup list does not show.
+
+--snapshot does the same for a snapshot in the place, and for those that led up to it. It ends the condition
+buried_snapshot.
+
+keelson backup list shows the timelines with buried writes. keelson at --timeline ID serves one, so that you can look at it
+first.`,
+	NewRunner: func() command.Runner { return new(backupAcceptCommand) },
+}
+
+type backupAcceptCommand struct {
+	source   flaggroup.Source
+	snapshot string
+	dryRun   bool
+}
+
+func (c *backupAcceptCommand) Define(f *command.Flags) {
+	c.source.DefineToRead(f)
+	c.source.DefineChoice(f, "the timeline whose writes you give up")
+	f.Own("--snapshot NAME", "the snapshot whose writes you give up: its name, path or URL", &c.snapshot)
+	c.source.DefineSSE(f)
+	f.DryRun("say what would be given up", &c.dryRun)
+	f.Output("one object")
+}
+
+func (c *backupAcceptCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	place, err := c.source.Open()
+	switch {
+	case err != nil:
+		return err
+	case !p.Flags.Given("snapshot"):
+		return c.acceptTimeline(ctx, p, place)
+	case p.Flags.Given("timeline"):
+		return command.UsageError("give --timeline or --snapshot, not both")
+	}
+	snapshots, err := restore.SnapshotsToAccept(ctx, place, path.Base(strings.TrimSpace(c.snapshot)))
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, b := range snapshots {
+		names = append(names, b.Name())
+	}
+	j, count := map[string]any{"changed": !c.dryRun, "snapshots": names}, units.Count(len(names), "snapshot")
+	if c.dryRun {
+		return p.Result(j, fmt.Sprintf("%s\nThis would accept the loss of %s. Nothing was changed.", strings.Join(names, "\n"), count))
+	}
+	if err := restore.AcceptSnapshots(ctx, place, snapshots); err != nil {
+		return err
+	}
+	return p.Result(j, "Accepted the loss of "+count+". Each can be restored until it expires.")
+}
+
+func (c *backupAcceptCommand) acceptTimeline(ctx context.Context, p *command.Program, place source.Place) error {
+	listed, err := archive.List(ctx, place)
+	if err != nil {
+		return err
+	}
+	store, err := listed.Choose(c.source.Store)
+	if err != nil {
+		return err
+	}
+	identities, err := c.source.Identities()
+	if err != nil {
+		return err
+	}
+	if err := store.FindBranches(ctx, identities); err != nil {
+		return err
+	}
+	t, err := restore.TimelineToAccept(store, c.source.Timeline)
+	if err != nil {
+		return err
+	}
+	j, what := map[string]any{"changed": !c.dryRun, "timeline": t.ID.String()}, archive.Describe([]*archive.Timeline{t})
+	if c.dryRun {
+		return p.Result(j, "This would accept the loss of "+what+". Nothing was changed.")
+	}
+	if !t.Noted(archive.Accepted) {
+		if err := t.PutNote(ctx, place, store.NewNote(t, archive.Accepted)); err != nil {
+			return fmt.Errorf("write to the place: %w", err)
+		}
+	}
+	text := "Accepted the loss of " + what + ". It can be restored until it expires."
+	if rest := store.Buried(source.NewestWhole(store)); len(rest) > 0 && t != store.Timelines[0] {
+		j["still_buried"] = len(rest)
+		text += "\nOther writes are still buried, in " + archive.Describe(rest) + "."
+	}
+	return p.Result(j, text)
+}

@@ -1,0 +1,142 @@
+package pastcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/past/heal"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/usage/top"
+	"github.com/keelson-io/keelson/internal/usage/usagepb"
+)
+
+// BackupHeal is "keelson backup heal".
+var BackupHeal = &command.Command{
+	Name:    "backup heal",
+	Summary: "Give running servers their damaged values back.",
+	Examples: [2]string{
+		"keelson backup heal --from /mnt/backups --backup-identity-file backup.key",
+		"keelson backup heal --from snapshot.db",
+	},
+	Usage: []string{"--from SOURCE [flags]"},
+	Details: `The command asks each server which values it has found damaged, and sends it those from the source. A server takes a value
+only if it matches the stored checksum. So nothing can be lost, and no revision is made. The secret key stays on this machine.
+With authentication, the command needs the role root.
+
+A server that can read its continuous backup does this by itself.
+
+The exit code is 1 if damage remains, or if a server has not answered.`,
+	NewRunner: func() command.Runner { return new(healCommand) },
+}
+
+const withoutValue = "try another backup. To do without a value, write or delete its key, and compact as keelson status then says"
+
+type healCommand struct {
+	source flaggroup.Source
+	client flaggroup.Client
+	from   *source.Source // opened for the first server that has damage
+	healTally
+}
+
+// healTally counts the values that it prints.
+type healTally struct{ healed, damaged int }
+
+func (c *healCommand) Define(f *command.Flags) {
+	f.Output("an object for each damaged value")
+	c.source.Define(f)
+	c.client.Define(f)
+}
+
+func (c *healCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	named, err := c.source.Options()
+	if err != nil {
+		return err
+	}
+	survey, err := c.client.Survey()
+	if err != nil {
+		return err
+	}
+	servers, err := voters(ctx, survey)
+	if err != nil {
+		return err
+	}
+	supply := func(server top.Server) ([]heal.Result, error) {
+		if server.Error != "" {
+			return nil, errors.New(string(server.Error))
+		}
+		conn, err := survey.Dial(ctx, string(server.Endpoint))
+		if err != nil {
+			return nil, err
+		}
+		defer conn.Close()
+		return heal.Supply(ctx, conn, func(store string) (_ *source.Source, err error) {
+			if c.from == nil {
+				named.DefaultStore = cmp.Or(store, named.DefaultStore)
+				c.from, err = flaggroup.FindSource(ctx, p, named)
+			}
+			return c.from, err
+		})
+	}
+	out := p.Printer()
+	var errs []error
+	for _, server := range servers {
+		results, err := supply(server)
+		c.print(&out, string(server.Name), results)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", printable.Name(string(server.Name)), err))
+		}
+	}
+	if c.from != nil {
+		defer c.from.Close()
+	}
+	switch {
+	case len(errs) > 0 && c.damaged > 0:
+		p.Note("If the backup cannot be read, " + withoutValue + ".")
+	case c.damaged > 0:
+		return fmt.Errorf("the %s lacks a value: %s", c.from.Noun, withoutValue)
+	case c.healed > 0:
+		p.Note("Examine the disk all the same.")
+	case len(errs) == 0:
+		p.Note("No server knows of a damaged value.")
+	}
+	return errors.Join(append(errs, out.Err)...)
+}
+
+// voters returns the servers of the store. It leaves out learners, which refuse the calls, and heal from the others.
+func voters(ctx context.Context, survey top.Options) ([]top.Server, error) {
+	collector := top.NewCollector(survey)
+	defer collector.Close()
+	overviews, servers, err := collector.Overviews(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(servers, func(server top.Server) bool {
+		return slices.ContainsFunc(overviews[0].Servers, func(s *usagepb.Server) bool { return s.MemberId == server.ID && s.Learner })
+	}), nil
+}
+
+func (c *healTally) print(out *display.Printer, server string, results []heal.Result) {
+	for _, r := range results {
+		verdict := "healed"
+		if r.Healed {
+			c.healed++
+		} else {
+			verdict = "still damaged"
+			c.damaged++
+		}
+		out.Print(struct {
+			Server    string `json:"server"`
+			Key       string `json:"key"`
+			KeyBase64 []byte `json:"key_base64,omitempty"`
+			Revision  int64  `json:"revision"`
+			Healed    bool   `json:"healed"`
+		}{server, r.Key, printable.BinaryKey([]byte(r.Key)), r.Revision, r.Healed}, fmt.Sprintf("%s: %s, on %s", verdict, r.Value, printable.Name(server)))
+	}
+}

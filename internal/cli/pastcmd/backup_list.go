@@ -1,0 +1,147 @@
+package pastcmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"text/tabwriter"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/source"
+)
+
+// BackupList is "keelson backup list".
+var BackupList = &command.Command{
+	Name:    "backup list",
+	Summary: "List the snapshots of a place, and the spans that its continuous backup can restore.",
+	Examples: [2]string{
+		"keelson backup list --from /mnt/backups",
+		"keelson backup list --from s3://backups/shop -w table",
+	},
+	Usage:     []string{"--from PLACE [flags]"},
+	Details:   `The list needs no key.`,
+	NewRunner: func() command.Runner { return new(backupListCommand) },
+}
+
+type backupListCommand struct{ place flaggroup.Place }
+
+func (c *backupListCommand) Define(f *command.Flags) {
+	c.place.DefineToRead(f)
+	f.Output("an object for each timeline and each snapshot", command.FormatTable)
+	f.Under(command.OtherSpellings, func() {
+		// Releases had one set of flags for both commands, and scripts may pass the same ones.
+		const text = "flags of keelson backup. They have no effect here"
+		f.Own("--lost-quorum, --insecure-transport, --insecure-skip-tls-verify", text, new(bool))
+		f.Own("--backup-keep, --backup-keep-for, --endpoints, --cacert, --cert, --key, --user, --password, --password-file, "+
+			"--dial-timeout, --command-timeout, --keepalive-time, --keepalive-timeout", text, new(string))
+	})
+}
+
+// Run lists the continuous backups, and then the snapshots, the oldest first.
+func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	c.place.Server.BackupIdentityFile = ""
+	place, err := c.place.Open()
+	if err != nil {
+		return err
+	}
+	all, unlisted := place.List(ctx)
+	if unlisted != nil && !errors.Is(unlisted, backup.ErrForbidden) {
+		return unlisted
+	}
+	backup.Sort(all)
+	catalog, err := archive.List(ctx, place)
+	switch {
+	case errors.Is(err, archive.ErrNewer), err != nil && len(all) == 0:
+		return errors.Join(printSnapshots(p, place, all...), err)
+	case err != nil: // credentials for scheduled backups may not reach the folder of continuous ones
+		fmt.Fprintf(p.Stderr, "warning: continuous backups are not shown: %v\n", err)
+		catalog = new(archive.Catalog)
+	case unlisted != nil && len(catalog.Stores) == 0:
+		return unlisted
+	case unlisted != nil:
+		fmt.Fprintf(p.Stderr, "warning: snapshots are not shown: %v\n", unlisted)
+	case len(all)+len(catalog.Stores) == 0:
+		fmt.Fprintf(p.Stderr, "There are no backups in %s.\nFor a host, name one store's folder in that place: see keelson store show.\n", place)
+	}
+	fmt.Fprint(p.Stderr, describeStrays(catalog))
+	if p.Flags.Format == command.FormatTable {
+		return writeBackupTable(p.Stdout, catalog, all)
+	}
+	out := p.Printer()
+	printCatalog(&out, catalog, place.String())
+	return errors.Join(out.Err, printSnapshots(p, place, all...))
+}
+
+// writeBackupTable writes a row for each span and each snapshot. The size of a timeline stands in its first row.
+func writeBackupTable(w io.Writer, catalog *archive.Catalog, snapshots []backup.Backup) error {
+	table := display.NewTable(w, "KIND", "STORE", "NAME", "FROM", "TO", "SIZE", "STATE")
+	for _, s := range catalog.Stores {
+		buried := s.Buried(source.NewestWhole(s))
+		for _, t := range slices.Backward(s.Timelines) {
+			size, state := display.Bytes(t.Bytes+t.OmittedBytes), "-"
+			switch {
+			case slices.Contains(buried, t):
+				state = "buried"
+			case t.Contested:
+				state = "contested"
+			case t.Broken():
+				state = "broken"
+			}
+			if len(t.Spans) == 0 {
+				fmt.Fprintf(table, "timeline\t%s\t%s\t-\t-\t%s\t%s\n", s.ID, t.ID, size, state)
+			}
+			for _, span := range t.Spans {
+				fmt.Fprintf(table, "timeline\t%s\t%s\t%s\t%s\t%s\t%s\n", s.ID, t.ID, span.First, span.Last, size, state)
+				size = "-"
+			}
+		}
+	}
+	for _, b := range snapshots {
+		state := "-"
+		if b.Mark == backup.Buried {
+			state = "buried"
+		}
+		fmt.Fprintf(table, "snapshot\t-\t%s\t-\t%s\t%s\t%s\n", b.Name(), source.Point{Revision: b.Revision, Time: b.Time}, display.Bytes(b.Size), state)
+	}
+	return table.Flush()
+}
+
+type backupJSON struct {
+	Location string    `json:"location"`
+	Cluster  string    `json:"cluster"`
+	Time     time.Time `json:"time"`
+	Revision int64     `json:"revision"`
+	Size     int64     `json:"size"`
+	Buried   bool      `json:"buried,omitempty"`
+}
+
+func printSnapshots(p *command.Program, target backup.Target, all ...backup.Backup) error {
+	if p.WantsJSON() {
+		out := json.NewEncoder(p.Stdout)
+		for _, b := range all {
+			if err := out.Encode(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size, b.Mark == backup.Buried}); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	table := tabwriter.NewWriter(p.Stdout, 0, 0, 2, ' ', 0)
+	for _, b := range all {
+		when := b.Time.Local().Format(time.DateTime + " MST")
+		if b.Mark == backup.Buried {
+			when += ", buried"
+		}
+		if _, err := fmt.Fprintf(table, "%s\trevision %d\t%d bytes\tof %s\n", target.String()+b.Name(), b.Revision, b.Size, when); err != nil {
+			return err
+		}
+	}
+	return table.Flush()
+}

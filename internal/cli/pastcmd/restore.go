@@ -1,0 +1,185 @@
+package pastcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Restore is "keelson restore".
+var Restore = &command.Command{
+	Name:    "restore",
+	Brief:   "make a store from a backup",
+	Summary: "Make a server's data from a backup or a snapshot.",
+	Examples: [2]string{
+		"keelson restore --from s3://backups/shop --to 14:02 --dry-run",
+		"keelson restore --from /mnt/backups --data-dir /var/lib/keelson",
+	},
+	Usage: []string{
+		"--from SOURCE --data-dir DIR [--to MOMENT] [flags]",
+		"--from SOURCE --datastore URL [--to MOMENT] [flags]",
+	},
+	Details: `The command restores the newest moment, or the one that --to names. A directory or a bucket stands for its continuous
+backup, or for its newest snapshot if it has only snapshots. A snapshot is restored only as a whole.
+A server with --restore-if-empty restores a continuous backup
+by itself.
+
+Stop every kube-apiserver and the old server first. The new store's revision is far above every revision in the source, and
+is compacted. So all clients list again. Alarms are left out.
+
+Existing data are never overwritten: DIR must be missing or empty. The new data are read back before they are used. Until
+then they are in DIR/restoring. The next restore removes that directory if it was left behind. The source is only read.
+
+The command asks if the place has newer data that it would pass over: writes in another timeline, or a snapshot. Without a
+terminal it exits with 1. --to or --timeline accepts that loss.
+
+For a cluster, restore one member first. The command prints the flags for the others. With --peers, restore only the first
+peer. Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.`,
+	MaxArgs:   command.AnyNumber,
+	Synonyms:  []string{"backup restore"},
+	NewRunner: func() command.Runner { return new(restoreCommand) },
+}
+
+type restoreCommand struct {
+	opts    config.Options // the new store's location and member
+	source  flaggroup.Source
+	request restore.Request
+	dryRun  bool
+	others  []string // the names of the other members
+}
+
+func (c *restoreCommand) Define(f *command.Flags) {
+	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.request.At))
+	f.DryRun("say what would come back and how old it is", &c.dryRun)
+	f.Own("--new-revision N", "the revision of the new store. Give it as the restore of the first member prints it", &c.request.Revision)
+	f.Output("one object")
+	c.source.Define(f)
+	flaggroup.DefineDestination(f, &c.opts)
+}
+
+func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	if len(args) > 0 {
+		return command.UsageError("unexpected argument %q: give the backup as --from, a moment as --to, and the new store as --data-dir", args[0])
+	}
+	r := &c.request
+	o, err := c.source.Options(r.At)
+	if err = errors.Join(err, c.check(p.Flags)); err != nil {
+		return err
+	}
+	o.Neighbours = true
+	if r.From, err = flaggroup.FindSource(ctx, p, o); err != nil {
+		return err
+	}
+	defer r.From.Close()
+	r.AcceptLoss = p.Flags.Given("to")
+	r.SeveralMembers = len(c.others) > 0
+	r.Opened = func(s *source.State) { c.announce(p, s) }
+	if c.dryRun {
+		return c.preview(ctx, p)
+	}
+	result, err := restoreTo(ctx, p, &c.opts, *r)
+	if source.PassesOver(err) {
+		r.At.Timeline = p.Ask(ctx, printable.Escape(err.Error())+".\nType the timeline to restore, or nothing to stop: ")
+		if r.At.Timeline != "" {
+			result, err = restoreTo(ctx, p, &c.opts, *r)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return p.Result(restoredAsJSON(r.From, result), c.report(result))
+}
+
+func (c *restoreCommand) check(f *command.Flags) (err error) {
+	if !c.dryRun {
+		err = refuseGuess(f)
+	}
+	if err = errors.Join(flaggroup.CheckNewRevision(f, c.request.Revision), err, flaggroup.CompleteDestination(f, &c.opts)); err != nil {
+		return err
+	}
+	if c.others, err = c.opts.Others(); err == nil && len(c.others) > 0 && c.opts.Datastore != "" {
+		err = command.UsageError("--initial-cluster names other members, but servers that share a --datastore find each other there")
+	}
+	return err
+}
+
+// refuseGuess returns a usage error if only a variable of the server says where the data belong. The variables for the backup count,
+// so the user would expect that one to count too. The server would then not find the restored data.
+func refuseGuess(f *command.Flags) error {
+	if f.Given("data-dir") || f.Given("datastore") {
+		return nil
+	}
+	for _, name := range []string{"datastore", "data-dir"} {
+		for _, v := range config.Variables(name) {
+			if f.Program.Getenv(v) != "" {
+				return command.UsageError("only the command line says where to restore to, not the variable %s: give --%s", v, name)
+			}
+		}
+	}
+	return nil
+}
+
+func (c *restoreCommand) announce(p *command.Program, s *source.State) {
+	p.Note(s.Notes...)
+	switch {
+	case c.dryRun:
+	case s.Timeline != "":
+		p.Note(fmt.Sprintf("Restoring %s of the store %s, timeline %s.", s.At, s.Store, s.Timeline))
+	default:
+		p.Note("Restoring " + s.Title + ".")
+	}
+}
+
+func (c *restoreCommand) preview(ctx context.Context, p *command.Program) error {
+	from := c.request.From
+	r, err := restore.Preview(ctx, c.request)
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("This would restore %s of the %s %s: %s, %s.\n%s\nThe new store would be at revision %d.\n", display.Point(r.At),
+		from.Noun, printable.Name(from.Name), units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"), display.DescribeAge(r.At.Time), r.Revision)
+	j := restoredAsJSON(from, r)
+	j.Changed = false
+	if p.Flags.FirstGiven("data-dir", "datastore") != "" {
+		if err := destinationOf(&c.opts).CheckVacant(ctx); err != nil {
+			j.Obstacle = err.Error()
+			text += "The restore would be refused now: " + j.Obstacle + ".\n"
+		}
+	}
+	return p.Result(j, text+"Nothing was changed.")
+}
+
+// report says what was restored, and gives the user's next steps.
+func (c *restoreCommand) report(r restore.Result) string {
+	var b strings.Builder
+	from := c.request.From
+	fmt.Fprintf(&b, "Restored %s to %s: %s, %s. All was read back and is equal to the %s.\n%s\n",
+		display.Point(r.At), describeDestination(&c.opts), units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"), from.Noun, display.DescribeAge(r.At.Time))
+	fmt.Fprintf(&b, "The new store is at revision %d, and compacted there. So clients that watched list again.\n", r.Revision)
+	moment := fmt.Sprintf("--backup-store=%s --timeline=%s --to=%d", r.Store, r.Timeline, r.At.Revision)
+	if r.Timeline == "" {
+		moment = condition.Command("--from=" + from.Name)
+		fmt.Fprintf(&b, "A %s does not know of later restores. If one has raised the revision this far, restore again with a higher --new-revision.\n", from.Noun)
+	}
+	if r.Alarms > 0 {
+		fmt.Fprintf(&b, "The old store had %s. The new one has none.\n", units.Count(r.Alarms, "alarm"))
+	}
+	if len(c.others) > 0 {
+		fmt.Fprintf(&b, "\nRestore %s too, with the same Keelson version and the same flags, but each member's own --name and --initial-advertise-peer-urls.\n"+
+			"Give them exactly this moment, or the members refuse each other:\n  %s --new-revision=%d\n", strings.Join(c.others, ", "), moment, r.Revision)
+	}
+	b.WriteString(nextSteps(&c.opts))
+	b.WriteString("\nKeep every kube-apiserver stopped until the server answers. If this is only a copy, start it without --backup-continuous.\n")
+	return b.String()
+}

@@ -1,0 +1,220 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/await"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+// beginBackedUp starts a single server that restores its continuous backup if it has no data. The second result is its metrics address.
+func beginBackedUp(t *testing.T, dir, place string) (*nt.Starting, string) {
+	t.Helper()
+	metrics := nt.FreeURL(t)
+	o, _, err := config.Load(config.Input{Args: append(nt.RestoreIfEmptyFlags(place), "--data-dir", dir, "--listen-metrics-urls", metrics,
+		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1")})
+	kt.OK(t, err)
+	return nt.Begin(t, o), strings.TrimPrefix(metrics, "http://")
+}
+
+func awaitCondition(t *testing.T, address, name string, value float64) {
+	t.Helper()
+	nt.AwaitSamples(t, address, map[string]float64{fmt.Sprintf("keelson_condition{name=%q}", name): value})
+}
+
+// restoredKey restores a place, and returns the value of a key in the new store.
+func restoredKey(t *testing.T, place, key string, args ...string) string {
+	t.Helper()
+	dir := filepath.Join(t.TempDir(), "data")
+	if got := restoreWith(t, place, append(args, "--data-dir", dir)...); got.code != 0 {
+		t.Fatalf("restore %v: %+v", args, got)
+	}
+	c, _ := serveBackedUp(t, dir, t.TempDir())
+	return kt.Get(t, c, key)
+}
+
+// runRemedy runs the command that the server has logged to accept a loss.
+func runRemedy(t *testing.T, s *nt.Starting) {
+	t.Helper()
+	remedy := regexp.MustCompile(`run: keelson (backup accept [^"\\]*)`).FindStringSubmatch(s.Log.String())
+	if remedy == nil {
+		t.Fatal("the log has no remedy")
+	}
+	mustRun(t, nil, remedy[1])
+}
+
+// wentBack returns a place whose server has written the key "buried", and then the copy of its data from before that.
+func wentBack(t *testing.T) (place, old string) {
+	t.Helper()
+	place, dir, old := filepath.Join(t.TempDir(), "backup"), t.TempDir(), filepath.Join(t.TempDir(), "copy")
+	for _, key := range []string{"copied", "buried"} {
+		c, stop := serveBackedUp(t, dir, place)
+		nt.AwaitBackup(t, place, kt.Create(t, c, key, "v"))
+		if kt.OK(t, stop()); key == "copied" {
+			kt.OK(t, os.CopyFS(old, os.DirFS(dir)))
+		}
+	}
+	return place, old
+}
+
+func TestOldCopyBuriesNothingInSilence(t *testing.T) {
+	t.Parallel()
+	place, old := wentBack(t)
+	s, metrics := beginBackedUp(t, old, place)
+	c := nt.ClientAs(t, "", s.Ready(t).Address())
+	awaitCondition(t, metrics, "buried_writes", 1)
+	kt.Create(t, c, "later", "v")
+	nt.AwaitBackup(t, place, kt.Create(t, c, "later still", "v"))
+
+	got := restoreWith(t, place, "--data-dir", filepath.Join(t.TempDir(), "data"))
+	if got.code != 1 || !regexp.MustCompile(`timeline 2-.* timeline 1-.* --timeline`).MatchString(got.stderr) {
+		t.Fatalf("a restore of the newest moment: %+v; want both timelines, and the flag", got)
+	}
+	kt.Equal(t, restoredKey(t, place, "buried", "--timeline=1"), "v")
+	kt.Equal(t, restoredKey(t, place, "later", "--to=latest"), "v")
+	if got := run(t, nil, "backup", "list", "--backup-dir", place, "--json"); strings.Count(got.stdout, `"buried":true`) != 1 {
+		t.Errorf("the list: %+v", got)
+	}
+	for _, c := range [][2]string{{"", "buried in timeline 1-"}, {"2", "is the newest one"}, {"7", "is not known"}} {
+		if got := run(t, nil, "backup", "accept", "--backup-dir", place, "--timeline", c[0]); got.code != 1 || !strings.Contains(got.stderr, c[1]) {
+			t.Errorf("accept --timeline %q: %+v, want %q", c[0], got, c[1])
+		}
+	}
+
+	runRemedy(t, s)
+	awaitCondition(t, metrics, "buried_writes", 0)
+	kt.Equal(t, restoredKey(t, place, "later"), "v")
+}
+
+func TestEmptyServerWaitsForBuriedWrites(t *testing.T) {
+	t.Parallel()
+	place, old := wentBack(t)
+	c, stop := serveBackedUp(t, old, place)
+	kt.Create(t, c, "later", "v")
+	nt.AwaitBackup(t, place, kt.Create(t, c, "later still", "v"))
+	kt.OK(t, stop())
+
+	s, metrics := beginBackedUp(t, t.TempDir(), place)
+	s.Waits(t, "keelson backup accept")
+	awaitCondition(t, metrics, "newer_backup", 1)
+	runRemedy(t, s)
+	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "later"), "v")
+	awaitCondition(t, metrics, "newer_backup", 0)
+}
+
+// Two clones wrote into one timeline, and stopped before either listed the place. So no note reveals the branch.
+func TestLossOfAnUnnotedBranchIsAccepted(t *testing.T) {
+	t.Parallel()
+	place, dir := filepath.Join(t.TempDir(), "backup"), t.TempDir()
+	write := func(dir, place string, keys ...string) {
+		c, stop := serveBackedUp(t, dir, place)
+		for _, key := range keys {
+			nt.AwaitBackup(t, place, kt.Create(t, c, key, "v"))
+		}
+		kt.OK(t, stop())
+	}
+	write(dir, place, "both")
+	clone, apart := filepath.Join(t.TempDir(), "clone"), filepath.Join(t.TempDir(), "backup")
+	kt.OK(t, errors.Join(os.CopyFS(clone, os.DirFS(dir)), os.CopyFS(apart, os.DirFS(place))))
+	write(dir, place, "a", "b", "c", "trunk")
+	write(clone, apart, "branch")
+	for _, object := range nt.Must[[]string](t)(filepath.Glob(filepath.Join(apart, "continuous/v1/*/*/log-*"))) {
+		kt.OK(t, os.Rename(object, place+strings.TrimPrefix(object, apart)))
+	}
+
+	s, _ := beginBackedUp(t, t.TempDir(), place)
+	s.Waits(t, "keelson backup accept")
+	runRemedy(t, s)
+	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "trunk"), "v")
+}
+
+// Only its revision or its mark makes a snapshot newer than the continuous backup, which ends at revision 4. Its time plays no part.
+func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		snapshot backup.Backup
+		newer    bool
+	}{
+		{backup.Backup{Revision: 5, Time: time.Now().Add(time.Minute)}, true},
+		{backup.Backup{Revision: 1_000_000_004, Time: time.Now().Add(-400 * 24 * time.Hour), Encrypted: true}, true},
+		{backup.Backup{Revision: 3, Time: time.Now(), Mark: backup.Buried}, true},
+		{backup.Backup{Revision: 6, Time: time.Now(), Mark: backup.Accepted}, false},
+		{backup.Backup{Revision: 4, Time: time.Now().Add(time.Hour)}, false},
+	} {
+		t.Run(fmt.Sprint(c.snapshot.Revision), func(t *testing.T) {
+			t.Parallel()
+			place, dir := backupOfThreeKeys(t), filepath.Join(t.TempDir(), "data")
+			c.snapshot.Cluster = 1
+			kt.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()), nil, 0o600))
+			kt.OK(t, os.WriteFile(filepath.Join(place, c.snapshot.Name()+string(c.snapshot.Mark)), nil, 0o600))
+			got := restoreWith(t, place, "--data-dir", filepath.Join(t.TempDir(), "data"))
+			if named := strings.Contains(got.stderr, c.snapshot.Name()); named != c.newer || (got.code == 1) != c.newer {
+				t.Fatalf("a restore: %+v", got)
+			}
+			s, metrics := beginBackedUp(t, dir, place)
+			if c.newer {
+				s.Waits(t, c.snapshot.Name())
+				awaitCondition(t, metrics, "newer_backup", 1)
+				runRemedy(t, s)
+			}
+			kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k4"), "v")
+		})
+	}
+}
+
+// A second server finds the backup of a server that still takes writes.
+func TestEmptyServerWaitsForTheFirstToStop(t *testing.T) {
+	t.Parallel()
+	place := filepath.Join(t.TempDir(), "backup")
+	c, stop := serveBackedUp(t, t.TempDir(), place)
+	nt.AwaitBackup(t, place, kt.Create(t, c, "k", "v"))
+	second, metrics := beginBackedUp(t, t.TempDir(), place)
+	var last string
+	await.Until(t, "the second server to see the backup grow", func() bool {
+		last = fmt.Sprint(last, "x")
+		kt.Create(t, c, last, "v")
+		return second.Log.Has("backup_in_use") == nil
+	})
+	awaitCondition(t, metrics, "backup_in_use", 1)
+	kt.OK(t, stop())
+	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", second.Ready(t).Address()), last), "v")
+	awaitCondition(t, metrics, "backup_in_use", 0)
+}
+
+// A restored snapshot is a new store in the place of the old one.
+func TestEmptyServerReportsWhatItCannotChoose(t *testing.T) {
+	t.Parallel()
+	two, snapshots := backupOfThreeKeys(t), t.TempDir()
+	kt.OK(t, os.CopyFS(two, os.DirFS(backupOfThreeKeys(t))))
+	kt.OK(t, os.WriteFile(filepath.Join(snapshots, backup.Backup{Time: time.Now(), Revision: 2}.Name()), nil, 0o600))
+	for _, c := range [][3]string{{two, "several_stores", "--backup-store"}, {snapshots, "newer_backup", "keelson restore --from"}} {
+		s, metrics := beginBackedUp(t, t.TempDir(), c[0])
+		s.Waits(t, c[2])
+		awaitCondition(t, metrics, c[1], 1)
+	}
+}
+
+func TestNewerSnapshotIsRestoredAsTheLogSays(t *testing.T) {
+	t.Parallel()
+	place := backupOfThreeKeys(t)
+	c, _ := serveBackedUp(t, t.TempDir(), t.TempDir())
+	for i := range 5 {
+		kt.Create(t, c, fmt.Sprint("newer", i), "v")
+	}
+	mustRun(t, nil, "backup --backup-dir "+place+" --endpoints "+c.Endpoints()[0])
+	s, metrics := beginBackedUp(t, t.TempDir(), place)
+	s.Waits(t, "keelson restore --from")
+	mustRun(t, nil, regexp.MustCompile(`restore --from[^"\\]*`).FindString(s.Log.String()))
+	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "newer4"), "v")
+	awaitCondition(t, metrics, "several_stores", 1)
+}

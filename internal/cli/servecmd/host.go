@@ -1,0 +1,59 @@
+package servecmd
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/node/host"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Host is "keelson host".
+var Host = &command.Command{
+	Name:    "host",
+	Brief:   "many stores on one port",
+	Summary: "Serve many stores on one port.",
+	Examples: [2]string{
+		"keelson host --listen-client-urls https://0.0.0.0:2379 --cert-file tls.crt --key-file tls.key",
+		"keelson host --config-file /etc/keelson/host.yaml",
+	},
+	Usage: []string{
+		"--data-dir DIR --listen-client-urls URLS --cert-file FILE --key-file FILE [flags]",
+		"--datastore URL --listen-client-urls URLS --cert-file FILE --key-file FILE [flags]",
+	},
+	Details: `Each is a whole etcd, and the client's certificate chooses it. With --data-dir each store is a directory. With --datastore
+each is a schema in Postgres, and several hosts can serve them all. 'keelson store' creates them.
+
+A host takes the flags of a server ('keelson serve --help'), and they hold for each store. It refuses those that it cannot
+use.`,
+	Foreign: &command.ForeignLine{Run: serveHost, FlagNames: config.FlagNames, WriteFlags: writeHostFlags},
+}
+
+const hostFlags = `  --trusted-ca-file FILE       the authorities of the clients that a store names with --client-name
+  --admin-socket PATH          the socket for 'keelson store'; admin.sock in --data-dir if not given
+  --admin-ca-file FILE         the authorities of administrators, who may then use the client URLs
+  --idle-time DURATION         how long a store without connections stays loaded; 5m if not given
+  --datastore-connections N    the most connections to Postgres, for all stores; 30 if not given
+  --listen-metrics-urls URLS   the host's /metrics, /livez and /readyz
+`
+
+func writeHostFlags(w io.Writer) error {
+	_, err := io.WriteString(w, hostFlags)
+	return err
+}
+
+func serveHost(ctx context.Context, p *command.Program, args []string) error {
+	opts, warnings, err := config.Load(config.Input{Args: args, Environ: p.Environ, Host: true})
+	if err != nil {
+		return endEarly(p, warnings, err)
+	}
+	warnings = slices.DeleteFunc(warnings, func(w config.Warning) bool { return w.Flag == "name" }) // hosts are told apart by their URLs
+	return runServer(ctx, p, loaded{opts, warnings}, func(logger *slog.Logger) (service, error) {
+		return host.Open(ctx, opts, process.Host{Logger: logger, OwnsProcess: true, OpenBucket: server.BackupTarget})
+	})
+}

@@ -1,0 +1,92 @@
+package servecmd
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/kine/kineserver"
+	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server"
+)
+
+// Kine is "keelson kine".
+var Kine = &command.Command{
+	Name:    "kine",
+	Brief:   "with kine's flags and data",
+	Summary: "Run a server with kine's flags, on kine's data.",
+	Examples: [2]string{
+		"keelson kine --endpoint sqlite:///var/lib/kine/state.db --listen-address 127.0.0.1:2379",
+		"keelson kine --endpoint postgres://kine@db/kine --listen-address unix://kine.sock",
+	},
+	Usage:   []string{"[flags]"},
+	Details: `A link named kine does the same. The first start takes over kine's data, and blocks kine's table against writes.`,
+	Foreign: kineLine(""),
+}
+
+// KineRelease is "keelson kine release".
+var KineRelease = &command.Command{
+	Name:    "kine release",
+	Summary: "Give kine's table back to kine.",
+	Examples: [2]string{
+		"keelson kine release --endpoint sqlite:///var/lib/kine/state.db --dry-run",
+		"keelson kine release --endpoint postgres://kine@db/kine",
+	},
+	Usage:   []string{"[flags]"},
+	Details: `Stop Keelson first, and use the same --endpoint. kine does not get the writes since the takeover. Keelson's data are kept.`,
+	Foreign: kineLine("release"),
+}
+
+// KineDrop is "keelson kine drop".
+var KineDrop = &command.Command{
+	Name:    "kine drop",
+	Summary: "Remove kine's old rows for good.",
+	Examples: [2]string{
+		"keelson kine drop --endpoint sqlite:///var/lib/kine/state.db --dry-run",
+		"keelson kine drop --endpoint postgres://kine@db/kine --yes",
+	},
+	Usage:   []string{"--yes [flags]", "--dry-run [flags]"},
+	Details: `Keelson's store must be sound. Afterwards 'keelson kine release' no longer works. With SQLite, stop Keelson first.`,
+	Foreign: kineLine("drop"),
+}
+
+// KineAccept is "keelson kine accept".
+var KineAccept = &command.Command{
+	Name:    "kine accept",
+	Summary: "Go on with Keelson's data, after a copy of kine's file or table was put back.",
+	Examples: [2]string{
+		"keelson kine accept --endpoint sqlite:///var/lib/kine/state.db --dry-run",
+		"keelson kine accept --endpoint postgres://kine@db/kine",
+	},
+	Usage:   []string{"[flags]"},
+	Foreign: kineLine("accept"),
+}
+
+// kineLine returns kine's command line for the word after "kine", or for the server if that is "".
+func kineLine(word string) *command.ForeignLine {
+	return &command.ForeignLine{
+		Run: func(ctx context.Context, p *command.Program, args []string) error {
+			return runKine(ctx, p, append(strings.Fields(word), args...))
+		},
+		FlagNames:  func() []string { return kineserver.FlagNames(word) },
+		WriteFlags: func(w io.Writer) error { return kineserver.WriteFlags(w, word) },
+	}
+}
+
+func runKine(ctx context.Context, p *command.Program, args []string) error {
+	err := kineserver.Program{
+		Host:    process.Host{OwnsProcess: true, OpenBucket: server.BackupTarget},
+		Environ: p.Environ, Stdout: p.Stdout, Stderr: p.Stderr, Version: version(), OwnHelp: true,
+		Starting: func(logger *slog.Logger) {
+			LogGRPC(logger)
+			spareProcessor(p.Environ)
+		},
+	}.Run(ctx, args)
+	if errors.As(err, new(kineserver.UsageError)) {
+		return command.AsUsage(err)
+	}
+	return err
+}

@@ -1,0 +1,147 @@
+package servecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/coreos/go-systemd/v22/journal"
+
+	"github.com/keelson-io/keelson/drivers"
+	_ "github.com/keelson-io/keelson/embed/tracing"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/restore"
+)
+
+// for --enable-distributed-tracing
+
+// Serve is "keelson serve".
+var Serve = &command.Command{
+	Name:    "serve",
+	Brief:   "with etcd's flags",
+	Summary: "Run a server, as keelson does without a command.",
+	Examples: [2]string{
+		"keelson serve --data-dir /var/lib/keelson",
+		"keelson serve --data-dir /var/lib/keelson --backup-continuous 5s --backup-to /mnt/backups",
+	},
+	Synonyms: []string{"start", "run"},
+	Foreign:  &command.ForeignLine{Run: serve, FlagNames: config.FlagNames, WriteFlags: config.Help},
+}
+
+// serve runs the server with etcd's command line.
+func serve(ctx context.Context, p *command.Program, args []string) error {
+	opts, warnings, err := config.Load(config.Input{Args: args, Environ: p.Environ, Machine: p.Machine})
+	if err != nil {
+		return endEarly(p, warnings, err)
+	}
+	return runServer(ctx, p, loaded{opts, warnings}, func(logger *slog.Logger) (service, error) { return open(ctx, opts, logger) })
+}
+
+// loaded is the result of config.Load.
+type loaded struct {
+	opts     config.Options
+	warnings []config.Warning
+}
+
+// endEarly handles an error of config.Load.
+func endEarly(p *command.Program, warnings []config.Warning, err error) error {
+	switch {
+	case errors.Is(err, config.ErrVersion):
+		return config.Version(p.Stdout, build())
+	case errors.Is(err, config.ErrUsage):
+		return command.AsUsage(err)
+	}
+	for _, w := range warnings { // one of them may explain the error
+		if w.Flag != "name" {
+			p.Warn(w.Flag, w.Text)
+		}
+	}
+	return err
+}
+
+// service is an open server or host.
+type service interface {
+	Run(context.Context) error
+	Close() error
+}
+
+// runServer sets the log up, opens a server or a host, and runs it.
+func runServer(ctx context.Context, p *command.Program, l loaded, open func(*slog.Logger) (service, error)) error {
+	opts := l.opts
+	logger, closeLog, err := newLogger(opts, logSinks{stdout: p.Stdout, stderr: p.Stderr, hasJournal: journal.Enabled, toJournal: journal.Send})
+	if err != nil {
+		return err
+	}
+	defer closeLog()
+	LogGRPC(logger)
+	for _, w := range l.warnings {
+		logger.Warn(w.Text, "flag", w.Flag)
+	}
+	if opts.UnsafeNoFsync && !opts.InMemory() {
+		logger.Warn("option has no effect: every write is durable before it is acknowledged", "flag", "unsafe-no-fsync")
+	}
+	logger.Info("starting", "version", version(), "etcd_version", config.EtcdVersion(), "name", opts.Name, "data_dir", opts.DataDir)
+	logSettings(logger, &opts)
+	spareProcessor(p.Environ)
+	if !opts.Pprof() {
+		runtime.MemProfileRate = 0 // without pprof, nothing reads the allocation samples
+	}
+	node, err := open(logger)
+	switch {
+	case err != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()):
+		logger.Info("stopped before the server was ready")
+		return nil
+	case err != nil:
+		logger.Error("cannot start", "error", err)
+		return command.ErrReported
+	}
+	defer node.Close()
+	if err := node.Run(ctx); err != nil && ctx.Err() == nil {
+		logger.Error("the server failed", "error", err)
+		return command.ErrReported
+	}
+	logger.Info("stopped")
+	return nil
+}
+
+// open opens the server. If etcd wrote the data directory, that directory is converted first.
+func open(ctx context.Context, opts config.Options, logger *slog.Logger) (*server.Node, error) {
+	err := server.AwaitUnused(ctx, logger, "the data directory "+opts.DataDir, func() error {
+		err := restore.Adopt(ctx, &opts, logger)
+		if errors.Is(err, restore.ErrBusy) {
+			return fmt.Errorf("%w (%w)", err, drivers.ErrLocked)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return server.Open(ctx, opts, logger)
+}
+
+// logSettings logs the effective settings in one line, as etcd does.
+func logSettings(logger *slog.Logger, opts *config.Options) {
+	if opts.ConfigFile != "" {
+		logger.Info("loaded server configuration, other configuration command line flags and environment variables will be ignored if provided", "path", opts.ConfigFile)
+	}
+	var attrs []any
+	for _, s := range opts.Settings() {
+		attrs = append(attrs, slog.Any(s.Flag, s.Value))
+	}
+	logger.Info("starting an etcd server", attrs...)
+}
+
+// spareProcessor raises GOMAXPROCS by one, unless the environment sets it. A thread that waits for the disk blocks its processor (the
+// runtime's P) until Go's scheduler takes the processor back. With two processors, this wastes half of the capacity.
+// The spare processor raises throughput by 4 % when 100 clients create keys, and by 7 % for writes with 1,000 watchers.
+func spareProcessor(environ []string) {
+	if !slices.ContainsFunc(environ, func(e string) bool { return strings.HasPrefix(e, "GOMAXPROCS=") }) {
+		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1)
+	}
+}

@@ -1,0 +1,69 @@
+package storecmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/usage/reclaim"
+)
+
+// StoreReclaim is "keelson store reclaim".
+var StoreReclaim = &command.Command{
+	Name:    "store reclaim",
+	Summary: "Free the space of a store's old versions, and let it write again.",
+	Examples: [2]string{
+		"keelson store reclaim red --dry-run",
+		"keelson store reclaim red",
+	},
+	Usage: []string{"NAME [flags]"},
+	Details: `The host does what 'keelson reclaim' does, without a certificate or a password of the store. The store must be active.
+It loses history, but no live key. The exit code is 1 if a condition of space remains.`,
+	Needs:     "the store's NAME",
+	MaxArgs:   1,
+	NewRunner: func() command.Runner { return new(storeReclaimCommand) },
+}
+
+type storeReclaimCommand struct {
+	flaggroup.Host
+	dryRun bool
+	upTo   int64
+}
+
+func (c *storeReclaimCommand) Define(f *command.Flags) {
+	f.Own("--up-to REVISION", "compact up to this revision, however recent it is, and no further", &c.upTo)
+	f.DryRun("say what would be done", &c.dryRun)
+	f.Output("one object, with sizes in bytes")
+	c.CommandTimeout = reclaim.DefaultTimeout
+	c.Host.Define(f)
+}
+
+func (c *storeReclaimCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	if p.Flags.Given("up-to") && c.upTo < 1 {
+		return command.UsageError("--up-to must be at least 1")
+	}
+	result := new(reclaim.Result)
+	err := c.Call(ctx, func(ctx context.Context, host adminpb.StoresClient) error {
+		switch resp, err := host.Reclaim(ctx, &adminpb.StoreReclaimRequest{Name: args[0], DryRun: c.dryRun, UpTo: c.upTo}); {
+		case status.Code(err) == codes.Unimplemented:
+			return errors.New("the host runs an older Keelson: upgrade it, or run 'keelson reclaim' with a certificate of the store")
+		case err != nil:
+			return err
+		default:
+			return json.Unmarshal(resp.Result, result)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if err := p.Result(result, result.String()); err != nil || result.Done {
+		return err
+	}
+	return command.ErrReported
+}

@@ -1,0 +1,187 @@
+package storecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/usage/top"
+)
+
+// StoreRestore is "keelson store restore".
+var StoreRestore = &command.Command{
+	Name:    "store restore",
+	Summary: "Bring a store back to a moment of a backup, or to a snapshot.",
+	Examples: [2]string{
+		"keelson store restore red --to 14:02 --dry-run",
+		"keelson store restore red --from snapshot.db",
+	},
+	Usage: []string{
+		"NAME [--to MOMENT] [--backup-folder FOLDER] [flags]",
+		"NAME --from SOURCE [--to MOMENT] [flags]",
+	},
+	Details: `Without --from the host reads the store's own continuous backup. A SOURCE is read on this machine, and sent to the host; a
+continuous backup then needs room in TMPDIR.
+
+The host suspends the store while it writes the new data and reads them back. The other stores go on. After a failure the
+store is as it was. The old data are kept for a day. They may be lost or damaged.
+
+Stop the store's kube-apiservers first. The new revision is far above every earlier one, and is compacted. So all clients
+list again.
+
+The command exits with 1 if the backup has newer data that it would pass over: writes in another timeline, or a snapshot.
+--to or --timeline accepts that loss, also --to latest.
+
+If the host's catalog is lost too, use 'keelson store recover'.`,
+	Needs:     "the store's NAME",
+	MaxArgs:   1,
+	NewRunner: func() command.Runner { return new(storeRestoreCommand) },
+}
+
+type storeRestoreCommand struct {
+	flaggroup.Host
+	source      flaggroup.Source
+	to          source.Moment
+	folder      string
+	newRevision int64
+	dryRun      bool
+}
+
+func (c *storeRestoreCommand) Define(f *command.Flags) {
+	c.CommandTimeout = time.Hour
+	c.Bulk = true
+	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.to))
+	f.Own("--backup-folder FOLDER", "the backup of another or an earlier store: its folder in the host's place for backups", &c.folder)
+	f.Own("--new-revision N", "the new revision; 1000000000 above the highest that is known if not given", &c.newRevision)
+	f.DryRun("say what would come back and how old it is", &c.dryRun)
+	f.Output("one object")
+	c.source.Define(f)
+	c.Host.Define(f)
+}
+
+func (c *storeRestoreCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	if err := cmp.Or(c.Choose(), flaggroup.CheckNewRevision(p.Flags, c.newRevision)); err != nil {
+		return err
+	}
+	switch folder := p.Flags.Given("backup-folder"); {
+	case folder && c.folder == "": // an unset shell variable must not select the store's own backup
+		return command.UsageError("--backup-folder must not be empty")
+	case folder && c.source.Given():
+		return command.UsageError("--backup-folder names a backup in the host's place: leave it out, or leave out --from")
+	case c.source.Given():
+		return c.upload(ctx, p, args[0])
+	}
+	return c.fromHostsPlace(ctx, p, args[0])
+}
+
+// fromHostsPlace lets the host read the backup, with its own flags.
+func (c *storeRestoreCommand) fromHostsPlace(ctx context.Context, p *command.Program, name string) (err error) {
+	if err := c.source.Refuse("backup-identity-file", "backup-store", "timeline"); err != nil {
+		return err
+	}
+	choice := c.source.Named("")
+	r := &adminpb.StoreRestoreRequest{
+		Name: name, Folder: c.folder, BackupStore: choice.Store, Timeline: choice.Timeline, Revision: c.to.Revision,
+		NewRevision: c.newRevision, DryRun: c.dryRun,
+		AcceptLoss: p.Flags.Given("to"), // the host cannot tell "--to latest" from no moment
+	}
+	if !c.to.Time.IsZero() {
+		r.UnixMs = new(c.to.Time.UnixMilli())
+	}
+	if r.Identities, err = c.source.IdentitiesText(); err != nil {
+		return err
+	}
+	return c.Call(ctx, func(ctx context.Context, _ adminpb.StoresClient) error {
+		resp, err := adminpb.NewStoreDataClient(c.Conn).Restore(ctx, r)
+		if err != nil {
+			return err
+		}
+		return c.report(p, name, resp)
+	})
+}
+
+// upload reads the source here, and sends it to the host as a snapshot.
+func (c *storeRestoreCommand) upload(ctx context.Context, p *command.Program, name string) error {
+	o, err := c.source.Options(c.to)
+	if err != nil {
+		return err
+	}
+	o.Neighbours = true
+	from, err := flaggroup.FindSource(ctx, p, o)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	if !p.Flags.Given("to") {
+		if err := from.CheckNewest(ctx); err != nil {
+			return err
+		}
+	}
+	state, err := from.Open(ctx, c.to)
+	if err != nil {
+		return err
+	}
+	defer state.Close()
+	p.Note(state.Notes...)
+	file, err := state.AsFile(ctx, "")
+	if err != nil {
+		return err
+	}
+	header := &adminpb.StoreLoadHeader{
+		Name: name, Replace: true, Raise: true, NewRevision: c.newRevision, SeenRevision: from.Reached(), SkipHash: o.Hash.SkipHash, DryRun: c.dryRun,
+	}
+	return c.Call(ctx, func(ctx context.Context, _ adminpb.StoresClient) error {
+		resp, err := adminpb.Upload(ctx, c.Conn, header, io.NewSectionReader(file, 0, math.MaxInt64))
+		if err != nil {
+			return err
+		}
+		if resp.Revision <= from.Reached() { // releases up to f08451f0 ignore SeenRevision
+			resp.Notes = append(resp.Notes, fmt.Sprintf("WARNING: The backup has reached revision %d, and this older host has not raised above that. "+
+				"Restore again with a higher --new-revision.", from.Reached()))
+		}
+		resp.Source = from.Name
+		if !state.At.Time.IsZero() {
+			resp.SourceUnixMs = state.At.Time.UnixMilli()
+		}
+		return c.report(p, name, resp)
+	})
+}
+
+func (c *storeRestoreCommand) report(p *command.Program, name string, r *adminpb.StoreDataResponse) error {
+	at := source.Point{Revision: r.SourceRevision}
+	if r.SourceUnixMs != 0 {
+		at.Time = time.UnixMilli(r.SourceUnixMs)
+	}
+	what := display.Point(at) + " of " + r.Source
+	if r.Keys > 0 || !c.dryRun || !c.source.Given() { // an older host does not count the keys of a file in a dry run
+		what += fmt.Sprintf(": %s, %s", units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"))
+	}
+	lines := []string{fmt.Sprintf("The store %s can be restored to %s. Nothing was changed.", name, what), display.DescribeAge(at.Time)}
+	if !c.dryRun {
+		lines = []string{
+			fmt.Sprintf("Restored the store %s to %s. All was read back and is equal.", name, what),
+			display.RaisedLine(r.Revision),
+		}
+		if r.OldRevision > 0 {
+			lines = append(lines, fmt.Sprintf("The old data had revision %d and %s. They are kept for a day: %s", r.OldRevision, units.Count(r.OldKeys, "key"), top.ShellLine(r.OldFlags)))
+		}
+		if r.Suspended {
+			lines = append(lines, fmt.Sprintf("The store is still suspended: run 'keelson store resume %s'.", name))
+		}
+	}
+	return p.Result(map[string]any{
+		"changed": !c.dryRun, "revision": r.Revision, "source_revision": r.SourceRevision, "source_time": display.TimeOrNull(at.Time),
+		"keys": r.Keys, "leases": r.Leases, "old_revision": r.OldRevision, "old_data_flags": r.OldFlags, "notes": append([]string{}, r.Notes...),
+	}, printable.Escape(strings.Join(append(lines, r.Notes...), "\n")))
+}

@@ -1,0 +1,225 @@
+package storecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/usage/quota"
+	"github.com/keelson-io/keelson/internal/usage/top"
+)
+
+// StoreList is "keelson store list".
+var StoreList = &command.Command{
+	Name:    "store list",
+	Summary: "Show all stores.",
+	Examples: [2]string{
+		"keelson store list --data-dir /var/lib/keelson",
+		"keelson store list --admin-socket /run/keelson/admin.sock -w json",
+	},
+	Usage:     []string{"[flags]"},
+	Details:   `A host knows the size and the connections only of the stores that it has loaded.`,
+	NewRunner: func() command.Runner { return new(storeListCommand) },
+}
+
+type storeListCommand struct{ flaggroup.Host }
+
+func (c *storeListCommand) Define(f *command.Flags) {
+	f.Output("one object, with sizes in bytes", command.FormatTable)
+	c.Host.Define(f)
+}
+
+func (c *storeListCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	return c.Call(ctx, func(ctx context.Context, host adminpb.StoresClient) error {
+		resp, err := host.List(ctx, new(adminpb.StoreListRequest))
+		if err != nil {
+			return err
+		}
+		unlisted := top.HostConditions(&adminpb.StoreListResponse{Host: resp.Host}, c.HostFlags())
+		unlisted = slices.DeleteFunc(unlisted, func(c top.HostCondition) bool { return c.Severity == condition.Advice })
+		if !p.WantsJSON() {
+			for _, held := range unlisted {
+				fmt.Fprintf(p.Stderr, "%s has %s\n", cmp.Or(printable.Escape(held.Store), "The host"), held)
+			}
+			return writeStores(p.Stdout, resp.Stores)
+		}
+		stores := []*storeJSON{}
+		for _, s := range resp.Stores {
+			stores = append(stores, storeAsJSON(s))
+		}
+		result := map[string]any{"stores": stores}
+		if len(unlisted) > 0 {
+			result["conditions"] = unlisted
+		}
+		return display.WriteJSON(p.Stdout, result)
+	})
+}
+
+// storeDamaged is the state of a store whose settings are unknown.
+const storeDamaged = "damaged"
+
+func writeStores(out io.Writer, stores []*adminpb.StoreInfo) error {
+	if len(stores) == 0 {
+		_, err := fmt.Fprintln(out, "no stores")
+		return err
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	// The last column appears only when it is needed, so the usual output stays as scripts know it.
+	last := func(string) string { return "" }
+	if slices.ContainsFunc(stores, func(s *adminpb.StoreInfo) bool { return len(s.Conditions) > 0 }) {
+		last = func(cell string) string { return "\t" + cmp.Or(cell, "-") }
+	}
+	fmt.Fprintln(w, "NAME\tSTATE\tHERE\tSIZE\tQUOTA\tCONNECTIONS\tAUTHORITY\tCLIENT NAMES"+last("CONDITIONS"))
+	for _, s := range stores {
+		here, size, connections, limit, authority := "-", "-", "-", "host's", "host's"
+		if u := s.Use; u.GetLoaded() {
+			here, size, connections = cmp.Or(printable.Name(strings.Join(u.Alarms, ",")), "loaded"), display.RoundSize(u.Bytes), fmt.Sprint(u.Connections)
+		} else if u != nil {
+			here = "failed"
+		}
+		if s.Quota > 0 {
+			limit = quota.Size(s.Quota)
+		}
+		if s.OwnAuthority {
+			authority = "own"
+		}
+		if s.State == storeDamaged {
+			fmt.Fprintf(w, "%s\t%s\t-\t-\t-\t-\t-\t-%s\n", printable.Name(s.Name), s.State, last(conditionNames(s)))
+			continue
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", printable.Name(s.Name), storeState(s), here, size, limit, connections, authority,
+			cmp.Or(nameList(s.ClientNames), "(any)"), last(conditionNames(s)))
+	}
+	return w.Flush()
+}
+
+// StoreShow is "keelson store show".
+var StoreShow = &command.Command{
+	Name:    "store show",
+	Summary: "Show a store's settings, where its data and its backup are, and its use on the host that answers.",
+	Examples: [2]string{
+		"keelson store show red",
+		"keelson store show red -w json",
+	},
+	Usage:     []string{"NAME [flags]"},
+	Details:   `The server's key is never shown.`,
+	Needs:     "the store's NAME",
+	MaxArgs:   1,
+	NewRunner: func() command.Runner { return new(storeShowCommand) },
+}
+
+type storeShowCommand struct{ flaggroup.Host }
+
+func (c *storeShowCommand) Define(f *command.Flags) {
+	f.Output("one object, with sizes in bytes")
+	c.Host.Define(f)
+}
+
+func (c *storeShowCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	return c.Call(ctx, func(ctx context.Context, host adminpb.StoresClient) error {
+		s, err := host.Show(ctx, &adminpb.StoreRequest{Name: args[0]})
+		switch {
+		case err != nil:
+			return err
+		case p.WantsJSON():
+			return display.WriteJSON(p.Stdout, storeAsJSON(s))
+		}
+		_, err = fmt.Fprint(p.Stdout, storeLines(s)+conditionLines(s, c.HostFlags()))
+		return err
+	})
+}
+
+// storeLine returns one line of a store's description, or "" if there is no value.
+func storeLine(label, value string) string {
+	if value == "" {
+		return ""
+	}
+	return fmt.Sprintf("%-14s%s\n", label+":", value)
+}
+
+func storeLines(s *adminpb.StoreInfo) string {
+	state := storeState(s)
+	if state == storeDamaged {
+		return storeLine("name", printable.Name(s.Name)) + storeLine("state", state+": "+printable.Name(s.Use.GetLastError()))
+	}
+	if s.KeptUntil > 0 {
+		state += ", kept until " + storeTime(s.KeptUntil)
+	}
+	if s.Replacing {
+		state += ". If that was interrupted, run it again or resume the store"
+	}
+	text := storeLine("name", printable.Name(s.Name)) + storeLine("state", state) + storeLine("created", storeTime(s.Created)) +
+		storeLine("id", printable.Name(s.Id)) + settingsLines(s) + "\n" + storeLine("data", top.ShellLine(s.DataFlags)) + storeLine("backup", top.ShellLine(s.BackupFlags))
+	for _, r := range s.Retired {
+		label := "former data"
+		if r.Incomplete {
+			label = "unfinished"
+		}
+		text += storeLine(label, printable.Name(r.Location)+", kept until "+storeTime(r.KeptUntil))
+	}
+	u, here := s.Use, "not loaded"
+	if u.GetLoaded() {
+		here = fmt.Sprintf("%s, revision %d, %s, %s", units.Count(u.Connections, "connection"), u.Revision, units.Count(u.Keys, "key"), display.RoundSize(u.Bytes))
+		if u.Quota > 0 {
+			here += " of " + display.RoundSize(u.Quota)
+		}
+	} else if u != nil {
+		here = "failed"
+	}
+	return text + storeLine("on this host", here) + storeLine("alarms", nameList(u.GetAlarms())) + storeLine("last error", printable.Name(u.GetLastError()))
+}
+
+// settingsLines describes what an administrator has chosen. The last line has no end.
+func settingsLines(s *adminpb.StoreInfo) (text string) {
+	certificate := func(c *adminpb.StoreCertificate) string {
+		return fmt.Sprintf("%s, valid until %s, SHA-256 %.16s…", printable.Name(c.Subject), storeTime(c.Expires), printable.Name(c.Sha256))
+	}
+	text = storeLine("client names", cmp.Or(nameList(s.GetClientNames()), "(any)"))
+	if !s.GetOwnAuthority() {
+		text += storeLine("authority", "the host's --trusted-ca-file")
+	}
+	for _, c := range s.GetAuthorities() {
+		text += storeLine("authority", certificate(c))
+	}
+	if c := s.GetServerCertificate(); c != nil {
+		text += storeLine("server names", nameList(s.ServerNames)) + storeLine("server cert", certificate(c))
+	}
+	limit := "the host's"
+	if s.GetQuota() > 0 {
+		limit = quota.Size(s.Quota)
+	}
+	return text + strings.TrimSuffix(storeLine("quota", limit), "\n")
+}
+
+// nameList joins names. It quotes a name that could be taken for two names, or for "(any)".
+func nameList(names []string) string {
+	var shown []string
+	for _, name := range names {
+		if strings.ContainsAny(name, `, ("`) {
+			name = fmt.Sprintf("%q", name)
+		}
+		shown = append(shown, printable.Name(name))
+	}
+	return strings.Join(shown, ", ")
+}
+
+func storeState(s *adminpb.StoreInfo) string {
+	if s.GetReplacing() {
+		return "suspended for new data"
+	}
+	return printable.Name(s.GetState())
+}
+
+func storeTime(seconds int64) string { return time.Unix(seconds, 0).UTC().Format(time.RFC3339) }

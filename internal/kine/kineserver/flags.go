@@ -1,0 +1,182 @@
+package kineserver
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+)
+
+// commandLine is kine's flags and their values. The defaults are kine's.
+type commandLine struct {
+	Config
+	set *flag.FlagSet
+
+	metricsAddress          string
+	profiling, plainMetrics bool
+	debug, version          bool
+	yes                     bool // only drop has this flag
+	dryRun, json            bool // the server lacks these flags
+}
+
+// withoutVariable has the flags that no KINE_ variable sets.
+var withoutVariable = []string{"version", "v", "yes", "dry-run", "json", "w", "write-out"}
+
+// noEffect is the help text of a kine flag that Keelson accepts but ignores.
+const noEffect = "has no effect"
+
+func newCommandLine() *commandLine {
+	c := &commandLine{set: flag.NewFlagSet("kine", flag.ContinueOnError)}
+	f := c.set
+	pool := &c.ConnectionPoolConfig
+	f.SetOutput(io.Discard)
+	duration := func(p *time.Duration, name string, value time.Duration, usage string) {
+		*p = value
+		f.Var(units.Duration(p), name, usage)
+	}
+	f.StringVar(&c.Endpoint, "endpoint", "", "the database: sqlite://PATH, postgres://… or memory://; "+defaultFile+" if not given")
+	f.StringVar(&c.Listener, "listen-address", "0.0.0.0:2379", "where clients connect: host:port or unix://PATH")
+	f.StringVar(&c.ServerTLSConfig.CertFile, "server-cert-file", "", "the server's certificate")
+	f.StringVar(&c.ServerTLSConfig.KeyFile, "server-key-file", "", "the server's key")
+	f.StringVar(&c.ServerTLSConfig.TrustedCAFile, "trusted-ca-file", "", "require client certificates from these authorities")
+	f.StringVar(&c.BackendTLSConfig.CAFile, "ca-file", "", "the authorities for the certificate of Postgres")
+	f.StringVar(&c.BackendTLSConfig.CertFile, "cert-file", "", "the client certificate for Postgres")
+	f.StringVar(&c.BackendTLSConfig.KeyFile, "key-file", "", "the client key for Postgres")
+	f.IntVar(&pool.MaxIdle, "datastore-max-idle-connections", 20, "how many unused connections to Postgres stay open")
+	f.IntVar(&pool.MaxOpen, "datastore-max-open-connections", 0, "how many connections to Postgres may be open: at least 4; 0 means 8")
+	duration(&pool.MaxLifetime, "datastore-connection-max-lifetime", 0, "the age at which a connection is replaced; 0 means 1h")
+	duration(&pool.MaxIdleTime, "datastore-connection-max-idle-time", 2*time.Minute, "how long an unused connection stays open")
+	duration(&c.PollInterval, "datastore-poll-interval", time.Second, "how often to look for changes that Postgres did not announce")
+	duration(&c.NotifyInterval, "watch-progress-notify-interval", defaultNotifyInterval, "the time between the progress notifications of a watch")
+	f.StringVar(&c.EmulatedETCDVersion, "emulated-etcd-version", "3.6.11", "the version that Status reports")
+	duration(&c.CompactInterval, "compact-interval", 0, "compact history of this age; with 0 only clients compact")
+	f.IntVar(&c.CompactIntervalJitter, "compact-interval-jitter", 0, "change --compact-interval at random, by up to this many percent")
+	f.Int64Var(&c.CompactMinRetain, "compact-min-retain", 1000, "how many revisions an automatic compaction keeps at least")
+	f.StringVar(&c.metricsAddress, "metrics-bind-address", ":8080", "where /metrics is served; 0 turns it off")
+	f.BoolVar(&c.profiling, "metrics-enable-profiling", false, "serve /debug/pprof/ beside /metrics")
+	f.BoolVar(&c.plainMetrics, "metrics-ignore-tls-config", false, "serve /metrics without TLS")
+	f.StringVar(&c.LogFormat, "log-format", "plain", "plain or json")
+	f.BoolVar(&c.debug, "debug", false, "log more")
+	f.BoolVar(&c.version, "version", false, "print the version")
+	f.BoolVar(&c.version, "v", false, "")
+
+	f.BoolVar(&c.BackendTLSConfig.SkipVerify, "skip-verify", false, noEffect) // kine ignores it for Postgres too
+	duration(&c.CompactTimeout, "compact-timeout", 5*time.Second, noEffect)
+	f.Int64Var(&c.CompactBatchSize, "compact-batch-size", 1000, noEffect)
+	f.Int64Var(&c.PollBatchSize, "poll-batch-size", 500, noEffect)
+	for _, name := range strings.Fields(`slow-sql-threshold slow-sql-warning-threshold peer-bind-address peer-advertise-address
+		s3-bucket s3-folder s3-endpoint s3-region s3-access-key s3-secret-key s3-session-token s3-profile s3-ca-bundle`) {
+		f.String(name, "", noEffect)
+	}
+	return c
+}
+
+// parse reads the KINE_ environment variables and then the flags. A flag overrides its variable.
+func (c *commandLine) parse(args, environ []string) error {
+	for _, entry := range environ {
+		variable, value, _ := strings.Cut(entry, "=")
+		name, ok := strings.CutPrefix(variable, "KINE_")
+		name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
+		if !ok || c.set.Lookup(name) == nil || slices.Contains(withoutVariable, name) {
+			continue
+		}
+		// As in kine, an empty variable is ignored unless its flag takes a string.
+		if _, text := c.set.Lookup(name).Value.(flag.Getter).Get().(string); value == "" && !text {
+			continue
+		}
+		if err := c.set.Set(name, value); err != nil {
+			return units.Explain(c.set, name, fmt.Errorf("invalid value %q for %s", value, variable))
+		}
+	}
+	switch err := units.Parse(c.set, args); {
+	case errors.Is(err, flag.ErrHelp), err == nil && (c.set.Arg(0) == "help" || c.set.Arg(0) == "h"):
+		return flag.ErrHelp
+	case err != nil:
+		// The error may quote a malformed argument, such as an endpoint with a password. Cut the URL from the message.
+		if before, _, ok := strings.Cut(err.Error(), "://"); ok {
+			return errors.New(before + "://…")
+		}
+		return err
+	case c.set.NArg() > 0:
+		return errors.New("kine takes only flags. A command such as release must come first")
+	case c.LogFormat != "plain" && c.LogFormat != "json":
+		return fmt.Errorf("--log-format must be plain or json, not %q", c.LogFormat)
+	}
+	return nil
+}
+
+// ParseConfig parses kine's flags and environment variables. If a setting is invalid, Start returns the error later.
+func ParseConfig(args, environ []string) Config {
+	c := newCommandLine()
+	c.parseErr = c.parse(args, environ)
+	return c.Config
+}
+
+// ignored returns the flags that the user has set, but that have no effect with the chosen --endpoint.
+func (c *commandLine) ignored() (names []string) {
+	c.set.Visit(func(f *flag.Flag) {
+		postgres := strings.HasPrefix(f.Name, "datastore-") || slices.Contains([]string{"ca-file", "cert-file", "key-file"}, f.Name)
+		if f.Value.String() != "" && (f.Usage == noEffect || postgres && !c.Shared()) {
+			names = append(names, "--"+f.Name)
+		}
+	})
+	return names
+}
+
+// usage begins the help of a program that embeds this command line.
+const usage = "Usage: kine [release | drop --yes | accept] [flags]\n\n"
+
+// commandLineOf returns the flags of the word after "kine", or those of the server for "".
+func commandLineOf(word string) *commandLine {
+	c := newCommandLine()
+	if word == "drop" {
+		c.set.BoolVar(&c.yes, "yes", false, "confirm that kine's rows are removed for good")
+	}
+	if word != "" {
+		c.set.BoolVar(&c.dryRun, "dry-run", false, "make the checks, say what would be lost, and change nothing")
+		c.set.Func("write-out", `or -w: simple or json. JSON has one object, with "changed"`, c.setFormat)
+		c.set.Func("w", "", c.setFormat)
+		c.set.BoolVar(&c.json, "json", false, "the same as -w json")
+	}
+	return c
+}
+
+func (c *commandLine) setFormat(format string) error {
+	if format != "simple" && format != "json" {
+		return errors.New("unknown format: use simple or json")
+	}
+	c.json = format == "json"
+	return nil
+}
+
+// FlagNames returns the names of the flags that may follow a word such as "drop", or those of the server for "".
+func FlagNames(word string) (names []string) {
+	commandLineOf(word).set.VisitAll(func(f *flag.Flag) { names = append(names, f.Name) })
+	return names
+}
+
+// WriteFlags writes the help of those flags.
+func WriteFlags(w io.Writer, word string) error {
+	_, err := io.WriteString(w, commandLineOf(word).help())
+	return err
+}
+
+func (c *commandLine) help() string {
+	text := "Each of kine's flags has a variable, such as KINE_ENDPOINT. The flag wins.\n\n"
+	ignored := ""
+	c.set.VisitAll(func(f *flag.Flag) {
+		switch f.Usage {
+		case "":
+		case noEffect:
+			ignored += "  --" + f.Name + "\n"
+		default:
+			text += strings.TrimSuffix("  --"+f.Name+"="+f.DefValue, "=") + "\n      " + f.Usage + "\n"
+		}
+	})
+	return text + "\nThese flags are accepted, and have no effect:\n\n" + ignored
+}

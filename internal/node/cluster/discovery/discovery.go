@@ -1,0 +1,128 @@
+package discovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/client/pkg/v3/srv"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3discovery"
+
+	"github.com/keelson-io/keelson/server/membership"
+)
+
+// ErrExisting is returned if a member uses the discovery service to join an existing cluster. The text starts with etcd's message.
+var ErrExisting = errors.New("discovery URL should not be set when joining existing initial cluster: name its members in --initial-cluster, without --discovery-endpoints and --discovery-token")
+
+// Find returns the initial cluster in the format of --initial-cluster. Discovery must be enabled in o. Find returns early if ctx ends.
+func Find(ctx context.Context, o Options, logger *slog.Logger) (string, error) {
+	find := func() (string, error) { return byRecords(o, logger) }
+	if len(o.Service.Endpoints) > 0 {
+		if o.Joins {
+			return "", ErrExisting
+		}
+		find = func() (string, error) { return byService(o, logger) }
+	}
+	type result struct {
+		cluster string
+		err     error
+	}
+	found := make(chan result, 1)
+	go func() {
+		cluster, err := find()
+		found <- result{cluster, err}
+	}()
+	select {
+	case r := <-found:
+		return r.cluster, r.err
+	case <-ctx.Done():
+		return "", ctx.Err()
+	}
+}
+
+// byService registers this member at the discovery service, and waits for the others.
+func byService(o Options, logger *slog.Logger) (string, error) {
+	d := o.Service
+	logger.Info("waiting for the other members at the discovery service", "discovery-endpoints", d.Endpoints, "discovery-token", d.Token)
+	id := membership.MemberID(o.PeerURLs.Strings(), d.Token)
+	self := types.URLsMap{o.Name: types.URLs(o.PeerURLs)}
+	cluster, err := v3discovery.JoinCluster(zapLogger(logger), &v3discovery.DiscoveryConfig{Token: d.Token, ConfigSpec: clientv3.ConfigSpec{
+		Endpoints: d.Endpoints, RequestTimeout: d.RequestTimeout, DialTimeout: d.DialTimeout, KeepAliveTime: d.KeepAliveTime, KeepAliveTimeout: d.KeepAliveTimeout,
+		MaxCallSendMsgSize: d.MaxSendBytes, MaxCallRecvMsgSize: d.MaxReceiveBytes,
+		Secure: &clientv3.SecureConfig{
+			Cert: d.CertFile, Key: d.KeyFile, Cacert: d.TrustedCAFile, ServerName: d.ServerName,
+			InsecureTransport: d.InsecureTransport, InsecureSkipVerify: d.InsecureSkipVerify,
+		},
+		Auth: &clientv3.AuthConfig{Username: d.Username, Password: d.Password, Token: d.AuthToken},
+	}}, types.ID(id), self.String())
+	if err != nil {
+		return "", fmt.Errorf("failed to join discovery cluster (%w)%s", err, advice(err, d.Token))
+	}
+	return cluster, check(o, cluster)
+}
+
+// advice says what to do about an error of the discovery service.
+func advice(err error, token string) string {
+	const key = "etcdctl put /_etcd/registry/%s/_config/size 3"
+	switch {
+	case errors.Is(err, v3discovery.ErrSizeNotFound):
+		return fmt.Sprintf(": the discovery service does not know the token. Tell it how many members the new cluster has, as in: "+key, token)
+	case errors.Is(err, v3discovery.ErrBadSizeKey):
+		return fmt.Sprintf(": the number of members must be above 0, as in: "+key, token)
+	case errors.Is(err, v3discovery.ErrFullCluster):
+		return ": all members of the new cluster are registered. For another cluster, use a new token. To add a member to this cluster, use etcdctl member add"
+	case errors.Is(err, rpctypes.ErrAuthFailed):
+		return ": check --discovery-user and --discovery-password"
+	case errors.Is(err, context.DeadlineExceeded):
+		return ": the discovery service does not answer. Check --discovery-endpoints"
+	}
+	return ""
+}
+
+// check returns an error if the registered members do not form a valid cluster. The user then needs a new discovery token.
+func check(o Options, list string) error {
+	cluster, err := parseCluster(list)
+	if err != nil {
+		return fmt.Errorf("read the discovered cluster %s: %w", list, err)
+	}
+	seen := map[string]bool{}
+	for _, urls := range cluster {
+		for _, u := range urls.Strings() {
+			if seen[u] {
+				return fmt.Errorf("discovery cluster %s has duplicate url", list)
+			}
+			seen[u] = true
+		}
+	}
+	if own := o.PeerURLs.Strings(); !slices.Equal(cluster[o.Name].Strings(), own) {
+		return fmt.Errorf("the discovered cluster %s has another member with the name %q: give each member its own --name, and all of them a new --discovery-token", list, o.Name)
+	}
+	return nil
+}
+
+// byRecords looks up the SRV records for https, then for http. Other members are named 0, 1, … until they publish their names.
+func byRecords(o Options, logger *slog.Logger) (string, error) {
+	var all []string
+	var errs []error
+	for _, scheme := range []string{"https", "http"} {
+		service := srv.GetSRVService("etcd-server", o.SRVName, scheme)
+		found, err := srv.GetCluster(scheme, service, o.Name, o.Domain, types.URLs(o.PeerURLs))
+		all = append(all, found...)
+		errs = append(errs, err)
+		logger.Info("looked for SRV records", "service", service, "discovery-srv", o.Domain, "found-cluster", found, "error", err)
+	}
+	if len(all) == 0 {
+		return "", fmt.Errorf("error setting up initial cluster: %w", errors.Join(errs...))
+	}
+	own := func(member string) bool { return strings.HasPrefix(member, o.Name+"=") }
+	if !slices.ContainsFunc(all, own) {
+		return "", fmt.Errorf("error setting up initial cluster: cannot find local etcd member %q in SRV records", o.Name)
+	}
+	return strings.Join(all, ","), nil
+}

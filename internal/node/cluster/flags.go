@@ -1,0 +1,121 @@
+package cluster
+
+import (
+	"context"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/cluster/discovery"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Flags has the flags that a member reads. config.Options explains each field that has no comment here.
+type Flags struct {
+	Machine machine.Machine
+	Dirs
+	Founding
+	RaftTuning
+	CorruptionChecks
+
+	ForceNewCluster     bool
+	ForceNewClusterBump uint64
+	// HasPeerCA is set with --peer-trusted-ca-file.
+	HasPeerCA bool
+
+	// Servers with --peers must agree on these flags before they found a cluster.
+	Peers          string
+	InitialSize    uint
+	RestoreIfEmpty bool
+}
+
+// Dirs says where a member keeps its files.
+type Dirs struct{ DataDir, WALDir string }
+
+// Founding says who this member is, and with which others it begins.
+type Founding struct {
+	Name                string
+	AdvertisePeerURLs   config.URLs
+	InitialCluster      string
+	InitialClusterToken string
+	ClusterState        string
+	Discovery           discovery.Source
+}
+
+// RaftTuning has the times and sizes of the Raft log.
+type RaftTuning struct {
+	HeartbeatInterval, ElectionTimeout, RequestTimeout time.Duration
+	SnapshotCount, SnapshotCatchUpEntries              uint64
+	PreVote, NoDirectIO                                bool
+}
+
+// CorruptionChecks says when the members compare their databases.
+type CorruptionChecks struct {
+	CorruptCheckTime, CompactHashCheckTime time.Duration
+	// These fields are the feature gates of the same names.
+	InitialCorruptCheck, CompactHashCheck bool
+}
+
+// FlagsOf picks a member's flags from those of the server.
+func FlagsOf(o *config.Options) Flags {
+	return Flags{
+		Machine: o.Machine,
+		Dirs:    Dirs{DataDir: o.DataDir, WALDir: o.WALDir},
+		Founding: Founding{
+			Name:                o.Name,
+			AdvertisePeerURLs:   o.AdvertisePeerURLs,
+			InitialCluster:      o.InitialCluster,
+			InitialClusterToken: o.InitialClusterToken,
+			ClusterState:        o.ClusterState,
+			Discovery:           discovery.Source{Service: o.Discovery, Domain: o.DNSCluster, SRVName: o.DNSClusterServiceName},
+		},
+		RaftTuning: RaftTuning{
+			HeartbeatInterval:      time.Duration(o.HeartbeatInterval) * time.Millisecond,
+			ElectionTimeout:        time.Duration(o.ElectionTimeout) * time.Millisecond,
+			RequestTimeout:         o.RequestTimeout(),
+			SnapshotCount:          o.SnapshotCount,
+			SnapshotCatchUpEntries: o.SnapshotCatchUpEntries,
+			PreVote:                o.PreVote,
+			NoDirectIO:             o.NoDirectIO,
+		},
+		CorruptionChecks: CorruptionChecks{
+			CorruptCheckTime:     o.CorruptCheckTime,
+			CompactHashCheckTime: o.CompactHashCheckTime,
+			InitialCorruptCheck:  o.FeatureGates.Enabled("InitialCorruptCheck"),
+			CompactHashCheck:     o.FeatureGates.Enabled("CompactHashCheck"),
+		},
+		ForceNewCluster:     o.ForceNewCluster,
+		ForceNewClusterBump: o.ForceNewClusterBump,
+		HasPeerCA:           o.PeerTLS.TrustedCAFile != "",
+		Peers:               o.Peers,
+		InitialSize:         o.InitialSize,
+		RestoreIfEmpty:      o.RestoreIfEmpty,
+	}
+}
+
+// The rules for directories and founders are in the packages datastore and config, which the commands use too.
+// The methods below pass the flags on in the form that those packages take.
+
+func (d Dirs) asConfig() config.Options { return config.Options{DataDir: d.DataDir, WALDir: d.WALDir} }
+
+func (d Dirs) raftDir() string              { return datastore.RaftDir(d.asConfig()) }
+func (d Dirs) findRaftDir() (string, error) { return datastore.FindRaftDir(d.asConfig()) }
+
+func (f *Founding) asConfig() *config.Options {
+	return &config.Options{
+		Name: f.Name, AdvertisePeerURLs: f.AdvertisePeerURLs,
+		InitialCluster: f.InitialCluster, InitialClusterToken: f.InitialClusterToken, ClusterState: f.ClusterState,
+		Discovery: f.Discovery.Service, DNSCluster: f.Discovery.Domain,
+	}
+}
+
+func (f *Founding) verify(ctx context.Context) error             { return f.asConfig().VerifyBootstrap(ctx) }
+func (f *Founding) others() ([]string, error)                    { return f.asConfig().Others() }
+func (f *Founding) founderURLs() (map[string]config.URLs, error) { return f.asConfig().Founders() }
+func (f *Founding) discovers() bool                              { return f.asConfig().Discovers() }
+func (f *Founding) hasDefaultClusterID() bool                    { return f.asConfig().HasDefaultClusterID() }
+
+func (f *Founding) founders() (founders *mvcc.Bootstrap, self uint64, err error) {
+	return datastore.Founding(f.asConfig())
+}

@@ -1,0 +1,105 @@
+package selfmanage
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+)
+
+// surveyOf gives the states to the peers a, b, c and so on. nil is a silent peer.
+func surveyOf(states ...*peerspb.State) (s Survey) {
+	for i, state := range states {
+		a := Answer{Peer: peerOf('a' + rune(i)), State: state}
+		if state == nil {
+			a.Err = errors.New("refused")
+		} else if state.Phase == peerspb.State_MEMBER && state.Member == 0 {
+			state.Member = uint64('a' + i)
+		}
+		s = append(s, a)
+	}
+	return s
+}
+
+func empty(nonce uint64) *peerspb.State {
+	return &peerspb.State{Phase: peerspb.State_EMPTY, Nonce: nonce, Terms: "same"}
+}
+
+// memberOf returns a member of cluster 1 without a leader.
+func memberOf(voters string, term, index uint64) *peerspb.State {
+	s := &peerspb.State{Phase: peerspb.State_MEMBER, Cluster: 1, LastTerm: term, LastIndex: index, Wanted: uint32(len(voters))}
+	for _, p := range peersOf(voters) {
+		s.Members = append(s.Members, &peerspb.Member{Id: uint64(p.Name[0]), Name: p.Name, PeerUrls: []string{p.URL}})
+	}
+	return s
+}
+
+func with(s *peerspb.State, change func(*peerspb.State)) *peerspb.State {
+	change(s)
+	return s
+}
+
+func TestMayFound(t *testing.T) {
+	calm := surveyOf(empty(1), empty(2))
+	if err := MayFound(calm, calm, "same"); err != nil {
+		t.Fatal(err)
+	}
+	for want, b := range map[string]*peerspb.State{
+		"b does not answer":   nil,
+		"just restarted":      empty(3),
+		"b is joining":        with(empty(2), func(s *peerspb.State) { s.Joining = true }),
+		"same flags":          with(empty(2), func(s *peerspb.State) { s.Terms = "other" }),
+		"of a removed member": with(empty(2), func(s *peerspb.State) { s.Phase = peerspb.State_FORMER }),
+		"does not know":       with(empty(2), func(s *peerspb.State) { s.Phase = 99 }),
+		"member of cluster 1": memberOf("ab", 1, 1),
+	} {
+		odd := surveyOf(empty(1), b)
+		for _, err := range []error{MayFound(calm, odd, "same"), MayFound(odd, calm, "same")} {
+			if !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		}
+	}
+}
+
+func TestLed(t *testing.T) {
+	led := func(cluster, term uint64) *peerspb.State {
+		return with(memberOf("abc", 1, 1), func(s *peerspb.State) { s.Cluster, s.Term, s.Leader = cluster, term, 'a' })
+	}
+	if s, err := surveyOf(led(1, 4), led(1, 5), memberOf("abc", 9, 9), nil).Led(); err != nil || s.Term != 5 {
+		t.Errorf("got %v, %v, want the member of term 5", s, err)
+	}
+	if s, err := surveyOf(led(1, 4), led(2, 5)).Led(); err == nil {
+		t.Errorf("two clusters: got %v, want an error", s)
+	}
+}
+
+func TestOutage(t *testing.T) {
+	foreign := func(s *peerspb.State) { s.Cluster = 2 }
+	for _, c := range []struct {
+		survey Survey
+		newest uint64
+		want   string
+	}{
+		{surveyOf(empty(1), empty(1), memberOf("abc", 2, 9)), 'c', "a has no data; b has no data. c has the newest data"},
+		{surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Corrupt = true }), empty(1), empty(1)), 'a', "CORRUPT alarm"},
+		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "scale back to 3"},
+		{surveyOf(memberOf("abc", 2, 9)), 'a', "--peers does not list it"},
+		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the servers that do not answer, and nothing is lost"},
+		{surveyOf(memberOf("abcde", 2, 9), nil, empty(1), empty(1), empty(1)), 'a', "may have newer data"},
+		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 3, 5), empty(1), empty(1), empty(1)), 'b', "recover on b"},
+		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 2, 10), empty(1), empty(1), empty(1)), 'b', "recover on b"},
+		{surveyOf(empty(1), memberOf("abcde", 2, 9), memberOf("abcde", 2, 9), empty(1), empty(1)), 'b', "recover on b"},
+		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 7, 99), foreign), empty(1)), 'a', "b is a member of cluster 2"},
+		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "check the network"},
+		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "has a leader, as b says"},
+		{surveyOf(memberOf("abc", 2, 9), with(memberOf("b", 2, 9), func(s *peerspb.State) { s.Cluster, s.Leader = 2, 'b' })), 0, "joins the other cluster"},
+		{surveyOf(empty(1), memberOf("", 0, 0)), 0, "has not got its data"},
+	} {
+		if got := c.survey.Outage(1); got.Newest != c.newest || !strings.Contains(got.Advice, c.want) || strings.Contains(got.Advice, "recover") != (c.newest != 0) {
+			t.Errorf("%v:\ngot %+v\nwant member %d and %q", c.survey, got, c.newest, c.want)
+		}
+	}
+}

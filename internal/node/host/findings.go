@@ -1,0 +1,176 @@
+package host
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/node/host/catalog"
+)
+
+// findingsName is the file of the findings in the data directory. It has their JSON, by location. A new format needs a new name.
+const findingsName = "conditions-v1.json"
+
+// finding is what a store knew about its troubles when it last ran (H18). It is immutable.
+type finding struct {
+	Conditions []storedCondition `json:"conditions"`
+	// Compacted is the store's compact revision. It is set only with no_compaction.
+	Compacted int64 `json:"compacted,omitempty"`
+}
+
+type storedCondition struct {
+	Name    condition.Name `json:"name"`
+	Text    string         `json:"text"`
+	Remedy  string         `json:"remedy"`
+	Command [][]byte       `json:"command,omitempty"` // a key need not be UTF-8
+	Since   time.Time      `json:"since"`
+}
+
+func newFinding(conditions []condition.Condition, compacted int64) finding {
+	var f finding
+	if hasCondition(conditions, condition.NoCompaction) {
+		f.Compacted = compacted
+	}
+	for _, c := range conditions {
+		stored := storedCondition{Name: c.Name, Text: c.Text, Remedy: c.Remedy, Since: c.Since}
+		for _, word := range c.Command {
+			stored.Command = append(stored.Command, []byte(word))
+		}
+		f.Conditions = append(f.Conditions, stored)
+	}
+	return f
+}
+
+func (f finding) conditions() (all []condition.Condition) {
+	for _, stored := range f.Conditions {
+		c := condition.Condition{Name: stored.Name, Text: stored.Text, Remedy: stored.Remedy, Since: stored.Since}
+		for _, word := range stored.Command {
+			c.Command = append(c.Command, string(word))
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+func (f finding) empty() bool { return len(f.Conditions) == 0 }
+
+// like ignores the texts, whose numbers change too often to be worth a write.
+func (f finding) like(other finding) bool {
+	return f.Compacted == other.Compacted &&
+		slices.EqualFunc(f.Conditions, other.Conditions, func(a, b storedCondition) bool { return a.Name == b.Name })
+}
+
+// findings keeps the finding of each location that has one. It is safe for concurrent use, except for save.
+type findings struct {
+	path    string
+	logger  *slog.Logger
+	failing reminder.Reminder
+
+	mu      sync.Mutex
+	all     map[string]finding
+	unsaved bool
+}
+
+func openFindings(dataDir string, logger *slog.Logger) *findings {
+	f := &findings{path: filepath.Join(dataDir, findingsName), logger: logger, all: map[string]finding{}}
+	var stored map[string]finding
+	data, err := os.ReadFile(f.path)
+	if err == nil {
+		err = json.Unmarshal(data, &stored)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		logger.Warn("the conditions of each store are unknown until it is loaded", "file", f.path, "error", err)
+		f.unsaved = true
+	}
+	maps.Copy(f.all, stored)
+	return f
+}
+
+func (f *findings) of(location string) finding {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.all[location]
+}
+
+func (f *findings) set(location string, found finding) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.unsaved = f.unsaved || !f.all[location].like(found)
+	if found.empty() {
+		delete(f.all, location)
+	} else {
+		f.all[location] = found
+	}
+}
+
+// add adds a condition to the finding of a store that does not run.
+func (f *findings) add(location string, c condition.Condition) {
+	old := f.of(location)
+	if since := beginning(old.conditions(), c.Name); !since.IsZero() {
+		c.Since = since
+	}
+	others := slices.DeleteFunc(old.conditions(), func(other condition.Condition) bool {
+		return other.Name == c.Name || c.Name == condition.StoreFailed && hasOnlyCopy(other)
+	})
+	f.set(location, newFinding(append(others, c), old.Compacted))
+}
+
+// prune forgets the locations that no store has any more.
+func (f *findings) prune(current func() *catalog.Listing) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.all) == 0 {
+		return
+	}
+	kept := map[string]finding{}
+	for _, e := range current().Stores { // read under the lock, so that no finding is newer
+		if found, ok := f.all[e.Location]; ok {
+			kept[e.Location] = found
+		}
+	}
+	f.unsaved = f.unsaved || len(kept) < len(f.all)
+	f.all = kept
+}
+
+// save writes the file if it is out of date. After a failure the next call tries again.
+func (f *findings) save() {
+	f.mu.Lock()
+	all, due := maps.Clone(f.all), f.unsaved
+	f.unsaved = false
+	f.mu.Unlock()
+	if !due {
+		return
+	}
+	if err := f.write(all); err != nil {
+		f.mu.Lock()
+		f.unsaved = true
+		f.mu.Unlock()
+		if f.failing.Due(err.Error()) {
+			f.logger.Warn("a restart would forget the conditions of unloaded stores; check --data-dir", "error", err)
+		}
+	}
+}
+
+func (f *findings) write(all map[string]finding) error {
+	if err := os.MkdirAll(filepath.Dir(f.path), 0o700); err != nil {
+		return err
+	}
+	draft, err := os.OpenFile(f.path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(json.NewEncoder(draft).Encode(all), disk.SyncFile(draft), draft.Close()); err != nil {
+		return err
+	}
+	return disk.RenameFile(draft.Name(), f.path)
+}

@@ -1,0 +1,57 @@
+package host
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+func TestKnownDamageOutlastsRestart(t *testing.T) {
+	db := pg.Run(t, pg.Options{}) // in a directory, the Raft log would heal the value
+	flag := "--datastore=" + db.URL("postgres")
+	f, sound, flipped := newFixture(t, flag), []byte("a sound value"), []byte("a Sound value")
+	red := f.create("red")
+	for _, value := range [][]byte{sound, []byte("last")} {
+		nt.Must[*pb.PutResponse](t)(pb.NewKVClient(f.as(red)).Put(nt.Patient(t), &pb.PutRequest{Key: value[:1], Value: value}))
+	}
+	location := f.Listing().Stores["red"].Location
+	restart := func(from, to []byte) {
+		f.stop()
+		nt.Must[string](t)(db.Query(t.Context(), fmt.Sprintf("UPDATE %s.log SET value = '%s' WHERE value = '%s'", location, to, from)))
+		f.start(flag)
+		f.wantOwner(red, "red")
+		f.Check(nt.Patient(t))
+	}
+	restart(sound, flipped)
+	if _, err := pb.NewKVClient(f.as(red)).Range(nt.Patient(t), &pb.RangeRequest{Key: sound[:1]}); err == nil {
+		t.Fatal("the value is not damaged")
+	}
+	if restart(flipped, flipped); !hasCondition(f.conditions()["red"], condition.DamagedValue) {
+		t.Errorf("after a restart: %+v", f.findings.of(location))
+	}
+	if restart(flipped, sound); !f.findings.of(location).empty() {
+		t.Errorf("after the repair: %+v", f.findings.of(location))
+	}
+}
+
+func TestDamagedFindingsStopNoHost(t *testing.T) {
+	f := newFixture(t)
+	red := f.create("red")
+	for _, text := range []string{"", "null", `{"` + f.Listing().Stores["red"].Location + `": {"conditions": [{"name": "later"}], "compacted": -9}}`} {
+		f.stop()
+		if err := os.WriteFile(f.findings.path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		f.start()
+		f.wantOwner(red, "red")
+		if f.Check(nt.Patient(t)); len(f.conditions()["red"]) > 0 {
+			t.Errorf("with %q: %v", text, f.conditions())
+		}
+	}
+}

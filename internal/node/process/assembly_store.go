@@ -1,0 +1,143 @@
+package process
+
+import (
+	"context"
+	"os"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+
+	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/base/budget"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/httpapi"
+	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/server/metrics"
+)
+
+// storeOptions translates the flags for the store. The role adds to the result, and passes it to openStore.
+func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
+	f := &a.opts
+	auto, err := f.AutoCompaction()
+	if err != nil {
+		return store.Options{}, err
+	}
+	o := store.Options{
+		Log: a.log, Group: a.group, Logger: a.logger, Conditions: a.conditions, Shared: shared, Machine: f.Machine,
+		Limits: store.Limits{
+			Timeout: f.RequestTimeout(), MinLeaseTTL: minLeaseTTL(*f), QuotaBytes: f.QuotaBackendBytes,
+			MaxTxnOps: int(f.MaxTxnOps), MaxRequestBytes: int(f.MaxRequestBytes), MaxConcurrentStreams: f.MaxConcurrentStreams,
+			MaxLearners: f.MaxLearners, StrictReconfigCheck: f.StrictReconfigCheck,
+			CannotGrow: f.InMemory() || len(f.ListenPeerURLs) == 0 && hasFiles(f),
+		},
+		History: store.History{
+			Mode: compact.Mode(f.AutoCompactionMode), Period: auto.Period, Revisions: auto.Revisions,
+			MinRevisions: a.host.MinRevisions, Retention: f.HistoryRetention, CertificateInPuts: f.HistoryCertificateNames,
+		},
+		Auth: store.Auth{
+			Tokens: a.tokens, BcryptCost: int(f.BcryptCost), ClientCertAuth: f.ClientTLS.ClientCertAuth, InitialRootPassword: a.rootPassword,
+		},
+		Reporting: store.Reporting{
+			Counted: a.counted, Registry: a.metrics, Guest: !a.host.OwnsProcess, Version: a.host.Version,
+			SlowRequest: f.WarningUnaryRequestDuration, SlowApply: f.WarningApplyDuration, NamePrefixes: f.MetricsNamePrefixes,
+		},
+		ProgressInterval: f.WatchProgressNotifyInterval,
+		SnapshotDir:      snapshotDirsOf(f, a.logger).choose,
+		Tracer:           a.tracer,
+		GRPC:             a.grpcOptions(shared.Answers),
+	}
+	if o.Continuous, err = continuousOptionsOf(f, a.host); err != nil {
+		return store.Options{}, err
+	}
+	o.Healing = a.healingOptions(o.Continuous)
+	if o.Continuous != nil {
+		o.Continuous.Conditions = a.conditions
+	}
+	if hasFiles(f) {
+		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))
+		o.Paths = []string{restore.Absolute(datastore.DatabaseIn(f.DataDir)), restore.Absolute(datastore.RaftDir(*f))}
+	}
+	if hasFiles(f) && f.WALDir != "" {
+		o.Dirs = append(o.Dirs, restore.Absolute(f.WALDir))
+	}
+	var certificates certificateFiles
+	certificates.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
+	certificates.add(f.PeerTLS, f.ListenPeerURLs)
+	if !a.hosted {
+		o.Checks = append(o.Checks, certificates.check)
+	}
+	if !f.InMemory() {
+		o.PatrolInterval = f.PatrolInterval
+	}
+	for _, feature := range f.FeatureGates.Features() {
+		o.Reporting.Features = append(o.Reporting.Features, metrics.Feature(feature))
+	}
+	return o, nil
+}
+
+func (a *assembly) grpcOptions(answers *budget.Budget) []grpc.ServerOption {
+	opts := []grpc.ServerOption{
+		grpc.Creds(answers.Credentials(a.counted.Credentials(listen.Credentials()))),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: a.opts.GRPCKeepAliveMinTime}),
+	}
+	if a.opts.GRPCKeepAliveInterval > 0 && a.opts.GRPCKeepAliveTimeout > 0 {
+		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{
+			Time: a.opts.GRPCKeepAliveInterval, Timeout: a.opts.GRPCKeepAliveTimeout,
+		}))
+	}
+	return opts
+}
+
+// minLeaseTTL returns the shortest lease TTL, as in etcd: 1.5 election timeouts, rounded up to whole seconds.
+func minLeaseTTL(opts config.Options) int64 {
+	ticks := opts.ElectionTimeout / opts.HeartbeatInterval
+	ms := (3 * ticks) / 2 * opts.HeartbeatInterval
+	return int64((ms + 999) / 1000)
+}
+
+// openStore loads the store, and makes its front.
+func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
+	if err := defragAtStart(ctx, a.log, a.opts.BootstrapDefragThreshold, a.logger); err != nil {
+		return err
+	}
+	began := time.Now()
+	if a.store, err = store.Open(ctx, o); err != nil {
+		return err
+	}
+	a.front = &front{
+		store:           a.store,
+		metrics:         a.metrics,
+		server:          serverOptionsOf(&a.opts, a.host),
+		web:             a.webOptions(o.Shared.Answers),
+		enableGateway:   a.opts.EnableGRPCGateway,
+		maxRequestBytes: int(a.opts.MaxRequestBytes),
+		bugReport:       a.bugReport(&o),
+	}
+	if a.schedule != nil {
+		a.front.backups = &scheduledBackups{
+			scheduleSettings: *a.schedule, store: a.store, log: a.log, conditions: a.conditions, logger: a.logger,
+			loadedAt: began, loaded: a.store.Data.Index().Rev, hasFiles: hasFiles(&a.opts),
+		}
+	}
+	return nil
+}
+
+func (a *assembly) webOptions(answers *budget.Budget) httpapi.Options {
+	o := httpapi.Options{
+		Health: a.store, Versions: store.Versions{}, Metrics: a.metrics, Answers: answers,
+		CORS: a.opts.CORS, HostWhitelist: a.opts.HostWhitelist,
+		Pprof:                 a.opts.Pprof(),
+		RejectCertificateName: func() bool { return a.opts.ClientTLS.ClientCertAuth && a.store.Data.Index().AuthEnabled() },
+		Log:                   a.logger,
+		CommandLine:           []string{}, // an embedded server cannot know which of its host's arguments are secrets
+	}
+	if a.host.OwnsProcess {
+		o.CommandLine = config.ShownArguments(os.Args)
+	}
+	return o
+}

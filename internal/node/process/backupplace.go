@@ -1,0 +1,57 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/past/archive"
+)
+
+// backupPlace is the directory or bucket that the flags name for backups.
+type backupPlace struct {
+	dir, bucket string
+	// storeDirs hold the server's live data.
+	storeDirs []string
+	// openBucket is nil in a program without the code for S3.
+	openBucket func() (backup.Target, error)
+}
+
+func (p backupPlace) isSet() bool { return p.dir != "" || p.bucket != "" }
+
+// openTarget returns the directory or bucket for backups. It does not access it. It may hang or be unmounted, and that must not delay
+// the server's start.
+func (p backupPlace) openTarget() (backup.Target, error) {
+	switch {
+	case p.dir != "":
+		return backup.NewWriteDir(p.dir).Beside(p.storeDirs...), nil
+	case p.openBucket == nil:
+		return nil, errors.New("an embedded server cannot make backups to S3: give --backup-to a directory")
+	}
+	return p.openBucket()
+}
+
+// openObjects returns the directory or bucket of the continuous backup. It does no I/O there.
+func (p backupPlace) openObjects() (archive.Objects, error) {
+	target, err := p.openTarget()
+	if err != nil {
+		return nil, err
+	}
+	place, ok := target.(archive.Objects)
+	if !ok {
+		return nil, fmt.Errorf("%s cannot hold a continuous backup", target)
+	}
+	return place, nil
+}
+
+// listSnapshots lists the scheduled backups in the place's target. Call archive.List first: it finds the parent directory, and a
+// missing directory is then an empty one.
+func (p backupPlace) listSnapshots(ctx context.Context, target backup.Target) ([]backup.Backup, error) {
+	snapshots, err := target.List(ctx)
+	if p.dir != "" && errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	return snapshots, err
+}

@@ -1,0 +1,78 @@
+package process
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file reaches the data and the backup of a hosted store that is not loaded.
+
+// BackupStore returns the store's ID in its continuous backup. It depends only on the ID in the catalog. So the store's folder has one
+// backup, whatever data the store is given.
+func (t Tenant) BackupStore() archive.StoreID {
+	sum := sha256.Sum256([]byte(t.ID))
+	return archive.StoreID(binary.BigEndian.Uint64(sum[:]) | 1)
+}
+
+// Destination returns the place of a store's data, for a restore.
+func (h *Hosting) Destination(t Tenant) restore.Destination {
+	o := h.Flags(t)
+	return restore.Destination{Flags: &o, Postgres: h.host.Postgres, Logger: h.host.Logger.With("store", t.Name)}
+}
+
+// Backups returns a folder of the host's place for backups, or the whole place for "". It returns nil if the host has no place.
+func (h *Hosting) Backups(folder string) (archive.Objects, error) {
+	o := h.Flags(Tenant{ID: folder})
+	place := backupPlaceOf(&o, h.host)
+	if !place.isSet() {
+		return nil, nil
+	}
+	return place.openObjects()
+}
+
+// Index reads a store's data, and changes nothing. In a directory the error is drivers.ErrLocked while the store is loaded.
+func (h *Hosting) Index(ctx context.Context, t Tenant) (_ *mvcc.Index, err error) {
+	data := h.Destination(t)
+	var log datastore.Log
+	if o := data.Postgres; data.Flags.Datastore == "" {
+		log, err = datastore.Open(ctx, *data.Flags, data.Logger, true)
+	} else {
+		o.Name = t.Location
+		o.Logger = data.Logger
+		o.ReadOnly = true
+		o.MustExist = true
+		log, err = postgres.Open(ctx, o)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, log.Close()) }()
+	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: data.Logger})
+	if err != nil {
+		return nil, err
+	}
+	return store.Index(), nil
+}
+
+// backupDirCheck is the time between two attempts of KeepBackupDir.
+const backupDirCheck = 5 * time.Second
+
+// KeepBackupDir creates --backup-dir whenever it is missing, until ctx ends. Each store creates only its own folder there, and reports
+// failures. As for a plain server, the parent is never created. The disk may hang, so do not wait for the end.
+func (h *Hosting) KeepBackupDir(ctx context.Context) {
+	for pause := time.Duration(0); h.opts.BackupDir != "" && wait.Sleep(ctx, pause); pause = backupDirCheck {
+		_ = syncdir.Mkdir(h.opts.BackupDir)
+	}
+}

@@ -1,0 +1,44 @@
+package process
+
+import (
+	"context"
+	"errors"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/datastore/loss"
+)
+
+// This file handles the lost writes of a hosted store on Postgres that is not loaded. The errors wrap fs.ErrNotExist if its data are gone.
+
+// MarkLostWrites marks the store's log if it lacks t.Seen, and then returns the revision of the loss. Otherwise it returns 0.
+func (h *Hosting) MarkLostWrites(ctx context.Context, t Tenant) (revision int64, err error) {
+	err = h.withLog(ctx, t, func(log *postgres.Log) error {
+		lacks, err := loss.Lacks(ctx, log, t.Seen.End)
+		if lacks {
+			revision, err = loss.NewWitness(log, t.Seen).Testify(ctx)
+		}
+		return err
+	})
+	return revision, err
+}
+
+// Accept is loss.Accept for the store's log.
+func (h *Hosting) Accept(ctx context.Context, t Tenant, seen int64) (a loss.Accepted, err error) {
+	err = h.withLog(ctx, t, func(log *postgres.Log) (err error) {
+		a, err = loss.Accept(ctx, log, seen)
+		return err
+	})
+	return a, err
+}
+
+func (h *Hosting) withLog(ctx context.Context, t Tenant, fn func(*postgres.Log) error) error {
+	o := h.host.Postgres
+	o.Name = t.Location
+	o.Logger = h.host.Logger.With("store", t.Name)
+	o.MustExist = true
+	log, err := postgres.Open(ctx, o)
+	if err != nil {
+		return err
+	}
+	return errors.Join(fn(log), log.Close())
+}

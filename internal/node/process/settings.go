@@ -1,0 +1,239 @@
+package process
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/nameplate"
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/archive/ship"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
+	"github.com/keelson-io/keelson/server/peer"
+)
+
+// This file translates the flags into the settings of the parts.
+
+// hasFiles reports whether the store is in this server's data directory.
+func hasFiles(o *config.Options) bool { return o.Datastore == "" }
+
+func clientTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
+	s := sharedTLSOf(o, logger)
+	s.files = o.ClientTLS
+	s.selfSigned = selfSignedOf(o, "client", o.ListenClientURLs)
+	return s
+}
+
+func peerTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
+	s := sharedTLSOf(o, logger)
+	s.files = o.PeerTLS
+	s.selfSigned = selfSignedOf(o, "peer", o.ListenPeerURLs)
+	return s
+}
+
+func sharedTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
+	return tlsSettings{
+		cipherSuites: o.CipherSuiteIDs, minVersion: o.TLSMinVersion, maxVersion: o.TLSMaxVersion, machine: o.Machine, logger: logger,
+	}
+}
+
+func selfSignedOf(o *config.Options, folder string, urls config.URLs) selfSignedSettings {
+	return selfSignedSettings{dir: filepath.Join(o.DataDir, "fixtures", folder), urls: urls, years: o.SelfSignedCertValidity}
+}
+
+func socketSettingsOf(o *config.Options, logger *slog.Logger) socketSettings {
+	// As in etcd, a client certificate on the metrics URLs must match the address that the client connects from.
+	metricsTLS := clientTLSOf(o, logger)
+	metricsTLS.checkClientSAN = true
+	return socketSettings{
+		binder:      binder{machine: o.Machine, options: o.SocketOptions, logger: logger},
+		clientURLs:  o.ListenClientURLs,
+		httpURLs:    o.ListenClientHTTPURLs,
+		metricsURLs: o.ListenMetricsURLs,
+		clientTLS:   clientTLSOf(o, logger),
+		metricsTLS:  metricsTLS,
+	}
+}
+
+func serverOptionsOf(o *config.Options, host Host) listen.ServerOptions {
+	return listen.ServerOptions{
+		Name:                 clientEndpoint, // etcd logs all endpoints as "client"
+		Log:                  host.Logger,
+		StopTimeout:          cmp.Or(host.StopTimeout, o.RequestTimeout()),
+		MaxConcurrentStreams: o.MaxConcurrentStreams,
+	}
+}
+
+func probeSettingsOf(o *config.Options, host Host) probeSettings {
+	s := probeSettings{sockets: socketSettingsOf(o, host.Logger), server: serverOptionsOf(o, host)}
+	if o.ClientTLS.AutoTLS && hasFiles(o) {
+		s.autoTLSDir = o.DataDir
+	}
+	return s
+}
+
+func nameplateOf(o *config.Options) nameplate.Text {
+	text := nameplate.Text{
+		Name:             o.Name,
+		ClientURLs:       slices.Concat(o.ListenClientURLs.Strings(), o.AdvertiseClientURLs.Strings()),
+		ClientCAFile:     absoluteIfSet(o.ClientTLS.TrustedCAFile),
+		RootPasswordFile: absoluteIfSet(o.InitialRootPasswordFile),
+	}
+	add := func(cert, key string) {
+		if cert != "" {
+			text.KeyPairs = append(text.KeyPairs, nameplate.KeyPair{CertFile: absoluteIfSet(cert), KeyFile: absoluteIfSet(key)})
+		}
+	}
+	for _, t := range []config.TLS{o.ClientTLS, o.PeerTLS} {
+		add(t.ClientCertFile, t.ClientKeyFile)
+		add(t.CertFile, t.KeyFile)
+	}
+	return text
+}
+
+func waitReporterOf(o *config.Options, host Host) *waitReporter {
+	return &waitReporter{tellsSystemd: host.OwnsProcess, readyAtOnce: o.Peers != ""}
+}
+
+// clusterOptionsOf returns what a server needs to talk to other members, whether or not it has a store.
+func clusterOptionsOf(o *config.Options, logger *slog.Logger) (cluster.Options, error) {
+	serverTLS, clientTLS, err := peerTLSOf(o, logger).forPeers()
+	if err != nil {
+		return cluster.Options{}, err
+	}
+	var peers selfmanage.Peers
+	if o.Peers != "" {
+		if peers, err = selfmanage.ParsePeers(o.Peers); err != nil {
+			return cluster.Options{}, fmt.Errorf("--peers: %w", err)
+		}
+	}
+	sockets := binder{machine: o.Machine, options: o.SocketOptions, logger: logger}
+	return cluster.Options{
+		Flags:       cluster.FlagsOf(o),
+		Logger:      logger,
+		Peers:       peers,
+		ChecksPeers: !o.PeerTLS.Empty() && (o.PeerTLS.ClientCertAuth || o.PeerTLS.TrustedCAFile != ""),
+		Listen:      func() ([]*listen.Listener, error) { return sockets.listen(o.ListenPeerURLs, serverTLS) },
+		Dialing:     peer.Dialing{Machine: o.Machine, TLS: clientTLS, LocalAddr: peerLocalAddr(o.FeatureGates, o.AdvertisePeerURLs, logger)},
+	}, nil
+}
+
+// tokensOf returns the provider of --auth-token. It sets the TTL and the machine in t.
+func tokensOf(o *config.Options, t token.Options) (token.Provider, error) {
+	t.TTL = time.Duration(o.AuthTokenTTL) * time.Second
+	t.Machine = o.Machine
+	tokens, err := token.New(o.AuthToken, t)
+	if err != nil {
+		return nil, fmt.Errorf("--auth-token: %w", err)
+	}
+	return tokens, nil
+}
+
+func snapshotDirsOf(o *config.Options, logger *slog.Logger) snapshotDirs {
+	dirs := snapshotDirs{given: o.SnapshotDir, logger: logger}
+	if hasFiles(o) {
+		dirs.member = filepath.Join(o.DataDir, "member")
+	}
+	return dirs
+}
+
+func backupPlaceOf(o *config.Options, host Host) backupPlace {
+	place := backupPlace{dir: o.BackupDir, bucket: o.BackupS3Bucket}
+	if hasFiles(o) {
+		place.storeDirs = []string{o.DataDir}
+		if o.WALDir != "" {
+			place.storeDirs = append(place.storeDirs, o.WALDir)
+		}
+	}
+	if host.OpenBucket != nil {
+		place.openBucket = func() (backup.Target, error) { return host.OpenBucket(*o, nil) }
+	}
+	return place
+}
+
+// scheduleSettingsOf checks the flags of the scheduled backups. It returns nil without a schedule.
+func scheduleSettingsOf(o *config.Options, host Host) (s *scheduleSettings, err error) {
+	if o.BackupSchedule == "" {
+		return nil, nil
+	}
+	s = &scheduleSettings{
+		machine:      o.Machine,
+		scheduleText: o.BackupSchedule,
+		place:        backupPlaceOf(o, host),
+		keep:         backup.Keep{Count: o.BackupKeep, For: o.BackupKeepFor},
+		recipients:   o.BackupRecipients,
+		unencrypted:  o.BackupUnencrypted,
+		buriedRemedy: func(b backup.Backup) string { return restore.BuriedRemedy(o, b) },
+		forced:       o.ForceNewCluster,
+	}
+	if s.schedule, err = backup.ParseSchedule(o.BackupSchedule); err != nil {
+		return nil, fmt.Errorf("--backup-schedule: %w", err)
+	}
+	if s.target, err = s.place.openTarget(); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// continuousOptionsOf translates the flags of the continuous backup. It returns nil if that backup is off.
+func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err error) {
+	if o.BackupContinuous == 0 {
+		return nil, nil
+	}
+	s = &ship.Options{
+		Interval:    o.BackupContinuous,
+		KeepFor:     o.BackupKeepFor,
+		Unencrypted: o.BackupUnencrypted,
+		PlaceFlags:  restore.PlaceFlags(o),
+		Unattended:  o.RestoreIfEmpty,
+		Machine:     o.Machine,
+	}
+	s.Chosen, _ = archive.ParseStoreID(o.BackupStore) // newRestoreIfEmpty has checked it
+	if s.Recipients, err = agekeys.Recipients(o.BackupRecipients); err != nil {
+		return nil, fmt.Errorf("--backup-recipient: %w", err)
+	}
+	s.Place, err = backupPlaceOf(o, host).openObjects()
+	return s, err
+}
+
+// setRaftDefaults sets each Raft snapshot option that is 0 to its default value, and logs the change, as etcd does.
+func setRaftDefaults(o *config.Options, logger *slog.Logger) {
+	usual := config.Default()
+	if o.SnapshotCount == 0 {
+		o.SnapshotCount = usual.SnapshotCount
+		logger.Info("updating snapshot-count to default", "given-snapshot-count", 0, "updated-snapshot-count", o.SnapshotCount)
+	}
+	if o.SnapshotCatchUpEntries == 0 {
+		o.SnapshotCatchUpEntries = usual.SnapshotCatchUpEntries
+		logger.Info("updating snapshot catch-up entries to default", "given-snapshot-catchup-entries", 0, "updated-snapshot-catchup-entries", o.SnapshotCatchUpEntries)
+	}
+}
+
+var errSharedDatastore = errors.New("servers that share a --datastore find each other there")
+
+// refuseOthers rejects --datastore if discovery is enabled or --initial-cluster lists other members. Those settings would have no effect.
+func refuseOthers(o config.Options) error {
+	switch others, err := o.Others(); {
+	case err != nil:
+		return err
+	case o.InMemory() && (len(others) > 0 || o.Discovers()):
+		return errors.New("a server with --datastore=memory: cannot have other members: remove them from --initial-cluster, and use no discovery")
+	case len(others) > 0 && o.Datastore != "":
+		return fmt.Errorf("--initial-cluster names other members (%s): %w: name this member only, or none", strings.Join(others, ", "), errSharedDatastore)
+	case o.Discovers() && o.Datastore != "":
+		return fmt.Errorf("--discovery-endpoints and --discovery-srv are not possible with --datastore: %w", errSharedDatastore)
+	}
+	return nil
+}

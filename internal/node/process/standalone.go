@@ -1,0 +1,98 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"sync"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// standalone is an assembly with sockets of its own. It is what Process and Past have in common.
+type standalone struct {
+	*assembly
+	endpoints endpoints
+	waiting   *waitReporter
+}
+
+func newStandalone(opts config.Options, host Host) *standalone {
+	return &standalone{assembly: newAssembly(opts, host), waiting: waitReporterOf(&opts, host)}
+}
+
+// unshared returns the resources of a store that is the only one in its server.
+func (s *standalone) unshared() *store.Shared {
+	return &store.Shared{Answers: s.host.newBudget(s.opts.AnswerBudgetBytes)}
+}
+
+func (s *standalone) equalOptions() equals.Options {
+	return equals.Options{Remedy: s.lossRemedy(), Self: func() equals.Self { return s.self(s.endpoints) }}
+}
+
+// lossRemedy says how to end the condition writes_lost.
+func (s *standalone) lossRemedy() string {
+	return "Restore a backup that has those writes. To go on without them, run: keelson datastore accept " +
+		condition.Command(restore.DataFlags(&s.opts)...)
+}
+
+// bind opens the sockets, and gives them to the store's front.
+func (s *standalone) bind(ctx context.Context) error {
+	if err := s.endpoints.bind(ctx, socketSettingsOf(&s.opts, s.logger), s.waiting.probes); err != nil {
+		return err
+	}
+	if s.host.SocketMode != 0 {
+		if err := s.endpoints.chmod(s.host.SocketMode); err != nil {
+			return err
+		}
+	}
+	if s.host.AdvertiseBound {
+		s.opts.AdvertiseClientURLs = s.endpoints.grpcURLs()
+	}
+	s.front.endpoints = s.endpoints
+	s.front.mayWait = s.waiting.begun
+	s.front.onReady = s.announceReady
+	return nil
+}
+
+func (s *standalone) announceReady() {
+	s.logger.Info("ready to serve client requests", "addresses", s.opts.ListenClientURLs.Strings())
+	for _, u := range slices.Concat(s.opts.ListenClientURLs, s.opts.ListenClientHTTPURLs) {
+		how := "insecurely; this is strongly discouraged!"
+		if secure(u) {
+			how = "securely"
+		}
+		s.logger.Info("serving client traffic "+how, "address", u.Host+u.Path)
+	}
+	s.waiting.ready(s.logger)
+}
+
+// Run serves until ctx ends, this member is removed from its cluster, or serving fails. In the first two cases it stops gracefully.
+// With --peers or on Postgres, pass the result to Process.Next.
+func (s *standalone) Run(ctx context.Context) error {
+	if s.host.OwnsProcess {
+		running, stop := context.WithCancel(context.WithoutCancel(ctx))
+		var tuning sync.WaitGroup
+		defer tuning.Wait()
+		defer stop()
+		tuning.Go(func() { manageMemory(running) })
+	}
+	return s.front.run(ctx)
+}
+
+// Sockets returns the addresses that the endpoints have bound. Those for gRPC come first.
+func (s *standalone) Sockets() []net.Addr { return s.endpoints.addresses() }
+
+// Close closes the sockets and the log. Run must have returned. A second call does nothing.
+func (s *standalone) Close() error {
+	if s.closed {
+		return nil
+	}
+	s.waiting.close()
+	err := s.endpoints.close()
+	return errors.Join(err, s.assembly.Close())
+}

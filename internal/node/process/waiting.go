@@ -1,0 +1,84 @@
+package process
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+)
+
+// waitReporter tells the probes and systemd why a server does not serve yet.
+type waitReporter struct {
+	// tellsSystemd is set if the server owns its process.
+	tellsSystemd bool
+	// readyAtOnce is set with --peers: systemd then also hears that the start is over. The server may be a spare, or wait for machines
+	// that are started after this one. Neither must hold up "systemctl start" or the boot.
+	readyAtOnce bool
+
+	begun  bool                   // the server may wait without a limit
+	probes *probeServer           // nil before begin, and without metrics URLs
+	reason atomic.Pointer[string] // of the last report of this Process
+}
+
+// begin starts to answer probes, if the server has metrics URLs. A later call only replaces the conditions.
+func (w *waitReporter) begin(ctx context.Context, settings probeSettings, conditions *condition.List) (err error) {
+	w.begun = true
+	switch {
+	case w.probes != nil:
+		w.probes.conditions.Store(conditions)
+	case len(settings.sockets.metricsURLs) > 0:
+		w.probes, err = startProbeServer(ctx, settings, conditions)
+	}
+	return err
+}
+
+// report publishes the reason. It does not log. Any goroutine may call it.
+func (w *waitReporter) report(reason string) {
+	reason = strings.Join(strings.Fields(reason), " ") // both formats have one line for it
+	w.reason.Store(&reason)
+	if w.probes != nil {
+		w.probes.setReason(reason)
+	}
+	if w.tellsSystemd {
+		state := "STATUS=waiting: " + reason
+		if w.readyAtOnce {
+			state += "\nREADY=1"
+		}
+		_ = tellSupervisor(state) // notifySupervisor logs a socket that does not work
+	}
+}
+
+// lastReason returns what report has published. Any goroutine may call it.
+func (w *waitReporter) lastReason() string {
+	if reason := w.reason.Load(); reason != nil {
+		return *reason
+	}
+	return "the server is starting, and its log says how far it is"
+}
+
+// ready tells systemd that the server serves.
+func (w *waitReporter) ready(logger *slog.Logger) {
+	if !w.tellsSystemd {
+		return
+	}
+	if w.begun {
+		_ = tellSupervisor("STATUS=") // clears what report has said
+	}
+	notifySupervisor(logger)
+}
+
+// handOver returns the reporter of the next Process, which from now on owns the sockets.
+func (w *waitReporter) handOver() *waitReporter {
+	next := waitReporter{tellsSystemd: w.tellsSystemd, readyAtOnce: w.readyAtOnce, begun: w.begun, probes: w.probes}
+	w.probes = nil
+	return &next
+}
+
+func (w *waitReporter) close() {
+	if w.probes != nil {
+		w.probes.close()
+		w.probes = nil
+	}
+}

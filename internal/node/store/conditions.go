@@ -1,0 +1,198 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/usage"
+	"github.com/keelson-io/keelson/internal/usage/health"
+	"github.com/keelson-io/keelson/internal/usage/quota"
+	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file looks for the conditions of a running store that do not follow from its overview. Package health has those that do.
+
+const (
+	// checkInterval is the time between two checks, unless a client asks.
+	checkInterval = 30 * time.Second
+	// probeTimeout limits the test whether a failed storage works again.
+	probeTimeout = time.Second
+	// A disk is low with less than 1/lowDiskPart of it free, and less than lowDiskBytes.
+	lowDiskPart, lowDiskBytes = 10, 1e9
+)
+
+// watchConditions registers the checks. The result ends their conditions.
+func (s *Store) watchConditions(ctx context.Context) (stop func()) {
+	s.paths = slices.DeleteFunc(slices.Clone(s.opts.Paths), isGone) // an older store may keep its Raft log elsewhere
+	var stops []func()
+	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas, s.healer.Check}, s.opts.Checks...) {
+		stops = append(stops, s.opts.Conditions.Watch(ctx, check))
+	}
+	return func() {
+		for _, stop := range stops {
+			stop()
+		}
+	}
+}
+
+// checkRegularly keeps the log and the metric up to date. The first check waits, because a cluster that starts has no leader yet.
+func checkRegularly(ctx context.Context, overview *usage.Service) error {
+	defer overview.EndConditions()
+	for wait.Sleep(ctx, checkInterval) {
+		overview.Check(ctx)
+	}
+	return nil
+}
+
+func one(name condition.Name, text, remedy string, command ...string) []condition.Condition {
+	return []condition.Condition{{Name: name, Text: text, Remedy: remedy, Command: command}}
+}
+
+func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
+	disk := "the database"
+	if len(s.opts.Dirs) > 0 {
+		disk = "the disk of " + strings.Join(s.opts.Dirs, " or ")
+	}
+	if s.hangs() { // first, because the other tests would hang too
+		return one(condition.StorageFailing, disk+" hangs", "Examine that disk. The server goes on when it answers")
+	}
+	if found := s.checkPaths(); found != nil {
+		return found
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	err := s.healthy(ctx)
+	if err != nil {
+		err = s.failure() // the probe may only have run out of time
+	}
+	switch {
+	case errors.Is(err, drivers.ErrNoSpace):
+		return one(condition.DiskFull, disk+" is full, so writes fail",
+			"Delete other files on that disk, or enlarge it. Leave the server's own files alone. The server then goes on by itself")
+	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
+		return nil
+	}
+	return one(condition.StorageFailing, disk+" fails: "+etcdv3.Explain(err), "Examine it. The server's log has the details")
+}
+
+// checkPaths finds deleted files. The driver would notice them only at the next write.
+func (s *Store) checkPaths() []condition.Condition {
+	for _, path := range s.paths {
+		switch {
+		case !isGone(path):
+		case len(s.Group.Members()) > 1:
+			return one(condition.StorageFailing, path+" was deleted or moved",
+				"Move it back, or replace this member as docs/cluster.md says. If no other member is well, first save a snapshot from this one")
+		default:
+			return one(condition.StorageFailing, path+" was deleted or moved, and only the running server still has its data",
+				"Do not restart it yet. Save a snapshot. Then stop the server, and use keelson restore on an empty data directory",
+				"keelson", "snapshot", "save", "snapshot.db", "--lost-quorum")
+		}
+	}
+	return nil
+}
+
+func isGone(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func (s *Store) hangs() bool {
+	if s.raft == nil {
+		return false
+	}
+	select {
+	case <-s.raft.Halted():
+		return true
+	default:
+		return false
+	}
+}
+
+// checkRoom also records the fullest disk, for the overview. A disk that hangs must not hold that up.
+func (s *Store) checkRoom(context.Context) (found []condition.Condition) {
+	var fullest *usagepb.Disk
+	for _, dir := range s.opts.Dirs {
+		free, total, err := mounts.Room(dir)
+		if err != nil || total == 0 { // checkStorage reports a directory that is gone
+			continue
+		}
+		if fullest == nil || free < fullest.FreeBytes {
+			fullest = &usagepb.Disk{FreeBytes: free, TotalBytes: total}
+		}
+		if free < min(total/lowDiskPart, lowDiskBytes) && !errors.Is(s.failure(), drivers.ErrNoSpace) {
+			found = one(condition.DiskLow, fmt.Sprintf("the disk of %s has only %s free", dir, humanize.Bytes(uint64(free))),
+				"Delete other files on that disk, or enlarge it. keelson reclaim gives back what the store does not need")
+		}
+	}
+	s.disk.Store(fullest)
+	return found
+}
+
+// checkMembers is for a cluster. A server that leaves a shared database is no longer listed, and the others do not need it.
+func (s *Store) checkMembers(context.Context) []condition.Condition {
+	if s.raft == nil {
+		return nil
+	}
+	var away []string
+	for _, m := range s.Group.Members() {
+		if m.ID != s.MemberID() && s.raft.ActiveSince(m.ID).IsZero() {
+			away = append(away, health.ServerName(m.Name, m.ID))
+		}
+	}
+	if len(away) == 0 {
+		return nil
+	}
+	slices.Sort(away)
+	return one(condition.MemberAway, "the server has no connection to "+strings.Join(away, ", "),
+		"Start each member that is down, or mend the network. keelson member remove takes out one that is gone for good")
+}
+
+func (s *Store) checkQuotas(context.Context) []condition.Condition {
+	return s.fullPrefixes(func(mvcc.Range) bool { return true })
+}
+
+func (s *Store) fullPrefixes(selected func(mvcc.Range) bool) []condition.Condition {
+	ix := s.Data.Index()
+	var fullest string
+	var count int
+	var most float64
+	for _, q := range ix.Quotas() {
+		if q.Exact {
+			q.Keys = 0 // its one key always fills that limit
+		}
+		for use := range ix.QuotaUse(&q) {
+			share := quota.Share(&q, use.Bytes, use.Keys)
+			if share < health.NearlyFull || !selected(use.Range) {
+				continue
+			}
+			count++
+			if share > most {
+				fullest, most = use.Range.Start, share
+			}
+		}
+	}
+	if count == 0 {
+		return nil
+	}
+	text := fmt.Sprintf("%.200q has used %.0f%% of its quota, and writes beyond it fail", fullest, math.Floor(100*most))
+	if count > 1 {
+		text += fmt.Sprintf(" (%d prefixes are that near)", count)
+	}
+	return one(condition.AtQuota, text, "Delete keys there, or raise the quota with keelson quota set. keelson quota list shows all")
+}

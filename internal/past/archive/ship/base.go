@@ -1,0 +1,138 @@
+package ship
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+const (
+	// A base reads at most this many values, or bytes, at once.
+	valuesAtOnce, bytesAtOnce = 1024, 1 << 20
+	// maxPause limits the pause of a paced base after one read.
+	maxPause = 100 * time.Millisecond
+	// partTries is how often a part is uploaded before the whole base is given up.
+	partTries = 3
+)
+
+// baseWriter uploads the live state of one moment.
+type baseWriter struct {
+	*Shipper
+	at     time.Time
+	packer *archive.Packer
+	// part describes the part that is being filled.
+	part   archive.Object
+	pieces []*archive.Piece
+	size   int64
+}
+
+// writeBase uploads a base. The caller must keep the scrubber's limit below m. A paced base works at most half of the time.
+func (s *Shipper) writeBase(ctx context.Context, m *moment, paced bool) error {
+	w := &baseWriter{Shipper: s, at: m.wall, packer: archive.NewPacker(s.opts.Recipients)}
+	w.part = archive.Object{Store: m.store, Timeline: m.timeline, Kind: archive.KindBase, Keys: archive.KeysOf(s.opts.Recipients), Tag: rand.Uint32()}
+	w.part.To, w.part.ToRev, w.part.Latest = m.end, m.rev, max(m.wall.UnixMilli(), 1)
+	err := w.write(ctx, m.index, paced)
+	if err == nil {
+		return nil
+	}
+	// Remove the last part first, so that the base never seems complete. The keeper removes what is left, after a later base.
+	for part := w.part; part.Number >= 0 && s.opts.Place.RemoveObject(ctx, part.Name()) == nil; {
+		part.Number, part.Final = part.Number-1, false
+	}
+	return fmt.Errorf("take a base: %w", err)
+}
+
+func (w *baseWriter) write(ctx context.Context, ix *mvcc.Index, paced bool) error {
+	compact := ix.Rev
+	if compact == 1 {
+		compact = 0 // nothing was ever written
+	}
+	r := mvcc.NewRestorer(compact, func(e drivers.Entry) error { return w.add(ctx, e) })
+	for keys := archive.LiveKeys(ix); len(keys) > 0; {
+		began := time.Now()
+		var positions []int64
+		for size := 0; len(positions) < min(len(keys), valuesAtOnce) && size < bytesAtOnce; {
+			k := keys[len(positions)]
+			positions, size = append(positions, k.Position), size+int(k.Size)
+		}
+		values, err := w.source.Store.PastValues(ctx, positions)
+		if err != nil {
+			return err
+		}
+		for i, value := range values {
+			if err := r.Put(keys[i].Key, keys[i].Version, value); err != nil {
+				return err
+			}
+		}
+		if keys = keys[len(positions):]; paced && !wait.Sleep(ctx, min(time.Since(began), maxPause)) {
+			return ctx.Err()
+		}
+	}
+	if err := r.Finish(ix.Metadata()); err != nil {
+		return err
+	}
+	if err := w.pack(); err != nil {
+		return err
+	}
+	w.part.Final = true
+	return w.flush(ctx)
+}
+
+func (w *baseWriter) add(ctx context.Context, e drivers.Entry) error {
+	if err := w.packer.Add(&drivers.Batch{Time: w.at, Entries: []drivers.Entry{e}}); err != nil || int64(w.packer.Bytes()) < w.tuning.pieceBytes {
+		return err
+	}
+	if err := w.pack(); err != nil || w.size < w.tuning.objectBytes {
+		return err
+	}
+	return w.flush(ctx)
+}
+
+func (w *baseWriter) pack() error {
+	if w.packer.Empty() {
+		return nil
+	}
+	p, err := w.packer.Pack(0)
+	if err == nil {
+		w.pieces, w.size = append(w.pieces, p), w.size+p.Size()
+	}
+	return err
+}
+
+// flush uploads the part, and begins the next one.
+func (w *baseWriter) flush(ctx context.Context) (err error) {
+	data := archive.Encode(&w.part, w.pieces)
+	for range partTries {
+		if err = w.putAndCompare(ctx, &w.part, data); err == nil || ctx.Err() != nil {
+			break
+		}
+	}
+	if err == nil && !w.part.Final {
+		w.part.Number, w.pieces, w.size = w.part.Number+1, slices.Delete(w.pieces, 0, len(w.pieces)), 0
+	}
+	return err
+}
+
+// errDiffers means that an object was read back with other bytes.
+var errDiffers = errors.New("differs from what was sent")
+
+// putAndCompare uploads an object that will replace others, and reads it back (rule P5).
+func (s *Shipper) putAndCompare(ctx context.Context, o *archive.Object, data []byte) error {
+	if err := s.put(ctx, o, data); err != nil {
+		return err
+	}
+	stored, err := s.opts.Place.ReadObject(ctx, o.Name(), 0, o.Size+1)
+	if err == nil && !bytes.Equal(stored, data) {
+		err = fmt.Errorf("the stored object %s %w", o.Name(), errDiffers)
+	}
+	return err
+}

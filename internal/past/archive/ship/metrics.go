@@ -1,0 +1,81 @@
+package ship
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/internal/past/archive"
+)
+
+// stats has the numbers that only reports need.
+type stats struct {
+	oldest                 time.Time
+	rival, failing         bool
+	gaps, failures         int64
+	logged                 int64
+	logs, bases, mergeSize int64 // uploaded bytes
+}
+
+func (st *stats) count(o *archive.Object) {
+	switch {
+	case o.Kind == archive.KindBase:
+		st.bases += o.Size
+	case o.Kind == archive.KindLog && o.Number == 0:
+		st.logs += o.Size
+	case o.Kind == archive.KindLog:
+		st.mergeSize += o.Size
+	}
+}
+
+// unsafe returns the age of the oldest change that the backup may lack.
+func (s *Shipper) unsafe(st *state) time.Duration {
+	if c := st.cursor; c != nil && c.data == fingerprintOf(s.source.Store.Index()) {
+		return 0
+	}
+	return time.Since(st.safeAt)
+}
+
+// Progress returns the last time at which the backup had every change, and whether the last upload failed. The time is zero if this
+// server has not seen the backup yet. Only the server in charge knows either.
+func (s *Shipper) Progress() (safeAt time.Time, failing bool) {
+	st := s.current()
+	if st.cursor == nil && st.oldest.IsZero() {
+		return time.Time{}, st.failing
+	}
+	return s.wall().Add(-s.unsafe(&st)), st.failing
+}
+
+// Describe implements prometheus.Collector. It describes nothing, because the set of metrics changes with the leadership.
+func (s *Shipper) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (s *Shipper) Collect(out chan<- prometheus.Metric) {
+	const prefix = "keelson_backup_continuous_"
+	put := func(kind prometheus.ValueType, name, help string, value float64) {
+		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(prefix+name, help, nil, nil), kind, value)
+	}
+	flag := func(name, help string, on bool) {
+		value := 0.0
+		if on {
+			value = 1
+		}
+		put(prometheus.GaugeValue, name, help, value)
+	}
+	st, inCharge := s.current(), s.source.InCharge()
+	flag("shipping", "Whether this server is the one that writes the continuous backup: 1 is yes, 0 is no.", inCharge)
+	flag("rival", "Whether another server writes another history of this store to the same place: 1 is yes, 0 is no.", st.rival && inCharge)
+	if inCharge {
+		put(prometheus.GaugeValue, "unsafe_seconds", "The age of the oldest change that the backup may lack. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
+	}
+	if !st.oldest.IsZero() {
+		put(prometheus.GaugeValue, "oldest_timestamp_seconds", "The Unix time of the oldest moment that can be restored.", float64(st.oldest.UnixMilli())/1e3)
+	}
+	put(prometheus.CounterValue, "gaps_total", "The total number of times that the store no longer had the changes that the backup lacked.", float64(st.gaps))
+	put(prometheus.CounterValue, "failures_total", "The total number of failed attempts to upload, list, merge or remove.", float64(st.failures))
+	put(prometheus.CounterValue, "logged_bytes_total", "The total size of the uploaded log entries, before compression.", float64(st.logged))
+	uploaded := prometheus.NewDesc(prefix+"uploaded_bytes_total", "The total size of the uploaded objects, by kind.", []string{"kind"}, nil)
+	for kind, size := range map[string]int64{"log": st.logs, "base": st.bases, "merge": st.mergeSize} {
+		out <- prometheus.MustNewConstMetric(uploaded, prometheus.CounterValue, float64(size), kind)
+	}
+}

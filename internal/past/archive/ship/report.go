@@ -1,0 +1,107 @@
+package ship
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has the conditions of the continuous backup. Only the server in charge reports them. Their causes are in the place, so the
+// next server in charge finds them again.
+
+// reportBuried reports the timelines with writes that the store lacks. It first settles those whose end the log has.
+func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *archive.Timeline, ix *mvcc.Index) error {
+	for _, t := range store.Buried(own) {
+		if s.continues(ctx, t.End(), ix) == nil {
+			if err := s.note(ctx, t, store.NewNote(t, archive.Contained)); err != nil {
+				return err
+			}
+		}
+	}
+	buried := store.Buried(own)
+	if len(buried) == 0 {
+		s.opts.Conditions.Clear(condition.BuriedWrites)
+		return nil
+	}
+	flags := append(slices.Clone(s.opts.PlaceFlags), "--backup-store="+store.ID.String(), "--timeline="+buried[0].ID.String())
+	s.opts.Conditions.Set(condition.Condition{
+		Name: condition.BuriedWrites,
+		Text: "the backup has writes that this store lacks, in " + archive.Describe(buried),
+		Remedy: fmt.Sprintf("To get them back, give --timeline=%s to keelson restore, or on a host to keelson store restore. To give them up, run: %s",
+			buried[0].ID, condition.Command(append([]string{"keelson", "backup", "accept"}, flags...)...)),
+	})
+	return nil
+}
+
+// reportRival reports that another timeline was the newest one a short while ago.
+func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline) {
+	s.update(func(st *state) { st.rival = true })
+	s.opts.Conditions.Set(condition.Condition{
+		Name: condition.BackupRival,
+		Text: fmt.Sprintf("another server writes another history of this store (%s) to the same place, or did so until lately: %s",
+			store.ID, archive.Describe([]*archive.Timeline{other})),
+		Remedy: "Stop the wrong server, or start it without --backup-continuous. The condition ends after five listings without it",
+	})
+}
+
+func (s *Shipper) endRival() {
+	s.update(func(st *state) { st.rival = false })
+	s.opts.Conditions.Clear(condition.BackupRival)
+}
+
+// reportOthers reports the backups of other stores, if they would hold up the next unattended restore.
+func (s *Shipper) reportOthers(c *archive.Catalog) {
+	own := archive.StoreID(s.source.Store.Index().Identity().Store)
+	if !s.opts.Unattended || len(c.Stores) < 2 || c.Store(own) == nil || s.opts.Chosen == own {
+		s.opts.Conditions.Clear(condition.SeveralStores)
+		return
+	}
+	s.opts.Conditions.Set(condition.Condition{
+		Name:   condition.SeveralStores,
+		Text:   "the place has the backups of other stores too, and --restore-if-empty would not restore this one",
+		Remedy: fmt.Sprintf("Start the server with --backup-store=%s. Or leave that flag out, and move the other folders out of %scontinuous/v1", own, s.opts.Place),
+	})
+}
+
+// endReports is called while this server is not in charge.
+func (s *Shipper) endReports() {
+	s.endRival()
+	s.opts.Conditions.Clear(condition.BuriedWrites)
+	s.opts.Conditions.Clear(condition.BackupUnencrypted)
+}
+
+// keepsEncryption returns an error if uploading would end the encryption by mistake (rule P10). The store and the server's own timeline may
+// be nil. A store without a backup takes after the other stores of the place: it may be one of them, restored from a snapshot.
+func (s *Shipper) keepsEncryption(catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) error {
+	encrypted := slices.ContainsFunc(catalog.Stores, isEncrypted)
+	switch {
+	case own != nil:
+		encrypted = own.Encrypted()
+	case store != nil:
+		encrypted = isEncrypted(store)
+	}
+	if !encrypted || len(s.opts.Recipients) > 0 || s.opts.Unencrypted {
+		s.opts.Conditions.Clear(condition.BackupUnencrypted)
+		return nil
+	}
+	c := condition.Condition{
+		Name:   condition.BackupUnencrypted,
+		Text:   "the continuous backup is encrypted, but this server has no --backup-recipient, so it uploads nothing",
+		Remedy: "Restart the server with --backup-recipient. To end the encryption, restart it with --backup-unencrypted",
+	}
+	s.opts.Conditions.Set(c)
+	return c
+}
+
+// isEncrypted reports whether the newest timeline that tells is encrypted.
+func isEncrypted(store *archive.Store) bool {
+	i := slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool {
+		_, known := t.Settings()
+		return known || len(t.Bases) > 0
+	})
+	return i >= 0 && store.Timelines[i].Encrypted()
+}

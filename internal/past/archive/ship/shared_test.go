@@ -1,0 +1,148 @@
+package ship
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/past/archive"
+)
+
+// route is one server's way to a place that others reach directly.
+type route struct {
+	*place
+	// listed is called when a listing has been made, and is on its way to the server.
+	listed func() error
+}
+
+func (r route) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+	if err := r.place.ListObjects(ctx, prefix, fn); err != nil {
+		return err
+	}
+	return r.listed()
+}
+
+// Two servers are in charge for a while when a paused one returns. What the other uploads and scrubs meanwhile is no gap.
+func TestScrubOfAnotherServerIsNoGap(t *testing.T) {
+	for name, listed := range map[string]func(over <-chan struct{}) error{
+		"during a listing": func(over <-chan struct{}) error {
+			<-over
+			return nil
+		},
+		"between two failures": func(over <-chan struct{}) error {
+			select {
+			case <-over:
+				return nil
+			default:
+				return errAway
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				other := w.start(true)
+				other.churn(3, time.Second)
+				over := make(chan struct{})
+				w.opts.Place = route{w.place, func() error { return listed(over) }}
+				s := w.start(true)
+				s.update(func(st *state) { st.kept = other.current().kept }) // as if it had been in charge before
+				sleep(10 * time.Second)
+				other.churn(20, time.Second)
+				other.compact()
+				if mark := w.log.Bounds().Scrubbed; mark <= s.current().kept.Position {
+					t.Errorf("the test did too little: scrubbed up to %d", mark)
+				}
+				sleep(time.Minute)
+				close(over)
+				other.inCharge.Store(false)
+				s.churn(3, 10*time.Second)
+				if gaps := s.current().gaps; gaps != 0 {
+					t.Errorf("the server counts %d gaps", gaps)
+				}
+				w.reasons(archive.First)
+				w.hasAll(1)
+			})
+		})
+	}
+}
+
+// slowReads is a way to a place on which reads of log objects wait until over is closed.
+type slowReads struct {
+	*place
+	over    chan struct{}
+	waiting atomic.Bool
+}
+
+func (r *slowReads) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	if strings.Contains(name, "/log-") {
+		r.waiting.Store(true)
+		<-r.over
+	}
+	return r.place.ReadObject(ctx, name, offset, length)
+}
+
+// A server is paused in a merge. Another one merges the same objects meanwhile, and removes them. No object is lost.
+func TestMergeOfAnotherServerLeadsToNoBase(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		slow := &slowReads{place: w.place, over: make(chan struct{})}
+		w.opts.Place = slow
+		s := w.start(true)
+		for !slow.waiting.Load() {
+			s.churn(1, time.Second)
+		}
+		s.inCharge.Store(false)
+		w.opts.Place = w.place
+		other := w.start(true)
+		other.churn(60, time.Second)
+		other.inCharge.Store(false)
+		s.inCharge.Store(true)
+		close(slow.over)
+		s.churn(60, time.Second)
+		if s.current().failures == 0 {
+			t.Error("the test did too little: the merge has found its objects")
+		}
+		if bases := len(w.place.store(t).Timelines[0].Bases); bases != 1 {
+			t.Errorf("the backup has %d bases, want only the first", bases)
+		}
+		w.hasAll(1)
+	})
+}
+
+// lateFailure is a way to a place on which the first read of a merged object waits until over is closed, and then fails.
+type lateFailure struct {
+	*place
+	over   chan struct{}
+	struck atomic.Bool
+}
+
+func (r *lateFailure) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	words := strings.Split(name, "-")
+	if merges := words[len(words)-2]; strings.Contains(name, "/log-") && merges != "0" && !r.struck.Swap(true) {
+		<-r.over
+		return nil, errAway
+	}
+	return r.place.ReadObject(ctx, name, offset, length)
+}
+
+// A server is paused before it has read a merged object back. Another one proves the object meanwhile, and removes its sources.
+func TestFailedReadKeepsAMergedObject(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		late := &lateFailure{place: w.place, over: make(chan struct{})}
+		w.opts.Place = late
+		s := w.start(true)
+		for !late.struck.Load() {
+			s.churn(1, 5*time.Second)
+		}
+		s.inCharge.Store(false)
+		w.opts.Place = w.place
+		other := w.start(true)
+		other.churn(6, 10*time.Second)
+		other.compact()
+		close(late.over)
+		other.churn(3, time.Minute)
+		w.reasons(archive.First)
+		w.hasAll(1)
+	})
+}

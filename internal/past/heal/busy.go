@@ -1,0 +1,19 @@
+package heal
+
+import (
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/base/damage"
+)
+
+// Busy reports whether the Healer has yet to read its note, or to make its first search for some damage. It does no I/O.
+// A store that is stopped meanwhile begins that work anew.
+func (h *Healer) Busy() bool {
+	select {
+	case <-h.recalled:
+	default:
+		return true
+	}
+	last := h.outcome()
+	return h.suspected.Load() || slices.ContainsFunc(h.values(), func(e damage.Entry) bool { return !last.missed[e.Position] })
+}

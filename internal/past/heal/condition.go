@@ -1,0 +1,125 @@
+package heal
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sort"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/damage"
+)
+
+// Check brings the condition up to date. It reads the worst entries again until one is still damaged, because another server or a
+// scrub may have ended the damage. It returns nothing: the Healer sets the condition itself, also between checks.
+func (h *Healer) Check(ctx context.Context) []condition.Condition {
+	if !await(ctx, h.recalled, nil) {
+		return nil
+	}
+	h.report() // a read may wait for a silent member
+	for examined := int64(0); ; {
+		entries, _ := h.damage()
+		if len(entries) == 0 || entries[0].Position == examined {
+			break
+		}
+		examined = entries[0].Position
+		if _, err := h.Store.Examine(ctx, examined); err != nil {
+			break // the condition stays
+		}
+	}
+	h.report()
+	return nil
+}
+
+// report implements rule H2.
+func (h *Healer) report() {
+	h.reporting.Lock()
+	defer h.reporting.Unlock()
+	entries, unplaced := h.damage()
+	entries = slices.DeleteFunc(entries, func(e damage.Entry) bool { return e.Harm == damage.Unneeded })
+	c := condition.Condition{Name: condition.DamagedValue}
+	switch {
+	case unplaced:
+		c.Text = "a read has met damage outside of a value, so the server may not start again"
+		c.Remedy = h.Rebuild
+	case len(entries) == 0:
+		h.Conditions.Clear(c.Name)
+		return
+	default:
+		c.Text = describe(entries[0])
+		if len(entries) > 1 {
+			c.Text += fmt.Sprintf(" (%d entries are damaged in all)", len(entries))
+		}
+		c.Remedy, c.Command = h.remedy(entries[0])
+	}
+	h.Conditions.Set(c)
+}
+
+func describe(e damage.Entry) string {
+	switch {
+	case e.Harm == damage.Current:
+		return fmt.Sprintf("the current value of %s is damaged, so reads and lists with that key fail", e.Value)
+	case e.Harm == damage.Old:
+		return fmt.Sprintf("the old value of %s is damaged, so snapshots and reads of that revision fail", e.Value)
+	case e.Revision > 0:
+		return fmt.Sprintf("the entry of %s cannot be read, so the server may not start again", e.Value)
+	}
+	return fmt.Sprintf("entry %d of the log cannot be read, so the server may not start again", e.Position)
+}
+
+// remedy implements rule H6.
+func (h *Healer) remedy(e damage.Entry) (text string, command []string) {
+	last := h.outcome()
+	instead, giveUp := h.abandon(e)
+	switch {
+	case e.Harm == damage.Unreadable:
+		return h.Rebuild, nil
+	case h.opts.Place != nil && !last.missed[e.Position]:
+		return "Wait: the server is looking for the value in its backup", nil
+	case last.lacksKey():
+		text = "The server has no key for its backup. Take the value from there"
+	case last.err != nil:
+		text = "The server could not take the value from its backup: its log says why. It tries again, or you can"
+	case h.MembersAway():
+		return "Start the members that are away. The server takes the value from one that has it", nil
+	case h.opts.Place == nil && len(h.opts.SourceFlags) > 0:
+		text = "Take the value from the newest snapshot"
+	default:
+		return "The server has found no sound copy. If you have a snapshot, use keelson backup heal --from FILE. " + instead, giveUp
+	}
+	command = slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)
+	if h.opts.Encrypted || last.lacksKey() {
+		text += ", with the file of your secret key in place of backup.key"
+		command = append(command, "--backup-identity-file=backup.key")
+	}
+	if e.Harm == damage.Old { // only the server knows that revision
+		text += fmt.Sprintf(". If the backup lacks it, keelson reclaim --up-to %d gives it up, with the older versions of all keys", h.supersededAt(e))
+	}
+	return text, command
+}
+
+// abandon says how to do without a value.
+func (h *Healer) abandon(e damage.Entry) (text string, command []string) {
+	switch {
+	case e.Harm == damage.Old:
+		return "Otherwise wait for the next compaction, or give up the old versions of all keys up to the revision that has replaced this one",
+			[]string{"keelson", "reclaim", fmt.Sprint("--up-to=", h.supersededAt(e))}
+	}
+	text = "On a stopped server, keelson repair can undo one flipped bit. Otherwise write the key again with keelson put or keelson rewind, " +
+		"or delete it and lose the value"
+	if strings.HasPrefix(e.Key, "-") { // the command would take it for a flag
+		return text + ": keelson del -- KEY", nil
+	}
+	return text, []string{"keelson", "del", e.Key}
+}
+
+// supersededAt returns the revision of the least compaction that removes an old value.
+func (h *Healer) supersededAt(e damage.Entry) int64 {
+	ix := h.Store.Index()
+	first := max(e.Revision, ix.Compact)
+	return first + int64(sort.Search(int(ix.Rev-first), func(i int) bool {
+		version := ix.Get(e.Key, first+int64(i))
+		return version == nil || version.Position != e.Position
+	}))
+}

@@ -1,0 +1,196 @@
+package repair
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+// newSuffix ends the names of the new database and the new Raft log, until they replace the old ones.
+const newSuffix = ".repaired"
+
+// append ends the plan's log with a batch of its own.
+func (p *plan) append(entries []drivers.Entry) {
+	if len(entries) == 0 {
+		return
+	}
+	b := sqlite.Marked{Batch: &drivers.Batch{Time: p.machine.Now(), Entries: entries}}
+	_, _ = rand.Read(b.Batch.ID[:]) // never fails
+	if p.newRaftLog != nil {
+		b.Mark, b.Batch.Server = p.raft.Next, p.newRaftLog.Member
+	}
+	for _, r := range b.Rows(p.end) {
+		p.rows = append(p.rows, rowOf(r))
+	}
+	p.last = drivers.End{Position: p.end + int64(len(entries)), Batch: b.Batch.ID}
+}
+
+// scrubbed returns the scrub mark of the plan's log. Every position above it has a row.
+//
+// A continuous backup may have the entries of a gap, so the repaired log must not continue it. The mark then passes the old end, and
+// nobody can follow the log from there. After a gap a repair appends at least two entries, so the mark stays below the new end.
+func (p *plan) scrubbed() int64 {
+	if len(p.gaps) > 0 {
+		return p.end + 1
+	}
+	position := p.last.Position
+	for i := len(p.rows) - 1; i >= 0 && p.rows[i].Position == position; i-- {
+		position--
+	}
+	return max(position, p.db.Scrubbed)
+}
+
+// each passes the plan's rows to fn, in slices of bounded size.
+func (p *plan) each(ctx context.Context, values bool, fn func([]sqlite.Row) error) (err error) {
+	var rows []sqlite.Row
+	size := 0
+	for i := range p.rows {
+		var value []byte
+		if values {
+			if value, err = p.rows[i].Value(); err != nil {
+				return fmt.Errorf("position %d: %w", p.rows[i].Position, err)
+			}
+		}
+		rows, size = append(rows, stored(&p.rows[i], value)), size+len(value)
+		if len(rows) < 1000 && size < 1<<20 && i+1 < len(p.rows) {
+			continue
+		}
+		if err := errors.Join(fn(rows), ctx.Err()); err != nil {
+			return err
+		}
+		rows, size = rows[:0], 0
+	}
+	return nil
+}
+
+// planned is a plan as a log, with the methods that verify.Walk needs.
+type planned struct {
+	drivers.Log
+	plan *plan
+}
+
+func (l planned) ReadIndex(context.Context) (drivers.Bounds, error) {
+	return drivers.Bounds{End: l.plan.last, Scrubbed: l.plan.scrubbed()}, nil
+}
+
+func (l planned) Scan(ctx context.Context, o drivers.ScanOptions, fn func([]drivers.Entry) error) error {
+	return l.plan.each(ctx, o.Values, func(rows []sqlite.Row) error {
+		entries := make([]drivers.Entry, len(rows))
+		for i, r := range rows {
+			entries[i] = drivers.Entry{Position: r.Position, Kind: r.Kind, Meta: r.Meta, Value: r.Value}
+		}
+		return fn(entries)
+	})
+}
+
+// apply writes the new files, checks them, and puts them in place.
+func (p *plan) apply(ctx context.Context) error {
+	p.Progress("writing the new database")
+	n := note{Folder: p.newFolder(), RaftLog: p.newRaftLog != nil, InWALDir: filepath.Dir(p.raftDir) != filepath.Dir(p.note)}
+	err := p.removeNew()
+	if err == nil {
+		err = p.build(ctx)
+	}
+	if err == nil {
+		err = p.begin(n)
+	}
+	if err != nil && !exists(p.note) {
+		return errors.Join(fmt.Errorf("the store is unchanged: %w", err), p.removeNew())
+	}
+	if err == nil {
+		p.report.Kept, err = p.exchange(n)
+	}
+	if err != nil {
+		return fmt.Errorf("%w. The repair is unfinished: run it again with --apply", err)
+	}
+	p.report.Applied = true
+	return nil
+}
+
+func (p *plan) removeNew() error {
+	return errors.Join(sqlite.RemoveCopy(p.database+newSuffix), os.RemoveAll(p.raftDir+newSuffix))
+}
+
+func (p *plan) build(ctx context.Context) error {
+	database, raftDir := p.database+newSuffix, p.raftDir
+	c, err := sqlite.NewCopy(database, sqlite.Options{Logger: discard})
+	if err != nil {
+		return err
+	}
+	if err = p.each(ctx, true, c.Write); err == nil {
+		err = c.Finish(p.scrubbed(), p.last)
+	}
+	if err = errors.Join(err, c.Abort()); err != nil {
+		return err
+	}
+	if p.newRaftLog != nil {
+		raftDir += newSuffix
+		if err := p.buildRaftLog(ctx, database, raftDir); err != nil {
+			return err
+		}
+	}
+	p.Progress("checking the new database")
+	found, err := check(ctx, database, raftDir)
+	if err != nil {
+		return fmt.Errorf("the repaired store has a fault: %w", err)
+	}
+	p.report.Store = found.Summary
+	return p.inherit(database, p.database)
+}
+
+func (p *plan) buildRaftLog(ctx context.Context, database, dir string) error {
+	if parent := filepath.Dir(dir); !exists(parent) {
+		if err := syncdir.MkdirAll(parent); err != nil {
+			return err
+		}
+		if err := p.inherit(parent, filepath.Dir(p.note)); err != nil {
+			return err
+		}
+	}
+	log, err := raft.Open(ctx, raft.Options{Database: sqlite.Options{Path: database}, Dir: dir, Logger: discard})
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(log.Adopt(ctx, *p.newRaftLog, ""), log.Close()); err != nil {
+		return err
+	}
+	segments, err := os.ReadDir(dir)
+	old, _ := os.ReadDir(p.raftDir) // may be missing
+	model := p.database
+	if len(old) > 0 {
+		model = filepath.Join(p.raftDir, old[0].Name())
+	}
+	for _, s := range segments {
+		err = errors.Join(err, p.inherit(filepath.Join(dir, s.Name()), model))
+	}
+	return errors.Join(err, p.inherit(dir, p.raftDir))
+}
+
+// inherit gives path the owner and the mode of model. If model is missing, path gets the owner of the directory "member". A repair
+// often runs as root, and the server does not.
+func (f files) inherit(path, model string) error {
+	info, err := os.Stat(model)
+	if err == nil {
+		err = os.Chmod(path, info.Mode())
+	} else if errors.Is(err, fs.ErrNotExist) {
+		info, err = os.Stat(filepath.Dir(f.note))
+	}
+	if err != nil {
+		return err
+	}
+	owner := info.Sys().(*syscall.Stat_t)
+	if err := os.Chown(path, int(owner.Uid), int(owner.Gid)); err != nil {
+		return fmt.Errorf("%w. Run the repair as root, or as the owner of the files", err)
+	}
+	return syncdir.Strict(path)
+}

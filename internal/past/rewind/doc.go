@@ -1,0 +1,15 @@
+// Package rewind brings the keys of a running store back to a past moment, by new writes. It is the command keelson rewind, without
+// flags and printing.
+//
+// NewPlan compares the present keys with the server's own history, or with a source. Plan.Apply writes the difference.
+//
+// # Invariants
+//
+// W1. NewPlan writes nothing. It reads every value that Apply needs, so a bad source changes nothing.
+//
+// W2. Without Options.Force, Apply writes no key that has changed since the plan was made.
+//
+// W3. A key whose lease has ended is not brought back.
+//
+// A Plan is for one goroutine.
+package rewind

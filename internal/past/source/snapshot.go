@@ -1,0 +1,154 @@
+package source
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/past/source/snapshotfile"
+	"github.com/keelson-io/keelson/internal/past/source/snapshotlog"
+)
+
+// snapshot is the kind of a file in etcd's format.
+type snapshot struct {
+	name  string
+	file  *etcdfile.File
+	taken time.Time // zero unless the file has the name of a scheduled backup
+}
+
+// FromFile returns an open snapshot as a source. Source.Close closes the file.
+func FromFile(file *etcdfile.File, name string) *Source {
+	m, s := file.Meta(), &snapshot{name: name, file: file}
+	if b, ok := backup.Parse(path.Base(name)); ok && b.Revision == m.Revision {
+		s.taken = b.Time
+	}
+	first := max(m.Compact, 0)
+	return &Source{
+		Name: name, Noun: "snapshot", Fixed: true, kind: s,
+		Histories: []History{{Name: "the snapshot", Reached: m.Revision}},
+		Spans:     []Span{{First: Point{Revision: first}, Last: Point{Revision: m.Revision}, Bases: []int64{first}}},
+	}
+}
+
+func findSnapshot(ctx context.Context, o Options) (*Source, error) {
+	o.Kind = Snapshot
+	if err := o.Check(); err != nil {
+		return nil, err
+	}
+	file, err := OpenFile(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	s := FromFile(file, o.Name)
+	if o.Neighbours {
+		s.lookBeside(ctx, o)
+	}
+	return s, nil
+}
+
+// ErrWhichSnapshot means that a place has only snapshots, and none of them is clearly the newest of one store.
+var ErrWhichSnapshot = errors.New("no snapshot is clearly the newest")
+
+// newestSnapshot opens the last of a place's snapshots, which are sorted.
+func newestSnapshot(ctx context.Context, place Place, all []backup.Backup, o Options) (*Source, error) {
+	all = slices.DeleteFunc(all, func(b backup.Backup) bool { return b.Mark == backup.Accepted })
+	if len(all) == 0 {
+		return nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
+	}
+	last := all[len(all)-1]
+	for _, b := range all {
+		switch {
+		case b == last:
+		case b.Cluster != last.Cluster:
+			return nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
+		case b.Revision > last.Revision, b.Mark == backup.Buried && last.Mark != backup.Buried:
+			return nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
+		}
+	}
+	o.Name = place.String() + last.Name()
+	s, err := findSnapshot(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	s.Fixed = false
+	s.Notes = append(s.Notes, fmt.Sprintf("%s has no continuous backup. Its newest snapshot is %s.", place, last.Name()))
+	return s, nil
+}
+
+func (s *snapshot) open(ctx context.Context, at Moment, _ int64) (*State, error) {
+	if !at.Time.IsZero() {
+		return nil, errNoTimes
+	}
+	end := s.file.Meta().Revision
+	state := &State{At: Point{Revision: end, Time: s.taken}, File: s.file}
+	if at.Revision != 0 && at.Revision != end {
+		log, err := snapshotlog.Open(ctx, s.file, at.Revision)
+		if err != nil {
+			return nil, err
+		}
+		state = &State{At: Point{Revision: log.Revision}, log: log}
+		state.Inexact = fmt.Sprintf("Leases, users and roles are those of the snapshot's end, revision %d", end)
+	}
+	state.Title = fmt.Sprintf("revision %d of the snapshot %s", state.At.Revision, s.name)
+	state.CompleteAfter = max(s.file.Meta().Compact, 0)
+	state.TimedAfter = state.At.Revision
+	return state, nil
+}
+
+func (s *snapshot) checkNewest(context.Context) error { return nil }
+
+func (s *snapshot) close() error { return s.file.Close() }
+
+// OpenFile opens the snapshot o.Name. No temporary file keeps a name. Errors include advice for the user.
+func OpenFile(ctx context.Context, o Options) (*etcdfile.File, error) {
+	name := o.Name
+	if InBucket(name) && strings.HasSuffix(name, ".age") {
+		// Do not download what cannot be read.
+		if keys, err := o.identities(); len(keys) == 0 {
+			return nil, fmt.Errorf("%s: %w", name, cmp.Or(err, snapshotfile.ErrNoIdentity))
+		}
+	}
+	path, cleanup, err := backup.Fetch(Patiently(ctx, o.warn), name, o.TempDir, o.S3)
+	if err != nil {
+		return nil, err
+	}
+	defer cleanup() // an open file stays readable after its removal
+	f, err := openSnapshotFile(ctx, path, snapshotfile.Options{Options: o.Hash, Identities: o.Identities, TempDir: o.TempDir})
+	switch {
+	case err != nil && path != name && errors.Is(err, etcdfile.ErrPacked):
+		err = fmt.Errorf("%s: download the file and unpack it yourself; the fetched copy was removed: %w", name, err)
+	case err != nil && path != name:
+		err = fmt.Errorf("%s: %w", name, err)
+	}
+	return f, err
+}
+
+func openSnapshotFile(ctx context.Context, path string, o snapshotfile.Options) (*etcdfile.File, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%s is not a file", path)
+	}
+	f, err := snapshotfile.Open(ctx, path, o)
+	switch {
+	case errors.Is(err, etcdfile.ErrNoHash):
+		return nil, fmt.Errorf("snapshot missing hash but --skip-hash-check=false: %s is a member's database (member/snap/db), which needs --skip-hash-check, or a snapshot that was cut off", path)
+	case errors.Is(err, etcdfile.ErrHash):
+		return nil, fmt.Errorf("the snapshot was altered, or is an incomplete copy: %w", err)
+	case errors.Is(err, etcdfile.ErrInUse):
+		return nil, fmt.Errorf("an etcd has the file open: stop it, or save a snapshot of it (etcdctl snapshot save): %w", err)
+	case errors.Is(err, etcdfile.ErrDamaged):
+		return nil, fmt.Errorf("the file was cut off or altered, or is not etcd's: %w", err)
+	}
+	return f, err
+}

@@ -1,0 +1,193 @@
+package etcdclient
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// Dialer connects to the servers of its options.
+type Dialer struct {
+	Options
+	// Route is optional. It must be set before the first connection.
+	Route  Route
+	config *tls.Config
+}
+
+// Route is a special way to one endpoint.
+type Route struct {
+	Endpoint string
+	Dial     func(ctx context.Context, address string) (net.Conn, error)
+	// ProvesServer is set if Dial makes sure who is at the other end. The server's certificate is then not verified.
+	ProvesServer bool
+}
+
+// Config returns the settings for TLS. The caller may change them before the first connection.
+func (d *Dialer) Config() *tls.Config { return d.config }
+
+// NewDialer reads the files of the options.
+func NewDialer(o Options) (*Dialer, error) {
+	config, err := o.TLS()
+	return &Dialer{Options: o, config: config}, err
+}
+
+// Connect connects to the first server that answers, logs in if a user is set, and returns the server's status.
+func (d *Dialer) Connect(ctx context.Context) (conn *Conn, resp *pb.StatusResponse, err error) {
+	conn, err = First(d.Endpoints, func(endpoint string) (conn *Conn, err error) {
+		conn, resp, err = d.Dial(ctx, endpoint)
+		return conn, err
+	})
+	return conn, resp, err
+}
+
+// Dial is like Connect for one server.
+func (d *Dialer) Dial(ctx context.Context, endpoint string) (conn *Conn, resp *pb.StatusResponse, err error) {
+	conn, err = d.dial(ctx, endpoint, func(ctx context.Context, conn *Conn) (err error) {
+		resp, err = pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+		return err
+	})
+	return conn, resp, err
+}
+
+// Reach is like Dial, but also succeeds while the server's storage fails. The server cannot tell its status then.
+func (d *Dialer) Reach(ctx context.Context, endpoint string) (*Conn, error) {
+	return d.dial(ctx, endpoint, func(ctx context.Context, conn *Conn) error {
+		_, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
+		if status.Code(err) == codes.Unimplemented || errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) {
+			return nil // an answer too
+		}
+		return err
+	})
+}
+
+func (d *Dialer) dial(ctx context.Context, endpoint string, firstCall func(context.Context, *Conn) error) (*Conn, error) {
+	conn, err := d.Open(endpoint)
+	if err != nil {
+		return nil, err
+	}
+	err = d.Greet(ctx, endpoint, func(ctx context.Context) (err error) {
+		login := d.logIn(ctx, conn)
+		if login != nil && !errors.Is(login, ErrLoginNeedsLeader) {
+			return login
+		}
+		if err = firstCall(ctx, conn); err != nil {
+			return cmp.Or(login, err)
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, ErrLoginNeedsLeader) {
+		err = PlainError(err)
+	}
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return conn, nil
+}
+
+// ErrLoginNeedsLeader is the error of Options.NeedsLeaderToLogIn.
+var ErrLoginNeedsLeader = errors.New("the server has no leader, so only a client certificate can log in")
+
+func (d *Dialer) logIn(ctx context.Context, conn *Conn) error {
+	if d.User == "" {
+		return nil
+	}
+	if d.NeedsLeaderToLogIn {
+		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+	}
+	name, password := d.Credentials()
+	switch err := conn.Login(ctx, name, password); {
+	case err == nil:
+		return nil
+	case d.NeedsLeaderToLogIn && errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader):
+		return ErrLoginNeedsLeader
+	default:
+		return status.Errorf(status.Code(err), "log in as %s: %v", name, PlainError(err))
+	}
+}
+
+// Open returns a connection that is made at its first call. Make that call within Greet.
+func (d *Dialer) Open(endpoint string) (*Conn, error) {
+	target, secure, err := d.Target(endpoint)
+	if err != nil {
+		return nil, err
+	}
+	config := d.config
+	opts := LimitWaits(d.CommandTimeout)
+	if network := d.Machine.Network; network != nil { // otherwise gRPC dials, because it knows proxies and Unix sockets
+		opts = append(opts, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+			return network.Dial(ctx, new(net.Dialer), "tcp", address)
+		}))
+	}
+	if endpoint == d.Route.Endpoint {
+		opts = append(opts, grpc.WithContextDialer(d.Route.Dial))
+		config = config.Clone()
+		config.InsecureSkipVerify = d.SkipVerify || d.Route.ProvesServer
+	}
+	if !secure {
+		config = nil
+	}
+	if d.KeepaliveTime > 0 {
+		opts = append(opts, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: d.KeepaliveTime, Timeout: d.KeepaliveTimeout}))
+	}
+	return New(target, config, opts...)
+}
+
+// Greet gives the first calls to an endpoint the time of DialTimeout. If they get no answer, the error says why.
+// Other errors are returned as they are.
+func (o *Options) Greet(ctx context.Context, endpoint string, calls func(context.Context) error) error {
+	bounded, cancel := WithTimeout(ctx, o.DialTimeout)
+	defer cancel()
+	err := calls(bounded)
+	switch code := status.Code(err); {
+	case err == nil, ctx.Err() != nil:
+	case bounded.Err() != nil, code == codes.DeadlineExceeded:
+		return fmt.Errorf("no answer within --dial-timeout (%v): %w", o.DialTimeout, PlainError(err))
+	case code == codes.Unavailable && o.wantsTLS(bounded, endpoint, err):
+		return errors.New("the port wants TLS: give an endpoint with https:// or unixs://, and --cacert. The server may need --cert and --key too")
+	}
+	return err
+}
+
+// probeTimeout limits the question whether a port speaks TLS.
+const probeTimeout = 5 * time.Second
+
+// wantsTLS reports whether a plain connection has failed with err because the port speaks TLS. It sends only the first message of a
+// handshake.
+func (o *Options) wantsTLS(ctx context.Context, endpoint string, err error) bool {
+	target, secure, _ := o.Target(endpoint)
+	if secure || strings.Contains(err.Error(), "etcdserver:") || strings.Contains(err.Error(), "keelson:") { // the server has answered
+		return false
+	}
+	network, address := "tcp", strings.TrimPrefix(target, "passthrough:///")
+	if path, ok := strings.CutPrefix(target, "unix:"); ok {
+		network, address = "unix", path
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	conn, err := o.Machine.Net().Dial(ctx, new(net.Dialer), network, address)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	name, _, _ := net.SplitHostPort(address) // a socket's path has no host
+	// No authority is trusted, so the handshake ends at the server's certificate.
+	config := &tls.Config{ServerName: cmp.Or(name, "localhost"), RootCAs: x509.NewCertPool(), NextProtos: []string{"h2"}}
+	return errors.As(tls.Client(conn, config).HandshakeContext(ctx), new(*tls.CertificateVerificationError))
+}
+
+// PlainError strips gRPC's prefix and status code from err.
+func PlainError(err error) error { return errors.New(status.Convert(err).Message()) }

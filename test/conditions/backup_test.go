@@ -1,0 +1,136 @@
+package conditions
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+func continuous(place string, more ...string) []string {
+	return append(more, "--backup-dir="+place, "--backup-continuous=50ms")
+}
+
+func scheduled(place string, more ...string) []string {
+	return append(more, "--backup-dir="+place, "--backup-schedule=@every 1h")
+}
+
+// backedUp writes a key, and waits until the continuous backup has it.
+func (s *server) backedUp(place string) *server {
+	nt.AwaitBackup(s.t, place, s.put("k", 1))
+	return s
+}
+
+func (s *server) awaitSnapshot() {
+	type backup struct {
+		Age *int64 `json:"age_seconds"`
+	}
+	awaitJSON(s, func(st struct{ Backups []backup }) bool { return len(st.Backups) == 1 && st.Backups[0].Age != nil }, "status")
+}
+
+// clone stops the server, and returns another with a copy of its data.
+func (s *server) clone() *server {
+	s.stop()
+	other := newServer(s.t)
+	kt.OK(s.t, os.CopyFS(other.dir, os.DirFS(s.dir)))
+	return other
+}
+
+func noBackup(t *testing.T) (*server, cure) {
+	place, s := t.TempDir(), serve(t)
+	return s, func(string) { s.start(continuous(place)...) }
+}
+
+func backupFailing(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	obstacle := filepath.Join(place, "continuous")
+	kt.OK(t, os.WriteFile(obstacle, nil, 0o600))
+	s := serve(t, continuous(place)...)
+	s.put("k", 1)
+	return s, func(string) { kt.OK(t, os.Remove(obstacle)) }
+}
+
+func backupLate(t *testing.T) (*server, cure) {
+	place := filepath.Join(t.TempDir(), "place")
+	kt.OK(t, os.Mkdir(place, 0o700))
+	s := serve(t, scheduled(place)...)
+	s.awaitSnapshot()
+	kt.OK(t, os.RemoveAll(place))
+	kt.OK(t, os.WriteFile(place, nil, 0o600))
+	s.pass(3 * time.Hour)
+	return s, func(string) { kt.OK(t, errors.Join(os.Remove(place), os.MkdirAll(place, 0o700))) }
+}
+
+func buriedWrites(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	s := serve(t, continuous(place)...).backedUp(place)
+	old := s.clone()
+	s.start(continuous(place)...).ready().backedUp(place).stop()
+	return old.start(continuous(place)...).ready(), nil
+}
+
+func backupRival(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	s := serve(t, continuous(place)...).backedUp(place)
+	rival := s.clone()
+	s.start(continuous(place)...).ready().backedUp(place)
+	rival.start(continuous(place)...).ready().put("other", 1)
+	return s, func(string) { rival.stop() }
+}
+
+func backupUnencrypted(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	recipient, _ := kt.AgeKey(t)
+	encrypted := continuous(place, "--backup-recipient="+recipient)
+	s := serve(t, encrypted...).backedUp(place)
+	return s.start(continuous(place)...).ready(), func(string) { s.start(encrypted...) }
+}
+
+// backupNotShared uses Postgres, where the first server stays in charge. A cluster may elect another on a busy machine.
+func backupNotShared(t *testing.T) (*server, cure) {
+	place, apart := t.TempDir(), t.TempDir()
+	datastore := "--datastore=" + pg.Run(t, pg.Options{}).URL("postgres")
+	serve(t, continuous(place, datastore)...).backedUp(place)
+	s := newServer(t)
+	s.name = "n1"
+	return s.start(continuous(apart, datastore)...).ready(), func(string) { s.start(continuous(place, datastore)...) }
+}
+
+func severalStores(t *testing.T) (*server, cure) {
+	place, another := t.TempDir(), t.TempDir()
+	s := serve(t, continuous(place, "--restore-if-empty")...).backedUp(place)
+	serve(t, continuous(another)...).backedUp(another).stop()
+	folders, err := filepath.Glob(another + "/continuous/v1/*")
+	kt.OK(t, err)
+	moved := strings.Replace(folders[0], another, place, 1)
+	kt.OK(t, os.Rename(folders[0], moved))
+	return s, func(string) { kt.OK(t, os.Rename(moved, folders[0])) }
+}
+
+func buriedSnapshot(t *testing.T) (*server, cure) {
+	place, s := t.TempDir(), serve(t)
+	old := s.clone()
+	s.start().ready().put("k", 3)
+	s.start(scheduled(place)...).ready().awaitSnapshot()
+	s.stop()
+	old.start(scheduled(place)...).ready().awaitSnapshot()
+	return old, func(command string) {
+		paste(t, command)
+		old.pass(time.Hour) // until the next listing
+	}
+}
+
+func snapshotsUnencrypted(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	recipient, _ := kt.AgeKey(t)
+	encrypted := scheduled(place, "--backup-recipient="+recipient)
+	s := serve(t, encrypted...)
+	s.awaitSnapshot()
+	return s.start(scheduled(place)...).ready(), func(string) { s.start(encrypted...).ready().awaitSnapshot() }
+}

@@ -1,0 +1,99 @@
+package conditions
+
+import (
+	"bytes"
+	"maps"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// A scene brings about a condition. It returns the server that has it, and what an operator does about it. The cure gets the printed
+// command. If the cure is nil, that command is all that it takes.
+type scene func(*testing.T) (*server, cure)
+
+type cure func(command string)
+
+var scenes = map[condition.Name]scene{
+	condition.DiskFull:             diskFull,
+	condition.DiskLow:              diskLow,
+	condition.SlowDisk:             slowDisk,
+	condition.StorageFailing:       storageFailing,
+	condition.NoSpace:              noSpace,
+	condition.NearlyFull:           nearlyFull,
+	condition.FullSoon:             fullSoon,
+	condition.AtQuota:              atQuota,
+	condition.NoCompaction:         noCompaction,
+	condition.OldBytes:             oldBytes,
+	condition.Retained:             retained,
+	condition.FreeSpace:            freeSpace,
+	condition.Corrupt:              corrupt,
+	condition.NoLeader:             noLeader,
+	condition.MemberAway:           memberAway,
+	condition.RivalCluster:         rivalCluster,
+	condition.WritesLost:           writesLost,
+	condition.CertificateExpiring:  certificateExpiring,
+	condition.CertificateUnusable:  certificateUnusable,
+	condition.KinePutBack:          kinePutBack,
+	condition.KineUnnoted:          kineUnnoted,
+	condition.CheckHangs:           checkHangs,
+	condition.NoBackup:             noBackup,
+	condition.BackupFailing:        backupFailing,
+	condition.BackupLate:           backupLate,
+	condition.BuriedWrites:         buriedWrites,
+	condition.BackupRival:          backupRival,
+	condition.BackupUnencrypted:    backupUnencrypted,
+	condition.BackupNotShared:      backupNotShared,
+	condition.SeveralStores:        severalStores,
+	condition.BuriedSnapshot:       buriedSnapshot,
+	condition.SnapshotsUnencrypted: snapshotsUnencrypted,
+}
+
+// elsewhere has the conditions that need another rig, by the file that tests them.
+var elsewhere = map[string][]condition.Name{
+	"internal/cli/heal_test.go": {condition.DamagedValue},
+	"test/hosted/back_test.go":  {condition.CatalogWentBack},
+	"test/hosted/conditions_test.go": {
+		condition.BackupBehind, condition.CatalogUnsaved, condition.NewerCatalog, condition.ServerKeyMissing,
+		condition.StoreFailed, condition.DamagedEntry,
+	},
+}
+
+func TestElsewhereNamesItsConditions(t *testing.T) {
+	for file, names := range elsewhere {
+		text, err := os.ReadFile("../../" + file)
+		kt.OK(t, err)
+		for _, name := range names {
+			if !bytes.Contains(text, []byte(name)) {
+				t.Errorf("%s does not mention %s", file, name)
+			}
+		}
+	}
+}
+
+func TestEveryCondition(t *testing.T) {
+	t.Parallel()
+	others := slices.Concat(slices.Collect(maps.Values(elsewhere))...)
+	for _, kind := range condition.Kinds {
+		if slices.Contains(others, kind.Name) || waitingScenes[kind.Name] != nil {
+			continue
+		}
+		t.Run(string(kind.Name), func(t *testing.T) {
+			if scenes[kind.Name] == nil {
+				t.Fatal("the condition has no case")
+			}
+			t.Parallel()
+			s, cure := scenes[kind.Name](t)
+			if command := s.shows(kind.Name); cure == nil {
+				paste(t, command)
+			} else {
+				cure(command)
+			}
+			s.ends(kind.Name)
+			s.put("k", 1)
+		})
+	}
+}

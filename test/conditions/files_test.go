@@ -1,0 +1,79 @@
+package conditions
+
+import (
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/testcert"
+)
+
+// withCertificate starts a server that also has a port with TLS. The cure renews its certificate.
+func withCertificate(t *testing.T) (s *server, path string, renew cure) {
+	s, path = newServer(t), filepath.Join(t.TempDir(), "server")
+	renew = func(string) { kt.OK(t, testcert.SelfSigned("server", testcert.Hosts("127.0.0.1")).Write(path)) }
+	renew("")
+	s.start("--cert-file="+path+".crt", "--key-file="+path+".key", "--listen-client-urls=http://"+s.endpoint+",https://"+ports.Address(t))
+	s.ready().awaitStatus(status.sound)
+	return s, path, renew
+}
+
+func certificateExpiring(t *testing.T) (*server, cure) {
+	s, path, renew := withCertificate(t)
+	kt.OK(t, testcert.SelfSigned("server", func(c *testcert.Cert) {
+		c.NotBefore, c.NotAfter = time.Now().AddDate(-1, 0, 0), time.Now().AddDate(0, 0, 20)
+	}).Write(path))
+	return s, renew
+}
+
+func certificateUnusable(t *testing.T) (*server, cure) {
+	s, path, renew := withCertificate(t)
+	for file, text := range map[string]string{".crt": "no certificate", ".key": testcert.SelfSigned("other").KeyPEM()} {
+		kt.OK(t, os.WriteFile(path+file, []byte(text), 0o600))
+		s.shows(condition.CertificateUnusable)
+		renew("")
+	}
+	kt.OK(t, os.Remove(path+".crt"))
+	return s, renew
+}
+
+func (s *server) startKine() (file string) {
+	file = filepath.Join(s.dir, "state.db")
+	s.launch("kine", "--endpoint=sqlite://"+file, "--listen-address="+s.endpoint, "--metrics-bind-address="+s.metrics).ready()
+	// The server is ready a moment before it has written its first note.
+	kt.OK(s.t, s.process.AwaitLog(s.t.Context(), "Kine available"))
+	return file
+}
+
+func kinePutBack(t *testing.T) (*server, cure) {
+	s := newServer(t)
+	file := s.startKine()
+	s.stop()
+	paste(t, condition.Command("cp", file, file+".copy"))
+	s.startKine()
+	kt.OK(t, os.Rename(file+".copy", file))
+	return s, nil
+}
+
+func kineUnnoted(t *testing.T) (*server, cure) {
+	s := newServer(t)
+	obstacle := s.startKine() + ".keelson/member/kine-note-v1.new"
+	s.stop()
+	kt.OK(t, os.Mkdir(obstacle, 0o700))
+	s.startKine()
+	return s, func(string) { kt.OK(t, os.Remove(obstacle)) }
+}
+
+// checkHangs puts a pipe in place of the note of damaged entries. Reading it waits, as on a mount that does not answer.
+func checkHangs(t *testing.T) (*server, cure) {
+	s := serve(t)
+	s.stop()
+	path := filepath.Join(s.dir, "member", "suspects")
+	kt.OK(t, syscall.Mkfifo(path, 0o600))
+	return s.start().ready(), func(string) { kt.OK(t, os.WriteFile(path, nil, 0o600)) }
+}

@@ -1,0 +1,52 @@
+package conditions
+
+import (
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+// corrupt raises the alarm by hand. test/conformance/corrupt has members whose data differ.
+func corrupt(t *testing.T) (*server, cure) {
+	s := serve(t)
+	member := s.state().Header.MemberId
+	alarm := func(action pb.AlarmRequest_AlarmAction) {
+		_, err := pb.NewMaintenanceClient(s.conn).Alarm(kt.Context(t), &pb.AlarmRequest{Action: action, MemberID: member, Alarm: pb.AlarmType_CORRUPT})
+		kt.OK(t, err)
+	}
+	alarm(pb.AlarmRequest_ACTIVATE)
+	return s, func(string) { alarm(pb.AlarmRequest_DEACTIVATE) }
+}
+
+func oneDown(t *testing.T, of int) (*server, cure) {
+	all := cluster(t, of)
+	all[1].process.Kill()
+	return all[0], func(string) { all[1].start() }
+}
+
+func noLeader(t *testing.T) (*server, cure)   { return oneDown(t, 2) }
+func memberAway(t *testing.T) (*server, cure) { return oneDown(t, 3) }
+
+func rivalCluster(t *testing.T) (*server, cure) {
+	s, stray := serve(t), newServer(t)
+	stray.name = "stray"
+	stray.start().ready().put("k", 1)
+	stray.start("--peers=stray=" + stray.peer).ready()
+	s.start("--initial-size=1", "--peers=n0="+s.peer+",n1="+stray.peer)
+	return s, func(string) { stray.stop() }
+}
+
+func writesLost(t *testing.T) (*server, cure) {
+	db := pg.RunService(t)
+	s := serve(t, "--datastore="+db.URL())
+	failOver := db.Fork()
+	s.put("k", 3)
+	failOver()
+	// The condition also holds while the server still tries to mark the log.
+	kt.OK(t, db.Primary.Await(kt.Context(t), "SELECT least(count(*), 1) FROM keelson.log WHERE kind = 6", "1"))
+	return s, func(command string) { paste(t, "PGPASSWORD="+condition.Command(db.Primary.Password())+" "+command) }
+}

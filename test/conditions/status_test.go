@@ -1,0 +1,154 @@
+package conditions
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+func (s *server) wantScreen(parts ...string) {
+	s.t.Helper()
+	s.await("the screen", func(context.Context) error {
+		screen, code := s.run("status")
+		if (code == 0) != strings.HasSuffix(screen, "All is well.\n") {
+			s.t.Errorf("the exit code is %d for:\n%s", code, screen)
+		}
+		for _, part := range parts {
+			if !strings.Contains(screen, part) {
+				return fmt.Errorf("%q is missing in:\n%s", part, screen)
+			}
+		}
+		return nil
+	})
+}
+
+func lacksLeader(st status) bool { return st.has(condition.NoLeader) }
+
+func TestSingleServer(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.put("k", 1)
+	st := s.awaitStatus(status.sound)
+	if m := st.Members[0]; *st.Keys != 1 || m.Role != "leader" || m.Bytes == 0 || m.Quota == 0 || m.FreeDisk == 0 {
+		t.Errorf("the status is %s", st.text)
+	}
+	s.wantScreen("FREE DISK", "has 1 key.", "ADVICE no_backup")
+	_, code := s.run("status", "extra")
+	kt.Equal(t, code, 2)
+	s.stop()
+	if out, code := s.run("status", "-w", "json", "--dial-timeout=1s"); code != 1 || !strings.Contains(out, `"well":false,"error":`) {
+		t.Errorf("without a server, the exit code is %d for %s", code, out)
+	}
+}
+
+func TestMembersDown(t *testing.T) {
+	t.Parallel()
+	all := cluster(t, 3)
+	s := all[0]
+	kt.Equal(t, len(s.awaitStatus(status.sound).Members), 3)
+	all[2].process.Kill()
+	s.wantScreen("n2 did not answer", "WARNING member_away, says n0, n1", "NOT WELL")
+	all[1].process.Kill()
+	s.wantScreen("n1 did not answer", "n2 did not answer", "CRITICAL no_leader", "The store has")
+	s.start().awaitStatus(lacksLeader)
+}
+
+func TestPasswordWithoutMajority(t *testing.T) {
+	t.Parallel()
+	all := cluster(t, 2)
+	nt.Users(t, all[0].endpoint)
+	all[0].awaitStatus(status.sound, "--user=root:root")
+	all[1].process.Kill()
+	all[0].awaitStatus(lacksLeader, "--user=root:root")
+}
+
+func TestLearner(t *testing.T) {
+	t.Parallel()
+	all := cluster(t, 1)
+	s, learner := all[0], newServer(t)
+	_, err := pb.NewClusterClient(s.conn).MemberAdd(kt.Context(t), &pb.MemberAddRequest{PeerURLs: []string{learner.peer}, IsLearner: true})
+	kt.OK(t, err)
+	s.awaitStatus(func(st status) bool { return st.has(condition.MemberAway) })
+	learner.name = "n1"
+	learner.start("--initial-cluster-state=existing", "--initial-cluster=n0="+s.peer+",n1="+learner.peer)
+	kt.Equal(t, s.awaitStatus(status.sound).Members[1].Role, "learner")
+	nt.Users(t, s.endpoint)
+	kt.Equal(t, len(learner.awaitStatus(status.sound, "--user=root:root").Members), 2)
+}
+
+func TestRestrictedUser(t *testing.T) {
+	t.Parallel()
+	s, path, _ := withCertificate(t)
+	s.put("bob/k", 1)
+	s.mustRun("quota", "set", "bob/", "--keys=1")
+	nt.Users(t, s.endpoint, "ann", "bob")
+	s.awaitStatus(func(st status) bool { return st.has(condition.AtQuota) }, "--user=bob:bob")
+	s.awaitStatus(status.sound, "--user=ann:ann")
+	kt.OK(t, os.Remove(path+".key"))
+	st := s.awaitStatus(func(st status) bool { return st.has(condition.CertificateUnusable) }, "--user=ann:ann")
+	for _, hidden := range []string{path, "bob", `bytes"`, `"keys"`, `"revision"`} {
+		if strings.Contains(st.text, hidden) {
+			t.Errorf("ann sees %s in %s", hidden, st.text)
+		}
+	}
+	// The server tells nothing without a login. The conditions may come from its nameplate, because the test owns the process.
+	s.awaitStatus(func(st status) bool { return st.Error != "" && len(st.Members) == 0 })
+}
+
+func TestPostgres(t *testing.T) {
+	t.Parallel()
+	db := pg.Run(t, pg.Options{})
+	s, other := serve(t, "--datastore="+db.URL("postgres")), newServer(t)
+	other.name = "n1"
+	other.start("--datastore=" + db.URL("postgres")).ready().stop()
+	s.awaitStatus(status.sound)
+	s.awaitStatus(func(st status) bool { return !st.Well && len(st.Members) == 2 }, "--endpoints", s.endpoint+","+other.endpoint)
+	kt.OK(t, db.Kill())
+	s.wantScreen("CRITICAL no_leader", "Start the database")
+	s.shows(condition.NoLeader)
+	s.wantInReport("Start the database", "--datastore=", "goroutine profile", `keelson_condition{name="no_leader"} 1`)
+	kt.OK(t, db.Restart(kt.Context(t)))
+	s.awaitStatus(status.sound)
+}
+
+func TestReleasedServer(t *testing.T) {
+	t.Parallel()
+	s := newServer(t)
+	s.program = []string{binDir + "keelson-f08451f0"}
+	s.start(smallQuota).ready().awaitStatus(status.sound)
+	s.wantScreen("older Keelson")
+	s.fill()
+	st := s.awaitStatus(func(st status) bool { return st.has(condition.NoSpace) })
+	s.awaitFindings(func(all []finding) bool {
+		return slices.Contains(all, finding{"no_space", condition.NoSpace, condition.Critical}) &&
+			slices.Contains(all, finding{"old_bytes", condition.OldBytes, condition.Warning})
+	})
+	paste(t, st.find(condition.NoSpace).Command)
+	s.put("k", 1)
+}
+
+func TestServersWithoutUsageService(t *testing.T) {
+	t.Parallel()
+	for _, release := range []string{"20a2900", "26e47f8"} {
+		s := newServer(t)
+		s.program = []string{binDir + "keelson-" + release}
+		s.start(smallQuota).ready().put("k", 1)
+		if st := s.awaitStatus(status.sound); st.Keys != nil || st.has(condition.NoBackup) {
+			t.Errorf("the status claims what %s cannot tell: %s", release, st.text)
+		}
+		s.wantScreen("older Keelson")
+		s.fill()
+		paste(t, s.awaitStatus(func(st status) bool { return st.has(condition.NoSpace) }).find(condition.NoSpace).Command)
+		s.put("k", 1)
+	}
+}

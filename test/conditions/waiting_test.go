@@ -1,0 +1,147 @@
+package conditions
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// waitingScenes leave a server without a client port, so top has nothing to show. A cure gets the text of the remedy.
+var waitingScenes = map[condition.Name]scene{
+	condition.NewerBackup:   newerBackup,
+	condition.BackupInUse:   backupInUse,
+	condition.Superseded:    superseded,
+	condition.DamagedMember: damagedMember,
+	condition.WrongVolume:   wrongVolume,
+}
+
+func TestWaitingServers(t *testing.T) {
+	t.Parallel()
+	for name, scene := range waitingScenes {
+		t.Run(string(name), func(t *testing.T) {
+			t.Parallel()
+			s, cure := scene(t)
+			st := s.awaitStatus(func(st status) bool { return st.has(name) })
+			s.awaitMetric(name, 1)
+			s.wantInReport(string(name))
+			cure(st.find(name).Remedy)
+			s.ends(name)
+			s.ready().put("k", 1)
+		})
+	}
+}
+
+// wantInReport writes the report of a server that is not well.
+func (s *server) wantInReport(parts ...string) {
+	s.t.Helper()
+	file := filepath.Join(s.t.TempDir(), "report.tar.gz")
+	_, code := s.run("status", "--report", file, "--dial-timeout=1m")
+	kt.Equal(s.t, code, 1)
+	content, err := exec.Command("tar", "-xzOf", file).Output()
+	kt.OK(s.t, err)
+	for _, part := range parts {
+		if !bytes.Contains(content, []byte(part)) {
+			s.t.Errorf("the report lacks %q", part)
+		}
+	}
+}
+
+// order repeats a command until the server obeys. It refuses until it has heard from its peers, or has given up on them.
+func (s *server) order(line string) {
+	s.t.Helper()
+	args, found := strings.CutPrefix(line, "keelson ")
+	kt.Equal(s.t, found, true)
+	s.await(line, func(ctx context.Context) error {
+		out, err := exec.CommandContext(ctx, keelson, strings.Fields(args)...).CombinedOutput()
+		if err != nil {
+			wait.Sleep(ctx, betweenCommands)
+			return errors.New(string(out))
+		}
+		return nil
+	})
+}
+
+func newerBackup(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	old := serve(t, continuous(place)...).backedUp(place)
+	old.start().ready().put("k", 3)
+	old.mustRun("backup", "--backup-dir="+place)
+	old.stop()
+	return newServer(t).start(continuous(place, "--restore-if-empty")...), func(remedy string) {
+		paste(t, regexp.MustCompile(`keelson restore --from[^"]*`).FindString(remedy))
+	}
+}
+
+func backupInUse(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	first := serve(t, continuous(place)...).backedUp(place)
+	go func() {
+		for wait.Sleep(t.Context(), betweenCommands) {
+			_, _ = pb.NewKVClient(first.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}) // fails after the cure
+		}
+	}()
+	return newServer(t).start(continuous(place, "--restore-if-empty")...), func(string) { first.stop() }
+}
+
+// leftBehind returns a stopped member with a write that its recovered cluster lacks, and its flag --peers.
+func leftBehind(t *testing.T) (_ *server, peers string) {
+	all := []*server{newServer(t), newServer(t), newServer(t)}
+	peers = fmt.Sprintf("--peers=n0=%s,n1=%s,n2=%s", all[0].peer, all[1].peer, all[2].peer)
+	for i, s := range all {
+		s.name = fmt.Sprint("n", i)
+		s.start(peers)
+	}
+	for _, s := range all {
+		s.ready()
+	}
+	all[2].awaitStatus(func(st status) bool {
+		return len(st.Members) == len(all) && !strings.Contains(fmt.Sprint(st.Members), "learner")
+	})
+	all[2].stop()
+	all[0].put("lost", 1)
+	all[0].stop()
+	all[1].stop()
+	all[2].start(peers).order("keelson member recover --data-dir=" + all[2].dir)
+	all[2].ready().put("k", 1)
+	return all[0], peers
+}
+
+func (s *server) accept(remedy string) {
+	s.order(regexp.MustCompile(`keelson member accept \S+`).FindString(remedy))
+}
+
+func superseded(t *testing.T) (*server, cure) {
+	s, peers := leftBehind(t)
+	return s.start(peers), s.accept
+}
+
+func damagedMember(t *testing.T) (*server, cure) {
+	s, peers := leftBehind(t)
+	path := filepath.Join(s.dir, "member", "keelson.db")
+	data, err := os.ReadFile(path)
+	kt.OK(t, err)
+	copy(data, "no header")
+	kt.OK(t, os.WriteFile(path, data, 0o600))
+	return s.start(peers), s.accept
+}
+
+func wrongVolume(t *testing.T) (*server, cure) {
+	s, other := newServer(t), newServer(t)
+	own := "--peers=n0=" + s.peer
+	s.start(own).ready()
+	s.start("--name=n1", own+",n1="+other.peer, "--listen-peer-urls="+other.peer, "--initial-advertise-peer-urls="+other.peer)
+	return s, func(string) { s.start(own) }
+}

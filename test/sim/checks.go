@@ -1,0 +1,211 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
+)
+
+// These are the promises that this package checks. Package load has those of requests, watches, leases and locks.
+const (
+	promiseProgress     = "there is progress once the faults end"
+	promiseMajority     = "a majority serves"
+	promiseKeepsRunning = "a server does not exit or panic"
+	promiseDurable      = "no acknowledged write is lost"
+	promiseOneHistory   = "two histories are never served in silence"
+	promiseNoSilentLoss = "newer data are never passed over in silence"
+	promiseRaise        = "a store that goes back gives out no revision again"
+	promiseNoFalseAlarm = "a harmless event raises no alarm"
+	promiseMoments      = "past moments equal the model"
+	promiseLogin        = "authentication stays on"
+	promiseSimulator    = "the simulator works"
+)
+
+const (
+	// progressBound is how long anything may take without a fault. The slowest waits are those for five listings of the bucket.
+	progressBound = 8 * time.Minute
+	// writeBound is how long a majority may take to accept a write.
+	writeBound = time.Minute
+)
+
+// eventually repeats try until it succeeds, or has failed for the bound without any fault.
+func (w *world) eventually(bound time.Duration, try func() error) error {
+	for began := time.Now(); ; time.Sleep(min(200*time.Millisecond+time.Since(began)/5, 10*time.Second)) {
+		if err := try(); err == nil || min(time.Since(began), w.calmFor()) > bound {
+			return err
+		}
+	}
+}
+
+// await demands that try succeeds in the end.
+func (w *world) await(what string, try func() error) {
+	if err := w.eventually(progressBound, try); err != nil {
+		w.fail(promiseProgress, "waiting for %s: %v", what, err)
+	}
+}
+
+// probeAny returns nil if one of the servers writes and reads.
+func (w *world) probeAny(nodes []*node) (err error) {
+	for _, n := range shuffled(w.dice, nodes) {
+		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+		failed := w.era.Load().Probe(ctx, n.index)
+		cancel()
+		if failed == nil {
+			return nil
+		}
+		err = errors.Join(err, fmt.Errorf("%s: %w", n, failed))
+	}
+	return err
+}
+
+// awaitWrite demands that one of the servers soon accepts a write.
+func (w *world) awaitWrite(nodes ...*node) {
+	if err := w.eventually(writeBound, func() error { return w.probeAny(nodes) }); err != nil {
+		w.fail(promiseProgress, "no write by %v: %v", nodes, err)
+	}
+}
+
+// isWhole returns nil if exactly the wanted members vote, and each of them serves.
+func (w *world) isWhole() error {
+	members := w.members()
+	for _, n := range members {
+		list, err := call(pb.NewClusterClient(n.conn).MemberList, &pb.MemberListRequest{Linearizable: true})
+		if err == nil {
+			_, err = call(pb.NewKVClient(n.conn).Range, &pb.RangeRequest{Key: []byte("/")})
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", n, err)
+		}
+		if len(list.Members) != len(members) || slices.ContainsFunc(list.Members, (*pb.Member).GetIsLearner) {
+			return fmt.Errorf("%s lists %v", n, list.Members)
+		}
+	}
+	return nil
+}
+
+func (w *world) awaitWhole() { w.await("all members", w.isWhole) }
+
+// outages take one member away, and leave the others alone.
+var outages = []fault{
+	{kind{name: "isolation"}, (*world).isolate},
+	{kind{name: "one-way cut"}, (*world).cutOneWay},
+	{kind{name: "pause"}, (*world).pause},
+	{kind{name: "stalled disk"}, (*world).stallDisk},
+	{kind{name: "full disk"}, (*world).fillDisk},
+	suddenPowerCut,
+}
+
+var suddenPowerCut = fault{kind{name: "power cut"}, func(_ *world, n *node) func() { return n.crash(simdisk.PowerCut) }}
+
+// checkMajorityServes demands writes during the outage of one member. It is left out while the operator is busy.
+func (w *world) checkMajorityServes() {
+	select {
+	case w.busy <- struct{}{}:
+		defer func() { <-w.busy }()
+	default:
+		return
+	}
+	// Without pre-vote a deaf member deposes every leader, as in etcd. A full store needs the operator.
+	if w.size.Load() < 3 || w.plan.smallQuota || slices.Contains(w.plan.tuning, "--pre-vote=false") {
+		return
+	}
+	w.awaitWhole()
+	away := w.oftenLeader(w.members())
+	w.inject(pick(w.dice, outages...), away, func() {
+		w.dice.sleep(5 * time.Second)
+		for _, n := range without(w.members(), away) {
+			for began := time.Now(); ; time.Sleep(500 * time.Millisecond) {
+				err := w.probeAny([]*node{n})
+				if err == nil {
+					break
+				}
+				if time.Since(began) > writeBound {
+					w.fail(promiseMajority, "only %s is away, but %v", away, err)
+				}
+			}
+		}
+	})
+	w.reach(pathMajorityServes)
+}
+
+var (
+	// historyAlarms say that the store has gone back, or has two histories. Within an era they are false alarms.
+	historyAlarms = []condition.Name{
+		condition.BuriedWrites, condition.BuriedSnapshot, condition.BackupRival, condition.RivalCluster, condition.Superseded,
+		condition.BackupInUse, condition.WrongVolume,
+	}
+	damageAlarms = []condition.Name{condition.DamagedValue, condition.DamagedMember, condition.Corrupt}
+)
+
+// noteCondition is called when a server begins to report a condition.
+func (w *world) noteCondition(n *node, name condition.Name, text string) {
+	w.reach("condition: " + string(name))
+	ofHistory, ofDamage := slices.Contains(historyAlarms, name), slices.Contains(damageAlarms, name)
+	if ofHistory || ofDamage {
+		w.tell("%s reports %s", n, name)
+	}
+	anyDamaged := slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged.Load() })
+	if w.era.Load() != nil && (ofHistory || ofDamage && !anyDamaged) {
+		w.fail(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
+	}
+}
+
+// noteDamage is called when a member with --peers finds its files damaged. It may then join anew without any condition.
+func (w *world) noteDamage(n *node) {
+	if w.era.Load() != nil && !n.damaged.Load() {
+		w.fail(promiseNoFalseAlarm, "%s has a sound disk, but finds its data damaged: see %s", n, logFile)
+	}
+}
+
+// mayExit reports whether the manual lets a server end in this way.
+func (w *world) mayExit(n *node, err error) bool {
+	says := func(text string) bool { return err != nil && strings.Contains(err.Error(), text) }
+	return !w.plan.peers && (n.damaged.Load() || n.leaving.Load() || says("no peer URL of the cluster has answered"))
+}
+
+// awaitReport demands that one of the servers reports one of the conditions.
+func (w *world) awaitReport(promise string, nodes []*node, names ...condition.Name) {
+	err := w.eventually(progressBound, func() error {
+		if slices.ContainsFunc(nodes, func(n *node) bool { return n.reports(names...) }) {
+			return nil
+		}
+		return fmt.Errorf("none of %v reports any of %v", nodes, names)
+	})
+	if err != nil {
+		w.fail(promise, "%v", err)
+	}
+}
+
+// demandRefusal repeats a request until it gets the refusal. An answer breaks the promise.
+func (w *world) demandRefusal(promise, otherwise string, refusal error, request func() error) {
+	w.await(fmt.Sprintf("the refusal %q", refusal), func() error {
+		err := request()
+		if err == nil {
+			w.fail(promise, "%s", otherwise)
+		}
+		return unless(err, refusal.Error())
+	})
+}
+
+func (w *world) checkLoginIsNeeded() {
+	if !w.login.wanted.Load() {
+		return
+	}
+	for _, n := range w.members() {
+		anonymous := w.dial(n)
+		w.demandRefusal(promiseLogin, n.name+" answers a client without a token", rpctypes.ErrGRPCUserEmpty, func() error {
+			_, err := call(pb.NewKVClient(anonymous).Range, &pb.RangeRequest{Key: []byte("/"), Serializable: true})
+			return err
+		})
+		anonymous.Close()
+	}
+}

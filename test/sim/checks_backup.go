@@ -1,0 +1,76 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/test/sim/moments"
+)
+
+// awaitUpload waits until the continuous backup ends at a revision. The store must stand still there. The result is the timeline.
+func (w *world) awaitUpload(revision int64) (id string) {
+	w.await(fmt.Sprint("the upload of revision ", revision), func() error {
+		var ends []int64
+		for timeline, span := range w.spans {
+			if ends = append(ends, span.Last.Revision); span.Last.Revision == revision {
+				id = timeline
+			}
+		}
+		if !slices.Contains(ends, revision) {
+			return fmt.Errorf("the backup ends at %v", ends)
+		}
+		return nil
+	})
+	return id
+}
+
+// spans yields all spans of the continuous backup, with their timelines.
+func (w *world) spans(yield func(string, source.Span) bool) {
+	catalog, err := archive.List(context.Background(), w.bucket.Objects(""))
+	w.must(err)
+	for _, store := range catalog.Stores {
+		for _, timeline := range store.Timelines {
+			for _, span := range timeline.Spans {
+				if !yield(timeline.ID.String(), source.Span{First: span.First, Last: span.Last}) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (w *world) backupHas(revision int64) bool {
+	for _, span := range w.spans {
+		if span.First.Revision <= revision && revision <= span.Last.Revision {
+			return true
+		}
+	}
+	return false
+}
+
+// checkMoments compares the backup with the last era.
+func (w *world) checkMoments() {
+	if !backedUp(w.plan) {
+		return
+	}
+	w.awaitUpload(w.record.Last())
+	var early time.Duration
+	if !w.plan.trueClocks() {
+		early = w.plan.keepFor * 3 / 4 // a smaller jump looks like a pause: see "What cannot be noticed" in internal/node/DESIGN.md
+	}
+	err := moments.Check(context.Background(), moments.Options{
+		Place: w.bucket.Objects(""), Model: w.record, Seed: w.dice.seed(),
+		Identities: []age.Identity{w.files.identity}, KeepFor: w.plan.keepFor, TrueClocks: w.plan.trueClocks(),
+		ClockError:  early,
+		MayHaveGaps: w.plan.smallQuota, Reached: func(path string) { w.reach("backup: " + path) },
+	})
+	if err != nil {
+		w.fail(promiseMoments, "%v", err)
+	}
+}

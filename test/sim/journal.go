@@ -1,0 +1,126 @@
+package sim
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime/pprof"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// A run writes these files into its directory.
+const (
+	storyFile      = "story.txt"
+	logFile        = "servers.log"
+	resultFile     = "result.json"
+	goroutinesFile = "goroutines.txt"
+)
+
+// result is the outcome of one run.
+type result struct {
+	// Promise is the one that was broken, and Detail says how. Both are empty if the run has passed.
+	Promise, Detail string
+	// Simulated is all the time of the run. Stormy is the part in which rounds of faults followed each other, under load.
+	Simulated, Stormy time.Duration
+	Requests          int64
+	Reached           map[string]int
+}
+
+// journal records a run, and ends its process. It writes each line at once, so a panic loses nothing.
+type journal struct {
+	dir        string
+	story, log *os.File
+
+	inStorm                   atomic.Bool
+	seconds, stormy, requests atomic.Int64
+
+	mu      sync.Mutex
+	reached map[string]int
+}
+
+func newJournal(dir string) (j *journal, err error) {
+	j = &journal{dir: dir, reached: map[string]int{}}
+	if j.story, err = os.Create(filepath.Join(dir, storyFile)); err == nil {
+		j.log, err = os.Create(filepath.Join(dir, logFile))
+	}
+	return j, err
+}
+
+// longestRun is far more than any plan needs.
+const longestRun = 5 * time.Hour
+
+// keepTime counts the simulated seconds.
+func (j *journal) keepTime() {
+	for range time.Tick(time.Second) {
+		if j.inStorm.Load() {
+			j.stormy.Add(1)
+		}
+		if j.seconds.Add(1) > int64(longestRun.Seconds()) {
+			j.fail(promiseProgress, "the run does not end")
+		}
+	}
+}
+
+func stamp() string { return time.Now().UTC().Format("15:04:05.000") }
+
+// tell adds a line to the story, and to the log.
+func (j *journal) tell(format string, args ...any) {
+	fmt.Fprintln(j.story, stamp(), fmt.Sprintf(format, args...))
+	j.logf("=== "+format, args...)
+}
+
+func (j *journal) logf(format string, args ...any) {
+	fmt.Fprintln(j.log, stamp(), fmt.Sprintf(format, args...))
+}
+
+// reach counts a rare path. knownPaths must list it.
+func (j *journal) reach(path string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.reached[path]++
+}
+
+// fail ends the run with a broken promise.
+func (j *journal) fail(promise, format string, args ...any) {
+	j.mu.Lock()
+	j.tell("the promise %q is broken", promise)
+	if f, err := os.Create(filepath.Join(j.dir, goroutinesFile)); err == nil {
+		pprof.Lookup("goroutine").WriteTo(f, 2)
+	}
+	j.exit(result{Promise: promise, Detail: fmt.Sprintf(format, args...)})
+}
+
+// must ends the run if the simulator itself has failed.
+func (j *journal) must(err error) {
+	if err != nil {
+		j.fail(promiseSimulator, "%v", err)
+	}
+}
+
+func (j *journal) pass() {
+	j.mu.Lock()
+	j.exit(result{})
+}
+
+// exitWithResult is the exit code of a run that has written its result. Package testing forbids the code 0.
+const exitWithResult = 10
+
+// exit is called with the lock held, so only the first outcome counts.
+func (j *journal) exit(r result) {
+	r.Simulated = time.Duration(j.seconds.Load()) * time.Second
+	r.Stormy = time.Duration(j.stormy.Load()) * time.Second
+	r.Requests = j.requests.Load()
+	r.Reached = j.reached
+	text, err := json.Marshal(r)
+	if err == nil {
+		err = os.WriteFile(filepath.Join(j.dir, resultFile), text, 0o600)
+	}
+	if err != nil {
+		panic(err)
+	}
+	pprof.StopCPUProfile()
+	os.Exit(exitWithResult)
+}

@@ -1,0 +1,58 @@
+package load
+
+import (
+	"flag"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/test/bubble"
+)
+
+var seeds = flag.Uint64("seeds", 1, "how many seeds TestCuts runs")
+
+func TestErasFollowEachOther(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		e := c.begin()
+		hurry(e, 20*time.Second)
+		first := c.finish(e)
+		time.Sleep(time.Minute)
+
+		c.opts.Heavy = true
+		e = c.begin()
+		hurry(e, 40*time.Second)
+		before := time.Now()
+		must(t, e.Probe(t.Context(), 0))
+		time.Sleep(time.Second) // the event may arrive after the answer
+		after := time.Now()
+		second := c.finish(e)
+
+		if second.First() != first.Last() || second.State(second.First())[lastingKey].GetLease() == 0 {
+			t.Errorf("an era ended at %d, and the next began at %d with %v", first.Last(), second.First(), second.State(second.First()))
+		}
+		from, to := second.Committed(second.State(second.Last())["/probe"].ModRevision)
+		if from.Before(before) || to.Before(from) || to.After(after) {
+			t.Errorf("the probe ran from %v to %v, and was committed between %v and %v", before, after, from, to)
+		}
+	})
+}
+
+func TestCuts(t *testing.T) {
+	for seed := range *seeds {
+		bubble.Run(t, fmt.Sprint(seed), func(t *testing.T) {
+			c := startCluster(t, 3)
+			c.opts.Seed, c.opts.Heavy = seed, seed%8 == 7
+			c.opts.Conns = append(c.opts.Conns, c.dial(c.net.Host("down")))
+			e := c.begin()
+			for member, host := range c.hosts {
+				hurry(e, 5*time.Second)
+				c.isolate(member, func() { hurry(e, 7*time.Second) })
+				c.net.Reset(host, c.net.Host("clients"))
+			}
+			if r := c.finish(e); r.Last() < r.First()+5 {
+				t.Error("the clients have hardly written")
+			}
+		})
+	}
+}

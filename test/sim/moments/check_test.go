@@ -1,0 +1,129 @@
+package moments
+
+import (
+	"errors"
+	"maps"
+	"os"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/conformance/history"
+	"github.com/keelson-io/keelson/test/sim/simbucket"
+)
+
+func passes(t *testing.T, o Options, path string) {
+	t.Helper()
+	reached := map[string]bool{}
+	o.Reached = func(path string) { reached[path] = true }
+	if err := Check(t.Context(), o); err != nil || !reached[path] {
+		t.Fatalf("the check reached %v, want %q: %v", reached, path, err)
+	}
+}
+
+func fails(t *testing.T, o Options, want error) {
+	t.Helper()
+	if err := Check(t.Context(), o); !errors.Is(err, want) {
+		t.Errorf("got %v, want %v", err, want)
+	}
+}
+
+func TestWrongModel(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start(t.TempDir())
+		s.write(10)
+		o := s.options()
+		passes(t, o, "a moment by its time")
+		for _, change := range []func(history.State){
+			func(s history.State) { s["k0"].Value = nil },
+			func(s history.State) { s["k0"].Lease++ },
+			func(s history.State) { s["more"] = s["k0"] },
+			func(s history.State) { delete(s, "k0") },
+		} {
+			wrong := s.model
+			wrong.states = slices.Clone(wrong.states)
+			for i := 1; i < len(wrong.states)-1; i++ {
+				wrong.states[i] = maps.Clone(wrong.states[i])
+				wrong.states[i]["k0"] = proto.CloneOf(wrong.states[i]["k0"])
+				change(wrong.states[i])
+			}
+			o.Model = wrong
+			fails(t, o, errDiffers)
+		}
+		s.model.states = s.model.states[:9]
+		fails(t, s.options(), errNewest)
+	})
+}
+
+func TestRemovedObject(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start(t.TempDir())
+		s.write(5)
+		o := s.options()
+		listed, err := archive.List(t.Context(), o.Place)
+		check(t, err)
+		check(t, o.Place.RemoveObject(t.Context(), listed.Stores[0].Timelines[0].Logs[1].Name()))
+		fails(t, o, errFaulty)
+	})
+}
+
+func TestExpiryWithFaults(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		var requests atomic.Int32
+		s.bucket.OnRequest(func(simbucket.Kind, string) simbucket.Fault {
+			if i := int(requests.Add(1) % 17); i < len(simbucket.Faults) {
+				return simbucket.Faults[i]
+			}
+			return simbucket.None
+		})
+		s.start(t.TempDir())
+		s.write(120)
+		s.bucket.OnRequest(nil)
+		s.write(20)
+		o := s.options()
+		passes(t, o, "expired moments")
+		o.KeepFor, o.MayHaveGaps = 3*keepFor, true
+		fails(t, o, errMissing)
+	})
+}
+
+func TestClockJumpsAhead(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start(t.TempDir())
+		s.write(10)
+		s.ahead.Store(int64(5 * time.Hour))
+		s.write(40)
+		o := s.options()
+		passes(t, o, "several bases")
+		o.TrueClocks = true
+		fails(t, o, errWrongTime)
+	})
+}
+
+func TestEras(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		era := func(dir string, writes int64, path string) {
+			defer s.start(dir)()
+			s.write(writes)
+			passes(t, s.options(), path)
+		}
+		dir, older, restored := t.TempDir(), t.TempDir(), t.TempDir()
+		era(dir, 3, "a moment by its time")
+		check(t, os.CopyFS(older, os.DirFS(dir)))
+		era(dir, 3, "a moment by its time")
+		era(older, 5, "a timeline of another era")
+		s.command("restore", "--to=3", "--data-dir="+restored)
+		era(restored, 3, "a timeline of another era")
+		era(t.TempDir(), 3, "a moment by its time") // another store
+	})
+}

@@ -1,0 +1,14 @@
+// Package moments checks that the past moments of a continuous backup equal a model. It reads the backup as the commands do.
+//
+// # What must hold
+//
+//	M1  Verify finds no fault in any timeline of the store.
+//	M2  The newest moment is the model's last revision.
+//	M3  From the first base on, the backup has every revision that was committed within the retention, by the true time.
+//	M4  A sample of revisions equals the model in keys, values, revisions, versions and leases. It includes the ends of each span.
+//	M5  If all clocks were right, a time stands for a revision that the store may have had then.
+//
+// The model covers one era. The place may also hold other stores, and timelines from before a restore, with the same revisions.
+// The newest timeline belongs to the era. An older one belongs to it if its last moment equals the model. So wrong data at the end
+// of an older timeline show only as a gap, and not at all in the era's first timeline.
+package moments

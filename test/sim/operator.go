@@ -1,0 +1,158 @@
+package sim
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/cli"
+	"github.com/keelson-io/keelson/internal/cli/command"
+)
+
+// keelson runs the real command line, and returns what it prints. The error has what it prints as errors.
+func (w *world) keelson(args ...string) (string, error) {
+	var endpoints []string
+	for _, n := range shuffled(w.dice, w.members()) {
+		endpoints = append(endpoints, n.clientURL())
+	}
+	var environ []string
+	if !slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "--endpoints") }) {
+		environ = append(environ, "ETCDCTL_ENDPOINTS="+strings.Join(endpoints, ","))
+	}
+	if w.login.wanted.Load() {
+		environ = append(environ, "ETCDCTL_USER=root:"+rootPassword)
+	}
+	shell := w.net.Host(clientHost).Start()
+	defer shell.Kill()
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute) // then the operator presses Ctrl-C
+	defer cancel()
+	var stdout, stderr bytes.Buffer
+	code := cli.Run(ctx, &command.Program{
+		Name: "keelson", Args: args, Environ: environ, Machine: machine.Machine{Network: shell},
+		Stdin: strings.NewReader(""), Stdout: &stdout, Stderr: &stderr,
+	})
+	line := "keelson " + strings.Join(args, " ")
+	w.logf("$ %s: exit code %d: %q %q", line, code, &stdout, &stderr)
+	switch code {
+	case 0:
+		return stdout.String(), nil
+	case 2:
+		w.fail(promiseSimulator, "wrong usage: %s: %s", line, &stderr)
+	}
+	return stdout.String(), fmt.Errorf("%s: %s", line, &stderr)
+}
+
+// insist repeats a command until it succeeds, or says that it has nothing left to do.
+func (w *world) insist(line string, done ...string) {
+	w.tell("$ keelson %s", line)
+	w.await("a command", func() error {
+		_, err := w.keelson(strings.Fields(line)...)
+		return unless(err, done...)
+	})
+}
+
+// unless returns nil if the error has one of the texts.
+func unless(err error, texts ...string) error {
+	if err != nil && slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) }) {
+		return nil
+	}
+	return err
+}
+
+// lingering conditions judge the last minutes or the clients' habits. So they may hold on a sound store.
+var lingering = []condition.Name{condition.SlowDisk, condition.FullSoon, condition.NearlyFull, condition.OldBytes, condition.NoCompaction}
+
+// attend runs keelson status, and pastes its remedies. It returns nil if the store was well.
+func (w *world) attend() error {
+	out, failed := w.keelson("status", "-w", "json")
+	var status struct {
+		Error      string
+		Members    []struct{ Name, Error string }
+		Conditions []struct {
+			Name                  condition.Name
+			Text, Remedy, Command string
+		}
+	}
+	if err := json.Unmarshal([]byte(out), &status); err != nil || status.Error != "" {
+		return errors.Join(failed, err, errors.New(status.Error))
+	}
+	var ill []error
+	for _, m := range status.Members {
+		if m.Error != "" {
+			ill = append(ill, fmt.Errorf("%s: %s", m.Name, m.Error))
+		}
+	}
+	for _, c := range status.Conditions {
+		if c.Name.Kind().Severity == condition.Advice || slices.Contains(lingering, c.Name) {
+			continue
+		}
+		ill = append(ill, fmt.Errorf("%s: %s", c.Name, c.Text))
+		// The remedy for a damaged value may delete its key, which the clients' model would not know.
+		if line := cmp.Or(c.Command, acceptCommand.FindString(c.Remedy)); line != "" && c.Name != condition.DamagedValue {
+			ill = append(ill, w.paste(line))
+		}
+	}
+	return errors.Join(ill...)
+}
+
+func (w *world) paste(line string) error {
+	if era := w.era.Load(); era != nil { // the remedy may be keelson reclaim
+		end, err := era.AllowCompaction()
+		if err != nil {
+			return err
+		}
+		defer end()
+	}
+	w.tell("$ %.100s", line)
+	_, err := w.keelson(strings.Fields(strings.ReplaceAll(line, "'", ""))[1:]...)
+	if err == nil {
+		w.reach(pathRemedy)
+	}
+	return err
+}
+
+var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept .*`)
+
+// acceptLosses pastes the remedies of servers that wait. Only their logs have those.
+func (w *world) acceptLosses() (err error) {
+	for _, n := range w.nodes {
+		for _, name := range []condition.Name{condition.Superseded, condition.DamagedMember, condition.NewerBackup} {
+			remedy, _ := n.remedy(name)
+			if line := acceptCommand.FindString(remedy); line != "" {
+				err = errors.Join(err, w.paste(line))
+			}
+		}
+	}
+	return err
+}
+
+// settle follows the remedies until the cluster is whole and well.
+func (w *world) settle() {
+	w.await("a store that is well", func() error {
+		if err := w.isWhole(); err != nil {
+			return errors.Join(err, w.acceptLosses())
+		}
+		return w.attend()
+	})
+}
+
+// answerAlert is the operator on call for a store that is full.
+func (w *world) answerAlert() {
+	for _, n := range w.members() {
+		if l := n.running(); l != nil {
+			if p := l.process.Load(); p != nil && len(p.Store().Alarms()) > 0 {
+				_ = w.attend() // the alert fires again
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,90 @@
+package sim
+
+import (
+	"slices"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/test/sim/load"
+	"github.com/keelson-io/keelson/test/sim/moments"
+	"github.com/keelson-io/keelson/test/sim/simbucket"
+)
+
+const (
+	pathCrashInAppend     = "disk: a crash in a write of the Raft log"
+	pathCrashInOtherWrite = "disk: a crash in another write"
+	pathMajorityServes    = "check: a majority serves without one member"
+	pathRemedy            = "check: a pasted remedy works"
+
+	beginsAgain = "the server begins again"
+	founds      = "this server founds one"
+	findsDamage = "this server joins anew by itself"
+)
+
+// loggedPaths are parts of log messages that show a rare path. Faults like to strike right after them.
+var loggedPaths = []string{
+	beginsAgain,
+	findsDamage,
+	"the leader has changed",
+	"loaded the log",
+	"compacted Raft logs",
+	"fetching a copy of the database",
+	"copying the database was interrupted",
+	"installed a copy of the database",
+	"the end of the Raft log is uncertain",
+	"no leader has confirmed the end",
+	"a disk cannot be written to",
+	"deleting an unfinished segment",
+	"a write to the Raft log failed and was undone",
+	"the database could not be written",
+	"Raft loop is blocked",
+	"this member hands over the leadership",
+	"becomes the only member of its cluster",
+	"replaced a damaged row with a sound copy",
+	"healed damaged values from the backup",
+	founds,
+	"founding a cluster",
+	"joining a cluster",
+	"adding a learner",
+	"promoting a learner",
+	"removing a member that does not answer",
+	"removing a member that is not wanted",
+	"the data of the removed member are set aside",
+	"no writes that the other history lacks",
+	"compared the members' databases",
+	"scrubbed the log",
+	"fallen behind the scrub mark",
+	"expired leases could not be revoked",
+	"restoring the backup",
+	"the continuous backup has a new base",
+	"the continuous backup has a gap",
+	"a new timeline begins",
+	"the continuous backup works again",
+	"made a backup",
+}
+
+// ailments are the conditions that faults and tasks bring about.
+var ailments = []condition.Name{
+	condition.DiskFull, condition.StorageFailing, condition.NoSpace, condition.NoLeader, condition.MemberAway, condition.BackupFailing,
+}
+
+func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + string(kind) }
+
+// knownPaths lists the paths that some seed should reach.
+func knownPaths() []string {
+	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathRemedy}
+	for group, names := range map[string][]string{
+		"fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
+		"log": loggedPaths, "clients": load.Paths, "backup": moments.Paths,
+	} {
+		for _, name := range names {
+			all = append(all, group+": "+name)
+		}
+	}
+	for _, name := range slices.Concat(ailments, damageAlarms, historyAlarms) {
+		all = append(all, "condition: "+string(name))
+	}
+	for _, kind := range simbucket.Kinds {
+		all = append(all, bucketPath(kind))
+	}
+	return all
+}

@@ -1,0 +1,169 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/test/sim/simbucket"
+	"github.com/keelson-io/keelson/test/testcert"
+)
+
+const (
+	clientHost, bucketHost = "clients", "bucket"
+	bucketName             = "backups"
+	place                  = "s3://" + bucketName
+)
+
+// files are the keys and certificates. They are on no simulated disk.
+type files struct {
+	dir      string
+	identity *age.X25519Identity
+}
+
+func (f files) path(name string) string { return filepath.Join(f.dir, name) }
+
+// build makes the machines and the bucket. It starts no server.
+func (w *world) build() {
+	w.size.Store(int64(w.plan.size))
+	for i := range w.plan.machines {
+		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i))))
+	}
+	w.writeFiles()
+	w.serveBucket()
+	for _, n := range w.nodes {
+		if w.plan.has(clockJump) && w.dice.chance(40) {
+			w.tell("the clock of %s is wrong", n)
+			w.jumpClock(n)
+		}
+	}
+	w.tell("flags of a: %s", strings.Join(w.serverFlags(w.nodes[0]), " "))
+}
+
+func (w *world) writeFiles() {
+	identity, err := age.GenerateX25519Identity()
+	w.must(err)
+	w.files = files{dir: w.emptyDir(), identity: identity}
+	w.must(os.WriteFile(w.files.path("backup.key"), []byte(identity.String()), 0o600))
+	w.must(os.WriteFile(w.files.path("credentials"), []byte(simbucket.Credentials), 0o600))
+	// A clock that jumps must not make them look old.
+	lasting := func(c *testcert.Cert) { c.NotAfter = time.Now().AddDate(10, 0, 0) }
+	ca := testcert.Root("peers", lasting)
+	w.must(ca.Write(w.files.path("ca")))
+	for _, n := range w.nodes {
+		w.must(ca.Server(n.name, testcert.BothUses, lasting).Write(w.files.path(n.name)))
+	}
+}
+
+func (w *world) serveBucket() {
+	w.bucket = simbucket.New(bucketName)
+	d := newDice(w.seed, 2)
+	w.bucket.OnRequest(func(kind simbucket.Kind, object string) simbucket.Fault {
+		d.sleep(40 * time.Millisecond)
+		t := w.bucketTrouble.Load()
+		if t == nil && w.inStorm.Load() && w.plan.has(flakyBucket) {
+			// These requests are too rare to meet a fault by chance.
+			t = &bucketTrouble{kinds: []simbucket.Kind{simbucket.Delete, simbucket.Multipart}, fault: pick(d, simbucket.Faults...), percent: 20}
+		}
+		if t == nil || !slices.Contains(t.kinds, kind) || !d.chance(t.percent) {
+			return simbucket.None
+		}
+		w.logf("bucket: %s of %s: %s", kind, object, t.fault)
+		w.reach(bucketPath(kind))
+		return t.fault
+	})
+	l, err := w.net.Host(bucketHost).Start().Listen(context.Background(), nil, "tcp", ":9000")
+	w.must(err)
+	go func() { w.must(http.Serve(l, w.bucket)) }()
+}
+
+func (n *node) clientURL() string { return "http://" + n.name + ":2379" }
+func (n *node) peerURL() string   { return n.w.peerScheme() + n.name + ":2380" }
+
+func (w *world) peerScheme() string {
+	if w.plan.peerTLS {
+		return "https://"
+	}
+	return "http://"
+}
+
+func peerList(nodes []*node) string {
+	var pairs []string
+	for _, n := range nodes {
+		pairs = append(pairs, n.name+"="+n.peerURL())
+	}
+	return strings.Join(pairs, ",")
+}
+
+// serverFlags returns a server's usual command line, without its data directory.
+func (w *world) serverFlags(n *node) []string {
+	flags := []string{"--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=" + n.clientURL(), "--bcrypt-cost=4"}
+	flags = slices.Concat(flags, w.identityFlags(n), w.backupFlags(), w.plan.tuning)
+	if w.plan.smallQuota {
+		flags = append(flags, "--quota-backend-bytes=12000000")
+	}
+	if !slices.Contains(w.nodes, n) {
+		return flags
+	}
+	flags = append(flags, "--listen-peer-urls="+w.peerScheme()+"0.0.0.0:2380")
+	if w.plan.peers {
+		flags = append(flags, fmt.Sprint("--initial-size=", w.size.Load()))
+	}
+	if w.plan.peerTLS {
+		own := w.files.path(n.name)
+		flags = append(flags, "--peer-cert-file="+own+".crt", "--peer-key-file="+own+".key", "--peer-trusted-ca-file="+w.files.path("ca.crt"))
+	}
+	return flags
+}
+
+// identityFlags are those that a restore needs too.
+func (w *world) identityFlags(n *node) []string {
+	switch name := "--name=" + n.name; {
+	case !slices.Contains(w.nodes, n):
+		return []string{name}
+	case w.plan.peers:
+		return []string{name, "--peers=" + peerList(w.nodes)}
+	default:
+		return []string{name, "--initial-advertise-peer-urls=" + n.peerURL(), "--initial-cluster=" + peerList(w.members())}
+	}
+}
+
+func (w *world) backupFlags() []string {
+	p := w.plan
+	if !backedUp(p) {
+		return nil
+	}
+	flags := append(w.bucketFlags(), "--backup-to="+place, "--backup-continuous="+p.interval.String(), "--backup-keep-for="+p.keepFor.String())
+	if p.snapshots {
+		flags = append(flags, "--backup-schedule=@every 1m")
+	}
+	if p.encrypted {
+		flags = append(flags, "--backup-recipient="+w.files.identity.Recipient().String())
+	}
+	if p.restoreIfEmpty {
+		flags = append(flags, "--restore-if-empty")
+	}
+	return flags
+}
+
+// bucketFlags let a server or a command read the backups.
+func (w *world) bucketFlags() []string {
+	flags := []string{
+		"--backup-s3-endpoint=http://" + bucketHost + ":9000",
+		"--backup-s3-credentials-file=" + w.files.path("credentials"),
+	}
+	if !w.plan.has(flakyBucket) { // otherwise the client must ask for it
+		flags = append(flags, "--backup-s3-region=sim")
+	}
+	if w.plan.encrypted {
+		flags = append(flags, "--backup-identity-file="+w.files.path("backup.key"))
+	}
+	return flags
+}

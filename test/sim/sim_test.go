@@ -1,0 +1,100 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/testseed"
+)
+
+var (
+	huntFor  = flag.Duration("time", 0, "run new seeds for this long, instead of the fixed ones")
+	seeds    = flag.Uint64("seeds", 8, "the number of fixed seeds. TEST_SEED is the first")
+	oneSeed  = flag.Uint64("seed", 0, "repeat this seed until it fails, and keep its files")
+	retries  = flag.Int("retries", 3, "how often to repeat a seed")
+	only     = flag.String("with", "", "run only seeds whose plan has this text, such as the name of a fault")
+	failures = flag.Int("failures", 5, "stop after so many failed seeds")
+	workers  = flag.Int("workers", runtime.NumCPU(), "how many seeds run at once")
+	keepIn   = flag.String("keep", "../../.build/sim", "the directory for the files of failed seeds")
+	runIn    = flag.String("run-in", "", "run -seed in this process, with this directory. The test sets it for its children")
+)
+
+func TestSim(t *testing.T) {
+	if *runIn != "" {
+		j, err := newJournal(*runIn)
+		if err != nil {
+			t.Fatal(err)
+		}
+		go j.watchForFreeze()
+		synctest.Test(t, func(*testing.T) {
+			go j.keepTime()
+			simulate(*oneSeed, j)
+		})
+	}
+	kept, err := filepath.Abs(*keepIn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := &hunt{T: t, keepIn: kept, tally: newTally()}
+	if *oneSeed != 0 {
+		h.repeat(*oneSeed)
+		return
+	}
+	next, err := seedSource()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var running sync.WaitGroup
+	for range *workers {
+		running.Go(func() {
+			for seed, ok := next(); ok && h.failed.Load() < int64(*failures); seed, ok = next() {
+				h.try(seed)
+			}
+		})
+	}
+	running.Wait()
+	if !testing.Short() {
+		h.tally.printPaths(os.Stdout)
+	}
+	h.tally.printSums(os.Stdout)
+}
+
+// seedSource returns a function that gives out the seeds that the flags ask for. It is safe for concurrent use.
+func seedSource() (next func() (uint64, bool), err error) {
+	if *huntFor < 0 || *seeds == 0 || *workers < 1 || *failures < 1 {
+		return nil, fmt.Errorf("-time, -seeds, -workers and -failures must be positive")
+	}
+	var last, given atomic.Uint64
+	last.Store(testseed.Value() - 1)
+	if *huntFor > 0 {
+		last.Store(rand.Uint64N(1e9))
+	}
+	wanted := func(seed uint64) bool { return strings.Contains(newPlan(seed).String(), *only) }
+	for seed := uint64(0); !wanted(seed); seed++ {
+		if seed == 10_000 {
+			return nil, fmt.Errorf("-with: no plan has %q. The names are %q", *only, slices.Concat(namesOf(faults), namesOf(tasks), namesOf(disasters)))
+		}
+	}
+	began := time.Now()
+	return func() (uint64, bool) {
+		seed := last.Add(1)
+		for !wanted(seed) {
+			seed = last.Add(1)
+		}
+		if *huntFor > 0 {
+			return seed, time.Since(began) < *huntFor
+		}
+		return seed, given.Add(1) <= *seeds
+	}, nil
+}

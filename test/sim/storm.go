@@ -1,0 +1,139 @@
+package sim
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+)
+
+// background repeats f with pauses, until stop is called. That waits for a running f.
+func background(f func(), pause time.Duration) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() {
+		for f(); wait.Sleep(ctx, pause) && ctx.Err() == nil; {
+			f()
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// storm injects the plan's faults into an era, while the operator does its tasks.
+func (w *world) storm(length time.Duration) {
+	end := time.Now().Add(length)
+	var operator sync.WaitGroup
+	defer operator.Wait()
+	operator.Go(func() {
+		for len(w.plan.tasks) > 0 && time.Now().Before(end) {
+			w.dice.sleep(4 * w.plan.lull)
+			w.busy <- struct{}{}
+			w.perform("task", pick(w.dice, w.plan.tasks...))
+			<-w.busy
+		}
+	})
+	for time.Now().Before(end) {
+		w.round(w.plan.lull)
+		switch w.dice.intN(8) {
+		case 0, 1, 2:
+			w.awaitWrite(w.nodes...)
+		case 3:
+			w.checkMajorityServes()
+		}
+	}
+}
+
+// amidFaults runs f, and often a few rounds of faults beside it.
+func (w *world) amidFaults(f func()) {
+	var rounds sync.WaitGroup
+	defer rounds.Wait()
+	rounds.Go(func() {
+		for range w.dice.intN(3) {
+			w.round(8 * time.Second)
+		}
+	})
+	f()
+}
+
+func (w *world) perform(group string, e event) {
+	w.tell("%s: %s", group, e.name)
+	e.run(w)
+	w.reach(group + ": " + e.name)
+	w.tell("end of %s: %s", group, e.name)
+}
+
+// round injects a few faults that overlap, and waits for their ends.
+func (w *world) round(lull time.Duration) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	for range pick(w.dice, 1, 1, 2, 2, 3, 5) {
+		n := w.awaitVictim(lull)
+		lull = 3 * time.Second
+		f := pick(w.dice, w.plan.faults...)
+		length := w.dice.upTo(pick(w.dice, 200*time.Millisecond, 3*time.Second, 8*time.Second, 8*time.Second, 40*time.Second))
+		running.Go(func() { w.inject(f, n, func() { time.Sleep(length) }) })
+	}
+}
+
+// awaitVictim waits for a good moment, and returns a server to strike. Servers are most at risk just after they have logged something.
+func (w *world) awaitVictim(lull time.Duration) *node {
+	w.dice.sleep(lull)
+	if w.dice.chance(50) {
+		select {
+		case n := <-w.news:
+			w.dice.sleep(0, 5*time.Millisecond, 100*time.Millisecond)
+			return pick(w.dice, n, n, w.oftenLeader(w.nodes))
+		case <-time.After(lull):
+		}
+	}
+	w.hurry(time.Second)
+	w.dice.sleep(500 * time.Millisecond)
+	return w.oftenLeader(w.nodes)
+}
+
+func (w *world) oftenLeader(nodes []*node) *node {
+	chosen, preferLeader := pick(w.dice, nodes...), w.dice.chance(50)
+	for _, n := range nodes {
+		if preferLeader && n.leads() {
+			return n
+		}
+	}
+	return chosen
+}
+
+// inject keeps a fault up while a function runs.
+func (w *world) inject(f fault, n *node, meanwhile func()) {
+	w.striking.Add(1)
+	role := ""
+	if n.leads() {
+		role = ", the leader"
+	}
+	w.tell("fault: %s (%s%s)", f.name, n, role)
+	w.reach("fault: " + f.name)
+	w.hurry(pick(w.dice, 0, 3*time.Second))
+	end := f.begin(w, n)
+	meanwhile()
+	w.hurry(pick(w.dice, 0, 2*time.Second))
+	end()
+	w.tell("end of %s (%s)", f.name, n)
+	w.lastFault.Store(time.Now().UnixNano())
+	w.striking.Add(-1)
+}
+
+func (w *world) hurry(d time.Duration) {
+	if era := w.era.Load(); era != nil {
+		era.Hurry(d)
+	}
+}
+
+// calmFor returns the time since the last fault has ended.
+func (w *world) calmFor() time.Duration {
+	if w.striking.Load() > 0 {
+		return 0
+	}
+	return time.Since(time.Unix(0, w.lastFault.Load()))
+}

@@ -1,0 +1,155 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/test/sim/load"
+	"github.com/keelson-io/keelson/test/sim/simbucket"
+	"github.com/keelson-io/keelson/test/sim/simnet"
+)
+
+// world is one run of one seed.
+type world struct {
+	*journal
+	seed  uint64
+	plan  *plan
+	dice  *dice
+	files files
+	dirs  atomic.Int64 // how many newDir has named
+
+	net           *simnet.Net
+	nodes         []*node
+	bucket        *simbucket.Bucket
+	bucketTrouble atomic.Pointer[bucketTrouble]
+	login         login
+
+	// size is the number of members that the operator wants. They are the first nodes.
+	size atomic.Int64
+	// founded is set from the first era until all disks are emptied.
+	founded atomic.Bool
+	// era is nil during the founding and in a disaster. record is that of the last era.
+	era    atomic.Pointer[load.Era]
+	record *load.Record
+	marks  atomic.Int64 // how many were sent
+
+	striking  atomic.Int64  // the faults that have not ended
+	lastFault atomic.Int64  // when one has last ended, in Unix nanoseconds
+	news      chan *node    // offers a server that has just logged something
+	busy      chan struct{} // is full while the operator does a task
+}
+
+// simulate runs a seed. It must be called in a bubble, and never returns: the journal ends the process.
+func simulate(seed uint64, j *journal) {
+	w := &world{
+		journal: j, seed: seed, plan: newPlan(seed), dice: newDice(seed, 1), net: simnet.New(seed),
+		news: make(chan *node), busy: make(chan struct{}, 1),
+	}
+	w.tell("seed %d: %v", seed, w.plan)
+	w.build()
+	if w.plan.smallQuota {
+		background(w.answerAlert, 5*time.Second)
+	}
+	w.found()
+	w.runEra(w.plan.length)
+	for _, d := range w.plan.disasters {
+		w.perform("disaster", d)
+		w.settle()
+		w.runEra(w.plan.length / 4)
+	}
+	w.pass()
+}
+
+// runEra runs the clients under faults, and checks all promises. It leaves a store that is well, and stands still.
+func (w *world) runEra(length time.Duration) {
+	ctx := context.Background()
+	var conns []grpc.ClientConnInterface
+	for _, n := range w.nodes {
+		conns = append(conns, n.conn)
+	}
+	era, err := load.Begin(ctx, load.Options{
+		Seed: w.dice.seed(), Conns: conns, Heavy: w.plan.heavy,
+		Damage:  w.plan.has(flippedBits) || w.plan.has(oldImage) || w.plan.has(destroyedBlocks),
+		Reached: func(path string) { w.reach("clients: " + path) },
+		Broken:  func(promise string, err error) { w.fail(promise, "%v", err) },
+	})
+	if err != nil {
+		w.fail(promiseProgress, "the clients cannot begin: %v", err)
+	}
+	w.tell("an era begins: %v", era)
+	w.era.Store(era)
+	w.founded.Store(true)
+	w.inStorm.Store(true)
+	w.storm(length)
+	w.inStorm.Store(false)
+	w.tell("the faults have ended")
+	w.settle()
+	var serving []int
+	for _, n := range w.members() {
+		w.awaitWrite(n)
+		serving = append(serving, n.index)
+	}
+	w.record = era.Finish(ctx, serving)
+	w.requests.Add(int64(w.record.Requests()))
+	w.strikeAfterLastWrite()
+	w.checkLoginIsNeeded()
+	w.checkMoments()
+	w.era.Store(nil)
+	w.tell("the era ends at revision %d", w.record.Last())
+}
+
+// strikeAfterLastWrite shows a loss that the next write would mend or hide.
+func (w *world) strikeAfterLastWrite() {
+	if w.dice.chance(50) {
+		return
+	}
+	n := w.oftenLeader(w.members())
+	w.inject(pick(w.dice, suddenPowerCut, pick(w.dice, w.plan.faults...)), n, func() { w.dice.sleep(4 * time.Second) })
+	w.checkState(n, w.record.Last())
+	w.awaitWhole()
+}
+
+func (w *world) members() []*node { return slices.Clone(w.nodes[:w.size.Load()]) }
+
+// servers returns the nodes that should run. Only --peers has spares.
+func (w *world) servers() []*node {
+	if w.plan.peers {
+		return slices.Clone(w.nodes)
+	}
+	return w.members()
+}
+
+func without(nodes []*node, left ...*node) []*node {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return slices.Contains(left, n) })
+}
+
+func each(nodes []*node, f func(*node)) {
+	for _, n := range nodes {
+		f(n)
+	}
+}
+
+// enableAll starts servers in any order, and not all at once.
+func (w *world) enableAll(nodes []*node) {
+	for _, n := range shuffled(w.dice, nodes) {
+		w.dice.sleep(0, time.Second, 8*time.Second)
+		w.tell("%s is started", n)
+		n.enable()
+	}
+}
+
+// newDir returns the path of a directory that does not exist yet.
+func (w *world) newDir() string { return filepath.Join(w.dir, "disks", fmt.Sprint(w.dirs.Add(1))) }
+
+func (w *world) emptyDir() string {
+	dir := w.newDir()
+	w.must(os.MkdirAll(dir, 0o700))
+	return dir
+}
