@@ -105,6 +105,8 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 		}
 		err := n.writeRaftLog(hs, rd.Entries, rd.MustSync)
 		if n.retryable(err) && n.alone() {
+			// Record the failure first. Otherwise the refused caller's next append could pass Log.unwritable, and wait for this loop.
+			n.log.setDiskError(&n.log.raftLog, err)
 			n.refuseBatches(rd.Entries, err)
 		}
 		n.hardDirty = n.hardDirty && err != nil
