@@ -96,7 +96,7 @@ func checkStamps(db *os.File, u undo) error {
 	if u.saves > 0 {
 		// Accept a missing trailer here. A power loss can leave the file at its new length, but without the new trailer. It can
 		// also destroy the block of the trailer, or that of the header.
-		consistent = (!isSQLite(header[:]) || u.covers(first)) && (!hasLast || u.covers(last)) && info.Size() >= u.bytes
+		consistent = (!isSQLite(header[:]) || u.explains(first)) && (!hasLast || u.explains(last)) && info.Size() >= u.bytes
 	}
 	if !consistent {
 		return errMixed
@@ -114,6 +114,17 @@ type undo struct {
 }
 
 func (u undo) covers(stamp uint32) bool { return stamp-u.stamp <= u.saves }
+
+// explains is like covers, but also accepts a stamp whose write has failed halfway. After a carry, the new high bytes and the old low
+// bytes make a number that is too high.
+func (u undo) explains(stamp uint32) bool {
+	for _, carry := range [...]uint32{1 << 8, 1 << 16, 1 << 24} {
+		if u.covers(stamp-stamp%carry) && u.covers(stamp-carry) {
+			return true
+		}
+	}
+	return u.covers(stamp)
+}
 
 // fits reports whether the interrupted save, or its roll-back, can have left a file of this size. Such a file has whole sectors, and
 // at most a trailer after them. A snapshot never fits, because it ends in a longer hash.

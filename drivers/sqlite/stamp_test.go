@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"encoding/binary"
 	"errors"
 	"io/fs"
 	"math"
@@ -107,5 +108,36 @@ func TestMixedCopiesAreRefused(t *testing.T) {
 	}
 	if refusals == 0 {
 		t.Error("no copy was mixed")
+	}
+}
+
+func TestHalfWrittenStampIsAccepted(t *testing.T) {
+	const saves = 15
+	check := func(old, header, trailer uint32) error {
+		data := make([]byte, blockBytes)
+		copy(data, "SQLite format 3\x00")
+		binary.BigEndian.PutUint32(data[counterAt:], header)
+		f, err := os.Create(filepath.Join(t.TempDir(), "log.db"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if _, err := f.Write(binary.BigEndian.AppendUint32(append(data, trailerMagic...), trailer)); err != nil {
+			t.Fatal(err)
+		}
+		return checkStamps(f, undo{stamp: old, saves: saves})
+	}
+	for _, old := range []uint32{0x10, 0xf3, 0xfff3, 0xfffff3} {
+		for _, unwritten := range []uint32{0xff, 0xffff, 0xffffff} {
+			torn := (old+saves)&^unwritten | old&unwritten
+			if err := errors.Join(check(old, old, torn), check(old, torn, old+saves)); err != nil {
+				t.Errorf("stamp %#x after %#x: %v", torn, old, err)
+			}
+		}
+		for _, later := range []uint32{old + saves + 1, old + 0x200} {
+			if check(old, old, later) == nil {
+				t.Errorf("stamp %#x of a later save passes after %#x", later, old)
+			}
+		}
 	}
 }
