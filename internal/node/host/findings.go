@@ -125,6 +125,13 @@ func (f *findings) add(location string, c condition.Condition) {
 	f.set(location, newFinding(append(others, c), old.Compacted))
 }
 
+// remove takes a condition out of the finding of a store that does not run.
+func (f *findings) remove(location string, name condition.Name) {
+	old := f.of(location)
+	others := slices.DeleteFunc(old.conditions(), func(c condition.Condition) bool { return c.Name == name })
+	f.set(location, newFinding(others, old.Compacted))
+}
+
 // prune forgets the locations that no store has any more.
 func (f *findings) prune(current func() *catalog.Listing) {
 	f.mu.Lock()

@@ -13,6 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -57,8 +58,17 @@ func (f *fixture) awaitCondition(name string, stores ...string) {
 
 func (f *fixture) awaitNoCondition() {
 	f.t.Helper()
-	ofStore := regexp.MustCompile(`keelson_condition\{.*store="[^"]`) // the machine's disk may be slow
-	await.Until(f.t, "the end of all conditions", func() bool { return !ofStore.MatchString(f.page()) })
+	ofStore := regexp.MustCompile(`keelson_condition\{.*store="[^"]+"`) // the machine's disk may be slow
+	var left []string
+	defer func() {
+		if left != nil {
+			f.t.Log("these remain:", left)
+		}
+	}()
+	await.Until(f.t, "the end of all conditions", func() bool {
+		left = ofStore.FindAllString(f.page(), -1)
+		return left == nil
+	})
 }
 
 // onBothKinds runs a test on directories and on Postgres. Each call of storage returns the flags for a host without stores.
@@ -118,4 +128,21 @@ func testBackupCatchesUp(t *testing.T, storage func() []string) {
 		}
 	}
 	f.start(flags...)
+}
+
+// The last check of a store comes before its last upload. Nothing would check a suspended store again.
+func TestLastUploadEndsBackupFailing(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t)
+	p.goAway()
+	f := newFixture(t, "--backup-continuous=1h", "--backup-dir="+p.path())
+	f.create("a")
+	nt.Must[*pb.PutResponse](t)(pb.NewKVClient(f.as(f.clientCA.Client("a"))).Put(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}))
+	await.Until(t, "a failed upload", func() bool {
+		f.Check(t.Context())
+		return hasCondition(f.conditions()["a"], condition.BackupFailing)
+	})
+	p.comeBack()
+	f.must(f.stores.Suspend(nt.Patient(t), &adminpb.StoreRequest{Name: "a"}))
+	f.awaitNoCondition()
 }

@@ -81,9 +81,17 @@ func (w *storeWatch) hasCompacted() bool {
 
 // hasBackedUp reports whether no backup of either kind is still due.
 func (w *storeWatch) hasBackedUp() bool {
-	scheduled, _ := w.hosted.Store().Backups()
-	due := scheduled != nil && scheduled.LastUnixMs+scheduled.IntervalMs <= w.began.UnixMilli()
-	return w.hasListedBackup() && !due || w.relieved()
+	return w.hasListedBackup() && !w.owesSnapshot() || w.relieved()
+}
+
+// owesSnapshot reports whether a scheduled backup has failed, or has been due since the load.
+func (w *storeWatch) owesSnapshot() bool {
+	state := w.hosted.Store().ScheduledBackup
+	if state == nil {
+		return false
+	}
+	s := state()
+	return s.Failing || s.LastUnixMs+s.IntervalMs <= w.began.UnixMilli()
 }
 
 func (w *storeWatch) hasAwaitedRival() bool {
@@ -207,13 +215,16 @@ func (w *storeWatch) run(ctx context.Context) {
 	w.stop()
 }
 
-// finish is called when the store has stopped. After a short run, only the last upload may have listed the backup.
+// finish is called when the store has stopped. After a short run, only the last upload may have listed the backup, or reached it.
 func (w *storeWatch) finish() {
 	w.stop()
 	for _, c := range w.hosted.Conditions().All() {
 		if lasting[c.Name] != nil {
 			w.host.findings.add(w.location, c)
 		}
+	}
+	if w.hosted.Store().StoppedBackedUp() && !w.owesSnapshot() {
+		w.host.findings.remove(w.location, condition.BackupFailing)
 	}
 }
 
