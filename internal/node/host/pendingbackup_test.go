@@ -134,9 +134,11 @@ func testBackupCatchesUp(t *testing.T, storage func() []string) {
 func TestLastUploadEndsBackupFailing(t *testing.T) {
 	t.Parallel()
 	p := newPlace(t)
-	p.goAway()
-	f := newFixture(t, "--backup-continuous=1h", "--backup-dir="+p.path())
+	f := newFixture(t, "--idle-time=10ms", "--backup-continuous=1h", "--backup-dir="+p.path())
 	f.create("a")
+	nt.AwaitBackup(t, filepath.Join(p.path(), f.Listing().Stores["a"].ID), 2)
+	f.awaitUnloaded("a")
+	p.goAway()
 	nt.Must[*pb.PutResponse](t)(pb.NewKVClient(f.as(f.clientCA.Client("a"))).Put(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}))
 	await.Until(t, "a failed upload", func() bool {
 		f.Check(t.Context())
