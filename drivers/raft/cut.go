@@ -63,14 +63,14 @@ func (n *node) moveMarker() (uint64, error) {
 	if entry.index > n.applied.Load() {
 		return 0, nil
 	}
-	if last, _ := n.log.tail.ends(); end == last {
+	if last, lastHash := n.log.tail.ends(); end == last {
 		// Every applied batch is saved, so the marker can move up to the last applied Raft entry.
 		term, err := n.wal.Term(n.applied.Load())
 		if err != nil {
 			return 0, err
 		}
 		entry = entryID{n.applied.Load(), term}
-		end, hash = n.log.tail.ends()
+		hash = lastHash
 	}
 	snap, err := n.wal.Snapshot()
 	if err != nil || entry.index < n.confIndex || entry.index <= snap.GetMetadata().GetIndex() {

@@ -45,7 +45,7 @@
 // first applied, the member's log has already reached that position. Afterwards the log extends beyond that position. So on a replay the
 // log no longer ends where the command expects, and the command is skipped.
 //
-// R4. There is no gap between the database and the tail. The tail has only committed batches.
+// R4. There is no gap between the database and the tail. The tail has only committed batches, except under R10.
 //
 // R5. A member persists its entries, term and vote before it sends a message that depends on them. The one exception is the leader,
 // which sends new entries while it persists them. It counts itself towards the majority only after its own sync.
@@ -64,4 +64,7 @@
 //
 // R9. A damaged row is replaced only with the committed entry of the same position, and only if that passes its checksums. A member
 // makes the checksums when a batch enters the tail, and they stay with the row in copies. Serving rows for healing never heals.
+//
+// R10. A single server may end its tail with batches that are not committed yet (ahead.go). They are proposed in their order, with no
+// other command between them. They are never refused after a failed write, and never flushed before they are committed.
 package raft

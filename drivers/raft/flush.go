@@ -15,6 +15,9 @@ const (
 	// the second case the database is also saved.
 	flushDelay = 5 * time.Minute
 	flushBytes = 1 << 20
+	// With Options.SaveRarely, rareDelay replaces flushDelay, and the database is saved when rareBytes of its pages have changed.
+	rareDelay = 3 * time.Hour
+	rareBytes = 8 << 20
 	// segmentDelay replaces flushDelay while the saved database has no batch from the newest file of the Raft log. The delay is short
 	// because that state is risky: if the newest file were lost, the next start would not notice the loss.
 	segmentDelay = 30 * time.Second
@@ -30,6 +33,13 @@ const (
 	// segmentBytes is the size of one file of the Raft log.
 	segmentBytes = 8 << 20
 )
+
+func (o *Options) flushDelay() time.Duration {
+	if o.SaveRarely {
+		return rareDelay
+	}
+	return flushDelay
+}
 
 // flusher moves the tail into the database until ctx ends. It flushes once more before it returns.
 func (l *Log) flusher(ctx context.Context, n *node) {
@@ -96,7 +106,7 @@ func (l *Log) awaitFlush(ctx context.Context, n *node, delay <-chan time.Time) f
 		case pending >= flushBytes:
 			return full
 		case pending > 0 && delay == nil:
-			delay, check = time.After(flushDelay), time.Tick(segmentDelay)
+			delay, check = time.After(l.opts.flushDelay()), time.Tick(segmentDelay)
 		}
 		select {
 		case <-filled:

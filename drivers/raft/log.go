@@ -191,6 +191,9 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	if l.unresolved.Load() {
 		return fmt.Errorf("append after %d: %w", after.Position, drivers.ErrUnresolved)
 	}
+	if err := l.Sync(ctx); err != nil {
+		return fmt.Errorf("append after %d: %w", after.Position, err)
+	}
 	err := l.append(after, batch, spans.Of(ctx))
 	if errors.Is(err, drivers.ErrUncertain) {
 		l.unresolved.Store(true)
@@ -527,7 +530,7 @@ func (l *Log) Size(ctx context.Context) (total, inUse int64, err error) {
 		total, inUse, err = f.Size(ctx)
 		return err
 	})
-	inUse += int64(l.tail.pending())
+	inUse += int64(l.tail.missingBytes())
 	return max(total, inUse), inUse, err
 }
 

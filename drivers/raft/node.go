@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -74,6 +75,8 @@ type node struct {
 	localReads          atomic.Bool
 	onlyVoterSinceStart bool
 	tickless            bool // the loop's ticker is stopped
+
+	syncWanted atomic.Int64 // the highest position that Log.Sync has asked for
 
 	applied     atomic.Uint64 // index of the last entry applied
 	term        atomic.Uint64
@@ -160,9 +163,9 @@ func (n *node) run(ctx context.Context) error {
 	for {
 		n.progressed()
 		n.drain()
-		if n.lost != nil {
-			n.fail(n.lost)
-			return n.lost
+		if err := cmp.Or(n.lost, n.proposeAhead()); err != nil {
+			n.fail(err)
+			return err
 		}
 		n.giveCopy()
 		for n.rn.HasReady() {

@@ -45,6 +45,8 @@ type Options struct {
 	AcceptMixed bool
 	// NoDirectIO makes a single server write its Raft log through the page cache, as a member of a cluster does.
 	NoDirectIO bool
+	// SaveRarely lets changes wait for hours before the database is saved, unless they are many. The Raft log has them meanwhile.
+	SaveRarely bool
 	// Small is for one of many logs in a process. The Raft log then begins with files of 128 KiB, which grow if they fill quickly.
 	// The format is the same.
 	Small bool
@@ -80,6 +82,10 @@ func (o Options) withDefaults() Options {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.Database.Logger = cmp.Or(o.Database.Logger, o.Logger)
 	o.Database.Lazy = true // the database may save late, because the Raft log has the unsaved batches
+	if o.SaveRarely {
+		o.Database.SaveEvery = rareDelay
+		o.Database.CheckpointBytes = rareBytes
+	}
 	for _, callback := range []*func(time.Duration){&o.Synced, &o.Saved, &o.MarkerMoved, &o.Copied} {
 		if *callback == nil {
 			*callback = func(time.Duration) {}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
-	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/spans"
 )
 
@@ -104,7 +103,7 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 			hs = n.hard
 		}
 		err := n.writeRaftLog(hs, rd.Entries, rd.MustSync)
-		if n.retryable(err) && n.alone() {
+		if n.retryable(err) && n.alone() && len(n.log.tail.batchesAhead()) == 0 { // R10
 			// Record the failure first. Otherwise the refused caller's next append could pass Log.unwritable, and wait for this loop.
 			n.log.setDiskError(&n.log.raftLog, err)
 			n.refuseBatches(rd.Entries, err)
@@ -226,6 +225,9 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 // longer, applyToTail returns drivers.ErrConflict. That happens, for example, if the member already has the batch from a fetched copy
 // of the database (R3). For any other mismatch, applyToTail returns drivers.ErrDiverged.
 func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) error {
+	if ahead := l.tail.batchesAhead(); len(ahead) > 0 {
+		return l.confirm(ahead[0], e)
+	}
 	c, err := decodeCommand(e.Data)
 	if err != nil {
 		return fmt.Errorf("entry %d: %w", e.GetIndex(), err)
@@ -241,8 +243,7 @@ func (l *Log) applyToTail(e *raftpb.Entry, foreign func(drivers.BatchID) bool) e
 		return drivers.ErrConflict
 	}
 	a := &applied{after: c.after, batch: c.batch, chain: chain(hash, e.Data), foreign: others}
-	a.marked = sqlite.Marked{Batch: c.batch, Mark: encodeMark(entryID{e.GetIndex(), e.GetTerm()}, a.chain)}
-	a.marked.Seal(c.after.Position) // now, because the batch may wait in memory for minutes
+	a.seal(e)
 	l.tail.add(a)
 	return nil
 }

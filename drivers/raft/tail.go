@@ -2,15 +2,18 @@ package raft
 
 import (
 	"bytes"
+	"slices"
 	"sort"
 	"sync"
+
+	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
-// The type "applied" is a committed batch that the tail holds in memory.
+// The type "applied" is a batch that the tail holds in memory.
 type applied struct {
 	after drivers.End
 	batch *drivers.Batch
@@ -20,6 +23,14 @@ type applied struct {
 	bytes  int
 	// foreign is set if no Append call of this process waits for the batch, for example because another member proposed it.
 	foreign bool
+	// command is set if the batch has entered the tail ahead of the disk. The field "marked" is then valid only once it is committed.
+	command []byte
+}
+
+// seal gives a batch its mark and its checksums. That happens when it is committed, because it may then wait in memory for minutes.
+func (a *applied) seal(e *raftpb.Entry) {
+	a.marked = sqlite.Marked{Batch: a.batch, Mark: encodeMark(entryID{e.GetIndex(), e.GetTerm()}, a.chain)}
+	a.marked.Seal(a.after.Position)
 }
 
 func (a *applied) end() drivers.End {
@@ -38,44 +49,89 @@ type tail struct {
 	// batches holds consecutive batches, up to the end of the log. Those in batches[:flushed] are also in the database.
 	batches      []*applied
 	flushed      int
-	bytes        int // total size of all batches
-	pendingBytes int // total size of the unflushed batches
+	ahead        int // so many of the last batches are not committed yet (ahead.go)
+	aheadBytes   int // their size
+	bytes        int // total size of the committed batches
+	pendingBytes int // total size of the unflushed ones among them
 	end          drivers.End
 	chain        uint64
 	// foreign is the end of the last batch that no local Append call waited for (see applied.foreign).
 	foreign drivers.End
 
-	moved  wake.Signal // a batch was added
-	filled wake.Signal // pendingBytes rose above 0, or reached flushBytes
-	other  wake.Signal // a batch with applied.foreign set was added, or the tail was reset
-	room   wake.Signal // batches were flushed
+	moved     wake.Signal // a batch was added
+	filled    wake.Signal // pendingBytes rose above 0, or reached flushBytes
+	other     wake.Signal // a batch with applied.foreign set was added, or the tail was reset
+	room      wake.Signal // batches were flushed
+	confirmed wake.Signal // a batch is no longer ahead
 }
 
 func newTail(end drivers.End, chain uint64) *tail {
 	return &tail{end: end, chain: chain, foreign: end}
 }
 
+// add adds a committed batch.
 func (t *tail) add(a *applied) {
-	for i := range a.batch.Entries {
-		a.bytes += len(a.batch.Entries[i].Meta) + len(a.batch.Entries[i].Value) + entryOverhead
-	}
 	t.mu.Lock()
-	t.batches = append(t.batches, a)
-	t.bytes += a.bytes
-	t.pendingBytes += a.bytes
-	t.end, t.chain = a.end(), a.chain
+	t.push(a)
+	t.count(a)
 	if a.foreign {
 		t.foreign = t.end
 	}
-	filled := t.pendingBytes == a.bytes || t.pendingBytes >= flushBytes
 	t.mu.Unlock()
 	t.moved.All()
-	if filled {
-		t.filled.All()
-	}
 	if a.foreign {
 		t.other.All()
 	}
+}
+
+func (t *tail) push(a *applied) {
+	t.batches = append(t.batches, a)
+	t.end, t.chain = a.end(), a.chain
+}
+
+// count adds the size of a committed batch. The caller holds t.mu.
+func (t *tail) count(a *applied) {
+	for i := range a.batch.Entries {
+		a.bytes += len(a.batch.Entries[i].Meta) + len(a.batch.Entries[i].Value) + entryOverhead
+	}
+	t.bytes += a.bytes
+	t.pendingBytes += a.bytes
+	if t.pendingBytes == a.bytes || t.pendingBytes >= flushBytes {
+		t.filled.All()
+	}
+}
+
+func (t *tail) addAhead(a *applied) {
+	t.mu.Lock()
+	t.push(a)
+	t.ahead++
+	t.aheadBytes += len(a.command)
+	t.mu.Unlock()
+	t.moved.All()
+}
+
+// confirmFirst records that the first batch that was ahead is committed.
+func (t *tail) confirmFirst() {
+	t.mu.Lock()
+	a := t.batches[len(t.batches)-t.ahead]
+	t.count(a)
+	t.ahead--
+	t.aheadBytes -= len(a.command)
+	t.mu.Unlock()
+	t.confirmed.All()
+}
+
+func (t *tail) batchesAhead() []*applied {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return slices.Clip(t.batches[len(t.batches)-t.ahead:])
+}
+
+// missingBytes returns the size of all batches that the database lacks.
+func (t *tail) missingBytes() int {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.pendingBytes + t.aheadBytes
 }
 
 // entryOverhead estimates the memory of an entry without its meta and value.
@@ -98,13 +154,13 @@ func (t *tail) ends() (drivers.End, uint64) {
 	return t.end, t.chain
 }
 
-// unflushed returns the oldest unflushed batches that fit in the byte limit, but at least one batch. The second result is the total
-// size of all unflushed batches.
+// unflushed returns the next committed batches to flush: those that fit in the byte limit, but at least one. The second result is
+// tail.pendingBytes.
 func (t *tail) unflushed(most int) (batches []*applied, pendingBytes int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	size, n := 0, t.flushed
-	for n < len(t.batches) && (size == 0 || size+t.batches[n].bytes <= most) {
+	for n < len(t.batches)-t.ahead && (size == 0 || size+t.batches[n].bytes <= most) {
 		size += t.batches[n].bytes
 		n++
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"syscall"
+
+	"github.com/keelson-io/keelson/drivers"
 )
 
 // downgradeSuffix is added to a log's path to name the file that Downgrade builds.
@@ -24,6 +26,9 @@ func Downgrade(ctx context.Context, opts Options) error {
 	l, err := Open(ctx, opts)
 	if err != nil {
 		return err
+	}
+	if l.Reserved() {
+		return errors.Join(drivers.ErrReserved, l.Close())
 	}
 	if l.state.Load().ledger == nil {
 		return l.Close()

@@ -61,6 +61,7 @@ type Log struct {
 	openedAt int64
 	// unresolved is set while the outcome of a write is unknown.
 	unresolved atomic.Bool
+	reserved   atomic.Bool // see reserve.go
 
 	wake   wake.Signal                              // wakes Follow
 	saving atomic.Pointer[func(took time.Duration)] // see OnSave
@@ -165,7 +166,7 @@ func (l *Log) open() error {
 		return err
 	}
 	l.writer = &writer{conn: c}
-	if err := checkSchema(c); err != nil {
+	if err := l.readVersion(c); err != nil {
 		return err
 	}
 	if err := checkOlder(c); err != nil {
@@ -202,7 +203,7 @@ func (l *Log) open() error {
 
 // checkOlder reads the state of a database before its migration, so that a damaged one is not migrated.
 func checkOlder(c *conn) error {
-	if version, err := c.getInt("PRAGMA user_version"); err != nil || version == schemaVersion {
+	if version, err := c.getInt("PRAGMA user_version"); err != nil || version >= schemaVersion {
 		return err
 	}
 	_, err := readState(c)
@@ -224,7 +225,7 @@ func (l *Log) openReadOnly() error {
 	}
 	r := <-l.readers
 	defer func() { l.readers <- r }()
-	if err := checkSchema(r.conn); err != nil {
+	if err := l.readVersion(r.conn); err != nil {
 		return err
 	}
 	return l.readState(r.conn)

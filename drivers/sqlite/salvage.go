@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"maps"
 	"math"
+	"math/bits"
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -77,11 +78,12 @@ func (s *salvaging) run(ctx context.Context) error {
 	}
 	s.readHead(headRoot)
 	// A flipped bit in the version must not prevent a repair. It shows in a distant version, above a head that this Keelson can check.
-	if h := s.read(1)[:headerBytes]; isSQLite(h) {
-		if v := int64(binary.BigEndian.Uint32(h[60:])); v > schemaVersion && (v <= schemaVersion+3 || !s.hasDigest) {
-			return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it", drivers.ErrNewer, v, schemaVersion)
-		}
+	h := s.read(1)[:headerBytes]
+	v := binary.BigEndian.Uint32(h[60:])
+	if isSQLite(h) && v > reservedVersion && (v <= reservedVersion+2 || !s.hasDigest) {
+		return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it", drivers.ErrNewer, v, reservedVersion)
 	}
+	s.db.Reserved = v == reservedVersion || isSQLite(h) && bits.OnesCount32(v^reservedVersion) == 1
 	s.readTable(ctx, logRoot)
 	list := s.readList(ledgerRoot)
 	if s.broken+len(s.badCells) > 0 || !s.db.EndKnown || s.lacks(list) {

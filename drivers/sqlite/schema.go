@@ -50,10 +50,12 @@ CREATE TABLE ledger (
 ) STRICT`,
 }
 
-// schemaVersion is the schema that this code writes. checkedVersion is the first one with checksums.
+// schemaVersion is the schema that this code writes. checkedVersion is the first one with checksums. reservedVersion is schema 3
+// with the note of reserve.go, so the next schema must not get that number.
 const (
-	schemaVersion  = int64(len(migrations))
-	checkedVersion = 3
+	schemaVersion   = int64(len(migrations))
+	checkedVersion  = 3
+	reservedVersion = 4
 )
 
 // migrate upgrades a database to the given version, in one transaction. The database must be empty, or must have passed checkSchema.
@@ -89,9 +91,9 @@ func checkSchema(c *conn) error {
 	switch {
 	case err != nil:
 		return err
-	case version > schemaVersion:
+	case version > reservedVersion:
 		return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it, or a newer one. If there is none, the header is damaged: %s",
-			drivers.ErrNewer, version, schemaVersion, repairStore)
+			drivers.ErrNewer, version, reservedVersion, repairStore)
 	case version < 1, version < checkedVersion && ledgers > 0: // a flipped bit must not turn the checks off
 		return fmt.Errorf("%w: its header has the schema version %d", drivers.ErrCorrupt, version)
 	}

@@ -44,6 +44,8 @@ type Database struct {
 	Ends map[int64]End
 	// Last is the highest of Ends.
 	Last End
+	// Reserved is set if the database has the note of drivers.Relaxer.
+	Reserved bool
 	// Faults describes damage to the file's structure.
 	Faults []string
 	// Close ends the use of Row.Value.
