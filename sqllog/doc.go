@@ -15,7 +15,7 @@
 //	I13 The index changes only in the commit loop, and only as a result of entries in the log.
 //
 // The index advances only after an append is durable, and the revision in response headers advances after the index. So
-// readers see only durable data.
+// readers see only durable data. [Options.Relaxed] changes that, and I10: see RELAXED.md.
 //
 // # Values
 //

@@ -257,7 +257,7 @@ func (s *Store) reload(ctx context.Context) error {
 		s.doubt.unknowable = true
 	}
 	s.hashes.dropDue()
-	s.index.Store(ix)
+	s.setIndex(ix)
 	s.arrivals.arrived(ix.End.Position)
 	s.notify(Update{Kind: Reloaded, Index: ix, AuthAt: old.Rev, Members: true, Alarms: true, Compacted: true})
 	return nil

@@ -58,6 +58,9 @@ func (sc *scrubber) newHolds() holds {
 	if s.opts.Backup != nil {
 		all = append(all, backupHold(s))
 	}
+	if s.opts.Relaxed != nil {
+		all = append(all, diskHold(s))
+	}
 	return all
 }
 

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"sync"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/spans"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -30,16 +32,24 @@ import (
 // Store.decide first locks the log ("takes a turn"), to prevent a second conflict. If the outcome of an append is unknown,
 // Store.decide looks for the batch in the log, and retries only if the batch is certainly missing.
 //
+// With Options.Relaxed, step 3 does not wait for the disk, and step 5 leaves the strict writes to the syncer (RELAXED.md).
+//
 // Between batches the loop runs edits. An edit prunes the index, or applies the entries of other servers (follow.go).
+
+// submission is a request with its estimated size in the log.
+type submission struct {
+	request any
+	size    int
+	share   int64 // see buffer.takeShare; it is returned when the request is answered or refused
+}
 
 // call is a request that waits for the commit loop or is being committed.
 type call struct {
-	request any
-	caller  *mvcc.Caller
-	size    int
-	fence   ticket
-	result  mvcc.Result
-	done    chan struct{}
+	submission
+	caller *mvcc.Caller
+	fence  ticket
+	result mvcc.Result
+	done   chan struct{}
 
 	certificate string // see WithCertificate
 
@@ -65,20 +75,29 @@ func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
 	if err := s.divergedErr(); err != nil {
 		return nil, err
 	}
-	timedOut, stalled := s.timedOut.Load().c, s.stalled()
+	if s.buffer != nil {
+		return s.doRelaxed(ctx, request, size)
+	}
+	return s.do(ctx, submission{request: request, size: size}, s.timedOut.Load().c)
+}
+
+func (s *Store) do(ctx context.Context, sub submission, timedOut <-chan struct{}) (any, error) {
+	stalled := s.stalled()
 	select {
 	case <-stalled:
+		s.buffer.returnShare(sub.share)
 		return nil, drivers.ErrNotLeader
 	default:
 	}
 	c := s.callPool.Get().(*call)
-	c.request, c.caller, c.size = request, CallerOf(ctx), size
+	c.submission, c.caller = sub, CallerOf(ctx)
 	c.certificate = CertificateOf(ctx)
 	c.queued = spans.Start(ctx)
 	select {
 	case s.calls <- c:
 	default:
 		if err := s.enqueue(ctx, c, timedOut, stalled); err != nil {
+			s.buffer.returnShare(sub.share)
 			s.callPool.Put(c)
 			return nil, err
 		}
@@ -173,6 +192,13 @@ func (s *Store) withTimeout(fn func()) {
 // Run is the commit loop. When ctx ends, Run answers the current batch and returns.
 func (s *Store) Run(ctx context.Context) error {
 	defer close(s.stopped)
+	if s.buffer != nil {
+		syncing, stop := context.WithCancel(ctx)
+		var syncer sync.WaitGroup
+		defer syncer.Wait()
+		defer stop()
+		syncer.Go(func() { defer contain.Catch(ctx); s.buffer.run(syncing) })
+	}
 	batch := make([]*call, 0, s.opts.MaxBatchRequests)
 	for ctx.Err() == nil { // check ctx here too: after ctx has ended, select may still pick another ready case
 		select {
@@ -226,6 +252,7 @@ func (s *Store) collect(batch []*call) []*call {
 // that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	var results []mvcc.Result
+	var built *mvcc.Builder
 	var err error
 	s.withTimeout(func() {
 		var t drivers.Turn
@@ -246,6 +273,7 @@ func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 				}
 			}
 			results, err = s.decide(ctx, d)
+			built = d.built
 		}
 	})
 	for i, c := range batch {
@@ -255,9 +283,21 @@ func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 			c.result = results[i]
 		}
 		c.fence = s.scrubber.readers.enter()
-		c.done <- struct{}{}
+	}
+	if s.buffer != nil && err == nil {
+		s.answerRelaxed(batch, built)
+		return batch
+	}
+	for _, c := range batch {
+		s.answer(c)
 	}
 	return batch
+}
+
+// answer wakes the caller, who then owns c again. It does not block.
+func (s *Store) answer(c *call) {
+	s.buffer.returnShare(c.share)
+	c.done <- struct{}{}
 }
 
 // decision holds the state that Store.decide keeps between its attempts to commit one batch.
@@ -266,6 +306,7 @@ type decision struct {
 	callers  []*mvcc.Caller // nil if no request has a caller
 	turn     drivers.Turn   // the lock on a shared log; nil if it is not held
 	term     uint64         // the term of the last evaluation
+	built    *mvcc.Builder  // the changes of that evaluation
 	stale    int            // the number of attempts that needed a value that was already scrubbed
 	applying time.Duration  // the time spent evaluating and publishing
 
@@ -373,6 +414,7 @@ func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error)
 	evaluation := spans.Start(ctx)
 	b, results := mvcc.Evaluate(ix, env, d.requests)
 	evaluation.End(spans.Evaluate)
+	d.built = b
 	d.applying = time.Since(start)
 	switch {
 	case stale != nil && s.followed != nil && d.stale < readAttempts:
@@ -395,7 +437,7 @@ func (s *Store) proveCurrent(ctx context.Context, ix *mvcc.Index) error {
 	return err
 }
 
-// append makes the builder's entries durable, and publishes its index.
+// append adds the builder's entries to the log, and publishes its index.
 func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *decision) error {
 	batch := drivers.Batch{Time: s.opts.Now(), Server: s.opts.Server(), Term: d.term, Entries: b.Entries()}
 	if _, err := rand.Read(batch.ID[:]); err != nil {
@@ -403,7 +445,12 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 	}
 	start := time.Now()
 	commit := spans.Start(ctx)
-	err := s.log.Append(ctx, ix.End, &batch)
+	var err error
+	if s.buffer != nil {
+		err = s.buffer.append(ctx, ix.End, &batch, b.Rev())
+	} else {
+		err = s.log.Append(ctx, ix.End, &batch)
+	}
 	commit.End(spans.Commit)
 	if err != nil {
 		if errors.Is(err, drivers.ErrUncertain) {
@@ -435,7 +482,7 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	old := s.index.Load()
 	ix := b.Index(end)
 	s.hashes.compacted(b.Compactions()) // must happen before Prune can see the compaction
-	s.index.Store(ix)
+	s.setIndex(ix)
 	s.arrivals.arrived(end.Position)
 	at := b.AuthChangedAt()
 	s.notify(Update{
@@ -443,6 +490,13 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 		Watchable: len(events) > 0 || at > 0 || ix.Rev != old.Rev, // mvcc.Bump raises the revision without an event
 		Members:   !ix.SameMembers(old), Alarms: !ix.SameAlarms(old), Compacted: ix.Compact != old.Compact,
 	})
+}
+
+func (s *Store) setIndex(ix *mvcc.Index) {
+	s.index.Store(ix)
+	if s.buffer != nil {
+		s.buffer.published(ix)
+	}
 }
 
 // notWritable records a write error for the health checks, and logs it.
@@ -517,6 +571,6 @@ func (s *Store) runEdit(ctx context.Context, e edit) error {
 	ix := s.index.Load()
 	b := ix.Edit(false)
 	e.fn(b)
-	s.index.Store(b.Index(ix.End))
+	s.setIndex(b.Index(ix.End))
 	return nil
 }

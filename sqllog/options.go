@@ -55,6 +55,8 @@ type Options struct {
 	Peers Peers
 	// NoCompactionHashes keeps compactions from reading every value for a hash. HashKV then computes its hashes on request.
 	NoCompactionHashes bool
+	// Relaxed lets some writes be answered before they are durable, from Store.Begin to Store.End. See RELAXED.md. Optional.
+	Relaxed *Relaxed
 	// Now is the clock for batch times. Default time.Now.
 	Now func() time.Time
 
@@ -115,6 +117,8 @@ type Options struct {
 	// Deprecated: use Observers, and the kind Pruned.
 	Pruned func(took time.Duration)
 
+	// bufferBytes limits the batches that are ahead of the disk.
+	bufferBytes int
 	// loadAtOnce is the minimum number of entries that Store.load reads before it drops superseded entries from the index.
 	loadAtOnce int
 	// maxQueueBytes limits the memory of the scrub queue (rule T4 in retain.go).
@@ -131,6 +135,7 @@ func (o *Options) EnsureDefaults() {
 	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, 4<<20)
 	o.MaxWaiting = cmp.Or(o.MaxWaiting, 4096)
 	o.Timeout = cmp.Or(o.Timeout, 7*time.Second)
+	o.bufferBytes = cmp.Or(o.bufferBytes, defaultBufferBytes)
 	o.loadAtOnce = cmp.Or(o.loadAtOnce, 1<<18)
 	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, defaultQueueBytes)
 	o.maxHashedBytes = cmp.Or(o.maxHashedBytes, 256<<20)

@@ -48,6 +48,11 @@ func (sc *scrubber) prune(ctx context.Context, pause func(context.Context) error
 		return 0, err
 	}
 	ix := sc.store.Index()
+	if ix.Compact > sc.store.Durability().Index.Compact { // X7 in RELAXED.md
+		if err := sc.store.awaitDurable(ctx, ix); err != nil {
+			return 0, err
+		}
+	}
 	if err := sc.store.hashCompactions(ctx, ix, pause); err != nil {
 		return 0, err
 	}
@@ -175,8 +180,8 @@ func (sc *scrubber) scrub(ctx context.Context, pause func(context.Context) error
 	all := sc.backlog.positions
 	slices.Sort(all)
 	all = slices.Compact(all)
-	// Stop before the last entry that the index has applied: it marks the end of the log and must stay. Later entries cannot be freed yet.
-	last, _ := slices.BinarySearch(all, sc.store.Index().End.Position)
+	// Stop before the last entry of the durable index: it marks the end of the log and must stay. Later entries cannot be freed yet.
+	last, _ := slices.BinarySearch(all, sc.store.Durability().Index.End.Position)
 	for removed < last {
 		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
 		// refresh fails if the log has lost or replaced entries. The scrub must then stop, because live entries

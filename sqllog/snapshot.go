@@ -36,6 +36,11 @@ func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) erro
 			return nil, err
 		}
 		state, err := s.dump(ctx, row)
+		if err == nil {
+			if err := s.awaitDurable(ctx, state); err != nil { // X7 in RELAXED.md
+				s.opts.Logger.Warn("the snapshot has writes that are not on the disk yet", "error", err)
+			}
+		}
 		if !errors.Is(err, errLostState) {
 			return state, err
 		}

@@ -40,6 +40,8 @@ type Store struct {
 	scrubber *scrubber
 	hashes   hashes
 	damages  damages
+	buffer   *buffer // nil without Options.Relaxed
+	crashed  bool    // Begin must raise the revision
 
 	calls    chan *call
 	callPool sync.Pool // reuses *call values
@@ -95,6 +97,12 @@ func (s *Store) open(ctx context.Context) error {
 		return err
 	}
 	s.index.Store(ix)
+	s.crashed = drivers.IsReserved(s.log)
+	if s.opts.Relaxed != nil {
+		if s.buffer, err = newBuffer(s); err != nil {
+			return err
+		}
+	}
 	return s.scrubber.open(ctx)
 }
 

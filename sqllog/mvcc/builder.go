@@ -55,6 +55,9 @@ func (b *Builder) snapshot() *Index {
 // index.
 func (b *Builder) End() drivers.End { return b.ix.End }
 
+// Rev returns the revision as built so far.
+func (b *Builder) Rev() int64 { return b.ix.Rev }
+
 // Keys is the number of live keys as built so far.
 func (b *Builder) Keys() int { return b.ix.keys.total() }
 

@@ -84,6 +84,8 @@ type Result struct {
 	Fills    []Fill
 	Reads    []Read
 	Err      error
+	// Entries is the number of entries that the request has added to the batch.
+	Entries int
 }
 
 // Evaluate runs a batch of requests on an index, in order. Each request sees the changes of the earlier ones. Evaluate returns a
@@ -117,7 +119,7 @@ again:
 			failed[i] = err
 			goto again
 		}
-		results[i] = Result{Response: resp, Fills: ev.fills, Reads: ev.reads, Err: err}
+		results[i] = Result{Response: resp, Fills: ev.fills, Reads: ev.reads, Err: err, Entries: len(b.entries) - before}
 	}
 	return b, results
 }

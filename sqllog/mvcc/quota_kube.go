@@ -21,10 +21,9 @@ import (
 // The bytes of all these puts count as use.
 
 const (
-	compactRevKey = "compact_rev_key"
-	maxRevision   = len("9223372036854775807")
-	maxExcused    = 4 << 10
-	maxOpaque     = 1000
+	maxRevision = len("9223372036854775807")
+	maxExcused  = 4 << 10
+	maxOpaque   = 1000
 	// minObject turns the bytes of a reserve into a number of keys.
 	minObject = 200
 )
@@ -55,7 +54,7 @@ func (p *netPut) mayHideDeletion() bool {
 // excused reports whether p passes a full quota. The first argument is the number of bytes by which the scope would exceed its limit.
 func (p *netPut) excused(excess, limit int64) bool {
 	switch {
-	case p.key == compactRevKey && len(p.value) <= maxRevision:
+	case p.key == keyspace.CompactRevKey && len(p.value) <= maxRevision:
 		return true
 	case !p.smallUpdate():
 		return false

@@ -274,8 +274,8 @@ func TestQuotaKubernetes(t *testing.T) {
 		{"/old", `{"kind":"Lease"}`, true},
 		{"/old", object("PodDisruptionBudget", ""), true},
 		{"/new", "k8s:enc:aescbc:v1:", false},
-		{compactRevKey, "123456", true},
-		{compactRevKey, large[:30], false},
+		{"compact_rev_key", "123456", true},
+		{"compact_rev_key", large[:30], false},
 	} {
 		_, results := sequence(t, NewIndex(), sized("/old", 0), sized("/big", 992), &Quota{Bytes: 1000, Keys: 2},
 			&pb.TxnRequest{Success: []*pb.RequestOp{putOp(c.key, c.value)}})

@@ -15,6 +15,9 @@ import "strings"
 // Registry is the default of the API server's --etcd-prefix.
 const Registry = "/registry/"
 
+// CompactRevKey is the key by which the API servers agree on compactions. It has no root.
+const CompactRevKey = "compact_rev_key"
+
 // maxRootParts is the number of parts that a root may have.
 const maxRootParts = 3
 

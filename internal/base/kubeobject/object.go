@@ -108,6 +108,25 @@ func (o Object) Kind() string {
 	return ""
 }
 
+// maxHolder is the longest holder that LeaseHolder returns.
+const maxHolder = 1024
+
+// LeaseHolder returns the holder of a Lease. It returns "" if there is none, or if the value is no readable Lease.
+func (o Object) LeaseHolder() string {
+	var name []byte
+	switch {
+	case o.Kind() != "Lease":
+	case o.Form == Protobuf:
+		name = firstField(o.body, fieldRaw, fieldSpec, fieldHolderIdentity)
+	default:
+		name = o.syntax.text(o.item("spec", "holderIdentity"))
+	}
+	if len(name) > maxHolder {
+		return ""
+	}
+	return string(name)
+}
+
 // OfKubernetes reports whether the value looks like one that the API server has written.
 func (o Object) OfKubernetes() bool { return o.Form == Opaque || o.Form == Dense || o.Kind() != "" }
 

@@ -13,6 +13,8 @@ const (
 	fieldDeletionTimestamp, fieldManagedFields = 9, 17 // ObjectMeta
 	fieldManager, fieldTime                    = 1, 4  // ManagedFieldsEntry
 	fieldSeconds                               = 1     // Time
+	fieldSpec                                  = 2     // Lease
+	fieldHolderIdentity                        = 1     // LeaseSpec
 	fieldStatus                                = 3     // Pod
 	fieldConditions                            = 2     // PodStatus
 	fieldConditionType                         = 1     // PodCondition

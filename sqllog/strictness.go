@@ -1,0 +1,183 @@
+package sqllog
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/keyspace"
+	"github.com/keelson-io/keelson/internal/base/kubeobject"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// keyClass says which writes to a key may be relaxed.
+type keyClass int
+
+const (
+	strictKey    keyClass = iota // none
+	leaseKey                     // an update that keeps the holder
+	heartbeatKey                 // any update
+	relaxedKey                   // all
+)
+
+var resourceClasses = map[string]keyClass{
+	"leases": leaseKey, "masterleases": heartbeatKey, "peerserverleases": heartbeatKey, "events": relaxedKey,
+}
+
+// rootProof is below the --etcd-prefix of every cluster. No object's key has more parts, so no user can make a false root.
+const rootProof = "services/specs/default/kubernetes"
+
+// strictness decides which writes must wait for the disk. Only the commit loop may call the methods that change it.
+type strictness struct {
+	prefixes []string
+
+	last    int64             // the position of the last strict write
+	durable int64             // see forgetDurable
+	pending map[string]int64  // the last strict write of each key that could otherwise be relaxed, while that write is ahead
+	holders map[string]holder // of the leases that were written since the start
+}
+
+// holder is the holder in one version of a lease.
+type holder struct {
+	name     string
+	position int64
+}
+
+func newStrictness(prefixes []string) *strictness {
+	return &strictness{prefixes: prefixes, pending: map[string]int64{}, holders: map[string]holder{}}
+}
+
+func (s *strictness) classOf(ix *mvcc.Index, key string) keyClass {
+	class := resourceClass(ix, key)
+	named := slices.ContainsFunc(s.prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+	if class != leaseKey && named || key == keyspace.CompactRevKey {
+		return relaxedKey
+	}
+	return class
+}
+
+// maxRootBytes limits the search for a cluster's prefix in a key.
+const maxRootBytes = 512
+
+// resourceClass returns the class of the resource directly below a cluster's prefix.
+func resourceClass(ix *mvcc.Index, key string) keyClass {
+	for at := 0; at < maxRootBytes; {
+		part, _, ok := strings.Cut(key[at:], "/")
+		if !ok {
+			break
+		}
+		root := key[:at]
+		if class := resourceClasses[part]; class != strictKey && (keyspace.WellKnown(root) || ix.Get(root+rootProof, ix.Rev) != nil) {
+			return class
+		}
+		at += len(part) + 1
+	}
+	return strictKey
+}
+
+// namesStrictKey reports whether a request may write a strictKey, or deletes a range.
+func (s *strictness) namesStrictKey(ix *mvcc.Index, request any) bool {
+	switch r := request.(type) {
+	case *pb.PutRequest:
+		return r != nil && s.classOf(ix, string(r.Key)) == strictKey
+	case *pb.DeleteRangeRequest:
+		return r != nil && (len(r.RangeEnd) > 0 || s.classOf(ix, string(r.Key)) == strictKey)
+	case *pb.TxnRequest:
+		names := func(op *pb.RequestOp) bool {
+			return s.namesStrictKey(ix, op.GetRequestPut()) || s.namesStrictKey(ix, op.GetRequestDeleteRange()) || s.namesStrictKey(ix, op.GetRequestTxn())
+		}
+		return slices.ContainsFunc(r.GetSuccess(), names) || slices.ContainsFunc(r.GetFailure(), names)
+	}
+	return false
+}
+
+// change is what one request has added to the log.
+type change struct {
+	entries []drivers.Entry
+	events  []*mvcc.Event
+}
+
+// judge returns the position that must be durable before a request is answered, or 0. It must see all requests, in their order.
+func (s *strictness) judge(ix *mvcc.Index, request any, c change) int64 {
+	if len(c.entries) == 0 {
+		return s.judgeUnchanged(ix, request)
+	}
+	end := c.entries[len(c.entries)-1].Position
+	relaxed := mayRelax(request)
+	var relaxable []string
+	for _, ev := range c.events {
+		class := s.classOf(ix, ev.Key)
+		if !s.allows(class, ev) || s.pending[ev.Key] != 0 {
+			relaxed = false
+		}
+		if class != strictKey {
+			relaxable = append(relaxable, ev.Key)
+		}
+	}
+	if relaxed {
+		return 0
+	}
+	for _, key := range relaxable {
+		s.pending[key] = end
+	}
+	s.last = end
+	return end
+}
+
+// judgeUnchanged is for a request that has changed nothing. It may repeat a strict one that has timed out, and must then wait too (X1).
+func (s *strictness) judgeUnchanged(ix *mvcc.Index, request any) int64 {
+	switch r := request.(type) {
+	case *pb.AlarmRequest:
+		if r.Action == pb.AlarmRequest_GET {
+			return 0
+		}
+	case *pb.LeaseRevokeRequest:
+		return s.last
+	case *pb.DeleteRangeRequest:
+		if s.pending[string(r.Key)] != 0 {
+			return s.last
+		}
+	}
+	if !mayRelax(request) || s.namesStrictKey(ix, request) {
+		return s.last
+	}
+	return 0
+}
+
+// mayRelax reports whether a request is relaxed, provided that all its changes of keys are.
+func mayRelax(request any) bool {
+	switch request.(type) {
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.CompactionRequest,
+		*pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *mvcc.Expire, *mvcc.Checkpoint:
+		return true
+	}
+	return false
+}
+
+// allows reports whether a class lets a change be relaxed. It notes the holder of a lease.
+func (s *strictness) allows(class keyClass, ev *mvcc.Event) bool {
+	switch class {
+	case heartbeatKey:
+		return ev.Prev.Position != 0 && !ev.Tombstone()
+	case leaseKey:
+		before, name := s.holders[ev.Key], kubeobject.Peek(ev.Value).LeaseHolder()
+		if name == "" {
+			delete(s.holders, ev.Key)
+			return false
+		}
+		s.holders[ev.Key] = holder{name, ev.Position}
+		return before == holder{name, ev.Prev.Position}
+	}
+	return class == relaxedKey
+}
+
+// forgetDurable drops the strict writes up to the durable position.
+func (s *strictness) forgetDurable(position int64) {
+	if position > s.durable {
+		s.durable = position
+		maps.DeleteFunc(s.pending, func(_ string, at int64) bool { return at <= position })
+	}
+}
