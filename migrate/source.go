@@ -96,6 +96,9 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
+	if p == m.From && drivers.IsReserved(log) {
+		return drivers.ErrReserved
+	}
 	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: m.Logger})
 	if err != nil {
 		return err

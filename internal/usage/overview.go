@@ -63,6 +63,9 @@ func (s *Service) check(ctx context.Context, countFor time.Duration) *usagepb.Ov
 	resp := s.measure(bounded)
 	counted := s.countOld(counting, resp)
 	others.Wait()
+	if s.opts.SyncMode != nil {
+		resp.SyncMode = s.opts.SyncMode()
+	}
 	if s.opts.Disk != nil {
 		resp.Disk = s.opts.Disk()
 	}

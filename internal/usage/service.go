@@ -42,6 +42,8 @@ type Options struct {
 	// Members returns all servers, and Leader the ID of the leader.
 	Members func() []*pb.Member
 	Leader  func() uint64
+	// SyncMode describes --sync. Optional.
+	SyncMode func() *usagepb.SyncMode
 	// SharedDatabase is set if all servers use one database.
 	SharedDatabase bool
 	// Size returns the size of the database, and how much of it is in use.

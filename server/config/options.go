@@ -35,6 +35,10 @@ type Options struct {
 	DatastorePasswordFile string `json:"datastore-password-file"`
 	// SnapshotDir holds snapshot files while the server sends them. The default is under DataDir, or in TMPDIR if Datastore is set.
 	SnapshotDir string `json:"snapshot-dir"`
+	// Sync says when a write is answered: SyncStrict or SyncRelaxed. The next two options are for the latter.
+	Sync                string        `json:"sync"`
+	SyncInterval        time.Duration `json:"sync-interval"`
+	SyncRelaxedPrefixes string        `json:"sync-relaxed-prefixes"`
 	// NoDirectIO makes a single server write its Raft log through the page cache.
 	NoDirectIO bool `json:"no-direct-io"`
 
@@ -329,6 +333,7 @@ func Default() Options {
 		TLSMinVersion:                 tls12,
 		CORS:                          List{"*"},
 		HostWhitelist:                 List{"*"},
+		Sync:                          SyncStrict,
 		PatrolInterval:                7 * 24 * time.Hour,
 		MaxTxnOps:                     128,
 		MaxRequestBytes:               1.5 * 1024 * 1024,

@@ -37,7 +37,7 @@ const (
 // Validate rejects invalid or conflicting options, with etcd's messages and in etcd's order.
 func (o *Options) Validate() error {
 	for _, check := range []func() error{
-		o.validateLogging, o.ValidateDatastore, o.validatePeers, o.validateURLs, o.validateBootstrap, o.validateRaft, o.validateAdvertise,
+		o.validateLogging, o.ValidateDatastore, o.validateSync, o.validatePeers, o.validateURLs, o.validateBootstrap, o.validateRaft, o.validateAdvertise,
 		o.validateCompaction, o.validateTracing, o.validateFeatures, o.validateTLS, o.validateListeners, o.validateBackups,
 		o.validateFirstRoot,
 	} {

@@ -76,7 +76,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 		}
 	}
 	if s.opts.Cluster.CannotGrow {
-		return nil, status.Error(codes.FailedPrecondition, "keelson: no member can be added to a server that is in memory, embedded, hosted, or started as kine")
+		return nil, status.Error(codes.FailedPrecondition, "keelson: no member can be added to a server that is in memory, embedded, hosted, or started as kine or with --sync=relaxed")
 	}
 	if s.opts.Cluster.Equal {
 		return nil, errSharedDatastore

@@ -68,7 +68,7 @@ type Cluster struct {
 	Raft func() (index, applied uint64)
 	// Equal is set if the members are servers that share one database. Each adds itself as a member at start, and removes itself at stop.
 	Equal bool
-	// CannotGrow is set if no member can be added: the server stores its data only in memory, or has no peer URL.
+	// CannotGrow is set if no member can be added: the server stores its data only in memory, relaxes writes, or has no peer URL.
 	CannotGrow bool
 }
 

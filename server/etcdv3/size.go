@@ -55,7 +55,7 @@ func (s *sizeServer) answer(size selfmanage.Size, err error) (*sizepb.ClusterSiz
 func (s *sizeServer) unmanaged() error {
 	switch {
 	case s.opts.Cluster.CannotGrow:
-		return status.Error(codes.FailedPrecondition, "keelson: a server that is in memory, embedded, hosted, or started as kine has no wanted size, and cannot get members")
+		return status.Error(codes.FailedPrecondition, "keelson: a server that is in memory, embedded, hosted, or started as kine or with --sync=relaxed has no wanted size, and cannot get members")
 	case s.opts.Cluster.Equal:
 		return errSharedDatastore
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
@@ -110,6 +111,9 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 	defer func() { err = errors.Join(err, log.Close()) }()
 	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
 		return 0, errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
+	}
+	if drivers.IsReserved(log) {
+		return 0, drivers.ErrReserved
 	}
 	var first string
 	bar := p.Progress()

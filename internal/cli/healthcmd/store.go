@@ -35,6 +35,8 @@ type memberStatus struct {
 	Bytes         *int64 `json:"bytes,omitempty"`
 	QuotaBytes    int64  `json:"quota_bytes,omitempty"`
 	FreeDiskBytes *int64 `json:"free_disk_bytes,omitempty"`
+	// UnsyncedSeconds is set only with --sync=relaxed.
+	UnsyncedSeconds *int64 `json:"unsynced_seconds,omitempty"`
 }
 
 type backupStatus struct {
@@ -125,6 +127,11 @@ func (s *storeStatus) describe(m *memberStatus, o *usagepb.OverviewResponse) {
 	}
 	if o.Disk != nil {
 		m.FreeDiskBytes = new(o.Disk.FreeBytes)
+	}
+	if mode := o.SyncMode; mode.GetIntervalMs() > 0 {
+		m.UnsyncedSeconds = new(mode.UnsyncedMs / 1000)
+		s.Notes = append(s.Notes, fmt.Sprintf("%s has --sync=relaxed, and syncs heartbeats and events within %v. A crash now would lose those of the last %d s.",
+			m.Name, time.Duration(mode.IntervalMs)*time.Millisecond, *m.UnsyncedSeconds))
 	}
 	if health.FromEtcdAPI(o) {
 		s.Notes = append(s.Notes, m.Name+" runs etcd or an older Keelson, which does not report its disk, damage, backups or certificates.")

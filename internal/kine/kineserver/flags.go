@@ -15,7 +15,8 @@ import (
 // commandLine is kine's flags and their values. The defaults are kine's.
 type commandLine struct {
 	Config
-	set *flag.FlagSet
+	set      *flag.FlagSet
+	passedOn []string // see passOn
 
 	metricsAddress          string
 	profiling, plainMetrics bool
@@ -61,6 +62,9 @@ func newCommandLine() *commandLine {
 	f.BoolVar(&c.profiling, "metrics-enable-profiling", false, "serve /debug/pprof/ beside /metrics")
 	f.BoolVar(&c.plainMetrics, "metrics-ignore-tls-config", false, "serve /metrics without TLS")
 	f.StringVar(&c.LogFormat, "log-format", "plain", "plain or json")
+	c.passOn("sync", "strict or relaxed, as for keelson: relaxed spares an SD card")
+	c.passOn("sync-interval", "how long a relaxed write may stay in memory")
+	c.passOn("sync-relaxed-prefixes", "more prefixes of keys whose writes are relaxed")
 	f.BoolVar(&c.debug, "debug", false, "log more")
 	f.BoolVar(&c.version, "version", false, "print the version")
 	f.BoolVar(&c.version, "v", false, "")
@@ -74,6 +78,12 @@ func newCommandLine() *commandLine {
 		f.String(name, "", noEffect)
 	}
 	return c
+}
+
+// passOn defines a flag that kine lacks, and that the server gets as it is.
+func (c *commandLine) passOn(name, usage string) {
+	c.set.String(name, "", usage)
+	c.passedOn = append(c.passedOn, name)
 }
 
 // parse reads the KINE_ environment variables and then the flags. A flag overrides its variable.
@@ -106,6 +116,11 @@ func (c *commandLine) parse(args, environ []string) error {
 		return errors.New("kine takes only flags. A command such as release must come first")
 	case c.LogFormat != "plain" && c.LogFormat != "json":
 		return fmt.Errorf("--log-format must be plain or json, not %q", c.LogFormat)
+	}
+	for _, name := range c.passedOn {
+		if value := c.set.Lookup(name).Value.String(); value != "" {
+			c.Flags = append(c.Flags, "--"+name+"="+value)
+		}
 	}
 	return nil
 }

@@ -132,6 +132,7 @@ func raftOptions(o Flags, path, dir string, logger *slog.Logger) raft.Options {
 		ElectionTimeout:   o.ElectionTimeout,
 		PreVote:           o.PreVote, SnapshotCount: o.SnapshotCount, CatchUpEntries: o.SnapshotCatchUpEntries,
 		Timeout: o.RequestTimeout, AcceptMixed: o.ForceNewCluster, NoDirectIO: o.NoDirectIO, ForgetSilentLeader: o.Peers != "",
+		SaveRarely: o.Relaxed,
 	}
 }
 

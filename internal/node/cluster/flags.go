@@ -47,7 +47,7 @@ type Founding struct {
 type RaftTuning struct {
 	HeartbeatInterval, ElectionTimeout, RequestTimeout time.Duration
 	SnapshotCount, SnapshotCatchUpEntries              uint64
-	PreVote, NoDirectIO                                bool
+	PreVote, NoDirectIO, Relaxed                       bool
 }
 
 // CorruptionChecks says when the members compare their databases.
@@ -77,6 +77,7 @@ func FlagsOf(o *config.Options) Flags {
 			SnapshotCount:          o.SnapshotCount,
 			SnapshotCatchUpEntries: o.SnapshotCatchUpEntries,
 			PreVote:                o.PreVote,
+			Relaxed:                o.Relaxed(),
 			NoDirectIO:             o.NoDirectIO,
 		},
 		CorruptionChecks: CorruptionChecks{

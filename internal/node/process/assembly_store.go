@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"slices"
@@ -18,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/server/httpapi"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/sqllog"
 )
 
 // storeOptions translates the flags for the store. The role adds to the result, and passes it to openStore.
@@ -33,7 +35,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 			Timeout: f.RequestTimeout(), MinLeaseTTL: minLeaseTTL(*f), QuotaBytes: f.QuotaBackendBytes,
 			MaxTxnOps: int(f.MaxTxnOps), MaxRequestBytes: int(f.MaxRequestBytes), MaxConcurrentStreams: f.MaxConcurrentStreams,
 			MaxLearners: f.MaxLearners, StrictReconfigCheck: f.StrictReconfigCheck,
-			CannotGrow: f.InMemory() || len(f.ListenPeerURLs) == 0 && hasFiles(f),
+			CannotGrow: f.InMemory() || f.Relaxed() || len(f.ListenPeerURLs) == 0 && hasFiles(f),
 		},
 		History: store.History{
 			Mode: compact.Mode(f.AutoCompactionMode), Period: auto.Period, Revisions: auto.Revisions,
@@ -53,6 +55,9 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	}
 	if o.Continuous, err = continuousOptionsOf(f, a.host); err != nil {
 		return store.Options{}, err
+	}
+	if f.Relaxed() {
+		o.Relaxed = &sqllog.Relaxed{Interval: cmp.Or(f.SyncInterval, config.DefaultSyncInterval), Prefixes: f.RelaxedPrefixes()}
 	}
 	o.Healing = a.healingOptions(o.Continuous)
 	if o.Continuous != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/logqueue"
 	"github.com/keelson-io/keelson/internal/base/nameplate"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
@@ -17,7 +18,8 @@ import (
 // Process is a server with one store, and with data and sockets of its own. It may wait for its data, and may have to begin again.
 type Process struct {
 	*standalone
-	given config.Options // the options before the start changed any
+	given    config.Options // the options before the start changed any
+	flushLog func()
 
 	// These fields come from the Process before this one.
 	restart  *cluster.Restart // why the last run has ended, or nil
@@ -37,7 +39,11 @@ func Open(ctx context.Context, opts config.Options, host Host) (*Process, error)
 }
 
 func newProcess(opts config.Options, host Host) *Process {
-	return &Process{standalone: newStandalone(opts, host), given: opts, plate: new(nameplate.Plate)}
+	flushLog := func() {}
+	if opts.Relaxed() { // the log's output may be on the disk that stalls
+		host.Logger, flushLog = logqueue.New(host.Logger)
+	}
+	return &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
 }
 
 // start prepares p, and returns it. If p turns out to be a removed member with --peers, the result is its successor.
@@ -180,6 +186,7 @@ func (p *Process) Run(ctx context.Context) error {
 
 // Close closes the sockets and the log. Run must have returned. A second call does nothing.
 func (p *Process) Close() error {
+	defer p.flushLog()
 	defer p.plate.Remove()
 	return p.standalone.Close()
 }

@@ -3,10 +3,12 @@ package store
 import (
 	"context"
 	"math"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 const (
@@ -34,7 +36,16 @@ func (s *Store) newContinuous() *continuous {
 
 func (c *continuous) attach() {
 	s := c.store
-	c.Attach(ship.Source{Store: s.Data, Log: s.log, InCharge: s.Group.InCharge, Corrupt: s.corrupt})
+	source := ship.Source{Store: s.Data, Log: s.log, InCharge: s.Group.InCharge, Corrupt: s.corrupt}
+	if r := s.opts.Relaxed; r != nil {
+		source.Store = durableStore{s.Data}
+		source.Delay = r.Interval
+		source.Hidden = func() (*mvcc.Index, time.Time) {
+			d := s.Data.Durability()
+			return d.Index, d.Until
+		}
+	}
+	c.Attach(source)
 }
 
 // observe is an sqllog.Observer. Under Raft only the leader appends.

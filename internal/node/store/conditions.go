@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/usage/quota"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -34,6 +35,9 @@ const (
 	probeTimeout = time.Second
 	// A disk is low with less than 1/lowDiskPart of it free, and less than lowDiskBytes.
 	lowDiskPart, lowDiskBytes = 10, 1e9
+
+	diskFullRemedy = "Delete other files on that disk, or enlarge it. Leave the server's own files alone. The server then goes on by itself"
+	hangRemedy     = "Examine that disk. The server goes on when it answers"
 )
 
 // watchConditions registers the checks. The result ends their conditions.
@@ -69,7 +73,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 		disk = "the disk of " + strings.Join(s.opts.Dirs, " or ")
 	}
 	if s.hangs() { // first, because the other tests would hang too
-		return one(condition.StorageFailing, disk+" hangs", "Examine that disk. The server goes on when it answers")
+		return one(condition.StorageFailing, disk+" hangs", hangRemedy)
 	}
 	if found := s.checkPaths(); found != nil {
 		return found
@@ -82,8 +86,9 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	}
 	switch {
 	case errors.Is(err, drivers.ErrNoSpace):
-		return one(condition.DiskFull, disk+" is full, so writes fail",
-			"Delete other files on that disk, or enlarge it. Leave the server's own files alone. The server then goes on by itself")
+		return one(condition.DiskFull, disk+" is full, so writes fail", diskFullRemedy)
+	case errors.Is(err, sqllog.ErrTimeout) && s.mayRelax():
+		return one(condition.StorageFailing, disk+" hangs", hangRemedy+". "+health.RelaxRemedy)
 	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
 		return nil
 	}
@@ -120,7 +125,7 @@ func (s *Store) hangs() bool {
 	case <-s.raft.Halted():
 		return true
 	default:
-		return false
+		return s.Data.Durability().Syncing > s.Limits.Timeout
 	}
 }
 

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -98,7 +99,7 @@ func (s *Store) diskFailure() error {
 	if s.raft == nil {
 		return nil
 	}
-	return s.raft.DiskFailure()
+	return cmp.Or(s.raft.DiskFailure(), s.stallFailure())
 }
 
 // quorate reports whether enough servers are connected for a write.

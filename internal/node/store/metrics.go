@@ -41,6 +41,9 @@ func (s *Store) registerMetrics() error {
 	if err := r.Registry.Register(s.opts.Conditions); err != nil {
 		return err
 	}
+	if err := s.registerRelaxedMetrics(r.Registry); err != nil {
+		return err
+	}
 	if s.backup != nil {
 		if err := r.Registry.Register(s.backup); err != nil {
 			return err

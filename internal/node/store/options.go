@@ -71,6 +71,8 @@ type Options struct {
 	PatrolInterval time.Duration
 	// Past is set if the log holds a past state, whose values are costly to read. Leases then stand still, and compactions compute no hash.
 	Past bool
+	// Relaxed is sqllog.Options.Relaxed. The server must be the only member, and Limits.CannotGrow must be set.
+	Relaxed *sqllog.Relaxed
 	// Continuous configures the continuous backup. Default: none.
 	Continuous *ship.Options
 	// Healing says where damaged values can be found, and where damage is noted.

@@ -65,9 +65,10 @@ func (s *Store) Run(ctx context.Context, front Front) error {
 	if s.quorate() && !s.opts.Dormant {
 		s.stopLeases(storeCtx, context.Cause(ctx))
 	}
+	synced := s.Data.End(storeCtx)
 	stopBackup()
 	stopStore()
-	for _, err := range []error{background.Wait(), served, <-reason} {
+	for _, err := range []error{background.Wait(), served, <-reason, synced} {
 		if err != nil && !errors.Is(err, context.Canceled) { // a normal stop causes context.Canceled
 			return s.withDataDescription(err)
 		}
@@ -88,6 +89,9 @@ func (s *Store) awaitStop(ctx context.Context, stop <-chan struct{}) error {
 
 // serve answers clients until ctx ends.
 func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error {
+	if err := s.begin(ctx); err != nil {
+		return err
+	}
 	member, err := s.Group.Identify(ctx)
 	if err != nil {
 		return fmt.Errorf("record the member: %w", err)

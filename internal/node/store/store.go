@@ -76,6 +76,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		Cache: o.Shared.Cache, Corrupt: s.corrupt, Retain: o.History.Retention, Pressed: s.underSpacePressure, NoCompactionHashes: o.Past,
 		CertificateInPuts: o.History.CertificateInPuts,
 		Now:               o.Machine.Now,
+		Relaxed:           o.Relaxed,
 		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks},
 	}
 	switch g := o.Group.(type) {
@@ -109,6 +110,10 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	var err error
 	if s.Data, err = sqllog.Open(ctx, data); err != nil {
 		return nil, err
+	}
+	if o.Relaxed != nil && len(s.Data.Index().Members()) > 1 {
+		s.Close()
+		return nil, errRelaxedMember
 	}
 	s.healer = s.newHealer()
 	s.hub.Attach(s.Data)

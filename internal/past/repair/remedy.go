@@ -34,7 +34,7 @@ func (p *plan) remedy() (entries []drivers.Entry, _ error) {
 		entries = append(entries, e)
 		return nil
 	}
-	if len(c)+len(p.gaps) == 0 && compact <= p.ix.Rev {
+	if len(c)+len(p.gaps) == 0 && compact <= p.ix.Rev && !p.db.Reserved {
 		if compact == 0 {
 			return nil, nil
 		}

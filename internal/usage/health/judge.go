@@ -201,10 +201,17 @@ func (j *judge) syncs() {
 	}
 	if j.SharedDatabase {
 		j.add(condition.SlowDisk, "a commit takes "+slow, "Check the database's disk, and the network to it")
-	} else {
-		j.add(condition.SlowDisk, "a sync takes "+slow, "Give the server a faster disk, or one that nothing else uses")
+		return
 	}
+	remedy := "Give the server a faster disk, or one that nothing else uses"
+	if j.SyncMode.GetMayRelax() {
+		remedy += ". " + RelaxRemedy
+	}
+	j.add(condition.SlowDisk, "a sync takes "+slow, remedy)
 }
+
+// RelaxRemedy is the advice for a slow disk under a single server.
+const RelaxRemedy = "With --sync=relaxed, Kubernetes outlasts a slow disk: see docs/sd-card.md"
 
 func (j *judge) backups() {
 	if j.ContinuousBackup == nil && j.ScheduledBackup == nil {

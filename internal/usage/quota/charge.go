@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -71,7 +72,7 @@ var seed = maphash.MakeSeed()
 func addPut(c Charge, ix *mvcc.Index, r *pb.PutRequest) Charge {
 	key := string(r.Key)
 	for q := range ix.QuotasOf(key) {
-		if q.WriteRate == 0 || key == "compact_rev_key" && len(r.Value) < 20 { // Kubernetes must be able to compact
+		if q.WriteRate == 0 || key == keyspace.CompactRevKey && len(r.Value) < 20 { // Kubernetes must be able to compact
 			continue
 		}
 		put := charged{quota: q, put: r, scope: q.Scope(key), bytes: int64(len(key) + len(r.Value))}

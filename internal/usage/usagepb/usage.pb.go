@@ -7,11 +7,12 @@
 package usagepb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -71,7 +72,7 @@ func (x SpaceRequest_By) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SpaceRequest_By.Descriptor instead.
 func (SpaceRequest_By) EnumDescriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{11, 0}
+	return file_usage_proto_rawDescGZIP(), []int{12, 0}
 }
 
 type KeyGroup_Kind int32
@@ -124,7 +125,7 @@ func (x KeyGroup_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyGroup_Kind.Descriptor instead.
 func (KeyGroup_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{15, 0}
+	return file_usage_proto_rawDescGZIP(), []int{16, 0}
 }
 
 // Responder describes the server that answered.
@@ -288,8 +289,9 @@ type OverviewResponse struct {
 	// disk is the fullest disk that holds the server's data. It is unset if the server has none.
 	Disk *Disk `protobuf:"bytes,21,opt,name=disk,proto3" json:"disk,omitempty"`
 	// live_bytes and old_bytes are the sizes of the live keys and of their old versions. They are set only if those may be too many.
-	LiveBytes     int64 `protobuf:"varint,22,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
-	OldBytes      int64 `protobuf:"varint,23,opt,name=old_bytes,json=oldBytes,proto3" json:"old_bytes,omitempty"`
+	LiveBytes     int64     `protobuf:"varint,22,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
+	OldBytes      int64     `protobuf:"varint,23,opt,name=old_bytes,json=oldBytes,proto3" json:"old_bytes,omitempty"`
+	SyncMode      *SyncMode `protobuf:"bytes,24,opt,name=sync_mode,json=syncMode,proto3" json:"sync_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,6 +487,76 @@ func (x *OverviewResponse) GetOldBytes() int64 {
 	return 0
 }
 
+func (x *OverviewResponse) GetSyncMode() *SyncMode {
+	if x != nil {
+		return x.SyncMode
+	}
+	return nil
+}
+
+// SyncMode describes --sync.
+type SyncMode struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// may_relax is set on a strict server that could take --sync=relaxed.
+	MayRelax bool `protobuf:"varint,1,opt,name=may_relax,json=mayRelax,proto3" json:"may_relax,omitempty"`
+	// interval_ms is --sync-interval, or 0 on a strict server. unsynced_ms is the age of the oldest write that is not on the disk.
+	IntervalMs    int64 `protobuf:"varint,2,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
+	UnsyncedMs    int64 `protobuf:"varint,3,opt,name=unsynced_ms,json=unsyncedMs,proto3" json:"unsynced_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SyncMode) Reset() {
+	*x = SyncMode{}
+	mi := &file_usage_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SyncMode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SyncMode) ProtoMessage() {}
+
+func (x *SyncMode) ProtoReflect() protoreflect.Message {
+	mi := &file_usage_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SyncMode.ProtoReflect.Descriptor instead.
+func (*SyncMode) Descriptor() ([]byte, []int) {
+	return file_usage_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *SyncMode) GetMayRelax() bool {
+	if x != nil {
+		return x.MayRelax
+	}
+	return false
+}
+
+func (x *SyncMode) GetIntervalMs() int64 {
+	if x != nil {
+		return x.IntervalMs
+	}
+	return 0
+}
+
+func (x *SyncMode) GetUnsyncedMs() int64 {
+	if x != nil {
+		return x.UnsyncedMs
+	}
+	return 0
+}
+
 // Condition is a state that needs an operator. docs/conditions.md lists them. A restricted caller gets only a general text.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -502,7 +574,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_usage_proto_msgTypes[3]
+	mi := &file_usage_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -514,7 +586,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[3]
+	mi := &file_usage_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -527,7 +599,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{3}
+	return file_usage_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Condition) GetName() string {
@@ -582,7 +654,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_usage_proto_msgTypes[4]
+	mi := &file_usage_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +666,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[4]
+	mi := &file_usage_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +679,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{4}
+	return file_usage_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Disk) GetFreeBytes() int64 {
@@ -638,7 +710,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_usage_proto_msgTypes[5]
+	mi := &file_usage_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +722,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[5]
+	mi := &file_usage_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +735,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{5}
+	return file_usage_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Server) GetMemberId() uint64 {
@@ -712,7 +784,7 @@ type RaisedAlarm struct {
 
 func (x *RaisedAlarm) Reset() {
 	*x = RaisedAlarm{}
-	mi := &file_usage_proto_msgTypes[6]
+	mi := &file_usage_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +796,7 @@ func (x *RaisedAlarm) String() string {
 func (*RaisedAlarm) ProtoMessage() {}
 
 func (x *RaisedAlarm) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[6]
+	mi := &file_usage_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +809,7 @@ func (x *RaisedAlarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaisedAlarm.ProtoReflect.Descriptor instead.
 func (*RaisedAlarm) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{6}
+	return file_usage_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RaisedAlarm) GetMemberId() uint64 {
@@ -770,7 +842,7 @@ type Growth struct {
 
 func (x *Growth) Reset() {
 	*x = Growth{}
-	mi := &file_usage_proto_msgTypes[7]
+	mi := &file_usage_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +854,7 @@ func (x *Growth) String() string {
 func (*Growth) ProtoMessage() {}
 
 func (x *Growth) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[7]
+	mi := &file_usage_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +867,7 @@ func (x *Growth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Growth.ProtoReflect.Descriptor instead.
 func (*Growth) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{7}
+	return file_usage_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Growth) GetBytesPerSecond() float64 {
@@ -831,7 +903,7 @@ type SyncTime struct {
 
 func (x *SyncTime) Reset() {
 	*x = SyncTime{}
-	mi := &file_usage_proto_msgTypes[8]
+	mi := &file_usage_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +915,7 @@ func (x *SyncTime) String() string {
 func (*SyncTime) ProtoMessage() {}
 
 func (x *SyncTime) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[8]
+	mi := &file_usage_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +928,7 @@ func (x *SyncTime) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncTime.ProtoReflect.Descriptor instead.
 func (*SyncTime) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{8}
+	return file_usage_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SyncTime) GetCount() int64 {
@@ -894,7 +966,7 @@ type Retained struct {
 
 func (x *Retained) Reset() {
 	*x = Retained{}
-	mi := &file_usage_proto_msgTypes[9]
+	mi := &file_usage_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +978,7 @@ func (x *Retained) String() string {
 func (*Retained) ProtoMessage() {}
 
 func (x *Retained) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[9]
+	mi := &file_usage_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +991,7 @@ func (x *Retained) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retained.ProtoReflect.Descriptor instead.
 func (*Retained) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{9}
+	return file_usage_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Retained) GetVersions() int64 {
@@ -960,7 +1032,7 @@ type BackupState struct {
 
 func (x *BackupState) Reset() {
 	*x = BackupState{}
-	mi := &file_usage_proto_msgTypes[10]
+	mi := &file_usage_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -972,7 +1044,7 @@ func (x *BackupState) String() string {
 func (*BackupState) ProtoMessage() {}
 
 func (x *BackupState) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[10]
+	mi := &file_usage_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -985,7 +1057,7 @@ func (x *BackupState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupState.ProtoReflect.Descriptor instead.
 func (*BackupState) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{10}
+	return file_usage_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupState) GetLastUnixMs() int64 {
@@ -1036,7 +1108,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_usage_proto_msgTypes[11]
+	mi := &file_usage_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1120,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[11]
+	mi := &file_usage_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1133,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{11}
+	return file_usage_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SpaceRequest) GetPrefix() []byte {
@@ -1133,7 +1205,7 @@ type SpaceResponse struct {
 
 func (x *SpaceResponse) Reset() {
 	*x = SpaceResponse{}
-	mi := &file_usage_proto_msgTypes[12]
+	mi := &file_usage_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1217,7 @@ func (x *SpaceResponse) String() string {
 func (*SpaceResponse) ProtoMessage() {}
 
 func (x *SpaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[12]
+	mi := &file_usage_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1230,7 @@ func (x *SpaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceResponse.ProtoReflect.Descriptor instead.
 func (*SpaceResponse) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{12}
+	return file_usage_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SpaceResponse) GetResponder() *Responder {
@@ -1220,7 +1292,7 @@ type SpaceRow struct {
 
 func (x *SpaceRow) Reset() {
 	*x = SpaceRow{}
-	mi := &file_usage_proto_msgTypes[13]
+	mi := &file_usage_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +1304,7 @@ func (x *SpaceRow) String() string {
 func (*SpaceRow) ProtoMessage() {}
 
 func (x *SpaceRow) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[13]
+	mi := &file_usage_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +1317,7 @@ func (x *SpaceRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRow.ProtoReflect.Descriptor instead.
 func (*SpaceRow) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{13}
+	return file_usage_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SpaceRow) GetGroup() *KeyGroup {
@@ -1275,7 +1347,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_usage_proto_msgTypes[14]
+	mi := &file_usage_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1359,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[14]
+	mi := &file_usage_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1372,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{14}
+	return file_usage_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Amount) GetKeys() int64 {
@@ -1351,7 +1423,7 @@ type KeyGroup struct {
 
 func (x *KeyGroup) Reset() {
 	*x = KeyGroup{}
-	mi := &file_usage_proto_msgTypes[15]
+	mi := &file_usage_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1363,7 +1435,7 @@ func (x *KeyGroup) String() string {
 func (*KeyGroup) ProtoMessage() {}
 
 func (x *KeyGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[15]
+	mi := &file_usage_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1376,7 +1448,7 @@ func (x *KeyGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyGroup.ProtoReflect.Descriptor instead.
 func (*KeyGroup) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{15}
+	return file_usage_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeyGroup) GetPrefix() []byte {
@@ -1442,7 +1514,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_usage_proto_msgTypes[16]
+	mi := &file_usage_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1526,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[16]
+	mi := &file_usage_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1539,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{16}
+	return file_usage_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ActivityRequest) GetWindowMs() int64 {
@@ -1524,7 +1596,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_usage_proto_msgTypes[17]
+	mi := &file_usage_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1608,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[17]
+	mi := &file_usage_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1621,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{17}
+	return file_usage_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ActivityResponse) GetResponder() *Responder {
@@ -1647,7 +1719,7 @@ type PrefixWrites struct {
 
 func (x *PrefixWrites) Reset() {
 	*x = PrefixWrites{}
-	mi := &file_usage_proto_msgTypes[18]
+	mi := &file_usage_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1731,7 @@ func (x *PrefixWrites) String() string {
 func (*PrefixWrites) ProtoMessage() {}
 
 func (x *PrefixWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[18]
+	mi := &file_usage_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1744,7 @@ func (x *PrefixWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixWrites.ProtoReflect.Descriptor instead.
 func (*PrefixWrites) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{18}
+	return file_usage_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PrefixWrites) GetGroup() *KeyGroup {
@@ -1752,7 +1824,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_usage_proto_msgTypes[19]
+	mi := &file_usage_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1836,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[19]
+	mi := &file_usage_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1849,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{19}
+	return file_usage_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HotKey) GetKey() *KeyGroup {
@@ -1857,7 +1929,7 @@ type Managers struct {
 
 func (x *Managers) Reset() {
 	*x = Managers{}
-	mi := &file_usage_proto_msgTypes[20]
+	mi := &file_usage_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1869,7 +1941,7 @@ func (x *Managers) String() string {
 func (*Managers) ProtoMessage() {}
 
 func (x *Managers) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[20]
+	mi := &file_usage_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1882,7 +1954,7 @@ func (x *Managers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Managers.ProtoReflect.Descriptor instead.
 func (*Managers) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{20}
+	return file_usage_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Managers) GetSampled() int64 {
@@ -1932,7 +2004,7 @@ type Manager struct {
 
 func (x *Manager) Reset() {
 	*x = Manager{}
-	mi := &file_usage_proto_msgTypes[21]
+	mi := &file_usage_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +2016,7 @@ func (x *Manager) String() string {
 func (*Manager) ProtoMessage() {}
 
 func (x *Manager) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[21]
+	mi := &file_usage_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +2029,7 @@ func (x *Manager) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Manager.ProtoReflect.Descriptor instead.
 func (*Manager) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{21}
+	return file_usage_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Manager) GetName() []byte {
@@ -2005,7 +2077,7 @@ type ClientUsage struct {
 
 func (x *ClientUsage) Reset() {
 	*x = ClientUsage{}
-	mi := &file_usage_proto_msgTypes[22]
+	mi := &file_usage_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2017,7 +2089,7 @@ func (x *ClientUsage) String() string {
 func (*ClientUsage) ProtoMessage() {}
 
 func (x *ClientUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[22]
+	mi := &file_usage_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2030,7 +2102,7 @@ func (x *ClientUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientUsage.ProtoReflect.Descriptor instead.
 func (*ClientUsage) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{22}
+	return file_usage_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ClientUsage) GetUser() []byte {
@@ -2105,7 +2177,7 @@ const file_usage_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18\x06 \x01(\bR\n" +
 	"restricted\"\x11\n" +
-	"\x0fOverviewRequest\"\xdb\a\n" +
+	"\x0fOverviewRequest\"\x8e\b\n" +
 	"\x10OverviewResponse\x123\n" +
 	"\tresponder\x18\x01 \x01(\v2\x15.keelson.v1.ResponderR\tresponder\x12,\n" +
 	"\aservers\x18\x02 \x03(\v2\x12.keelson.v1.ServerR\aservers\x12/\n" +
@@ -2136,7 +2208,14 @@ const file_usage_proto_rawDesc = "" +
 	"\x04disk\x18\x15 \x01(\v2\x10.keelson.v1.DiskR\x04disk\x12\x1d\n" +
 	"\n" +
 	"live_bytes\x18\x16 \x01(\x03R\tliveBytes\x12\x1b\n" +
-	"\told_bytes\x18\x17 \x01(\x03R\boldBytes\"\xa5\x01\n" +
+	"\told_bytes\x18\x17 \x01(\x03R\boldBytes\x121\n" +
+	"\tsync_mode\x18\x18 \x01(\v2\x14.keelson.v1.SyncModeR\bsyncMode\"i\n" +
+	"\bSyncMode\x12\x1b\n" +
+	"\tmay_relax\x18\x01 \x01(\bR\bmayRelax\x12\x1f\n" +
+	"\vinterval_ms\x18\x02 \x01(\x03R\n" +
+	"intervalMs\x12\x1f\n" +
+	"\vunsynced_ms\x18\x03 \x01(\x03R\n" +
+	"unsyncedMs\"\xa5\x01\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\"\n" +
@@ -2297,77 +2376,79 @@ func file_usage_proto_rawDescGZIP() []byte {
 }
 
 var file_usage_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_usage_proto_goTypes = []any{
 	(SpaceRequest_By)(0),     // 0: keelson.v1.SpaceRequest.By
 	(KeyGroup_Kind)(0),       // 1: keelson.v1.KeyGroup.Kind
 	(*Responder)(nil),        // 2: keelson.v1.Responder
 	(*OverviewRequest)(nil),  // 3: keelson.v1.OverviewRequest
 	(*OverviewResponse)(nil), // 4: keelson.v1.OverviewResponse
-	(*Condition)(nil),        // 5: keelson.v1.Condition
-	(*Disk)(nil),             // 6: keelson.v1.Disk
-	(*Server)(nil),           // 7: keelson.v1.Server
-	(*RaisedAlarm)(nil),      // 8: keelson.v1.RaisedAlarm
-	(*Growth)(nil),           // 9: keelson.v1.Growth
-	(*SyncTime)(nil),         // 10: keelson.v1.SyncTime
-	(*Retained)(nil),         // 11: keelson.v1.Retained
-	(*BackupState)(nil),      // 12: keelson.v1.BackupState
-	(*SpaceRequest)(nil),     // 13: keelson.v1.SpaceRequest
-	(*SpaceResponse)(nil),    // 14: keelson.v1.SpaceResponse
-	(*SpaceRow)(nil),         // 15: keelson.v1.SpaceRow
-	(*Amount)(nil),           // 16: keelson.v1.Amount
-	(*KeyGroup)(nil),         // 17: keelson.v1.KeyGroup
-	(*ActivityRequest)(nil),  // 18: keelson.v1.ActivityRequest
-	(*ActivityResponse)(nil), // 19: keelson.v1.ActivityResponse
-	(*PrefixWrites)(nil),     // 20: keelson.v1.PrefixWrites
-	(*HotKey)(nil),           // 21: keelson.v1.HotKey
-	(*Managers)(nil),         // 22: keelson.v1.Managers
-	(*Manager)(nil),          // 23: keelson.v1.Manager
-	(*ClientUsage)(nil),      // 24: keelson.v1.ClientUsage
+	(*SyncMode)(nil),         // 5: keelson.v1.SyncMode
+	(*Condition)(nil),        // 6: keelson.v1.Condition
+	(*Disk)(nil),             // 7: keelson.v1.Disk
+	(*Server)(nil),           // 8: keelson.v1.Server
+	(*RaisedAlarm)(nil),      // 9: keelson.v1.RaisedAlarm
+	(*Growth)(nil),           // 10: keelson.v1.Growth
+	(*SyncTime)(nil),         // 11: keelson.v1.SyncTime
+	(*Retained)(nil),         // 12: keelson.v1.Retained
+	(*BackupState)(nil),      // 13: keelson.v1.BackupState
+	(*SpaceRequest)(nil),     // 14: keelson.v1.SpaceRequest
+	(*SpaceResponse)(nil),    // 15: keelson.v1.SpaceResponse
+	(*SpaceRow)(nil),         // 16: keelson.v1.SpaceRow
+	(*Amount)(nil),           // 17: keelson.v1.Amount
+	(*KeyGroup)(nil),         // 18: keelson.v1.KeyGroup
+	(*ActivityRequest)(nil),  // 19: keelson.v1.ActivityRequest
+	(*ActivityResponse)(nil), // 20: keelson.v1.ActivityResponse
+	(*PrefixWrites)(nil),     // 21: keelson.v1.PrefixWrites
+	(*HotKey)(nil),           // 22: keelson.v1.HotKey
+	(*Managers)(nil),         // 23: keelson.v1.Managers
+	(*Manager)(nil),          // 24: keelson.v1.Manager
+	(*ClientUsage)(nil),      // 25: keelson.v1.ClientUsage
 }
 var file_usage_proto_depIdxs = []int32{
 	2,  // 0: keelson.v1.OverviewResponse.responder:type_name -> keelson.v1.Responder
-	7,  // 1: keelson.v1.OverviewResponse.servers:type_name -> keelson.v1.Server
-	8,  // 2: keelson.v1.OverviewResponse.alarms:type_name -> keelson.v1.RaisedAlarm
-	9,  // 3: keelson.v1.OverviewResponse.growth:type_name -> keelson.v1.Growth
-	10, // 4: keelson.v1.OverviewResponse.sync:type_name -> keelson.v1.SyncTime
-	11, // 5: keelson.v1.OverviewResponse.retained:type_name -> keelson.v1.Retained
-	12, // 6: keelson.v1.OverviewResponse.scheduled_backup:type_name -> keelson.v1.BackupState
-	12, // 7: keelson.v1.OverviewResponse.continuous_backup:type_name -> keelson.v1.BackupState
-	5,  // 8: keelson.v1.OverviewResponse.conditions:type_name -> keelson.v1.Condition
-	6,  // 9: keelson.v1.OverviewResponse.disk:type_name -> keelson.v1.Disk
-	0,  // 10: keelson.v1.SpaceRequest.by:type_name -> keelson.v1.SpaceRequest.By
-	2,  // 11: keelson.v1.SpaceResponse.responder:type_name -> keelson.v1.Responder
-	15, // 12: keelson.v1.SpaceResponse.rows:type_name -> keelson.v1.SpaceRow
-	16, // 13: keelson.v1.SpaceResponse.other:type_name -> keelson.v1.Amount
-	16, // 14: keelson.v1.SpaceResponse.total:type_name -> keelson.v1.Amount
-	11, // 15: keelson.v1.SpaceResponse.retained:type_name -> keelson.v1.Retained
-	17, // 16: keelson.v1.SpaceRow.group:type_name -> keelson.v1.KeyGroup
-	16, // 17: keelson.v1.SpaceRow.amount:type_name -> keelson.v1.Amount
-	1,  // 18: keelson.v1.KeyGroup.kind:type_name -> keelson.v1.KeyGroup.Kind
-	2,  // 19: keelson.v1.ActivityResponse.responder:type_name -> keelson.v1.Responder
-	20, // 20: keelson.v1.ActivityResponse.prefixes:type_name -> keelson.v1.PrefixWrites
-	20, // 21: keelson.v1.ActivityResponse.other:type_name -> keelson.v1.PrefixWrites
-	20, // 22: keelson.v1.ActivityResponse.total:type_name -> keelson.v1.PrefixWrites
-	21, // 23: keelson.v1.ActivityResponse.hot_keys:type_name -> keelson.v1.HotKey
-	24, // 24: keelson.v1.ActivityResponse.clients:type_name -> keelson.v1.ClientUsage
-	24, // 25: keelson.v1.ActivityResponse.other_clients:type_name -> keelson.v1.ClientUsage
-	17, // 26: keelson.v1.PrefixWrites.group:type_name -> keelson.v1.KeyGroup
-	22, // 27: keelson.v1.PrefixWrites.managers:type_name -> keelson.v1.Managers
-	17, // 28: keelson.v1.HotKey.key:type_name -> keelson.v1.KeyGroup
-	22, // 29: keelson.v1.HotKey.managers:type_name -> keelson.v1.Managers
-	23, // 30: keelson.v1.Managers.managers:type_name -> keelson.v1.Manager
-	3,  // 31: keelson.v1.Usage.Overview:input_type -> keelson.v1.OverviewRequest
-	13, // 32: keelson.v1.Usage.Space:input_type -> keelson.v1.SpaceRequest
-	18, // 33: keelson.v1.Usage.Activity:input_type -> keelson.v1.ActivityRequest
-	4,  // 34: keelson.v1.Usage.Overview:output_type -> keelson.v1.OverviewResponse
-	14, // 35: keelson.v1.Usage.Space:output_type -> keelson.v1.SpaceResponse
-	19, // 36: keelson.v1.Usage.Activity:output_type -> keelson.v1.ActivityResponse
-	34, // [34:37] is the sub-list for method output_type
-	31, // [31:34] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	8,  // 1: keelson.v1.OverviewResponse.servers:type_name -> keelson.v1.Server
+	9,  // 2: keelson.v1.OverviewResponse.alarms:type_name -> keelson.v1.RaisedAlarm
+	10, // 3: keelson.v1.OverviewResponse.growth:type_name -> keelson.v1.Growth
+	11, // 4: keelson.v1.OverviewResponse.sync:type_name -> keelson.v1.SyncTime
+	12, // 5: keelson.v1.OverviewResponse.retained:type_name -> keelson.v1.Retained
+	13, // 6: keelson.v1.OverviewResponse.scheduled_backup:type_name -> keelson.v1.BackupState
+	13, // 7: keelson.v1.OverviewResponse.continuous_backup:type_name -> keelson.v1.BackupState
+	6,  // 8: keelson.v1.OverviewResponse.conditions:type_name -> keelson.v1.Condition
+	7,  // 9: keelson.v1.OverviewResponse.disk:type_name -> keelson.v1.Disk
+	5,  // 10: keelson.v1.OverviewResponse.sync_mode:type_name -> keelson.v1.SyncMode
+	0,  // 11: keelson.v1.SpaceRequest.by:type_name -> keelson.v1.SpaceRequest.By
+	2,  // 12: keelson.v1.SpaceResponse.responder:type_name -> keelson.v1.Responder
+	16, // 13: keelson.v1.SpaceResponse.rows:type_name -> keelson.v1.SpaceRow
+	17, // 14: keelson.v1.SpaceResponse.other:type_name -> keelson.v1.Amount
+	17, // 15: keelson.v1.SpaceResponse.total:type_name -> keelson.v1.Amount
+	12, // 16: keelson.v1.SpaceResponse.retained:type_name -> keelson.v1.Retained
+	18, // 17: keelson.v1.SpaceRow.group:type_name -> keelson.v1.KeyGroup
+	17, // 18: keelson.v1.SpaceRow.amount:type_name -> keelson.v1.Amount
+	1,  // 19: keelson.v1.KeyGroup.kind:type_name -> keelson.v1.KeyGroup.Kind
+	2,  // 20: keelson.v1.ActivityResponse.responder:type_name -> keelson.v1.Responder
+	21, // 21: keelson.v1.ActivityResponse.prefixes:type_name -> keelson.v1.PrefixWrites
+	21, // 22: keelson.v1.ActivityResponse.other:type_name -> keelson.v1.PrefixWrites
+	21, // 23: keelson.v1.ActivityResponse.total:type_name -> keelson.v1.PrefixWrites
+	22, // 24: keelson.v1.ActivityResponse.hot_keys:type_name -> keelson.v1.HotKey
+	25, // 25: keelson.v1.ActivityResponse.clients:type_name -> keelson.v1.ClientUsage
+	25, // 26: keelson.v1.ActivityResponse.other_clients:type_name -> keelson.v1.ClientUsage
+	18, // 27: keelson.v1.PrefixWrites.group:type_name -> keelson.v1.KeyGroup
+	23, // 28: keelson.v1.PrefixWrites.managers:type_name -> keelson.v1.Managers
+	18, // 29: keelson.v1.HotKey.key:type_name -> keelson.v1.KeyGroup
+	23, // 30: keelson.v1.HotKey.managers:type_name -> keelson.v1.Managers
+	24, // 31: keelson.v1.Managers.managers:type_name -> keelson.v1.Manager
+	3,  // 32: keelson.v1.Usage.Overview:input_type -> keelson.v1.OverviewRequest
+	14, // 33: keelson.v1.Usage.Space:input_type -> keelson.v1.SpaceRequest
+	19, // 34: keelson.v1.Usage.Activity:input_type -> keelson.v1.ActivityRequest
+	4,  // 35: keelson.v1.Usage.Overview:output_type -> keelson.v1.OverviewResponse
+	15, // 36: keelson.v1.Usage.Space:output_type -> keelson.v1.SpaceResponse
+	20, // 37: keelson.v1.Usage.Activity:output_type -> keelson.v1.ActivityResponse
+	35, // [35:38] is the sub-list for method output_type
+	32, // [32:35] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_usage_proto_init() }
@@ -2381,7 +2462,7 @@ func file_usage_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_usage_proto_rawDesc), len(file_usage_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

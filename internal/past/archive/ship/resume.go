@@ -148,7 +148,7 @@ func (s *Shipper) noteSettings(ctx context.Context, store *archive.Store, t *arc
 // settings returns this server's settings, as exact as a note has them.
 func (s *Shipper) settings() archive.Settings {
 	return archive.Settings{
-		Interval: s.opts.Interval.Truncate(time.Millisecond),
+		Interval: (s.opts.Interval + s.source.Delay).Truncate(time.Millisecond),
 		KeepFor:  s.opts.KeepFor.Truncate(time.Millisecond),
 		Keys:     archive.KeysOf(s.opts.Recipients),
 	}
@@ -277,7 +277,7 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, store *archive
 	before := u.source.Store.Index().End
 	u.update(func(st *state) { st.firstBase = pin{before.Position, time.Now()} })
 	defer u.update(func(st *state) { st.firstBase = pin{} })
-	m := &moment{at: time.Now(), wall: u.wall(), index: u.source.Store.Index()}
+	m := u.now()
 	m.cursor = cursor{store: id, timeline: u.begun, end: m.index.End, rev: m.index.Rev, data: fingerprintOf(m.index)}
 	if err := u.writeBase(ctx, m, false); err != nil {
 		return nil, err

@@ -60,6 +60,10 @@ type Source struct {
 	InCharge func() bool
 	// Corrupt reports whether this server's data must not be trusted.
 	Corrupt func(*mvcc.Index) bool
+	// Delay is how long Store may hide a write from the backup. Hidden must then be set. It returns Store.Index, and the time of
+	// the first hidden write, or zero.
+	Delay  time.Duration
+	Hidden func() (*mvcc.Index, time.Time)
 }
 
 // stopTime is how long a stopping server goes on uploading.
@@ -140,6 +144,18 @@ type moment struct {
 	// at is by the monotonic clock. wall is the time that the objects get.
 	at, wall time.Time
 	cursor
+}
+
+// now returns the store's present state, without a cursor. It is dated before any hidden write, or the clock would seem to go back.
+func (s *Shipper) now() *moment {
+	m := &moment{at: time.Now(), wall: s.wall(), index: s.source.Store.Index()}
+	if s.source.Hidden != nil {
+		var first time.Time
+		if m.index, first = s.source.Hidden(); !first.IsZero() {
+			m.wall = first
+		}
+	}
+	return m
 }
 
 // New returns a Shipper. Its method Limit works once Attach was called.

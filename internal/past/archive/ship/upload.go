@@ -147,7 +147,8 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 			return nil, err
 		}
 	}
-	m := &moment{at: time.Now(), wall: u.wall(), index: u.source.Store.Index(), cursor: *c}
+	m := u.now()
+	m.cursor = *c
 	data, behind := fingerprintOf(m.index), m.index.End.Position-c.end.Position
 	if behind < 0 { // only a follower that stops
 		return nil, errNotOurs

@@ -1,0 +1,92 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file connects --sync=relaxed to the other parts of a store. See sqllog/RELAXED.md.
+
+// maxStall is how long a sync may take before the health checks fail. A restart would not end a stall, and would lose writes.
+const maxStall = 5 * time.Minute
+
+var errRelaxedMember = errors.New("--sync=relaxed is only for a single server, but this data directory belongs to a cluster with other members")
+
+// begin calls sqllog.Store.Begin, and waits while the disk is full or slow. No client may read before that has raised the revision.
+func (s *Store) begin(ctx context.Context) error {
+	waiting := s.opts.Conditions.NewPart()
+	defer waiting.Report()
+	for {
+		err := s.Data.Begin(ctx)
+		switch {
+		case err == nil:
+			if r := s.opts.Relaxed; r != nil {
+				s.logger.Info("heartbeats and events are answered before they are on the disk", "sync", "relaxed", "interval", r.Interval, "more_prefixes", r.Prefixes)
+			}
+			return nil
+		case errors.Is(errors.Join(err, s.diskFailure()), drivers.ErrNoSpace):
+			waiting.Report(one(condition.DiskFull, "the disk is full, so the server cannot start", diskFullRemedy)...)
+		case !errors.Is(err, sqllog.ErrTimeout) && !errors.Is(err, drivers.ErrNotLeader):
+			return err
+		}
+		if !wait.Sleep(ctx, time.Second) {
+			return ctx.Err()
+		}
+	}
+}
+
+// stallFailure returns an error if a sync of relaxed writes has taken too long.
+func (s *Store) stallFailure() error {
+	if s.Data.Durability().Syncing > maxStall {
+		return fmt.Errorf("%w: the disk has hung for more than %v", sqllog.ErrTimeout, maxStall)
+	}
+	return nil
+}
+
+// mayRelax reports whether this server is strict, and could take --sync=relaxed.
+func (s *Store) mayRelax() bool {
+	return s.opts.Relaxed == nil && s.raft != nil && !s.opts.Hosted && len(s.Group.Members()) == 1 && s.Data.Index().WantedSize().Members == 0
+}
+
+func (s *Store) syncMode() *usagepb.SyncMode {
+	m := &usagepb.SyncMode{MayRelax: s.mayRelax()}
+	if r := s.opts.Relaxed; r != nil {
+		m.IntervalMs = r.Interval.Milliseconds()
+		m.UnsyncedMs = s.Data.Durability().Age.Milliseconds()
+	}
+	return m
+}
+
+func (s *Store) registerRelaxedMetrics(r prometheus.Registerer) error {
+	if s.opts.Relaxed == nil {
+		return nil
+	}
+	return errors.Join(
+		r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "keelson_unsynced_seconds", Help: "The age of the oldest write that is not on the disk yet (--sync=relaxed).",
+		}, func() float64 { return s.Data.Durability().Age.Seconds() })),
+		r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "keelson_unsynced_bytes", Help: "The memory of the writes that are not on the disk yet (--sync=relaxed).",
+		}, func() float64 { return float64(s.Data.Durability().Bytes) })))
+}
+
+// durableStore shows the continuous backup only what is on the disk (X7).
+type durableStore struct{ *sqllog.Store }
+
+func (d durableStore) Index() *mvcc.Index { return d.Durability().Index }
+
+func (d durableStore) Linearizable(ctx context.Context) (*mvcc.Index, error) {
+	_, err := d.Store.Linearizable(ctx)
+	return d.Index(), err
+}

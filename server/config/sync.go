@@ -1,0 +1,59 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// The values of Options.Sync. An empty one means SyncStrict.
+const (
+	SyncStrict  = "strict"
+	SyncRelaxed = "relaxed"
+)
+
+// DefaultSyncInterval applies if Options.SyncInterval is 0.
+const DefaultSyncInterval = 3 * time.Minute
+
+func (f *flags) sync(o *Options) {
+	f.text(&o.Sync, "sync", "strict: each write is on the disk before its answer. relaxed: a single server answers Kubernetes' heartbeats and events at once, and a crash may lose the last ones. That spares an SD card, and outlasts its stalls.")
+	f.duration(&o.SyncInterval, "sync-interval", "With --sync=relaxed: how long a relaxed write may stay in memory, from 1s to 1h. 0: 3 minutes.")
+	f.text(&o.SyncRelaxedPrefixes, "sync-relaxed-prefixes", "With --sync=relaxed: more prefixes of keys whose writes are relaxed, separated by commas.")
+}
+
+// Relaxed reports whether --sync is relaxed.
+func (o *Options) Relaxed() bool { return o.Sync == SyncRelaxed }
+
+// RelaxedPrefixes returns the prefixes of --sync-relaxed-prefixes. It leaves out empty ones, which would cover every key.
+func (o *Options) RelaxedPrefixes() (prefixes []string) {
+	for prefix := range strings.SplitSeq(o.SyncRelaxedPrefixes, ",") {
+		if prefix = strings.TrimSpace(prefix); prefix != "" {
+			prefixes = append(prefixes, prefix)
+		}
+	}
+	return prefixes
+}
+
+func (o *Options) validateSync() error {
+	const only = "--sync=relaxed is only for a single server with a data directory"
+	switch o.Sync {
+	case "", SyncStrict:
+		if o.SyncInterval != 0 || o.SyncRelaxedPrefixes != "" {
+			return errors.New("--sync-interval and --sync-relaxed-prefixes need --sync=relaxed")
+		}
+		return nil
+	case SyncRelaxed:
+	default:
+		return fmt.Errorf("--sync must be strict or relaxed, not %q", o.Sync)
+	}
+	switch others, _ := o.Others(); {
+	case o.Datastore != "":
+		return errors.New(only + ", not for one on Postgres or in memory")
+	case o.Peers != "" || len(others) > 0 || o.Discovers():
+		return errors.New(only + ", but --peers, --initial-cluster or a discovery flag makes this one a member of a cluster")
+	case o.SyncInterval != 0 && (o.SyncInterval < time.Second || o.SyncInterval > time.Hour):
+		return fmt.Errorf("--sync-interval must be from 1s to 1h, not %v", o.SyncInterval)
+	}
+	return nil
+}
