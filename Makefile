@@ -180,7 +180,7 @@ EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 .PHONY: compile-own
 compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) ./...
-	$(EXPORT) -race $$(GO=$(GO) test/tools/packages race)
+	$(EXPORT) -race $$(GO=$(GO) test/tools/packages race | grep -vE '$(SERVERS)')
 	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear
 
 .PHONY: compile-others
@@ -188,6 +188,10 @@ compile-others: peers kube-components keelson-kube ## Compile etcd, kine, Kubern
 	cd cmd/keelson-kube && $(EXPORT) ./...
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' .
 	cd test/kube && $(EXPORT) ./... && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' ./upstream
+
+.PHONY: compile-race
+compile-race: tools ## Compile the tests of test-race-servers ahead of it.
+	$(EXPORT) -race $$(GO=$(GO) test/tools/packages race)
 
 .PHONY: compile-bench
 compile-bench: tools ## Compile the benchmark and its tests ahead of test-bench.
@@ -216,9 +220,17 @@ SEQUENTIAL := $(SEQUENTIAL)|^Test(EstimateSize|Memory|BadObjects|FoldHoldsFewLin
 SEQUENTIAL := $(SEQUENTIAL)|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch|Crash)$$
 
 # -timeout: the bubbles of internal/node/cluster compute for minutes on one thread, which other suites may starve.
-.PHONY: test-race
-test-race: postgres ## Run the tests with concurrency under the race detector.
-	$(GO) test -race -short $(TEST_FLAGS) -timeout 40m -skip '$(SEQUENTIAL)' $$(GO=$(GO) test/tools/packages race)
+RACE = $(GO) test -race -short $(TEST_FLAGS) -timeout 40m -skip '$(SEQUENTIAL)'
+
+# The tests of these packages run whole servers. They take most of the time under the race detector.
+SERVERS := /(internal/(node|cli|kine)|embed|migrate)(/|$$)
+
+.PHONY: test-race test-race-servers test-race-engine
+test-race: test-race-engine test-race-servers ## Run the tests with concurrency under the race detector.
+test-race-servers: postgres ## Run the part of test-race that starts whole servers.
+	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -E '$(SERVERS)')
+test-race-engine: postgres ## Run the other part of test-race.
+	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -vE '$(SERVERS)')
 	$(GO) test -race $(TEST_FLAGS) -run '^TestContractDatabase$$' -skip '$(SEQUENTIAL)' ./drivers/postgres # -short leaves it out
 
 # These tests under test/ need programs that nothing else needs. Each group has a target of its own.
