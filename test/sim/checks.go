@@ -154,7 +154,7 @@ func (w *world) noteCondition(n *node, name condition.Name, text string) {
 		w.tell("%s reports %s", n, name)
 	}
 	anyDamaged := slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged.Load() })
-	if w.era.Load() != nil && (ofHistory || ofDamage && !anyDamaged) {
+	if (w.era.Load() != nil || w.relaxed.Load()) && (ofHistory || ofDamage && !anyDamaged) {
 		w.fail(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
 	}
 }

@@ -14,6 +14,7 @@
 //     next such task. A member with damaged or old files starts only when all others have what it had acknowledged.
 //   - Within these limits an era has one linearizable history, and loses no acknowledged write.
 //   - A disaster goes beyond them. The store may then go back, but not in silence.
+//   - With --sync=relaxed any crash may lose writes. So that mode runs as a disaster, with its own clients and checks (relaxed.go).
 //
 // # The parts
 //

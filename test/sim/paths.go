@@ -71,7 +71,7 @@ func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + str
 
 // knownPaths lists the paths that some seed should reach.
 func knownPaths() []string {
-	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathRemedy}
+	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathRemedy, pathRelaxedLost, "disaster: " + relaxedWrites.name}
 	for group, names := range map[string][]string{
 		"fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
 		"log": loggedPaths, "clients": load.Paths, "backup": moments.Paths,

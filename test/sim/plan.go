@@ -90,6 +90,9 @@ func newPlan(seed uint64) *plan {
 		p.length, p.lull, p.tasks = 15*time.Second, 3*time.Second, nil
 		p.disasters = choose(d, p, disasters, 4)
 	}
+	if relaxedWrites.fits(p) && d.chance(60) {
+		p.disasters = slices.Insert(p.disasters, d.intN(len(p.disasters)+1), relaxedWrites)
+	}
 	return p
 }
 

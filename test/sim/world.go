@@ -39,6 +39,8 @@ type world struct {
 	era    atomic.Pointer[load.Era]
 	record *load.Record
 	marks  atomic.Int64 // how many were sent
+	// relaxed is set while a server has --sync=relaxed. Its crashes must raise no alarm.
+	relaxed atomic.Bool
 
 	striking  atomic.Int64  // the faults that have not ended
 	lastFault atomic.Int64  // when one has last ended, in Unix nanoseconds
