@@ -37,6 +37,7 @@ func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
 		return nil, fmt.Errorf("read the Raft log in %s: %w", dir, err)
 	}
 	out.Cluster, out.Member, out.Origin = found.Identity.Cluster, found.Identity.Member, found.Identity.Origin
+	out.Stopped = found.Stopped
 	s.replay(db)
 	out.Newest = out.End.End
 	for end := range s.vouched {

@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"maps"
 	"math"
-	"math/bits"
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -27,6 +26,7 @@ func Salvage(ctx context.Context, path string) (*salvage.Database, error) {
 	f, err := lockFile(path, true)
 	if errors.Is(err, fs.ErrNotExist) {
 		db.Faults = []string{"the file is missing"}
+		db.VersionLost = true
 		return db, nil
 	}
 	if err != nil {
@@ -77,13 +77,14 @@ func (s *salvaging) run(ctx context.Context) error {
 		return err
 	}
 	s.readHead(headRoot)
-	// A flipped bit in the version must not prevent a repair. It shows in a distant version, above a head that this Keelson can check.
+	// A flipped bit in the version must not prevent a repair. It shows in an unlikely version, above a head that this Keelson can check.
 	h := s.read(1)[:headerBytes]
 	v := binary.BigEndian.Uint32(h[60:])
-	if isSQLite(h) && v > reservedVersion && (v <= reservedVersion+2 || !s.hasDigest) {
+	if isSQLite(h) && v > reservedVersion && (slices.Contains(nextVersions, v) || !s.hasDigest) {
 		return fmt.Errorf("%w: %d, but this Keelson knows only %d: use the Keelson version that wrote it", drivers.ErrNewer, v, reservedVersion)
 	}
-	s.db.Reserved = v == reservedVersion || isSQLite(h) && bits.OnesCount32(v^reservedVersion) == 1
+	s.db.Reserved = v == reservedVersion
+	s.db.VersionLost = v == 0 || v > reservedVersion
 	s.readTable(ctx, logRoot)
 	list := s.readList(ledgerRoot)
 	if s.broken+len(s.badCells) > 0 || !s.db.EndKnown || s.lacks(list) {

@@ -51,12 +51,15 @@ CREATE TABLE ledger (
 }
 
 // schemaVersion is the schema that this code writes. checkedVersion is the first one with checksums. reservedVersion is schema 3
-// with the note of reserve.go, so the next schema must not get that number.
+// with the note of reserve.go.
 const (
 	schemaVersion   = int64(len(migrations))
 	checkedVersion  = 3
 	reservedVersion = 4
 )
+
+// nextVersions are the numbers for later schemas. No single flipped bit makes one of them from 3 or 4.
+var nextVersions = []uint32{8, 9, 10}
 
 // migrate upgrades a database to the given version, in one transaction. The database must be empty, or must have passed checkSchema.
 func migrate(c *conn, to int64) error {

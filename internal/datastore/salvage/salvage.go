@@ -44,8 +44,8 @@ type Database struct {
 	Ends map[int64]End
 	// Last is the highest of Ends.
 	Last End
-	// Reserved is set if the database has the note of drivers.Relaxer.
-	Reserved bool
+	// Reserved is set if the database has the note of drivers.Relaxer. VersionLost is set if that is unknown.
+	Reserved, VersionLost bool
 	// Faults describes damage to the file's structure.
 	Faults []string
 	// Close ends the use of Row.Value.
@@ -89,6 +89,8 @@ type RaftLog struct {
 	Later []Batch
 	// Certain is set if the Raft log provably had nothing after End.
 	Certain bool
+	// Stopped is set if the Raft log has the note of a clean stop.
+	Stopped bool
 	// Next is a mark for a batch that follows End.
 	Next Mark
 }

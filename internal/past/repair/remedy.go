@@ -34,7 +34,7 @@ func (p *plan) remedy() (entries []drivers.Entry, _ error) {
 		entries = append(entries, e)
 		return nil
 	}
-	if len(c)+len(p.gaps) == 0 && compact <= p.ix.Rev && !p.db.Reserved {
+	if len(c)+len(p.gaps) == 0 && compact <= p.ix.Rev && !p.mayLackRelaxedWrites() {
 		if compact == 0 {
 			return nil, nil
 		}
@@ -53,6 +53,11 @@ func (p *plan) remedy() (entries []drivers.Entry, _ error) {
 	}
 	err = r.Finish(auth)
 	return entries, err
+}
+
+// mayLackRelaxedWrites reports whether the store may have crashed with --sync=relaxed. Clients may then have seen higher revisions.
+func (p *plan) mayLackRelaxedWrites() bool {
+	return p.db.Reserved || p.db.VersionLost && !p.raft.Stopped
 }
 
 func (p *plan) reportMended() {

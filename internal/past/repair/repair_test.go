@@ -141,7 +141,7 @@ func TestStructure(t *testing.T) {
 	}
 	t.Run("newer", func(t *testing.T) {
 		s := base.clone(t)
-		s.edit(s.database(), func(b []byte) []byte { b[63]++; return b })
+		s.edit(s.database(), func(b []byte) []byte { b[63] = 8; return b })
 		s.wantRefusal(nil, "newer schema")
 	})
 }
@@ -523,4 +523,22 @@ func TestLostDeletion(t *testing.T) {
 	}
 	s.repaired(from, "", "its deletion was lost")
 	s.want("key-one", "")
+}
+
+// The new database lacks the mark that would make the next start raise the revision.
+func TestRepairAfterCrashWithRelaxedWrites(t *testing.T) {
+	running := threeKeys(t)
+	from := running.snapshot()
+	running.age()
+	running.flags = []string{"--sync=relaxed"}
+	running.start("")
+	s := running.clone(t)
+	s.ruin(s.database(), "value-one")
+	s.repaired(from, "", "the revision is raised")
+	s.want("key-one", "value-one")
+	for _, damage := range []func(header []byte){func(h []byte) { clear(h[:100]) }, func(h []byte) { h[63] ^= 1 }} {
+		s = running.clone(t)
+		s.edit(s.database(), func(b []byte) []byte { damage(b); return b })
+		s.repaired(nil, "", "the revision is raised")
+	}
 }

@@ -27,7 +27,8 @@ type Salvaged struct {
 	Entries []*raftpb.Entry
 	// Whole is set if no frame can be missing after the last entry.
 	Whole bool
-	// Progress is that of the stop note, or 0 if the newest segment has none.
+	// Stopped is set if the newest segment has a stop note. Progress is that of the note, or 0.
+	Stopped  bool
 	Progress uint64
 }
 
@@ -102,6 +103,7 @@ func (s *Salvaged) judgeEnd(w wreck, st *state, o Options) {
 	if at := len(w.data) - stopBytes; at >= 0 {
 		progress := binary.LittleEndian.Uint64(w.data[at+16:])
 		if m.stopped = slices.Equal(w.data[at:], m.stopNote(progress)); m.stopped {
+			s.Stopped = true
 			s.Progress = progress
 		}
 	}
