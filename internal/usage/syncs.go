@@ -66,6 +66,9 @@ func (s *syncs) report(w window) *usagepb.SyncTime {
 		if below*100 < t.Count*99 {
 			t.P99Us = syncBounds[i]
 		}
+		if n > 0 {
+			t.MaxUs = syncBounds[i]
+		}
 		below += n
 	}
 	return &t

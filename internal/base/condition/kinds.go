@@ -49,8 +49,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SlowDisk, Severity: Warning,
-		Meaning: "In the last five minutes half of the syncs took 50 ms, or one in a hundred 500 ms",
-		Cure:    "A faster disk, or one that nothing else uses",
+		Meaning: "In the last five minutes half of the syncs took 50 ms, one in a hundred 500 ms, or a single one 5 s",
+		Cure:    "A faster disk, or one that nothing else uses. On a single server, [`--sync=relaxed`](sd-card.md)",
 	},
 	{
 		Name: StorageFailing, Severity: Critical,

@@ -2,6 +2,8 @@ package health
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -40,6 +42,7 @@ func TestJudge(t *testing.T) {
 		{condition.FreeSpace, 150e6, 149e6, func(o overview, n int64) { o.SizeInUseBytes = n }},
 		{condition.SlowDisk, 50e3, 100e3, func(o overview, n int64) { o.Sync.MedianUs = n }}, // the ends of two buckets
 		{condition.SlowDisk, 500e3, 1e6, func(o overview, n int64) { o.Sync.P99Us = n }},
+		{condition.SlowDisk, 5e6, 10e6, func(o overview, n int64) { o.Sync.MaxUs = n }},
 		{condition.SlowDisk, 9, 10, func(o overview, n int64) { o.Sync.MedianUs, o.Sync.Count = 1e6, n }},
 		{condition.BackupLate, 12, 13, func(o overview, n int64) { o.ScheduledBackup.LastUnixMs -= n * minute }},
 		{condition.BackupFailing, 0, 1, func(o overview, n int64) { o.ScheduledBackup.Failing, o.ScheduledBackup.InCharge = true, n > 0 }},
@@ -78,5 +81,14 @@ func TestJoin(t *testing.T) {
 	}
 	if Well(all[:1]) || Well(all[4:]) || !Well(all[5:]) {
 		t.Error("all but advice must count")
+	}
+}
+
+func TestSlowDiskSuggestsRelaxedWrites(t *testing.T) {
+	for _, may := range []bool{false, true} {
+		found := Judge(&usagepb.OverviewResponse{Sync: &usagepb.SyncTime{MaxUs: 10e6}, SyncMode: &usagepb.SyncMode{MayRelax: may}})
+		if slices.ContainsFunc(found, func(c condition.Condition) bool { return strings.Contains(c.Remedy, "--sync=relaxed") }) != may {
+			t.Errorf("if the server may relax is %v: %v", may, found)
+		}
 	}
 }

@@ -33,6 +33,8 @@ const (
 	// A quantile of few syncs is chance. A quantile is rounded up to the end of its bucket, so it must exceed the limit.
 	slowMedian, medianSyncs = 50 * time.Millisecond, 10
 	slowP99, p99Syncs       = 500 * time.Millisecond, 100
+	// One such stall takes half of the time in which a controller must renew its lease.
+	slowOnce = 5 * time.Second
 )
 
 var reclaim = []string{"keelson", "reclaim"}
@@ -196,6 +198,8 @@ func (j *judge) syncs() {
 		slow = "about " + median.String()
 	case count >= p99Syncs && p99 > slowP99:
 		slow = "up to " + p99.String()
+	case j.Sync.GetMaxUs() > slowOnce.Microseconds() && !j.SharedDatabase:
+		slow = "more than " + slowOnce.String() + " at times"
 	default:
 		return
 	}

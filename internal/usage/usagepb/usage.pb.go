@@ -897,6 +897,7 @@ type SyncTime struct {
 	Count         int64                  `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
 	MedianUs      int64                  `protobuf:"varint,2,opt,name=median_us,json=medianUs,proto3" json:"median_us,omitempty"`
 	P99Us         int64                  `protobuf:"varint,3,opt,name=p99_us,json=p99Us,proto3" json:"p99_us,omitempty"`
+	MaxUs         int64                  `protobuf:"varint,4,opt,name=max_us,json=maxUs,proto3" json:"max_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -948,6 +949,13 @@ func (x *SyncTime) GetMedianUs() int64 {
 func (x *SyncTime) GetP99Us() int64 {
 	if x != nil {
 		return x.P99Us
+	}
+	return 0
+}
+
+func (x *SyncTime) GetMaxUs() int64 {
+	if x != nil {
+		return x.MaxUs
 	}
 	return 0
 }
@@ -2243,11 +2251,12 @@ const file_usage_proto_rawDesc = "" +
 	"\vmeasured_ms\x18\x02 \x01(\x03R\n" +
 	"measuredMs\x12\x1c\n" +
 	"\n" +
-	"full_in_ms\x18\x03 \x01(\x03R\bfullInMs\"T\n" +
+	"full_in_ms\x18\x03 \x01(\x03R\bfullInMs\"k\n" +
 	"\bSyncTime\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x03R\x05count\x12\x1b\n" +
 	"\tmedian_us\x18\x02 \x01(\x03R\bmedianUs\x12\x15\n" +
-	"\x06p99_us\x18\x03 \x01(\x03R\x05p99Us\"_\n" +
+	"\x06p99_us\x18\x03 \x01(\x03R\x05p99Us\x12\x15\n" +
+	"\x06max_us\x18\x04 \x01(\x03R\x05maxUs\"_\n" +
 	"\bRetained\x12\x1a\n" +
 	"\bversions\x18\x01 \x01(\x03R\bversions\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12!\n" +
