@@ -97,7 +97,10 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
 	if p == m.From && drivers.IsReserved(log) {
-		return drivers.ErrReserved
+		if !m.IgnoreWAL {
+			return drivers.ErrReserved
+		}
+		m.notes = append(m.notes, "the source has crashed with --sync=relaxed, so clients may have seen higher revisions. Restart every client that watches")
 	}
 	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: m.Logger})
 	if err != nil {

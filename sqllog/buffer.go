@@ -69,7 +69,16 @@ func newBuffer(s *Store) (*buffer, error) {
 
 // takeShare waits until a write to strict keys has room. The result must be passed to returnShare.
 func (b *buffer) takeShare(ctx context.Context, request any, size int) (int64, error) {
-	if !b.rules.namesStrictKey(b.store.Index(), request) {
+	ix, strict := b.store.Index(), false
+	for _, w := range appendWrites(nil, request) {
+		strict = strict || b.rules.isStrict(ix, w)
+		if w.keepsValue {
+			if v := ix.Get(w.key, ix.Rev); v != nil {
+				size = min(size+int(v.Size), b.store.opts.bufferBytes)
+			}
+		}
+	}
+	if !strict {
 		return 0, nil
 	}
 	share := int64(min(size+aheadOverhead, b.store.opts.bufferBytes/strictPart))

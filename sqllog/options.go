@@ -55,7 +55,7 @@ type Options struct {
 	Peers Peers
 	// NoCompactionHashes keeps compactions from reading every value for a hash. HashKV then computes its hashes on request.
 	NoCompactionHashes bool
-	// Relaxed lets some writes be answered before they are durable, from Store.Begin to Store.End. See RELAXED.md. Optional.
+	// Relaxed lets some writes be answered before they are durable, from Store.Relax to Store.End. See RELAXED.md. Optional.
 	Relaxed *Relaxed
 	// Now is the clock for batch times. Default time.Now.
 	Now func() time.Time

@@ -26,7 +26,7 @@ type Relaxed struct {
 const ReservedRevisions = 1_000_000
 
 // Begin prepares a running store for its clients. After a crash with Options.Relaxed it raises the revision, even without that option.
-// All writes are strict until Begin has succeeded. It may be repeated after an error.
+// It may be repeated after an error.
 func (s *Store) Begin(ctx context.Context) error {
 	log, ok := s.log.(drivers.Relaxer)
 	if !ok {
@@ -38,15 +38,21 @@ func (s *Store) Begin(ctx context.Context) error {
 		}
 		s.crashed = false
 	}
-	switch {
-	case s.buffer != nil:
-		if err := log.Reserve(ctx); err != nil {
-			return fmt.Errorf("reserve revisions: %w", err)
-		}
-		s.buffer.open.Store(true)
-	case log.Reserved():
+	if s.buffer == nil && log.Reserved() {
 		return log.Release(ctx)
 	}
+	return nil
+}
+
+// Relax lets Options.Relaxed take effect. All writes are strict until it has succeeded. Call it after Begin, and again after an error.
+func (s *Store) Relax(ctx context.Context) error {
+	if s.buffer == nil || s.crashed {
+		return errors.New("sqllog: Relax needs Options.Relaxed, and a call of Begin")
+	}
+	if err := s.buffer.log.Reserve(ctx); err != nil {
+		return fmt.Errorf("reserve revisions: %w", err)
+	}
+	s.buffer.open.Store(true)
 	return nil
 }
 
@@ -74,9 +80,10 @@ func (s *Store) skipReserved(ctx context.Context) error {
 
 // End makes all writes durable, and later ones strict. Without it the next start counts as one after a crash. The store must still run.
 func (s *Store) End(ctx context.Context) error {
-	if s.buffer == nil || !s.buffer.open.Swap(false) {
+	if s.buffer == nil || s.crashed {
 		return nil
 	}
+	s.buffer.open.Store(false)
 	err := s.syncLoop(ctx) // a batch may be on its way into the buffer
 	if err == nil {
 		err = s.buffer.sync(ctx)

@@ -77,6 +77,9 @@ func startCard(t *testing.T, dir string, relaxed *Relaxed) *card {
 		c.ok(c.raft.Close())
 	})
 	c.ok(c.Begin(t.Context()))
+	if relaxed != nil {
+		c.ok(c.Relax(t.Context()))
+	}
 	return c
 }
 
@@ -222,6 +225,8 @@ func TestWritesThatFollowAStrictOne(t *testing.T) {
 		end()
 		c.stall()
 		c.want(nil, holding(aLease, "b"))
+		deletion := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: deleting(aLease)}}}}
+		c.want(ErrTimeout, deletion, deletion)
 	})
 }
 
@@ -298,7 +303,7 @@ func TestStallTakesBoundedMemory(t *testing.T) {
 		large := strings.Repeat("x", smallBuffer/20)
 		end := c.stall()
 		for range 40 {
-			c.want(ErrTimeout, putting(aConfigMap, large))
+			c.want(ErrTimeout, putting(aConfigMap, large), &pb.PutRequest{Key: []byte(aConfigMap), IgnoreValue: true})
 		}
 		taken := 0
 		for ; taken < 40 && c.try(putting(anEvent, large)) == nil; taken++ {

@@ -78,20 +78,36 @@ func resourceClass(ix *mvcc.Index, key string) keyClass {
 	return strictKey
 }
 
-// namesStrictKey reports whether a request may write a strictKey, or deletes a range.
-func (s *strictness) namesStrictKey(ix *mvcc.Index, request any) bool {
+// keyWrite is a put or a delete that a request may make.
+type keyWrite struct {
+	key                 string
+	isRange, keepsValue bool
+}
+
+// appendWrites appends the writes of all branches of a request.
+func appendWrites(all []keyWrite, request any) []keyWrite {
 	switch r := request.(type) {
 	case *pb.PutRequest:
-		return r != nil && s.classOf(ix, string(r.Key)) == strictKey
-	case *pb.DeleteRangeRequest:
-		return r != nil && (len(r.RangeEnd) > 0 || s.classOf(ix, string(r.Key)) == strictKey)
-	case *pb.TxnRequest:
-		names := func(op *pb.RequestOp) bool {
-			return s.namesStrictKey(ix, op.GetRequestPut()) || s.namesStrictKey(ix, op.GetRequestDeleteRange()) || s.namesStrictKey(ix, op.GetRequestTxn())
+		if r != nil {
+			all = append(all, keyWrite{key: string(r.Key), keepsValue: r.IgnoreValue})
 		}
-		return slices.ContainsFunc(r.GetSuccess(), names) || slices.ContainsFunc(r.GetFailure(), names)
+	case *pb.DeleteRangeRequest:
+		if r != nil {
+			all = append(all, keyWrite{key: string(r.Key), isRange: len(r.RangeEnd) > 0})
+		}
+	case *pb.TxnRequest:
+		for _, op := range slices.Concat(r.GetSuccess(), r.GetFailure()) {
+			all = appendWrites(all, op.GetRequestPut())
+			all = appendWrites(all, op.GetRequestDeleteRange())
+			all = appendWrites(all, op.GetRequestTxn())
+		}
 	}
-	return false
+	return all
+}
+
+// isStrict reports whether a write may change a strictKey.
+func (s *strictness) isStrict(ix *mvcc.Index, w keyWrite) bool {
+	return w.isRange || s.classOf(ix, w.key) == strictKey
 }
 
 // change is what one request has added to the log.
@@ -136,12 +152,9 @@ func (s *strictness) judgeUnchanged(ix *mvcc.Index, request any) int64 {
 		}
 	case *pb.LeaseRevokeRequest:
 		return s.last
-	case *pb.DeleteRangeRequest:
-		if s.pending[string(r.Key)] != 0 {
-			return s.last
-		}
 	}
-	if !mayRelax(request) || s.namesStrictKey(ix, request) {
+	strict := func(w keyWrite) bool { return s.isStrict(ix, w) || s.pending[w.key] != 0 }
+	if !mayRelax(request) || slices.ContainsFunc(appendWrites(nil, request), strict) {
 		return s.last
 	}
 	return 0

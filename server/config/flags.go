@@ -256,7 +256,7 @@ func (f *flags) compaction(o *Options) {
 func (f *flags) unsafe(o *Options) {
 	f.begin("Unsafe")
 	f.boolean(&o.ForceNewCluster, "force-new-cluster", "Remove all other members, and go on as a cluster of one. For a rescue only.")
-	f.boolean(&o.UnsafeNoFsync, "unsafe-no-fsync", "No effect: nothing is acknowledged before it is durable.")
+	f.boolean(&o.UnsafeNoFsync, "unsafe-no-fsync", "No effect. For a slow disk, see --sync.")
 }
 
 func (f *flags) ours(o *Options) {

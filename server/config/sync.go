@@ -13,12 +13,12 @@ const (
 	SyncRelaxed = "relaxed"
 )
 
-// DefaultSyncInterval applies if Options.SyncInterval is 0.
-const DefaultSyncInterval = 3 * time.Minute
+// DefaultSyncInterval applies if Options.SyncInterval is 0. It is shorter than the time for which --restore-if-empty watches a backup.
+const DefaultSyncInterval = 2 * time.Minute
 
 func (f *flags) sync(o *Options) {
 	f.text(&o.Sync, "sync", "strict: each write is on the disk before its answer. relaxed: a single server answers Kubernetes' heartbeats and events at once, and a crash may lose the last ones. That spares an SD card, and outlasts its stalls.")
-	f.duration(&o.SyncInterval, "sync-interval", "With --sync=relaxed: how long a relaxed write may stay in memory, from 1s to 1h. 0: 3 minutes.")
+	f.duration(&o.SyncInterval, "sync-interval", "With --sync=relaxed: how long a relaxed write may stay in memory, from 1s to 1h. 0: 2 minutes.")
 	f.text(&o.SyncRelaxedPrefixes, "sync-relaxed-prefixes", "With --sync=relaxed: more prefixes of keys whose writes are relaxed, separated by commas.")
 }
 
@@ -52,6 +52,8 @@ func (o *Options) validateSync() error {
 		return errors.New(only + ", not for one on Postgres or in memory")
 	case o.Peers != "" || len(others) > 0 || o.Discovers():
 		return errors.New(only + ", but --peers, --initial-cluster or a discovery flag makes this one a member of a cluster")
+	case o.ForceNewCluster:
+		return errors.New("--force-new-cluster needs --sync=strict for that one start")
 	case o.SyncInterval != 0 && (o.SyncInterval < time.Second || o.SyncInterval > time.Hour):
 		return fmt.Errorf("--sync-interval must be from 1s to 1h, not %v", o.SyncInterval)
 	}

@@ -63,7 +63,7 @@ func (w *world) runRelaxed() {
 	go r.watch(ctx)
 
 	r.underFaults()
-	for _, check := range shuffled(w.dice, []func(){r.checkStall, r.checkInterval, r.checkCleanStop}) {
+	for _, check := range shuffled(w.dice, []func(){r.checkStall, r.checkInterval, r.checkCleanStop, r.checkStartOnFullDisk}) {
 		check()
 	}
 	w.tell("%s crashes, and starts as a strict server", n)
@@ -203,6 +203,8 @@ func (r *relaxedRun) watchOnce(ctx context.Context) {
 }
 
 func (r *relaxedRun) checkStall() {
+	r.write(strictPrefix)
+	time.Sleep(15 * time.Second) // after a start on a full disk, the server tries only every few seconds to relax
 	r.await("the lease", func() error { return r.tryLease(1) })
 	r.write(strictPrefix)
 	r.tell("the disk stalls for more than a minute")
@@ -243,6 +245,16 @@ func (r *relaxedRun) checkCleanStop() {
 	if next := r.write(eventPrefix); raised(m.revision, next.revision) {
 		r.fail(promiseNoFalseAlarm, "a clean stop raises the revision from %d to %d", m.revision, next.revision)
 	}
+}
+
+func (r *relaxedRun) checkStartOnFullDisk() {
+	m := r.write(eventPrefix)
+	release := r.n.shutDown()
+	r.tell("%s starts on a full disk", r.n)
+	r.n.setFree(0)
+	defer r.n.setFree(simdisk.Plenty)
+	release()
+	r.checkKept(promiseOnlyTail, m)
 }
 
 func raised(from, to int64) bool { return to-from > sqllog.ReservedRevisions/2 }

@@ -100,3 +100,20 @@ func FuzzOpen(f *testing.F) {
 		}
 	})
 }
+
+func TestLeaseHolder(t *testing.T) {
+	const lease = `{"kind":"Lease","metadata":{"holderIdentity":"no"},"spec":{"holderIdentity":"a"}}`
+	inProtobuf := func(kind string) string {
+		return protobufMagic + field(1, field(2, kind)) + field(2, field(1, field(1, "no"))+field(2, field(1, "a")))
+	}
+	for want, values := range map[string][]string{
+		"a": {lease, deflated(lease), inCBOR(Open([]byte(lease)).Fields()), inProtobuf("Lease")},
+		"":  {"", inProtobuf("Pod"), encryptedMagic + lease, `{"kind":"Lease","spec":{"holderIdentity":null}}`},
+	} {
+		for _, value := range values {
+			if got := Peek([]byte(value)).LeaseHolder(); got != want {
+				t.Errorf("%q has the holder %q, want %q", value, got, want)
+			}
+		}
+	}
+}

@@ -106,6 +106,7 @@ func TestRefusals(t *testing.T) {
 		"--endpoint=sqlite://?a":                       "no path",
 		"--endpoint=sqlite://file://h/a":               "absolute path",
 		"--unknown":                                    "unknown",
+		"--sync=off":                                   "strict or relaxed",
 		"--log-format=xml":                             "plain or json",
 		"--compact-interval-jitter=101":                "between 0 and 100",
 		"--trusted-ca-file=a":                          "--server-cert-file",

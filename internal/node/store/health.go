@@ -66,7 +66,11 @@ func explainForOperator(err error) error {
 //   - any failure of a --datastore
 //   - a deleted directory: only the running server still has the data
 //   - a diverged log: an operator must decide how to continue
+//   - the first minutes of a stall with --sync=relaxed: a restart would lose writes
 func (s *Store) SerializableRead(ctx context.Context) error {
+	if s.outlastsStall() {
+		return nil
+	}
 	err := s.healthy(ctx)
 	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) || s.raft == nil {
 		return nil

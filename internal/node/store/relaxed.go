@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/sqllog"
@@ -31,9 +32,6 @@ func (s *Store) begin(ctx context.Context) error {
 		err := s.Data.Begin(ctx)
 		switch {
 		case err == nil:
-			if r := s.opts.Relaxed; r != nil {
-				s.logger.Info("heartbeats and events are answered before they are on the disk", "sync", "relaxed", "interval", r.Interval, "more_prefixes", r.Prefixes)
-			}
 			return nil
 		case errors.Is(errors.Join(err, s.diskFailure()), drivers.ErrNoSpace):
 			waiting.Report(one(condition.DiskFull, "the disk is full, so the server cannot start", diskFullRemedy)...)
@@ -44,6 +42,35 @@ func (s *Store) begin(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// relaxAgain is the pause after a failure to begin with relaxed writes.
+const relaxAgain = 10 * time.Second
+
+// relax begins with relaxed writes, if they are wanted. On a full disk the server starts as a strict one, and the result tries again.
+func (s *Store) relax(ctx context.Context) Task {
+	var failing reminder.Reminder
+	try := func() bool {
+		err := s.Data.Relax(ctx)
+		if r := s.opts.Relaxed; err == nil {
+			s.logger.Info("heartbeats and events are answered before they are on the disk", "sync", "relaxed", "interval", r.Interval, "more_prefixes", r.Prefixes)
+		} else if ctx.Err() == nil && failing.Due(err.Error()) {
+			s.logger.Warn("all writes are strict until the database can be written", "error", err)
+		}
+		return err == nil
+	}
+	done := s.opts.Relaxed == nil || try()
+	return func(ctx context.Context) error {
+		for !done && wait.Sleep(ctx, relaxAgain) {
+			done = try()
+		}
+		return nil
+	}
+}
+
+// outlastsStall reports whether a sync of relaxed writes hangs, and the server should not be restarted for that yet.
+func (s *Store) outlastsStall() bool {
+	return s.Data.Durability().Syncing > 0 && s.diskFailure() == nil
 }
 
 // stallFailure returns an error if a sync of relaxed writes has taken too long.

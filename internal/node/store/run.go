@@ -112,6 +112,8 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 		return err
 	}
 	g, gctx := errgroup.WithContext(ctx)
+	relaxLater := s.relax(gctx)
+	g.Go(contain.Task(ctx, func() error { return relaxLater(gctx) }))
 	g.Go(contain.Task(ctx, func() error { return s.hub.Run(gctx) }))
 	g.Go(contain.Task(ctx, func() error { return s.healer.Run(gctx) }))
 	if !s.opts.Dormant {

@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/server/config"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+func TestCommandsWithRelaxedWrites(t *testing.T) {
+	dir, crashed := t.TempDir(), t.TempDir()
+	open := func(sync string) (*nt.Node, error) {
+		o, _, err := config.Load(config.Input{Args: []string{
+			"--data-dir=" + dir, "--sync=" + sync, "--listen-peer-urls=" + nt.FreeURL(t),
+			"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
+		}})
+		kt.OK(t, err)
+		return nt.Open(t.Context(), o, slog.New(slog.DiscardHandler))
+	}
+	says := func(text string, args ...string) {
+		t.Helper()
+		if o := run(t, nil, args...); !strings.Contains(o.stdout+o.stderr, text) {
+			t.Errorf("%v does not say %q: %+v", args, text, o)
+		}
+	}
+	n := nt.Must[*nt.Node](t)(open("relaxed"))
+	stop := nt.Run(t, n)
+	nt.AwaitReady(t, n)
+	says("has --sync=relaxed", "status", "--endpoints="+n.Address())
+	_, err := nt.ClientAs(t, "", n.Address()).MemberAddAsLearner(t.Context(), []string{nt.FreeURL(t)})
+	kt.Fails(t, err, "--sync=relaxed")
+	kt.OK(t, os.CopyFS(crashed, os.DirFS(dir)))
+	stop()
+
+	kt.Equal(t, schemaOf(t, dir), 3)
+	kt.Equal(t, schemaOf(t, crashed), 4)
+	says("did not stop cleanly", "downgrade", "--data-dir="+crashed)
+	says("did not stop cleanly", "migrate", "--from="+crashed, "--to=dir:"+filepath.Join(t.TempDir(), "new"))
+	kt.Equal(t, run(t, nil, "check", "--data-dir="+crashed).code, 0)
+
+	n = nt.Must[*nt.Node](t)(open("strict"))
+	stop = nt.Run(t, n)
+	nt.AwaitReady(t, n)
+	_, err = nt.ClientAs(t, "", n.Address()).MemberAddAsLearner(t.Context(), []string{nt.FreeURL(t)})
+	kt.OK(t, err)
+	stop()
+	_, err = open("relaxed")
+	kt.Fails(t, err, "belongs to a cluster")
+}
