@@ -135,4 +135,4 @@ func volumeOf(dir string) (volume, error) {
 }
 
 // unit returns the size of the blocks that Statfs counts. Bsize is only the preferred I/O size, up to 1 MiB on NFS.
-func unit(fs *unix.Statfs_t) int64 { return cmp.Or(fs.Frsize, fs.Bsize) }
+func unit(fs *unix.Statfs_t) int64 { return int64(cmp.Or(fs.Frsize, fs.Bsize)) }

@@ -96,9 +96,9 @@ func TestPlaces(t *testing.T) {
 
 // TestStatfsBlockSize checks that the block size is Statfs_t.Frsize, or Bsize if Frsize is 0.
 func TestStatfsBlockSize(t *testing.T) {
-	for _, c := range []struct{ fragment, block, want int64 }{{4096, 1 << 20, 4096}, {0, 512, 512}} {
-		if got := unit(&unix.Statfs_t{Frsize: c.fragment, Bsize: c.block}); got != c.want {
-			t.Errorf("%+v: got unit %d", c, got)
+	for want, fs := range map[int64]unix.Statfs_t{4096: {Frsize: 4096, Bsize: 1 << 20}, 512: {Bsize: 512}} {
+		if got := unit(&fs); got != want {
+			t.Errorf("got unit %d, want %d", got, want)
 		}
 	}
 }

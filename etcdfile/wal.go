@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -143,7 +144,7 @@ func (r *walReader) records(in io.Reader, left int64) error {
 		if length>>63 == 1 {
 			padding = int64(length >> 56 & 7)
 		}
-		if left -= 8; size > left-padding {
+		if left -= 8; size > min(left, math.MaxInt)-padding {
 			return io.ErrUnexpectedEOF
 		}
 		left -= size + padding

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math/bits"
 	"os"
 	"path/filepath"
 
@@ -31,6 +32,14 @@ const (
 	emptyBytes = 64 << 10
 )
 
+// The limits of a Writer on a 32-bit processor.
+const (
+	// bbolt maps the whole file. The next size of its mapping is 2 GiB, for which a process seldom has room.
+	maxFile32 = 1 << 30
+	// bbolt panics at a page of 256 MiB, and keeps several rows in a page however large they are.
+	maxRow32 = 32 << 20
+)
+
 // EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. The estimate is always too high.
 // For tiny rows it is up to three times the real size.
 //
@@ -46,6 +55,7 @@ func EstimateSize(rows, bytes int64) int64 {
 }
 
 // Writer writes a database file. It holds only one batch of rows in memory.
+// On a 32-bit processor it refuses a file of more than about 1 GiB, and a row of more than 32 MiB.
 type Writer struct {
 	path string
 	db   *bbolt.DB
@@ -85,6 +95,9 @@ func Create(path string) (*Writer, error) {
 		}
 		return nil, err
 	}
+	if bits.UintSize == 32 {
+		db.MaxSize = maxFile32
+	}
 	return &Writer{path: path, db: db, arena: make([]byte, 0, batchBytes)}, nil
 }
 
@@ -107,6 +120,9 @@ func (w *Writer) Add(row Row) error {
 
 // put writes into a bucket. It does not retain key or value.
 func (w *Writer) put(bucket string, key, value []byte) error {
+	if bits.UintSize == 32 && len(value) > maxRow32 {
+		return w.fail(errTooLarge32)
+	}
 	if w.rows == batchRows || w.rows > 0 && len(w.arena)+len(value) > cap(w.arena) {
 		if err := w.commit(); err != nil {
 			return err
@@ -182,6 +198,9 @@ func rollback(tx *bbolt.Tx) error {
 }
 
 func (w *Writer) fail(err error) error {
+	if errors.Is(err, bbolterrors.ErrMaxSizeReached) {
+		err = errTooLarge32
+	}
 	if !errors.Is(err, ErrRow) && !errors.Is(err, ErrMeta) {
 		err = fmt.Errorf("etcdfile: write %s: %w", w.path, err)
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math/bits"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -320,5 +321,25 @@ func TestEstimateSize(t *testing.T) {
 				t.Errorf("%d rows with %d bytes: file size %d, estimate %d", c.rows, bytes, info.Size(), needs)
 			}
 		})
+	}
+}
+
+func TestLimitsOf32Bits(t *testing.T) {
+	refuses := func(w *Writer, path string, size int) {
+		t.Helper()
+		if err := errors.Join(w.Add(put(t, 5, 0, "a", make([]byte, size))), w.Finish(new(Meta))); !errors.Is(err, errTooLarge32) {
+			t.Errorf("a value of %d bytes: got %v, want errTooLarge32", size, err)
+		}
+		gone(t, w, path)
+	}
+	w, path := create(t)
+	if limited := w.db.MaxSize > 0; limited != (bits.UintSize == 32) {
+		t.Errorf("the limit on %d bits is %d", bits.UintSize, w.db.MaxSize)
+	}
+	w.db.MaxSize = 1 << 20
+	refuses(w, path, 2<<20)
+	if bits.UintSize == 32 {
+		w, path = create(t)
+		refuses(w, path, maxRow32)
 	}
 }

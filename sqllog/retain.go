@@ -1,6 +1,7 @@
 package sqllog
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -150,7 +151,7 @@ func (r *retention) loadTimes(ctx context.Context, s *Store) error {
 			return err
 		}
 	}
-	slices.SortFunc(t.stamps, func(a, b stamp) int { return int(a.position - b.position) })
+	slices.SortFunc(t.stamps, func(a, b stamp) int { return cmp.Compare(a.position, b.position) })
 	r.begin(t.stamps)
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 	"sort"
 	"sync"
@@ -163,7 +164,7 @@ func (h *Hub) sum(of func(*Stream) int) (sum int) {
 	streams := slices.Collect(maps.Keys(h.streams))
 	h.mu.Unlock()
 	for _, s := range streams {
-		sum += of(s)
+		sum += min(of(s), math.MaxInt-sum) // shared events can add up to more than a 32-bit int holds
 	}
 	return sum
 }

@@ -3,6 +3,7 @@ package watch
 import (
 	"context"
 	"errors"
+	"math"
 )
 
 // queued is an item of a stream's queue: either a response, or a watcher with pending events.
@@ -28,7 +29,7 @@ func (s *Stream) enqueue(w *watcher, events []*Event, header int64) bool {
 	}
 	for _, e := range events {
 		if s.bytes += e.cost(); w.PrevKV {
-			s.prevBytes += int(e.Prev.Size)
+			s.prevBytes += int64(e.Prev.Size)
 		}
 	}
 	s.hub.stats.Events += int64(len(events))
@@ -70,7 +71,7 @@ func (s *Stream) pending() (events int) {
 func (s *Stream) unsent() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.bytes + s.prevBytes + int(s.taken.Load())
+	return int(min(int64(s.bytes)+s.prevBytes+s.taken.Load(), math.MaxInt))
 }
 
 // drop discards a watcher's pending events. s.mu must be held.
@@ -157,7 +158,7 @@ func (s *Stream) drain() ([]Response, error) {
 		}
 	}
 	clear(s.queue)
-	s.taken.Store(int64(s.bytes + s.prevBytes))
+	s.taken.Store(int64(s.bytes) + s.prevBytes)
 	s.queue, s.bytes, s.prevBytes = s.queue[:0], 0, 0
 	signal(s.drained)
 	if s.starved {

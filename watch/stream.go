@@ -97,7 +97,7 @@ type Stream struct {
 	nextID        int64
 	queue         []queued
 	bytes         int   // size of the pending events
-	prevBytes     int   // size of the previous values that were due since the last drain
+	prevBytes     int64 // size of the previous values that were due since the last drain
 	sent          int64 // the highest revision in a response that confirmed a new watcher or carried events
 	starved       bool  // events were not queued because the stream was full
 	progress      bool  // the client's progress request is not answered yet

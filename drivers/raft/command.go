@@ -3,6 +3,7 @@ package raft
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -80,7 +81,7 @@ func decodeCommand(data []byte) (command, error) {
 }
 
 // maxPart caps a decoded length, so that it cannot overflow an int. Every valid Entry.Meta and Entry.Value is shorter.
-const maxPart = 1 << 40
+const maxPart = math.MaxInt
 
 type decoder struct {
 	rest []byte

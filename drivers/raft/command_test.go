@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"encoding/binary"
 	"errors"
 	"log/slog"
 	"testing"
@@ -32,5 +33,16 @@ func TestRaftCopiesProposals(t *testing.T) {
 	clear(buffer)
 	if entries := rn.Ready().Entries; string(entries[len(entries)-1].Data) != "command" {
 		t.Fatal("Raft keeps the caller's buffer: remove commandBuffers")
+	}
+}
+
+// A length must not lose its high bits, or become negative, in an int.
+func TestCommandWithHugeLength(t *testing.T) {
+	empty := appendCommand(nil, drivers.End{}, &drivers.Batch{Entries: []drivers.Entry{{Kind: 1}}})
+	for _, length := range []uint64{1 << 31, 1 << 32, 1 << 63} {
+		data := binary.AppendUvarint(empty[:len(empty)-1], length) // the last byte is the value's length
+		if _, err := decodeCommand(data); !errors.Is(err, drivers.ErrCorrupt) {
+			t.Errorf("length %d: got %v, want ErrCorrupt", length, err)
+		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io/fs"
+	"math"
 	"os"
 )
 
@@ -167,7 +168,7 @@ func (p *pageFile) record(cell []byte) (r record, ok bool) {
 		}
 		r.size += 4
 	}
-	if r.size += int(local); a == 0 || b == 0 || length < 0 || length > 1<<31 || r.size > len(cell) {
+	if r.size += int(local); a == 0 || b == 0 || length < 0 || length > math.MaxInt32 || r.size > len(cell) {
 		return r, false
 	}
 	payload := cell[a+b : a+b+int(local) : a+b+int(local)]

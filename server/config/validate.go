@@ -201,7 +201,7 @@ func (o *Options) validateRaft() error {
 		return fmt.Errorf("--heartbeat-interval must be >0 (set to %dms)", o.HeartbeatInterval)
 	case o.ElectionTimeout == 0:
 		return fmt.Errorf("--election-timeout must be >0 (set to %dms)", o.ElectionTimeout)
-	case 5*o.HeartbeatInterval > o.ElectionTimeout:
+	case o.HeartbeatInterval > o.ElectionTimeout/5:
 		return fmt.Errorf("--election-timeout[%vms] should be at least as 5 times as --heartbeat-interval[%vms]", o.ElectionTimeout, o.HeartbeatInterval)
 	case o.ElectionTimeout > maxElectionTimeout:
 		return fmt.Errorf("--election-timeout[%vms] is too long, and should be set less than %vms", o.ElectionTimeout, maxElectionTimeout)

@@ -211,6 +211,7 @@ func New(opts Options) *Server {
 	s := &Server{opts: opts, idleCheck: snapshotIdleCheck, passwords: newPasswords()}
 	s.sending = cmp.Or(opts.SnapshotSlots, make(chan struct{}, maxSnapshots))
 	s.passwords.turns = cmp.Or(opts.HashingSlots, s.passwords.turns)
+	s.opts.MaxRequestBytes = min(opts.MaxRequestBytes, math.MaxInt-grpcOverhead)
 	s.opts.LeaderFinder = cmp.Or(opts.LeaderFinder, opts.Lead)
 	s.opts.Logger = cmp.Or(opts.Logger, slog.Default())
 	s.opts.Quotas = cmp.Or(opts.Quotas, new(quota.Guard))

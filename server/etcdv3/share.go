@@ -110,7 +110,7 @@ func (s *Server) scanCost(req any) (cost time.Duration) {
 	case *pb.HashRequest, *pb.HashKVRequest:
 		return time.Duration(ix.Keys()) * valueCost
 	case *pb.TxnRequest:
-		if operations(r) > int64(3*s.opts.MaxTxnOps) {
+		if operations(r) > 3*int64(s.opts.MaxTxnOps) {
 			return time.Duration(operations(r)) * valueCost // counting the keys of so many ranges would itself take long
 		}
 		for _, c := range r.GetCompare() {

@@ -52,7 +52,7 @@ func (s *shared) begin(h header, fields []hpack.HeaderField) error {
 		return s.reply(resetFrame(h.stream, http2.ErrCodeProtocol))
 	}
 	s.mu.Lock()
-	busy := len(s.requests) >= int(s.o.maxRequests) || s.draining || h.stream > s.last
+	busy := uint32(len(s.requests)) >= s.o.maxRequests || s.draining || h.stream > s.last
 	if !busy {
 		r.window = s.initial
 		s.requests[h.stream] = r

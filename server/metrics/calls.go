@@ -209,7 +209,7 @@ func codeOf(err error) codes.Code {
 	} else {
 		code = status.FromContextError(err).Code()
 	}
-	if int(code) >= codeCount {
+	if code >= codes.Code(codeCount) {
 		return codes.Unknown
 	}
 	return code

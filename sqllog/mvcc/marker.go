@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -44,7 +45,7 @@ func (b *Builder) compactMarkers(rev int64) {
 
 // lastMarker returns the index of the last marker up to rev, or -1.
 func lastMarker(markers []marker, rev int64) int {
-	n, _ := slices.BinarySearchFunc(markers, rev+1, func(m marker, rev int64) int { return int(m.rev - rev) })
+	n, _ := slices.BinarySearchFunc(markers, rev+1, func(m marker, rev int64) int { return cmp.Compare(m.rev, rev) })
 	return n - 1
 }
 

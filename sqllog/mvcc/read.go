@@ -270,12 +270,14 @@ func (sel *Selection) encode(buf []byte, i int, value func(i int, slot []byte)) 
 func (sel *Selection) Size(limit int) (size int) {
 	for i := range sel.items {
 		it := &sel.items[i]
-		if size += len(it.key) + 48; !sel.r.KeysOnly {
-			size += int(it.v.Size)
+		n := len(it.key) + 48
+		if !sel.r.KeysOnly {
+			n += int(it.v.Size)
 		}
-		if size >= limit {
+		if n >= limit-size {
 			return limit
 		}
+		size += n
 	}
 	return size
 }
@@ -431,7 +433,7 @@ func nextChunk(keys int64, size, want int) int64 {
 	switch {
 	case size < want/2:
 		return keys * 2
-	case size > want*2:
+	case size-want > want:
 		return max(keys/2, 1)
 	}
 	return keys

@@ -63,7 +63,7 @@ func Open(value []byte) Object { return open(value, maxInflated) }
 
 // Peek is like Open, for the path of a write. It leaves a Dense value unread, so that a small request cannot cause much work (K2).
 func Peek(value []byte) Object {
-	if size, _ := frameBody(value); size <= maxInflated && int(size) > max(alwaysInflated, maxRatio*len(value)) {
+	if size, _ := frameBody(value); size <= maxInflated && int64(size) > max(alwaysInflated, maxRatio*int64(len(value))) {
 		return Object{Form: Dense}
 	}
 	return Open(value)

@@ -70,7 +70,7 @@ func checkPeer(c *net.UnixConn, name string) error {
 	}
 	return control(raw, func(fd int) error {
 		peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
-		if err == nil && strconv.Itoa(int(peer.Uid)) != want.Uid {
+		if err == nil && strconv.FormatUint(uint64(peer.Uid), 10) != want.Uid {
 			return fmt.Errorf("the database runs as the user %d, not as %s", peer.Uid, name)
 		}
 		return err

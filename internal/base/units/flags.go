@@ -50,7 +50,7 @@ func (s size[T]) String() string {
 
 func (s size[T]) Set(text string) error {
 	n, err := ParseSize(text)
-	if err != nil || n < 0 && T(n) > 0 {
+	if err != nil || n < 0 && T(n) > 0 || int64(T(n)) != n {
 		return errParse
 	}
 	*s.p = T(n)

@@ -57,8 +57,8 @@ func (p *process) readUser() error {
 	for line := range strings.Lines(string(status)) {
 		name, values, _ := strings.Cut(line, ":")
 		for value := range strings.FieldsSeq(values) {
-			if n, err := strconv.Atoi(value); err == nil {
-				numbers[name] = append(numbers[name], n)
+			if n, err := strconv.ParseInt(value, 10, 64); err == nil {
+				numbers[name] = append(numbers[name], int(n)) // on 32 bits a high user ID wraps, as in os.Getuid
 			}
 		}
 	}

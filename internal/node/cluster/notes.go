@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -126,7 +127,7 @@ func (m *manager) learnForks(survey selfmanage.Survey) {
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *peerspb.Fork) int { return int(a.Removals[0].Position - b.Removals[0].Position) })
+	slices.SortStableFunc(all, func(a, b *peerspb.Fork) int { return cmp.Compare(a.Removals[0].Position, b.Removals[0].Position) })
 	if all = lastOf(all, maxForks); slices.Equal(all, known) {
 		return
 	}

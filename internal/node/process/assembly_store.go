@@ -3,6 +3,7 @@ package process
 import (
 	"cmp"
 	"context"
+	"math"
 	"os"
 	"slices"
 	"time"
@@ -33,8 +34,9 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		Log: a.log, Group: a.group, Logger: a.logger, Conditions: a.conditions, Shared: shared, Machine: f.Machine,
 		Limits: store.Limits{
 			Timeout: f.RequestTimeout(), MinLeaseTTL: minLeaseTTL(*f), QuotaBytes: f.QuotaBackendBytes,
-			MaxTxnOps: int(f.MaxTxnOps), MaxRequestBytes: int(f.MaxRequestBytes), MaxConcurrentStreams: f.MaxConcurrentStreams,
-			MaxLearners: f.MaxLearners, StrictReconfigCheck: f.StrictReconfigCheck,
+			MaxTxnOps: int(min(f.MaxTxnOps, math.MaxInt)), MaxRequestBytes: int(min(f.MaxRequestBytes, math.MaxInt)),
+			MaxConcurrentStreams: f.MaxConcurrentStreams,
+			MaxLearners:          f.MaxLearners, StrictReconfigCheck: f.StrictReconfigCheck,
 			CannotGrow: f.InMemory() || f.Relaxed() || len(f.ListenPeerURLs) == 0 && hasFiles(f),
 		},
 		History: store.History{
@@ -120,7 +122,7 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 		server:          serverOptionsOf(&a.opts, a.host),
 		web:             a.webOptions(o.Shared.Answers),
 		enableGateway:   a.opts.EnableGRPCGateway,
-		maxRequestBytes: int(a.opts.MaxRequestBytes),
+		maxRequestBytes: int(min(a.opts.MaxRequestBytes, math.MaxInt)),
 		bugReport:       a.bugReport(&o),
 	}
 	if a.schedule != nil {

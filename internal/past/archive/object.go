@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"math/rand/v2"
 
 	"github.com/cespare/xxhash/v2"
@@ -20,7 +21,8 @@ const ObjectBytes = 16 << 20
 
 const (
 	// maxBlockBytes limits a block, stored or decoded. A piece ends only between batches, and a request may have 2 GiB.
-	maxBlockBytes = 3 << 30
+	// On 32 bits a block must also fit into a slice.
+	maxBlockBytes = min(3<<30, math.MaxInt-slack)
 	// maxPieces limits the pieces of one object.
 	maxPieces = 1 << 16
 	// tableRead covers the table of the largest object that a server merges.

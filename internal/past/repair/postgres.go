@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,7 +50,7 @@ func Datastore(ctx context.Context, where config.Options, o Options) (r Report, 
 	if err != nil {
 		return r, err
 	}
-	for _, c := range slices.SortedFunc(maps.Values(bad), func(a, b mvcc.Event) int { return int(a.Position - b.Position) }) {
+	for _, c := range slices.SortedFunc(maps.Values(bad), func(a, b mvcc.Event) int { return cmp.Compare(a.Position, b.Position) }) {
 		item := Item{Outcome: Damaged, Key: c.Key, Revision: c.Main, Text: fmt.Sprintf("the value of revision %d is damaged", c.Main)}
 		if _, ok := slices.BinarySearch(mended, c.Position); ok {
 			item.Outcome, item.Text = Mended, fmt.Sprintf("the value of revision %d is taken from the %s", c.Main, o.noun())

@@ -4,7 +4,7 @@
 // The VFS also hides the database's rollback journal from SQLite: see fs_access.
 package memwal
 
-// #cgo CFLAGS: -std=gnu99 -O2
+// #cgo CFLAGS: -std=gnu99 -O2 -D_FILE_OFFSET_BITS=64
 // #cgo LDFLAGS: -lpthread
 // #include <stdlib.h>
 // #include "memwal.h"

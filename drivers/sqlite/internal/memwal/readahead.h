@@ -6,6 +6,8 @@
 
 #include "sqliteabi.h"
 
+_Static_assert(sizeof(off_t) == 8, "a database may be larger than 2 GiB");
+
 enum {
 	WINDOW = 32 << 10,
 	WINDOWS = 8,

@@ -148,8 +148,8 @@ func (h History) givesWay(r relation, rival *peerspb.State, s Survey, peers Peer
 	sides := h.sides(rival, s, peers)
 	winner := nobody
 	// Spares belong to no side. So if no side has a majority of the whole list, only the wanted peers count.
-	for _, n := range []int{len(peers), int(max(h.Wanted, rival.Wanted)), int(min(h.Wanted, rival.Wanted))} {
-		winner = cmp.Or(winner, majority(sides[:min(n, len(sides))]))
+	for _, n := range []uint32{uint32(len(peers)), max(h.Wanted, rival.Wanted), min(h.Wanted, rival.Wanted)} {
+		winner = cmp.Or(winner, majority(sides[:min(n, uint32(len(sides)))]))
 	}
 	switch {
 	case h.Leader != 0:
