@@ -111,7 +111,7 @@ docs: tools ## Regenerate the pages of flags, commands and conditions.
 	$(GO) test -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
 	$(GO) test -count=1 -run '^TestManualHasEachCondition$$' ./internal/base/condition -write
 
-ARCHES ?= amd64 arm64
+ARCHES ?= amd64 arm64 armv7 riscv64
 IMAGE  ?= keelson/etcd:latest
 
 # -vet=off: make lint runs vet. The vet of go test would analyze all dependencies once more.
@@ -170,7 +170,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -521,9 +521,28 @@ $(BIN)/containerd $(BIN)/ctr: test/tools/unpack
 $(BIN)/umoci: test/tools/unpack
 	test/tools/unpack umoci $@ https://github.com/opencontainers/umoci/releases
 
+CROSS ?= $(firstword $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES)))
+
 .PHONY: test-release-cross
-test-release-cross: tools ## Check that the release and its archive build for the other architecture.
-	GO=$(GO) deploy/tools/release $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES))
+test-release-cross: tools ## Check that the release and its archive build for one other architecture. CROSS names it.
+	GO=$(GO) deploy/tools/release $(CROSS)
+
+# The default has 32 bits, and so differs most from the processors of the other suites.
+EMULATED ?= armv7
+EMULATED_PACKAGES := ./sqllog/mvcc ./etcdfile ./drivers/raft
+EMULATED_TESTS    := ^Test(LastMarkerFarApart|LimitsOf32Bits|CommandWithHugeLength|RoundTrip)$$
+
+.PHONY: test-emulated compile-emulated emulator
+test-emulated: compile-emulated ## Move a store to armv7 and back, and test the limits of 32 bits, under qemu-user. EMULATED="armv7 riscv64" tests both.
+	$(GO) test $(TEST_FLAGS) -v ./test/emulated -arches "$(EMULATED)"
+	for arch in $(EMULATED); do GO=$(GO) test/tools/cross $$arch test -short $(TEST_FLAGS) -run '$(EMULATED_TESTS)' $(EMULATED_PACKAGES) || exit; done
+compile-emulated: build emulator ## Compile the server and some tests for EMULATED ahead of test-emulated.
+	for arch in $(EMULATED); do \
+		GO=$(GO) test/tools/cross $$arch build -o $(BIN)/keelson-$$arch ./cmd/keelson && \
+		GO=$(GO) test/tools/cross $$arch test -c -vet=off -o /dev/null $(EMULATED_PACKAGES) || exit; \
+	done
+emulator: ## Install qemu-user and the C compilers for EMULATED, if they are missing.
+	@for arch in $(EMULATED); do .ci/packages $$arch || exit; done
 
 .PHONY: clean
 clean: ## Remove .build. Data under default.etcd stays.

@@ -51,16 +51,17 @@ func TestImageArchive(t *testing.T) {
 	const name = fakeRepository + ":" + fakeVersion
 	load := ctr + " images import --all-platforms --no-unpack "
 	shell(t, out, load+fakeImage)
-	contains(t, shell(t, out, ctr+" images list"), "\n"+name+" ", " linux/amd64,linux/arm64 ")
+	contains(t, shell(t, out, ctr+" images list"), "\n"+name+" ", " linux/amd64,linux/arm/v7,linux/arm64,linux/riscv64 ")
 
 	// Without the file oci-layout, containerd reads the archive as Docker does.
 	shell(t, out, "cp "+fakeImage+" docker.tar && tar --delete -f docker.tar oci-layout index.json && "+load+"docker.tar")
-	for _, arch := range []string{"amd64", "arm64"} {
-		contains(t, shell(t, out, ctr+" images list name=="+name+"-"+arch), " linux/"+arch+" ")
+	for _, arch := range []string{"amd64", "arm64", "armv7", "riscv64"} {
+		platform := "linux/" + strings.Replace(arch, "v7", "/v7", 1)
+		contains(t, shell(t, out, ctr+" images list name=="+name+"-"+arch), " "+platform+" ")
 		// Each architecture has its own programs.
-		shell(t, out, fmt.Sprintf("%s images export --platform linux/%s %[2]s.tar %s && mkdir %[2]s && tar -xf %[2]s.tar -C %[2]s", ctr, arch, name))
+		shell(t, out, fmt.Sprintf("%s images export --platform %s %s.tar %s && mkdir %[3]s && tar -xf %[3]s.tar -C %[3]s", ctr, platform, arch, name))
 		layer := shell(t, out, `grep -o '"Layers":\["[^"]*' `+arch+`/manifest.json | cut -d'"' -f4`)
-		contains(t, shell(t, out, "tar -xzOf "+arch+"/"+strings.TrimSpace(layer)+" ./usr/local/bin/keelson"), "keelson "+arch)
+		contains(t, shell(t, out, "tar -xzOf "+arch+"/"+strings.TrimSpace(layer)+" ./usr/local/bin/keelson"), "keelson "+strings.TrimSuffix(arch, "v7")+"\n")
 	}
 }
 

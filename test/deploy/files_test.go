@@ -41,7 +41,8 @@ func shell(t *testing.T, dir, script string) string {
 func fakeClone(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	release := "#!/bin/sh\nexport GO=$PWD/go CC_amd64=true CC_arm64=true CA_CERTIFICATES=$PWD/README.md\nexec deploy/tools/release \"$@\"\n"
+	release := "#!/bin/sh\nexport GO=$PWD/go CC_amd64=true CC_arm64=true CC_armv7=true CC_riscv64=true CA_CERTIFICATES=$PWD/README.md\n" +
+		"exec deploy/tools/release \"$@\"\n"
 	for name, text := range map[string]string{"go": fakeGo, "release": release, "README.md": "text\n", ".gitignore": ".build\n"} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700); err != nil {
 			t.Fatal(err)
@@ -74,10 +75,11 @@ func TestReleaseFiles(t *testing.T) {
 	clone := fakeClone(t)
 	out := fakeRelease(t, clone)
 	want := fakeChart + ": OK\n" + fakeImage + ": OK\n"
-	for _, arch := range []string{"amd64", "arm64"} {
+	for _, arch := range []string{"amd64", "arm64", "armv7", "riscv64"} {
 		name := "keelson-" + fakeVersion + "-linux-" + arch
 		want += name + ".modules.txt: OK\n" + name + ".tar.gz: OK\n"
-		contains(t, shell(t, out, "cat "+name+".modules.txt"), "keelson "+arch, "keelson-kube "+arch, "etcdctl "+arch, "etcdutl "+arch)
+		built := strings.TrimSuffix(arch, "v7") + "\n"
+		contains(t, shell(t, out, "cat "+name+".modules.txt"), "keelson "+built, "keelson-kube "+built, "etcdctl "+built, "etcdutl "+built)
 	}
 	if got := shell(t, out, "LC_ALL=C sha256sum -c SHA256SUMS"); got != want {
 		t.Errorf("the checksums cover\n%swant\n%s", got, want)

@@ -85,6 +85,9 @@ func intercept(t *testing.T, handlers map[uint32]handler) {
 	}
 	program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_NEW_LISTENER, uintptr(unsafe.Pointer(program)))
+	if errno == unix.ENOSYS && os.Getenv("EMULATED_PROGRAM") != "" { // set by test/tools/qemu
+		t.Skip("qemu-user has no seccomp")
+	}
 	if errno != 0 {
 		t.Fatalf("seccomp: %v", errno)
 	}
