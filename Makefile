@@ -170,7 +170,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -372,7 +372,13 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 
 .PHONY: test-control-plane
 test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a Kubernetes control plane with kill -9: one server, two on Postgres, three with Raft. Also tests kubeadm joins, migration from and to kine, two clusters on one server, continuous backup, and envtest. Ten minutes.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)' ./cluster ./envtest
+	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)' ./cluster ./envtest
+
+FLASH := ^TestFlash$$
+
+.PHONY: test-flash
+test-flash: build kube-components ## Stall the disk under a control plane with --sync=relaxed for a minute, and then cut its power. Needs root and loop devices.
+	cd test/kube && $(GO) test $(TEST_FLAGS) -v -run '$(FLASH)' ./cluster
 
 .PHONY: test-host
 test-host: build postgres ## Show that no credential of a hosted store reaches another. Check histories on 20 stores while hosts and Postgres fail.
@@ -470,9 +476,9 @@ $(BIN)/promtool:
 	test/tools/unpack prometheus $@ https://prometheus.io/download/
 
 .PHONY: bench
-bench: build peers postgres kube-components released ## Benchmark keelson against etcd and kine. About an hour. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components released ## Benchmark keelson against etcd and kine. About 70 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -o $(BIN)/bench .
-	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench
+	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench ./cmd/flash-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)
 
 # The Kubernetes components are built from the module k8s.io/kubernetes. The first build takes minutes; later builds are cached.

@@ -12,9 +12,9 @@
 //
 // The binary's size and anonymous memory are reported, and have no floor.
 //
-// There are nine tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
-// the cost of durable writes, startup with an empty store, objects of real size, and continuous backup. Each has its own servers, loads
-// and floors. The last one has a page of its own, docs/backup-benchmarks.md.
+// There are eleven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
+// the cost of durable writes, startup with an empty store, objects of real size, continuous backup, a host, and the wear of flash.
+// Each has its own servers, loads and floors. Continuous backup and the host have pages of their own. The table "flash" needs root.
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.

@@ -45,6 +45,10 @@ func run(ctx context.Context, args []string) error {
 	var sessions []*session
 	for _, t := range opts.tables { // check the prerequisites of all tables before the long runs start
 		s, err := newSession(ctx, opts, t, log)
+		if errors.Is(err, errCannotRun) && len(opts.tables) > 1 {
+			log.Warn("a table is left out", "error", err)
+			continue
+		}
 		if err != nil {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/keelson-io/keelson/test/bench/load"
 	"github.com/keelson-io/keelson/test/bench/report"
@@ -25,6 +26,8 @@ type options struct {
 	rounds int
 	// scale multiplies durations and numbers of keys.
 	scale float64
+	// flashTime is how long the table "flash" counts writes.
+	flashTime time.Duration
 	// connections is how many connections the clients of a load share.
 	connections int
 	// profile is the directory for the servers' CPU profiles. Empty: no profiles.
@@ -45,12 +48,13 @@ func parse(args []string) (options, error) {
 	var o options
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.StringVar(&o.root, "root", ".", "the repository's root")
-	flags.IntVar(&o.rounds, "rounds", 0, "how often each load runs on each server (default 3, and 1 in the tables large, kube, backup and host)")
+	flags.IntVar(&o.rounds, "rounds", 0, "how often each load runs on each server (default 3, and 1 in the tables large, kube, backup, host and flash)")
 	all := flags.Bool("all", false, "also run the loads and servers that the page does not show")
 	flags.Float64Var(&o.scale, "scale", 1, "multiplies durations and numbers of keys, for a quick look")
+	flags.DurationVar(&o.flashTime, "flash-time", load.FlashTime, "how long the table flash counts writes")
 	flags.IntVar(&o.connections, "connections", load.Connections, "how many connections the clients of a load share")
 	flags.StringVar(&o.profile, "profile", "", "directory for CPU profiles of etcd and keelson during each load")
-	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk, start, objects, backup and host (default all)")
+	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk, start, objects, backup, host and flash (default all)")
 	keelson := flags.String("keelson", "", "another executable than .build/bin/keelson to measure as Keelson")
 	against := flags.String("against", "", "a second keelson executable: compare Keelson with it, and with no other server")
 	only := flags.String("only", "", "comma-separated loads (default those of the page)")
@@ -62,6 +66,9 @@ func parse(args []string) (options, error) {
 	flags.Visit(func(f *flag.Flag) { noRounds = noRounds || f.Name == "rounds" && o.rounds < 1 })
 	if flags.NArg() > 0 || noRounds || o.scale <= 0 || o.connections < 1 {
 		return o, fmt.Errorf("%w: no arguments, at least one round and one connection, and a scale above 0", errUsage)
+	}
+	if o.flashTime <= 0 || o.flashTime > load.MaxFlashTime {
+		return o, fmt.Errorf("%w: -flash-time must be above 0, and at most %v", errUsage, load.MaxFlashTime)
 	}
 	var err error
 	if o.root, err = filepath.Abs(o.root); err != nil {
@@ -100,7 +107,7 @@ func parse(args []string) (options, error) {
 	}
 	tooFew := slices.ContainsFunc(o.tables, func(t report.Table) bool { return o.roundsOf(t) < t.Rounds() })
 	o.complete = *only == "" && *servers == "" && o.scale == 1 && !tooFew && o.profile == "" &&
-		o.connections == load.Connections && *keelson == "" && *against == ""
+		o.connections == load.Connections && o.flashTime == load.FlashTime && *keelson == "" && *against == ""
 	return o, nil
 }
 

@@ -10,7 +10,7 @@ import (
 
 func TestParse(t *testing.T) {
 	o, err := parse([]string{"-all"})
-	if err != nil || !o.complete || len(o.tables) != 10 ||
+	if err != nil || !o.complete || len(o.tables) != 11 ||
 		len(o.tables[0].Loads) != len(load.All()) || len(o.tables[0].Servers) != 5 ||
 		len(o.tables[1].Loads) != len(load.Postgres()) || len(o.tables[1].Servers) != 4 ||
 		len(o.tables[2].Loads) != len(load.Raft()) || len(o.tables[2].Servers) != 3 ||
@@ -25,7 +25,7 @@ func TestParse(t *testing.T) {
 		chosen(o) != "raft: create-100 create-100-all create-1 get-100 get-100-follower watch-10 failover on etcd-raft keelson-raft; kube: kube-pods on etcd keelson;" {
 		t.Errorf("without -all: %s, %v, want what the page shows", chosen(o), err)
 	}
-	for _, args := range [][]string{{"-scale=0.1"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}, {"-against=other"}} {
+	for _, args := range [][]string{{"-scale=0.1"}, {"-flash-time=2h"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}, {"-against=other"}} {
 		if o, err := parse(args); err != nil || o.complete {
 			t.Errorf("%v: whole %v, %v, want a part", args, o.complete, err)
 		}
@@ -50,7 +50,7 @@ func TestParse(t *testing.T) {
 	if o, err := parse([]string{"-table=postgres"}); err != nil || !o.complete || len(o.tables) != 1 {
 		t.Errorf("one table: %+v, %v, want all of it", o, err)
 	}
-	for _, args := range [][]string{{"-only=none"}, {"-servers=etcd,"}, {"-rounds=0"}, {"-scale=0"}, {"-connections=0"}, {"more"},
+	for _, args := range [][]string{{"-only=none"}, {"-servers=etcd,"}, {"-rounds=0"}, {"-scale=0"}, {"-flash-time=0"}, {"-connections=0"}, {"more"},
 		{"-table=mysql"}, {"-table=postgres", "-servers=etcd"}, {"-only=memory", "-servers=kine-postgres"}} {
 		if _, err := parse(args); !errors.Is(err, errUsage) {
 			t.Errorf("%v: %v, want errUsage", args, err)
@@ -73,8 +73,8 @@ func TestKeelsonFlagReplacesBinary(t *testing.T) {
 			}
 		}
 	}
-	if replaced != 16 {
-		t.Errorf("%d servers are replaced, want 16", replaced)
+	if replaced != 18 {
+		t.Errorf("%d servers are replaced, want 18", replaced)
 	}
 }
 

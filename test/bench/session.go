@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sort"
+	"sync"
 	"time"
 
 	"github.com/keelson-io/keelson/test/bench/load"
@@ -17,8 +18,9 @@ import (
 )
 
 var (
-	errNotBuilt = errors.New("a server is not built: make bench builds them all")
-	errFailed   = errors.New("runs of keelson, or of what it is compared with, have failed")
+	errNotBuilt  = errors.New("a server is not built: make bench builds them all")
+	errCannotRun = errors.New("cannot measure the table")
+	errFailed    = errors.New("runs of keelson, or of what it is compared with, have failed")
 )
 
 // session measures one table.
@@ -34,6 +36,11 @@ type session struct {
 }
 
 func newSession(ctx context.Context, opts options, table report.Table, log *slog.Logger) (*session, error) {
+	if table.Check != nil {
+		if err := table.Check(); err != nil {
+			return nil, fmt.Errorf("%w %s: %w", errCannotRun, table.Name, err)
+		}
+	}
 	for _, spec := range table.Servers {
 		if _, err := os.Stat(spec.Binary); err != nil {
 			return nil, fmt.Errorf("%w: %s: %w", errNotBuilt, spec.Name, err)
@@ -109,6 +116,9 @@ func (s *session) shared() string { return filepath.Join(s.data, "shared") }
 // runLoad runs one load on all servers. The order of the servers rotates with each round and run.
 func (s *session) runLoad(ctx context.Context, round int, l load.Load) error {
 	specs := slices.DeleteFunc(slices.Clone(s.table.Servers), func(spec server.Spec) bool { return l.Without[spec.Name] != "" })
+	if l.SideBySide {
+		return s.runSideBySide(ctx, round, l, specs)
+	}
 	runs := map[string][]load.Figures{}
 	for run := range l.Runs(s.opts.scale) {
 		for i := range specs {
@@ -121,9 +131,7 @@ func (s *session) runLoad(ctx context.Context, round int, l load.Load) error {
 				return ctx.Err()
 			}
 			if err != nil {
-				s.log.Error("failed", "round", round+1, "load", l.Name, "server", spec.Name, "error", err)
-				s.results.Failures = append(s.results.Failures,
-					report.Failure{Round: round + 1, Load: l.Name, Server: spec.Name, Error: err.Error()})
+				s.fail(report.Failure{Round: round + 1, Load: l.Name, Server: spec.Name, Error: err.Error()})
 			}
 			runs[spec.Name] = append(runs[spec.Name], figures)
 		}
@@ -134,6 +142,32 @@ func (s *session) runLoad(ctx context.Context, round int, l load.Load) error {
 	return nil
 }
 
+// runSideBySide runs one load on all servers at once.
+func (s *session) runSideBySide(ctx context.Context, round int, l load.Load, specs []server.Spec) error {
+	figures := make([]load.Figures, len(specs))
+	errs := make([]error, len(specs))
+	var runs sync.WaitGroup
+	for i, spec := range specs {
+		runs.Go(func() { figures[i], errs[i] = s.once(ctx, round, spec, l) })
+	}
+	runs.Wait()
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	for i, spec := range specs {
+		if errs[i] != nil {
+			s.fail(report.Failure{Round: round + 1, Load: l.Name, Server: spec.Name, Error: errs[i].Error()})
+		}
+		s.results.Add(l, spec.Name, figures[i])
+	}
+	return nil
+}
+
+func (s *session) fail(f report.Failure) {
+	s.log.Error("failed", "round", f.Round, "load", f.Load, "server", f.Server, "error", f.Error)
+	s.results.Failures = append(s.results.Failures, f)
+}
+
 func (s *session) once(ctx context.Context, round int, spec server.Spec, l load.Load) (load.Figures, error) {
 	dir, err := os.MkdirTemp(s.data, l.Name+"-"+spec.Name+"-")
 	if err != nil {
@@ -142,7 +176,7 @@ func (s *session) once(ctx context.Context, round int, spec server.Spec, l load.
 	defer os.RemoveAll(dir)
 	name := fmt.Sprintf("%s-%s-%d", l.Name, spec.Name, round+1)
 	r := &load.Run{
-		Spec: spec, Scale: s.opts.scale, Connections: s.opts.connections, Values: s.values, Log: s.log,
+		Spec: spec, Scale: s.opts.scale, FlashTime: s.opts.flashTime, Connections: s.opts.connections, Values: s.values, Log: s.log,
 		Dir: dir, Keep: filepath.Join(s.data, "keep-"+l.Name+"-"+spec.Name), Shared: filepath.Join(s.shared(), spec.Name),
 		LogFile: filepath.Join(s.logs, name+".log"),
 	}

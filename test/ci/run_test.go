@@ -125,7 +125,7 @@ func TestSuitesCoverTestAll(t *testing.T) {
 		return string(text)
 	}
 	all := strings.Fields(regexp.MustCompile(`(?m)^test-all: new-seed (.*) ##`).FindStringSubmatch(read("Makefile"))[1])
-	known := []string{"lint-all", "test-shared-long"} // CI lints by itself, and test-shared-long is too long for it
+	known := []string{"lint-all", "test-shared-long", "test-flash"} // CI lints by itself; the others are too long, or need loop devices
 	budget := number(t, regexp.MustCompile(`CI_BUDGET:-(\d+)`).FindStringSubmatch(read(".ci/plan"))[1])
 	for _, row := range regexp.MustCompile(`(?m)^(test\S*)[^|]*\|[^|]*\| *(\w+)`).FindAllStringSubmatch(read(".ci/suites"), -1) {
 		known = append(known, row[1])

@@ -22,11 +22,12 @@ const (
 	Seconds   Unit = "s"
 	Bytes     Unit = "B"
 	Number    Unit = "1"
-	Share     Unit = "%" // stored as a fraction from 0 to 1
+	Share     Unit = "%"       // stored as a fraction from 0 to 1
+	Running   Unit = "running" // 1 if a program runs, and 0 if it has exited
 )
 
 // MoreIsBetter reports whether a higher figure is better.
-func (u Unit) MoreIsBetter() bool { return u == PerSecond || u == Share }
+func (u Unit) MoreIsBetter() bool { return u == PerSecond || u == Share || u == Running }
 
 // Measure describes one quantity that a load measures. A measured value is called a figure.
 type Measure struct {
@@ -53,6 +54,8 @@ type Load struct {
 	Without map[string]string
 	// Shares are the IDs of the measures that apply only if several servers share the data.
 	Shares []string
+	// SideBySide runs the load on all servers at once, and once a round. Its figures must not depend on the processor.
+	SideBySide bool
 	// repeats is the number of runs in a round when Run.Scale is 1. 0 means one run.
 	repeats int
 	// summed makes a round's figure the sum of its runs, instead of their median.

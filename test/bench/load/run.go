@@ -29,6 +29,8 @@ type Run struct {
 	Spec server.Spec
 	// Scale multiplies durations and numbers of keys. 1 is a full run.
 	Scale float64
+	// FlashTime is how long the load "flash" counts writes. 0: the constant FlashTime.
+	FlashTime time.Duration
 	// Ops is normally 0. If it is positive, a load that would run for a fixed time performs this many operations per client instead.
 	Ops int
 	// Connections is how many connections the clients share.

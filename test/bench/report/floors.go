@@ -124,6 +124,17 @@ func hostFloors() []Floor {
 	return floors
 }
 
+func flashFloors() []Floor {
+	const relaxed = server.KeelsonRelaxed
+	return []Floor{
+		{Measure: "flash.bytes", Of: relaxed, Against: server.Kine, Factor: 0.02},
+		{Measure: "flash.flushes", Of: relaxed, Against: server.Kine, Factor: 0.1},
+		{Measure: "flash.kube-apiserver", Of: relaxed, Factor: 1},
+		{Measure: "flash.kube-controller-manager", Of: relaxed, Factor: 1},
+		{Measure: "flash.kube-scheduler", Of: relaxed, Factor: 1},
+	}
+}
+
 func startFloors() []Floor {
 	return []Floor{
 		{Measure: "start.write", Of: server.KeelsonMemory, Factor: 0.05},
@@ -248,6 +259,8 @@ func (f Floor) format(unit load.Unit, title string) string {
 		title = fmt.Sprintf("(%s + %s)", title, amount(f.Margin, unit))
 	}
 	switch {
+	case unit == load.Running:
+		return amount(f.Factor, unit)
 	case f.Against == "":
 		return fmt.Sprintf("%s %s", sign, amount(f.Factor, unit))
 	case f.Factor == 1:

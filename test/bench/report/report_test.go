@@ -203,6 +203,24 @@ func TestRaftMarkdown(t *testing.T) {
 	}
 }
 
+func TestFlashMarkdown(t *testing.T) {
+	tables := Tables("bin", "self")
+	table := tables[slices.IndexFunc(tables, func(t Table) bool { return t.Name == Flash })]
+	r := New(table)
+	r.Add(table.Loads[0], server.Kine, load.Figures{"flash.flushes": 35_000, "flash.kube-apiserver": 1, "flash.kube-scheduler": 0})
+	r.Add(table.Loads[0], server.KeelsonRelaxed, load.Figures{"flash.flushes": 700, "flash.kube-apiserver": 0, "flash.kube-scheduler": 1})
+	got := r.Markdown()
+	for _, want := range []string{
+		"flushes a day | — | 35,000 | — | 700 | 0.02 | ✓ ≤ 0.1 × kine |\n",
+		"kube-apiserver | — | runs | — | exited | — | ✗ runs |\n",
+		"kube-scheduler | — | exited | — | runs | — | ✓ runs |\n",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
+		}
+	}
+}
+
 func TestJudge(t *testing.T) {
 	nan := math.NaN()
 	for _, c := range []struct {

@@ -73,7 +73,8 @@ func (r *Results) line(row Row, servers []server.Spec) string {
 		line += " " + cell(row, s.Name) + " |"
 	}
 	ratio := none
-	if ours, theirs := row.Values[r.Table.Ours], row.Values[r.Table.Reference]; ours.complete() && theirs.complete() {
+	ours, theirs := row.Values[r.Table.Ours], row.Values[r.Table.Reference]
+	if row.Unit != load.Running && ours.complete() && theirs.complete() {
 		ratio = spread(stats.Ratio(ours, theirs))
 	}
 	return line + " " + ratio + " |"
@@ -189,7 +190,15 @@ func amount(v float64, unit load.Unit) string {
 			return digits(v/1e3) + " kB"
 		}
 		return digits(v/1e6) + " MB"
+	case load.Running:
+		if v < 1 {
+			return "exited"
+		}
+		return "runs"
 	case load.Number:
+		if v >= 1000 {
+			return digits(v)
+		}
 		return strconv.FormatFloat(v, 'f', -1, 64)
 	case load.Share:
 		return digits(v*100) + " %"

@@ -20,6 +20,7 @@ const (
 	Objects  = "objects"
 	Backup   = "backup"
 	Host     = "host"
+	Flash    = "flash"
 )
 
 // Page returns the file that shows the table's excerpt, relative to the repository's root.
@@ -49,6 +50,8 @@ type Table struct {
 	Excerpt Excerpt
 	// Slow is set if a round takes so long that the page shows only one.
 	Slow bool
+	// Check returns an error if this machine cannot measure the table. It may be nil.
+	Check func() error
 }
 
 // Rounds returns how many rounds the page needs.
@@ -192,6 +195,18 @@ func Tables(bin, self string) []Table {
 					"rest.memory", "rest.cpu", "thousand.connections", "thousand.memory", "thousand.cpu", "create-tls.rate",
 					"neighbour.alone", "neighbour.writes", "neighbour.lists", "neighbour.watches", "neighbour.logins", "neighbour.worst",
 					"neighbour.writes-rate", "neighbour.lists-rate", "neighbour.watches-rate", "neighbour.logins-rate",
+				},
+			},
+		},
+		{
+			Name: Flash, Marker: "bench-flash", Servers: server.FlashSpecs(bin), Loads: load.Flash(filepath.Join(bin, "flash-bench")), Floors: flashFloors(), Slow: true,
+			Ours: server.KeelsonRelaxed, Reference: server.Kine, Check: load.CheckLoopDevices,
+			Note: " Each server has an idle control plane, and ext4 on a loop device. Relaxed mode saves its database about once an hour, which a shorter run misses. A clean stop has such a save.",
+			Excerpt: Excerpt{
+				Servers: []string{server.Etcd, server.Kine, server.Keelson, server.KeelsonRelaxed},
+				Measures: []string{
+					"flash.bytes", "flash.flushes", "flash.stop-bytes", "flash.stop-flushes",
+					"flash.kube-apiserver", "flash.kube-controller-manager", "flash.kube-scheduler",
 				},
 			},
 		},

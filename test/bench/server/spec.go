@@ -28,7 +28,8 @@ const (
 	KeelsonRaft = "keelson-raft"
 	BeforeRaft  = "before-raft"
 
-	KeelsonBackup = "keelson-backup"
+	KeelsonBackup  = "keelson-backup"
+	KeelsonRelaxed = "keelson-relaxed"
 )
 
 // released is the Git commit of Keelson's released version. RELEASED in the Makefile must list it, so that make builds it.
@@ -54,6 +55,8 @@ type Spec struct {
 	Host bool
 	// Backup means that the server ships its log to the directory that BackupDir names.
 	Backup bool
+	// Relaxed means that the load "flash" starts the server with --sync=relaxed.
+	Relaxed bool
 	// Env is added to the server's environment.
 	Env []string
 	// args returns the command line. The process runs in its data directory.
@@ -128,6 +131,17 @@ func KubeSpecs(bin string) []Spec {
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd")},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson")},
 	})
+}
+
+// FlashSpecs lists the servers that are measured on a loop device. The program test/kube/cmd/flash-bench starts them.
+func FlashSpecs(bin string) []Spec {
+	keelson := filepath.Join(bin, "keelson")
+	return []Spec{
+		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd")},
+		{Name: Kine, Title: "kine 0.17.6", Binary: filepath.Join(bin, "kine")},
+		{Name: Keelson, Title: "Keelson strict", Binary: keelson},
+		{Name: KeelsonRelaxed, Title: "Keelson relaxed", Binary: keelson, Relaxed: true},
+	}
 }
 
 // StartSpecs lists the servers whose startup is measured. Some keep their data on disk, and others in memory.

@@ -62,6 +62,8 @@ type Options struct {
 	Rate int
 	// ControllerFlags are added to the command lines of kube-controller-manager and kube-scheduler.
 	ControllerFlags []string
+	// NoKwok makes StartControllers leave out kwok, for a control plane without nodes.
+	NoKwok bool
 	// Detached lets the processes outlive their parent.
 	Detached bool
 }
@@ -184,7 +186,18 @@ func (c *Cluster) StartControllers() error {
 			return fmt.Errorf("start the controllers: %w", err)
 		}
 	}
+	if c.options.NoKwok {
+		return nil
+	}
 	return c.startKwok()
+}
+
+// KillControllers ends the processes of StartControllers as kill -9 does.
+func (c *Cluster) KillControllers() {
+	for _, p := range c.processes[1:] {
+		p.Kill()
+	}
+	c.processes = c.processes[:1]
 }
 
 func (c *Cluster) startKwok() error {
@@ -274,6 +287,15 @@ func (c *Cluster) PIDs() map[string]int {
 		pids[p.Name()] = p.Pid()
 	}
 	return pids
+}
+
+// Running reports for each component whether it still runs.
+func (c *Cluster) Running() map[string]bool {
+	running := map[string]bool{}
+	for _, p := range c.processes {
+		running[p.Name()] = p.Running()
+	}
+	return running
 }
 
 // Exited returns an error that names the components that have exited, or nil if all are running.

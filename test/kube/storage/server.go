@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,6 +33,8 @@ type Options struct {
 	Binary string
 	// Dir is the parent of the data directory and of the log file. Dir must exist.
 	Dir string
+	// LogDir is another directory than Dir for the log file, or empty.
+	LogDir string
 	// Flags are added to the command line.
 	Flags []string
 	// Name is the server's name, or "default" if empty. Servers that share a Datastore need different names.
@@ -99,7 +102,7 @@ var errPortTaken = errors.New("port taken")
 // run starts the process and waits until it serves.
 func (s *Server) run(ctx context.Context) error {
 	cmd := exec.Command(s.options.Binary, s.arguments()...)
-	p, err := child.Start(cmd, child.Options{Log: s.logFile(), OwnGroup: true, Detached: s.options.Detached})
+	p, err := child.Start(cmd, child.Options{Log: s.LogFile(), OwnGroup: true, Detached: s.options.Detached})
 	if err != nil {
 		return err
 	}
@@ -195,9 +198,12 @@ func (s *Server) Stop() error {
 }
 
 // Tail returns the end of the server's log.
-func (s *Server) Tail(lines int) string { return process.Tail(s.logFile(), lines) }
+func (s *Server) Tail(lines int) string { return process.Tail(s.LogFile(), lines) }
 
-func (s *Server) logFile() string { return filepath.Join(s.options.Dir, s.name+".log") }
+// LogFile returns the file that has the server's output.
+func (s *Server) LogFile() string {
+	return filepath.Join(cmp.Or(s.options.LogDir, s.options.Dir), s.name+".log")
+}
 
 // Binary returns the path of the server to run: STORAGE_SERVER, or else the keelson that `make build` produces.
 func Binary() (string, error) {

@@ -1,0 +1,61 @@
+package load
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"time"
+
+	"github.com/keelson-io/keelson/test/bench/server"
+)
+
+const (
+	// FlashTime is the default of Run.FlashTime. It spans two compactions by kube-apiserver.
+	FlashTime = 12 * time.Minute
+	// MaxFlashTime is the largest Run.FlashTime.
+	MaxFlashTime = 24 * time.Hour
+
+	// flashSettle lets the writes of the start leave the page cache, which keeps them for about 30 s.
+	flashSettle = 90 * time.Second
+	flashStall  = 30 * time.Second
+)
+
+// Flash lists the load that counts the writes of an idle control plane at the device, and then stalls the device.
+// The argument is the path of the flash-bench binary (test/kube/cmd/flash-bench).
+func Flash(program string) []Load {
+	run := func(ctx context.Context, r *Run) (Figures, error) {
+		args := []string{"-server=" + r.Spec.Binary, "-dir=" + r.Dir, "-settle=" + r.time(flashSettle).String(),
+			"-idle=" + r.time(cmp.Or(r.FlashTime, FlashTime)).String(), "-stall=" + flashStall.String()}
+		if r.Spec.Name == server.Kine {
+			args = append(args, "-kine")
+		}
+		if r.Spec.Relaxed {
+			args = append(args, "--", "--sync=relaxed")
+		}
+		return r.figuresOf(exec.CommandContext(ctx, program, args...), "flash")
+	}
+	return []Load{{Name: "flash", Timeout: MaxFlashTime + time.Hour, SideBySide: true, run: run, Measures: []Measure{
+		{"flash.bytes", "bytes written a day", Bytes},
+		{"flash.flushes", "flushes a day", Number},
+		{"flash.stop-bytes", "bytes written by a clean stop", Bytes},
+		{"flash.stop-flushes", "flushes of a clean stop", Number},
+		{"flash.kube-apiserver", "after a stall of 30 s: kube-apiserver", Running},
+		{"flash.kube-controller-manager", "the same, kube-controller-manager", Running},
+		{"flash.kube-scheduler", "the same, kube-scheduler", Running},
+	}}}
+}
+
+// CheckLoopDevices returns an error if this process cannot make the loop devices that Flash needs.
+func CheckLoopDevices() error {
+	if os.Geteuid() != 0 {
+		return errors.New("it needs root, to make loop devices")
+	}
+	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
+	if err != nil {
+		return fmt.Errorf("it needs loop devices: %w", err)
+	}
+	return control.Close()
+}
