@@ -170,7 +170,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race-engine test-race-servers test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
