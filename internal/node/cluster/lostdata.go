@@ -52,7 +52,7 @@ func (c *Cluster) reportedDataLoss(by uint64) {
 var errNoRaft = errors.New("the database belongs to a member of a cluster, but its Raft log is missing: was --wal-dir given before? If the log is lost, remove this member from the cluster, empty its data directory and add it again")
 
 // errLostRaft is returned instead of errNoRaft if this server is the only member. No other server has the last acknowledged writes.
-var errLostRaft = errors.New("the database belongs to a server with a Raft log, but that log is missing: was --wal-dir given before? Only that log may have the writes of the last six minutes. If it is lost, run keelson repair, or start once with --force-new-cluster. Both continue with the data of the database, which may lack members that were added last. If other members run, use their data instead: remove this member, empty its data directory and add it again")
+var errLostRaft = errors.New("the database belongs to a server with a Raft log, but that log is missing: was --wal-dir given before? Only that log may have the writes of the last six minutes, or hours with --sync=relaxed. If it is lost, run keelson repair, or start once with --force-new-cluster. Both continue with the data of the database, which may lack members that were added last. If other members run, use their data instead: remove this member, empty its data directory and add it again")
 
 // errOtherRaft is returned instead of errLostRaft if the database lists only one member, and that member has another name than this
 // server. There are two possible causes: this server was started without its usual flags, or the listed member has removed this server.
