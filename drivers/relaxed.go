@@ -35,4 +35,7 @@ func IsReserved(log Log) bool {
 }
 
 // ErrReserved refuses to turn a reserved log into a store that would give out its lost revisions again.
-var ErrReserved = errors.New("the last server of this store had --sync=relaxed, and did not stop cleanly: start it once, and stop it")
+var ErrReserved = errors.New("the last server of this store had --sync=relaxed, and did not stop cleanly: start keelson once with this --data-dir, and stop it")
+
+// ErrUnsynced says that a server has stopped with batches that were still ahead.
+var ErrUnsynced = errors.New("the last relaxed writes may be lost")

@@ -88,10 +88,13 @@ func (s *Store) End(ctx context.Context) error {
 	if err == nil {
 		err = s.buffer.sync(ctx)
 	}
-	if err != nil {
-		return fmt.Errorf("the last relaxed writes may be lost: %w", err)
+	if err != nil && s.Durability().Bytes > 0 {
+		return fmt.Errorf("%w: %w", drivers.ErrUnsynced, err)
 	}
-	if err := s.buffer.log.Release(ctx); err != nil {
+	if err == nil {
+		err = s.buffer.log.Release(ctx)
+	}
+	if err != nil {
 		s.opts.Logger.Warn("all writes are on the disk, but the next start may raise the revision as after a crash", "error", err)
 	}
 	return nil

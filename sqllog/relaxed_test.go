@@ -287,6 +287,9 @@ func TestSeenBatchOutlastsFailingDisk(t *testing.T) {
 		c.want(drivers.ErrUncertain, putting(aConfigMap, large))
 		c.want(drivers.ErrNoSpace, putting(anEvent, "refused"))
 		c.wantValue(aConfigMap, large)
+		if err := c.End(t.Context()); !errors.Is(err, drivers.ErrUnsynced) {
+			t.Errorf("End returns %v", err)
+		}
 		c.disk.OnOp(nil)
 		time.Sleep(time.Minute)
 		if d := c.Durability(); d.Bytes != 0 {

@@ -84,7 +84,7 @@ func runServer(ctx context.Context, p *command.Program, l loaded, open func(*slo
 		logger.Warn(w.Text, "flag", w.Flag)
 	}
 	if opts.UnsafeNoFsync && !opts.InMemory() {
-		logger.Warn("option has no effect: every write is durable before it is acknowledged", "flag", "unsafe-no-fsync")
+		logger.Warn("option has no effect: every write is durable before it is acknowledged, unless --sync relaxes it", "flag", "unsafe-no-fsync")
 	}
 	logger.Info("starting", "version", version(), "etcd_version", config.EtcdVersion(), "name", opts.Name, "data_dir", opts.DataDir)
 	logSettings(logger, &opts)
@@ -102,7 +102,7 @@ func runServer(ctx context.Context, p *command.Program, l loaded, open func(*slo
 		return command.ErrReported
 	}
 	defer node.Close()
-	if err := node.Run(ctx); err != nil && ctx.Err() == nil {
+	if err := node.Run(ctx); err != nil && ctx.Err() == nil || errors.Is(err, drivers.ErrUnsynced) {
 		logger.Error("the server failed", "error", err)
 		return command.ErrReported
 	}

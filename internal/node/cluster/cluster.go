@@ -268,7 +268,9 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	c.clock = &s.Clock
 	c.tracer = s.Tracer
 	ix := c.store.Index()
-	if c.log.EndUncertain() {
+	if c.log.EndUncertain() && c.log.Reserved() {
+		c.logger.Warn("writes after this revision may be missing here. A crash alone loses only relaxed writes, but a failing disk can lose others", "last-certain-revision", ix.Rev)
+	} else if c.log.EndUncertain() {
 		c.logger.Warn("writes after this revision may be missing here. A crash alone loses no acknowledged write, but a failing disk can", "last-certain-revision", ix.Rev)
 	}
 	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {

@@ -319,7 +319,7 @@ const indexesTimeout = time.Second
 func (c *Cluster) Indexes() (index, applied uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), indexesTimeout)
 	defer cancel()
-	if !c.stalled() {
+	if !c.stalled() && c.store.Durability().Syncing == 0 { // the Raft loop does not answer during a sync
 		if s, err := c.log.Status(ctx); err == nil {
 			return s.Last, s.Applied
 		}

@@ -65,15 +65,15 @@ func (s *Store) Run(ctx context.Context, front Front) error {
 	if s.quorate() && !s.opts.Dormant {
 		s.stopLeases(storeCtx, context.Cause(ctx))
 	}
-	synced := s.Data.End(storeCtx)
+	unsynced := s.Data.End(storeCtx)
 	stopBackup()
 	stopStore()
-	for _, err := range []error{background.Wait(), served, <-reason, synced} {
+	for _, err := range []error{background.Wait(), served, <-reason} {
 		if err != nil && !errors.Is(err, context.Canceled) { // a normal stop causes context.Canceled
-			return s.withDataDescription(err)
+			return errors.Join(s.withDataDescription(err), unsynced)
 		}
 	}
-	return nil
+	return unsynced
 }
 
 func (s *Store) awaitStop(ctx context.Context, stop <-chan struct{}) error {
