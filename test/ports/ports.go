@@ -13,9 +13,9 @@ import (
 
 // The function Free picks ports from this range, which is below the kernel's ephemeral range. An ephemeral port is unsafe while its server
 // is stopped: the kernel could give the port to an outgoing connection, or to a listener that asks for port 0. A client that dials the
-// stopped server could even get that port as its own, and connect to itself.
+// stopped server could even get that port as its own, and connect to itself. etcd's tests have fixed ports from 20000 on.
 const (
-	first = 20000
+	first = 21000
 	last  = 32000
 )
 

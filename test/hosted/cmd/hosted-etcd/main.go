@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/hosted"
 	"github.com/keelson-io/keelson/test/testcert"
 )
@@ -72,7 +73,14 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	l, err := listen(own)
+	// Like a plain server, wait for the port. Just after a restart it may still be in use.
+	var l net.Listener
+	err = await.Poll(ctx, "the client port", func(context.Context) (err error) {
+		if l, err = listen(own); err != nil && !errors.Is(err, syscall.EADDRINUSE) {
+			return await.GiveUp(err)
+		}
+		return err
+	})
 	if err != nil {
 		return err
 	}
