@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/metrics"
@@ -45,6 +46,8 @@ type Options struct {
 
 	// Peers is --peers. It turns on the rules of package selfmanage.
 	Peers selfmanage.Peers
+	// Witness is --witness. It turns on the rules of drivers/raft/PAIR.md, and needs Peers.
+	Witness witness.Place
 	// ChecksPeers is set if the peer port demands a verified certificate.
 	ChecksPeers bool
 	// Admission is the result of Newcomer.Await, for a server that joins.

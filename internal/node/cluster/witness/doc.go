@@ -1,0 +1,8 @@
+// Package witness keeps the records by which the two members of a pair decide who goes on alone. drivers/raft/PAIR.md has the rules.
+// The package must not know Raft, or the flags.
+//
+// # Format, version 1
+//
+// A record is a line of JSON under the name witness-v1/CLUSTER/PACT/NUMBER. CLUSTER is 16 hex digits. The object
+// witness-v1/probe serves only to test the place. Nothing is ever listed, changed or removed.
+package witness
