@@ -274,6 +274,21 @@ func TestNoRevisionIsSeenBeyondTheReservation(t *testing.T) {
 	})
 }
 
+func TestFirstWriteWaitsForTheSave(t *testing.T) {
+	onCard(t, func(t *testing.T, c *card) {
+		c.disk.OnOp(func(op disk.Op) error {
+			if op.Kind == disk.Write && strings.HasSuffix(op.Path, "db-journal") {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		c.want(drivers.ErrUncertain, putting(aConfigMap, "1"))
+		c.disk.OnOp(nil)
+		time.Sleep(time.Minute)
+		c.want(nil, putting(aConfigMap, "2"))
+	})
+}
+
 func TestSeenBatchOutlastsFailingDisk(t *testing.T) {
 	onCard(t, func(t *testing.T, c *card) {
 		c.want(nil, putting(aConfigMap, "1"), putting(anEvent, "1"))

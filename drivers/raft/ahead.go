@@ -52,7 +52,8 @@ func (l *Log) Sync(ctx context.Context) error {
 	wanted, _ := l.tail.ends()
 	for {
 		confirmed, changed := l.tail.confirmed.Next(), n.changed.Next()
-		if ahead := l.tail.batchesAhead(); len(ahead) == 0 || ahead[0].after.Position >= wanted.Position {
+		ahead := l.tail.batchesAhead()
+		if persisted := len(ahead) == 0 || ahead[0].after.Position >= wanted.Position; persisted && l.markSaved.Load() { // R2
 			return nil
 		}
 		if failure := l.raftLog.failure.Load(); failure != nil {

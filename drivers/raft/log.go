@@ -45,9 +45,8 @@ type Log struct {
 	tail  *tail
 	// endUncertain is set by Open; see EndUncertain.
 	endUncertain bool
-	// markSaved is set once the database file has a mark, which proves to a later start that a Raft log existed (R2). After Start only
-	// the Raft loop uses this field.
-	markSaved   bool
+	// markSaved is set once the database file has a mark, which proves to a later start that a Raft log existed (R2).
+	markSaved   atomic.Bool
 	identity    atomic.Pointer[Identity] // the cluster and member that own the Raft log
 	legacyStart wait.RWMutex             // blocks appends while a function of deprecated.go starts Raft
 	// node is nil before Start.

@@ -87,7 +87,8 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	}
 	end, mark := l.db.LastMark()
 	_, hash := decodeMark(mark)
-	l.tail, l.markSaved = newTail(end, hash), mark != sqlite.Mark{}
+	l.tail = newTail(end, hash)
+	l.markSaved.Store(mark != sqlite.Mark{})
 	there, err := HasRaftLog(l.opts.Dir)
 	if err == nil && there {
 		err = l.openRaftLog(ctx)

@@ -209,11 +209,12 @@ func (n *node) applyCommand(ctx context.Context, e *raftpb.Entry) error {
 		}
 		return nil
 	}
-	if err == nil && !n.log.markSaved {
+	if err == nil && !n.log.markSaved.Load() {
 		// Save the first batch to the database file at once. Its sqlite.Mark names its Raft entry, and so proves that a Raft log existed.
 		// A later start can then detect that the Raft log is missing (R2).
 		err = n.retryWrite(ctx, func() error { return n.log.saveAll(ctx) })
-		n.log.markSaved = err == nil
+		n.log.markSaved.Store(err == nil)
+		n.log.tail.confirmed.All()
 	}
 	if err == nil && waiter != nil {
 		waiter <- nil
