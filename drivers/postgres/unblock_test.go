@@ -48,6 +48,27 @@ func (s *stopping) stop() {
 	<-s.resume
 }
 
+// during returns once the process has stopped in a call. The channel gets the result of that call. On a busy machine a call may fail
+// before it gets that far, because Postgres ends a transaction that is idle for two seconds. It is then repeated.
+func (s *stopping) during(t *testing.T, call func() error) <-chan error {
+	t.Helper()
+	result := make(chan error, 1)
+	for range 10 {
+		go func() { result <- call() }()
+		select {
+		case <-s.stopped:
+			return result
+		case err := <-result:
+			if err == nil {
+				t.Fatal("the call has succeeded without a stop")
+			}
+			t.Logf("the call has failed before the stop: %v", err)
+		}
+	}
+	t.Fatal("no call gets as far as the stop")
+	return nil
+}
+
 type stoppingConn struct {
 	net.Conn
 	s    *stopping
@@ -151,9 +172,14 @@ func TestStoppedHolder(t *testing.T) {
 				}
 				after = drivers.End{Position: after.Position + 1, Batch: big.ID}
 			}
-			wrote := make(chan error, 1)
-			go func() { wrote <- write(l, after) }()
-			<-s.stopped
+			wrote := s.during(t, func() error {
+				if !s.reading {
+					if _, err := l.ReadIndex(t.Context()); err != nil { // resolves an earlier attempt
+						return err
+					}
+				}
+				return write(l, after)
+			})
 			// This append waits for the lock. It must terminate the stopped server's connection before the lock timeout of 5 s.
 			if err := other.Append(t.Context(), after, batch(2)); err != nil {
 				t.Errorf("append beside a server that has stopped: %v", err)
@@ -179,15 +205,13 @@ func TestStoppedDuringMigration(t *testing.T) {
 	s := &stopping{before: "CREATE TABLE", stopped: make(chan struct{}), resume: make(chan struct{})}
 	o := place(t)
 	o.dial = s.dial
-	opened := make(chan error, 1)
-	go func() {
+	opened := s.during(t, func() error {
 		l, err := Open(context.Background(), o)
 		if err == nil {
 			err = l.Close()
 		}
-		opened <- err
-	}()
-	<-s.stopped
+		return err
+	})
 	put(t, open(t, place(t)), 1)
 	close(s.resume)
 	if err := <-opened; err != nil { // Open may have timed out
