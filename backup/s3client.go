@@ -97,6 +97,9 @@ func (s *S3) forgetAfter(err error) {
 	if !ok || refusal.StatusCode >= http.StatusTooManyRequests || errors.Is(err, ErrLocked) {
 		return
 	}
+	if refusal.StatusCode == http.StatusPreconditionFailed || refusal.StatusCode == http.StatusConflict {
+		return // the usual answers to CreateObject
+	}
 	s.cached.Store(nil)
 	s.keys.doubted.Store(true)
 }

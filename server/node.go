@@ -24,7 +24,7 @@ type Host struct {
 	// OwnsProcess lets the server tune the garbage collector, return memory to the system, report the metrics of the process,
 	// and talk to systemd.
 	OwnsProcess bool
-	// OpenBucket opens the S3 bucket for backups. Set it to the function BackupTarget. If it is nil, backups to S3 are refused,
+	// OpenBucket opens the S3 bucket for backups or for --witness. Set it to the function BackupTarget. If it is nil, buckets are refused,
 	// and the program need not link the S3 code.
 	OpenBucket func(config.Options, func(string) string) (backup.Target, error)
 	// AdvertiseBound makes the server advertise the addresses that its client sockets are bound to. So a listen URL may have port 0.

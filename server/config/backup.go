@@ -43,8 +43,8 @@ func (o *Options) validateBackups() error {
 		{"backup-keep-for", o.BackupKeepFor != 0, writes, writers},
 		{backupRecipient, len(o.BackupRecipients) > 0, writes, writers},
 		{backupUnencrypted, o.BackupUnencrypted, writes, writers},
-		{backupSSE, o.BackupS3SSE != "", writes, writers},
-		{backupKMSKey, o.BackupS3SSEKMSKeyID != "", writes, writers},
+		{backupSSE, o.BackupS3SSE != "", writes || o.witnessInBucket(), writers},
+		{backupKMSKey, o.BackupS3SSEKMSKeyID != "", writes || o.witnessInBucket(), writers},
 		{backupIdentity, o.BackupIdentityFile != "", o.RestoreIfEmpty || continuous, "--restore-if-empty or --backup-continuous: a server needs the secret key only to restore or to heal. --backup-recipient encrypts"},
 		{backupStore, o.BackupStore != "", o.RestoreIfEmpty, "--restore-if-empty: it chooses the store to restore"},
 	} {
@@ -121,17 +121,26 @@ func (o *Options) ValidateBackupTarget() error {
 		return errors.New("--backup-keep must not be negative")
 	case o.BackupKeepFor < 0:
 		return errors.New("--backup-keep-for must not be negative")
-	case o.BackupS3SSE != "" && o.BackupS3SSE != sseS3 && o.BackupS3SSE != sseKMS:
-		return fmt.Errorf("--backup-s3-sse must be %s or %s: %q", sseS3, sseKMS, o.BackupS3SSE)
-	case o.BackupS3SSEKMSKeyID != "" && o.BackupS3SSE != sseKMS:
-		return errors.New("--backup-s3-sse-kms-key-id needs --backup-s3-sse=" + sseKMS)
-	case o.BackupS3SSE != "" && o.BackupS3Bucket == "":
-		return errors.New("--backup-s3-sse is given without a bucket in --backup-to: --backup-recipient encrypts backups in a directory")
+	}
+	if err := o.validateSSE(); err != nil {
+		return err
 	}
 	if _, err := agekeys.Recipients(o.BackupRecipients); err != nil {
 		return err
 	}
 	return agekeys.CheckPath(o.BackupIdentityFile)
+}
+
+func (o *Options) validateSSE() error {
+	switch {
+	case o.BackupS3SSE != "" && o.BackupS3SSE != sseS3 && o.BackupS3SSE != sseKMS:
+		return fmt.Errorf("--backup-s3-sse must be %s or %s: %q", sseS3, sseKMS, o.BackupS3SSE)
+	case o.BackupS3SSEKMSKeyID != "" && o.BackupS3SSE != sseKMS:
+		return errors.New("--backup-s3-sse-kms-key-id needs --backup-s3-sse=" + sseKMS)
+	case o.BackupS3SSE != "" && o.BackupS3Bucket == "" && !o.witnessInBucket():
+		return errors.New("--backup-s3-sse is given without a bucket in --backup-to: --backup-recipient encrypts backups in a directory")
+	}
+	return nil
 }
 
 // onlyScheduled reports whether the place serves scheduled backups alone. Releases have started with any --backup-dir then.
@@ -146,7 +155,8 @@ func (o *Options) backupAdvice() (warnings []Warning) {
 		{"backup-s3-credentials-file", o.BackupS3CredentialsFile}, {"backup-s3-trusted-ca-file", o.BackupS3CAFile},
 		{"backup-s3-addressing", o.BackupS3Addressing},
 	} {
-		if f.value != "" && o.BackupS3Bucket == "" {
+		forWitness := o.witnessInBucket() && f.name != backupPrefix
+		if f.value != "" && o.BackupS3Bucket == "" && !forWitness {
 			warnings = append(warnings, Warning{f.name, "has no effect without a bucket in --backup-to"})
 		}
 	}

@@ -26,7 +26,7 @@ func Variables(name string) []string {
 func (f *flags) variables(name string) []string {
 	switch name {
 	case backupTo, backupContinuous, backupRecipient, backupIdentity, backupStore, backupSSE, backupKMSKey, peersFlag, initialSize, restoreIfEmpty,
-		initialRootPassword, adminSocket, adminCAFile, idleTime, datastoreConnections:
+		witnessFlag, initialRootPassword, adminSocket, adminCAFile, idleTime, datastoreConnections:
 		return []string{variable(ownPrefix, name)}
 	}
 	if f.own(name) {

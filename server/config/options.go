@@ -113,6 +113,9 @@ type Options struct {
 	Peers string `json:"peers"`
 	// InitialSize is the number of members that a new cluster of Peers has; 0 means all of them.
 	InitialSize uint `json:"initial-size"`
+	// Witness is a directory or s3://BUCKET/PREFIX that lets one of two members go on alone. It needs Peers. A bucket is reached with
+	// the BackupS3 options.
+	Witness string `json:"witness"`
 	// The next four options are read only by "keelson host". The help of their flags explains them.
 	AdminSocket          string        `json:"admin-socket"`
 	AdminCAFile          string        `json:"admin-ca-file"`

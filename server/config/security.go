@@ -198,6 +198,9 @@ func (f *flags) checkBeside(env map[string]string, file Options) error {
 	if file.Peers == "" && f.options.Peers+env[variable(ownPrefix, peersFlag)] != "" {
 		return fmt.Errorf("--peers and KEELSON_PEERS have no effect beside a configuration file, so each server would begin a cluster of its own: set peers in %s", f.file)
 	}
+	if file.Witness == "" && f.options.Witness+env[variable(ownPrefix, witnessFlag)] != "" {
+		return fmt.Errorf("--witness and KEELSON_WITNESS have no effect beside a configuration file, so one member's failure would stop both: set witness in %s", f.file)
+	}
 	inFile, given := newFlags(&file), f.given()
 	for _, name := range []string{
 		"client-cert-auth", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname",

@@ -37,8 +37,8 @@ const (
 // Validate rejects invalid or conflicting options, with etcd's messages and in etcd's order.
 func (o *Options) Validate() error {
 	for _, check := range []func() error{
-		o.validateLogging, o.ValidateDatastore, o.validateSync, o.validatePeers, o.validateURLs, o.validateBootstrap, o.validateRaft, o.validateAdvertise,
-		o.validateCompaction, o.validateTracing, o.validateFeatures, o.validateTLS, o.validateListeners, o.validateBackups,
+		o.validateLogging, o.ValidateDatastore, o.validateSync, o.validatePeers, o.validateWitness, o.validateURLs, o.validateBootstrap, o.validateRaft,
+		o.validateAdvertise, o.validateCompaction, o.validateTracing, o.validateFeatures, o.validateTLS, o.validateListeners, o.validateBackups,
 		o.validateFirstRoot,
 	} {
 		if err := check(); err != nil {

@@ -70,6 +70,9 @@ func Configure(o *config.Options, address string) error {
 	if !o.ClientTLS.Empty() {
 		u.Scheme += "s"
 	}
+	if o.Witness != "" {
+		return errors.New("this server cannot be one of a pair: remove --witness and KEELSON_WITNESS, or run keelson as a server of its own")
+	}
 	if o.Peers != "" {
 		return errors.New("this server cannot have other members: remove --peers and KEELSON_PEERS, or run keelson as a server of its own")
 	}

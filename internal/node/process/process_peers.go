@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/reminder"
@@ -96,6 +97,9 @@ func (p *Process) peersOptions() (cluster.Options, error) {
 	o, err := p.clusterOptions()
 	if err != nil || len(o.Peers) == 0 {
 		return o, err
+	}
+	if o.Witness, err = witnessOf(&p.opts, p.host); err != nil {
+		return o, fmt.Errorf("--witness: %w", err)
 	}
 	o.Admission = p.admission
 	o.Recover = p.restart != nil && p.restart.Force

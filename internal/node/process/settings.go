@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/nameplate"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/past/restore"
@@ -161,6 +162,33 @@ func backupPlaceOf(o *config.Options, host Host) backupPlace {
 		place.openBucket = func() (backup.Target, error) { return host.OpenBucket(*o, nil) }
 	}
 	return place
+}
+
+// witnessOf returns the place of --witness, or nil. It does not access the place, which may hang or be unmounted.
+func witnessOf(o *config.Options, host Host) (witness.Place, error) {
+	if o.Witness == "" {
+		return nil, nil
+	}
+	// Host.OpenBucket opens the place for backups, so put the witness there.
+	at := *o
+	at.BackupDir, at.BackupS3Bucket, at.BackupS3Prefix = "", "", ""
+	switch err := at.SetBackupPlace(o.Witness); {
+	case err != nil:
+		return nil, err
+	case at.BackupDir != "":
+		return witness.NewDir(absoluteIfSet(at.BackupDir)), nil
+	case host.OpenBucket == nil:
+		return nil, errors.New("this program cannot reach a bucket: give a directory, or set Host.OpenBucket to server.BackupTarget")
+	}
+	target, err := host.OpenBucket(at, nil)
+	if err != nil {
+		return nil, err
+	}
+	client, ok := target.(witness.BucketClient)
+	if !ok {
+		return nil, fmt.Errorf("%s cannot be a witness: Host.OpenBucket must return a *backup.S3", target)
+	}
+	return witness.NewBucket(client), nil
 }
 
 // scheduleSettingsOf checks the flags of the scheduled backups. It returns nil without a schedule.

@@ -54,6 +54,9 @@ func (b *Bucket) apply(r *request) answer {
 	case r.object == "", len(r.query) > 0:
 		return refusal(http.StatusNotImplemented, "NotImplemented")
 	case kind == Put:
+		if _, taken := b.objects[r.object]; taken && r.onlyNew {
+			return refusal(http.StatusPreconditionFailed, "PreconditionFailed")
+		}
 		b.objects[r.object] = newObject(r.body)
 		return answer{header: b.objects[r.object].header()}
 	case kind == Delete:

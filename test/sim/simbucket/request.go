@@ -30,11 +30,12 @@ type request struct {
 	method, bucket, object string
 	query                  url.Values
 	byteRange              string
+	onlyNew                bool // If-None-Match: *
 	body                   []byte
 }
 
 func readRequest(raw *http.Request) (r *request, err error) {
-	r = &request{method: raw.Method, query: raw.URL.Query(), byteRange: raw.Header.Get("Range")}
+	r = &request{method: raw.Method, query: raw.URL.Query(), byteRange: raw.Header.Get("Range"), onlyNew: raw.Header.Get("If-None-Match") == "*"}
 	r.bucket, r.object, _ = strings.Cut(strings.TrimPrefix(raw.URL.Path, "/"), "/")
 	r.body, err = io.ReadAll(raw.Body)
 	if err == nil && strings.HasPrefix(raw.Header.Get("X-Amz-Content-Sha256"), "STREAMING-") {

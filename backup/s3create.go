@@ -1,0 +1,110 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"regexp"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/signer"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+)
+
+// This file has the objects that are created only once. Their callers decide by whether an object exists, so only the bucket's own
+// answer may say so.
+
+// conflictTries limits the attempts of a creation that collides with another one.
+const conflictTries = 6
+
+var conflictBackoff = wait.Backoff{First: 20 * time.Millisecond, Max: 200 * time.Millisecond}
+
+// CreateObject is like PutObject, but returns fs.ErrExist if the name is taken, perhaps by an earlier attempt of the same call.
+// It returns errors.ErrUnsupported if the server refuses the condition. Some servers ignore it, so the caller must test the server.
+func (s *S3) CreateObject(ctx context.Context, name string, data []byte) error {
+	o := s.putOptions()
+	o.SetMatchETagExcept("*")
+	for try := 1; ; try++ {
+		err := s.putObject(ctx, name, data, o)
+		switch refusal, _ := errors.AsType[minio.ErrorResponse](err); {
+		case refusal.StatusCode == http.StatusConflict && try < conflictTries && wait.Sleep(ctx, conflictBackoff.Pause(try)):
+			continue
+		case refusal.StatusCode == http.StatusPreconditionFailed:
+			err = fs.ErrExist
+		case refusal.StatusCode == http.StatusNotImplemented, refusal.Code == minio.NotImplemented, refusal.Code == "ExcessHeaderValues":
+			err = fmt.Errorf("%w: the server refuses a conditional write: %w", errors.ErrUnsupported, err)
+		default:
+			err = hideMissingFile(err)
+		}
+		return objectError("create", s, name, err)
+	}
+}
+
+// ReadSmallObject returns a whole object by one request. It fails if the object has more than limit bytes.
+// The error is fs.ErrNotExist only if the bucket itself answers that it lacks the object.
+func (s *S3) ReadSmallObject(ctx context.Context, name string, limit int64) ([]byte, error) {
+	data, err := request(ctx, attempts{s: s}, func(ctx context.Context, c minio.Core) ([]byte, error) {
+		if err := checkName(name); err != nil {
+			return nil, err
+		}
+		body, _, _, err := c.GetObject(ctx, s.o.Bucket, s.o.Prefix+name, minio.GetObjectOptions{})
+		if err != nil {
+			return nil, explainRead(err)
+		}
+		defer body.Close()
+		data, err := io.ReadAll(io.LimitReader(body, limit+1))
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("%w: %w", errCut, err)
+		case int64(len(data)) > limit:
+			return nil, fmt.Errorf("the object has more than %d bytes", limit)
+		}
+		return data, nil
+	})
+	return data, objectError("read", s, name, hideMissingFile(err))
+}
+
+func explainRead(err error) error {
+	switch refusal := minio.ToErrorResponse(err); {
+	case refusal.Code == minio.NoSuchKey && refusal.XMLName.Local == "": // minio gives this code to any 404, even a proxy's
+		return errors.New("the answer is 404 Not Found, but not from a bucket: check --backup-s3-endpoint")
+	case refusal.Code == minio.NoSuchKey:
+		return noSuchKey{}
+	case refusal.Code == minio.AccessDenied:
+		return fmt.Errorf("%w (allow s3:GetObject, and also s3:ListBucket: without it the bucket does not say that a key is missing)", err)
+	}
+	return err
+}
+
+// hideMissingFile keeps a missing file of credentials or authorities from looking like a missing object.
+func hideMissingFile(err error) error {
+	if errors.Is(err, fs.ErrNotExist) && !errors.Is(err, noSuchKey{}) {
+		return errors.New(err.Error())
+	}
+	return err
+}
+
+var signedRegion = regexp.MustCompile(`/([^/]*)/s3/aws4_request`)
+
+// withGoogleCondition replaces If-None-Match, which Google honours only in reads. minio cannot send Google's header, and the signature
+// must cover it. So the request is signed again.
+func (s *S3) withGoogleCondition(r *http.Request) (*http.Request, error) {
+	r = r.Clone(r.Context())
+	r.Header.Del("If-None-Match")
+	r.Header.Set("X-Goog-If-Generation-Match", "0")
+	region := signedRegion.FindStringSubmatch(r.Header.Get("Authorization"))
+	if region == nil {
+		return r, nil
+	}
+	keys, err := s.keys.RetrieveWithCredContext(&credentials.CredContext{Client: &http.Client{Transport: transport{s}}, Context: r.Context()})
+	if err != nil {
+		return r, err
+	}
+	return signer.SignV4(*r, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, region[1]), nil
+}

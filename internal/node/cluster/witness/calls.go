@@ -1,0 +1,38 @@
+package witness
+
+import (
+	"context"
+	"fmt"
+)
+
+// maxCalls limits the calls that run at a time in one place. Further calls wait. A call that hangs in the kernel keeps its thread.
+const maxCalls = 16
+
+// calls has a token for each running call.
+type calls chan struct{}
+
+// run returns the result of do, or an error as soon as ctx ends. So do may outlive the call, and must share no memory with the caller.
+func (c calls) run(ctx context.Context, do func() ([]byte, error)) ([]byte, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	select {
+	case c <- struct{}{}:
+	case <-ctx.Done():
+		return nil, fmt.Errorf("no answer to earlier calls: %w", ctx.Err())
+	}
+	var data []byte
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		data, err = do()
+		<-c
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return data, err
+	case <-ctx.Done():
+		return nil, fmt.Errorf("no answer: %w", ctx.Err())
+	}
+}

@@ -1,0 +1,291 @@
+package witness
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+// Dir is a Place in a directory, usually on a share.
+//
+// An object is written and synced under a random name. A hard link then gives it its own name, which the file server refuses if that
+// name is taken. Without hard links, the object is a folder with the one file innerFile, and is renamed into place. No server renames
+// onto a folder that has a file. O_EXCL would not do: after a crash the name could be taken by an empty file.
+//
+// The members may run as different users. So the root directory alone decides who has access: new folders get its group and its
+// permissions, whatever the umask is, and files are readable for all who reach them.
+type Dir struct {
+	root    string
+	running calls
+}
+
+const (
+	innerFile = "record"
+	// draftPrefix begins the name of an unfinished object. A crash may leave one behind, which does no harm.
+	draftPrefix = ".new-"
+	// fuseMagic is the type that statfs reports for FUSE on Linux.
+	fuseMagic = 0x65735546
+)
+
+// NewDir returns the place at path. It does not access it.
+func NewDir(path string) *Dir {
+	return &Dir{root: filepath.Clean(path), running: make(calls, maxCalls)}
+}
+
+// String implements Place.
+func (d *Dir) String() string { return d.root }
+
+// Make creates the root directory if it is missing, with the group and the permissions of its parent. The parent must exist.
+func (d *Dir) Make(ctx context.Context) error {
+	if _, err := d.running.run(ctx, func() ([]byte, error) { return nil, d.makeRoot() }); err != nil {
+		return fmt.Errorf("create %s: %w", d, err)
+	}
+	return nil
+}
+
+func (d *Dir) makeRoot() error {
+	if _, err := accessOf(d.root); err == nil {
+		return nil
+	}
+	parent, err := accessOf(filepath.Dir(d.root))
+	if err != nil {
+		return err
+	}
+	if parent.mode&fs.ModeSticky != 0 {
+		parent.mode &^= 0o002 // the users of a directory such as /tmp do not trust each other
+	}
+	if err := parent.mkdir(d.root); err != nil {
+		return withoutVerdict(err)
+	}
+	_, err = accessOf(d.root)
+	return err
+}
+
+// Create implements Place. It returns errors.ErrUnsupported if the file system has no exclusive creation.
+func (d *Dir) Create(ctx context.Context, name string, data []byte) error {
+	data = bytes.Clone(data)
+	if _, err := d.running.run(ctx, func() ([]byte, error) { return nil, d.create(ctx, name, data) }); err != nil {
+		return fmt.Errorf("create %s in %s: %w", name, d, err)
+	}
+	return nil
+}
+
+func (d *Dir) create(ctx context.Context, name string, data []byte) error {
+	folders, file, err := d.locate(name)
+	if err != nil {
+		return err
+	}
+	root, err := accessOf(d.root)
+	if err != nil {
+		return err
+	}
+	for _, folder := range folders {
+		if err := root.mkdir(folder); err != nil {
+			return withoutVerdict(err)
+		}
+	}
+	draft := filepath.Join(filepath.Dir(file), draftPrefix+rand.Text())
+	defer os.Remove(draft)
+	if err := writeDraft(draft, data); err != nil {
+		return withoutVerdict(err)
+	}
+	if err := ctx.Err(); err != nil {
+		return err // a late record would use up a pact for nothing
+	}
+	// NFS may send the link twice, and report that the name is taken. Place allows that. Inode numbers could tell, but some shares
+	// invent them.
+	err = os.Link(draft, file)
+	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, fs.ErrPermission) {
+		err = renameAsFolder(draft, file, root)
+	}
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return withoutVerdict(err)
+	}
+	// Sync a taken name too: its creator may have died before it did so.
+	if err := syncdir.Sync(filepath.Dir(file)); err != nil {
+		return withoutVerdict(err)
+	}
+	if err != nil {
+		return fs.ErrExist
+	}
+	return nil
+}
+
+func writeDraft(path string, data []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err != nil {
+		return err
+	}
+	if info, err := f.Stat(); err == nil && info.Mode()&0o044 != 0o044 {
+		_ = f.Chmod(0o644) // some shares have no modes
+	}
+	if _, err = f.Write(data); err == nil {
+		err = disk.SyncFile(f)
+	}
+	return errors.Join(err, f.Close())
+}
+
+// renameAsFolder gives a draft its name on a file system without hard links.
+func renameAsFolder(draft, file string, root access) error {
+	var volume syscall.Statfs_t
+	if err := syscall.Statfs(draft, &volume); err != nil {
+		return err
+	}
+	if volume.Type == fuseMagic { // it may be a bucket, where a rename is a check and a copy
+		return fmt.Errorf("%w: a FUSE mount without hard links may let two machines create the same file. Use NFS, SMB or s3://", errors.ErrUnsupported)
+	}
+	folder := draft + ".d"
+	err := root.mkdir(folder)
+	if err == nil {
+		err = disk.RenameFile(draft, filepath.Join(folder, innerFile))
+	}
+	if err == nil {
+		err = syncdir.Sync(folder)
+	}
+	if err != nil {
+		_ = os.RemoveAll(folder)
+		return withoutVerdict(err)
+	}
+	if err = disk.RenameFile(folder, file); err == nil {
+		return nil
+	}
+	// The rename may have taken effect, while this machine's cache still has the old name. Only a second rename proves otherwise.
+	if unused := draft + ".unused"; os.Rename(folder, unused) == nil {
+		_ = os.RemoveAll(unused)
+	}
+	if _, missing := os.Lstat(file); missing == nil {
+		return fs.ErrExist // servers report a taken name in many ways
+	}
+	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EXDEV) {
+		return fmt.Errorf("%w: the file system can neither link a file nor rename a folder: %w", errors.ErrUnsupported, err)
+	}
+	return err
+}
+
+// Read implements Place.
+func (d *Dir) Read(ctx context.Context, name string) ([]byte, error) {
+	data, err := d.running.run(ctx, func() ([]byte, error) { return d.read(name) })
+	if err != nil {
+		return nil, fmt.Errorf("read %s in %s: %w", name, d, err)
+	}
+	return data, nil
+}
+
+func (d *Dir) read(name string) ([]byte, error) {
+	folders, file, err := d.locate(name)
+	if err != nil {
+		return nil, err
+	}
+	info, err := os.Stat(file)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESTALE) {
+		// NFS remembers a missing name until it sees that the folder has changed. Opening a folder makes it ask the server.
+		for _, folder := range append([]string{d.root}, folders...) {
+			if f, err := os.Open(folder); err == nil {
+				f.Close()
+			}
+		}
+		info, err = os.Stat(file)
+	}
+	if err != nil {
+		if _, err := accessOf(d.root); err != nil {
+			return nil, err
+		}
+		return nil, err
+	}
+	// The caller will rely on the object, whose creator may not have synced it yet.
+	if err := syncdir.Sync(filepath.Dir(file)); err != nil {
+		return nil, withoutVerdict(err)
+	}
+	if info.IsDir() {
+		file = filepath.Join(file, innerFile)
+	}
+	data, err := readSmallFile(file)
+	return data, withoutVerdict(err)
+}
+
+func readSmallFile(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, MaxRecord+1))
+	if len(data) > MaxRecord {
+		return nil, fmt.Errorf("the file has more than %d bytes", MaxRecord)
+	}
+	return data, err
+}
+
+// locate returns the path of an object, and the folders between the root and it, from the top down.
+func (d *Dir) locate(name string) (folders []string, file string, _ error) {
+	if !fs.ValidPath(name) || name == "." {
+		return nil, "", fs.ErrInvalid
+	}
+	for i, c := range name {
+		if c == '/' {
+			folders = append(folders, filepath.Join(d.root, name[:i]))
+		}
+	}
+	return folders, filepath.Join(d.root, name), nil
+}
+
+// withoutVerdict keeps the error of another step from saying that the object exists, or is missing.
+func withoutVerdict(err error) error {
+	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
+		return errors.New(err.Error())
+	}
+	return err
+}
+
+// access says who may use a directory.
+type access struct {
+	mode  fs.FileMode
+	group int
+}
+
+// accessOf examines a directory that must exist. Its error is never fs.ErrNotExist.
+func accessOf(dir string) (access, error) {
+	info, err := os.Stat(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return access{}, fmt.Errorf("the directory %s is missing: is the share mounted?", dir)
+	case err != nil:
+		return access{}, err
+	case !info.IsDir():
+		return access{}, fmt.Errorf("%s is not a directory", dir)
+	}
+	return access{mode: info.Mode() &^ fs.ModeDir, group: int(info.Sys().(*syscall.Stat_t).Gid)}, nil
+}
+
+// mkdir creates a durable directory with this access. It also finishes one that exists, because its creator may have died.
+func (a access) mkdir(dir string) error {
+	mode := a.mode | 0o700
+	if err := os.Mkdir(dir, mode); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	// Open the directory, so that the changes follow no link. They fail for another user's directory, and on shares without owners.
+	if f, err := os.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0); err == nil {
+		defer f.Close()
+		has, err := accessOf(dir)
+		if err != nil {
+			return err
+		}
+		if has.group != a.group {
+			_ = f.Chown(-1, a.group)
+		}
+		if has.mode&mode != mode { // a needless chmod could drop an inherited ACL
+			_ = f.Chmod(has.mode | mode)
+		}
+	}
+	return syncdir.Sync(filepath.Dir(dir))
+}
