@@ -12,7 +12,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
-	"github.com/minio/minio-go/v7/pkg/signer"
+	s3signer "github.com/minio/minio-go/v7/pkg/signer"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
@@ -106,5 +106,5 @@ func (s *S3) withGoogleCondition(r *http.Request) (*http.Request, error) {
 	if err != nil {
 		return r, err
 	}
-	return signer.SignV4(*r, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, region[1]), nil
+	return s3signer.SignV4(*r, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, region[1]), nil
 }

@@ -59,3 +59,17 @@ func TestS3LockedObjects(t *testing.T) {
 		}
 	}
 }
+
+func TestS3CreatesOnce(t *testing.T) {
+	ctx, s := t.Context(), bucketOf(t, versity(t), nil)
+	if _, err := s.ReadSmallObject(ctx, "a/1", 10); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("a missing object: %v", err)
+	}
+	check(t, s.CreateObject(ctx, "a/1", []byte("first")))
+	if err := s.CreateObject(ctx, "a/1", []byte("second")); !errors.Is(err, fs.ErrExist) {
+		t.Errorf("the second creation: %v", err)
+	}
+	if got, err := s.ReadSmallObject(ctx, "a/1", 10); string(got) != "first" {
+		t.Errorf("read %q, %v", got, err)
+	}
+}

@@ -74,6 +74,7 @@ var allowed = map[string]string{
 	"internal/node/host/catalog":        "drivers",
 	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/node/cluster/discovery":   "server/config server/membership",
+	"internal/node/cluster/witness":     "",
 	"internal/service/etcdclient":       "etcdfile",
 	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
 	"internal/service/locks":            "internal/service/token",
@@ -111,12 +112,12 @@ var allowed = map[string]string{
 		internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/node/cluster/selfmanage internal/node/cluster/selfmanage/peerspb server/config
-		internal/datastore/loss internal/datastore/salvage
+		internal/datastore/loss internal/datastore/salvage internal/node/cluster/witness
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
 		internal/past/heal
-		internal/datastore/loss internal/node/cluster/selfmanage internal/node/cluster/selfmanage/peerspb
+		internal/datastore/loss internal/node/cluster/witness internal/node/cluster/selfmanage internal/node/cluster/selfmanage/peerspb
 		internal/usage/bugreport internal/usage/bugreport/bugreportpb
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/usage/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
 	"internal/node/host":     "internal/past/heal/healpb internal/usage/health internal/usage/reclaim internal/usage/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/node/host/admin/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",

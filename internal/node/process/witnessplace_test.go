@@ -1,0 +1,77 @@
+package process
+
+import (
+	"errors"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/sim/simbucket"
+)
+
+func TestWitnessBesideBackups(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		check := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		l, server := bubble.Listen(t, "127.0.0.1:0"), &http.Server{Handler: simbucket.New("backups")}
+		go server.Serve(l)
+		defer server.Close()
+		keys := filepath.Join(t.TempDir(), "credentials")
+		check(os.WriteFile(keys, []byte(simbucket.Credentials), 0o600))
+		host := Host{OpenBucket: func(o config.Options, _ func(string) string) (backup.Target, error) {
+			return backup.OpenS3(backup.S3Options{
+				Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Machine: o.Machine,
+				Endpoint: "http://" + l.Addr().String(), CredentialsFile: keys, Getenv: func(string) string { return "" },
+			})
+		}}
+		const name = "witness-v1/0000000000000001/pact/1"
+		for _, where := range []string{t.TempDir(), "s3://backups/p"} {
+			ctx, o := t.Context(), &config.Options{Witness: where, Machine: bubble.Machine(t)}
+			check(o.SetBackupPlace(where))
+			place, err := witnessOf(o, host)
+			check(err)
+			if _, err := place.Read(ctx, name); !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("%s: a missing record: %v", where, err)
+			}
+			check(place.Create(ctx, name, []byte("first")))
+			if err := place.Create(ctx, name, []byte("second")); !errors.Is(err, fs.ErrExist) {
+				t.Errorf("%s: the second creation: %v", where, err)
+			}
+
+			target, err := backupPlaceOf(o, host).openTarget()
+			check(err)
+			check(target.Sweep(ctx, 1))
+			snapshots, err := target.List(ctx)
+			check(err)
+			listed, err := archive.List(ctx, target.(archive.Objects))
+			check(err)
+			if len(snapshots)+len(listed.Stores)+len(listed.Strays) > 0 {
+				t.Errorf("%s seems to have backups: %v, %+v", where, snapshots, listed)
+			}
+			if got, err := place.Read(ctx, name); string(got) != "first" {
+				t.Errorf("%s: read %q, %v", where, got, err)
+			}
+		}
+	})
+}
+
+func TestWitnessWithoutS3Client(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "unmounted", "w")
+	if place, err := witnessOf(&config.Options{Witness: missing, BackupS3Bucket: "other"}, Host{}); err != nil || place.String() != missing {
+		t.Errorf("a directory: got %v, %v", place, err)
+	}
+	if _, err := witnessOf(&config.Options{Witness: "s3://bucket", BackupDir: missing}, Host{}); err == nil || !strings.Contains(err.Error(), "OpenBucket") {
+		t.Errorf("a bucket: got %v", err)
+	}
+}
