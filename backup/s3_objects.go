@@ -12,22 +12,21 @@ import (
 
 // PutObject stores data under a name, which may have slashes. It sends one request, with the checksum that Object Lock demands.
 func (s *S3) PutObject(ctx context.Context, name string, data []byte) error {
-	return objectError("write", s, name, s.putObject(ctx, name, data, s.putOptions()))
-}
-
-func (s *S3) putObject(ctx context.Context, name string, data []byte, o minio.PutObjectOptions) error {
 	_, err := request(ctx, attempts{s: s, sent: len(data)}, func(ctx context.Context, c minio.Core) (minio.UploadInfo, error) {
 		if err := checkName(name); err != nil {
 			return minio.UploadInfo{}, err
 		}
-		checksum := ""
-		if !s3utils.IsS3ExpressBucket(s.o.Bucket) { // see takesMD5
-			sum := md5.Sum(data)
-			checksum = base64.StdEncoding.EncodeToString(sum[:])
-		}
-		return c.PutObject(ctx, s.o.Bucket, s.o.Prefix+name, bytes.NewReader(data), int64(len(data)), checksum, "", o)
+		return c.PutObject(ctx, s.o.Bucket, s.o.Prefix+name, bytes.NewReader(data), int64(len(data)), s.contentMD5(data), "", s.putOptions())
 	})
-	return err
+	return objectError("write", s, name, err)
+}
+
+func (s *S3) contentMD5(data []byte) string {
+	if s3utils.IsS3ExpressBucket(s.o.Bucket) { // see takesMD5
+		return ""
+	}
+	sum := md5.Sum(data)
+	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
 // RemoveObject removes an object. It returns ErrLocked if a lock protects the object. A missing object is not an error.

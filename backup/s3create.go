@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -25,13 +26,23 @@ const conflictTries = 6
 
 var conflictBackoff = wait.Backoff{First: 20 * time.Millisecond, Max: 200 * time.Millisecond}
 
-// CreateObject is like PutObject, but returns fs.ErrExist if the name is taken, perhaps by an earlier attempt of the same call.
+// CreateObject is like PutObject, but returns fs.ErrExist if the name is taken. It repeats no request whose outcome is unknown,
+// so nothing is still on its way after a success.
 // It returns errors.ErrUnsupported if the server refuses the condition. Some servers ignore it, so the caller must test the server.
 func (s *S3) CreateObject(ctx context.Context, name string, data []byte) error {
+	if err := checkName(name); err != nil {
+		return objectError("create", s, name, err)
+	}
 	o := s.putOptions()
 	o.SetMatchETagExcept("*")
 	for try := 1; ; try++ {
-		err := s.putObject(ctx, name, data, o)
+		_, err := attempt(ctx, &attempts{s: s, sent: len(data)}, func(ctx context.Context, c minio.Core) (minio.UploadInfo, error) {
+			once := bytes.NewBuffer(data) // minio repeats a request only if its body can seek
+			return c.PutObject(ctx, s.o.Bucket, s.o.Prefix+name, once, int64(len(data)), s.contentMD5(data), "", o)
+		})
+		if minio.ToErrorResponse(err).StatusCode != http.StatusPreconditionFailed {
+			s.forgetAfter(err)
+		}
 		switch refusal, _ := errors.AsType[minio.ErrorResponse](err); {
 		case refusal.StatusCode == http.StatusConflict && try < conflictTries && wait.Sleep(ctx, conflictBackoff.Pause(try)):
 			continue
@@ -40,7 +51,7 @@ func (s *S3) CreateObject(ctx context.Context, name string, data []byte) error {
 		case refusal.StatusCode == http.StatusNotImplemented, refusal.Code == minio.NotImplemented, refusal.Code == "ExcessHeaderValues":
 			err = fmt.Errorf("%w: the server refuses a conditional write: %w", errors.ErrUnsupported, err)
 		default:
-			err = hideMissingFile(err)
+			err = hideMissingFile(cause(ctx, err))
 		}
 		return objectError("create", s, name, err)
 	}

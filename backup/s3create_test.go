@@ -32,7 +32,7 @@ func TestS3CreateObject(t *testing.T) {
 		{[]int{412}, fs.ErrExist},
 		{[]int{409, 409, 200}, nil},
 		{[]int{409, 412}, fs.ErrExist},
-		{[]int{500, 412}, fs.ErrExist},
+		{[]int{500}, nil},
 		{[]int{409, 409, 409, 409, 409, 409}, nil},
 		{[]int{501}, errors.ErrUnsupported},
 		{[]int{404}, nil},
