@@ -148,6 +148,14 @@ func (l *Log) Configured(id uint64) bool {
 	return n != nil && isMember(n.conf.Load(), id)
 }
 
+// Members returns Raft's applied configuration, or nil before Start. It does not block.
+func (l *Log) Members() []Member {
+	if n := l.node.Load(); n != nil {
+		return members(n.conf.Load())
+	}
+	return nil
+}
+
 // ConfigMatches reports whether this member's applied configuration matches want. It does not contact other members.
 func (l *Log) ConfigMatches(want []Member) bool {
 	n := l.node.Load()
@@ -225,7 +233,10 @@ func (n *node) change(term uint64, want []Member) (done bool, err error) {
 	if n.state != raft.StateLeader || n.rn.BasicStatus().GetTerm() != term {
 		return false, drivers.ErrNotLeader
 	}
-	if cc.GetNodeId() == n.id && cc.GetType() == raftpb.ConfChangeRemoveNode && len(n.conf.Load().GetVoters()) > 1 {
+	if cc.GetNodeId() == n.id && cc.GetType() == raftpb.ConfChangeRemoveNode {
+		if onlyVoter(n.conf.Load(), n.id) {
+			return false, drivers.ErrNoQuorum // Raft would panic
+		}
 		return false, errLeaves
 	}
 	err = n.rn.ProposeConfChange(cc)

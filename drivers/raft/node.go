@@ -65,6 +65,10 @@ type node struct {
 	silent map[uint64]int
 	// unled counts the ticks since the last heartbeat or entries of a leader.
 	unled int
+	led   lastLeader
+	// refused has the members at whose address nothing listens, with the ticks for which that still counts.
+	refused map[uint64]int
+	pair    pairing
 	// followed is set once a leader has called since the start.
 	followed bool
 	// hard is Raft's hard state. hardDirty is set while the commit index in memory is newer than the commit index on disk.
@@ -120,7 +124,7 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 		log: l, logger: l.logger, id: w.Identity().Member, wal: w, writeRaftLog: w.Save, net: net,
 		inbox: newInbox(), work: make(chan func(), 64), done: make(chan struct{}),
 		waiters: make(map[drivers.BatchID]chan error), removed: make(chan struct{}), failed: make(chan struct{}),
-		stuck: make(map[uint64]int), silent: make(map[uint64]int), divergent: make(map[uint64]bool),
+		stuck: make(map[uint64]int), silent: make(map[uint64]int), divergent: make(map[uint64]bool), refused: make(map[uint64]int),
 	}
 	n.watchdog.limit = l.opts.stallTicks()
 	n.watchdog.closed.Store(new(make(chan struct{})))
@@ -142,15 +146,24 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n.counts.committed.Store(hs.GetCommit())
 	n.applied.Store(known.last.index)
 	n.term.Store(hs.GetTerm())
+	if err := n.loadPact(); err != nil {
+		return nil, err
+	}
+	return n, n.startRaft(known)
+}
+
+// startRaft sets n.rn. The entries up to known.last must have been applied.
+func (n *node) startRaft(known recovered) (err error) {
+	l := n.log
 	n.rn, err = raft.NewRawNode(&raft.Config{
-		ID: n.id, Storage: storage{w, known, n}, Logger: raftLogger{n.logger},
+		ID: n.id, Storage: storage{n.wal, known, n}, Logger: raftLogger{n.logger},
 		ElectionTick: l.opts.electionTicks(), HeartbeatTick: 1,
 		MaxSizePerMsg: maxMessage, MaxInflightMsgs: maxInflight, MaxInflightBytes: maxInflightBytes,
 		CheckQuorum: true, PreVote: l.opts.PreVote, ReadOnlyOption: raft.ReadOnlySafe,
 		DisableProposalForwarding: true, StepDownOnRemoval: true,
 		Applied: known.last.index,
 	})
-	return n, err
+	return err
 }
 
 // run is the Raft loop. It returns when ctx ends or the Raft log fails permanently. It also returns if the server shuts down while the
@@ -168,14 +181,16 @@ func (n *node) run(ctx context.Context) error {
 			return err
 		}
 		n.giveCopy()
-		for n.rn.HasReady() {
-			if err := n.ready(n.log.diskWaitCtx); err != nil {
-				if errors.Is(err, errStoppedUnwritable) {
-					return nil
-				}
-				n.fail(err)
-				return err
-			}
+		err := n.readyAll(n.log.diskWaitCtx)
+		if err == nil && n.log.opts.Witnessed {
+			err = n.tendPair(n.log.diskWaitCtx)
+		}
+		if errors.Is(err, errStoppedUnwritable) {
+			return nil
+		}
+		if err != nil {
+			n.fail(err)
+			return err
 		}
 		n.dropCopy()
 		n.updateTicker(tick)
@@ -217,14 +232,16 @@ func (n *node) step(m *raftpb.Message) {
 	if conf := n.conf.Load(); onlyVoter(conf, n.id) && !isMember(conf, m.GetFrom()) {
 		return
 	}
-	if n.distrusts(m) || n.isDivergent(m) || !n.admits(m) || n.heldBack(m) {
+	if n.leadsItself(m) || n.distrusts(m) || n.isDivergent(m) || !n.admits(m) || n.heldBack(m) {
 		return
 	}
+	n.hear(m)
 	switch m.GetType() {
 	case raftpb.MsgSnap:
 		n.handleSnapshot(m)
 	case raftpb.MsgHeartbeat, raftpb.MsgApp:
 		n.unled = 0
+		n.led = lastLeader{m.GetFrom(), m.GetTerm()}
 		n.pass(m)
 	case raftpb.MsgReadIndex:
 		if !n.answerDirectly(m) {
@@ -250,7 +267,12 @@ func (n *node) tick() {
 	} else {
 		n.rn.Tick()
 	}
+	if n.state != raft.StateLeader {
+		n.unled++
+	}
 	n.forgetSilentLeader()
+	n.tickContact()
+	n.campaignEarly()
 	n.reads.tick(n)
 	n.retrySnapshots()
 }
@@ -260,7 +282,7 @@ func (n *node) forgetSilentLeader() {
 	if !n.log.opts.ForgetSilentLeader || n.state != raft.StateFollower {
 		return
 	}
-	if n.unled++; n.unled >= 2*n.log.opts.electionTicks() && n.leader.Load() != 0 {
+	if n.unled >= 2*n.log.opts.electionTicks() && n.leader.Load() != 0 {
 		_ = n.rn.ForgetLeader() // a follower accepts that
 	}
 }

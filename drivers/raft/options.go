@@ -24,6 +24,8 @@ type Options struct {
 	// ForgetSilentLeader makes a learner report no leader after two election timeouts without a heartbeat, as a voter does.
 	// By default a learner names its last leader for ever, as in etcd.
 	ForgetSilentLeader bool
+	// Witnessed turns on the rules of PAIR.md. The caller then drives them through Log.Pair.
+	Witnessed bool
 	// MayVote keeps a starting member out of elections while it returns false: the member gives no vote, and counts none. It has no
 	// effect on the only voter, or once a leader has called. It must not block. Optional.
 	MayVote func() bool

@@ -16,6 +16,15 @@ import (
 	"github.com/keelson-io/keelson/internal/base/spans"
 )
 
+func (n *node) readyAll(ctx context.Context) error {
+	for n.rn.HasReady() {
+		if err := n.ready(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // ready handles one raft.Ready. A follower persists its state before it sends messages. The leader sends first, so that it and the
 // followers write to disk in parallel (R5; Raft thesis, 10.2.1).
 func (n *node) ready(ctx context.Context) error {
@@ -32,6 +41,11 @@ func (n *node) ready(ctx context.Context) error {
 		// A removed member leaves once it learns of this commit. If the leader then forgot the commit, it would need that member's vote.
 		sendsFirst = false
 		rd.MustSync = true
+	}
+	if n.log.opts.Witnessed {
+		if err := n.retryWrite(ctx, func() error { return n.giveUpBefore(&rd) }); err != nil {
+			return err
+		}
 	}
 	steps := n.timeReady(rd.Entries)
 	if sendsFirst {
@@ -271,6 +285,7 @@ func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 func (n *node) setConf(conf *raftpb.ConfState, index uint64) {
 	n.conf.Store(conf)
 	n.confIndex = index
+	n.pairConfChanged()
 	n.updateLocalReads()
 }
 
@@ -289,6 +304,8 @@ func isMajority(conf *raftpb.ConfState, ids ...uint64) bool {
 func onlyVoter(conf *raftpb.ConfState, id uint64) bool {
 	return len(conf.GetVotersOutgoing()) == 0 && slices.Equal(conf.GetVoters(), []uint64{id})
 }
+
+func isVoter(conf *raftpb.ConfState, id uint64) bool { return slices.Contains(conf.GetVoters(), id) }
 
 func isMember(conf *raftpb.ConfState, id uint64) bool {
 	for _, ids := range [][]uint64{conf.GetVoters(), conf.GetVotersOutgoing(), conf.GetLearners(), conf.GetLearnersNext()} {

@@ -86,7 +86,10 @@ func (p *stallDetector) tick(n *node) {
 
 // replaceable reports whether the other members can elect a leader without this member. If they cannot, the watchdog reports no
 // stall: no other member could serve this member's requests, so failing them early would not help.
-func (n *node) replaceable() bool { return len(n.conf.Load().GetVoters()) > 2 }
+func (n *node) replaceable() bool {
+	conf := n.conf.Load()
+	return len(conf.GetVoters()) > 2 || n.log.opts.Witnessed && !onlyVoter(conf, n.id)
+}
 
 // markStalled marks the Raft loop as stalled. The argument is the last observed watchdog.count. If the count has changed since then,
 // the loop is running again, so markStalled ends the stall at once.
@@ -125,7 +128,7 @@ func (n *node) resume() {
 
 // Halted implements drivers.Replica. "Halted" means stalled, not stopped: the channel is closed when the Raft loop has been blocked
 // for too long, for example by a hanging disk. Once the loop runs again, Halted returns a new, open channel. With fewer than three
-// voters no stall is reported. The channel is nil before Start.
+// voters and no witness, no stall is reported. The channel is nil before Start.
 func (l *Log) Halted() <-chan struct{} {
 	if n := l.node.Load(); n != nil {
 		return *n.watchdog.closed.Load()

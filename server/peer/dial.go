@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -122,6 +123,9 @@ func (o dialOptions) dialer() func(context.Context, string) (net.Conn, error) {
 			network, address, d = "unix", path, unix
 		}
 		conn, err := o.machine.Net().Dial(ctx, d, network, address)
+		if o.refused != nil && errors.Is(err, syscall.ECONNREFUSED) {
+			o.refused()
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -198,6 +202,8 @@ type dialOptions struct {
 	beforeDial func(context.Context) error
 	// dialed is called with each new connection. Optional.
 	dialed func(net.Conn)
+	// refused is called if nothing listens at an address. Optional.
+	refused func()
 }
 
 // dial returns a client that connects on first use.

@@ -41,6 +41,8 @@ type NetworkOptions struct {
 	// Unreachable is called when messages to a member are lost. After a loss, a connection reports no further losses until it has sent a
 	// message successfully. Optional.
 	Unreachable func(id uint64)
+	// Refused is called whenever nothing listens at a member's address. Optional.
+	Refused func(id uint64)
 	// SnapshotLost is called when a MsgSnap was dropped or its stream broke, so that Raft stops waiting for the result. Optional.
 	SnapshotLost func(id uint64)
 	// Removed is called whenever another member refuses a call with ErrRemoved. Optional.
@@ -212,6 +214,7 @@ func (n *Network) link(c common, name string, addresses []resolver.Address) (*li
 	o := dialOptions{tls: n.o.TLS, local: n.o.LocalAddr, timeout: n.o.DialTimeout, silence: maxSilence, count: n.counter(l.id)}
 	o.machine = n.o.Machine
 	o.dialed = func(conn net.Conn) { l.socket.Store(&conn) }
+	o.refused = func() { n.reports.add(eventRefused, l.id) }
 	if !l.isControl {
 		o.beforeDial = l.presence.wait
 	}

@@ -13,6 +13,7 @@ const (
 	eventSnapshotLost
 	eventRemoved
 	eventLostData
+	eventRefused
 	eventCount
 )
 
@@ -28,6 +29,7 @@ type reports struct {
 func newReports(o *NetworkOptions) *reports {
 	return &reports{wake: make(chan struct{}, 1), callbacks: [eventCount]func(uint64){
 		eventUnreachable: o.Unreachable, eventSnapshotLost: o.SnapshotLost, eventRemoved: o.Removed, eventLostData: o.LostData,
+		eventRefused: o.Refused,
 	}}
 }
 

@@ -1,0 +1,306 @@
+package raft
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/wake"
+)
+
+// This file has the rules P1, P2 and P4 of PAIR.md. solo.go has how a member goes alone.
+
+// pairing is what a member knows as half of a pair. The loop owns all fields but the last two.
+type pairing struct {
+	// pact is held in memory whenever it may be held on disk. Otherwise giveUp could skip its write.
+	pact     Pact
+	entitled bool
+	ticket   string
+	contact  contact
+
+	published atomic.Pointer[PairState]
+	changed   wake.Signal
+}
+
+// PairState is a member's view of its pair.
+type PairState struct {
+	// Voters is the number of voters. Voting is set if this member is one of them.
+	Voters int
+	Voting bool
+	// Partner is the other voter of a pair, or 0.
+	Partner uint64
+	// Lost is set if the partner has failed, as far as this member can tell.
+	Lost bool
+	Pact Pact
+}
+
+// Solo reports whether this member is the only voter.
+func (s PairState) Solo() bool { return s.Voting && s.Voters == 1 }
+
+// MayClaim reports whether the member holds a pact with its present partner.
+func (s PairState) MayClaim() bool { return s.Pact.Held() && s.Pact.Partner == s.Partner }
+
+// Pair takes the steps of PAIR.md. A step whose context has ended may still take effect.
+type Pair struct{ n *node }
+
+// Pair must be called after Start, on a log with Options.Witnessed.
+func (l *Log) Pair() Pair { return Pair{l.node.Load()} }
+
+// State does not block. The channel is closed when the state changes.
+func (p Pair) State() (PairState, <-chan struct{}) {
+	changed := p.n.pair.changed.Next()
+	return *p.n.pair.published.Load(), changed
+}
+
+func (n *node) publishPair() {
+	conf := n.conf.Load()
+	s := PairState{Voters: len(conf.GetVoters()), Voting: isVoter(conf, n.id), Partner: n.partner(), Lost: n.pair.contact.lost, Pact: n.pair.pact}
+	if old := n.pair.published.Load(); old == nil || *old != s {
+		n.pair.published.Store(new(s))
+		n.pair.changed.All()
+	}
+}
+
+// partner returns the other voter of a pair, or 0.
+func (n *node) partner() uint64 {
+	voters := n.conf.Load().GetVoters()
+	if i := slices.Index(voters, n.id); len(voters) == 2 && i >= 0 {
+		return voters[1-i]
+	}
+	return 0
+}
+
+// step runs fn on the loop. The caller may read what fn has written only if there is no error.
+func (p Pair) step(ctx context.Context, fn func(*node) error) error {
+	var failed error
+	if err := p.n.do(ctx, func() {
+		failed = fn(p.n)
+		p.n.publishPair()
+	}); err != nil {
+		return err
+	}
+	return failed
+}
+
+var errUnsettled = errors.New("the leader or the members are changing")
+
+// Round identifies one attempt to make a pact. Partner is the other member, from the side of the one that takes a step.
+type Round struct {
+	ID            string
+	Term, Partner uint64
+}
+
+// checkRound has the condition that the steps of P1 share.
+func (n *node) checkRound(r Round) error {
+	if r.Partner == 0 || n.partner() != r.Partner || n.rn.BasicStatus().GetTerm() != r.Term {
+		return errUnsettled
+	}
+	if changes, err := n.unappliedChanges(); err != nil || len(changes) > 0 {
+		return cmp.Or(err, errUnsettled)
+	}
+	return n.persistCommitIndex() // a restart must not bring an older configuration back
+}
+
+// unappliedChanges returns the changes of members that are persisted, but not applied.
+func (n *node) unappliedChanges() (changes []raftpb.ConfChangeI, _ error) {
+	last, _ := n.wal.LastIndex() // reads memory and cannot fail
+	for next := n.applied.Load() + 1; next <= last; {
+		entries, err := n.wal.Entries(next, last+1, flushBytes)
+		if err != nil {
+			return nil, err
+		}
+		next += uint64(len(entries))
+		for _, e := range entries {
+			cc, err := confChangeOf(e)
+			if err != nil {
+				return nil, err
+			}
+			if cc != nil {
+				changes = append(changes, cc)
+			}
+		}
+	}
+	return changes, nil
+}
+
+// Release is step 2 of P1, on the follower.
+func (p Pair) Release(ctx context.Context, r Round) (ticket string, _ error) {
+	ticket = rand.Text()
+	return ticket, p.step(ctx, func(n *node) error {
+		if err := n.checkRound(r); err != nil {
+			return err
+		}
+		none := Pact{Partner: r.Partner, Index: n.applied.Load()}
+		if err := n.log.writePact(n.id, none); err != nil {
+			return err
+		}
+		n.pair.pact = none
+		n.pair.entitled = false
+		n.pair.ticket = ticket
+		return nil
+	})
+}
+
+// Bind is the steps 3 and 4 of P1, on the leader. It returns the pact's index.
+func (p Pair) Bind(ctx context.Context, r Round) (uint64, error) {
+	var index, confIndex uint64
+	err := p.step(ctx, func(n *node) error {
+		if err := n.checkRound(r); err != nil {
+			return err
+		}
+		// Another entry may get this index. It is as good, because it has not been sent either.
+		last, _ := n.wal.LastIndex()
+		index = last + 1
+		confIndex = n.confIndex
+		return n.rn.Propose(nil)
+	})
+	for err == nil && p.n.applied.Load() < index {
+		_, err = p.n.readIndex(ctx) // takes a round trip
+	}
+	if err != nil {
+		return 0, err
+	}
+	return index, p.step(ctx, func(n *node) error {
+		if n.confIndex != confIndex || ctx.Err() != nil { // the caller may have begun its next round
+			return errUnsettled
+		}
+		return n.hold(r, index)
+	})
+}
+
+// Accept is step 5 of P1, on the follower.
+func (p Pair) Accept(ctx context.Context, r Round, index uint64, ticket string) error {
+	return p.step(ctx, func(n *node) error {
+		if ticket == "" || ticket != n.pair.ticket {
+			return errUnsettled
+		}
+		return n.hold(r, index)
+	})
+}
+
+func (n *node) hold(r Round, index uint64) error {
+	if err := n.checkRound(r); err != nil {
+		return err
+	}
+	n.pair.pact = Pact{ID: r.ID, Partner: r.Partner, Index: index}
+	n.pair.entitled = false
+	n.pair.ticket = ""
+	return n.log.writePact(n.id, n.pair.pact)
+}
+
+// Token begins a claim (P2). It writes the file each time, which shows that the disk works.
+func (p Pair) Token(ctx context.Context, pact string) (string, error) {
+	var token string
+	err := p.step(ctx, func(n *node) error {
+		held := &n.pair.pact
+		if !held.Held() || held.ID != pact {
+			return errUnsettled
+		}
+		held.Token = cmp.Or(held.Token, rand.Text())
+		token = held.Token
+		return n.log.writePact(n.id, *held)
+	})
+	if err != nil {
+		return "", err
+	}
+	return token, nil
+}
+
+// Won ends a claim. The member then goes alone as soon as its partner is lost.
+func (p Pair) Won(ctx context.Context, pact string) error {
+	return p.step(ctx, func(n *node) error {
+		if held := n.pair.pact; !held.Held() || held.ID != pact || held.Partner != n.partner() {
+			return errUnsettled
+		}
+		n.pair.entitled = true
+		return nil
+	})
+}
+
+// Demote proposes that the partner becomes a learner (P5). Raft drops the proposal while another change is pending.
+func (p Pair) Demote(ctx context.Context, partner uint64) error {
+	return p.step(ctx, func(n *node) error {
+		if n.state != raft.StateLeader {
+			return drivers.ErrNotLeader
+		}
+		if partner == 0 || n.partner() != partner {
+			return errUnsettled
+		}
+		return n.rn.ProposeConfChange(confChange(raftpb.ConfChangeAddLearnerNode, partner))
+	})
+}
+
+// giveUp implements P4. A full disk may still let it remove the file.
+func (n *node) giveUp(why string) error {
+	n.pair.entitled = false
+	n.pair.ticket = ""
+	p := n.pair.pact
+	if !p.Held() {
+		return nil
+	}
+	p.GivenUp = why
+	if err := n.log.writePact(n.id, p); err != nil && n.log.removePact() != nil {
+		return err
+	}
+	n.pair.pact = p
+	return nil
+}
+
+// giveUpBefore is called before rd is persisted.
+func (n *node) giveUpBefore(rd *raft.Ready) error {
+	const stoodDown = "it has stopped voting, so it may have missed writes"
+	if rd.Snapshot != nil && !raft.IsEmptySnap(rd.Snapshot) {
+		return n.giveUp(stoodDown)
+	}
+	for _, e := range rd.Entries {
+		cc, err := confChangeOf(e)
+		if err != nil {
+			return err
+		}
+		if cc == nil {
+			continue
+		}
+		for _, c := range cc.AsV2().GetChanges() {
+			switch {
+			case c.GetNodeId() == n.id:
+				return n.giveUp(stoodDown)
+			case c.GetType() == raftpb.ConfChangeAddNode && !onlyVoter(n.conf.Load(), n.id):
+				return n.giveUp("the cluster has got a third voter since")
+			}
+		}
+	}
+	return nil
+}
+
+// loadPact must be called before the first write to the Raft log, which ends the doubt about its end.
+func (n *node) loadPact() (err error) {
+	l := n.log
+	if n.pair.pact, err = l.readPact(n.id); err != nil {
+		return err
+	}
+	defer n.publishPair()
+	last, _ := n.wal.LastIndex()
+	_, mark := l.flushedEnd()
+	inDB, _ := decodeMark(mark)
+	switch {
+	case onlyVoter(l.known.conf, n.id) && isMember(l.known.conf, n.pair.pact.Partner) && last < n.pair.pact.Index:
+		return fmt.Errorf("%w: by its Raft log this member is alone, but %s shows that it has had a partner since. %s", drivers.ErrCorrupt, l.pactPath(), joinAgain)
+	case !l.opts.Witnessed:
+		return n.giveUp("it has run without --witness")
+	case n.pair.entitled:
+		return nil
+	case l.endUncertain:
+		return n.giveUp("a crash has left the end of its Raft log uncertain, so it may lack the last writes")
+	case last < max(n.pair.pact.Index, inDB.index):
+		return n.giveUp("its Raft log is older than its other files")
+	}
+	return nil
+}

@@ -1,0 +1,104 @@
+package raft
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+// Pact is a member's side of a pact; see PAIR.md. Without an ID it is no pact, but may name the last partner.
+type Pact struct {
+	ID      string `json:"id"`
+	Partner uint64 `json:"partner"`
+	// Index is the Raft entry that both members had when the pact was made. A later pact has a higher one.
+	Index uint64 `json:"index"`
+	// Token is set once the member may have claimed the pact.
+	Token string `json:"token,omitempty"`
+	// GivenUp says why the member no longer holds the pact, or is empty.
+	GivenUp string `json:"given-up,omitempty"`
+}
+
+// Held reports whether the member has a pact, and has not given it up.
+func (p Pact) Held() bool { return p.ID != "" && p.GivenUp == "" }
+
+// pactFile is the content of the file. It names its member, because it stays in a --wal-dir when the server joins anew.
+type pactFile struct {
+	Version int    `json:"version"`
+	Member  uint64 `json:"member"`
+	Pact
+}
+
+const pactVersion = 1
+
+const pactSuffix = ".pact"
+
+func (l *Log) pactPath() string { return l.opts.Dir + pactSuffix }
+
+// HasPact reports whether the member with the Raft log in dir has a pact, held or not.
+func HasPact(dir string) bool {
+	_, err := os.Stat(dir + pactSuffix)
+	return err == nil
+}
+
+// readPact returns this member's pact. Having none is always safe, so it ignores a file that it does not understand.
+func (l *Log) readPact(member uint64) (Pact, error) {
+	data, err := os.ReadFile(l.pactPath())
+	if errors.Is(err, fs.ErrNotExist) {
+		return Pact{}, nil
+	}
+	if err != nil {
+		return Pact{}, err
+	}
+	var f pactFile
+	if json.Unmarshal(data, &f) != nil || f.Version != pactVersion || f.Member != member {
+		l.logger.Info("removing a pact that this member cannot use", "file", l.pactPath())
+		return Pact{}, l.removePact()
+	}
+	return f.Pact, nil
+}
+
+// writePact replaces the file. After an error or a crash the file is the old or the new one.
+func (l *Log) writePact(member uint64, p Pact) error {
+	data, err := json.Marshal(pactFile{pactVersion, member, p})
+	if err != nil {
+		return err
+	}
+	path := l.pactPath()
+	f, err := disk.OpenFile(path+".new", os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o600)
+	if err == nil {
+		_, err = f.WriteAt(data, 0)
+		err = errors.Join(err, f.Sync(), f.Close())
+	}
+	if err == nil {
+		err = disk.RenameFile(path+".new", path)
+	}
+	if err == nil {
+		err = syncdir.Strict(filepath.Dir(path))
+	}
+	return pactError(err)
+}
+
+func (l *Log) removePact() error {
+	if err := disk.RemoveFile(l.pactPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return pactError(err)
+	}
+	return pactError(syncdir.Strict(filepath.Dir(l.pactPath())))
+}
+
+func pactError(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		return fmt.Errorf("%w: write the pact: %w", drivers.ErrNoSpace, err)
+	}
+	return fmt.Errorf("write the pact: %w", err)
+}
