@@ -86,15 +86,15 @@ func waitsForKeys(method string) bool {
 // forMember reports whether members call this method on each other for their own needs. Such calls are not made on behalf of a user.
 func forMember(method string) bool {
 	return method == pb.Maintenance_HashKV_FullMethodName || method == pb.Cluster_MemberList_FullMethodName ||
-		strings.HasPrefix(method, memberServices) || strings.HasPrefix(method, joinService)
+		strings.HasPrefix(method, memberServices) || strings.HasPrefix(method, peersServices)
 }
 
 const (
 	healService = "/keelson.v1.Heal/"
 	// memberServices is the prefix of the methods that only members call.
 	memberServices = "/keelson.peer.v1."
-	// joinService is the prefix of the methods that servers with --peers call. Its handlers check the caller's certificate themselves.
-	joinService = "/keelson.peers.v1.Peers/"
+	// peersServices is the prefix of the methods that servers with --peers call. Join checks the caller's certificate itself.
+	peersServices = "/keelson.peers.v1."
 )
 
 // admitting adds the access check (Server.admit) to a handler. For a forwarded request, that check runs on the leader.

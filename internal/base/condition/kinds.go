@@ -118,6 +118,31 @@ var Kinds = []Kind{
 		Cure:    "Start it, or [replace it](cluster.md)",
 	},
 	{
+		Name: OneDisk, Severity: Warning, OfStore: true,
+		Meaning: "One member of a pair goes on alone, so new writes are on one disk only",
+		Cure:    "[Start the other member](two-machines.md), also on an empty disk. It catches up by itself",
+	},
+	{
+		Name: NoFailover, Severity: Warning,
+		Meaning: "Both members of a pair have all writes, but this one could not go on alone",
+		Cure:    "[Give both the same `--witness`](two-machines.md#the-witness), and mend that place",
+	},
+	{
+		Name: WitnessFailing, Severity: Warning,
+		Meaning: "The member cannot use its witness, so it could not take over from its partner",
+		Cure:    "[Mend the share or the bucket](two-machines.md#the-witness)",
+	},
+	{
+		Name: WitnessUnused, Severity: Advice, OfStore: true,
+		Meaning: "The server has `--witness`, but the cluster's size is not two",
+		Cure:    "Remove the flag, or run `keelson member resize 2`",
+	},
+	{
+		Name: AwaitsPartner, Severity: Critical,
+		Meaning: "A member of a pair has lost its partner, and must not go on alone",
+		Cure:    "[Start the partner, or mend the network](two-machines.md#if-a-member-waits)",
+	},
+	{
 		Name: BackupFailing, Severity: Warning, OfStore: true,
 		Meaning: "The last attempt at a backup has failed",
 		Cure:    "Mend the place for backups. The server tries again",

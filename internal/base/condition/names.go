@@ -41,6 +41,15 @@ const (
 	DamagedMember Name = "damaged_member"
 )
 
+// Conditions of a member with a witness. Kinds describes them.
+const (
+	OneDisk        Name = "one_disk"
+	NoFailover     Name = "no_failover"
+	WitnessFailing Name = "witness_failing"
+	WitnessUnused  Name = "witness_unused"
+	AwaitsPartner  Name = "awaits_partner"
+)
+
 // Conditions of a shared database.
 const (
 	// WritesLost: the database has lost writes that a server had acknowledged.

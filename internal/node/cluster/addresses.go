@@ -216,7 +216,7 @@ func (c *Cluster) network(id raft.Identity) raft.Network {
 		Machine: c.dialing.Machine,
 		Count:   c.peerCounter,
 		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin, TLS: c.dialing.TLS, LocalAddr: c.dialing.LocalAddr, Logger: c.logger,
-		Unreachable: c.log.Unreachable, SnapshotLost: c.log.SnapshotLost, Removed: c.removedBy,
+		Unreachable: c.log.Unreachable, Refused: c.log.Refused, SnapshotLost: c.log.SnapshotLost, Removed: c.removedBy,
 		AwaitsFirstEntry: c.log.AwaitsFirstEntry, LostData: c.reportedDataLoss,
 	})
 	c.mu.Lock()

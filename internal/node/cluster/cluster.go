@@ -85,6 +85,7 @@ type Cluster struct {
 	joinable   *peer.ClusterView
 	admission  *peerspb.Admission
 	manager    *manager // nil without --peers
+	pair       *pair    // nil without --witness
 	recovering bool     // "keelson member recover" has set flags.ForceNewCluster
 	small      bool
 
@@ -173,6 +174,9 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 		c.admission = o.Admission
 		c.recovering = o.Recover
 	}
+	if o.Witness != nil {
+		c.pair = &pair{manager: c.manager, place: o.Witness, lookAgain: make(chan struct{}, 1)}
+	}
 	if err := datastore.AwaitUnused(ctx, c.logger, "the data directory "+c.flags.DataDir, func() error { return c.openLog(ctx) }); err != nil {
 		return nil, err
 	}
@@ -208,6 +212,7 @@ func (c *Cluster) openLog(ctx context.Context) error {
 		o.MayVote = c.manager.asked.Load
 		o.MayFollowStranger = c.manager.compared.Load
 	}
+	o.Witnessed = c.pair != nil
 	o.Synced = c.counted.Synced
 	o.Saved = c.counted.Committed
 	o.Written = c.counted.Written
@@ -320,6 +325,11 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		return withRemovalAdvice(err)
 	}
 	c.alarmsChanged(ix)
+	if c.pair != nil {
+		if err := c.pair.start(ctx); err != nil {
+			return err
+		}
+	}
 	if !c.needsPeerPort(ix) {
 		return nil
 	}

@@ -40,6 +40,12 @@ func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(fun
 		spawn(c.manager.inheritURLs)
 		spawn(c.manager.callFirstPeer)
 	}
+	if c.pair != nil {
+		spawn(c.pair.takeOver)
+		spawn(c.pair.keepWhole)
+		spawn(c.pair.watchWitness)
+		spawn(c.pair.report)
+	}
 	c.awaitForceDone(ctx)
 }
 
@@ -47,7 +53,7 @@ func (c *Cluster) Announce(ctx context.Context, ready func()) error {
 	if err := c.publish(ctx); err != nil || ctx.Err() != nil {
 		return err
 	}
-	if c.manager != nil && !c.manager.awaitServing(ctx) {
+	if c.manager != nil && !c.manager.awaitServing(ctx) || c.pair != nil && !c.pair.awaitCounted(ctx) {
 		return nil
 	}
 	ready()
@@ -61,6 +67,9 @@ func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
 	case <-stop:
 		ctx, cancel := context.WithTimeout(ctx, store.StopTime)
 		defer cancel()
+		if c.pair != nil {
+			c.pair.handOver(ctx)
+		}
 		c.resign(ctx)
 	case <-c.gone:
 	case <-ctx.Done():

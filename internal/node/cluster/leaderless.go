@@ -137,7 +137,12 @@ func (m *manager) withoutLeader(ctx context.Context) {
 func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 	url := m.recoverer.Load()
 	if url == nil || slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.URL == *url && a.State != nil }) {
-		return survey.Outage(m.Self().Cluster)
+		outage := survey.Outage(m.Self().Cluster)
+		if m.pair != nil && m.pair.isPair() && outage.Newest != 0 {
+			outage.Lossy = true
+			outage.Advice += ". In a pair the other member may have gone on alone, so the command needs --accept-loss"
+		}
+		return outage
 	}
 	return selfmanage.Outage{Advice: fmt.Sprintf("the member at %s has accepted keelson member recover, and does not answer yet. "+
 		"Wait for it, or start it if it has stopped. Only if it is gone for good, restart this server", *url)}

@@ -299,17 +299,20 @@ func (c *Cluster) resign(ctx context.Context) {
 
 func (c *Cluster) canLead(id uint64) bool { return c.notCorrupt(id) && !c.ActiveSince(id).IsZero() }
 
-// Quorate reports whether a majority of the voters is connected, counting this member.
+// Quorate reports whether a majority of Raft's voters is connected, counting this member.
 func (c *Cluster) Quorate() bool {
 	self := c.Self().Member
-	voters := votersOf(c.store.Index())
-	connected := 0
-	for _, id := range voters {
-		if id == self || !c.ActiveSince(id).IsZero() {
+	voters, connected := 0, 0
+	for _, m := range c.log.Members() {
+		if m.Learner {
+			continue
+		}
+		voters++
+		if m.ID == self || !c.connections().ActiveSince(m.ID).IsZero() {
 			connected++
 		}
 	}
-	return 2*connected > len(voters)
+	return 2*connected > voters
 }
 
 // indexesTimeout is how long Indexes waits for Raft.

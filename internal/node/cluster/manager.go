@@ -213,12 +213,12 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 		m.checkSoon()
 	case obstacle != nil:
 		m.warnIfLasting(func() string { return "the cluster cannot shrink: " + obstacle.Error() })
-	case v.Size().Voters < v.Wanted:
+	case v.Size().Voters+len(m.absent(ix)) < v.Wanted:
 		m.warnIfLasting(func() string { return m.describeMissing(ctx, v) })
 	default:
 		m.troubleSince = time.Time{}
 	}
-	return err != nil || slices.ContainsFunc(v.Members, func(x selfmanage.Member) bool { return x.Learner })
+	return err != nil || slices.ContainsFunc(v.Members, func(x selfmanage.Member) bool { return x.Learner || x.Absent && x.Connected })
 }
 
 // disarmRemoved disarms the CORRUPT alarms of removed members. Such an alarm would stop the cluster once it has only one voter.
@@ -308,6 +308,7 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 		m.lastSeen = nil
 	}
 	size := ix.WantedSize()
+	absent := m.absent(ix)
 	seen := map[uint64]time.Time{}
 	v := &selfmanage.View{Peers: m.peers, Wanted: size.Members, Founding: size.Founding, Self: s.ID}
 	for _, x := range ix.Members() {
@@ -318,7 +319,7 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 		}
 		v.Members = append(v.Members, selfmanage.Member{
 			ID: x.ID, Name: x.Name, URLs: x.PeerURLs, Learner: x.IsLearner, Connected: connected, Away: now.Sub(seen[x.ID]) > awayTime,
-			CaughtUp: m.caughtUp(x, p),
+			CaughtUp: m.caughtUp(x, p), Absent: slices.Contains(absent, x.ID),
 		})
 	}
 	if m.lastSeen = seen; now.Sub(m.markedAt) > catchUpTime {

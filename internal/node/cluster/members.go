@@ -61,6 +61,9 @@ func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 		}
 		c.openOnce.Do(func() { close(c.open) })
 	}
+	if r, ok := request.(*mvcc.RemoveMember); ok && r.ID == c.Self().Member && c.pair != nil && c.pair.side().Solo() && len(c.absent(c.store.Index())) > 0 {
+		return nil, errOnlyCopy
+	}
 	resp, err := c.store.Do(ctx, request, 0)
 	if errors.Is(err, mvcc.ErrMemberRemoved) { // this may repeat a removal that is not in effect yet
 		return nil, cmp.Or(c.AwaitMembersInEffect(ctx), err)
@@ -80,6 +83,8 @@ func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 	return members, nil
 }
 
+var errOnlyCopy = status.Error(codes.FailedPrecondition, "keelson: this member goes on alone, and has the only copy of the newest writes: start its partner first")
+
 // AwaitMembersInEffect waits until Raft's configuration matches the members in the log. Until then Raft may need the vote of a removed
 // member. So nobody must learn earlier that the member can be switched off.
 func (c *Cluster) AwaitMembersInEffect(ctx context.Context) error {
@@ -95,7 +100,7 @@ func (c *Cluster) AwaitMembersInEffect(ctx context.Context) error {
 
 func (c *Cluster) membersInEffect() bool {
 	ix := c.store.Index()
-	if want := wanted(ix); len(want) == 0 || c.log.ConfigMatches(want) {
+	if want := c.wanted(ix, 0); len(want) == 0 || c.log.ConfigMatches(want) {
 		return true
 	}
 	// A removed member may miss the commit. The others refuse it only after they have applied that.
@@ -107,16 +112,27 @@ func (c *Cluster) membersInEffect() bool {
 
 // configure makes Raft's configuration match the members in the log. Calls run one at a time, and a call makes no change after the Raft
 // term has changed. Without these rules, a call with a stale member list could bring back a removed voter that no longer runs.
-func (c *Cluster) configure(ctx context.Context) error {
+func (c *Cluster) configure(ctx context.Context) error { return c.configureWith(ctx, 0) }
+
+// configureWith is like configure, and also promotes an absent member that has returned.
+func (c *Cluster) configureWith(ctx context.Context, returned uint64) error {
+	return c.whileConfiguring(ctx, func() error { return c.configureLocked(ctx, returned) })
+}
+
+func (c *Cluster) whileConfiguring(ctx context.Context, fn func() error) error {
 	select {
 	case c.configuring <- struct{}{}:
 		defer func() { <-c.configuring }()
+		return fn()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+}
+
+func (c *Cluster) configureLocked(ctx context.Context, returned uint64) error {
 	// If another goroutine has already made the change, return without waiting for a quorum. Waiting would block the MemberAdd of a
 	// second member: the quorum needs that member, and the operator starts it only after MemberAdd has returned.
-	if c.log.ConfigMatches(wanted(c.store.Index())) {
+	if c.log.ConfigMatches(c.wanted(c.store.Index(), returned)) {
 		return nil
 	}
 	_, term, leading, _ := c.log.Leader()
@@ -127,18 +143,24 @@ func (c *Cluster) configure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	want := wanted(ix)
+	want := c.wanted(ix, returned)
 	if len(want) == 0 {
 		return nil
 	}
 	return c.log.ConfigureIn(ctx, term, want)
 }
 
-// wanted returns the Raft configuration that the log asks for.
-func wanted(ix *mvcc.Index) []raft.Member {
+// wanted returns the Raft configuration that the log asks for. An absent member stays a learner until it has returned, because
+// the only voter would need its vote at once.
+func (c *Cluster) wanted(ix *mvcc.Index, returned uint64) []raft.Member {
+	absent := c.absent(ix)
 	var all []raft.Member
 	for _, m := range ix.Members() {
-		all = append(all, raft.Member{ID: m.ID, Learner: m.IsLearner})
+		waits := slices.Contains(absent, m.ID) && m.ID != returned
+		if waits && c.pair == nil { // --witness may have been removed while this member was alone
+			waits = m.ID != c.Self().Member && c.ActiveSince(m.ID).IsZero()
+		}
+		all = append(all, raft.Member{ID: m.ID, Learner: m.IsLearner || waits})
 	}
 	return all
 }

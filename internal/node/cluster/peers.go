@@ -68,6 +68,9 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	if c.manager != nil {
 		peerspb.RegisterPeersServer(g, admissionService{m: c.manager})
 	}
+	if c.pair != nil {
+		peerspb.RegisterPairServer(g, pairService{p: c.pair})
+	}
 	return listen.NewServer(listen.ServerOptions{Listeners: c.listeners, Name: "peer", Log: c.logger, GRPC: g}).Run(ctx)
 }
 

@@ -18,6 +18,9 @@ import (
 
 // findCluster is findData with --peers. It reports whether this server founds the cluster, and so may restore a backup.
 func (p *Process) findCluster(ctx context.Context) (founds bool, _ error) {
+	if err := p.checkWitness(ctx); err != nil {
+		return false, err
+	}
 	if err := p.awaitOperator(ctx); err != nil {
 		return false, err
 	}
@@ -65,6 +68,17 @@ func (p *Process) findCluster(ctx context.Context) (founds bool, _ error) {
 	p.logger.Info("all peers are empty, so no cluster exists: this server founds one")
 	p.opts.InitialClusterToken = rand.Text() // the IDs follow from the token
 	return true, nil
+}
+
+func (p *Process) checkWitness(ctx context.Context) error {
+	if p.opts.Witness == "" || p.restart != nil {
+		return nil
+	}
+	place, err := witnessOf(&p.opts, p.host)
+	if err != nil {
+		return fmt.Errorf("--witness: %w", err)
+	}
+	return cluster.CheckWitness(ctx, place, cluster.FlagsOf(&p.opts).Dirs)
 }
 
 // awaitOperator waits while the server has data that it must neither serve nor give up.

@@ -14,6 +14,8 @@ type Member struct {
 	Name    string
 	URLs    []string
 	Learner bool
+	// Absent is set for a voter of the log that does not vote in Raft, because its partner goes on alone.
+	Absent bool
 	// Connected is set for the leader, and for a member that answers it.
 	Connected bool
 	// Away is set if the member has not been connected for a while.
@@ -51,11 +53,11 @@ func (v *View) where(match func(Member) bool) []Member {
 	return slices.DeleteFunc(slices.Clone(v.Members), func(m Member) bool { return !match(m) })
 }
 
-func votes(m Member) bool { return !m.Learner }
+func votes(m Member) bool { return !m.Learner && !m.Absent }
 
 // mayRemove returns an error unless the connected voters are a majority before and after a member's removal.
 func (v *View) mayRemove(gone Member) error {
-	if gone.Learner {
+	if !votes(gone) {
 		return nil
 	}
 	voters := v.where(votes)

@@ -7,6 +7,7 @@ import "context"
 type Place interface {
 	// Create stores a whole object durably. It returns fs.ErrExist if the name is taken, perhaps by an earlier attempt of the same call.
 	// Of all attempts on all machines, at most one takes effect. After any other error the object may still appear, at any later time.
+	// Otherwise no attempt of this call is still on its way.
 	Create(ctx context.Context, name string, data []byte) error
 	// Read returns an object of at most MaxRecord bytes. It returns fs.ErrNotExist only if the place itself exists, and lacks the object.
 	Read(ctx context.Context, name string) ([]byte, error)

@@ -1149,6 +1149,243 @@ func (x *Vacant) GetCluster() uint64 {
 	return 0
 }
 
+type LookRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LookRequest) Reset() {
+	*x = LookRequest{}
+	mi := &file_peers_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LookRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LookRequest) ProtoMessage() {}
+
+func (x *LookRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LookRequest.ProtoReflect.Descriptor instead.
+func (*LookRequest) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{12}
+}
+
+type Side struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pact is the ID of the member's last pact, and index is its Raft entry.
+	Pact  string `protobuf:"bytes,1,opt,name=pact,proto3" json:"pact,omitempty"`
+	Index uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Held  bool   `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
+	// claimed says that the member may have claimed the pact.
+	Claimed bool `protobuf:"varint,4,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	// solo says that the member is the only voter.
+	Solo bool `protobuf:"varint,5,opt,name=solo,proto3" json:"solo,omitempty"`
+	// unfit says why the member must not be counted on, or is empty.
+	Unfit         string `protobuf:"bytes,6,opt,name=unfit,proto3" json:"unfit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Side) Reset() {
+	*x = Side{}
+	mi := &file_peers_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Side) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Side) ProtoMessage() {}
+
+func (x *Side) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Side.ProtoReflect.Descriptor instead.
+func (*Side) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Side) GetPact() string {
+	if x != nil {
+		return x.Pact
+	}
+	return ""
+}
+
+func (x *Side) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *Side) GetHeld() bool {
+	if x != nil {
+		return x.Held
+	}
+	return false
+}
+
+func (x *Side) GetClaimed() bool {
+	if x != nil {
+		return x.Claimed
+	}
+	return false
+}
+
+func (x *Side) GetSolo() bool {
+	if x != nil {
+		return x.Solo
+	}
+	return false
+}
+
+func (x *Side) GetUnfit() string {
+	if x != nil {
+		return x.Unfit
+	}
+	return ""
+}
+
+type PactRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Pact  string                 `protobuf:"bytes,1,opt,name=pact,proto3" json:"pact,omitempty"`
+	Term  uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	// index and ticket are for Accept.
+	Index         uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
+	Ticket        string `protobuf:"bytes,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PactRequest) Reset() {
+	*x = PactRequest{}
+	mi := &file_peers_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PactRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PactRequest) ProtoMessage() {}
+
+func (x *PactRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PactRequest.ProtoReflect.Descriptor instead.
+func (*PactRequest) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PactRequest) GetPact() string {
+	if x != nil {
+		return x.Pact
+	}
+	return ""
+}
+
+func (x *PactRequest) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *PactRequest) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *PactRequest) GetTicket() string {
+	if x != nil {
+		return x.Ticket
+	}
+	return ""
+}
+
+type Ticket struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ticket) Reset() {
+	*x = Ticket{}
+	mi := &file_peers_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ticket) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ticket) ProtoMessage() {}
+
+func (x *Ticket) ProtoReflect() protoreflect.Message {
+	mi := &file_peers_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ticket.ProtoReflect.Descriptor instead.
+func (*Ticket) Descriptor() ([]byte, []int) {
+	return file_peers_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *Ticket) GetTicket() string {
+	if x != nil {
+		return x.Ticket
+	}
+	return ""
+}
+
 var File_peers_proto protoreflect.FileDescriptor
 
 const file_peers_proto_rawDesc = "" +
@@ -1258,10 +1495,30 @@ const file_peers_proto_rawDesc = "" +
 	"leftBehind\":\n" +
 	"\x06Vacant\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\x04R\x06member\x12\x18\n" +
-	"\acluster\x18\x02 \x01(\x04R\acluster2\x8d\x01\n" +
+	"\acluster\x18\x02 \x01(\x04R\acluster\"\r\n" +
+	"\vLookRequest\"\x88\x01\n" +
+	"\x04Side\x12\x12\n" +
+	"\x04pact\x18\x01 \x01(\tR\x04pact\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
+	"\x04held\x18\x03 \x01(\bR\x04held\x12\x18\n" +
+	"\aclaimed\x18\x04 \x01(\bR\aclaimed\x12\x12\n" +
+	"\x04solo\x18\x05 \x01(\bR\x04solo\x12\x14\n" +
+	"\x05unfit\x18\x06 \x01(\tR\x05unfit\"c\n" +
+	"\vPactRequest\x12\x12\n" +
+	"\x04pact\x18\x01 \x01(\tR\x04pact\x12\x12\n" +
+	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x14\n" +
+	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x16\n" +
+	"\x06ticket\x18\x04 \x01(\tR\x06ticket\" \n" +
+	"\x06Ticket\x12\x16\n" +
+	"\x06ticket\x18\x01 \x01(\tR\x06ticket2\x8d\x01\n" +
 	"\x05Peers\x12@\n" +
 	"\x05Hello\x12\x1e.keelson.peers.v1.HelloRequest\x1a\x17.keelson.peers.v1.State\x12B\n" +
-	"\x04Join\x12\x1d.keelson.peers.v1.JoinRequest\x1a\x1b.keelson.peers.v1.AdmissionBHZFgithub.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspbb\x06proto3"
+	"\x04Join\x12\x1d.keelson.peers.v1.JoinRequest\x1a\x1b.keelson.peers.v1.Admission2\x8a\x02\n" +
+	"\x04Pair\x12=\n" +
+	"\x04Look\x12\x1d.keelson.peers.v1.LookRequest\x1a\x16.keelson.peers.v1.Side\x12B\n" +
+	"\aRelease\x12\x1d.keelson.peers.v1.PactRequest\x1a\x18.keelson.peers.v1.Ticket\x12?\n" +
+	"\x06Accept\x12\x1d.keelson.peers.v1.PactRequest\x1a\x16.keelson.peers.v1.Side\x12>\n" +
+	"\x05Leave\x12\x1d.keelson.peers.v1.LookRequest\x1a\x16.keelson.peers.v1.SideBHZFgithub.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspbb\x06proto3"
 
 var (
 	file_peers_proto_rawDescOnce sync.Once
@@ -1276,7 +1533,7 @@ func file_peers_proto_rawDescGZIP() []byte {
 }
 
 var file_peers_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_peers_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_peers_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_peers_proto_goTypes = []any{
 	(State_Phase)(0),     // 0: keelson.peers.v1.State.Phase
 	(*HelloRequest)(nil), // 1: keelson.peers.v1.HelloRequest
@@ -1291,6 +1548,10 @@ var file_peers_proto_goTypes = []any{
 	(*JoinRequest)(nil),  // 10: keelson.peers.v1.JoinRequest
 	(*Admission)(nil),    // 11: keelson.peers.v1.Admission
 	(*Vacant)(nil),       // 12: keelson.peers.v1.Vacant
+	(*LookRequest)(nil),  // 13: keelson.peers.v1.LookRequest
+	(*Side)(nil),         // 14: keelson.peers.v1.Side
+	(*PactRequest)(nil),  // 15: keelson.peers.v1.PactRequest
+	(*Ticket)(nil),       // 16: keelson.peers.v1.Ticket
 }
 var file_peers_proto_depIdxs = []int32{
 	4,  // 0: keelson.peers.v1.HelloRequest.forks:type_name -> keelson.peers.v1.Fork
@@ -1308,10 +1569,18 @@ var file_peers_proto_depIdxs = []int32{
 	4,  // 12: keelson.peers.v1.Admission.forks:type_name -> keelson.peers.v1.Fork
 	1,  // 13: keelson.peers.v1.Peers.Hello:input_type -> keelson.peers.v1.HelloRequest
 	10, // 14: keelson.peers.v1.Peers.Join:input_type -> keelson.peers.v1.JoinRequest
-	3,  // 15: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
-	11, // 16: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
-	15, // [15:17] is the sub-list for method output_type
-	13, // [13:15] is the sub-list for method input_type
+	13, // 15: keelson.peers.v1.Pair.Look:input_type -> keelson.peers.v1.LookRequest
+	15, // 16: keelson.peers.v1.Pair.Release:input_type -> keelson.peers.v1.PactRequest
+	15, // 17: keelson.peers.v1.Pair.Accept:input_type -> keelson.peers.v1.PactRequest
+	13, // 18: keelson.peers.v1.Pair.Leave:input_type -> keelson.peers.v1.LookRequest
+	3,  // 19: keelson.peers.v1.Peers.Hello:output_type -> keelson.peers.v1.State
+	11, // 20: keelson.peers.v1.Peers.Join:output_type -> keelson.peers.v1.Admission
+	14, // 21: keelson.peers.v1.Pair.Look:output_type -> keelson.peers.v1.Side
+	16, // 22: keelson.peers.v1.Pair.Release:output_type -> keelson.peers.v1.Ticket
+	14, // 23: keelson.peers.v1.Pair.Accept:output_type -> keelson.peers.v1.Side
+	14, // 24: keelson.peers.v1.Pair.Leave:output_type -> keelson.peers.v1.Side
+	19, // [19:25] is the sub-list for method output_type
+	13, // [13:19] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
 	13, // [13:13] is the sub-list for extension extendee
 	0,  // [0:13] is the sub-list for field type_name
@@ -1329,9 +1598,9 @@ func file_peers_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peers_proto_rawDesc), len(file_peers_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   12,
+			NumMessages:   16,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_peers_proto_goTypes,
 		DependencyIndexes: file_peers_proto_depIdxs,

@@ -167,3 +167,229 @@ var Peers_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "peers.proto",
 }
+
+const (
+	Pair_Look_FullMethodName    = "/keelson.peers.v1.Pair/Look"
+	Pair_Release_FullMethodName = "/keelson.peers.v1.Pair/Release"
+	Pair_Accept_FullMethodName  = "/keelson.peers.v1.Pair/Accept"
+	Pair_Leave_FullMethodName   = "/keelson.peers.v1.Pair/Leave"
+)
+
+// PairClient is the client API for Pair service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Pair is served to members only, by a member with --witness. The rules are in drivers/raft/PAIR.md.
+type PairClient interface {
+	// Look returns the member's side of the pair.
+	Look(ctx context.Context, in *LookRequest, opts ...grpc.CallOption) (*Side, error)
+	// Release is step 2 of making a pact, and Accept is step 5.
+	Release(ctx context.Context, in *PactRequest, opts ...grpc.CallOption) (*Ticket, error)
+	Accept(ctx context.Context, in *PactRequest, opts ...grpc.CallOption) (*Side, error)
+	// Leave asks the leader to go on without the caller, which is stopping.
+	Leave(ctx context.Context, in *LookRequest, opts ...grpc.CallOption) (*Side, error)
+}
+
+type pairClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewPairClient(cc grpc.ClientConnInterface) PairClient {
+	return &pairClient{cc}
+}
+
+func (c *pairClient) Look(ctx context.Context, in *LookRequest, opts ...grpc.CallOption) (*Side, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Side)
+	err := c.cc.Invoke(ctx, Pair_Look_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pairClient) Release(ctx context.Context, in *PactRequest, opts ...grpc.CallOption) (*Ticket, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Ticket)
+	err := c.cc.Invoke(ctx, Pair_Release_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pairClient) Accept(ctx context.Context, in *PactRequest, opts ...grpc.CallOption) (*Side, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Side)
+	err := c.cc.Invoke(ctx, Pair_Accept_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pairClient) Leave(ctx context.Context, in *LookRequest, opts ...grpc.CallOption) (*Side, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Side)
+	err := c.cc.Invoke(ctx, Pair_Leave_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// PairServer is the server API for Pair service.
+// All implementations must embed UnimplementedPairServer
+// for forward compatibility.
+//
+// Pair is served to members only, by a member with --witness. The rules are in drivers/raft/PAIR.md.
+type PairServer interface {
+	// Look returns the member's side of the pair.
+	Look(context.Context, *LookRequest) (*Side, error)
+	// Release is step 2 of making a pact, and Accept is step 5.
+	Release(context.Context, *PactRequest) (*Ticket, error)
+	Accept(context.Context, *PactRequest) (*Side, error)
+	// Leave asks the leader to go on without the caller, which is stopping.
+	Leave(context.Context, *LookRequest) (*Side, error)
+	mustEmbedUnimplementedPairServer()
+}
+
+// UnimplementedPairServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedPairServer struct{}
+
+func (UnimplementedPairServer) Look(context.Context, *LookRequest) (*Side, error) {
+	return nil, status.Error(codes.Unimplemented, "method Look not implemented")
+}
+func (UnimplementedPairServer) Release(context.Context, *PactRequest) (*Ticket, error) {
+	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
+}
+func (UnimplementedPairServer) Accept(context.Context, *PactRequest) (*Side, error) {
+	return nil, status.Error(codes.Unimplemented, "method Accept not implemented")
+}
+func (UnimplementedPairServer) Leave(context.Context, *LookRequest) (*Side, error) {
+	return nil, status.Error(codes.Unimplemented, "method Leave not implemented")
+}
+func (UnimplementedPairServer) mustEmbedUnimplementedPairServer() {}
+func (UnimplementedPairServer) testEmbeddedByValue()              {}
+
+// UnsafePairServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to PairServer will
+// result in compilation errors.
+type UnsafePairServer interface {
+	mustEmbedUnimplementedPairServer()
+}
+
+func RegisterPairServer(s grpc.ServiceRegistrar, srv PairServer) {
+	// If the following call panics, it indicates UnimplementedPairServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Pair_ServiceDesc, srv)
+}
+
+func _Pair_Look_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LookRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PairServer).Look(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pair_Look_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PairServer).Look(ctx, req.(*LookRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Pair_Release_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PactRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PairServer).Release(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pair_Release_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PairServer).Release(ctx, req.(*PactRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Pair_Accept_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PactRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PairServer).Accept(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pair_Accept_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PairServer).Accept(ctx, req.(*PactRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Pair_Leave_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LookRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PairServer).Leave(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pair_Leave_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PairServer).Leave(ctx, req.(*LookRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Pair_ServiceDesc is the grpc.ServiceDesc for Pair service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Pair_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "keelson.peers.v1.Pair",
+	HandlerType: (*PairServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Look",
+			Handler:    _Pair_Look_Handler,
+		},
+		{
+			MethodName: "Release",
+			Handler:    _Pair_Release_Handler,
+		},
+		{
+			MethodName: "Accept",
+			Handler:    _Pair_Accept_Handler,
+		},
+		{
+			MethodName: "Leave",
+			Handler:    _Pair_Leave_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "peers.proto",
+}

@@ -1,0 +1,276 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. This file keeps the pair whole.
+// pair_witness.go asks the witness, pair_calls.go has the calls between the two, and pair_conditions.go tells the operator.
+
+// pair is the part of a Cluster that only a server with --witness has.
+type pair struct {
+	*manager
+	place   witness.Place
+	started time.Time
+
+	// stopping is set once this member has begun a planned stop.
+	stopping   atomic.Bool
+	superseded wait.Once
+	// lookAgain asks watchWitness for a look; capacity 1.
+	lookAgain chan struct{}
+
+	// Only keepWhole uses these fields.
+	nextPact string   // has its first record, and nobody holds it
+	outdated []string // pacts that the next new one replaces
+	// A partner has caught up if it has reached goal, a recent commit index. goal is 0 while no partner catches up.
+	goal      uint64
+	goalSetAt time.Time
+
+	// Only takeOver uses these fields. They keep it from claiming a pact that it cannot win.
+	lostPact    string
+	lostBecause error
+
+	foundMu sync.Mutex
+	found   pairFindings
+}
+
+// pairFindings is what the goroutines of a pair tell each other.
+type pairFindings struct {
+	// witness, pact and claim say why the last look at the witness, the last new pact and the last claim have failed.
+	witness, pact, claim error
+	// welcome says why a partner that is connected does not vote.
+	welcome error
+	// spent is a pact that the witness does not have as open.
+	spent string
+	// toEnd has the pacts that lack their last record.
+	toEnd []string
+}
+
+func (p *pair) note(change func(*pairFindings)) {
+	p.foundMu.Lock()
+	defer p.foundMu.Unlock()
+	change(&p.found)
+}
+
+func (p *pair) findings() (f pairFindings) {
+	p.note(func(now *pairFindings) { f = *now })
+	return f
+}
+
+func (p *pair) side() raft.PairState {
+	s, _ := p.log.Pair().State()
+	return s
+}
+
+// absent returns the members that vote by the log, but that Raft's only voter does without. Such a member has failed or stopped,
+// or has just joined.
+func (c *Cluster) absent(ix *mvcc.Index) (ids []uint64) {
+	if c.manager == nil {
+		return nil
+	}
+	voters := 0
+	for _, m := range c.log.Members() {
+		if x := ix.MemberByID(m.ID); !m.Learner {
+			voters++
+		} else if x != nil && !x.IsLearner {
+			ids = append(ids, m.ID)
+		}
+	}
+	if voters != 1 {
+		return nil
+	}
+	return ids
+}
+
+func (c *Cluster) nameOf(id uint64) string {
+	if m := c.store.Index().MemberByID(id); m != nil && m.Name != "" {
+		return m.Name
+	}
+	return fmt.Sprintf("%x", id)
+}
+
+// keepWhole is the leader's part. It promotes a partner that has returned, and makes a pact whenever the two have none that is open.
+func (p *pair) keepWhole(ctx context.Context) error {
+	p.awaitForceDone(ctx)
+	for ctx.Err() == nil && !isClosed(p.gone) {
+		s, changed := p.log.Pair().State()
+		_, term, leading, moved := p.log.Leader()
+		pause := idleInterval
+		switch {
+		case !leading:
+		case s.Solo():
+			for _, id := range p.absent(p.store.Index()) {
+				pause = busyInterval
+				err := p.welcome(ctx, id)
+				p.note(func(f *pairFindings) { f.welcome = err })
+			}
+		case s.Partner != 0 && !s.Lost:
+			err := p.renew(ctx, term, s)
+			if err != nil {
+				changed = nil // the attempt itself may have changed the state
+				if p.findings().pact == nil {
+					pause = busyInterval
+				}
+			}
+			p.note(func(f *pairFindings) { f.pact = err })
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-moved:
+		case <-time.After(pause):
+		}
+	}
+	return nil
+}
+
+// welcome implements P6, and the partner's half of P7.
+func (p *pair) welcome(ctx context.Context, id uint64) error {
+	if p.Conn(id) == nil {
+		p.goal = 0
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
+	switch other, err := p.look(ctx, id); {
+	case errors.Is(err, errNoWitness):
+	case err != nil:
+		return err
+	case p.yieldsTo(ctx, id, other), other.Solo:
+		return fmt.Errorf("%s has gone on alone too", p.nameOf(id))
+	case other.Unfit != "":
+		return fmt.Errorf("%s is not fit: %s", p.nameOf(id), other.Unfit)
+	}
+	s, err := p.log.Status(ctx)
+	if err != nil {
+		return err
+	}
+	if p.goal == 0 || time.Since(p.goalSetAt) > catchUpTime {
+		p.goal = s.Commit
+		p.goalSetAt = time.Now()
+	}
+	if progress := s.Progress[id]; progress.Match < p.goal || !progress.Active {
+		return fmt.Errorf("%s is catching up", p.nameOf(id))
+	}
+	p.goal = 0
+	if err = p.configureWith(ctx, id); err == nil {
+		p.logger.Info("the partner has caught up, and votes", "name", p.nameOf(id))
+	}
+	return err
+}
+
+// yieldsTo stops an only voter if the other's side shows that it runs on an old copy of its disk (P7).
+func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) bool {
+	s := p.side()
+	switch {
+	case !s.Solo():
+		return false
+	case s.Pact.Partner == id && other.GetHeld() && other.GetIndex() > s.Pact.Index:
+		p.supersede(ctx, fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", p.nameOf(id)))
+	case other.GetSolo() && other.GetIndex() >= s.Pact.Index:
+		p.supersede(ctx, fmt.Sprintf("%s has gone on alone too, perhaps because an old copy of a disk or of the witness was put back", p.nameOf(id)))
+	default:
+		return false
+	}
+	return true
+}
+
+func (p *pair) supersede(ctx context.Context, why string) {
+	p.superseded.Do(func() {
+		own, _ := p.state(context.WithoutCancel(ctx), nil) // the note also works without it
+		p.giveWay(&peerspb.Supersession{Why: why}, own)
+	})
+}
+
+// renew implements P1, unless both members hold an open pact.
+func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState) error {
+	ctx, cancel := p.whileWhole(ctx, term)
+	defer cancel()
+	other, err := p.look(ctx, s.Partner)
+	if err != nil {
+		return err
+	}
+	if p.protects(s) && other.Held && !other.Claimed && other.Pact == s.Pact.ID {
+		return nil
+	}
+	for _, old := range []string{s.Pact.ID, other.Pact} {
+		if witness.CheckPact(old) == nil && !slices.Contains(p.outdated, old) {
+			p.outdated = lastOf(append(p.outdated, old), maxToEnd)
+		}
+	}
+	if other.Unfit != "" {
+		return fmt.Errorf("%s is not fit: %s", p.nameOf(s.Partner), other.Unfit)
+	}
+	if err := p.beginPact(ctx); err != nil {
+		return err
+	}
+	r := &peerspb.PactRequest{Pact: p.nextPact, Term: term}
+	released, err := callPartner(p, s.Partner, func(c peerspb.PairClient) (*peerspb.Ticket, error) { return c.Release(ctx, r) })
+	if err != nil {
+		return err
+	}
+	p.nextPact = ""
+	r.Ticket = released.Ticket
+	if r.Index, err = p.log.Pair().Bind(ctx, raft.Round{ID: r.Pact, Term: term, Partner: s.Partner}); err != nil {
+		return err
+	}
+	p.endLater(p.outdated...)
+	p.outdated = nil
+	if _, err := callPartner(p, s.Partner, func(c peerspb.PairClient) (*peerspb.Side, error) { return c.Accept(ctx, r) }); err != nil {
+		return err
+	}
+	p.logger.Info("the pair is whole: either member can go on without the other", "pact", r.Pact)
+	return nil
+}
+
+// whileWhole returns the context for one round of P1. It ends with the term, so that a call to a failed partner delays nothing.
+func (p *pair) whileWhole(ctx context.Context, term uint64) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, 2*witnessTimeout)
+	go func() {
+		for ctx.Err() == nil {
+			_, now, leading, moved := p.log.Leader()
+			if now != term || !leading {
+				cancel()
+			}
+			select {
+			case <-moved:
+			case <-ctx.Done():
+			}
+		}
+	}()
+	return ctx, cancel
+}
+
+// protects reports whether this member holds an open pact, as far as it knows.
+func (p *pair) protects(s raft.PairState) bool {
+	return s.MayClaim() && s.Pact.Token == "" && p.findings().spent != s.Pact.ID
+}
+
+// awaitCounted waits until a starting member votes, and then a little for its pact. Whoever restarts the two in turn waits for that.
+func (p *pair) awaitCounted(ctx context.Context) bool {
+	for since := time.Now(); ; {
+		s := p.side()
+		if leader, _, _, _ := p.log.Leader(); leader == 0 || !s.Voting {
+			since = time.Now()
+		} else if _, err := p.store.Linearizable(ctx); err == nil && s == p.side() { // the read brings the member up to date
+			if s.Partner == 0 || p.protects(s) || p.findings().witness != nil || time.Since(since) > helloTimeout {
+				return true
+			}
+		}
+		if !wait.Sleep(ctx, p.flags.HeartbeatInterval/2) {
+			return false
+		}
+	}
+}

@@ -1,0 +1,111 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/condition"
+)
+
+// isPair reports whether the cluster has two voters, or is meant to.
+func (p *pair) isPair() bool {
+	ix := p.store.Index()
+	return cmp.Or(ix.WantedSize().Members, p.initialSize) == 2 || len(votersOf(ix)) == 2
+}
+
+var pairConditions = []condition.Name{
+	condition.OneDisk, condition.NoFailover, condition.AwaitsPartner, condition.WitnessFailing, condition.WitnessUnused,
+}
+
+// report keeps the conditions of a pair.
+func (p *pair) report(ctx context.Context) error {
+	for {
+		s, changed := p.log.Pair().State()
+		var found []condition.Condition
+		if ctx.Err() == nil && !p.stopping.Load() {
+			found = p.judge(s)
+		}
+		for _, c := range found { // first, so that the list is never empty between two troubles
+			p.conditions.Set(c)
+		}
+		for _, name := range pairConditions {
+			if !slices.ContainsFunc(found, func(c condition.Condition) bool { return c.Name == name }) {
+				p.conditions.Clear(name)
+			}
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-time.After(idleInterval):
+		}
+	}
+}
+
+func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
+	add := func(name condition.Name, text, remedy string) {
+		all = append(all, condition.Condition{Name: name, Text: text, Remedy: remedy})
+	}
+	if !p.isPair() {
+		add(condition.WitnessUnused, "--witness has no effect, because the cluster's size is not two", "Remove the flag, or run keelson member resize 2")
+		return all
+	}
+	f := p.findings()
+	if f.witness != nil {
+		add(condition.WitnessFailing, fmt.Sprintf("the witness %s cannot be used: %v", p.place, f.witness),
+			"Mend the share or the bucket. Until then the failure of one member can stop both")
+	}
+	switch waits := p.whyWaiting(s); {
+	case p.IsLearner():
+	case waits != "":
+		add(condition.AwaitsPartner, waits, p.waitingRemedy())
+	case s.Voters == 1:
+		text := p.nameOf(p.onlyVoter()) + " goes on alone, so new writes are on one disk only"
+		if s.Solo() && f.welcome != nil {
+			text += "; " + f.welcome.Error()
+		}
+		add(condition.OneDisk, text, "Start the other member, or mend the network. It catches up by itself, also on an empty disk")
+	case s.Partner != 0 && !s.Lost && !p.protects(s):
+		text := "this member could not go on alone, because the two have not agreed on their witness"
+		if f.pact != nil {
+			text += ": " + f.pact.Error()
+		}
+		add(condition.NoFailover, text, "That takes a moment after a member has returned. If it lasts, give both the same --witness, and mend that place")
+	}
+	return all
+}
+
+func (p *pair) onlyVoter() uint64 {
+	for _, m := range p.log.Members() {
+		if !m.Learner {
+			return m.ID
+		}
+	}
+	return 0
+}
+
+// whyWaiting says why a member that has lost its partner does not serve. Otherwise it returns "".
+func (p *pair) whyWaiting(s raft.PairState) string {
+	partner, why := s.Partner, p.findings().claim
+	switch leader, _, _, _ := p.log.Leader(); {
+	case s.Lost && why != nil:
+	case s.Voters == 1 && !s.Voting && leader == 0 && time.Since(p.started) > p.leaderTimeout():
+		partner = p.onlyVoter()
+		why = errors.New("its partner has gone on alone, so it may have missed writes")
+	default:
+		return ""
+	}
+	return fmt.Sprintf("this member waits for %s, and does not go on alone: %v", p.nameOf(partner), why)
+}
+
+func (p *pair) waitingRemedy() string {
+	return "Start the other member, or mend the network or the witness, and nothing is lost. Only if that member's data are gone for good, " +
+		"run keelson member recover --accept-loss " + dataDirFlag(p.flags.DataDir) + " on this server"
+}

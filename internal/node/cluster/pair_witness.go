@@ -1,0 +1,235 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+)
+
+const (
+	// witnessTimeout limits one errand to the witness.
+	witnessTimeout = 10 * time.Second
+	// startTimeout is how long a start waits for a witness or a partner that hangs.
+	startTimeout = time.Second
+	// lookInterval is the time between two looks at a witness that works. Buckets charge for each request.
+	lookInterval = 10 * time.Second
+	// proofInterval is how often such a look also writes. Credentials may have lost that right.
+	proofInterval = 5 * time.Minute
+	// maxToEnd limits the pacts that wait for their last record.
+	maxToEnd = 16
+)
+
+// claimBackoff is the pause between two claims. Each one syncs a file.
+var claimBackoff = wait.Backoff{First: 200 * time.Millisecond, Max: 2 * time.Second}
+
+// CheckWitness refuses a place that has proved unfit. A place that does not answer is no reason to stop: no pact is made without a proof.
+func CheckWitness(ctx context.Context, place witness.Place, dirs Dirs) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	// Later a missing directory is more likely a share that is not mounted.
+	if dir, ok := place.(*witness.Dir); ok && !raft.HasPact(dirs.raftDir()) {
+		_ = dir.Make(ctx) // the proof fails then, and the member reports that
+	}
+	if err := witness.Prove(ctx, place); errors.Is(err, witness.ErrUnfit) {
+		return fmt.Errorf("--witness %s cannot be used: %w", place, err)
+	}
+	return nil
+}
+
+func (p *pair) witness() witness.Witness {
+	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name}
+}
+
+// start runs before the member serves. It implements P7 for a start, and returns a Restart if this member is superseded.
+func (p *pair) start(ctx context.Context) error {
+	p.started = time.Now()
+	s := p.side()
+	if p.recovering && s.Pact.ID != "" {
+		p.endLater(s.Pact.ID)
+	}
+	if !p.wentAlone(s) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	asking.Go(func() { _ = p.checkPact(ctx, s) }) // watchWitness tries again
+	if other, err := p.look(ctx, s.Pact.Partner); err == nil {
+		p.yieldsTo(ctx, s.Pact.Partner, other)
+	}
+	asking.Wait()
+	return p.ended()
+}
+
+// wentAlone reports whether this member is the only voter, and the partner of its pact is still a member.
+func (p *pair) wentAlone(s raft.PairState) bool { return s.Solo() && p.log.Configured(s.Pact.Partner) }
+
+// takeOver claims the pact while the partner is lost (P2). Nothing else may delay it.
+func (p *pair) takeOver(ctx context.Context) error {
+	for failures := 0; ctx.Err() == nil; {
+		s, changed := p.log.Pair().State()
+		var retry <-chan time.Time
+		var err error
+		if s.Lost {
+			err = p.claim(ctx, s)
+			failures++
+			retry = time.After(claimBackoff.Pause(failures))
+		} else {
+			failures = 0
+		}
+		p.note(func(f *pairFindings) { f.claim = err })
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-retry:
+		}
+	}
+	return nil
+}
+
+// claim returns the reason why this member does not go on alone.
+func (p *pair) claim(ctx context.Context, s raft.PairState) error {
+	switch unfit := p.unfit(); {
+	case s.Pact.GivenUp != "":
+		return errors.New(s.Pact.GivenUp)
+	case !s.MayClaim():
+		return errors.New("the two had not agreed on their witness yet")
+	case unfit != "":
+		return errors.New(unfit)
+	case p.lostPact == s.Pact.ID:
+		return p.lostBecause
+	}
+	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	token, err := p.log.Pair().Token(ctx, s.Pact.ID)
+	if err != nil {
+		return fmt.Errorf("it cannot note its claim: %w", err)
+	}
+	switch standing, err := p.witness().Claim(ctx, s.Pact.ID, token); {
+	case err != nil:
+		return fmt.Errorf("it cannot use the witness either: %w", err)
+	case standing.WonBy(token):
+		return p.log.Pair().Won(ctx, s.Pact.ID)
+	case !standing.Known || !standing.Claimed:
+		return fmt.Errorf("the witness %s lacks the pair's record: it was emptied or replaced, or its share is not mounted", p.place)
+	case standing.Ended || standing.Claimant == p.flags.Name:
+		p.lostBecause = errors.New("the witness says that its data are old: a copy of its disk was put back, or the cluster was recovered without it")
+	default:
+		p.lostBecause = fmt.Errorf("the witness says that %s has gone on alone, so this member may have missed writes", p.nameOf(s.Partner))
+	}
+	p.lostPact = s.Pact.ID
+	return p.lostBecause
+}
+
+// beginPact is step 1 of P1, and sets p.nextPact. It keeps an unused pact, so that a partner that refuses does not fill the witness.
+func (p *pair) beginPact(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	if p.nextPact != "" {
+		if standing, err := p.witness().Look(ctx, p.nextPact); err != nil || standing.Open() {
+			return err
+		}
+	}
+	if err = witness.Prove(ctx, p.place); err == nil {
+		p.nextPact, err = p.witness().Begin(ctx)
+	}
+	return err
+}
+
+// findPact is the witness's part in step 2 of P1.
+func (p *pair) findPact(ctx context.Context, pact string) error {
+	standing, err := p.witness().Look(ctx, pact)
+	if err != nil {
+		return err
+	}
+	if !standing.Open() {
+		return fmt.Errorf("its witness %s lacks the record that the leader has just made, so the two do not share that place", p.place)
+	}
+	return witness.Prove(ctx, p.place)
+}
+
+func (p *pair) endLater(pacts ...string) {
+	p.note(func(f *pairFindings) { f.toEnd = lastOf(slices.Concat(f.toEnd, pacts), maxToEnd) })
+	select {
+	case p.lookAgain <- struct{}{}:
+	default:
+	}
+}
+
+// watchWitness makes sure that the witness would work if it were needed.
+func (p *pair) watchWitness(ctx context.Context) error {
+	var proved time.Time
+	for ctx.Err() == nil && !isClosed(p.gone) {
+		s, changed := p.log.Pair().State()
+		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+		var err error
+		if p.isPair() {
+			err = cmp.Or(p.endPacts(errand), p.checkPact(errand, s))
+			if err == nil && (s.Pact.ID == "" || time.Since(proved) > proofInterval) {
+				err = witness.Prove(errand, p.place)
+				proved = time.Now()
+			}
+		}
+		cancel()
+		p.note(func(f *pairFindings) { f.witness = err })
+		pause := lookInterval
+		if err != nil {
+			pause = claimBackoff.Max
+			proved = time.Time{}
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-p.lookAgain:
+		case <-time.After(pause):
+		}
+	}
+	return nil
+}
+
+func (p *pair) endPacts(ctx context.Context) error {
+	for _, pact := range p.findings().toEnd {
+		if err := p.witness().End(ctx, pact); err != nil {
+			return err
+		}
+		p.note(func(f *pairFindings) {
+			f.toEnd = slices.DeleteFunc(slices.Clone(f.toEnd), func(id string) bool { return id == pact })
+		})
+	}
+	return nil
+}
+
+// checkPact reads the records of this member's pact. It has the witness's half of P7, and the claim of P5.
+func (p *pair) checkPact(ctx context.Context, s raft.PairState) error {
+	pact := s.Pact.ID
+	if pact == "" {
+		return nil
+	}
+	standing, err := p.witness().Look(ctx, pact)
+	if err != nil {
+		return err
+	}
+	p.note(func(f *pairFindings) {
+		if f.spent = pact; standing.Open() {
+			f.spent = ""
+		}
+	})
+	switch s = p.side(); {
+	case s.Pact.ID != pact || !p.wentAlone(s):
+	case standing.Ended:
+		p.supersede(ctx, "the witness says that the cluster has gone on since this member was alone: a copy of its disk was put back, or its partner was recovered")
+	case standing.Open() && s.Pact.Held():
+		if token, failed := p.log.Pair().Token(ctx, pact); failed == nil { // a failing disk has conditions of its own
+			_, err = p.witness().Claim(ctx, pact, token)
+		}
+	}
+	return err
+}

@@ -1,0 +1,169 @@
+package witness
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"sync"
+)
+
+const folder = "witness-v1/"
+
+// The numbers of a pact's records.
+const (
+	begun = 1 + iota
+	claimed
+	ended
+)
+
+// record is the content of a record. Only the token decides anything. The rest is for people.
+type record struct {
+	Says  string `json:"says"`
+	By    string `json:"by"`
+	Token string `json:"token,omitempty"`
+}
+
+// Witness is one member's access to the records of its cluster.
+type Witness struct {
+	Place   Place
+	Cluster uint64
+	// Name is the member's name.
+	Name string
+}
+
+// Standing is what the records say of a pact.
+type Standing struct {
+	// Known is set if this place is the pact's witness.
+	Known bool
+	// Claimant and Token are those of the claim, if there is one.
+	Claimed         bool
+	Claimant, Token string
+	// Ended is set if a later pact or a recovery has replaced this one.
+	Ended bool
+}
+
+// Open reports whether either member could still win the pact.
+func (s Standing) Open() bool { return s == Standing{Known: true} }
+
+// WonBy reports whether the member with the token has won.
+func (s Standing) WonBy(token string) bool {
+	return s.Known && !s.Ended && token != "" && s.Token == token
+}
+
+var pactForm = regexp.MustCompile(`^[A-Z2-7]{26,64}$`)
+
+// CheckPact refuses an ID that Begin cannot have made. IDs come from the partner too, and become part of a path.
+func CheckPact(id string) error {
+	if !pactForm.MatchString(id) {
+		return fmt.Errorf("%.80q is not the ID of a pact", id)
+	}
+	return nil
+}
+
+func (w Witness) path(pact string, number int) string {
+	return fmt.Sprintf("%s%016x/%s/%d", folder, w.Cluster, pact, number)
+}
+
+func (w Witness) create(ctx context.Context, pact string, number int, r record) error {
+	r.By = fmt.Sprintf("%.256s", w.Name)
+	data, err := json.Marshal(r)
+	if err = errors.Join(err, CheckPact(pact)); err != nil {
+		return err
+	}
+	return w.Place.Create(ctx, w.path(pact, number), append(data, '\n'))
+}
+
+func unlessTaken(err error) error {
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	return err
+}
+
+// Begin creates the first record of a new pact, and returns its ID. No ID is tried twice, because a late attempt could land in
+// a place that was emptied since.
+func (w Witness) Begin(ctx context.Context) (string, error) {
+	pact := rand.Text()
+	if err := unlessTaken(w.create(ctx, pact, begun, record{Says: "both members have all writes"})); err != nil {
+		return "", err
+	}
+	return pact, nil
+}
+
+// End records that a pact is out of date.
+func (w Witness) End(ctx context.Context, pact string) error {
+	return unlessTaken(w.create(ctx, pact, ended, record{Says: "this pact is replaced"}))
+}
+
+// Claim tries to win a pact. It may be repeated with the same token.
+func (w Witness) Claim(ctx context.Context, pact, token string) (Standing, error) {
+	err := w.create(ctx, pact, claimed, record{Says: "this member goes on alone", Token: token})
+	if unlessTaken(err) != nil {
+		return Standing{}, err
+	}
+	s, failed := w.Look(ctx, pact)
+	if err != nil && failed == nil && s.WonBy(token) {
+		// An earlier attempt has made the record. It may have landed in an emptied place, just after the first record was read.
+		return w.Look(ctx, pact)
+	}
+	return s, failed
+}
+
+// Look reads the records of a pact, all at once.
+func (w Witness) Look(ctx context.Context, pact string) (Standing, error) {
+	if err := CheckPact(pact); err != nil {
+		return Standing{}, err
+	}
+	var data [ended + 1][]byte
+	var errs [ended + 1]error
+	var reading sync.WaitGroup
+	for number := begun; number <= ended; number++ {
+		reading.Go(func() { data[number], errs[number] = w.Place.Read(ctx, w.path(pact, number)) })
+	}
+	reading.Wait()
+	for _, err := range errs {
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return Standing{}, err
+		}
+	}
+	var claim record
+	_ = json.Unmarshal(data[claimed], &claim) // nobody wins a damaged claim
+	// Some proxies answer every request with a page of their own. That must not end a pact, or stand for one.
+	return Standing{
+		Known: isRecord(data[begun]), Ended: isRecord(data[ended]), Claimed: errs[claimed] == nil, Claimant: claim.By, Token: claim.Token,
+	}, nil
+}
+
+func isRecord(data []byte) bool {
+	var r record
+	return json.Unmarshal(data, &r) == nil && r.Says != ""
+}
+
+// ErrUnfit means that a place cannot be a witness.
+var ErrUnfit = errors.New("it does not refuse to create an object twice, so both members could go on alone. " +
+	"Use a share, or an S3 server that honours If-None-Match")
+
+// Prove shows that the place can be written and read, and that it refuses a second creation. It returns ErrUnfit if it does not refuse.
+func Prove(ctx context.Context, p Place) error {
+	const name = folder + "probe"
+	// The first creation succeeds in a new place. So does the second, if somebody has just emptied the place.
+	for range 3 {
+		data := []byte(rand.Text() + "\n")
+		err := p.Create(ctx, name, data)
+		if errors.Is(err, errors.ErrUnsupported) {
+			return fmt.Errorf("%w (%w)", ErrUnfit, err)
+		}
+		if unlessTaken(err) != nil {
+			return err
+		}
+		if stored, failed := p.Read(ctx, name); failed != nil || err != nil && !bytes.Equal(stored, data) {
+			return failed
+		}
+	}
+	return ErrUnfit
+}
