@@ -88,6 +88,12 @@ func (w *world) isWhole() error {
 		if len(list.Members) != len(members) || slices.ContainsFunc(list.Members, (*pb.Member).GetIsLearner) {
 			return fmt.Errorf("%s lists %v", n, list.Members)
 		}
+		if w.plan.witness && n.side().Voters != len(members) {
+			return fmt.Errorf("%s has %+v", n, n.side())
+		}
+	}
+	if w.isPair() {
+		return w.hasPact()
 	}
 	return nil
 }
@@ -112,6 +118,10 @@ func (w *world) checkMajorityServes() {
 	case w.busy <- struct{}{}:
 		defer func() { <-w.busy }()
 	default:
+		return
+	}
+	if w.isPair() {
+		w.checkFailover()
 		return
 	}
 	// Without pre-vote a deaf member deposes every leader, as in etcd. A full store needs the operator.

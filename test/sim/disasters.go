@@ -23,9 +23,11 @@ var disasters = []event{
 	{kind{"the lost majority returns", selfManaged}, (*world).majorityReturns},
 	{kind{"the majority goes back", selfManaged}, (*world).majorityGoesBack},
 	{kind{"two volumes are swapped", selfManaged}, (*world).swapVolumes},
+	{kind{"the image of a lone member returns", witnessed}, (*world).loneImageReturns},
+	{kind{"the lone member is lost", witnessed}, (*world).loseLoneMember},
 }
 
-func selfManaged(p *plan) bool { return p.peers }
+func selfManaged(p *plan) bool { return p.peers && redundant(p) }
 
 func expiresByTrueClocks(p *plan) bool {
 	return backedUp(p) && p.keepFor < time.Hour && !p.has(clockJump) && !p.has(startInFuture)

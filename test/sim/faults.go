@@ -27,7 +27,7 @@ const (
 var faults = []fault{
 	{kind{"isolation", clustered}, (*world).isolate},
 	{kind{"one-way cut", clustered}, (*world).cutOneWay},
-	{kind{"partition", clustered}, (*world).partition},
+	{kind{"partition", redundant}, (*world).partition},
 	{kind{"cut link", clustered}, (*world).cutLink},
 	{kind{"delay", always}, (*world).delay},
 	{kind{"broken connections", always}, (*world).breakConnections},
@@ -46,8 +46,9 @@ var faults = []fault{
 	{kind{"full disk", always}, (*world).fillDisk},
 	{kind{clockJump, always}, (*world).jumpClock},
 	{kind{startInFuture, backedUp}, (*world).startInFuture},
-	{kind{flakyBucket, backedUp}, (*world).spoilBucket},
-	{kind{"cut from the bucket", backedUp}, func(w *world, n *node) func() { return w.cut(n.host, w.net.Host(bucketHost)) }},
+	{kind{flakyBucket, usesBucket}, (*world).spoilBucket},
+	{kind{"emptied witness", witnessed}, (*world).emptyWitness},
+	{kind{"cut from the bucket", usesBucket}, func(w *world, n *node) func() { return w.cut(n.host, w.net.Host(bucketHost)) }},
 }
 
 // ends collects the ends of a fault's parts.

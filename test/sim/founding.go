@@ -29,7 +29,7 @@ func (w *world) found() {
 	}
 	w.amidFaults(func() {
 		w.enableAll(w.servers())
-		if w.plan.peers && w.plan.size > 1 && w.dice.chance(30) {
+		if w.plan.peers && w.plan.size > 2 && w.dice.chance(30) {
 			// The first write is as safe as any other.
 			select {
 			case <-first:

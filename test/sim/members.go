@@ -11,7 +11,9 @@ import (
 // This file changes the members as docs/self-managed.md and docs/cluster.md say.
 
 func (w *world) resize() {
-	sizes := slices.DeleteFunc([]int{1, 3, 5}, func(size int) bool { return size > len(w.nodes) || size == len(w.members()) })
+	sizes := slices.DeleteFunc([]int{1, 2, 3, 5}, func(size int) bool {
+		return size > len(w.nodes) || size == len(w.members()) || size == 2 && !w.plan.witness
+	})
 	w.resizeTo(pick(w.dice, sizes...))
 }
 

@@ -44,6 +44,9 @@ var loggedPaths = []string{
 	founds,
 	"founding a cluster",
 	"joining a cluster",
+	goesAlone,
+	"the partner has caught up",
+	"the pair is whole",
 	"adding a learner",
 	"promoting a learner",
 	"removing a member that does not answer",
@@ -65,13 +68,14 @@ var loggedPaths = []string{
 // ailments are the conditions that faults and tasks bring about.
 var ailments = []condition.Name{
 	condition.DiskFull, condition.StorageFailing, condition.NoSpace, condition.NoLeader, condition.MemberAway, condition.BackupFailing,
+	condition.OneDisk, condition.NoFailover, condition.WitnessFailing, condition.AwaitsPartner,
 }
 
 func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + string(kind) }
 
 // knownPaths lists the paths that some seed should reach.
 func knownPaths() []string {
-	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathRemedy, pathRelaxedLost, "disaster: " + relaxedWrites.name}
+	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathFailover, pathRemedy, pathRelaxedLost, "disaster: " + relaxedWrites.name}
 	for group, names := range map[string][]string{
 		"fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
 		"log": loggedPaths, "clients": load.Paths, "backup": moments.Paths,

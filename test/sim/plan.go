@@ -13,6 +13,7 @@ type plan struct {
 	machines int
 	peers    bool // the members manage themselves
 	peerTLS  bool
+	witness  bool // the cluster begins as a pair
 
 	interval       time.Duration // of the continuous backup, or 0
 	keepFor        time.Duration
@@ -59,6 +60,10 @@ func newPlan(seed uint64) *plan {
 		p.machines += 2
 	}
 	p.peers = clustered(p) && d.chance(65)
+	if own := newDice(seed, 3); own.chance(20) {
+		p.witness, p.peers = true, true
+		p.size, p.machines = 2, pick(own, 2, 2, 3)
+	}
 	p.peerTLS = clustered(p) && d.chance(15) && (!p.peers || p.machines == p.size) // the handshakes of spares are costly
 	if d.chance(65) {
 		p.interval = pick(d, time.Second, 5*time.Second, 5*time.Second)
@@ -81,7 +86,7 @@ func newPlan(seed uint64) *plan {
 	}
 	p.length, p.lull = pace*time.Minute, pace*5*time.Second
 	p.faults = choose(d, p, faults, 2+d.intN(4))
-	if backedUp(p) && !p.has(flakyBucket) && d.chance(15) {
+	if usesBucket(p) && !p.has(flakyBucket) && d.chance(15) {
 		p.faults = append(p.faults, faults[slices.Index(namesOf(faults), flakyBucket)])
 	}
 	p.tasks = choose(d, p, tasks, d.intN(4))

@@ -116,6 +116,12 @@ func (w *world) serverFlags(n *node) []string {
 	if w.plan.peers {
 		flags = append(flags, fmt.Sprint("--initial-size=", w.size.Load()))
 	}
+	if w.plan.witness {
+		flags = append(flags, "--witness="+place)
+		if !backedUp(w.plan) {
+			flags = append(flags, w.bucketFlags()...)
+		}
+	}
 	if w.plan.peerTLS {
 		own := w.files.path(n.name)
 		flags = append(flags, "--peer-cert-file="+own+".crt", "--peer-key-file="+own+".key", "--peer-trusted-ca-file="+w.files.path("ca.crt"))

@@ -1,0 +1,230 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
+)
+
+// This file has what only two members with a witness need. Their witness is in the bucket of the backups, and shares its faults.
+
+const (
+	manyFailovers = "many failovers"
+	// goesAlone is logged once in each failover, but not after a planned stop.
+	goesAlone = "this member goes on without its partner"
+
+	promiseFailover = "the partner takes over within three seconds"
+	pathFailover    = "check: the partner takes over in time"
+	// failoverBound has a little time for the witness.
+	failoverBound = 3200 * time.Millisecond
+)
+
+func witnessed(p *plan) bool  { return p.witness }
+func usesBucket(p *plan) bool { return backedUp(p) || p.witness }
+
+// side returns a server's view of its pair. It is zero while the server is down.
+func (n *node) side() (s raft.PairState) {
+	if l := n.running(); l != nil {
+		if p := l.process.Load(); p != nil {
+			s, _ = p.Store().Group.(*cluster.Cluster).Log().Pair().State()
+		}
+	}
+	return s
+}
+
+func (w *world) isPair() bool { return w.size.Load() == 2 }
+
+// hasPact returns nil if either member could take over.
+func (w *world) hasPact() error {
+	a, b := w.nodes[0].side(), w.nodes[1].side()
+	if !a.MayClaim() || !b.MayClaim() || a.Pact.ID != b.Pact.ID || a.Pact.Token+b.Pact.Token != "" {
+		return fmt.Errorf("the pair has no open pact: %+v and %+v", a, b)
+	}
+	if !slices.ContainsFunc(w.bucket.Names(), func(name string) bool { return strings.HasSuffix(name, a.Pact.ID+"/1") }) {
+		return fmt.Errorf("the witness lacks the pact %s", a.Pact.ID)
+	}
+	return nil
+}
+
+// pairUp makes the cluster a whole pair, and returns its members in any order.
+func (w *world) pairUp() (n, partner *node) {
+	if !w.isPair() {
+		w.resizeTo(2)
+	}
+	w.await("a pact", w.hasPact)
+	both := shuffled(w.dice, w.members())
+	return both[0], both[1]
+}
+
+// emptyWitness removes the records, the oldest of each pact first.
+func (w *world) emptyWitness(*node) func() {
+	for _, name := range w.bucket.Names() {
+		if strings.HasPrefix(name, "witness-v1/") {
+			w.must(w.bucket.Objects("").RemoveObject(context.Background(), name))
+		}
+	}
+	return func() {}
+}
+
+// within reports whether something comes true in time.
+func within(limit time.Duration, holds func() bool) bool {
+	for end := time.Now().Add(limit); !holds(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(end) {
+			return false
+		}
+	}
+	return true
+}
+
+var pairOutages = append(slices.Clone(outages), fault{kind{name: "kill"}, func(_ *world, n *node) func() { return n.crash(simdisk.Kill) }})
+
+func (w *world) anyAlone() bool { return w.nodes[0].side().Solo() || w.nodes[1].side().Solo() }
+
+// checkFailover demands that a whole pair outlasts one outage.
+func (w *world) checkFailover() {
+	if w.plan.smallQuota {
+		return
+	}
+	time.Sleep(20 * time.Second) // the bucket's late requests land, and its connections work again
+	away, partner := w.pairUp()
+	outage := pick(w.dice, pairOutages...)
+	w.inject(outage, away, func() {
+		serving := []*node{partner}
+		if outage.name == "isolation" || outage.name == "one-way cut" {
+			serving = w.members()
+		}
+		// The outage of a disk shows only at the next write.
+		if !strings.HasSuffix(outage.name, "disk") && !within(failoverBound, w.anyAlone) {
+			w.fail(promiseFailover, "only %s is away, but nobody goes on alone", away)
+		}
+		if !within(writeBound, func() bool { return w.probeAny(serving) == nil }) {
+			w.fail(promiseFailover, "only %s is away, but %v", away, w.probeAny(serving))
+		}
+	})
+	w.reach(pathFailover)
+}
+
+// failOften strikes again as soon as the pair is whole, or just before.
+func (w *world) failOften() {
+	w.pairUp()
+	for range 40 {
+		w.hurry(200 * time.Millisecond)
+		w.dice.sleep(0, 150*time.Millisecond)
+		n, outage := pick(w.dice, w.members()...), pick(w.dice, pairOutages...)
+		w.striking.Add(1)
+		w.tell("fault: %s (%s)", outage.name, n)
+		end := outage.begin(w, n)
+		within(pick(w.dice, 4*time.Second, 4*time.Second, w.dice.upTo(2*time.Second)), w.anyAlone)
+		w.hurry(200 * time.Millisecond)
+		w.dice.sleep(0, 500*time.Millisecond)
+		end()
+		w.lastFault.Store(time.Now().UnixNano())
+		w.striking.Add(-1)
+		early := w.dice.chance(20)
+		within(10*time.Second, func() bool { return w.hasPact() == nil || early && !w.anyAlone() })
+	}
+}
+
+// takeOut cuts the power of a member of a pair, so that its partner goes on alone. Other faults may thwart some attempts.
+// before is called just before each attempt, while the pair is whole.
+func (w *world) takeOut(before func(*node)) (n, partner *node, release func()) {
+	for {
+		n, partner = w.pairUp()
+		before(n)
+		w.tell("%s loses its power", n)
+		release = n.crash(simdisk.PowerCut)
+		if within(10*time.Second, func() bool { return partner.side().Solo() }) {
+			return n, partner, release
+		}
+		release()
+	}
+}
+
+func (w *world) emptyDiskOfPair() {
+	n, _, release := w.takeOut(func(*node) {})
+	n.wipe()
+	release()
+	w.replace(n)
+}
+
+// returnInWrongOrder starts the member that has missed writes first, perhaps on an older image of its disk.
+func (w *world) returnInWrongOrder() {
+	var image string
+	n, partner, release := w.takeOut(func(n *node) {
+		image = n.image()
+		w.hurry(time.Second)
+		w.dice.sleep(time.Second)
+	})
+	w.awaitWrite(partner)
+	// Only a claim shows that an image is old. A planned stop may have left that for later.
+	if w.dice.chance(50) && !w.plan.has("restart") {
+		w.tell("%s gets an old disk image", n)
+		n.insert(image)
+	}
+	w.tell("%s loses its power, and %s returns", partner, n)
+	releasePartner := partner.crash(simdisk.PowerCut)
+	release()
+	w.awaitReport(promiseDurable, []*node{n}, condition.AwaitsPartner)
+	w.dice.sleep(10 * time.Second)
+	releasePartner()
+	w.awaitWhole()
+}
+
+// loneImageReturns puts back the image of a member from a time when it was alone. It must not serve.
+func (w *world) loneImageReturns() {
+	other, n, release := w.takeOut(func(*node) {})
+	w.mark(n)
+	putBack := w.images([]*node{n})
+	release()
+	w.settle()
+	time.Sleep(time.Second) // the leader ends the old pact
+	putBack()
+	last := w.mark(other)
+	if w.dice.chance(50) {
+		other.disable()
+	} else {
+		release = w.cut(n.host, w.net.Host(bucketHost))
+		time.AfterFunc(time.Minute, release)
+	}
+	n.enable()
+	w.await("the condition superseded", func() error {
+		if _, err := w.tryContents(n); err == nil {
+			w.fail(promiseOneHistory, "%s serves an old image", n)
+		}
+		if !n.reports(condition.Superseded) {
+			return fmt.Errorf("%s does not report it", n)
+		}
+		return nil
+	})
+	other.enable()
+	w.settle()
+	w.checkKept(promiseDurable, last)
+}
+
+// loseLoneMember destroys the only disk with the newest writes. The other member goes on only if the operator accepts that.
+func (w *world) loseLoneMember() {
+	safe := w.mark(w.members()...)
+	n, alone, release := w.takeOut(func(*node) {})
+	lost := w.mark(alone)
+	alone.wipe()
+	release()
+	w.awaitReport(promiseNoSilentLoss, []*node{n}, condition.AwaitsPartner)
+	if _, err := w.keelson("member", "recover", "--data-dir="+n.dataDir()); err == nil {
+		w.fail(promiseNoSilentLoss, "%s recovers without --accept-loss", n)
+	}
+	w.insist("member recover --accept-loss --data-dir=" + n.dataDir())
+	w.checkRaised(n, lost)
+	alone.enable()
+	if backedUp(w.plan) {
+		time.Sleep(3 * time.Minute) // the backups may report buried writes
+	}
+	w.settle()
+	w.checkKept(promiseDurable, safe)
+}
