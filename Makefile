@@ -170,7 +170,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race-engine test-race-servers test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race-engine test-race-servers test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-pair-model test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -271,6 +271,10 @@ test-tracing: build $(BIN)/kube-apiserver ## Follow a trace from a kube-apiserve
 .PHONY: test-alerts
 test-alerts: promtool ## Test the alerts in deploy/prometheus with promtool.
 	$(BIN)/promtool test rules deploy/prometheus/*_test.yaml
+
+.PHONY: test-pair-model
+test-pair-model: spin ## Check the rules of a pair and its witness in a model, with spin.
+	test/model/check
 
 # -test.parallel: these tests wait more than they compute.
 .PHONY: test-chart
@@ -468,6 +472,10 @@ node: ## Install node and npm for the test of a JavaScript client, if they are m
 .PHONY: chromium
 chromium: ## Install Chromium for test-browser, if it is missing. CHROMIUM names another browser of that family.
 	@command -v "$${CHROMIUM:-chromium}" >/dev/null || .ci/packages chromium
+
+.PHONY: spin
+spin: ## Install the model checker spin for test-pair-model, if it is missing.
+	@command -v spin >/dev/null || .ci/packages spin
 
 .PHONY: promtool
 promtool: $(BIN)/promtool ## Get promtool from the distribution's package of Prometheus, for test-alerts.
