@@ -107,6 +107,7 @@ type cluster struct {
 	stop        map[uint64]func()
 	copyTimeout time.Duration
 	forgetful   bool // Options.ForgetSilentLeader
+	witnessed   bool
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -131,7 +132,7 @@ func (c *cluster) options(id uint64) Options {
 	return Options{
 		Database: sqlite.Options{Path: filepath.Join(c.dirs[id], "keelson.db")}, Dir: filepath.Join(c.dirs[id], "raft"),
 		HeartbeatInterval: 20 * time.Millisecond, ElectionTimeout: 200 * time.Millisecond, PreVote: true, Timeout: 5 * time.Second, Logger: logger,
-		SnapshotCount: 50, CatchUpEntries: 10, CopyTimeout: c.copyTimeout, ForgetSilentLeader: c.forgetful,
+		SnapshotCount: 50, CatchUpEntries: 10, CopyTimeout: c.copyTimeout, ForgetSilentLeader: c.forgetful, Witnessed: c.witnessed,
 	}
 }
 
