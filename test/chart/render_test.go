@@ -175,7 +175,7 @@ func TestRenderRefusals(t *testing.T) {
 		"resources: {limits: {memory: 512m}}":                        "memory",
 		"podLabels: {app.kubernetes.io/name: x}":                     "app.kubernetes.io/name",
 		"extraArgs: ['--log-level debug']":                           "extraArgs",
-		"replicas: 2":                                                "replicas must be 1, 3 or 5",
+		"replicas: 4":                                                "replicas must be 1, 2, 3 or 5",
 		"postgres: {schema: x}":                                      "postgres.schema needs",
 		"{postgres: {existingSecret: x}, persistence: {size: 1Gi}}":  "persistence.size has no effect",
 		"{peerTLS: {enabled: false}, auth: {existingSecret: x}}":     "auth.existingSecret needs peerTLS",

@@ -1,6 +1,6 @@
 # docs/helm.md is the guide. Every Secret that is named here must be in the release's namespace.
 
-# The number of members: 1, 3 or 5. On Postgres, any number of servers. Change it with helm, not with kubectl scale.
+# The number of members: 1, 3 or 5, or 2 with a witness. On Postgres, any number of servers. Change it with helm, not with kubectl scale.
 replicas: 3
 
 image:
@@ -79,6 +79,17 @@ backup:
   recipients: []
   # A Secret with the secret key of age under the key "identity". restoreIfEmpty needs it for an encrypted backup.
   identitySecret: ""
+
+# Two members need a bucket or a claim, so that either can go on without the other. It must not depend on their nodes.
+# The backup's bucket or claim will do, and many releases can share one.
+witness:
+  # The endpoint, the region and the Secret are those in backup.s3, even without a backup.
+  s3:
+    bucket: ""
+    # If empty: NAMESPACE/NAME.
+    prefix: ""
+  # A ReadWriteMany claim. The records are in its folder witness-v1.
+  existingClaim: ""
 
 # With a URL, the chart starts no server. It only copies that etcd into the first member's volume. It logs in as root if auth is set.
 migrate:

@@ -13,12 +13,15 @@
 {{- end }}
 {{- end }}
 
-{{- define "keelson.accessFlags" }}
+{{- define "keelson.s3Flags" }}
 {{- range $key, $value := omit .Values.backup.s3 "bucket" "prefix" "existingSecret" }}
 {{- if $value }}
 - {{ printf "--backup-s3-%s=%s" $key $value | toJson }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- define "keelson.identityFlag" }}
 {{- if .Values.backup.identitySecret }}
 - --backup-identity-file=/etc/keelson/backup/identity
 {{- end }}

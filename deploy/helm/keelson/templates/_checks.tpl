@@ -12,7 +12,7 @@
   "peerTLS.enabled" (not $v.peerTLS.enabled) "peerTLS.existingSecret" $v.peerTLS.existingSecret "peerTLS.issuerRef" $v.peerTLS.issuerRef)) -}}
 {{- include "keelson.refuse" (list "fills a volume: for Postgres, run keelson migrate --to postgres://… yourself" (dict "migrate.from" $v.migrate.from)) -}}
 {{- else -}}
-{{- include "keelson.refuse" (list "must be 1, 3 or 5, except on Postgres" (dict "replicas" (not (has (int $v.replicas) (list 1 3 5))))) -}}
+{{- include "keelson.refuse" (list "must be 1, 2, 3 or 5, except on Postgres" (dict "replicas" (not (has (int $v.replicas) (list 1 2 3 5))))) -}}
 {{- include "keelson.refuse" (list "needs postgres.existingSecret" (dict
   "postgres.key" (ne $v.postgres.key "uri") "postgres.schema" (ne $v.postgres.schema "keelson"))) -}}
 {{- if not $v.peerTLS.enabled -}}
@@ -30,11 +30,12 @@
   "clientTLS.extraNames" (and $v.clientTLS.existingSecret $v.clientTLS.extraNames))) -}}
 {{- include "keelson.refuse" (list "needs auth.existingSecret" (dict "auth.key" (and (not $v.auth.existingSecret) (ne $v.auth.key "password")))) -}}
 
+{{- include "keelson.checkWitness" . -}}
 {{- include "keelson.checkRestore" . -}}
 {{- with $v.backup -}}
-{{- /* A restore uses the key and the access to S3, even if the release has no backup. */ -}}
+{{- /* A restore uses the key and the access to S3, even if the release has no backup. A witness in a bucket uses that access too. */ -}}
 {{- $identity := and .identitySecret (ne (include "keelson.seed" $) "restore") -}}
-{{- $s3 := ternary (pick .s3 "prefix") .s3 (hasPrefix "s3://" (($v.restore).snapshot | default "")) -}}
+{{- $s3 := ternary (pick .s3 "prefix") .s3 (or (hasPrefix "s3://" (($v.restore).snapshot | default "")) (hasPrefix "s3://" (include "keelson.witness" $))) -}}
 {{- if not .s3.bucket -}}
 {{- range $key, $value := $s3 }}{{ include "keelson.refuse" (list "needs backup.s3.bucket" (dict (print "backup.s3." $key) $value)) }}{{ end -}}
 {{- end -}}

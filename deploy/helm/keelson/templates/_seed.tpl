@@ -33,7 +33,9 @@ The value restore is missing after --reuse-values from an older chart.
 - {{ print "--to=" (ternary .to (int64 .to) (kindIs "string" .to)) | toJson }}
 {{- include "keelson.placeFlags" (list $ .from) }}
 {{- end }}
-{{- include "keelson.accessFlags" $ }}
+{{- /* The access to S3 may be meant for the witness alone. */}}
+{{- if or $.Values.backup.s3.bucket (hasPrefix "s3://" (.snapshot | default "")) }}{{ include "keelson.s3Flags" $ }}{{ end }}
+{{- include "keelson.identityFlag" $ }}
 {{- range .extraArgs }}
 - {{ toJson . }}
 {{- end }}

@@ -39,14 +39,21 @@
 - --backup-continuous={{ .interval }}
 - --backup-keep-for={{ .keepFor }}
 {{- include "keelson.placeFlags" (list $ "") }}
-{{- include "keelson.accessFlags" $ }}
+{{- include "keelson.s3Flags" $ }}
+{{- include "keelson.identityFlag" $ }}
 {{- with .recipients }}
 - --backup-recipient={{ join "," . }}
 {{- end }}
 {{- if .restoreIfEmpty }}
 - --restore-if-empty
 {{- end }}
+{{- else }}
+{{- /* For a witness in a bucket. */}}
+{{- include "keelson.s3Flags" $ }}
 {{- end }}
+{{- end }}
+{{- with include "keelson.witness" . }}
+- {{ print "--witness=" . | toJson }}
 {{- end }}
 {{- end }}
 
@@ -113,6 +120,9 @@ spec:
         - {name: peer-tls, mountPath: /etc/keelson/peer, readOnly: true}
         {{- end }}
         {{- include "keelson.backupMounts" . | indent 8 }}
+        {{- if include "keelson.witnessClaim" . }}
+        - {name: witness, mountPath: /witness}
+        {{- end }}
         {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
   volumes:
     {{- include "keelson.clientVolumes" (list . false) | nindent 4 }}
@@ -120,6 +130,9 @@ spec:
     - {name: peer-tls, secret: {secretName: {{ include "keelson.tlsSecret" (list . "peer") | quote }}}}
     {{- end }}
     {{- include "keelson.backupVolumes" . | indent 4 }}
+    {{- with include "keelson.witnessClaim" . }}
+    - {name: witness, persistentVolumeClaim: {claimName: {{ quote . }}}}
+    {{- end }}
     {{- with .Values.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}
 

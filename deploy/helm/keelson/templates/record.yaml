@@ -26,6 +26,6 @@ metadata:
     keelson/seed: {{ include "keelson.seed" . | quote }}
     keelson/clients: {{ quote $clients }}
 data:
-  {{- range list "1" "3" "5" }}
+  {{- range list "1" "2" "3" "5" }}
   RESIZE_TO_{{ . }}: {{ ternary "--help" (printf "--timeout=%ds" (int $.Values.resizeTimeoutSeconds)) (has $size (list "" .)) }}
   {{- end }}

@@ -21,7 +21,13 @@ metadata:
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 data:
+  {{- /* An older chart's record has no key for two members. If it has a size, that is another one. */}}
+  {{- $record := lookup "v1" "ConfigMap" .Release.Namespace (include "keelson.record" .) }}
+  {{- if and (dig "metadata" "annotations" "keelson/size" "" $record) (not (dig "data" (print "RESIZE_TO_" $size) "" $record)) }}
+  RESIZE_TO_{{ $size }}: --timeout={{ int .Values.resizeTimeoutSeconds }}s
+  {{- else }}
   RESIZE_TO_{{ $size }}: --help
+  {{- end }}
 {{- range $hook, $events := dict "resize" "pre-upgrade,pre-rollback" "check" "post-install,post-upgrade,post-rollback" }}
 {{- $before := eq $hook "resize" }}
 ---
