@@ -108,3 +108,34 @@ tests:
     eval_time: 5m
     exp_samples:
     - {labels: '{alertname="etcdInsufficientMembers"}', value: 1}
+- name: two pairs have lost a member each; one survivor goes on alone, and the other must wait
+  interval: 1m
+  input_series:
+  - {series: 'up{job="keelson-alone", instance="a", pod="a"}', values: '1x20'}
+  - {series: 'up{job="keelson-alone", instance="b", pod="b"}', values: '0x20'}
+  - {series: 'keelson_cluster_voters{job="keelson-alone", instance="a", pod="a"}', values: '2x20'}
+  - {series: 'keelson_condition{job="keelson-alone", instance="a", pod="a", name="one_disk"}', values: '1x20'}
+  - {series: 'up{job="keelson-waits", instance="a", pod="a"}', values: '1x20'}
+  - {series: 'up{job="keelson-waits", instance="b", pod="b"}', values: '0x20'}
+  - {series: 'keelson_cluster_voters{job="keelson-waits", instance="a", pod="a"}', values: '2x20'}
+  - {series: 'keelson_condition{job="keelson-waits", instance="a", pod="a", name="one_disk"}', values: '0x20'}
+  - {series: 'keelson_condition{job="keelson-waits", instance="a", pod="a", name="awaits_partner"}', values: '1x20'}
+  promql_expr_test:
+  - expr: count by (alertname, job) (ALERTS{alertstate="firing", alertname!="etcdMembersDown"})
+    eval_time: 15m
+    exp_samples:
+    - {labels: '{alertname="KeelsonConditionWarning", job="keelson-alone"}', value: 1}
+    - {labels: '{alertname="KeelsonCondition", job="keelson-waits"}', value: 1}
+    - {labels: '{alertname="etcdInsufficientMembers", job="keelson-waits"}', value: 1}
+- name: a witness that fails is a warning, and an unused one has no alert
+  interval: 1m
+  input_series:
+  - {series: 'keelson_condition{job="keelson", instance="a", pod="a", name="witness_failing"}', values: '1x20'}
+  - {series: 'keelson_condition{job="keelson", instance="a", pod="a", name="no_failover"}', values: '1x20'}
+  - {series: 'keelson_condition{job="etcd", instance="a", pod="a", name="witness_unused"}', values: '1x20'}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 15m
+    exp_samples:
+    - {labels: '{alertname="KeelsonConditionWarning", name="witness_failing"}', value: 1}
+    - {labels: '{alertname="KeelsonConditionWarning", name="no_failover"}', value: 1}

@@ -17,10 +17,12 @@ groups:
       summary: Members are down.
       description: '{{ $value }} members of {{ $labels.job }} are down.'
   # A server that waits is up, but is no member. With --peers the members say how many voters there are, so spare servers do not count.
+  # A member of a pair that goes on alone needs no majority. It reports one_disk, and still counts its partner as a voter.
   - alert: etcdInsufficientMembers
     expr: |
       sum without (instance, pod) (up{job=~".*etcd.*|.*keelson.*"} - keelson_waiting or up{job=~".*etcd.*|.*keelson.*"})
         < ((min without (instance, pod) (keelson_cluster_voters) or count without (instance, pod) (up)) + 1) / 2
+        unless max without (instance, pod, name) (keelson_condition{job=~".*etcd.*|.*keelson.*", name="one_disk"}) > 0
     for: 3m
     labels:
       severity: critical
@@ -191,7 +193,7 @@ groups:
       description: '{{ $labels.instance }} has not read its whole store for {{ $value | humanizeDuration }}. Damage may go unnoticed.'
   - alert: KeelsonCondition
     expr: |
-      keelson_condition{job=~".*etcd.*|.*keelson.*", name!~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|backup_failing|certificate_expiring|certificate_unusable|check_hangs|kine_unnoted|retained|free_space|no_backup"} > 0
+      keelson_condition{job=~".*etcd.*|.*keelson.*", name!~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|one_disk|no_failover|witness_failing|backup_failing|certificate_expiring|certificate_unusable|check_hangs|kine_unnoted|retained|free_space|witness_unused|no_backup"} > 0
     for: 1m
     labels:
       severity: critical
@@ -200,7 +202,7 @@ groups:
       description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/conditions.md.'
   - alert: KeelsonConditionWarning
     expr: |
-      keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|backup_failing|certificate_expiring|certificate_unusable|check_hangs|kine_unnoted"} > 0
+      keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|one_disk|no_failover|witness_failing|backup_failing|certificate_expiring|certificate_unusable|check_hangs|kine_unnoted"} > 0
     for: 10m
     labels:
       severity: warning
