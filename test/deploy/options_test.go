@@ -66,12 +66,12 @@ func TestSystemdUnit(t *testing.T) {
 	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+opts.BackupDir+"\n") {
 		t.Errorf("%q is read as %+v", backups, opts)
 	}
-	// The lines for --peers must work together with those for TLS.
+	// The lines for --peers and --witness must work together with those for TLS.
 	peers := []string{"ETCD_NAME=s2"}
-	for _, m := range regexp.MustCompile(`(?m)^#((?:KEELSON_PEERS|ETCD_(?:LISTEN_CLIENT|LISTEN_METRICS|PEER|CERT|KEY)_\w+)=.*)$`).FindAllStringSubmatch(variables, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^#((?:KEELSON_PEERS|KEELSON_WITNESS|ETCD_(?:LISTEN_CLIENT|LISTEN_METRICS|PEER|CERT|KEY)_\w+)=.*)$`).FindAllStringSubmatch(variables, -1) {
 		peers = append(peers, m[1])
 	}
-	if opts := load(t, config.Input{Environ: peers}); opts.AdvertiseClientURLs.String() != "https://s2.example:2379" {
+	if opts := load(t, config.Input{Environ: peers}); opts.AdvertiseClientURLs.String() != "https://s2.example:2379" || opts.Witness == "" {
 		t.Errorf("%q is read as %+v", peers, opts)
 	}
 	// Each path in ReadWritePaths needs the prefix "-", or the unit fails to start when that directory is missing.
