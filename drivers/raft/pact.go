@@ -256,7 +256,7 @@ func (n *node) giveUp(why string) error {
 
 // giveUpBefore is called before rd is persisted.
 func (n *node) giveUpBefore(rd *raft.Ready) error {
-	const stoodDown = "it has stopped voting, so it may have missed writes"
+	const stoodDown = "it has been away, and the two have not agreed on their witness since"
 	if rd.Snapshot != nil && !raft.IsEmptySnap(rd.Snapshot) {
 		return n.giveUp(stoodDown)
 	}

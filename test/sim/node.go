@@ -3,9 +3,11 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -154,7 +156,8 @@ func (n *node) exited(l *life, err error) {
 	n.w.tell("%s exits: %.300v", n, err)
 	n.exits.Add(1)
 	// A full disk may fail a start. It ends a running server only if it refuses to undo a write.
-	forRoom := l.cramped.Load() && (!l.ready.Load() || errors.Is(err, drivers.ErrUncertain))
+	notUndone := errors.Is(err, drivers.ErrUncertain) || strings.Contains(fmt.Sprint(err), "the Raft log must be opened again")
+	forRoom := l.cramped.Load() && (!l.ready.Load() || notUndone)
 	if !forRoom && !l.excused.Load() && !n.w.mayExit(n, err) {
 		n.w.fail(promiseKeepsRunning, "%s has ended by itself: %v", n, err)
 	}

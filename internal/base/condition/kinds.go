@@ -108,6 +108,11 @@ var Kinds = []Kind{
 		Cure:    "[Take it from the backup, or write the key again](damage.md)",
 	},
 	{
+		Name: AwaitsPartner, Severity: Critical,
+		Meaning: "A member of a pair has lost its partner, and must not go on alone",
+		Cure:    "[Start the partner, or mend the network](two-machines.md#if-a-member-waits)",
+	},
+	{
 		Name: NoLeader, Severity: Critical, OfStore: true,
 		Meaning: "The server knows no leader, or has lost its database. Writes fail",
 		Cure:    "Start the members that are down, or mend the network or the database. [If a majority is lost for good](lost-quorum.md), recover",
@@ -124,7 +129,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NoFailover, Severity: Warning,
-		Meaning: "Both members of a pair have all writes, but this one could not go on alone",
+		Meaning: "The members of a pair have not agreed on their witness, so the failure of one can stop both",
 		Cure:    "[Give both the same `--witness`](two-machines.md#the-witness), and mend that place",
 	},
 	{
@@ -136,11 +141,6 @@ var Kinds = []Kind{
 		Name: WitnessUnused, Severity: Advice, OfStore: true,
 		Meaning: "The server has `--witness`, but the cluster's size is not two",
 		Cure:    "Remove the flag, or run `keelson member resize 2`",
-	},
-	{
-		Name: AwaitsPartner, Severity: Critical,
-		Meaning: "A member of a pair has lost its partner, and must not go on alone",
-		Cure:    "[Start the partner, or mend the network](two-machines.md#if-a-member-waits)",
 	},
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true,

@@ -108,7 +108,7 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers
 	}
 	out.summary("sound", sum)
 	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
-		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
+		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", sum.Revision)
 	}
 	if sum.Unchecked > 0 {
 		fmt.Fprintf(p.Stderr, "warning: the entries up to position %d have no checksums yet, so changed bytes in them go unnoticed. A server of this version adds the checksums while it runs.\n", sum.Unchecked)

@@ -137,7 +137,7 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 		return 0, fmt.Errorf("%s is damaged, and the older version would not notice it. Nothing was changed. keelson check lists the faults, and keelson repair the remedies. The first fault: %s", c.where, first)
 	}
 	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
-		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", sum.Revision)
+		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", sum.Revision)
 	}
 	if c.quotas, _, err = datastore.Quotas(ctx, log); err != nil {
 		return 0, err

@@ -99,7 +99,7 @@ func (c *repairCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	}
 	c.printSummary(&out, report)
 	if report.EndUncertain {
-		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no acknowledged write, but a failing disk can.\n", report.Store.Revision)
+		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", report.Store.Revision)
 	}
 	if !report.Sound && !report.Applied {
 		return cmp.Or(out.Err, command.ErrReported)

@@ -130,7 +130,7 @@ func (s *storeStatus) describe(m *memberStatus, o *usagepb.OverviewResponse) {
 	}
 	if mode := o.SyncMode; mode.GetIntervalMs() > 0 {
 		m.UnsyncedSeconds = new(mode.UnsyncedMs / 1000)
-		s.Notes = append(s.Notes, fmt.Sprintf("%s has --sync=relaxed, and syncs heartbeats and events within %v. The disk and the continuous backup are %d s behind.",
+		s.Notes = append(s.Notes, fmt.Sprintf("%s has --sync=relaxed, and syncs heartbeats and events within %v. The disk and any continuous backup are %d s behind.",
 			m.Name, time.Duration(mode.IntervalMs)*time.Millisecond, *m.UnsyncedSeconds))
 	}
 	if health.FromEtcdAPI(o) {

@@ -86,6 +86,7 @@ type Cluster struct {
 	admission  *peerspb.Admission
 	manager    *manager // nil without --peers
 	pair       *pair    // nil without --witness
+	wasPaired  bool     // the member has had a pact before this start
 	recovering bool     // "keelson member recover" has set flags.ForceNewCluster
 	small      bool
 
@@ -213,6 +214,7 @@ func (c *Cluster) openLog(ctx context.Context) error {
 		o.MayFollowStranger = c.manager.compared.Load
 	}
 	o.Witnessed = c.pair != nil
+	c.wasPaired = raft.HasPact(dir)
 	o.Synced = c.counted.Synced
 	o.Saved = c.counted.Committed
 	o.Written = c.counted.Written

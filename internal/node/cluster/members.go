@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -20,8 +21,18 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Members implements etcdv3.Members.
-func (c *Cluster) Members() []*pb.Member { return mvcc.Messages(c.store.Index().Members()) }
+// Members implements etcdv3.Members. It lists an absent member as a learner.
+func (c *Cluster) Members() []*pb.Member {
+	ix := c.store.Index()
+	all, absent := mvcc.Messages(ix.Members()), c.absent(ix)
+	for i, m := range all {
+		if slices.Contains(absent, m.ID) {
+			all[i] = proto.CloneOf(m)
+			all[i].IsLearner = true
+		}
+	}
+	return all
+}
 
 // ActiveSince implements etcdv3.Members.
 func (c *Cluster) ActiveSince(id uint64) time.Time {
@@ -61,7 +72,8 @@ func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 		}
 		c.openOnce.Do(func() { close(c.open) })
 	}
-	if r, ok := request.(*mvcc.RemoveMember); ok && r.ID == c.Self().Member && c.pair != nil && c.pair.side().Solo() && len(c.absent(c.store.Index())) > 0 {
+	absent := c.absent(c.store.Index())
+	if r, ok := request.(*mvcc.RemoveMember); ok && r.ID == c.Self().Member && len(absent) > 0 && !slices.Contains(absent, r.ID) {
 		return nil, errOnlyCopy
 	}
 	resp, err := c.store.Do(ctx, request, 0)

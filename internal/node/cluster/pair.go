@@ -32,8 +32,8 @@ type pair struct {
 	lookAgain chan struct{}
 
 	// Only keepWhole uses these fields.
-	nextPact string   // has its first record, and nobody holds it
-	outdated []string // pacts that the next new one replaces
+	nextPact string    // has its first record, and nobody holds it
+	outdated []oldPact // pacts that the next new one replaces
 	// A partner has caught up if it has reached goal, a recent commit index. goal is 0 while no partner catches up.
 	goal      uint64
 	goalSetAt time.Time
@@ -55,7 +55,15 @@ type pairFindings struct {
 	// spent is a pact that the witness does not have as open.
 	spent string
 	// toEnd has the pacts that lack their last record.
-	toEnd []string
+	toEnd []oldPact
+	// unshared is a pact of this member that the partner lacks.
+	unshared string
+}
+
+// oldPact is a pact that is replaced, with the token of one member. With recovered it is ended whoever has won it.
+type oldPact struct {
+	id, token string
+	recovered bool
 }
 
 func (p *pair) note(change func(*pairFindings)) {
@@ -77,7 +85,7 @@ func (p *pair) side() raft.PairState {
 // absent returns the members that vote by the log, but that Raft's only voter does without. Such a member has failed or stopped,
 // or has just joined.
 func (c *Cluster) absent(ix *mvcc.Index) (ids []uint64) {
-	if c.manager == nil {
+	if c.pair == nil && !c.wasPaired {
 		return nil
 	}
 	voters := 0
@@ -101,31 +109,32 @@ func (c *Cluster) nameOf(id uint64) string {
 	return fmt.Sprintf("%x", id)
 }
 
-// keepWhole is the leader's part. It promotes a partner that has returned, and makes a pact whenever the two have none that is open.
+// keepWhole promotes a partner that has returned, and makes a pact whenever the two have none that is open.
 func (p *pair) keepWhole(ctx context.Context) error {
 	p.awaitForceDone(ctx)
 	for ctx.Err() == nil && !isClosed(p.gone) {
 		s, changed := p.log.Pair().State()
 		_, term, leading, moved := p.log.Leader()
 		pause := idleInterval
+		var unwelcome, unagreed error
 		switch {
-		case !leading:
-		case s.Solo():
+		case s.Solo() && leading:
 			for _, id := range p.absent(p.store.Index()) {
 				pause = busyInterval
-				err := p.welcome(ctx, id)
-				p.note(func(f *pairFindings) { f.welcome = err })
+				unwelcome = p.welcome(ctx, id)
 			}
 		case s.Partner != 0 && !s.Lost:
-			err := p.renew(ctx, term, s)
-			if err != nil {
+			if unagreed = p.agree(ctx, term, s); unagreed != nil {
 				changed = nil // the attempt itself may have changed the state
 				if p.findings().pact == nil {
 					pause = busyInterval
 				}
 			}
-			p.note(func(f *pairFindings) { f.pact = err })
 		}
+		p.note(func(f *pairFindings) {
+			f.welcome = unwelcome
+			f.pact = unagreed
+		})
 		select {
 		case <-ctx.Done():
 		case <-changed:
@@ -194,19 +203,29 @@ func (p *pair) supersede(ctx context.Context, why string) {
 	})
 }
 
-// renew implements P1, unless both members hold an open pact.
-func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState) error {
-	ctx, cancel := p.whileWhole(ctx, term)
+// agree compares the pacts of the two members. The leader makes a new one if need be.
+func (p *pair) agree(ctx context.Context, term uint64, s raft.PairState) error {
+	ctx, cancel := p.withinTerm(ctx, term)
 	defer cancel()
 	other, err := p.look(ctx, s.Partner)
-	if err != nil {
+	shared := other.GetHeld() && other.GetPact() == s.Pact.ID
+	if err == nil || errors.Is(err, errNoWitness) {
+		p.note(func(f *pairFindings) {
+			if f.unshared = s.Pact.ID; shared {
+				f.unshared = ""
+			}
+		})
+	}
+	if _, now, leading, _ := p.log.Leader(); err != nil || !leading || now != term || p.protects(s) && other.Token == "" {
 		return err
 	}
-	if p.protects(s) && other.Held && !other.Claimed && other.Pact == s.Pact.ID {
-		return nil
-	}
-	for _, old := range []string{s.Pact.ID, other.Pact} {
-		if witness.CheckPact(old) == nil && !slices.Contains(p.outdated, old) {
+	return p.renew(ctx, term, s, other)
+}
+
+// renew implements P1.
+func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *peerspb.Side) error {
+	for _, old := range []oldPact{{id: s.Pact.ID, token: s.Pact.Token}, {id: other.Pact, token: other.Token}} {
+		if witness.CheckPact(old.id) == nil && !slices.Contains(p.outdated, old) {
 			p.outdated = lastOf(append(p.outdated, old), maxToEnd)
 		}
 	}
@@ -235,13 +254,13 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState) error {
 	return nil
 }
 
-// whileWhole returns the context for one round of P1. It ends with the term, so that a call to a failed partner delays nothing.
-func (p *pair) whileWhole(ctx context.Context, term uint64) (context.Context, context.CancelFunc) {
+// withinTerm returns the context for one round of P1. It ends with the term, so that a call to a failed partner delays nothing.
+func (p *pair) withinTerm(ctx context.Context, term uint64) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, 2*witnessTimeout)
 	go func() {
 		for ctx.Err() == nil {
-			_, now, leading, moved := p.log.Leader()
-			if now != term || !leading {
+			_, now, _, moved := p.log.Leader()
+			if now != term {
 				cancel()
 			}
 			select {
@@ -253,9 +272,10 @@ func (p *pair) whileWhole(ctx context.Context, term uint64) (context.Context, co
 	return ctx, cancel
 }
 
-// protects reports whether this member holds an open pact, as far as it knows.
+// protects reports whether both members hold an open pact, as far as this one knows.
 func (p *pair) protects(s raft.PairState) bool {
-	return s.MayClaim() && s.Pact.Token == "" && p.findings().spent != s.Pact.ID
+	f := p.findings()
+	return s.MayClaim() && s.Pact.Token == "" && f.spent != s.Pact.ID && f.unshared != s.Pact.ID
 }
 
 // awaitCounted waits until a starting member votes, and then a little for its pact. Whoever restarts the two in turn waits for that.

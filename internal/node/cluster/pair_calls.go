@@ -65,7 +65,12 @@ func (p *pair) handOver(ctx context.Context) {
 		if p.Conn(partner) == nil || s.Lost {
 			return
 		}
-		other, err := p.look(ctx, partner)
+		asking, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout)
+		other, err := p.look(asking, partner)
+		cancel()
+		if err != nil {
+			p.logger.Warn("the partner cannot take over before this member's stop", "error", err)
+		}
 		if err != nil || other.Unfit != "" || other.Solo {
 			return
 		}
@@ -90,7 +95,7 @@ type pairService struct {
 func (x pairService) Look(context.Context, *peerspb.LookRequest) (*peerspb.Side, error) {
 	s := x.p.side()
 	return &peerspb.Side{
-		Pact: s.Pact.ID, Index: s.Pact.Index, Held: s.Pact.Held(), Claimed: s.Pact.Token != "", Solo: s.Solo(), Unfit: x.p.unfit(),
+		Pact: s.Pact.ID, Index: s.Pact.Index, Held: s.Pact.Held(), Token: s.Pact.Token, Solo: s.Solo(), Unfit: x.p.unfit(),
 	}, nil
 }
 
@@ -100,9 +105,7 @@ func roundOf(ctx context.Context, r *peerspb.PactRequest) raft.Round {
 
 // Release implements peerspb.PairServer.
 func (x pairService) Release(ctx context.Context, r *peerspb.PactRequest) (*peerspb.Ticket, error) {
-	err := x.p.findPact(ctx, r.Pact)
-	x.p.note(func(f *pairFindings) { f.pact = err })
-	if err != nil {
+	if err := x.p.findPact(ctx, r.Pact); err != nil {
 		return nil, err
 	}
 	ticket, err := x.p.log.Pair().Release(ctx, roundOf(ctx, r))

@@ -67,13 +67,13 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	case waits != "":
 		add(condition.AwaitsPartner, waits, p.waitingRemedy())
 	case s.Voters == 1:
-		text := p.nameOf(p.onlyVoter()) + " goes on alone, so new writes are on one disk only"
+		text := "the member " + p.nameOf(p.onlyVoter()) + " goes on alone, so new writes are on one disk only"
 		if s.Solo() && f.welcome != nil {
 			text += "; " + f.welcome.Error()
 		}
 		add(condition.OneDisk, text, "Start the other member, or mend the network. It catches up by itself, also on an empty disk")
-	case s.Partner != 0 && !s.Lost && !p.protects(s):
-		text := "this member could not go on alone, because the two have not agreed on their witness"
+	case s.Partner != 0 && !s.Lost && !p.protects(s) && p.unfit() == "":
+		text := "the two members have not agreed on their witness, so the failure of one can stop both"
 		if f.pact != nil {
 			text += ": " + f.pact.Error()
 		}

@@ -1,11 +1,18 @@
 package cluster_test
 
 import (
+	"context"
+	"errors"
 	"os"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
 	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -26,6 +33,19 @@ func awaitWholePair(s *nt.Site) {
 	time.Sleep(5 * time.Second)
 	for _, name := range []condition.Name{condition.AwaitsPartner, condition.OneDisk, condition.NoFailover, condition.WitnessFailing} {
 		s.AwaitCondition(name, 0, 0, 1)
+	}
+}
+
+// crash stops both members, and leaves their files and the witness as they were before.
+func crash(t *testing.T, s *nt.Site) {
+	dirs := []string{s.Dir[0], s.Dir[1], strings.TrimPrefix(s.Flags[0], "--witness=")}
+	synctest.Wait()
+	for _, dir := range dirs {
+		kt.OK(t, os.CopyFS(dir+".image", os.DirFS(dir)))
+	}
+	s.Stop(0, 1)
+	for _, dir := range dirs {
+		kt.OK(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".image", dir)))
 	}
 }
 
@@ -78,6 +98,58 @@ func TestPair(t *testing.T) {
 			s.StartWith(1, flags...)
 			s.AwaitCondition(condition.NoFailover, 1, 1)
 			s.WantKeys("first second", 0, 1)
+		},
+		"one member lacks the flag": func(t *testing.T) {
+			s, _ := newPair(t)
+			crash(t, s)
+			s.Start(0)
+			s.Flags = nil
+			s.Start(1)
+			s.AwaitCondition(condition.NoFailover, 1, 0)
+			s.AwaitLog(0, "it runs without --witness")
+		},
+		"a lone member starts without --peers": func(t *testing.T) {
+			s, _ := newPair(t)
+			s.Stop(1)
+			s.Stop(0)
+			s.First(1).StartOne(t, 0)
+			time.Sleep(time.Minute)
+			s.Put(0, "second")
+		},
+		"one member returns after a crash of both": func(t *testing.T) {
+			s, _ := newPair(t)
+			crash(t, s)
+			s.Start(1)
+			s.AwaitLog(1, "this server is a member")
+			if strings.Contains(s.Logs[1].String(), "the end of the Raft log is uncertain") { // its last frame ends with a sector
+				s.AwaitCondition(condition.AwaitsPartner, 1, 1)
+				s.Start(0)
+			}
+			s.WantKeys("first", 1)
+		},
+		"a forced member spends the pact": func(t *testing.T) {
+			s, _ := newPair(t)
+			crash(t, s)
+			s.StartWith(0, "--force-new-cluster")
+			s.Put(0, "forced")
+			s.Stop(0)
+			s.Start(1)
+			s.AwaitCondition(condition.AwaitsPartner, 1, 1)
+		},
+		"a single server serves while it grows": func(t *testing.T) {
+			s := nt.NewSite(t, 2, "--witness="+t.TempDir())
+			_, stop := s.First(1).StartOne(t, 0)
+			s.Put(0, "first")
+			stop()
+			s.StartWith(0, "--initial-size=1")
+			s.Call(0, "the resize", func(ctx context.Context, conn *grpc.ClientConn) error {
+				_, err := sizepb.NewMembershipClient(conn).Resize(ctx, &sizepb.ResizeRequest{Members: 2})
+				return err
+			})
+			s.Put(0, "second")
+			s.Start(1)
+			awaitWholePair(s)
+			s.WantKeys("first second", 1)
 		},
 		"authentication": func(t *testing.T) {
 			s, _ := newPair(t)

@@ -21,8 +21,8 @@ const (
 	startTimeout = time.Second
 	// lookInterval is the time between two looks at a witness that works. Buckets charge for each request.
 	lookInterval = 10 * time.Second
-	// proofInterval is how often such a look also writes. Credentials may have lost that right.
-	proofInterval = 5 * time.Minute
+	// proofInterval is how often such a look also writes. A share may be full, and credentials may have lost that right.
+	proofInterval = time.Minute
 	// maxToEnd limits the pacts that wait for their last record.
 	maxToEnd = 16
 )
@@ -53,16 +53,16 @@ func (p *pair) start(ctx context.Context) error {
 	p.started = time.Now()
 	s := p.side()
 	if p.recovering && s.Pact.ID != "" {
-		p.endLater(s.Pact.ID)
+		p.endLater(oldPact{id: s.Pact.ID, recovered: true})
 	}
-	if !p.wentAlone(s) {
+	if !s.Solo() || s.Pact.Partner == 0 || !p.isPair() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	var asking sync.WaitGroup
 	asking.Go(func() { _ = p.checkPact(ctx, s) }) // watchWitness tries again
-	if other, err := p.look(ctx, s.Pact.Partner); err == nil {
+	if other, err := p.look(ctx, s.Pact.Partner); err == nil && p.wentAlone(s) {
 		p.yieldsTo(ctx, s.Pact.Partner, other)
 	}
 	asking.Wait()
@@ -156,7 +156,7 @@ func (p *pair) findPact(ctx context.Context, pact string) error {
 	return witness.Prove(ctx, p.place)
 }
 
-func (p *pair) endLater(pacts ...string) {
+func (p *pair) endLater(pacts ...oldPact) {
 	p.note(func(f *pairFindings) { f.toEnd = lastOf(slices.Concat(f.toEnd, pacts), maxToEnd) })
 	select {
 	case p.lookAgain <- struct{}{}:
@@ -197,11 +197,15 @@ func (p *pair) watchWitness(ctx context.Context) error {
 
 func (p *pair) endPacts(ctx context.Context) error {
 	for _, pact := range p.findings().toEnd {
-		if err := p.witness().End(ctx, pact); err != nil {
+		standing, err := p.witness().Spend(ctx, pact.id)
+		if err == nil && (pact.recovered || standing.WonBy(pact.token)) {
+			err = p.witness().End(ctx, pact.id)
+		}
+		if err != nil {
 			return err
 		}
 		p.note(func(f *pairFindings) {
-			f.toEnd = slices.DeleteFunc(slices.Clone(f.toEnd), func(id string) bool { return id == pact })
+			f.toEnd = slices.DeleteFunc(slices.Clone(f.toEnd), func(x oldPact) bool { return x == pact })
 		})
 	}
 	return nil
@@ -223,10 +227,12 @@ func (p *pair) checkPact(ctx context.Context, s raft.PairState) error {
 		}
 	})
 	switch s = p.side(); {
-	case s.Pact.ID != pact || !p.wentAlone(s):
-	case standing.Ended:
+	case s.Pact.ID != pact || !s.Solo():
+	case standing.Ended && p.wentAlone(s):
 		p.supersede(ctx, "the witness says that the cluster has gone on since this member was alone: a copy of its disk was put back, or its partner was recovered")
-	case standing.Open() && s.Pact.Held():
+	case standing.Open() && !s.Pact.Held():
+		_, err = p.witness().Spend(ctx, pact)
+	case standing.Open():
 		if token, failed := p.log.Pair().Token(ctx, pact); failed == nil { // a failing disk has conditions of its own
 			_, err = p.witness().Claim(ctx, pact, token)
 		}

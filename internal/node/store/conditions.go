@@ -72,7 +72,8 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if len(s.opts.Dirs) > 0 {
 		disk = "the disk of " + strings.Join(s.opts.Dirs, " or ")
 	}
-	if s.hangs() { // first, because the other tests would hang too
+	// This comes first, because the other tests would hang too. A member that waits for room also counts as stalled.
+	if s.hangs() && !errors.Is(s.diskFailure(), drivers.ErrNoSpace) {
 		return one(condition.StorageFailing, disk+" hangs", hangRemedy)
 	}
 	if found := s.checkPaths(); found != nil {

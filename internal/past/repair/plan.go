@@ -240,6 +240,12 @@ func (p *plan) checkMember() error {
 		why = "it may have forgotten its votes and entries"
 		last = fmt.Sprintf("rename %s to %[1]s.damaged, and start it once with --name %s --force-new-cluster", p.raftDir, name)
 	}
+	if len(p.ix.Members()) == 2 && raft.HasPact(p.raftDir) {
+		return fmt.Errorf(`this server is a member of a pair, and %s. Nothing was changed.
+If the other member serves, it has all writes. Then move this data directory and its --wal-dir away, and start the server again.
+Otherwise these may be the newest data: keep them, and take a copy. If the continuous backup has more, restore that.
+To go on with what is left here, stop the other member. Then, on this one, %s`, why, last)
+	}
 	return fmt.Errorf(`this server is or was a member of a cluster, and %s. Nothing was changed.
 Replace the member. The others have its data:
   etcdctl member remove %s

@@ -89,7 +89,7 @@ func (p *plan) reportGaps() {
 		}
 		switch {
 		case g.last == unbounded && p.raftLogFits():
-			p.sayOf(item, "the end of the Raft log is uncertain, and revision %d is the last certain one. A crash alone loses no acknowledged write, but a failing disk can", p.ix.Rev)
+			p.sayOf(item, "the end of the Raft log is uncertain, and revision %d is the last certain one. A crash alone loses no synced write, but a failing disk can", p.ix.Rev)
 		case g.last == unbounded:
 			p.sayOf(item, "revision %d is the last certain one. Later writes are lost, if there were any. %s. %s", p.ix.Rev, effect, others)
 		case g.count == 0:

@@ -258,7 +258,7 @@ func accessOf(dir string) (access, error) {
 	info, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return access{}, fmt.Errorf("the directory %s is missing: is the share mounted?", dir)
+		return access{}, fmt.Errorf("the directory %s is missing: create it, or see whether its share is mounted", dir)
 	case err != nil:
 		return access{}, err
 	case !info.IsDir():
@@ -270,7 +270,7 @@ func accessOf(dir string) (access, error) {
 // mkdir creates a durable directory with this access. It also finishes one that exists, because its creator may have died.
 func (a access) mkdir(dir string) error {
 	mode := a.mode | 0o700
-	if err := os.Mkdir(dir, mode); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := os.Mkdir(dir, mode.Perm()); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	// Open the directory, so that the changes follow no link. They fail for another user's directory, and on shares without owners.
@@ -283,8 +283,9 @@ func (a access) mkdir(dir string) error {
 		if has.group != a.group {
 			_ = f.Chown(-1, a.group)
 		}
-		if has.mode&mode != mode { // a needless chmod could drop an inherited ACL
-			_ = f.Chmod(has.mode | mode)
+		// A needless chmod could drop an inherited ACL. Under systemd's RestrictSUIDSGID no call may name the setgid bit.
+		if has.mode&mode != mode && f.Chmod(has.mode|mode) != nil {
+			_ = f.Chmod((has.mode | mode).Perm())
 		}
 	}
 	return syncdir.Sync(filepath.Dir(dir))

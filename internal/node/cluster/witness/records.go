@@ -100,9 +100,14 @@ func (w Witness) End(ctx context.Context, pact string) error {
 	return unlessTaken(w.create(ctx, pact, ended, record{Says: "this pact is replaced"}))
 }
 
+// Spend makes sure that nobody wins a pact that is still open.
+func (w Witness) Spend(ctx context.Context, pact string) (Standing, error) {
+	return w.Claim(ctx, pact, rand.Text())
+}
+
 // Claim tries to win a pact. It may be repeated with the same token.
 func (w Witness) Claim(ctx context.Context, pact, token string) (Standing, error) {
-	err := w.create(ctx, pact, claimed, record{Says: "this member goes on alone", Token: token})
+	err := w.create(ctx, pact, claimed, record{Says: "this pact is used", Token: token})
 	if unlessTaken(err) != nil {
 		return Standing{}, err
 	}

@@ -1191,8 +1191,8 @@ type Side struct {
 	Pact  string `protobuf:"bytes,1,opt,name=pact,proto3" json:"pact,omitempty"`
 	Index uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
 	Held  bool   `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
-	// claimed says that the member may have claimed the pact.
-	Claimed bool `protobuf:"varint,4,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	// token is set if the member may have claimed the pact.
+	Token string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
 	// solo says that the member is the only voter.
 	Solo bool `protobuf:"varint,5,opt,name=solo,proto3" json:"solo,omitempty"`
 	// unfit says why the member must not be counted on, or is empty.
@@ -1252,11 +1252,11 @@ func (x *Side) GetHeld() bool {
 	return false
 }
 
-func (x *Side) GetClaimed() bool {
+func (x *Side) GetToken() string {
 	if x != nil {
-		return x.Claimed
+		return x.Token
 	}
-	return false
+	return ""
 }
 
 func (x *Side) GetSolo() bool {
@@ -1496,12 +1496,12 @@ const file_peers_proto_rawDesc = "" +
 	"\x06Vacant\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\x04R\x06member\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\x04R\acluster\"\r\n" +
-	"\vLookRequest\"\x88\x01\n" +
+	"\vLookRequest\"\x84\x01\n" +
 	"\x04Side\x12\x12\n" +
 	"\x04pact\x18\x01 \x01(\tR\x04pact\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\bR\x04held\x12\x18\n" +
-	"\aclaimed\x18\x04 \x01(\bR\aclaimed\x12\x12\n" +
+	"\x04held\x18\x03 \x01(\bR\x04held\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\tR\x05token\x12\x12\n" +
 	"\x04solo\x18\x05 \x01(\bR\x04solo\x12\x14\n" +
 	"\x05unfit\x18\x06 \x01(\tR\x05unfit\"c\n" +
 	"\vPactRequest\x12\x12\n" +
