@@ -1,0 +1,73 @@
+package conditions
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// pair has two members, and the share with their witness.
+type pair struct {
+	first, second *server
+	share         string
+}
+
+// wholePair starts a pair, and waits until either member may fail.
+func wholePair(t *testing.T) pair {
+	p := pair{first: newServer(t), second: newServer(t), share: t.TempDir()}
+	p.second.name = "n1"
+	p.start(p.first)
+	p.start(p.second)
+	p.first.awaitStatus(func(st status) bool {
+		return st.sound() && len(st.Members) == 2 && !strings.Contains(fmt.Sprint(st.Members), "learner")
+	})
+	return p
+}
+
+// start sets a long election timeout, so that a busy machine causes no failover.
+func (p pair) start(s *server) {
+	s.start("--peers=n0="+p.first.peer+",n1="+p.second.peer, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
+}
+
+func (p pair) loseShare(t *testing.T) cure {
+	away := filepath.Join(t.TempDir(), "away")
+	kt.OK(t, os.Rename(p.share, away))
+	return func(string) { kt.OK(t, os.Rename(away, p.share)) }
+}
+
+func oneDisk(t *testing.T) (*server, cure) {
+	p := wholePair(t)
+	p.second.stop()
+	return p.first, func(string) { p.start(p.second) }
+}
+
+func noFailover(t *testing.T) (*server, cure) {
+	p := wholePair(t)
+	mistaken := p
+	mistaken.share = t.TempDir()
+	mistaken.start(p.second)
+	return p.second, func(string) { p.start(p.second) }
+}
+
+func witnessFailing(t *testing.T) (*server, cure) {
+	p := wholePair(t)
+	return p.first, p.loseShare(t)
+}
+
+func awaitsPartner(t *testing.T) (*server, cure) {
+	p := wholePair(t)
+	p.loseShare(t)
+	p.second.process.Kill()
+	return p.first, func(string) { p.start(p.second) }
+}
+
+func witnessUnused(t *testing.T) (*server, cure) {
+	s := newServer(t)
+	alone := "--peers=n0=" + s.peer
+	s.start(alone).ready()
+	return s.start(alone+",n1="+newServer(t).peer, "--initial-size=1", "--witness="+t.TempDir()), func(string) { s.start(alone) }
+}
