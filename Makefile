@@ -170,7 +170,7 @@ NEW_SEED := $(shell date +%s)
 
 .PHONY: test-all new-seed
 test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race-engine test-race-servers test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-pair-model test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
+test-all: new-seed test lint-all test-full test-fuzz test-race-engine test-race-servers test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-pair-model test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-pair-kube test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
 new-seed:
 	@echo "TEST_SEED=$$TEST_SEED"
 
@@ -376,7 +376,13 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 
 .PHONY: test-control-plane
 test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a Kubernetes control plane with kill -9: one server, two on Postgres, three with Raft. Also tests kubeadm joins, migration from and to kine, two clusters on one server, continuous backup, and envtest. Ten minutes.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)' ./cluster ./envtest
+	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)|$(TWO_MACHINES)' ./cluster ./envtest
+
+TWO_MACHINES := ^TestPair$$
+
+.PHONY: test-pair-kube
+test-pair-kube: build $(BIN)/kube-apiserver $(BIN)/versitygw ## Kill, stop and cut off the members of a pair under two kube-apiservers, with the witness in a directory and on an S3 server. PAIR takes flags, as in PAIR="-hold 1m".
+	cd test/kube && $(GO) test $(TEST_FLAGS) -v -parallel 2 -run '$(TWO_MACHINES)' ./cluster $(PAIR)
 
 FLASH := ^TestFlash$$
 
