@@ -550,7 +550,7 @@ test-release-cross: tools ## Check that the release and its archive build for on
 # The default has 32 bits, and so differs most from the processors of the other suites.
 EMULATED ?= armv7
 EMULATED_PACKAGES := ./sqllog/mvcc ./etcdfile ./drivers/raft
-EMULATED_TESTS    := ^Test(LastMarkerFarApart|LimitsOf32Bits|CommandWithHugeLength|RoundTrip)$$
+EMULATED_TESTS    := ^Test(LastMarkerFarApart|BboltChangesWrittenTrees|CommandWithHugeLength|RoundTrip)$$
 
 .PHONY: test-emulated compile-emulated emulator
 test-emulated: compile-emulated ## Move a store to armv7 and back, and test the limits of 32 bits, under qemu-user. EMULATED="armv7 riscv64" tests both.

@@ -17,8 +17,8 @@
 //
 // # Writing
 //
-// A [Writer] uses bbolt. The Writer adds rows in ascending order and in batches, so its memory is bounded. It writes the bucket "meta"
-// last, after a sync. A file left unfinished by a crash or a power failure lacks that bucket, so etcd and [Open] refuse the file.
+// A [Writer] gets its rows in ascending order, so it lays the pages out itself. bbolt would search for each row's place, and map the
+// whole file. The Writer writes the meta pages last, after a sync. So etcd and [Open] refuse a file that a crash has left unfinished.
 //
 // # Reading
 //

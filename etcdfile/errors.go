@@ -22,9 +22,6 @@ var (
 	ErrClosed = errors.New("etcdfile: the writer is closed")
 )
 
-var errTooLarge32 = errors.New("a 32-bit processor cannot write a snapshot above 1 GiB, or with a value above 32 MiB: " +
-	"use a continuous backup, or move the store to a 64-bit machine")
-
 func damaged(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
 }

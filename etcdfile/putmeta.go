@@ -107,14 +107,8 @@ func (w *Writer) putMessage(bucket string, m proto.Message, place func([]byte) (
 	return w.put(bucket, key, value)
 }
 
-// putState writes the bucket "meta" in the current batch.
+// putState writes the bucket "meta".
 func (w *Writer) putState(m *Meta) error {
-	if err := w.begin(); err != nil {
-		return err
-	}
-	if _, err := w.tx.CreateBucketIfNotExists([]byte(metaBucket)); err != nil {
-		return w.fail(err)
-	}
 	state := map[string][]byte{confStateKey: m.ConfState, versionKey: []byte(m.Version)}
 	if m.Compact >= 0 {
 		state[scheduledKey] = appendRevision(nil, Revision{Main: m.Compact})

@@ -16,7 +16,7 @@ import (
 // A written file reads back unchanged and passes bbolt's check. Writing the same content again produces the same bytes.
 func TestRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
-	for _, n := range []int{0, 1, 2, 100, batchRows, 3*batchRows + 7} {
+	for _, n := range []int{0, 1, 2, 100, manyRows, 3*manyRows + 7} {
 		rows, m := history(t, rng, n), full()
 		path := write(t, rows, m)
 		f := open(t, path)

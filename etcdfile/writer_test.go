@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math/bits"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -20,6 +19,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/sweep"
 )
+
+const manyRows = 10_000
 
 func unmarshalled(b []byte) (*mvccpb.KeyValue, error) {
 	kv := &mvccpb.KeyValue{}
@@ -129,11 +130,11 @@ func TestCreateKeepsExistingFile(t *testing.T) {
 // Open refuses a file that Finish has not completed. The test opens copies of the file, which look as if the writer had been killed.
 func TestUnfinished(t *testing.T) {
 	w, path := create(t)
-	for i, row := range history(t, rand.New(rand.NewPCG(1, 2)), 3*batchRows) {
+	for i, row := range history(t, rand.New(rand.NewPCG(1, 2)), 3*manyRows) {
 		if err := w.Add(row); err != nil {
 			t.Fatal(err)
 		}
-		if i%(batchRows/2) == 0 {
+		if i%(manyRows/2) == 0 {
 			if _, err := Open(file(t, read(t, path)), Options{}); !errors.Is(err, ErrDamaged) {
 				t.Errorf("after %d rows: got %v, want ErrDamaged", i, err)
 			}
@@ -321,25 +322,5 @@ func TestEstimateSize(t *testing.T) {
 				t.Errorf("%d rows with %d bytes: file size %d, estimate %d", c.rows, bytes, info.Size(), needs)
 			}
 		})
-	}
-}
-
-func TestLimitsOf32Bits(t *testing.T) {
-	refuses := func(w *Writer, path string, size int) {
-		t.Helper()
-		if err := errors.Join(w.Add(put(t, 5, 0, "a", make([]byte, size))), w.Finish(new(Meta))); !errors.Is(err, errTooLarge32) {
-			t.Errorf("a value of %d bytes: got %v, want errTooLarge32", size, err)
-		}
-		gone(t, w, path)
-	}
-	w, path := create(t)
-	if limited := w.db.MaxSize > 0; limited != (bits.UintSize == 32) {
-		t.Errorf("the limit on %d bits is %d", bits.UintSize, w.db.MaxSize)
-	}
-	w.db.MaxSize = 1 << 20
-	refuses(w, path, 2<<20)
-	if bits.UintSize == 32 {
-		w, path = create(t)
-		refuses(w, path, maxRow32)
 	}
 }
