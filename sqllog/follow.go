@@ -1,11 +1,14 @@
 package sqllog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
@@ -50,15 +53,50 @@ func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.
 // the index and passed to the callback. The most recently superseded entries stay in the index.
 func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
 	start := time.Now()
+	loader := mvcc.NewLoader()
+	var digesting errgroup.Group
+	loaded, enough, keys := 0, s.opts.loadAtOnce, 0
+	bounds, err := s.scanAhead(ctx, false, func(entries []drivers.Entry) error {
+		if err := loader.Load(entries); err != nil {
+			return err
+		}
+		if loaded += len(entries); loaded < enough {
+			return nil
+		}
+		loaded = 0
+		if err := digesting.Wait(); err != nil {
+			return err
+		}
+		enough = max(s.opts.loadAtOnce, keys) // a digest walks all keys
+		digest := loader.Digest()
+		digesting.Go(contain.Task(ctx, func() error {
+			superseded, live := digest()
+			freed(superseded)
+			keys = live
+			return nil
+		}))
+		return nil
+	})
+	if err = cmp.Or(err, digesting.Wait()); err != nil {
+		return nil, err
+	}
+	ix := loader.Finish(bounds.End)
+	s.opts.Logger.Info("loaded the log", "keys", ix.Keys(), "revision", ix.Rev,
+		"compact_revision", ix.Compact, "position", ix.End.Position, "took", time.Since(start))
+	return ix, nil
+}
+
+// scanAhead is like scanAll, but reads the next entries while fn runs.
+func (s *Store) scanAhead(ctx context.Context, values bool, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	parts := make(chan []drivers.Entry, 4)
 	var bounds drivers.Bounds
-	scanned := make(chan error, 1)
+	var scanned, failed error
 	go func() {
 		defer close(parts)
-		scanned <- contain.Call(ctx, func() (err error) {
-			bounds, err = s.scanAll(ctx, false, func(entries []drivers.Entry) error {
+		scanned = contain.Call(ctx, func() (err error) {
+			bounds, err = s.scanAll(ctx, values, func(entries []drivers.Entry) error {
 				select {
 				case parts <- slices.Clone(entries):
 					return nil
@@ -69,26 +107,15 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 			return err
 		})
 	}()
-	b := mvcc.NewIndex().Edit(false)
-	loaded, last := 0, int64(0)
 	for entries := range parts {
-		if err := b.Load(entries); err != nil {
-			return nil, err
+		if failed != nil {
+			continue // wait for the scan, which may hold a lock
 		}
-		last = entries[len(entries)-1].Position
-		if loaded += len(entries); loaded >= max(s.opts.loadAtOnce, b.Keys()) {
-			freed(b.TakeSuperseded(last))
-			loaded = 0
+		if failed = fn(entries); failed != nil {
+			cancel()
 		}
 	}
-	if err := <-scanned; err != nil {
-		return nil, err
-	}
-	b.Settle()
-	ix := b.Index(bounds.End)
-	s.opts.Logger.Info("loaded the log", "keys", ix.Keys(), "revision", ix.Rev,
-		"compact_revision", ix.Compact, "position", ix.End.Position, "took", time.Since(start))
-	return ix, nil
+	return bounds, cmp.Or(failed, scanned)
 }
 
 // scanAll calls fn with a consistent view of the whole log. It uses Load if other servers may delete entries during the scan.

@@ -1,7 +1,9 @@
 package mvcc
 
 import (
+	"cmp"
 	"encoding/binary"
+	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -21,16 +23,43 @@ type Row struct {
 // The entries must be a consistent view of the log, and the index must be at least as new as that view. The index decides which versions
 // are kept, so scrubbing does not affect the result.
 type Dump struct {
-	index  *Index
+	index *Index
+	// kept has the versions up to the compact revision that the dump includes, in order. A log is in that order too. So a search here is
+	// much faster than one in the index.
+	kept   []revision
 	state  *Builder
 	end    drivers.End
 	row    Row
 	record Record // reused for each entry
 }
 
-// NewDump starts a dump. The index decides which versions are kept.
+// NewDump starts a dump. The index decides which versions are kept. A dump takes 16 bytes for each key.
 func NewDump(index *Index) *Dump {
-	return &Dump{index: index, state: NewIndex().Edit(false)}
+	d := &Dump{index: index, state: NewIndex().Edit(false)}
+	if index.Compact <= 0 {
+		return d
+	}
+	d.kept = make([]revision, 0, index.Keys())
+	for _, rec := range index.keys.all(Everything) {
+		// Unlike Index.Kept, keep a tombstone at the compact revision, because a watch may start at that revision.
+		if v := rec.at(index.Compact); v != nil && (!v.Tombstone() || v.Main == index.Compact) {
+			d.kept = append(d.kept, revision{v.Main, v.Sub})
+		}
+	}
+	slices.SortFunc(d.kept, revision.compare)
+	return d
+}
+
+type revision struct {
+	main int64
+	sub  int32
+}
+
+func (r revision) compare(other revision) int {
+	if r.main != other.main {
+		return cmp.Compare(r.main, other.main)
+	}
+	return cmp.Compare(r.sub, other.sub)
 }
 
 // Add converts the next entry, which must include its value. It calls fn for each row, in order. fn must not retain the row.
@@ -48,7 +77,7 @@ func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 	}
 	for i := range d.record.Changes {
 		c := &d.record.Changes[i]
-		if lacksValue(e, &c.Version) && d.index.dumped(c.Key, &c.Version) {
+		if lacksValue(e, &c.Version) && d.includes(&c.Version) {
 			return errDamaged(e)
 		}
 		if err := d.change(c.Key, &c.Version, c.Value, fn); err != nil {
@@ -69,7 +98,7 @@ func (d *Dump) marker(main int64, fn func(*Row) error) error {
 
 func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error) error {
 	d.state.advance(v.Main, 0)
-	if !d.index.dumped(key, v) {
+	if !d.includes(v) {
 		return nil
 	}
 	d.row.Main, d.row.Sub, d.row.Tombstone = v.Main, v.Sub, v.Tombstone()
@@ -80,18 +109,12 @@ func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error)
 	return fn(&d.row)
 }
 
-// dumped reports whether a dump includes v. Unlike Index.Kept, it returns true for a tombstone at the compact revision, because a
-// watch may start at that revision.
-func (ix *Index) dumped(key string, v *Version) bool {
-	if v.Main > ix.Compact {
+func (d *Dump) includes(v *Version) bool {
+	if v.Main > d.index.Compact {
 		return true
 	}
-	r, ok := ix.keys.get(key)
-	if !ok {
-		return false
-	}
-	at := r.at(ix.Compact)
-	return at != nil && at.Main == v.Main && at.Sub == v.Sub && (!at.Tombstone() || at.Main == ix.Compact)
+	_, kept := slices.BinarySearchFunc(d.kept, revision{v.Main, v.Sub}, revision.compare)
+	return kept
 }
 
 // State returns everything in the dump other than the rows. The result is an index without keys. It has the current and the compact

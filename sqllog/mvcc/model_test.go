@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -204,15 +205,22 @@ func (l *testLog) values(positions []int64) ([][]byte, error) {
 // load builds an index as a server does at its start: without values.
 func (l *testLog) load(t *testing.T) *Index {
 	t.Helper()
-	b := NewIndex().Edit(false)
+	b, loader := NewIndex().Edit(false), NewLoader()
 	for _, e := range l.sorted() {
 		e.Value = nil
-		if err := b.Load([]drivers.Entry{e}); err != nil {
+		if err := cmp.Or(b.Load([]drivers.Entry{e}), loader.Load([]drivers.Entry{e})); err != nil {
 			t.Fatal(err)
+		}
+		if e.Position%97 == 0 {
+			loader.merge(&loader.pending)
 		}
 	}
 	b.Settle()
-	return b.Index(l.end)
+	ix := loader.Finish(l.end)
+	if got, want := dump(ix), dump(b.Index(l.end)); got != want {
+		t.Fatalf("a Loader gives\n%s\nand a Builder\n%s", got, want)
+	}
+	return ix
 }
 
 // pruneAll removes all compacted versions from the index, in chunks. It returns the new index and the freed positions, in order.
