@@ -61,22 +61,27 @@ func (r *Run) keptData() string { return filepath.Join(r.Keep, "data") }
 // filled writes the restart load's keys to a store in r.Keep, unless an earlier round has done so. It returns the number of keys.
 func (r *Run) filled(ctx context.Context) (int, error) {
 	total := r.number(bigKeys/bigClients, 10) * bigClients
+	return total, r.fillOnce(ctx, total, r.fillBig)
+}
+
+// fillOnce calls fill, unless an earlier round has left that many keys in r.Keep.
+func (r *Run) fillOnce(ctx context.Context, total int, fill func(context.Context, int) error) error {
 	mark := filepath.Join(r.Keep, "filled")
 	data, err := os.ReadFile(mark)
 	if err == nil && string(data) == strconv.Itoa(total) {
-		return total, nil
+		return nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return 0, fmt.Errorf("look for kept data: %w", err)
+		return fmt.Errorf("look for kept data: %w", err)
 	}
 	if err := os.RemoveAll(r.keptData()); err != nil {
-		return 0, fmt.Errorf("drop half-filled data: %w", err)
+		return fmt.Errorf("drop half-filled data: %w", err)
 	}
 	r.Log.Info("putting the keys to restart on", "keys", total, "server", r.Spec.Name)
-	if err := r.fillBig(ctx, total); err != nil {
-		return 0, fmt.Errorf("put %d keys: %w", total, err)
+	if err := fill(ctx, total); err != nil {
+		return fmt.Errorf("put %d keys: %w", total, err)
 	}
-	return total, os.WriteFile(mark, []byte(strconv.Itoa(total)), 0o600)
+	return os.WriteFile(mark, []byte(strconv.Itoa(total)), 0o600)
 }
 
 func (r *Run) fillBig(ctx context.Context, total int) error {

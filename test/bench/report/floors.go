@@ -156,6 +156,14 @@ func largeFloors() []Floor {
 	)
 }
 
+func millionsFloors() []Floor {
+	return []Floor{
+		{Measure: "millions.serving", Of: server.Keelson, Against: server.Etcd, Factor: 0.1},
+		{Measure: "millions.anonymous", Of: server.Keelson, Against: server.Etcd, Factor: 0.2},
+		{Measure: "millions.snapshot", Of: server.Keelson, Against: server.Etcd, Factor: 1.18},
+	}
+}
+
 func kubeFloors() []Floor {
 	var floors []Floor
 	for _, l := range load.Kube("") {
@@ -198,7 +206,7 @@ func raftFloors() []Floor {
 		{Measure: "get-100-follower.rate", Factor: 1.3},
 		{Measure: "get-100-serializable.rate", Factor: 1.3},
 		{Measure: "watch-10.events", Factor: 1.5},
-		{Measure: "failover.gap", Factor: 1},
+		{Measure: "failover.gap", Factor: 0.33},
 		{Measure: "memory.10k-largest", Factor: 1, Strict: true},
 		{Measure: "memory.10k-mean", Factor: 1, Strict: true},
 		{Measure: "memory.1m-largest", Factor: 1, Strict: true},

@@ -21,6 +21,7 @@ const (
 	Backup   = "backup"
 	Host     = "host"
 	Flash    = "flash"
+	Millions = "millions"
 )
 
 // Page returns the file that shows the table's excerpt, relative to the repository's root.
@@ -50,6 +51,8 @@ type Table struct {
 	Excerpt Excerpt
 	// Slow is set if a round takes so long that the page shows only one.
 	Slow bool
+	// OnRequest is set if the table runs only when -table names it.
+	OnRequest bool
 	// Check returns an error if this machine cannot measure the table. It may be nil.
 	Check func() error
 }
@@ -208,6 +211,15 @@ func Tables(bin, self string) []Table {
 					"flash.bytes", "flash.flushes", "flash.stop-bytes", "flash.stop-flushes",
 					"flash.kube-apiserver", "flash.kube-controller-manager", "flash.kube-scheduler",
 				},
+			},
+		},
+		{
+			Name: Millions, Marker: "bench-millions", Servers: server.LargeSpecs(bin), Loads: load.Millions(), Floors: millionsFloors(), OnRequest: true,
+			Ours: server.Keelson, Reference: server.Etcd,
+			Note: " The values have 200 bytes, and the store is compacted.",
+			Excerpt: Excerpt{
+				Servers:  []string{server.Etcd, server.Keelson},
+				Measures: []string{"millions.serving", "millions.anonymous", "millions.snapshot"},
 			},
 		},
 	}
