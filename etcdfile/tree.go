@@ -10,7 +10,7 @@ const maxDepth = 64
 
 // maxRead limits the memory for walking a tree. A walk holds one page and its overflow pages for each level of the tree.
 //
-// The limit is enough for etcd requests of 200 MiB. A large page holds at most four elements, because bbolt splits it otherwise.
+// The limit is enough for etcd requests of 200 MiB. A large page holds at most four large elements, because bbolt splits it otherwise.
 // Each element comes from one request, so such a page has about 800 MiB at most. For comparison, etcd allows requests of 1.5 MiB by
 // default, and warns about a request limit above 10 MiB.
 const maxRead = 1 << 30

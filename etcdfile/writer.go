@@ -31,7 +31,7 @@ const (
 	emptyBytes = 64 << 10
 )
 
-// EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. The estimate is always too high.
+// EstimateSize estimates a file's size from the number of rows and the bytes of their keys and values. It is too high, but leaves leases out.
 // For tiny rows it is up to three times the real size.
 //
 // The estimate includes wasted space, because a row that does not fit into the current page starts a new page. The waste per row is

@@ -49,6 +49,9 @@ func (s *Store) loadFreed(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.
 	return b.Index(ix.End), nil
 }
 
+// usualMeta is the size from which an entry counts as several in a load. Each change has a copy of its key until it is digested.
+const usualMeta = 128
+
 // load builds an index from the whole log. The superseded entries may not all fit in memory, so they are periodically removed from
 // the index and passed to the callback. The most recently superseded entries stay in the index.
 func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index, error) {
@@ -60,7 +63,10 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 		if err := loader.Load(entries); err != nil {
 			return err
 		}
-		if loaded += len(entries); loaded < enough {
+		for i := range entries {
+			loaded += 1 + len(entries[i].Meta)/usualMeta
+		}
+		if loaded < enough {
 			return nil
 		}
 		loaded = 0
@@ -70,9 +76,9 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 		enough = max(s.opts.loadAtOnce, keys) // a digest walks all keys
 		digest := loader.Digest()
 		digesting.Go(contain.Task(ctx, func() error {
-			superseded, live := digest()
+			superseded, all := digest()
 			freed(superseded)
-			keys = live
+			keys = all
 			return nil
 		}))
 		return nil

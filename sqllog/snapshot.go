@@ -17,7 +17,7 @@ const snapshotAttempts = 5
 // state, such as leases and users, is in the returned index. If a compaction interferes, Snapshot calls begin() again, and the caller
 // must discard the earlier rows.
 //
-// Reads and writes continue during the call, but the deletion of compacted entries may be delayed. It takes 16 bytes for each key. As in etcd, no
+// Reads and writes continue during the call, but the deletion of compacted entries may be delayed. The call takes 16 bytes a key. As in etcd, no
 // leader or majority is needed. Snapshot fails with drivers.ErrCorrupt if a version that is not compacted has a damaged value.
 func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 	if err := s.divergedErr(); err != nil {

@@ -9,7 +9,7 @@
 // An [Index] is an immutable snapshot of the state at one position of the log. It holds each key's versions since the last
 // compaction, and the leases, alarms, quotas, members, users and roles. A [Builder] makes the next index, which shares all unchanged
 // parts. [Evaluate] turns requests into log entries and results. [Builder.Load] applies entries read from the log. Both change the index
-// through the same functions.
+// through the same functions. A [Loader] builds the index of a whole log in bulk.
 //
 // # Invariants
 //

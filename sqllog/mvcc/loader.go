@@ -10,6 +10,8 @@ import (
 // Loader builds the index of a whole log. The result equals that of Builder.Load and Builder.Settle. A Builder walks the tree once for
 // each entry, and in a large tree each step waits for memory. A Loader sorts many changes, and merges them into a new tree.
 //
+// Only a key that has outlived its lease differs. If that ID was granted again, a Loader attaches the key.
+//
 // A Loader is not safe for concurrent use.
 type Loader struct {
 	// b has everything but the keys. Those are pending, or in the tree of merged. No key is attached to a lease yet.
@@ -49,7 +51,7 @@ func (l *Loader) load(e *drivers.Entry) error {
 }
 
 // Digest returns the work that keeps a load's memory small. That function removes the superseded entries so far, as
-// Builder.TakeSuperseded does, and also returns the number of live keys. It walks all keys.
+// Builder.TakeSuperseded does, and also returns the number of keys that are left, live or not. It walks all keys.
 //
 // The function must be called once. It may run beside Load, and must return before the next call of Digest or Finish.
 func (l *Loader) Digest() func() (freed []Freed, keys int) {
@@ -58,7 +60,11 @@ func (l *Loader) Digest() func() (freed []Freed, keys int) {
 	l.merged.ix.Compact = l.b.ix.Compact
 	return func() ([]Freed, int) {
 		l.merge(&changes)
-		return append(l.merged.TakeSuperseded(0), garbage...), l.merged.Keys()
+		freed, keys := append(l.merged.TakeSuperseded(0), garbage...), 0
+		for range l.merged.ix.keys.all(Everything) {
+			keys++
+		}
+		return freed, keys
 	}
 }
 
