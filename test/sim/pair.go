@@ -39,7 +39,7 @@ func (n *node) side() (s raft.PairState) {
 	return s
 }
 
-func (w *world) isPair() bool { return w.size.Load() == 2 }
+func (w *world) isPair() bool { return w.plan.witness && w.size.Load() == 2 }
 
 // hasPact returns nil if either member could take over.
 func (w *world) hasPact() error {

@@ -85,7 +85,7 @@ func (p *pair) side() raft.PairState {
 // absent returns the members that vote by the log, but that Raft's only voter does without. Such a member has failed or stopped,
 // or has just joined.
 func (c *Cluster) absent(ix *mvcc.Index) (ids []uint64) {
-	if c.pair == nil && !c.wasPaired {
+	if c.manager == nil && !c.wasPaired {
 		return nil
 	}
 	voters := 0

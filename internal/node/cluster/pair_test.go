@@ -151,6 +151,31 @@ func TestPair(t *testing.T) {
 			awaitWholePair(s)
 			s.WantKeys("first second", 1)
 		},
+		"a witness that never worked is removed": func(t *testing.T) {
+			s := nt.NewSite(t, 2, "--witness="+t.TempDir()+"/no/share").Found()
+			s.Stop(1)
+			s.Stop(0)
+			s.Flags = nil
+			s.Start(0)
+			time.Sleep(time.Minute)
+			s.Put(0, "first")
+		},
+		"a copy from an outage of the witness": func(t *testing.T) {
+			s, witness := newPair(t)
+			kt.OK(t, os.Rename(witness, witness+".away"))
+			s.Stop(1)
+			s.Stop(0)
+			kt.OK(t, os.CopyFS(s.Dir[0]+".image", os.DirFS(s.Dir[0])))
+			s.Start(0, 1)
+			s.AwaitCondition(condition.NoFailover, 1, 0, 1)
+			kt.OK(t, os.Rename(witness+".away", witness))
+			awaitWholePair(s)
+			s.Empty(0)
+			s.Stop(1)
+			kt.OK(t, os.Rename(s.Dir[0]+".image", s.Dir[0]))
+			s.Start(0)
+			s.AwaitCondition(condition.Superseded, 1, 0)
+		},
 		"authentication": func(t *testing.T) {
 			s, _ := newPair(t)
 			nt.Users(t, s.Clients[0])

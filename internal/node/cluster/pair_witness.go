@@ -120,7 +120,7 @@ func (p *pair) claim(ctx context.Context, s raft.PairState) error {
 		return p.log.Pair().Won(ctx, s.Pact.ID)
 	case !standing.Known || !standing.Claimed:
 		return fmt.Errorf("the witness %s lacks the pair's record: it was emptied or replaced, or its share is not mounted", p.place)
-	case standing.Ended || standing.Claimant == p.flags.Name:
+	case standing.Ended || standing.Spent() || standing.Claimant == p.flags.Name:
 		p.lostBecause = errors.New("the witness says that its data are old: a copy of its disk was put back, or the cluster was recovered without it")
 	default:
 		p.lostBecause = fmt.Errorf("the witness says that %s has gone on alone, so this member may have missed writes", p.nameOf(s.Partner))
@@ -198,7 +198,7 @@ func (p *pair) watchWitness(ctx context.Context) error {
 func (p *pair) endPacts(ctx context.Context) error {
 	for _, pact := range p.findings().toEnd {
 		standing, err := p.witness().Spend(ctx, pact.id)
-		if err == nil && (pact.recovered || standing.WonBy(pact.token)) {
+		if err == nil && (pact.recovered || standing.Spent() || standing.WonBy(pact.token)) {
 			err = p.witness().End(ctx, pact.id)
 		}
 		if err != nil {

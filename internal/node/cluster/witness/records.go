@@ -50,6 +50,12 @@ type Standing struct {
 // Open reports whether either member could still win the pact.
 func (s Standing) Open() bool { return s == Standing{Known: true} }
 
+// nobody is the token of Spend. No member has it.
+const nobody = "nobody"
+
+// Spent reports whether the pact is used up without a winner.
+func (s Standing) Spent() bool { return s.Token == nobody }
+
 // WonBy reports whether the member with the token has won.
 func (s Standing) WonBy(token string) bool {
 	return s.Known && !s.Ended && token != "" && s.Token == token
@@ -102,7 +108,7 @@ func (w Witness) End(ctx context.Context, pact string) error {
 
 // Spend makes sure that nobody wins a pact that is still open.
 func (w Witness) Spend(ctx context.Context, pact string) (Standing, error) {
-	return w.Claim(ctx, pact, rand.Text())
+	return w.Claim(ctx, pact, nobody)
 }
 
 // Claim tries to win a pact. It may be repeated with the same token.
