@@ -191,7 +191,7 @@ func TestRaftMarkdown(t *testing.T) {
 	got := r.Markdown()
 	for _, want := range []string{
 		"\n| | etcd 3.7.4 | Keelson 20a2900 | Keelson | Keelson ÷ etcd | floor |\n",
-		"\n| time without writes after kill -9 of the leader, median of 10 kills | 1.12 s | — | 1.12 s | 1.00 (1.00–1.00) | ✓ ≤ etcd |\n",
+		"\n| time without writes after kill -9 of the leader, median of 10 kills | 1.12 s | — | 1.12 s | 1.00 (1.00–1.00) | ✗ ≤ 0.33 × etcd |\n",
 		"\n| create, 1 client of the leader | — | — | — | — | ? ≥ 1.1 × etcd |\n",
 		"\n| bytes written to disk per create, mean of the members, 100 clients | — | — | — | — | ? ≤ 1.6 × etcd |\n",
 		" Each is a cluster of three members",
