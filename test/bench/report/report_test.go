@@ -195,7 +195,7 @@ func TestRaftMarkdown(t *testing.T) {
 		"\n| create, 1 client of the leader | — | — | — | — | ? ≥ 1.1 × etcd |\n",
 		"\n| bytes written to disk per create, mean of the members, 100 clients | — | — | — | — | ? ≤ 1.6 × etcd |\n",
 		" Each is a cluster of three members",
-		"\nFloors met: 1. Not measured in this run: create-100.rate against etcd-raft,",
+		"\nFloors met: 0. Not met: failover.gap against etcd-raft. Not measured in this run: create-100.rate against etcd-raft,",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
