@@ -183,17 +183,17 @@ func (b *Builder) applyDelete(key string, v Version) {
 	}
 }
 
-// change makes v the newest version of key. It returns the key's previous record, or nil.
-func (b *Builder) change(key string, v Version, value []byte) (old *record) {
-	rec := &record{Version: v}
-	b.ix.keys = b.ix.keys.swap(b.own, key, rec, &old)
-	if old != nil {
-		rec.older = push(old.Version, old.older)
-	}
+// change makes v the newest version of key. It returns the key's previous version, or nil.
+func (b *Builder) change(key string, v Version, value []byte) *Version {
+	var old record
+	b.ix.keys = b.ix.keys.update(b.own, key, func(rec record) record {
+		old = rec
+		return rec.with(v)
+	})
 	b.advance(v.Main, v.Position)
 	if b.collect {
 		ev := &Event{Key: key, Value: value, Version: v}
-		if old != nil {
+		if old.Version != nil {
 			// As in etcd, Prev is the version before this revision, even if the revision changed the key twice.
 			if prev := old.at(v.Main - 1); prev != nil && !prev.Tombstone() {
 				ev.Prev = *prev
@@ -201,7 +201,7 @@ func (b *Builder) change(key string, v Version, value []byte) (old *record) {
 		}
 		b.events = append(b.events, ev)
 	}
-	return old
+	return old.Version
 }
 
 // advance raises the current revision. Every markEvery revisions, it also records the revision's log position in ix.marks.

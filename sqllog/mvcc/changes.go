@@ -8,7 +8,7 @@ import (
 // CountChanges returns how many changes the index has in r, at the given revision or later. It gives up and returns false if r has more
 // than maxKeys keys. Deleted keys count until they are pruned.
 func (ix *Index) CountChanges(r Range, from int64, maxKeys int) (n int64, ok bool) {
-	for _, rec := range ix.keys.all(r) {
+	for _, rec := range ix.keys.items(r) {
 		if maxKeys--; maxKeys < 0 {
 			return 0, false
 		}
@@ -42,7 +42,7 @@ func (ix *Index) Changes(from map[Range]int64) iter.Seq[*Event] {
 // cursor points to one version of a key.
 type cursor struct {
 	key     string
-	rec     *record
+	rec     record
 	n       int
 	version *Version // rec.nth(n)
 }
@@ -52,15 +52,15 @@ type cursors []*cursor
 
 // cursors returns a cursor for each key that has a wanted change. The cursor points to the first such change.
 func (ix *Index) cursors(from map[Range]int64) (keys cursors) {
-	seen := make(map[*record]*cursor)
+	seen := make(map[record]*cursor)
 	for r, rev := range from {
-		for key, rec := range ix.keys.all(r) {
+		for key, rec := range ix.keys.items(r) {
 			if rec.Main < rev {
 				continue
 			}
 			n := rec.below(rev)
 			if c := seen[rec]; c == nil {
-				seen[rec] = &cursor{key, rec, n, rec.nth(n)}
+				seen[rec] = &cursor{key.String(), rec, n, rec.nth(n)}
 				keys = append(keys, seen[rec])
 			} else if n < c.n {
 				c.n, c.version = n, rec.nth(n)
@@ -87,7 +87,7 @@ func (h *cursors) Pop() any {
 }
 
 // below returns how many of the key's versions have a revision below rev.
-func (r *record) below(rev int64) int {
+func (r record) below(rev int64) int {
 	if r.Main < rev {
 		return r.versions()
 	}
@@ -98,9 +98,9 @@ func (r *record) below(rev int64) int {
 }
 
 // nth returns one of the key's versions. The oldest one has the number 0.
-func (r *record) nth(n int) *Version {
+func (r record) nth(n int) *Version {
 	if n == r.versions()-1 {
-		return &r.Version
+		return r.Version
 	}
 	p := r.older
 	for int(p.depth) > n {

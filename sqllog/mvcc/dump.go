@@ -40,7 +40,7 @@ func NewDump(index *Index) *Dump {
 		return d
 	}
 	d.kept = make([]revision, 0, index.Keys())
-	for _, rec := range index.keys.all(Everything) {
+	for _, rec := range index.keys.items(Everything) {
 		// Unlike Index.Kept, keep a tombstone at the compact revision, because a watch may start at that revision.
 		if v := rec.at(index.Compact); v != nil && (!v.Tombstone() || v.Main == index.Compact) {
 			d.kept = append(d.kept, revision{v.Main, v.Sub})

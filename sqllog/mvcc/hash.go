@@ -48,7 +48,7 @@ func (ix *Index) NewCompactionHasher(c Compaction) *Hasher {
 
 // deletedAt reports whether revision rev deleted a key.
 func (ix *Index) deletedAt(rev int64) bool {
-	for _, rec := range ix.keys.all(Everything) {
+	for _, rec := range ix.keys.items(Everything) {
 		if v := rec.at(rev); v != nil && v.Main == rev && v.Tombstone() {
 			return true
 		}

@@ -27,7 +27,7 @@ type Index struct {
 	// authentication off (invariant I11).
 	AuthRev int64
 
-	keys   tree[*record]
+	keys   tree[record]
 	leases tree[*Lease]
 	users  tree[*User]
 	roles  tree[*Role]
@@ -99,13 +99,21 @@ type mark struct{ rev, pos int64 }
 // markEvery is the minimum number of revisions between two elements of Index.marks.
 const markEvery = 256
 
-// record holds the versions of a key.
+// record holds the versions of a key. The zero value has none. The newest version has no pointer, which spares the garbage collector.
 type record struct {
-	Version
+	*Version
 	older *past
 }
 
-func (r *record) weight() int {
+// with returns the record with a newer version.
+func (r record) with(v Version) record {
+	if r.Version == nil {
+		return record{Version: &v}
+	}
+	return record{&v, push(*r.Version, r.older)}
+}
+
+func (r record) weight() int {
 	if r.Count == 0 {
 		return 0
 	}
@@ -134,9 +142,9 @@ func push(v Version, prev *past) *past {
 }
 
 // at returns the key's version at revision rev, or nil. The version may be a tombstone.
-func (r *record) at(rev int64) *Version {
+func (r record) at(rev int64) *Version {
 	if r.Main <= rev {
-		return &r.Version
+		return r.Version
 	}
 	if p := r.older.at(rev); p != nil {
 		return &p.Version
@@ -182,14 +190,15 @@ func (ix *Index) Scan(r Range, rev int64) iter.Seq2[string, *Version] {
 		}
 		if rev >= ix.Rev {
 			for k, rec := range ix.keys.live(r) {
-				if !yield(k, &rec.Version) {
+				if !yield(k, rec.Version) {
 					return
 				}
 			}
 			return
 		}
-		for k, rec := range ix.keys.all(r) {
-			if v := rec.at(rev); v != nil && !v.Tombstone() && !yield(k, v) {
+		var j joiner
+		for k, rec := range ix.keys.items(r) {
+			if v := rec.at(rev); v != nil && !v.Tombstone() && !yield(j.join(k), v) {
 				return
 			}
 		}
@@ -208,8 +217,10 @@ func (ix *Index) Count(r Range, rev int64) int64 {
 		return int64(ix.keys.rank(r.End) - ix.keys.rank(r.Start))
 	}
 	var n int64
-	for range ix.Scan(r, rev) {
-		n++
+	for _, rec := range ix.keys.items(r) {
+		if v := rec.at(rev); v != nil && !v.Tombstone() {
+			n++
+		}
 	}
 	return n
 }
@@ -218,7 +229,7 @@ func (ix *Index) Count(r Range, rev int64) int64 {
 func (ix *Index) Puts() iter.Seq2[string, *Version] {
 	return func(yield func(string, *Version) bool) {
 		for key, rec := range ix.keys.all(Everything) {
-			if !rec.Tombstone() && !yield(key, &rec.Version) {
+			if !rec.Tombstone() && !yield(key, rec.Version) {
 				return
 			}
 			for p := rec.older; p != nil; p = p.prev {

@@ -64,7 +64,7 @@ func (ix *Index) Lease(id int64) *Lease {
 // Leases yields every lease, by id.
 func (ix *Index) Leases() iter.Seq[*Lease] {
 	return func(yield func(*Lease) bool) {
-		for _, l := range ix.leases.all(Everything) {
+		for _, l := range ix.leases.items(Everything) {
 			if !yield(l) {
 				return
 			}

@@ -3,6 +3,7 @@ package mvcc
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -61,7 +62,7 @@ func (l *Loader) Digest() func() (freed []Freed, keys int) {
 	return func() ([]Freed, int) {
 		l.merge(&changes)
 		freed, keys := append(l.merged.TakeSuperseded(0), garbage...), 0
-		for range l.merged.ix.keys.all(Everything) {
+		for range l.merged.ix.keys.items(Everything) {
 			keys++
 		}
 		return freed, keys
@@ -91,61 +92,70 @@ func (l *Loader) merge(changes *pile) {
 	}
 	changes.sort()
 	next, v := changes.next()
-	var out treeWriter[*record]
-	// add writes a key with all its changes. rec is its record so far, or nil. Nobody else has seen that record.
-	add := func(key string, rec *record) {
-		for ; next != nil && string(next) == key; next, v = changes.next() {
-			if rec == nil {
-				rec = new(record)
-			} else {
-				rec.older = push(rec.Version, rec.older)
-			}
-			rec.Version = v
+	var out treeWriter[record]
+	// add writes the next key with all its changes. rec is its record so far.
+	add := func(rec record) {
+		key := next
+		for ; next == key; next, v = changes.next() {
+			rec = rec.with(v)
 		}
-		out.add(key, rec)
-	}
-	for key, rec := range l.merged.ix.keys.all(Everything) {
-		for next != nil && string(next) < key {
-			add(string(next), nil)
+		if len(key) > maxPackedKey {
+			key = strings.Clone(key) // the tree would keep the pile's block
 		}
-		add(key, rec)
+		out.add(splitKey{rest: key}, rec)
 	}
-	for next != nil {
-		add(string(next), nil)
+	for key, rec := range l.merged.ix.keys.items(Everything) {
+		for next != "" && key.compare(next) > 0 {
+			add(record{})
+		}
+		if key.compare(next) == 0 {
+			add(rec)
+		} else {
+			out.add(key, rec)
+		}
+	}
+	for next != "" {
+		add(record{})
 	}
 	*changes = pile{}
 	l.merged.ix.keys = out.tree()
 }
 
 // treeWriter builds a tree with full nodes from ascending keys. The nodes have no owner. The zero value is empty.
-type treeWriter[V weighted] struct{ leaves []*node[V] }
+type treeWriter[V weighted] struct {
+	leaves []*node[V]
+	// These are the items of the next leaf.
+	keys []splitKey
+	vals []V
+}
 
-func (w *treeWriter[V]) add(key string, v V) {
-	if len(w.leaves) == 0 || len(w.leaves[len(w.leaves)-1].keys) == maxItems {
-		w.leaves = append(w.leaves, &node[V]{keys: make([]string, 0, maxItems), vals: make([]V, 0, maxItems)})
+func (w *treeWriter[V]) add(key splitKey, v V) {
+	if len(w.keys) == maxItems {
+		w.closeLeaf()
 	}
-	n := w.leaves[len(w.leaves)-1]
-	n.keys = append(n.keys, key)
-	n.vals = append(n.vals, v)
+	w.keys = append(w.keys, key)
+	w.vals = append(w.vals, v)
+}
+
+func (w *treeWriter[V]) closeLeaf() {
+	n := &node[V]{keys: packKeys(w.keys...), vals: slices.Clone(w.vals)}
+	n.sum()
+	w.leaves = append(w.leaves, n)
+	w.keys, w.vals = w.keys[:0], w.vals[:0]
 }
 
 func (w *treeWriter[V]) tree() tree[V] {
-	for level := w.leaves; len(level) > 0; {
-		for _, n := range level {
-			n.sum()
-		}
-		if len(level) == 1 {
-			return tree[V]{level[0]}
-		}
+	if len(w.keys) == 0 {
+		return tree[V]{}
+	}
+	w.closeLeaf()
+	level := w.leaves
+	for len(level) > 1 {
 		var parents []*node[V]
 		for kids := range slices.Chunk(level, maxItems) {
-			n := &node[V]{keys: make([]string, len(kids)), kids: slices.Clone(kids)}
-			for i, kid := range kids {
-				n.keys[i] = kid.keys[0]
-			}
-			parents = append(parents, n)
+			parents = append(parents, parentOf(slices.Clone(kids)))
 		}
 		level = parents
 	}
-	return tree[V]{}
+	return tree[V]{level[0]}
 }

@@ -33,11 +33,11 @@ func TestPileSorts(t *testing.T) {
 	p.sort()
 	slices.SortStableFunc(changes, func(a, b Event) int { return strings.Compare(a.Key, b.Key) })
 	for i, want := range changes {
-		if key, v := p.next(); key == nil || string(key) != want.Key || v != want.Version {
+		if key, v := p.next(); key != want.Key || v != want.Version {
 			t.Fatalf("change %d is %.80q %+v, want %.80q %+v", i, key, v, want.Key, want.Version)
 		}
 	}
-	if key, _ := p.next(); key != nil {
+	if key, _ := p.next(); key != "" {
 		t.Errorf("%.80q is left", key)
 	}
 }
@@ -50,7 +50,7 @@ func TestWrittenTreeCanBeChanged(t *testing.T) {
 		for i := range size {
 			key := fmt.Sprintf("%05d", 2*i)
 			want[key] = heavy(i % 2)
-			w.add(key, want[key])
+			w.add(splitKey{rest: key}, want[key])
 		}
 		written := w.tree()
 		changed, o, now := written, new(owner), maps.Clone(want)

@@ -246,7 +246,7 @@ func dump(ix *Index) string {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "rev %d compact %d end %d\n", ix.Rev, ix.Compact, ix.End.Position)
 	for k, rec := range ix.keys.all(Everything) {
-		fmt.Fprintf(&b, "%q %+v", k, rec.Version)
+		fmt.Fprintf(&b, "%q %+v", k, *rec.Version)
 		for p := rec.older; p != nil; p = p.prev {
 			fmt.Fprintf(&b, " <- %+v", p.Version)
 		}

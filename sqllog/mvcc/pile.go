@@ -71,8 +71,8 @@ func (p *pile) pushGroup(items []piled, depth int) {
 	p.groups = append(p.groups, pileGroup{items: items, depth: depth})
 }
 
-// next removes the first change. The key is nil if there is none.
-func (p *pile) next() (key []byte, v Version) {
+// next removes the first change. The key is empty if there is none.
+func (p *pile) next() (key string, v Version) {
 	for len(p.groups) > 0 {
 		g := &p.groups[len(p.groups)-1]
 		if len(g.items) == 0 {
@@ -89,7 +89,7 @@ func (p *pile) next() (key []byte, v Version) {
 		case n == 1:
 			key, rest := p.at(equal[0])
 			d := decoder{buf: rest}
-			return key, Version{Main: d.int(), Sub: int32(d.int()), Size: int32(d.int()), Create: d.int(), Count: d.int(), Lease: d.int(), Position: d.int()}
+			return stringOf(key), Version{Main: d.int(), Sub: int32(d.int()), Size: int32(d.int()), Create: d.int(), Count: d.int(), Lease: d.int(), Position: d.int()}
 		case goesOn:
 			p.pushGroup(equal, g.depth+pieceBytes)
 		default:
@@ -97,7 +97,7 @@ func (p *pile) next() (key []byte, v Version) {
 			p.groups = append(p.groups, pileGroup{items: equal, final: true})
 		}
 	}
-	return nil, Version{}
+	return "", Version{}
 }
 
 // pieceOf returns a number that sorts like the first pieceBytes of b. Its lowest byte is the length of b, up to pieceBytes+1.

@@ -10,13 +10,13 @@ import (
 // whether or not they are prunable. It also returns the key where the next call should start, or "" if no key is left.
 func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, next string) {
 	seen := 0
-	for k, rec := range ix.keys.all(Range{Start: from}) {
+	for k, rec := range ix.keys.items(Range{Start: from}) {
 		if seen == limit {
-			return keys, k
+			return keys, k.String()
 		}
 		seen++
 		if rec.prunable(rev) {
-			keys = append(keys, k)
+			keys = append(keys, k.String())
 		}
 	}
 	return keys, ""
@@ -25,8 +25,8 @@ func (ix *Index) Prunable(from string, rev int64, limit int) (keys []string, nex
 // keep returns how many of the key's newest versions survive a compaction at rev:
 //   - All versions at or after rev survive. As in etcd, that includes tombstones, because a watch may start at rev.
 //   - If the key did not change at rev, its newest earlier version survives too, unless that version is a tombstone.
-func (r *record) keep(rev int64) (n int) {
-	v, older := &r.Version, r.older
+func (r record) keep(rev int64) (n int) {
+	v, older := r.Version, r.older
 	for v.Main >= rev {
 		n++
 		if v.Main == rev && (older == nil || older.Main < rev) || older == nil {
@@ -40,7 +40,7 @@ func (r *record) keep(rev int64) (n int) {
 	return n
 }
 
-func (r *record) versions() int {
+func (r record) versions() int {
 	if r.older == nil {
 		return 1
 	}
@@ -55,7 +55,7 @@ func (ix *Index) VersionsOf(key string) int {
 	return 0
 }
 
-func (r *record) prunable(rev int64) bool {
+func (r record) prunable(rev int64) bool {
 	if r.older == nil && !r.Tombstone() {
 		return false
 	}
@@ -91,7 +91,7 @@ func (b *Builder) Prune(keys []string, rev int64) (freed []Freed) {
 		kept, n := []Version{}, rec.keep(rev)
 		freed = slices.Grow(freed, rec.versions()-n)
 		older, by := rec.older, int64(0)
-		for v := &rec.Version; v != nil; {
+		for v := rec.Version; v != nil; {
 			if len(kept) < n {
 				kept = append(kept, *v)
 			} else {
@@ -115,12 +115,12 @@ func (b *Builder) Prune(keys []string, rev int64) (freed []Freed) {
 }
 
 // chain builds a record from versions, which must be sorted newest first.
-func chain(versions []Version) *record {
+func chain(versions []Version) record {
 	var older *past
 	for _, v := range slices.Backward(versions[1:]) {
 		older = push(v, older)
 	}
-	return &record{Version: versions[0], older: older}
+	return record{Version: new(versions[0]), older: older}
 }
 
 // TakeGarbage returns the superseded entries that are neither puts nor deletes, and removes them from the builder. It also trims
@@ -156,10 +156,10 @@ func (b *Builder) TakeSuperseded(position int64) (freed []Freed) {
 
 // Versions returns the number of versions in the index, and their total size in bytes (key plus value). It walks the whole index.
 func (ix *Index) Versions() (n, bytes int64) {
-	for key, rec := range ix.keys.all(Everything) {
-		n, bytes = n+1, bytes+int64(len(key))+int64(rec.Size)
+	for key, rec := range ix.keys.items(Everything) {
+		n, bytes = n+1, bytes+int64(key.len())+int64(rec.Size)
 		for p := rec.older; p != nil; p = p.prev {
-			n, bytes = n+1, bytes+int64(len(key))+int64(p.Size)
+			n, bytes = n+1, bytes+int64(key.len())+int64(p.Size)
 		}
 	}
 	return n, bytes

@@ -205,7 +205,7 @@ func (t *quotaTable) list() []listedQuota {
 		return nil
 	}
 	t.once.Do(func() {
-		for _, q := range t.byID.all(Everything) {
+		for _, q := range t.byID.items(Everything) {
 			t.sorted = append(t.sorted, listedQuota{Quota: q.Quota})
 		}
 		slices.SortStableFunc(t.sorted, func(a, b listedQuota) int { return cmp.Compare(a.Prefix, b.Prefix) })

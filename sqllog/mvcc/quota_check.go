@@ -134,7 +134,7 @@ func (ev *evaluator) netPuts(writes []write, deleted []Range) (puts []netPut, _ 
 				continue
 			}
 		} else if old, ok := ix.keys.get(p.key); ok {
-			p.adds = p.adds.minus(useOf(p.key, old))
+			p.adds = p.adds.minus(useOf(len(p.key), old))
 		}
 		puts = append(puts, p)
 	}

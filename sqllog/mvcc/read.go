@@ -327,6 +327,9 @@ func fillKeyValue(kv *mvccpb.KeyValue, key string, v *Version) {
 // bytesOf returns the bytes of s without copying. They must not be modified.
 func bytesOf(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
 
+// stringOf returns b as a string without copying. The bytes must never change again.
+func stringOf(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+
 type byTarget struct {
 	items  []item
 	values [][]byte // parallel to items, when sorting by value

@@ -27,38 +27,30 @@ type tree[V weighted] struct {
 type owner struct{ _ byte }
 
 type node[V weighted] struct {
-	owner      *owner
-	sharedKeys bool  // a published node shares the slice "keys"; call ownKeys before changing that slice
-	total      int   // the sum of the weights in this subtree
-	bytes      int64 // the sum of liveBytes in this subtree
-	keys       []string
-	vals       []V        // leaves only, parallel to keys
-	kids       []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
+	owner *owner
+	total int   // the sum of the weights in this subtree
+	bytes int64 // the sum of liveBytes in this subtree
+	keys  keyList
+	vals  []V        // leaves only, parallel to keys
+	kids  []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
 }
 
 func (n *node[V]) leaf() bool { return n.kids == nil }
 
-// find returns the index of the node's first key that is at or above the given key.
-func (n *node[V]) find(key string) int {
-	lo, hi := 0, len(n.keys)
-	for lo < hi {
-		mid := int(uint(lo+hi) >> 1)
-		if n.keys[mid] < key {
-			lo = mid + 1
-		} else {
-			hi = mid
-		}
-	}
-	return lo
-}
-
 // child returns the position of the subtree in which key belongs.
 func (n *node[V]) child(key string) int {
-	i := n.find(key)
-	if i < len(n.keys) && n.keys[i] == key {
+	i, found := n.keys.find(key)
+	if found {
 		return i
 	}
 	return max(i-1, 0)
+}
+
+// span returns the first and the last child of an inner node that may have keys of r.
+func (n *node[V]) span(r Range) (first, last int) {
+	first = n.child(r.Start)
+	_, end := n.keys.within(Range{End: r.End})
+	return first, max(end-1, first)
 }
 
 func (t tree[V]) get(key string) (v V, ok bool) {
@@ -69,7 +61,7 @@ func (t tree[V]) get(key string) (v V, ok bool) {
 	for !n.leaf() {
 		n = n.kids[n.child(key)]
 	}
-	if i := n.find(key); i < len(n.keys) && n.keys[i] == key {
+	if i, found := n.keys.find(key); found {
 		return n.vals[i], true
 	}
 	return v, false
@@ -96,188 +88,159 @@ func (t tree[V]) rank(key string) int {
 		}
 		n = n.kids[c]
 	}
-	for i := n.find(key) - 1; i >= 0; i-- {
-		sum += n.vals[i].weight()
+	before, _ := n.keys.find(key)
+	for _, v := range n.vals[:before] {
+		sum += v.weight()
 	}
 	return sum
+}
+
+// items yields every item of r in order. It is cheaper than all, for a caller that needs few of the keys.
+func (t tree[V]) items(r Range) iter.Seq2[splitKey, V] {
+	return func(yield func(splitKey, V) bool) { t.root.walk(r, false, yield) }
 }
 
 // all yields every item of r in order.
 func (t tree[V]) all(r Range) iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
-		if t.root != nil {
-			t.root.walk(r, false, yield)
-		}
+		var j joiner
+		t.root.walk(r, false, func(k splitKey, v V) bool { return yield(j.join(k), v) })
 	}
 }
 
 // live yields the items of r with a nonzero weight. It skips subtrees of weight zero.
 func (t tree[V]) live(r Range) iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
-		if t.root != nil {
-			t.root.walk(r, true, yield)
-		}
+		var j joiner
+		t.root.walk(r, true, func(k splitKey, v V) bool { return yield(j.join(k), v) })
 	}
 }
 
-func (n *node[V]) walk(r Range, live bool, yield func(string, V) bool) bool {
-	if live && n.total == 0 {
+func (n *node[V]) walk(r Range, live bool, yield func(splitKey, V) bool) bool {
+	if n == nil || live && n.total == 0 {
 		return true
 	}
 	if !n.leaf() {
-		for i := n.child(r.Start); i < len(n.kids); i++ {
-			if i > 0 && !r.beforeEnd(n.keys[i]) {
-				return true
-			}
-			if !n.kids[i].walk(r, live, yield) {
+		first, last := n.span(r)
+		for _, kid := range n.kids[first : last+1] {
+			if !kid.walk(r, live, yield) {
 				return false
 			}
 		}
 		return true
 	}
-	for i := n.find(r.Start); i < len(n.keys); i++ {
-		if !r.beforeEnd(n.keys[i]) {
-			return false
-		}
+	for i, end := n.keys.within(r); i < end; i++ {
 		if live && n.vals[i].weight() == 0 {
 			continue
 		}
-		if !yield(n.keys[i], n.vals[i]) {
+		if !yield(n.keys.at(i), n.vals[i]) {
 			return false
 		}
 	}
 	return true
 }
 
-// mutable returns a node that o may change: n itself or a copy of it. A copy shares n's keys, because most writes add no key.
+// mutable returns a node that o may change: n itself or a copy of it.
 func (n *node[V]) mutable(o *owner) *node[V] {
 	if n.owner == o {
 		return n
 	}
-	c := &node[V]{owner: o, total: n.total, bytes: n.bytes, keys: n.keys, sharedKeys: true}
-	if n.leaf() {
-		c.vals = append(make([]V, 0, maxItems), n.vals...)
-	} else {
-		c.kids = append(make([]*node[V], 0, maxItems), n.kids...)
-	}
-	return c
+	return &node[V]{owner: o, total: n.total, bytes: n.bytes, keys: n.keys, vals: slices.Clone(n.vals), kids: slices.Clone(n.kids)}
 }
 
-// ownKeys copies the keys of a mutable node if they are shared.
-func (n *node[V]) ownKeys() {
-	if n.sharedKeys {
-		n.keys, n.sharedKeys = append(make([]string, 0, maxItems), n.keys...), false
+// insert is like slices.Insert, but does not double the capacity. Most nodes stay as they are for a long time.
+func insert[E any](s []E, i int, e E) []E {
+	if len(s) < cap(s) {
+		return slices.Insert(s, i, e)
 	}
+	return slices.Concat(s[:i], []E{e}, s[i:])
 }
 
 // set stores v at key and returns the changed tree.
 func (t tree[V]) set(o *owner, key string, v V) tree[V] {
-	var old V
-	return t.swap(o, key, v, &old)
+	return t.update(o, key, func(V) V { return v })
 }
 
-// swap is like set. If the key has a value already, swap stores that value in *old. This saves the caller a separate lookup.
-func (t tree[V]) swap(o *owner, key string, v V, old *V) tree[V] {
+// update is like set, but makes the value from the old one. That is zero for a new key.
+func (t tree[V]) update(o *owner, key string, change func(old V) V) tree[V] {
 	if t.root == nil {
-		n := &node[V]{owner: o, keys: make([]string, 0, maxItems), vals: make([]V, 0, maxItems)}
-		n.keys, n.vals = append(n.keys, key), append(n.vals, v)
-		n.sum()
-		return tree[V]{n}
+		t.root = &node[V]{owner: o}
 	}
-	left, right, _ := t.root.swap(o, key, v, old)
-	if right == nil {
-		return tree[V]{left}
+	root := t.root.mutable(o)
+	if right, _ := root.update(o, key, change); right != nil {
+		root = parentOf([]*node[V]{root, right})
+		root.owner = o
 	}
-	root := &node[V]{owner: o, total: left.total + right.total, bytes: left.bytes + right.bytes,
-		keys: append(make([]string, 0, maxItems), left.keys[0], right.keys[0]),
-		kids: append(make([]*node[V], 0, maxItems), left, right)}
 	return tree[V]{root}
 }
 
-// swap implements tree.swap. It returns the changed node and the change of its sums. If the node was split, swap also returns the
-// new right sibling.
-func (n *node[V]) swap(o *owner, key string, v V, old *V) (left, right *node[V], delta use) {
-	n = n.mutable(o)
-	if n.leaf() {
-		i := n.find(key)
-		if i < len(n.keys) && n.keys[i] == key {
-			delta = useOf(key, v).minus(useOf(key, n.vals[i]))
-			*old, n.vals[i] = n.vals[i], v
-			n.add(delta)
-			return n, nil, delta
-		}
-		n.ownKeys()
-		delta = useOf(key, v)
-		n.add(delta)
-		if len(n.keys) == maxItems {
-			right = n.split(o, i)
-			target := n
-			if i > len(n.keys) || i == maxItems {
-				target, i = right, i-len(n.keys)
-			}
-			target.keys, target.vals = slices.Insert(target.keys, i, key), slices.Insert(target.vals, i, v)
-			n.sum()
-			right.sum()
-			return n, right, delta
-		}
-		n.keys, n.vals = slices.Insert(n.keys, i, key), slices.Insert(n.vals, i, v)
-		return n, nil, delta
+// parentOf returns an inner node without an owner. The node keeps the slice.
+func parentOf[V weighted](kids []*node[V]) *node[V] {
+	keys := make([]splitKey, 0, maxItems)
+	for _, kid := range kids {
+		keys = append(keys, kid.keys.at(0))
 	}
-	i := n.child(key)
-	kid, extra, delta := n.kids[i].swap(o, key, v, old)
-	n.kids[i] = kid
-	n.add(delta)
-	if key < n.keys[i] {
-		n.ownKeys()
-		n.keys[i] = key
-	}
-	if extra == nil {
-		return n, nil, delta
-	}
-	n.ownKeys()
-	i++
-	if len(n.keys) < maxItems {
-		n.keys, n.kids = slices.Insert(n.keys, i, extra.keys[0]), slices.Insert(n.kids, i, extra)
-		return n, nil, delta
-	}
-	right = n.split(o, i)
-	target := n
-	if i > len(n.keys) || i == maxItems {
-		target, i = right, i-len(n.keys)
-	}
-	target.keys, target.kids = slices.Insert(target.keys, i, extra.keys[0]), slices.Insert(target.kids, i, extra)
+	n := &node[V]{keys: packKeys(keys...), kids: kids}
 	n.sum()
-	right.sum()
-	return n, right, delta
+	return n
 }
 
-// split moves the upper half of a full node into a new node. If at, the index of the item to insert, is past the last item, split moves
-// nothing. This exception lets keys that arrive in ascending order fill their nodes completely.
-func (n *node[V]) split(o *owner, at int) *node[V] {
+// update implements tree.update for a mutable node. It returns the new right sibling if the node was split, and the change of the sums.
+func (n *node[V]) update(o *owner, key string, change func(old V) V) (right *node[V], delta use) {
+	i, found := n.keys.find(key)
+	switch {
+	case n.leaf() && found:
+		old := n.vals[i]
+		n.vals[i] = change(old)
+		delta = useOf(len(key), n.vals[i]).minus(useOf(len(key), old))
+	case n.leaf():
+		var none V
+		n.keys = n.keys.replace(i, i, splitKey{rest: key})
+		n.vals = insert(n.vals, i, change(none))
+		delta = useOf(len(key), n.vals[i])
+	default:
+		if !found && i == 0 {
+			n.keys = n.keys.replace(0, 1, splitKey{rest: key})
+		} else if !found {
+			i--
+		}
+		n.kids[i] = n.kids[i].mutable(o)
+		if right, delta = n.kids[i].update(o, key, change); right != nil {
+			i++
+			n.keys = n.keys.replace(i, i, right.keys.at(0))
+			n.kids = insert(n.kids, i, right)
+		}
+	}
+	n.add(delta)
+	if n.keys.len() <= maxItems {
+		return nil, delta
+	}
+	return n.split(i), delta
+}
+
+// split moves the upper half of an overfull node into a new node. If the item that was just added is the last one, split moves only that
+// item. This exception lets keys that arrive in ascending order fill their nodes completely.
+func (n *node[V]) split(added int) *node[V] {
 	cut := maxItems / 2
-	if at == maxItems {
+	if added == maxItems {
 		cut = maxItems
 	}
-	right := &node[V]{owner: o, keys: make([]string, 0, maxItems)}
+	right := &node[V]{owner: n.owner, keys: n.keys.replace(0, cut)}
+	n.keys = n.keys.replace(cut, n.keys.len())
 	if n.leaf() {
-		right.vals = append(make([]V, 0, maxItems), n.vals[cut:]...)
-		clear(n.vals[cut:])
-		n.vals = n.vals[:cut]
+		n.vals, right.vals = slices.Clone(n.vals[:cut]), slices.Clone(n.vals[cut:])
 	} else {
-		right.kids = append(make([]*node[V], 0, maxItems), n.kids[cut:]...)
-		clear(n.kids[cut:])
-		n.kids = n.kids[:cut]
+		n.kids, right.kids = slices.Clone(n.kids[:cut]), slices.Clone(n.kids[cut:])
 	}
-	right.keys = append(right.keys, n.keys[cut:]...)
-	clear(n.keys[cut:])
-	n.keys = n.keys[:cut]
+	n.sum()
+	right.sum()
 	return right
 }
 
 func (n *node[V]) sum() {
 	n.total, n.bytes = 0, 0
 	for i, v := range n.vals {
-		n.add(useOf(n.keys[i], v))
+		n.add(useOf(n.keys.at(i).len(), v))
 	}
 	for _, k := range n.kids {
 		n.add(k.use())
@@ -294,7 +257,7 @@ func (t tree[V]) del(o *owner, key string) tree[V] {
 	for !root.leaf() && len(root.kids) == 1 {
 		root = root.kids[0]
 	}
-	if len(root.keys) == 0 {
+	if root.keys.len() == 0 {
 		return tree[V]{}
 	}
 	return tree[V]{root}
@@ -303,10 +266,9 @@ func (t tree[V]) del(o *owner, key string) tree[V] {
 // del removes an existing key from a mutable node and returns the change of its sums.
 func (n *node[V]) del(o *owner, key string) (delta use) {
 	if n.leaf() {
-		i := n.find(key)
-		delta = delta.minus(useOf(key, n.vals[i]))
-		n.ownKeys()
-		n.keys, n.vals = slices.Delete(n.keys, i, i+1), slices.Delete(n.vals, i, i+1)
+		i, _ := n.keys.find(key)
+		delta = delta.minus(useOf(len(key), n.vals[i]))
+		n.keys, n.vals = n.keys.replace(i, i+1), slices.Delete(n.vals, i, i+1)
 		n.add(delta)
 		return delta
 	}
@@ -315,7 +277,7 @@ func (n *node[V]) del(o *owner, key string) (delta use) {
 	n.kids[i] = kid
 	delta = kid.del(o, key)
 	n.add(delta)
-	if len(kid.keys) < minItems {
+	if kid.keys.len() < minItems {
 		n.rebalance(o, i)
 	}
 	return delta
@@ -324,23 +286,21 @@ func (n *node[V]) del(o *owner, key string) (delta use) {
 // rebalance is called when child i is too small. If the child is empty, it is dropped. Otherwise it is merged with a neighbour,
 // provided that the two together fill at most 3/4 of a node.
 func (n *node[V]) rebalance(o *owner, i int) {
-	n.ownKeys()
-	if len(n.kids[i].keys) == 0 {
-		n.keys, n.kids = slices.Delete(n.keys, i, i+1), slices.Delete(n.kids, i, i+1)
+	if n.kids[i].keys.len() == 0 {
+		n.keys, n.kids = n.keys.replace(i, i+1), slices.Delete(n.kids, i, i+1)
 		return
 	}
 	if i == len(n.kids)-1 {
 		i--
 	}
-	if i < 0 || len(n.kids[i].keys)+len(n.kids[i+1].keys) > maxItems*3/4 {
+	if i < 0 || n.kids[i].keys.len()+n.kids[i+1].keys.len() > maxItems*3/4 {
 		return
 	}
 	left, right := n.kids[i].mutable(o), n.kids[i+1]
-	left.ownKeys()
-	left.keys = append(left.keys, right.keys...)
+	left.keys = right.keys.replace(0, 0, left.keys.appendTo(nil, 0, left.keys.len())...)
 	left.vals = append(left.vals, right.vals...)
 	left.kids = append(left.kids, right.kids...)
 	left.add(right.use())
 	n.kids[i] = left
-	n.keys, n.kids = slices.Delete(n.keys, i+1, i+2), slices.Delete(n.kids, i+1, i+2)
+	n.keys, n.kids = n.keys.replace(i+1, i+2), slices.Delete(n.kids, i+1, i+2)
 }

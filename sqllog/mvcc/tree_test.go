@@ -80,18 +80,19 @@ func collect(seq func(func(string, heavy) bool)) (keys []string) {
 // checkNode checks order, bounds, sums and capacity, and returns the depth.
 func checkNode(t *testing.T, n *node[heavy], low, high string) int {
 	t.Helper()
-	if len(n.keys) == 0 || len(n.keys) > maxItems || !slices.IsSorted(n.keys) {
-		t.Fatalf("a node with keys %q", n.keys)
+	keys := keysOf(n.keys)
+	if len(keys) == 0 || len(keys) > maxItems || !slices.IsSorted(keys) {
+		t.Fatalf("a node with keys %q", keys)
 	}
-	if n.keys[0] < low || high != "" && n.keys[len(n.keys)-1] >= high {
-		t.Fatalf("keys %q outside of [%q, %q)", n.keys, low, high)
+	if keys[0] < low || high != "" && keys[len(keys)-1] >= high {
+		t.Fatalf("keys %q outside of [%q, %q)", keys, low, high)
 	}
 	sum := 0
 	if n.leaf() {
 		for _, v := range n.vals {
 			sum += int(v)
 		}
-		if sum != n.total || len(n.vals) != len(n.keys) {
+		if sum != n.total || len(n.vals) != len(keys) {
 			t.Fatalf("leaf: weights sum to %d, but total is %d", sum, n.total)
 		}
 		return 1
@@ -99,17 +100,17 @@ func checkNode(t *testing.T, n *node[heavy], low, high string) int {
 	depth := 0
 	for i, kid := range n.kids {
 		end := high
-		if i+1 < len(n.keys) {
-			end = n.keys[i+1]
+		if i+1 < len(keys) {
+			end = keys[i+1]
 		}
-		d := checkNode(t, kid, n.keys[i], end)
+		d := checkNode(t, kid, keys[i], end)
 		if depth != 0 && d != depth {
 			t.Fatalf("leaves at depths %d and %d", d, depth)
 		}
 		depth = d
 		sum += kid.total
 	}
-	if sum != n.total || len(n.kids) != len(n.keys) {
+	if sum != n.total || len(n.kids) != len(keys) {
 		t.Fatalf("node: weights sum to %d, but total is %d", sum, n.total)
 	}
 	return depth + 1
@@ -179,9 +180,9 @@ func TestTree(t *testing.T) {
 // TestOldVersionLookupIsFast creates 100,000 versions of one key. Looking up an old version must take only a few steps.
 func TestOldVersionLookupIsFast(t *testing.T) {
 	const n = 100_000
-	rec := &record{Version: Version{Main: 2, Count: 1}}
+	rec := record{}.with(Version{Main: 2, Count: 1})
 	for main := int64(4); main <= 2*n; main += 2 {
-		rec = &record{Version: Version{Main: main, Count: 1}, older: push(rec.Version, rec.older)}
+		rec = rec.with(Version{Main: main, Count: 1})
 	}
 	for rev := int64(-1); rev <= 2*n+3; rev++ {
 		v := rec.at(rev)

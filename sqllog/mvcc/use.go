@@ -1,7 +1,5 @@
 package mvcc
 
-import "strings"
-
 // use is a number of live keys, and the total length of these keys and their values. It can also be a change of those, or a limit.
 type use struct{ keys, bytes int64 }
 
@@ -10,14 +8,14 @@ func (u use) minus(v use) use   { return use{u.keys - v.keys, u.bytes - v.bytes}
 func (u use) within(v use) bool { return u.keys <= v.keys && u.bytes <= v.bytes }
 
 // liveBytes returns the length of a live key and its value. It returns 0 for the items of all trees but the tree of keys.
-func liveBytes[V weighted](key string, v V) int64 {
-	if r, ok := any(v).(*record); ok && !r.Tombstone() {
-		return int64(len(key)) + int64(r.Size)
+func liveBytes[V weighted](keyBytes int, v V) int64 {
+	if r, ok := any(v).(record); ok && !r.Tombstone() {
+		return int64(keyBytes) + int64(r.Size)
 	}
 	return 0
 }
 
-func useOf[V weighted](key string, v V) use { return use{int64(v.weight()), liveBytes(key, v)} }
+func useOf[V weighted](keyBytes int, v V) use { return use{int64(v.weight()), liveBytes(keyBytes, v)} }
 
 func (n *node[V]) use() use { return use{int64(n.total), n.bytes} }
 
@@ -34,22 +32,13 @@ func (t tree[V]) use(r Range) use {
 	return t.root.useIn(r)
 }
 
-// span returns the first and the last child of an inner node that may have keys of r.
-func (n *node[V]) span(r Range) (first, last int) {
-	first, last = n.child(r.Start), len(n.kids)-1
-	if r.End != "" {
-		last = max(n.find(r.End)-1, first)
-	}
-	return first, last
-}
-
 func (n *node[V]) useIn(r Range) (u use) {
 	if r == Everything {
 		return n.use()
 	}
 	if n.leaf() {
-		for i := n.find(r.Start); i < len(n.keys) && r.beforeEnd(n.keys[i]); i++ {
-			u = u.plus(useOf(n.keys[i], n.vals[i]))
+		for i, end := n.keys.within(r); i < end; i++ {
+			u = u.plus(useOf(n.keys.at(i).len(), n.vals[i]))
 		}
 		return u
 	}
@@ -76,7 +65,7 @@ func (t tree[V]) atMost(s scope, limit use) bool {
 	for !n.leaf() {
 		first := n.child(s.name)
 		last := first
-		for last+1 < len(n.keys) && strings.HasPrefix(n.keys[last+1], s.name) {
+		for last+1 < len(n.kids) && n.keys.at(last+1).hasPrefix(s.name) {
 			last++
 		}
 		var bound use

@@ -19,23 +19,20 @@ func (ix *Index) Weigh(r Range, visit func(key string, live *Version, old, oldBy
 
 type weighed struct {
 	key string
-	*record
+	record
 }
 
 func weighBatch(batch []weighed, visit func(key string, live *Version, old, oldBytes int64) bool) bool {
-	// Keys and records are scattered in memory. A tight loop over them lets the processor wait for many at a time.
+	// Versions are scattered in memory. A tight loop over them lets the processor wait for many at a time.
 	touched := 0
 	for _, w := range batch {
 		if touched += int(w.Size); w.older != nil {
 			touched += int(w.older.Size)
 		}
-		if w.key != "" {
-			touched += int(w.key[0])
-		}
 	}
 	runtime.KeepAlive(touched)
 	for _, w := range batch {
-		live, old, values := &w.Version, int64(0), int64(0)
+		live, old, values := w.Version, int64(0), int64(0)
 		if w.Tombstone() {
 			live, old = nil, 1
 		}
