@@ -1,21 +1,57 @@
 package watch
 
-import "github.com/keelson-io/keelson/sqllog/mvcc"
+import (
+	"strings"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
 
 // intervals finds the watchers whose range contains a key. Finding m watchers among n ranges costs O((m+1) log n) on average.
 // The structure is a treap (a randomized search tree) ordered by range. Each node stores the highest range end in its subtree.
-// Watchers of the same range, which are common in Kubernetes, share a node.
+// Watchers of the same range, which are common in Kubernetes, share a node. Watchers of single keys are in a map instead.
+// A watcher is in at most one such structure.
 type intervals struct {
+	keys map[string]watchers
 	root *interval
 	seed uint64
 }
 
 type interval struct {
 	r           mvcc.Range
-	watchers    map[*watcher]struct{}
+	watchers    watchers
 	priority    uint64
 	left, right *interval
 	maxEnd      string // the empty string means no upper bound
+}
+
+// watchers is a set. Each member has its index in watcher.slot.
+type watchers []*watcher
+
+func (s watchers) has(w *watcher) bool { return w.slot < len(s) && s[w.slot] == w }
+
+func (s watchers) with(w *watcher) watchers {
+	if s.has(w) {
+		return s
+	}
+	w.slot = len(s)
+	return append(s, w)
+}
+
+func (s watchers) without(w *watcher) watchers {
+	if !s.has(w) {
+		return s
+	}
+	last := len(s) - 1
+	s[w.slot] = s[last]
+	s[w.slot].slot = w.slot
+	s[last] = nil
+	return s[:last]
+}
+
+// single reports whether r holds only the key r.Start.
+func single(r mvcc.Range) bool {
+	key, ok := strings.CutSuffix(r.End, "\x00")
+	return ok && key == r.Start
 }
 
 func less(a, b mvcc.Range) bool { return a.Start < b.Start || a.Start == b.Start && a.End < b.End }
@@ -31,17 +67,26 @@ func (t *intervals) random() uint64 {
 	return t.seed * 0x2545f4914f6cdd1d
 }
 
-func (t *intervals) add(w *watcher) { t.root = t.insert(t.root, w) }
+func (t *intervals) add(w *watcher) {
+	if !single(w.Range) {
+		t.root = t.insert(t.root, w)
+		return
+	}
+	if t.keys == nil {
+		t.keys = make(map[string]watchers)
+	}
+	t.keys[w.Range.Start] = t.keys[w.Range.Start].with(w)
+}
 
 func (t *intervals) insert(n *interval, w *watcher) *interval {
 	if n == nil {
-		n = &interval{r: w.Range, watchers: map[*watcher]struct{}{w: {}}, priority: t.random()}
+		n = &interval{r: w.Range, watchers: watchers{}.with(w), priority: t.random()}
 		n.update()
 		return n
 	}
 	switch {
 	case n.r == w.Range:
-		n.watchers[w] = struct{}{}
+		n.watchers = n.watchers.with(w)
 	case less(w.Range, n.r):
 		if n.left = t.insert(n.left, w); n.left.priority > n.priority {
 			return n.rotateRight()
@@ -55,14 +100,22 @@ func (t *intervals) insert(n *interval, w *watcher) *interval {
 	return n
 }
 
-func (t *intervals) remove(w *watcher) { t.root = t.root.remove(w) }
+func (t *intervals) remove(w *watcher) {
+	if !single(w.Range) {
+		t.root = t.root.remove(w)
+	} else if rest := t.keys[w.Range.Start].without(w); len(rest) > 0 {
+		t.keys[w.Range.Start] = rest
+	} else {
+		delete(t.keys, w.Range.Start)
+	}
+}
 
 func (n *interval) remove(w *watcher) *interval {
 	switch {
 	case n == nil:
 		return nil
 	case n.r == w.Range:
-		if delete(n.watchers, w); len(n.watchers) == 0 {
+		if n.watchers = n.watchers.without(w); len(n.watchers) == 0 {
 			return merge(n.left, n.right)
 		}
 	case less(w.Range, n.r):
@@ -117,7 +170,12 @@ func (n *interval) update() {
 }
 
 // find calls fn for every watcher whose range holds key.
-func (t *intervals) find(key string, fn func(*watcher)) { t.root.find(key, fn) }
+func (t *intervals) find(key string, fn func(*watcher)) {
+	for _, w := range t.keys[key] {
+		fn(w)
+	}
+	t.root.find(key, fn)
+}
 
 func (n *interval) find(key string, fn func(*watcher)) {
 	for n != nil && (n.maxEnd == "" || key < n.maxEnd) {
@@ -126,7 +184,7 @@ func (n *interval) find(key string, fn func(*watcher)) {
 			return
 		}
 		if n.r.Contains(key) {
-			for w := range n.watchers {
+			for _, w := range n.watchers {
 				fn(w)
 			}
 		}

@@ -62,6 +62,7 @@ type watcher struct {
 	next  int64    // events below this revision are skipped (W1 in doc.go); a lagging watcher resumes here
 	batch []*Event // matching events of the commit being published
 	until int64    // the last revision that the client may see; 0: no limit
+	slot  int      // see the type watchers
 
 	// Guarded by Stream.mu.
 	pending       []*Event // events that wait for Next
