@@ -255,10 +255,12 @@ func (l *Lessor) signal() {
 
 // setDeadline moves the deadline of a lease. The caller must hold mu.
 func (l *Lessor) setDeadline(le *lease, deadline time.Time) {
+	if deadline.Before(le.deadline) { // otherwise Run's timer fires early enough
+		l.signal()
+	}
 	le.deadline = deadline
 	if l.leases[le.id] == le {
 		heap.Fix(&l.queue, le.at)
-		l.signal()
 	}
 }
 
