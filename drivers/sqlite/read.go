@@ -18,8 +18,10 @@ type reader struct {
 	value           *stmt
 	borrowed        borrow.Query // the same query
 	scan, scanAll   *stmt
-	meta, row       *stmt
-	space, sizes    *stmt
+	// These are the same two queries.
+	borrowedScan, borrowedScanAll borrow.Query
+	meta, row                     *stmt
+	space, sizes                  *stmt
 }
 
 const (
@@ -33,9 +35,11 @@ func newReader(o connOptions) (*reader, error) {
 		return nil, err
 	}
 	r := &reader{conn: c}
-	var borrowed *stmt
+	var borrowed, scan, scanAll *stmt
 	err = c.prepareAll([]statement{
 		{&borrowed, 2, selectValue},
+		{&scan, 4, selectMeta + inRange},
+		{&scanAll, 5, selectRow + inRange},
 		{&r.begin, 0, "BEGIN"},
 		{&r.rollback, 0, "ROLLBACK"}, // after SQLite has met damage, it refuses a COMMIT
 		// All queries of the log use the primary key.
@@ -51,6 +55,8 @@ func newReader(o connOptions) (*reader, error) {
 		return nil, errors.Join(err, c.close())
 	}
 	r.borrowed = borrow.From(borrowed.s)
+	r.borrowedScan = borrow.From(scan.s)
+	r.borrowedScanAll = borrow.From(scanAll.s)
 	return r, nil
 }
 

@@ -5,8 +5,10 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/sqlite/internal/borrow"
 )
 
 const (
@@ -33,7 +35,12 @@ func (s *slice) more() bool { return s.covered < s.upTo }
 func (s *slice) next(ctx context.Context) error {
 	clear(s.rows)
 	s.rows = s.rows[:0]
-	err := s.log.read(ctx, func(r *reader) error { return s.fill(r.rows(s.values)) })
+	err := s.log.read(ctx, func(r *reader) error {
+		if s.fillSound(r); len(s.rows) > 0 {
+			return nil
+		}
+		return s.fill(r.rows(s.values))
+	})
 	switch {
 	case err != nil && !errors.Is(err, drivers.ErrCorrupt):
 		return err
@@ -58,6 +65,40 @@ func (s *slice) next(ctx context.Context) error {
 		s.rows = append(s.rows, row)
 	}
 	return nil
+}
+
+// metaBlock is how many bytes the metas of neighbouring rows share. Each value has its own memory, because callers keep single values.
+const metaBlock = 4 << 10
+
+// fillSound is a faster fill for the usual rows: each is the next one in the ledger, has checksums, and matches them.
+// It leaves every other row, and every error, to fill.
+func (s *slice) fillSound(r *reader) {
+	q := r.borrowedScan
+	if s.values {
+		q = r.borrowedScanAll
+	}
+	var metas []byte
+	bytes := 0
+	q.Each(s.covered, s.upTo, func(c *borrow.Columns) bool {
+		row := Row{Position: c.Numbers[0], Kind: uint8(c.Numbers[1]), Meta: c.Blobs[0], Value: c.Blobs[2]}
+		now := s.log.state.Load()
+		expected := now.ledger != nil && row.Position == now.next(s.covered) && c.Numbers[1] == int64(row.Kind)
+		if !expected || !row.setBatch(c.Blobs[1]) || !row.Checked || !row.metaSound() || s.values && !row.valueSound() {
+			return false
+		}
+		if len(metas) <= len(row.Meta) {
+			metas = make([]byte, len(row.Meta)+min(bytes, metaBlock))
+		}
+		n := copy(metas, row.Meta)
+		row.Meta, metas = metas[:n:n], metas[n:]
+		row.Closing = slices.Clone(row.Closing)
+		if s.values {
+			row.Value = append([]byte{}, row.Value...)
+		}
+		s.rows, s.covered = append(s.rows, row), row.Position
+		bytes += len(row.Meta) + len(row.Value)
+		return len(s.rows) < sliceRows && bytes < sliceBytes
+	})
 }
 
 // fill adds the rows of one query, up to the first one that is not as expected.
