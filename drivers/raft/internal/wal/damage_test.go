@@ -159,6 +159,7 @@ func TestEntryDamagedLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	must(l.w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(uint64(1)), Data: []byte("entry")}}, true))
+	must(l.w.Save(nil, []*raftpb.Entry{{Term: new(uint64(1)), Index: new(uint64(2))}}, true)) // the newest entry stays in memory
 	m := l.w.state.metas[0]
 	path := segmentPath(l.o.Dir, uint64(m.segment))
 	data := readFile(path)

@@ -35,9 +35,6 @@ func (s *sectors) advance(data []byte) {
 		s.carried, data = s.carried[:0], data[len(data)-rest:]
 	}
 	s.carried = append(s.carried, data...)
-	if cap(s.buf) > maxPending {
-		s.buf = nil
-	}
 }
 
 // around returns the whole sectors that contain a frame at the given offset, and the offset of the first sector. The last sector is filled

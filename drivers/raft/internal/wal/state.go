@@ -84,10 +84,10 @@ func (s *state) cut(index uint64) {
 	}
 }
 
-// evict drops the oldest cached entries until the cache fits in maxBytes.
+// evict drops the oldest cached entries until the cache fits in maxBytes. The newest one stays, because Raft reads it back at once.
 func (s *state) evict() {
 	n := 0
-	for ; s.bodyBytes > s.maxBytes && n < len(s.bodies); n++ {
+	for ; s.bodyBytes > s.maxBytes && n < len(s.bodies)-1; n++ {
 		s.bodyBytes -= int64(s.metas[len(s.metas)-len(s.bodies)+n].size)
 	}
 	s.dropBodies(n)

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -46,6 +47,10 @@ func (w *WAL) append(b *batch, sync bool) ([]meta, error) {
 		}
 	}
 	start := len(w.pending)
+	// Make room for the whole frame, so that its padding does not copy it again.
+	if need := int(frameSize(b.size())) + blockBytes; cap(w.pending)-start < need {
+		w.pending = slices.Grow(append(largeBuffer(need), w.pending...), need)
+	}
 	buf, metas, err := b.append(w.current.seal.open(w.pending), w.metas[:0], w.current.number, w.synced)
 	w.metas = metas
 	if err != nil {
@@ -81,7 +86,8 @@ func (w *WAL) writeFrame(frame []byte) error {
 	write, data, offset := w.current.f.WriteAt, frame, w.end
 	// Fill up the last sector with zeros only in a preallocated file. If the file is growing instead, another program may be copying
 	// it. That program could read the zeros before the next frame replaces them, and its copy would then have a hole (W12).
-	if !w.growing {
+	// A very large frame is not worth that copy.
+	if !w.growing && len(frame) <= maxPending {
 		data, offset = w.sectors.around(frame, w.end, w.allocated())
 		// Write a large frame through the page cache. Raft reads the frame's entries back at once, and they might not fit into the
 		// WAL's own cache. After a direct write, Raft would have to read them from the disk.
@@ -127,8 +133,23 @@ func (w *WAL) datasync(began time.Time) error {
 func (w *WAL) markSynced() {
 	w.synced, w.unproven, w.pending = w.end, 0, w.pending[:0]
 	if cap(w.pending) > maxPending {
+		largeBuffers.Put(new(w.pending))
 		w.pending = nil
 	}
+}
+
+// largeBuffers has the buffers above maxPending. A series of large writes reuses them, and an idle server loses them.
+var largeBuffers sync.Pool
+
+// largeBuffer returns an empty buffer for a frame above maxPending, or nil.
+func largeBuffer(size int) []byte {
+	if size <= maxPending {
+		return nil
+	}
+	if b, ok := largeBuffers.Get().(*[]byte); ok && cap(*b) >= size {
+		return *b
+	}
+	return make([]byte, 0, size)
 }
 
 func (w *WAL) syncPending() error {
