@@ -6,61 +6,73 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"sync"
+	"time"
 )
 
 const (
 	// busyGrowth is how many bytes a small heap may grow between two garbage collections while the server is busy. By default the heap
 	// may only double, so a small heap would be collected several times a second.
 	busyGrowth = 64 << 20
-	// These are the minimum and maximum for GOGC, the percentage by which the heap grows between two collections. A higher maximum would
+	// These are the minimum and maximum for a busy server's GOGC, the percentage by which the heap grows between two collections. A higher maximum would
 	// spread the surviving objects over more memory, which the server could not return to the system after a burst of requests.
 	defaultGCPercent, maxGCPercent = 100, 200
+	// A server is busy if it allocates busyBytes in a second. It reaches that rate at about 3,000 writes a second, or when it
+	// sends about 30 MB of list responses a second.
+	busyBytes = 32 << 20
+	// calmGCPercent is GOGC at all other times. Collections are rare then, so more of them cost little.
+	calmGCPercent = 50
 )
 
-// heapGrowth raises GOGC while the server is busy and its heap is small. GOGC is a percentage, but busyGrowth is in bytes.
-// So heapGrowth computes GOGC again after each collection.
+// heapGrowth sets GOGC by the rate of allocations. It measures that rate after each collection, so it notices a burst at once.
 type heapGrowth struct {
-	off bool // the operator or the program has chosen GOGC
-
-	mu      sync.Mutex
-	allowed bool
-	armed   bool // the method heapGrowth.collected will run after the next collection
+	mu  sync.Mutex
+	off bool // the operator or the program has chosen GOGC, or stop was called
+	// These are from the last measurement.
+	at        time.Time
+	allocated uint64
 }
 
 func newHeapGrowth() *heapGrowth {
-	return &heapGrowth{off: os.Getenv("GOGC") != "" || readMetric("/gc/gogc:percent") != defaultGCPercent}
+	g := &heapGrowth{off: os.Getenv("GOGC") != "" || readMetric("/gc/gogc:percent") != defaultGCPercent}
+	g.await()
+	return g
 }
 
-// allow turns the extra growth on or off.
-func (g *heapGrowth) allow(allowed bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.off || allowed == g.allowed {
-		return
-	}
-	if g.allowed = allowed; allowed {
-		g.raise()
-	} else {
-		debug.SetGCPercent(defaultGCPercent)
-	}
-}
-
-// raise sets GOGC for the current size of the heap. The caller must hold g.mu.
-func (g *heapGrowth) raise() {
-	debug.SetGCPercent(gcPercent(readMetric("/gc/heap/live:bytes")))
-	if !g.armed {
-		g.armed = true
-		// The next collection frees this object, and so runs its cleanup. The object must not be tiny: Go packs tiny objects into one
-		// block, and frees the block only when all of them are unreachable.
-		runtime.AddCleanup(new([64]byte), (*heapGrowth).collected, g)
-	}
-}
+// await makes the next collection call collected. The object must not be tiny: Go packs tiny objects into one block, and frees the
+// block only when all of them are unreachable.
+func (g *heapGrowth) await() { runtime.AddCleanup(new([64]byte), (*heapGrowth).collected, g) }
 
 func (g *heapGrowth) collected() {
+	if g.measure(time.Now(), readMetric("/gc/heap/allocs:bytes")) {
+		g.await()
+	}
+}
+
+// measure sets GOGC, unless it returns false.
+func (g *heapGrowth) measure(now time.Time, allocated uint64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.armed = false; g.allowed {
-		g.raise()
+	if g.off {
+		return false
+	}
+	percent := calmGCPercent
+	if float64(allocated-g.allocated) >= busyBytes*now.Sub(g.at).Seconds() {
+		percent = gcPercent(readMetric("/gc/heap/live:bytes"))
+	}
+	if uint64(percent) != readMetric("/gc/gogc:percent") { // a change stops the world
+		debug.SetGCPercent(percent)
+	}
+	g.at, g.allocated = now, allocated
+	return true
+}
+
+// stop restores GOGC.
+func (g *heapGrowth) stop() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.off {
+		g.off = true
+		debug.SetGCPercent(defaultGCPercent)
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"runtime"
 	"runtime/debug"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -18,50 +17,61 @@ func TestGCPercent(t *testing.T) {
 
 func currentGCPercent() int { return int(readMetric("/gc/gogc:percent")) }
 
-// GOGC rises during a burst of allocations, and is restored afterwards. A value that the operator or the program has chosen never changes.
-func TestBurstRaisesGCPercent(t *testing.T) {
-	defer debug.SetGCPercent(currentGCPercent())
-	for _, c := range []struct {
-		variable string
-		percent  int
-		raised   bool
-	}{{"", 100, true}, {"100", 100, false}, {"", 50, false}} {
-		t.Setenv("GOGC", c.variable)
-		debug.SetGCPercent(c.percent)
-		synctest.Test(t, func(t *testing.T) {
-			go manageMemory(t.Context())
-			time.Sleep(quietCheck / 2)
-			garbage = make([]byte, busyBytes)
-			garbage = nil
-			runtime.GC()
-			time.Sleep(quietCheck)
-			if got := currentGCPercent(); got > c.percent != c.raised {
-				t.Errorf("%+v: GOGC is %d during a burst", c, got)
-			}
-			time.Sleep(quietCheck)
-			if got := currentGCPercent(); got != c.percent {
-				t.Errorf("%+v: GOGC is %d after a burst", c, got)
-			}
-		})
+// GOGC rises during a burst of allocations, unless the heap is large, and falls afterwards.
+func TestGCPercentFollowsLoad(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
+	var g heapGrowth
+	after := func(d time.Duration) int {
+		runtime.GC()
+		g.measure(g.at.Add(d), g.allocated+busyBytes)
+		return currentGCPercent()
+	}
+	if got := after(time.Second); got <= defaultGCPercent {
+		t.Errorf("GOGC is %d in a burst with a small heap", got)
+	}
+	large := make([]byte, busyGrowth)
+	if got := after(time.Second); got != defaultGCPercent {
+		t.Errorf("GOGC is %d in a burst with a large heap", got)
+	}
+	runtime.KeepAlive(large)
+	if got := after(2 * time.Second); got != calmGCPercent {
+		t.Errorf("GOGC is %d after a burst", got)
+	}
+	g.stop()
+	if got := after(2 * time.Second); got != defaultGCPercent {
+		t.Errorf("GOGC is %d after the stop", got)
 	}
 }
 
-// If the heap becomes large during a burst, the next collections lower GOGC again.
-func TestGCPercentFollowsHeap(t *testing.T) {
+// Each collection sets GOGC.
+func TestCollectionsSetGCPercent(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
-	runtime.GC()
-	var g heapGrowth
-	g.allow(true)
-	defer g.allow(false)
-	if got := currentGCPercent(); got <= defaultGCPercent {
-		t.Fatalf("GOGC is %d with a small heap", got)
-	}
-	large := make([]byte, busyGrowth)
-	for i := 0; currentGCPercent() != defaultGCPercent; i++ {
-		if i == 1000 {
-			t.Fatalf("GOGC stays at %d with a large heap", currentGCPercent())
+	t.Setenv("GOGC", "")
+	defer newHeapGrowth().stop()
+	for range 2 {
+		const other = 77
+		debug.SetGCPercent(other)
+		for i := 0; currentGCPercent() == other; i++ {
+			if i == 1000 {
+				t.Fatal("GOGC does not change")
+			}
+			runtime.GC()
 		}
-		runtime.GC()
 	}
-	runtime.KeepAlive(large)
+}
+
+// A value that the operator or the program has chosen never changes.
+func TestChosenGCPercentStays(t *testing.T) {
+	defer debug.SetGCPercent(currentGCPercent())
+	for variable, percent := range map[string]int{"100": 100, "": 70} {
+		t.Setenv("GOGC", variable)
+		debug.SetGCPercent(percent)
+		g := newHeapGrowth()
+		g.collected()
+		during := currentGCPercent()
+		g.stop()
+		if after := currentGCPercent(); during != percent || after != percent {
+			t.Errorf("GOGC=%q: %d became %d, and then %d", variable, percent, during, after)
+		}
+	}
 }

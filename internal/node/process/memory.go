@@ -2,6 +2,7 @@ package process
 
 import (
 	"context"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -14,9 +15,6 @@ const (
 	quietFor = 30
 	// minRelease is the smallest amount of spare memory that is worth releasing at the cost of a garbage collection.
 	minRelease = 4 << 20
-	// A server is busy if it allocates busyBytes between two checks. It reaches that rate at about 3,000 writes a second, or when it
-	// sends about 30 MB of list responses a second.
-	busyBytes = 32 << 20
 )
 
 // usage is a sample of the heap statistics, in bytes.
@@ -34,8 +32,7 @@ func manageMemory(ctx context.Context) {
 	defer tick.Stop()
 	read := usageReader()
 	last := read()
-	growth := newHeapGrowth()
-	defer growth.allow(false)
+	defer newHeapGrowth().stop()
 	for first := true; ; first = false {
 		select {
 		case <-tick.C:
@@ -46,8 +43,8 @@ func manageMemory(ctx context.Context) {
 			debug.FreeOSMemory() // loading the store needs more memory than serving it
 		}
 		now := read()
-		growth.allow(now.allocated-last.allocated >= busyBytes)
 		if now.quiet(last) {
+			runtime.GC() // a sync.Pool lets go of its buffers only in the second collection
 			debug.FreeOSMemory()
 			now = read()
 		}
