@@ -19,6 +19,7 @@
 //
 // A [Writer] gets its rows in ascending order, so it lays the pages out itself. bbolt would search for each row's place, and map the
 // whole file. The Writer writes the meta pages last, after a sync. So etcd and [Open] refuse a file that a crash has left unfinished.
+// [Pipe] sends the pages as they are made, by the rules in pipe.go.
 //
 // # Reading
 //

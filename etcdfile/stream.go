@@ -2,6 +2,7 @@ package etcdfile
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -32,11 +33,12 @@ func hashed(size int64) (bool, error) {
 
 // Stream reads a database file as a snapshot: first the file's bytes, then their sha256.
 type Stream struct {
-	file *os.File
-	size int64 // length of the database
-	left int64 // unread bytes of the database
-	hash hash.Hash
-	tail []byte // unread bytes of the hash; set when the database has been read
+	source io.ReadCloser
+	file   *os.File // the source, unless that is a pipe
+	size   int64    // length of the database
+	left   int64    // unread bytes of the database
+	hash   hash.Hash
+	tail   []byte // unread bytes of the hash; set when the database has been read
 	// unlinked is the same file, open for writing. It is nil unless Unlink was called.
 	unlinked *os.File
 }
@@ -57,22 +59,20 @@ func OpenStream(path string) (*Stream, error) {
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	return &Stream{file: file, size: info.Size(), left: info.Size(), hash: sha256.New()}, nil
+	return &Stream{source: file, file: file, size: info.Size(), left: info.Size(), hash: sha256.New()}, nil
 }
 
 // Size returns the length of the snapshot, including the hash.
 func (s *Stream) Size() int64 { return s.size + HashSize }
 
-// Read implements io.Reader. It returns an error if the file has shrunk.
+// Read implements io.Reader. It returns an error if the file has changed its size.
 func (s *Stream) Read(b []byte) (int, error) {
 	if s.left == 0 {
 		return s.readTail(b)
 	}
-	n, err := s.file.Read(b[:min(int64(len(b)), s.left)])
+	n, err := s.source.Read(b[:min(int64(len(b)), s.left)])
 	s.hash.Write(b[:n])
-	if s.left -= int64(n); s.left == 0 {
-		s.tail, err = s.hash.Sum(nil), nil
-	}
+	s.left -= int64(n)
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
@@ -82,6 +82,9 @@ func (s *Stream) Read(b []byte) (int, error) {
 // Check checks the database as Open does, and visits its rows in order. The callback must not retain a row.
 // Check does not change the position from which Read continues.
 func (s *Stream) Check(visit func(Row) error) (*Meta, error) {
+	if s.file == nil {
+		return nil, errors.ErrUnsupported
+	}
 	f := &File{}
 	if err := f.load(s.file, s.size, Options{}); err != nil {
 		return nil, fmt.Errorf("etcdfile: check %s: %w", s.file.Name(), err)
@@ -98,6 +101,12 @@ func (s *Stream) Check(visit func(Row) error) (*Meta, error) {
 }
 
 func (s *Stream) readTail(b []byte) (int, error) {
+	if s.tail == nil {
+		if _, err := s.source.Read(make([]byte, 1)); err != io.EOF { // P2 in pipe.go
+			return 0, cmp.Or(err, damaged("it is longer than %d bytes", s.size))
+		}
+		s.tail = s.hash.Sum(nil)
+	}
 	if len(s.tail) == 0 {
 		return 0, io.EOF
 	}
@@ -108,6 +117,9 @@ func (s *Stream) readTail(b []byte) (int, error) {
 
 // Unlink removes the file's name. The stream stays readable, and Close frees the file's disk space.
 func (s *Stream) Unlink() (err error) {
+	if s.file == nil {
+		return errors.ErrUnsupported
+	}
 	if s.unlinked, err = os.OpenFile(s.file.Name(), os.O_WRONLY, 0); err != nil {
 		return err
 	}
@@ -117,7 +129,7 @@ func (s *Stream) Unlink() (err error) {
 // Close closes the file. After Unlink, it first shrinks the file step by step.
 func (s *Stream) Close() error {
 	if s.unlinked == nil {
-		return s.file.Close()
+		return s.source.Close()
 	}
 	shrink(s.unlinked)
 	return errors.Join(s.unlinked.Close(), s.file.Close())
@@ -138,7 +150,7 @@ func AppendHash(path string) (err error) {
 		return fmt.Errorf("etcdfile: %w", err)
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	if _, err := file.Write(s.tail); err != nil {
+	if _, err := file.Write(s.hash.Sum(nil)); err != nil {
 		return fmt.Errorf("etcdfile: append the hash: %w", err)
 	}
 	return disk.SyncFile(file)

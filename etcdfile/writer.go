@@ -6,23 +6,12 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"syscall"
-
-	"golang.org/x/sync/errgroup"
-
-	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
-const (
-	// batchBytes is how much the Writer collects for one write.
-	batchBytes = 4 << 20
-
-	// pageSize is fixed on all platforms, so that the same content produces the same file.
-	pageSize = 4096
-)
+// pageSize is fixed on all platforms, so that the same content produces the same file.
+const pageSize = 4096
 
 const (
 	// rowBytes is an upper bound on a row's overhead: its header, revision, other fields, and share of the branch pages.
@@ -41,9 +30,9 @@ func EstimateSize(rows, bytes int64) int64 {
 	return emptyBytes + bytes + rows*rowBytes + wasted
 }
 
-// Writer writes a database file. It holds only two batches of rows in memory.
+// Writer writes a database file. It holds only a few batches of rows in memory.
 type Writer struct {
-	file *os.File // nil once the file is finished or removed
+	sink sink // nil once the file is finished or removed
 	path string
 	err  error // set once the Writer has failed or is closed
 
@@ -53,9 +42,12 @@ type Writer struct {
 	last  Revision // revision of the last row
 	// others has the keys and values of the other buckets, until Finish.
 	others map[string]map[string][]byte
+}
 
-	writing errgroup.Group // writes and syncs one batch while the next is built
-	written []byte         // that batch
+func newWriter(path string, to sink) *Writer {
+	w := &Writer{sink: to, path: path, pages: pageWriter{next: metaPages}, others: map[string]map[string][]byte{}}
+	w.keys = newBucketWriter(&w.pages)
+	return w
 }
 
 // Create creates a new file in an existing directory. The file is valid only after Finish. The caller must always call Close.
@@ -64,8 +56,7 @@ func Create(path string) (*Writer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("etcdfile: create: %w", err)
 	}
-	w := &Writer{file: file, path: path, pages: pageWriter{next: metaPages}, others: map[string]map[string][]byte{}}
-	w.keys = newBucketWriter(&w.pages)
+	w := newWriter(path, &fileSink{file: file})
 	// Lock the file as bbolt does. Write the meta pages as zeros, because etcd would take an empty file for a new database.
 	if err = syscall.Flock(int(file.Fd()), syscall.LOCK_EX); err == nil {
 		_, err = file.Write(make([]byte, metaPages*pageSize))
@@ -91,7 +82,7 @@ func (w *Writer) Add(row Row) error {
 	w.last = row.Revision
 	w.key = row.appendKey(w.key[:0])
 	w.keys.put(w.key, row.KeyValue, 0)
-	if len(w.pages.buffer) < batchBytes {
+	if len(w.pages.buffer) < w.sink.batchBytes() {
 		return nil
 	}
 	return w.flush()
@@ -109,18 +100,10 @@ func (w *Writer) put(bucket string, key, value []byte) error {
 	return nil
 }
 
-// flush begins to write the collected pages. It syncs each batch, because one large sync would delay a server on the same disk.
-func (w *Writer) flush() error {
-	if err := w.writing.Wait(); err != nil {
+func (w *Writer) flush() (err error) {
+	if w.pages.buffer, err = w.sink.write(w.pages.buffer); err != nil {
 		return w.fail(err)
 	}
-	w.written, w.pages.buffer = w.pages.buffer, w.written[:0]
-	w.writing.Go(func() error {
-		if _, err := w.file.Write(w.written); err != nil {
-			return err
-		}
-		return disk.SyncFile(w.file)
-	})
 	return nil
 }
 
@@ -141,23 +124,26 @@ func (w *Writer) Finish(m *Meta) error {
 	if m.Revision != 0 && m.Revision != revision {
 		return w.fail(fmt.Errorf("%w: revision %d, but etcd will find %d", ErrMeta, m.Revision, revision))
 	}
-	if err := cmp.Or(w.putMeta(m), w.putState(m)); err != nil {
+	head, err := w.finishPages(m)
+	if err != nil {
 		return err
 	}
-	root := w.finishBuckets()
 	if err := w.flush(); err != nil {
 		return err
 	}
-	if err := w.seal(root); err != nil {
+	if err := w.sink.seal(head); err != nil {
 		return w.fail(err)
 	}
 	w.err = ErrClosed
-	w.file = nil
+	w.sink = nil
 	return nil
 }
 
-// finishBuckets lays out the remaining pages, and returns the root of the tree of buckets.
-func (w *Writer) finishBuckets() uint64 {
+// finishPages lays out the remaining pages, and returns the meta pages.
+func (w *Writer) finishPages(m *Meta) ([]byte, error) {
+	if err := cmp.Or(w.putMeta(m), w.putState(m)); err != nil {
+		return nil, err
+	}
 	names := slices.AppendSeq(append(plainBuckets(), metaBucket), maps.Keys(w.others))
 	slices.Sort(names)
 	all := newBucketWriter(&w.pages)
@@ -171,33 +157,19 @@ func (w *Writer) finishBuckets() uint64 {
 		}
 		all.put([]byte(name), b.finish(), bucketFlag)
 	}
-	return all.root()
-}
-
-// seal writes the meta pages, which make the file valid, once all other pages are durable. It closes the file.
-func (w *Writer) seal(root uint64) error {
-	if err := w.writing.Wait(); err != nil {
-		return err
-	}
-	if _, err := w.file.WriteAt(encodeMetaPages(root, w.pages.next), 0); err != nil {
-		return err
-	}
-	// Unlock first: a child process that is just being started may share the descriptor.
-	return errors.Join(disk.SyncFile(w.file), syscall.Flock(int(w.file.Fd()), syscall.LOCK_UN), w.file.Close(), syncdir.Sync(filepath.Dir(w.path)))
+	root := all.root()
+	return encodeMetaPages(root, w.pages.next), nil
 }
 
 // Close releases the Writer. It removes the file unless Finish has succeeded.
 func (w *Writer) Close() error {
-	if w.file == nil {
+	if w.sink == nil {
 		return nil
 	}
 	w.err = cmp.Or(w.err, ErrClosed)
-	// Errors of the content no longer matter.
-	_ = w.writing.Wait()
-	shrink(w.file)
-	_ = w.file.Close()
-	w.file = nil
-	if err := os.Remove(w.path); err != nil {
+	err := w.sink.abort()
+	w.sink = nil
+	if err != nil {
 		return fmt.Errorf("etcdfile: write %s: %w", w.path, err)
 	}
 	return nil

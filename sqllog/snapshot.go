@@ -14,12 +14,18 @@ const snapshotAttempts = 5
 
 // Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It first calls begin(), which
 // returns a callback. That callback receives the rows of etcd's key bucket in revision order, and must not keep them. The rest of the
-// state, such as leases and users, is in the returned index. If a compaction interferes, Snapshot calls begin() again, and the caller
+// state, such as leases and users, is in the returned index. If the log is replaced, Snapshot calls begin() again, and the caller
 // must discard the earlier rows.
 //
-// Reads and writes continue during the call, but the deletion of compacted entries may be delayed. The call takes 16 bytes a key. As in etcd, no
+// Reads and writes continue during the call, but the deletion of compacted entries may be delayed. The call takes 16 bytes a row. As in etcd, no
 // leader or majority is needed. Snapshot fails with drivers.ErrCorrupt if a version that is not compacted has a damaged value.
 func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
+	return s.Dump(ctx, func(*mvcc.Dump) (func(*mvcc.Row) error, error) { return begin() })
+}
+
+// Dump is like Snapshot, but tells begin what will come: the sizes of the rows, and the index that Dump will return. It calls begin again
+// only if the log was replaced.
+func (s *Store) Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 	if err := s.divergedErr(); err != nil {
 		return nil, err
 	}
@@ -31,11 +37,7 @@ func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) erro
 		defer s.scrubber.unlock()
 	}
 	for range snapshotAttempts {
-		row, err := begin()
-		if err != nil {
-			return nil, err
-		}
-		state, err := s.dump(ctx, row)
+		state, err := s.dump(ctx, begin)
 		if err == nil {
 			if err := s.awaitDurable(ctx, state); err != nil { // X7 in RELAXED.md
 				s.opts.Logger.Warn("the snapshot has writes that are not on the disk yet", "error", err)
@@ -51,24 +53,41 @@ func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) erro
 // errLostState means that a snapshot must start again.
 var errLostState = errors.New("the log was compacted, or replaced, while it was read")
 
-func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Index, error) {
+// newDump is called once a scan has its view of the log, which reaches at least to the end of ix. That view may lack what a later
+// compaction has freed. So the dump has the state of ix, and the newest compaction.
+func (s *Store) newDump(ctx context.Context, ix *mvcc.Index) (*mvcc.Dump, error) {
+	if err := s.refresh(ctx); err != nil {
+		return nil, err
+	}
+	state := *ix
+	if state.Compact = s.index.Load().Compact; state.Compact > state.Rev {
+		return nil, errLostState
+	}
+	return mvcc.NewDump(&state), nil
+}
+
+func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
+	if err := s.refresh(ctx); err != nil {
+		return nil, err
+	}
+	ix := s.index.Load()
 	var d *mvcc.Dump
+	var row func(*mvcc.Row) error
 	var ended error
 	var seen sighted
 	begin := func() error {
-		// Take the index only after the scan has started, so that the index covers all entries that the scan returns.
 		if d == nil {
-			if ended = s.refresh(ctx); ended == nil {
-				d = mvcc.NewDump(s.index.Load())
+			if d, ended = s.newDump(ctx, ix); ended == nil {
+				row, ended = announce(d)
 			}
 		}
 		return ended
 	}
-	_, err := s.scanAhead(ctx, true, func(entries []drivers.Entry) error {
+	view, err := s.scanAhead(ctx, true, func(entries []drivers.Entry) error {
 		if err := begin(); err != nil {
 			return err
 		}
-		for i := range entries {
+		for i := 0; i < len(entries) && entries[i].Position <= ix.End.Position; i++ {
 			err := d.Add(&entries[i], func(r *mvcc.Row) error { ended = row(r); return ended })
 			if err := seen.see(&entries[i], err); err != nil {
 				return err
@@ -88,13 +107,11 @@ func (s *Store) dump(ctx context.Context, row func(*mvcc.Row) error) (*mvcc.Inde
 		return nil, fmt.Errorf("%w: snapshot: %w", ErrStorage, err)
 	case damaged != nil:
 		return nil, damaged
+	case behind(view.End, ix.End):
+		return nil, errLostState
 	}
 	if err := begin(); err != nil { // if the log is empty, the scan has not called begin
 		return nil, err
 	}
-	state, ok := d.State()
-	if !ok {
-		return nil, errLostState
-	}
-	return state, nil
+	return d.Index(), nil
 }

@@ -143,15 +143,15 @@ func TestSnapshotRestarts(t *testing.T) {
 	for range 10 {
 		s.must(&pb.PutRequest{Key: []byte("k")})
 	}
-	// Compact between the snapshot's read of the log and its read of the index. The snapshot must retry.
+	// Compact between the snapshot's read of the log and its read of the index. The snapshot must retry, before it begins.
 	s.log.Inject(memory.OpReadIndex, memory.Fault{Before: func() {
 		for range 10 {
 			s.must(&pb.PutRequest{Key: []byte("k")})
 		}
 		s.must(&pb.CompactionRequest{Revision: 15})
 	}})
-	if got := s.takeSnapshot(); got.err != nil || got.started != 2 || got.state.Compact != 15 || got.state.Rev != 21 {
-		t.Errorf("got %d attempts, revisions [%d, %d], %v, want 2, [15, 21], nil", got.started, got.state.Compact, got.state.Rev, got.err)
+	if got := s.takeSnapshot(); got.err != nil || got.started != 1 || got.state.Compact != 15 || got.state.Rev != 21 {
+		t.Errorf("got %d beginnings, revisions [%d, %d], %v, want 1, [15, 21], nil", got.started, got.state.Compact, got.state.Rev, got.err)
 	}
 }
 
@@ -177,7 +177,7 @@ func testSnapshotFails(t *testing.T, start starter) {
 		s.log.Inject(memory.OpScan, memory.Fault{Err: drivers.ErrEpoch})
 	}
 	if _, shared := s.Store.log.(drivers.Shared); shared {
-		if got := s.takeSnapshot(); !errors.Is(got.err, ErrStorage) || got.started != snapshotAttempts {
+		if got := s.takeSnapshot(); !errors.Is(got.err, ErrStorage) || !errors.Is(got.err, errLostState) {
 			t.Error(got.err, got.started)
 		}
 	}

@@ -174,24 +174,28 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	default:
 		return status.Errorf(codes.ResourceExhausted, "keelson: this server makes and sends no more than %d snapshots at once: try again when one of them is done", cap(s.sending))
 	}
-	snap, err := s.makeSnapshot(stream.Context())
-	if err != nil {
+	var taken atomic.Int64 // the number of messages sent
+	var done chan error
+	err := s.makeSnapshot(stream.Context(), func(snap *etcdfile.Stream) {
+		done = make(chan error, 1)
+		go func() {
+			defer func() { <-s.sending }()
+			defer snap.Close()
+			done <- contain.Call(stream.Context(), func() error { return s.send(snap, stream, &taken) })
+		}()
+	})
+	if done == nil {
 		<-s.sending
+	}
+	if err != nil {
 		return err
 	}
-	var taken atomic.Int64 // the number of messages sent
-	done := make(chan error, 1)
-	go func() {
-		defer func() { <-s.sending }()
-		defer snap.Close()
-		done <- contain.Call(stream.Context(), func() error { return s.send(snap, stream, &taken) })
-	}()
 	tick := time.NewTicker(s.idleCheck)
 	defer tick.Stop()
 	for idle, last := 0, int64(0); idle < 2; idle++ {
 		select {
 		case err := <-done:
-			return err
+			return s.snapshotError(err)
 		case <-tick.C:
 		}
 		if now := taken.Load(); now != last {
@@ -202,18 +206,31 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	return errSnapshotUnread
 }
 
-// makeSnapshot makes a snapshot. With Options.FairSlots it holds a shared slot meanwhile, so a slow reader holds none.
-func (s *maintenanceServer) makeSnapshot(ctx context.Context) (snap *etcdfile.Stream, err error) {
-	open := func() { snap, err = s.opts.Snapshots.Open(ctx) }
+// snapshotSender is a Snapshots that sends a snapshot while it makes it. See snapshot.Maker.Send.
+type snapshotSender interface {
+	Send(ctx context.Context, start func(*etcdfile.Stream)) error
+}
+
+// makeSnapshot makes a snapshot, and calls start as soon as it can be read. With Options.FairSlots it holds a shared slot until the
+// snapshot is made, so a slow reader holds none.
+func (s *maintenanceServer) makeSnapshot(ctx context.Context, start func(*etcdfile.Stream)) (err error) {
+	open := func() {
+		var snap *etcdfile.Stream
+		if sender, ok := s.opts.Snapshots.(snapshotSender); ok {
+			err = sender.Send(ctx, start)
+		} else if snap, err = s.opts.Snapshots.Open(ctx); err == nil {
+			start(snap)
+		}
+	}
 	if s.making == nil {
 		open()
 	} else if err := within(ctx, open, s.making.own, s.making.shared); err != nil {
-		return nil, err
+		return err
 	}
-	if err != nil {
-		return nil, s.snapshotError(err)
+	if errors.Is(err, io.ErrClosedPipe) {
+		return nil // the reader knows why it has left
 	}
-	return snap, nil
+	return s.snapshotError(err)
 }
 
 // send sends a snapshot, and counts the messages that have gone out.
@@ -228,7 +245,7 @@ func (s *maintenanceServer) send(snap *etcdfile.Stream, stream pb.Maintenance_Sn
 		}
 		chunk := buf[:size]
 		if _, err := io.ReadFull(snap, chunk); err != nil {
-			return s.snapshotError(fmt.Errorf("read the snapshot: %w", err))
+			return fmt.Errorf("read the snapshot: %w", err)
 		}
 		last := left == 0
 		left = max(left-size, 0)

@@ -226,7 +226,7 @@ func TestSnapshotStreamFails(t *testing.T) {
 	}
 	path, _ = database(t)
 	m, _ = snapshotServer(snapshots{path: path})
-	gone := errors.New("gone")
+	gone := status.Error(codes.Unavailable, "gone")
 	if err := m.Snapshot(&pb.SnapshotRequest{}, &sentSnapshot{ctx: t.Context(), fail: gone}); !errors.Is(err, gone) {
 		t.Error(err)
 	}

@@ -1,8 +1,8 @@
 // Package snapshot writes a store as an etcd database file, for Maintenance.Snapshot and `etcdutl snapshot restore`.
 //
-// The file is complete before its first byte is sent. So its size is known in advance, and the server does not keep reading
-// the log while it waits for a slow client. The file is written in a subdirectory of Options.Dir, and is about as large as
-// the live data plus the uncompacted history.
+// The server does not keep reading the log while it waits for a slow client. So Maker.Open completes a file first, and Maker.Send
+// puts into a file what its reader is too slow for. The file is written in a subdirectory of Options.Dir. A whole one is about as
+// large as the live data plus the uncompacted history.
 package snapshot
 
 import (
@@ -44,10 +44,10 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Maker makes snapshots. Maker.Open and Maker.Take make one snapshot at a time. Maker.Write does not wait for other snapshots.
+// Maker makes snapshots. Maker.Open, Maker.Send and Maker.Take make one snapshot at a time. Maker.Write does not wait for other snapshots.
 type Maker struct {
 	o    Options
-	turn chan struct{} // a lock: holds one element while Open or Take writes a file
+	turn chan struct{} // a lock: holds one element while a snapshot is made
 }
 
 // prefix starts the name of each work directory.
@@ -94,34 +94,46 @@ func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _
 	return f.stream, f.revision, nil
 }
 
-func (m *Maker) makeUnlinked(ctx context.Context) (file, error) {
+func (m *Maker) makeUnlinked(ctx context.Context) (f file, err error) {
+	err = m.inTurn(ctx, func(path string) (int64, error) {
+		if f, err = m.make(ctx, path); err != nil {
+			return 0, err
+		}
+		if err := f.stream.Unlink(); err != nil {
+			m.o.Logger.Warn(notRemoved, "path", path, "error", err)
+		}
+		return f.stream.Size(), nil
+	})
+	return f, err
+}
+
+const notRemoved = "a snapshot's file could not be removed"
+
+// inTurn waits for other snapshots, and calls fn with a path in a temporary directory.
+func (m *Maker) inTurn(ctx context.Context, fn func(path string) (size int64, err error)) error {
 	select {
 	case m.turn <- struct{}{}:
 		defer func() { <-m.turn }()
 	case <-ctx.Done():
-		return file{}, ctx.Err()
+		return ctx.Err()
 	}
 	start := time.Now()
 	if err := syncdir.MkdirAll(m.o.Dir); err != nil {
-		return file{}, fmt.Errorf("snapshot: %w", err)
+		return fmt.Errorf("snapshot: %w", err)
 	}
 	dir, err := os.MkdirTemp(m.o.Dir, prefix)
 	if err != nil {
-		return file{}, fmt.Errorf("snapshot: %w", err)
+		return fmt.Errorf("snapshot: %w", err)
 	}
-	f, err := m.make(ctx, filepath.Join(dir, "db"))
-	var rerr error
-	if err == nil {
-		rerr = f.stream.Unlink()
-	}
-	if rerr = errors.Join(rerr, os.RemoveAll(dir)); rerr != nil {
-		m.o.Logger.Warn("a snapshot's file could not be removed", "path", dir, "error", rerr)
+	size, err := fn(filepath.Join(dir, "db"))
+	if err := os.RemoveAll(dir); err != nil {
+		m.o.Logger.Warn(notRemoved, "path", dir, "error", err)
 	}
 	if err != nil {
-		return file{}, fmt.Errorf("snapshot: %w", err)
+		return fmt.Errorf("snapshot: %w", err)
 	}
-	m.o.Logger.Info("made a database snapshot", "total-bytes", f.stream.Size(), "took", time.Since(start))
-	return f, nil
+	m.o.Logger.Info("made a database snapshot", "total-bytes", size, "took", time.Since(start))
+	return nil
 }
 
 type file struct {
@@ -200,7 +212,7 @@ func (m *Maker) make(ctx context.Context, path string) (f file, _ error) {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			row := etcdfile.Row{Revision: etcdfile.Revision{Main: r.Main, Sub: int64(r.Sub)}, Tombstone: r.Tombstone, KeyValue: r.KeyValue}
+			row := fileRow(r)
 			f.sum.add(row)
 			return w.Add(row)
 		}, nil

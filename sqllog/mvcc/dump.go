@@ -3,6 +3,7 @@ package mvcc
 import (
 	"cmp"
 	"encoding/binary"
+	"iter"
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -24,42 +25,72 @@ type Row struct {
 // are kept, so scrubbing does not affect the result.
 type Dump struct {
 	index *Index
-	// kept has the versions up to the compact revision that the dump includes, in order. A log is in that order too. So a search here is
-	// much faster than one in the index.
-	kept   []revision
+	// kept has the rows that the dump includes, in order. A log is in that order too, so next is usually the row to look for.
+	kept   []keptRow
+	next   int
 	state  *Builder
 	end    drivers.End
 	row    Row
 	record Record // reused for each entry
 }
 
-// NewDump starts a dump. The index decides which versions are kept. A dump takes 16 bytes for each key.
+// NewDump starts a dump. The index decides which versions are kept. A dump takes 16 bytes for each of them.
 func NewDump(index *Index) *Dump {
-	d := &Dump{index: index, state: NewIndex().Edit(false)}
-	if index.Compact <= 0 {
-		return d
-	}
-	d.kept = make([]revision, 0, index.Keys())
-	for _, rec := range index.keys.items(Everything) {
+	d := &Dump{index: index, state: NewIndex().Edit(false), kept: make([]keptRow, 0, index.Keys())}
+	for key, rec := range index.keys.all(Everything) {
+		if rec.Main > index.Compact {
+			d.keep(key, rec.Version)
+		}
+		for p := rec.older; p != nil && p.Main > index.Compact; p = p.prev {
+			d.keep(key, &p.Version)
+		}
 		// Unlike Index.Kept, keep a tombstone at the compact revision, because a watch may start at that revision.
 		if v := rec.at(index.Compact); v != nil && (!v.Tombstone() || v.Main == index.Compact) {
-			d.kept = append(d.kept, revision{v.Main, v.Sub})
+			d.keep(key, v)
 		}
 	}
-	slices.SortFunc(d.kept, revision.compare)
+	for _, m := range index.markers {
+		if index.keptMarker(m.rev, index.Compact) {
+			d.kept = append(d.kept, keptRow{main: m.rev})
+		}
+	}
+	slices.SortFunc(d.kept, keptRow.compare)
 	return d
 }
 
-type revision struct {
+type keptRow struct {
 	main int64
 	sub  int32
+	size int32 // of the KeyValue; negative for a tombstone
 }
 
-func (r revision) compare(other revision) int {
+func (r keptRow) compare(other keptRow) int {
 	if r.main != other.main {
 		return cmp.Compare(r.main, other.main)
 	}
 	return cmp.Compare(r.sub, other.sub)
+}
+
+func (d *Dump) keep(key string, v *Version) {
+	size := KeyValueSize(key, v, int(v.Size))
+	if v.Tombstone() {
+		size = -KeyValueSize(key, &Version{}, 0)
+	}
+	d.kept = append(d.kept, keptRow{v.Main, v.Sub, int32(size)})
+}
+
+// Index returns the argument of NewDump.
+func (d *Dump) Index() *Index { return d.index }
+
+// Sizes announces the rows that the entries up to the end of the index give: the length of each KeyValue, and whether it is a tombstone.
+func (d *Dump) Sizes() iter.Seq2[int, bool] {
+	return func(yield func(int, bool) bool) {
+		for _, r := range d.kept {
+			if !yield(int(max(r.size, -r.size)), r.size < 0) {
+				return
+			}
+		}
+	}
 }
 
 // Add converts the next entry, which must include its value. It calls fn for each row, in order. fn must not retain the row.
@@ -113,7 +144,14 @@ func (d *Dump) includes(v *Version) bool {
 	if v.Main > d.index.Compact {
 		return true
 	}
-	_, kept := slices.BinarySearchFunc(d.kept, revision{v.Main, v.Sub}, revision.compare)
+	row := keptRow{main: v.Main, sub: v.Sub}
+	kept := d.next < len(d.kept) && d.kept[d.next].compare(row) == 0
+	if !kept {
+		d.next, kept = slices.BinarySearchFunc(d.kept, row, keptRow.compare)
+	}
+	if kept {
+		d.next++
+	}
 	return kept
 }
 

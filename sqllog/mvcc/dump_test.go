@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -15,8 +16,13 @@ import (
 func rowsOf(t *testing.T, index *Index, entries []drivers.Entry) (rows []string, state *Index, ok bool) {
 	t.Helper()
 	d := NewDump(index)
+	announced, stop := iter.Pull2(d.Sizes())
+	defer stop()
 	for i := range entries {
 		err := d.Add(&entries[i], func(r *Row) error {
+			if size, tombstone, _ := announced(); size != len(r.KeyValue) || tombstone != r.Tombstone {
+				t.Fatalf("%+v was announced with %d bytes, tombstone: %v", r, size, tombstone)
+			}
 			rows = append(rows, fmt.Sprintf("%x %x", AppendRevision(nil, r.Main, r.Sub, r.Tombstone), r.KeyValue))
 			return nil
 		})
@@ -25,6 +31,9 @@ func rowsOf(t *testing.T, index *Index, entries []drivers.Entry) (rows []string,
 		}
 	}
 	state, ok = d.State()
+	if _, _, more := announced(); more && state.Rev == index.Rev {
+		t.Fatal("more rows were announced")
+	}
 	return rows, state, ok
 }
 

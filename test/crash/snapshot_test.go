@@ -11,9 +11,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 )
 
@@ -60,7 +64,30 @@ func files(t *testing.T, dir string) (all []string) {
 	return all
 }
 
-// TestFullDiskSnapshot saves and restores snapshots on a full disk. Each attempt must fail with a clear error and leave no files.
+// stalledSnapshot asks for a snapshot, and reads it only once the server has given up.
+func stalledSnapshot(t *testing.T, srv *server) error {
+	conn, err := grpc.NewClient(strings.TrimPrefix(srv.client, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	failures := func() int {
+		log, _ := os.ReadFile(srv.log) // without the log, the wait only takes longer
+		return strings.Count(string(log), "cannot make a database snapshot")
+	}
+	before := failures()
+	stream, err := pb.NewMaintenanceClient(conn).Snapshot(t.Context(), &pb.SnapshotRequest{})
+	for began := time.Now(); failures() == before && time.Since(began) < waitTimeout; {
+		time.Sleep(20 * time.Millisecond)
+	}
+	for err == nil {
+		_, err = stream.Recv()
+	}
+	return err
+}
+
+// TestFullDiskSnapshot saves and restores snapshots on a full disk. Only a slow client needs that disk.
+// Each attempt must fail with a clear error and leave no files.
 // The server must keep serving. With free space, saving and restoring must succeed, even if the data directory is a mount point.
 func TestFullDiskSnapshot(t *testing.T) {
 	if !ownMounts(t) {
@@ -83,9 +110,9 @@ func TestFullDiskSnapshot(t *testing.T) {
 		}
 	}
 	saved := filepath.Join(t.TempDir(), "saved")
-	for _, room := range []int64{0, 1 << 20, 5 << 20} {
+	for _, room := range []int64{0, 1 << 20} {
 		fillBut(t, ballast, room)
-		err := saveSnapshot(t.Context(), client, saved)
+		err := stalledSnapshot(t, srv)
 		if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "no space left on device") {
 			t.Errorf("snapshot with %d bytes free: %v, want ResourceExhausted for lack of space", room, err)
 		}

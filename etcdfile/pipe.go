@@ -1,0 +1,179 @@
+package etcdfile
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// A pipe sends a database while it is written.
+//
+//	P1  The first pages say where the file ends. So a rehearsal with blank rows lays the file out first.
+//	P2  The stream ends with a hash only if the Writer has finished, and the file ends as rehearsed.
+//	P3  A slow reader delays the Writer only by a limited time, because the Writer's source may block other work. The rest then goes
+//	    into a file. The reader gets it after Finish.
+const (
+	pipeBatch   = 256 << 10
+	pipeBatches = 8
+	// In all, a Writer waits for minPatience, and for "patience" times as long as it has worked.
+	minPatience = time.Second
+	patience    = 3
+)
+
+// Plan announces the content of a database.
+type Plan struct {
+	// Rows yields for each row the length of its KeyValue, and whether it is a tombstone.
+	Rows iter.Seq2[int, bool]
+	Meta *Meta
+}
+
+// Pipe returns a Writer, and a Stream of what it writes, for two different goroutines. The Writer must get the rows and the Meta of the
+// plan. The caller must close both. The Stream has no Check and no Unlink.
+//
+// Pipe creates a file at path for a slow reader, and removes its name at once.
+func Pipe(plan Plan, path string) (*Writer, *Stream, error) {
+	head, size, err := plan.rehearse()
+	if err != nil {
+		return nil, nil, err
+	}
+	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return nil, nil, fmt.Errorf("etcdfile: create: %w", err)
+	}
+	if err := os.Remove(path); err != nil {
+		return nil, nil, errors.Join(err, file.Close())
+	}
+	p := &pipe{
+		head: head, unread: head, rest: fileSink{file: file}, began: time.Now(), err: io.ErrUnexpectedEOF,
+		full: make(chan []byte, pipeBatches), empty: make(chan []byte, pipeBatches),
+	}
+	return newWriter(path, p), &Stream{source: p, size: size, left: size, hash: sha256.New()}, nil
+}
+
+// rehearse returns the meta pages and the size of the file.
+func (plan Plan) rehearse() (head []byte, size int64, err error) {
+	w := newWriter("", nil)
+	var blank []byte
+	for size, tombstone := range plan.Rows {
+		blank = slices.Grow(blank[:0], size)[:size]
+		w.key = Row{Tombstone: tombstone}.appendKey(w.key[:0])
+		w.keys.put(w.key, blank, 0)
+		w.pages.buffer = w.pages.buffer[:0]
+	}
+	head, err = w.finishPages(plan.Meta)
+	return head, int64(w.pages.next) * pageSize, err
+}
+
+// pipe is the sink of a Writer, and the source of a Stream.
+type pipe struct {
+	head        []byte
+	full, empty chan []byte // batches. The Writer closes "full" when it is done
+	left        atomic.Bool // the reader has left
+
+	// The reader may use these two once "full" is closed.
+	rest fileSink
+	err  error // nil after Finish
+
+	// These are the Writer's.
+	began    time.Time
+	waited   time.Duration
+	spilling bool
+
+	// These are the reader's.
+	batch, unread []byte
+}
+
+func (p *pipe) batchBytes() int {
+	if p.spilling {
+		return p.rest.batchBytes()
+	}
+	return pipeBatch
+}
+
+func (p *pipe) write(batch []byte) ([]byte, error) {
+	p.spilling = p.spilling || !p.offer(batch)
+	switch {
+	case p.left.Load():
+		return nil, io.ErrClosedPipe
+	case p.spilling:
+		return p.rest.write(batch)
+	}
+	select {
+	case next := <-p.empty:
+		return next, nil
+	default:
+		return nil, nil
+	}
+}
+
+// offer reports whether the reader has taken a batch in time (P3).
+func (p *pipe) offer(batch []byte) bool {
+	now := time.Now()
+	defer func() { p.waited += time.Since(now) }()
+	worked := now.Sub(p.began) - p.waited
+	select {
+	case p.full <- batch:
+		return true
+	case <-time.After(minPatience + patience*worked - p.waited):
+		return false
+	}
+}
+
+func (p *pipe) seal(head []byte) error {
+	if !bytes.Equal(head, p.head) {
+		return fmt.Errorf("%w: the rows differ from the plan", ErrRow)
+	}
+	if err := p.rest.writing.Wait(); err != nil {
+		return err
+	}
+	if _, err := p.rest.file.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	p.err = nil
+	close(p.full)
+	return nil
+}
+
+func (p *pipe) abort() error {
+	_ = p.rest.writing.Wait() // the content no longer matters
+	close(p.full)
+	return nil
+}
+
+// Read implements io.Reader. It returns io.EOF only after Finish.
+func (p *pipe) Read(b []byte) (int, error) {
+	for len(p.unread) == 0 {
+		select {
+		case p.empty <- p.batch[:0]:
+		default:
+		}
+		var more bool
+		p.batch, more = <-p.full
+		switch p.unread = p.batch; {
+		case more:
+		case p.err != nil:
+			return 0, p.err
+		default:
+			return p.rest.file.Read(b)
+		}
+	}
+	n := copy(b, p.unread)
+	p.unread = p.unread[n:]
+	return n, nil
+}
+
+// Close makes the Writer fail, waits until it is done, and frees the file.
+func (p *pipe) Close() error {
+	p.left.Store(true)
+	for range p.full {
+	}
+	shrink(p.rest.file)
+	return p.rest.file.Close()
+}

@@ -1,0 +1,62 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// dumper is a Store that tells what a snapshot will have. See sqllog.Store.Dump.
+type dumper interface {
+	Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error)
+}
+
+// errReplaced means that the log was replaced after a snapshot's first bytes were sent.
+var errReplaced = errors.New("the log was replaced while the snapshot was sent: try again")
+
+// Send is like Open, but passes the stream to start before the snapshot is made. Another goroutine must read and close that stream.
+// Send returns when the snapshot is made, however slow the reader is. If Send fails after start, so does the stream.
+func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
+	store, ok := m.o.Store.(dumper)
+	if !ok {
+		stream, err := m.Open(ctx)
+		if err == nil {
+			start(stream)
+		}
+		return err
+	}
+	return m.inTurn(ctx, func(path string) (size int64, err error) {
+		var w *etcdfile.Writer
+		var meta *etcdfile.Meta
+		defer func() {
+			if w != nil {
+				_ = w.Close() // Finish reports the errors that matter
+			}
+		}()
+		_, err = store.Dump(ctx, func(d *mvcc.Dump) (_ func(*mvcc.Row) error, err error) {
+			if w != nil {
+				return nil, errReplaced
+			}
+			if meta, err = m.meta(d.Index()); err != nil {
+				return nil, err
+			}
+			var stream *etcdfile.Stream
+			if w, stream, err = etcdfile.Pipe(etcdfile.Plan{Rows: d.Sizes(), Meta: meta}, path); err != nil {
+				return nil, err
+			}
+			size = stream.Size()
+			start(stream)
+			return func(r *mvcc.Row) error { return w.Add(fileRow(r)) }, nil
+		})
+		if err != nil {
+			return 0, err
+		}
+		return size, w.Finish(meta)
+	})
+}
+
+func fileRow(r *mvcc.Row) etcdfile.Row {
+	return etcdfile.Row{Revision: etcdfile.Revision{Main: r.Main, Sub: int64(r.Sub)}, Tombstone: r.Tombstone, KeyValue: r.KeyValue}
+}
