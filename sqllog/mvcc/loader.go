@@ -55,10 +55,18 @@ func (l *Loader) load(e *drivers.Entry) error {
 // Builder.TakeSuperseded does, and also returns the number of keys that are left, live or not. It walks all keys.
 //
 // The function must be called once. It may run beside Load, and must return before the next call of Digest or Finish.
-func (l *Loader) Digest() func() (freed []Freed, keys int) {
+func (l *Loader) Digest() func() (freed []Freed, keys int) { return l.digest(l.b.ix.Compact) }
+
+// Forget is like a whole Digest, but also drops the history that is not compacted. The index can then be read only at its last revision.
+func (l *Loader) Forget() (keys int) {
+	_, keys = l.digest(l.b.ix.Rev)()
+	return keys
+}
+
+func (l *Loader) digest(compact int64) func() (freed []Freed, keys int) {
 	changes, garbage := l.pending, l.b.TakeGarbage()
 	l.pending = pile{}
-	l.merged.ix.Compact = l.b.ix.Compact
+	l.merged.ix.Compact = compact
 	return func() ([]Freed, int) {
 		l.merge(&changes)
 		freed, keys := append(l.merged.TakeSuperseded(0), garbage...), 0
@@ -74,9 +82,9 @@ func (l *Loader) Finish(end drivers.End) *Index {
 	l.merge(&l.pending)
 	l.b.ix.keys = l.merged.ix.keys
 	if l.leased {
-		for key, rec := range l.b.ix.keys.live(Everything) {
+		for key, rec := range l.b.ix.keys.items(Everything) {
 			if rec.Lease != 0 {
-				l.b.attach(rec.Lease, key)
+				l.b.attach(rec.Lease, key.String())
 			}
 		}
 	}

@@ -136,26 +136,22 @@ const pruneEvery = 1 << 18
 
 // Index returns the store's state at the View's moment. To bound its memory, the index lacks the history: read it only at Index.Rev.
 func (v *View) Index(ctx context.Context) (*mvcc.Index, error) {
-	b := mvcc.NewIndex().Edit(false)
-	loaded := 0
+	loader := mvcc.NewLoader()
+	loaded, keys := 0, 0
 	err := v.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
-		if err := b.Load(entries); err != nil {
+		if err := loader.Load(entries); err != nil {
 			return err
 		}
-		if loaded += len(entries); loaded >= max(pruneEvery, b.Keys()) {
+		if loaded += len(entries); loaded >= max(pruneEvery, keys) {
 			loaded = 0
-			ix := b.Index(drivers.End{Position: entries[len(entries)-1].Position})
-			keys, _ := ix.Prunable("", ix.Rev, -1)
-			b.Prune(keys, ix.Rev)
-			b.TakeGarbage()
+			keys = loader.Forget()
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	b.Settle()
-	ix := b.Index(endAt(v.last))
+	ix := loader.Finish(endAt(v.last))
 	if ix.Rev != v.At.Revision {
 		return nil, fmt.Errorf("the backup's entries lead to revision %d, but its names say %d", ix.Rev, v.At.Revision)
 	}

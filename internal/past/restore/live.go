@@ -102,7 +102,7 @@ func (c *copier) write(ctx context.Context, log drivers.Log) (drivers.End, error
 
 // readBack loads the new log as a server would. It computes the batch IDs again, which proves that every byte is as it was written.
 func (c *copier) readBack(ctx context.Context, log drivers.Log, written drivers.End) (*mvcc.Index, error) {
-	b, again, next := mvcc.NewIndex().Edit(false), &writer{}, int64(1)
+	loader, again, next := mvcc.NewLoader(), &writer{}, int64(1)
 	err := scan(ctx, log, true, func(entries []drivers.Entry) error {
 		for _, e := range entries {
 			if e.Position != next {
@@ -114,7 +114,7 @@ func (c *copier) readBack(ctx context.Context, log drivers.Log, written drivers.
 			}
 		}
 		c.progress(stepReadBack, next)
-		return b.Load(entries)
+		return loader.Load(entries)
 	})
 	if err = errors.Join(err, again.flush()); err != nil {
 		return nil, err
@@ -126,8 +126,7 @@ func (c *copier) readBack(ctx context.Context, log drivers.Log, written drivers.
 	if again.end != written || stored.End != written {
 		return nil, c.differs("its entries differ from those that were written")
 	}
-	b.Settle()
-	return b.Index(written), nil
+	return loader.Finish(written), nil
 }
 
 // compare compares the index of the new log with that of the state.

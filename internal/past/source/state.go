@@ -74,12 +74,11 @@ func (s *State) loadIndex(ctx context.Context) (*mvcc.Index, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := mvcc.NewIndex().Edit(false)
-	if err := log.Scan(ctx, drivers.ScanOptions{}, b.Load); err != nil {
+	loader := mvcc.NewLoader()
+	if err := log.Scan(ctx, drivers.ScanOptions{}, loader.Load); err != nil {
 		return nil, err
 	}
-	b.Settle()
-	return b.Index(drivers.End{}), nil
+	return loader.Finish(drivers.End{}), nil
 }
 
 // Live calls fn for each key that exists at the moment, in the order of the revisions.
