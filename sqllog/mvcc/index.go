@@ -205,24 +205,36 @@ func (ix *Index) Scan(r Range, rev int64) iter.Seq2[string, *Version] {
 	}
 }
 
-// Count returns the number of live keys in r at rev. It costs two tree lookups at the current revision, and a scan otherwise.
+// Count returns the number of live keys in r at rev. It costs two tree lookups, and one more for each key that was created or deleted
+// since. Each page of a list counts the rest of the list, so a scan would take quadratic time.
 func (ix *Index) Count(r Range, rev int64) int64 {
-	if rev >= ix.Rev && !r.single() {
-		switch {
-		case r.End == "":
-			return int64(ix.keys.total() - ix.keys.rank(r.Start))
-		case r.End <= r.Start:
-			return 0
-		}
-		return int64(ix.keys.rank(r.End) - ix.keys.rank(r.Start))
+	if ix.keys.root == nil || !r.beforeEnd(r.Start) {
+		return 0
 	}
-	var n int64
-	for _, rec := range ix.keys.items(r) {
-		if v := rec.at(rev); v != nil && !v.Tombstone() {
-			n++
-		}
+	return int64(countAt(ix.keys.root, r, rev))
+}
+
+func countAt(n *node[record], r Range, rev int64) (count int) {
+	if r == Everything && n.steady <= rev {
+		return n.total
 	}
-	return n
+	if n.leaf() {
+		from, to := n.keys.within(r)
+		for _, rec := range n.vals[from:to] {
+			if v := rec.at(rev); v != nil && !v.Tombstone() {
+				count++
+			}
+		}
+		return count
+	}
+	first, last := n.span(r)
+	if first == last {
+		return countAt(n.kids[first], r, rev)
+	}
+	for _, kid := range n.kids[first+1 : last] {
+		count += countAt(kid, Everything, rev)
+	}
+	return count + countAt(n.kids[first], Range{Start: r.Start}, rev) + countAt(n.kids[last], Range{End: r.End}, rev)
 }
 
 // Puts yields every version in the index that has a value, with its key. The versions of a key come newest first.

@@ -30,9 +30,11 @@ type node[V weighted] struct {
 	owner *owner
 	total int   // the sum of the weights in this subtree
 	bytes int64 // the sum of liveBytes in this subtree
-	keys  keyList
-	vals  []V        // leaves only, parallel to keys
-	kids  []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
+	// steady is a revision after which no key of this subtree was created or deleted. It is 0 in all trees but the tree of keys.
+	steady int64
+	keys   keyList
+	vals   []V        // leaves only, parallel to keys
+	kids   []*node[V] // inner nodes only; every key in kids[i-1] < keys[i] <= every key in kids[i]
 }
 
 func (n *node[V]) leaf() bool { return n.kids == nil }
@@ -145,7 +147,7 @@ func (n *node[V]) mutable(o *owner) *node[V] {
 	if n.owner == o {
 		return n
 	}
-	return &node[V]{owner: o, total: n.total, bytes: n.bytes, keys: n.keys, vals: slices.Clone(n.vals), kids: slices.Clone(n.kids)}
+	return &node[V]{owner: o, total: n.total, bytes: n.bytes, steady: n.steady, keys: n.keys, vals: slices.Clone(n.vals), kids: slices.Clone(n.kids)}
 }
 
 // insert is like slices.Insert, but does not double the capacity. Most nodes stay as they are for a long time.
@@ -205,13 +207,19 @@ func (n *node[V]) update(o *owner, key string, change func(old V) V) (right *nod
 			i--
 		}
 		n.kids[i] = n.kids[i].mutable(o)
-		if right, delta = n.kids[i].update(o, key, change); right != nil {
+		right, delta = n.kids[i].update(o, key, change)
+		n.steady = max(n.steady, n.kids[i].steady)
+		if right != nil {
+			n.steady = max(n.steady, right.steady)
 			i++
 			n.keys = n.keys.replace(i, i, right.keys.at(0))
 			n.kids = insert(n.kids, i, right)
 		}
 	}
 	n.add(delta)
+	if n.leaf() && delta.keys != 0 {
+		n.steady = max(n.steady, revisionOf(n.vals[i]))
+	}
 	if n.keys.len() <= maxItems {
 		return nil, delta
 	}
@@ -241,9 +249,11 @@ func (n *node[V]) sum() {
 	n.total, n.bytes = 0, 0
 	for i, v := range n.vals {
 		n.add(useOf(n.keys.at(i).len(), v))
+		n.steady = max(n.steady, revisionOf(v))
 	}
 	for _, k := range n.kids {
 		n.add(k.use())
+		n.steady = max(n.steady, k.steady)
 	}
 }
 
@@ -301,6 +311,7 @@ func (n *node[V]) rebalance(o *owner, i int) {
 	left.vals = append(left.vals, right.vals...)
 	left.kids = append(left.kids, right.kids...)
 	left.add(right.use())
+	left.steady = max(left.steady, right.steady)
 	n.kids[i] = left
 	n.keys, n.kids = n.keys.replace(i+1, i+2), slices.Delete(n.kids, i+1, i+2)
 }

@@ -15,6 +15,14 @@ func liveBytes[V weighted](keyBytes int, v V) int64 {
 	return 0
 }
 
+// revisionOf returns the revision of a key's newest version, and 0 for the items of other trees.
+func revisionOf[V weighted](v V) int64 {
+	if r, ok := any(v).(record); ok {
+		return r.Main
+	}
+	return 0
+}
+
 func useOf[V weighted](keyBytes int, v V) use { return use{int64(v.weight()), liveBytes(keyBytes, v)} }
 
 func (n *node[V]) use() use { return use{int64(n.total), n.bytes} }
