@@ -66,6 +66,13 @@ func Objects() []Load {
 		{Name: "watch-old", Timeout: 10 * minute, run: watchOld, Measures: []Measure{
 			{"watch-old.rate", "200 watches of single keys that start 60,000 revisions back: watches that catch up", PerSecond},
 		}},
+		{Name: "watch-open", Timeout: 2 * minute, run: openWatches, Measures: []Measure{
+			{"watch-open.rate", "opening 30,000 watches of single keys, 100 clients", PerSecond},
+		}},
+		{Name: "lease-renew", Timeout: 2 * minute, run: renewLeases, Measures: []Measure{
+			{"lease-renew.rate", "renewing 10,000 leases, 100 clients", PerSecond},
+			{"lease-renew.p99", "", Seconds},
+		}},
 		byName("create-1"),
 		{Name: "create-leader", Timeout: minute, run: inCluster(create("create-leader", 100, atLeader)), Measures: []Measure{
 			{"create-leader.rate", "create, 100 clients of the leader of three members", PerSecond},

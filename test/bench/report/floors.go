@@ -80,14 +80,16 @@ func diskFloors() []Floor {
 
 func objectFloors() []Floor {
 	floors := []Floor{
-		{Measure: "list-namespace.rate", Factor: 1.2},
-		{Measure: "list-all.rate", Factor: 1.2},
-		{Measure: "get-8k.rate", Factor: 1.5},
+		{Measure: "list-namespace.rate", Factor: 1.6},
+		{Measure: "list-all.rate", Factor: 1.6},
+		{Measure: "get-8k.rate", Factor: 1.6},
 		{Measure: "update-8k.rate", Factor: 1.5},
 		{Measure: "create-8k.rate", Factor: 1.5},
-		{Measure: "put-500k.rate", Factor: 1.2},
+		{Measure: "put-500k.rate", Factor: 1.4},
 		{Measure: "get-500k.rate", Factor: 1.2},
 		{Measure: "watch-old.rate", Factor: 2},
+		{Measure: "watch-open.rate", Factor: 1.2},
+		{Measure: "lease-renew.rate", Factor: 1.4},
 		{Measure: "create-1.rate", Factor: 1.3},
 		{Measure: "create-leader.rate", Factor: 1.5},
 	}
@@ -152,7 +154,7 @@ func largeFloors() []Floor {
 		Floor{Measure: "large.defrag", Of: server.Keelson, Factor: 0.1},
 		Floor{Measure: "large.snapshot", Of: server.Keelson, Factor: 0.1},
 		Floor{Measure: "large.defrag-takes", Of: server.Keelson, Factor: 54},
-		Floor{Measure: "large.snapshot-takes", Of: server.Keelson, Factor: 25},
+		Floor{Measure: "large.snapshot-takes", Of: server.Keelson, Against: server.Etcd, Factor: 1.18},
 	)
 }
 

@@ -172,7 +172,7 @@ func Tables(bin, self string) []Table {
 				Servers: []string{server.Etcd, server.Keelson},
 				Measures: []string{
 					"list-namespace.rate", "list-all.rate", "get-8k.rate", "update-8k.rate", "create-8k.rate",
-					"put-500k.rate", "get-500k.rate", "watch-old.rate",
+					"put-500k.rate", "get-500k.rate", "watch-old.rate", "watch-open.rate", "lease-renew.rate",
 				},
 			},
 		},
