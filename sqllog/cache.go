@@ -2,6 +2,7 @@ package sqllog
 
 import (
 	"container/heap"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -141,6 +142,18 @@ func (c *cacheShare) suits(values [][]byte) bool {
 		}
 	}
 	return true
+}
+
+// admitOneIn is how many reads a full cache lets pass for each one that it takes. Caching a value that nobody reads again costs a copy
+// and an eviction. A value that is read often soon gets its turn.
+const admitOneIn = 8
+
+// admits reports whether a read that begins with this position should fill the cache.
+func (c *cacheShare) admits(position int64) bool {
+	s, _ := c.shard(position)
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.used <= s.limit-s.limit/8 || rand.N(admitOneIn) == 0
 }
 
 func (c *cacheShare) drop(position int64) {

@@ -30,7 +30,7 @@ func (s *Store) RangeInto(ctx context.Context, r *pb.RangeRequest, layOut func(*
 // only for reads that the cache would hardly help. If it returns false, the caller must fetch the values.
 func (s *Store) fillDirectly(ctx context.Context, positions []int64, slots [][]byte) bool {
 	log, ok := s.log.(drivers.Filler)
-	if !ok || s.cache.suits(slots) {
+	if !ok || s.cache.suits(slots) && s.cache.admits(positions[0]) {
 		return false
 	}
 	var missing []int64

@@ -79,3 +79,24 @@ func TestRangeInto(t *testing.T) {
 		t.Error("the log was not asked")
 	}
 }
+
+// A full cache lets most reads pass, but takes a value that is read again and again.
+func TestFullCacheAdmitsSome(t *testing.T) {
+	const size, reads = 64 << 10, 1000
+	c := NewCache(size).share()
+	admitted := func() (n int) {
+		for range reads {
+			if c.admits(1) {
+				n++
+			}
+		}
+		return n
+	}
+	empty := admitted()
+	for position := range int64(size / entryOverhead) {
+		c.put(position, []byte("v"))
+	}
+	if full := admitted(); empty != reads || full == 0 || full > reads/2 {
+		t.Errorf("of %d reads, an empty cache admits %d, and a full one %d", reads, empty, full)
+	}
+}
