@@ -158,6 +158,7 @@ var allowed = map[string]string{
 		server/config sqllog/mvcc sqllog/verify`,
 	"internal/cli/display": "internal/past/source internal/usage/quota internal/usage/quota/quotapb",
 	"internal/cli/local":   "",
+	"internal/cli/mangen":  "internal/cli internal/cli/command",
 	"internal/cli/flaggroup": `internal/cli/local
 		internal/usage/top internal/node/cluster/selfmanage/sizepb backup etcdfile internal/cli/command internal/cli/display internal/node/host/admin/adminpb
 		internal/past/history internal/past/restore internal/past/source internal/service/etcdclient server
