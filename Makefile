@@ -210,7 +210,7 @@ compile-chart: tools ## Compile the tests of the Helm chart ahead of test-chart.
 	$(GO) test -c -vet=off -tags chart -o $(BIN)/chart.test ./test/chart
 
 .PHONY: compile-release
-compile-release: tools ## Build the image's programs ahead of test-release.
+compile-release: tools nfpm ## Build nfpm and the image's programs ahead of test-release.
 	GO=$(GO) deploy/tools/image --root
 
 # These tests go through many faults or many bytes, one after another. The race detector makes them ten times slower, and has little
@@ -522,16 +522,26 @@ kube-idle: build peers $(BIN)/kube-apiserver ## Measure the resident and anonymo
 	cd test/kube && $(GO) run ./cmd/kube-idle etcd keelson
 
 .PHONY: release
-release: tools ## Build static binaries, the image and the chart into .build/release. See docs/install.md for ARCHES and REPOSITORY.
+release: tools nfpm ## Build static binaries, packages, the image and the chart into .build/release. See docs/set-up/install.md for ARCHES and REPOSITORY.
 	GO=$(GO) deploy/tools/release $(ARCHES)
+
+.PHONY: nfpm
+nfpm: $(BIN)/nfpm ## Build the pinned nfpm, which writes the .deb and the .rpm.
+
+$(BIN)/nfpm: deploy/tools/nfpm/go.mod
+	cd deploy/tools/nfpm && $(GO) build -o $@ github.com/goreleaser/nfpm/v2/cmd/nfpm
 
 .PHONY: image
 image: tools ## Build the image that replaces etcd's, with docker, podman or buildah. IMAGE is its name, ARCH its architecture.
 	GO=$(GO) IMAGE="$(IMAGE)" deploy/tools/image $(ARCH)
 
 .PHONY: test-release
-test-release: tools image-readers ## Build the image's archive, read it with containerd and umoci, and run the server in it. Needs root, for chroot.
-	$(GO) test $(TEST_FLAGS) -v -tags image -run '^TestImage' ./test/deploy
+test-release: build nfpm image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.
+	$(GO) test $(TEST_FLAGS) -v -tags image -run '^Test(Image|Package)' ./test/deploy
+
+.PHONY: package-readers
+package-readers: ## Install rpm and mandoc for test-release, if they are missing.
+	@for program in rpm mandoc; do command -v $$program >/dev/null || .ci/packages $$program || exit; done
 
 .PHONY: image-readers
 image-readers: $(BIN)/containerd $(BIN)/ctr $(BIN)/umoci ## Get containerd and umoci from the distribution's packages, for test-release.
@@ -544,7 +554,7 @@ $(BIN)/umoci: test/tools/unpack
 CROSS ?= $(firstword $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES)))
 
 .PHONY: test-release-cross
-test-release-cross: tools ## Check that the release and its archive build for one other architecture. CROSS names it.
+test-release-cross: tools nfpm ## Check that the release and its archive build for one other architecture. CROSS names it.
 	GO=$(GO) deploy/tools/release $(CROSS)
 
 # The default has 32 bits, and so differs most from the processors of the other suites.

@@ -6,5 +6,6 @@
 //   - A release must have all its files, and must be reproducible.
 //
 // With the build tag "image" (make test-release), the tests also read the image's archive with containerd and umoci, and run its programs.
+// They install, upgrade and remove the .deb and the .rpm in a throwaway root.
 // Tests that need kubeadm are in test/kube/deploy.
 package deploy

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -15,6 +16,15 @@ const (
 	fakeChart      = "keelson-1.2.3-rc.1.tgz"
 )
 
+// packageArches has the names that dpkg and rpm give each architecture.
+var packageArches = map[string]struct{ deb, rpm string }{
+	"amd64": {"amd64", "x86_64"}, "arm64": {"arm64", "aarch64"}, "armv7": {"armhf", "armv7hl"}, "riscv64": {"riscv64", "riscv64"},
+}
+
+func fakePackages(arch string) (deb, rpm string) {
+	return "keelson_1.2.3-rc.1_" + packageArches[arch].deb + ".deb", "keelson-1.2.3-rc.1." + packageArches[arch].rpm + ".rpm"
+}
+
 // fakeGo stands for the go command. A program that it builds is a line with its name and architecture.
 const fakeGo = `#!/bin/bash
 case $1 in
@@ -22,8 +32,12 @@ build)
 	while [ "$1" != -o ]; do shift; done
 	mkdir -p "${2%/*}" && echo "${2##*/} $GOARCH" >"$2" && chmod +x "$2" ;;
 version) for f in "${@:3}"; do printf '%s: go\n\tmod\tm\t` + fakeVersion + `\n\tdep\t%s\n' "$f" "$(cat "$f")"; done ;;
+run) mkdir -p "$5" && for f in 1 bash zsh fish; do echo text >"$5/keelson.$f"; done ;;
 esac
 `
+
+// fakeNFPM stands for nfpm, unless the variable NFPM names the real one. Its package is the program alone.
+const fakeNFPM = "#!/bin/sh\ncp bin/keelson \"$5\"\n"
 
 // shell runs a script in dir, and returns its output.
 func shell(t *testing.T, dir, script string) string {
@@ -42,8 +56,8 @@ func fakeClone(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	release := "#!/bin/sh\nexport GO=$PWD/go CC_amd64=true CC_arm64=true CC_armv7=true CC_riscv64=true CA_CERTIFICATES=$PWD/README.md\n" +
-		"exec deploy/tools/release \"$@\"\n"
-	for name, text := range map[string]string{"go": fakeGo, "release": release, "README.md": "text\n", ".gitignore": ".build\n"} {
+		"NFPM=${NFPM:-$PWD/nfpm} exec deploy/tools/release \"$@\"\n"
+	for name, text := range map[string]string{"go": fakeGo, "nfpm": fakeNFPM, "release": release, "README.md": "text\n", ".gitignore": ".build\n"} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -74,13 +88,16 @@ func contains(t *testing.T, got string, wants ...string) {
 func TestReleaseFiles(t *testing.T) {
 	clone := fakeClone(t)
 	out := fakeRelease(t, clone)
-	want := fakeChart + ": OK\n" + fakeImage + ": OK\n"
+	files := []string{fakeChart, fakeImage}
 	for _, arch := range []string{"amd64", "arm64", "armv7", "riscv64"} {
 		name := "keelson-" + fakeVersion + "-linux-" + arch
-		want += name + ".modules.txt: OK\n" + name + ".tar.gz: OK\n"
+		deb, rpm := fakePackages(arch)
+		files = append(files, name+".modules.txt", name+".tar.gz", deb, rpm)
 		built := strings.TrimSuffix(arch, "v7") + "\n"
 		contains(t, shell(t, out, "cat "+name+".modules.txt"), "keelson "+built, "keelson-kube "+built, "etcdctl "+built, "etcdutl "+built)
 	}
+	slices.Sort(files)
+	want := strings.Join(files, ": OK\n") + ": OK\n"
 	if got := shell(t, out, "LC_ALL=C sha256sum -c SHA256SUMS"); got != want {
 		t.Errorf("the checksums cover\n%swant\n%s", got, want)
 	}

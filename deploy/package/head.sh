@@ -1,0 +1,12 @@
+#!/bin/sh
+# Each script of the packages begins with these lines. dpkg passes a word as $1, and rpm the number of versions that will be installed.
+set -e
+
+settings=/etc/keelson/keelson.env
+own_unit=/etc/systemd/system/keelson.service
+
+systemd_runs() { [ -d /run/systemd/system ]; }
+
+# installed_by_hand reports whether keelson.service runs a program that is not the package's. The scripts leave such a service alone.
+installed_by_hand() { [ -f $own_unit ] && ! grep -qE '^ExecStart=/usr/bin/keelson( |$)' $own_unit; }
+
