@@ -76,11 +76,11 @@ func TestSystemdUnit(t *testing.T) {
 	}
 	// Each path in ReadWritePaths needs the prefix "-", or the unit fails to start when that directory is missing.
 	// This also applies to the examples in the docs.
-	guide, err := os.ReadFile("../../docs/install.md")
+	guide, err := os.ReadFile("../../docs/set-up/systemd.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, text := range map[string]string{"keelson.service": read(t, "systemd/keelson.service"), "keelson.env": variables, "install.md": string(guide)} {
+	for name, text := range map[string]string{"keelson.service": read(t, "systemd/keelson.service"), "keelson.env": variables, "systemd.md": string(guide)} {
 		paths := regexp.MustCompile(`ReadWritePaths=(.?)`).FindAllStringSubmatch(text, -1)
 		if len(paths) == 0 {
 			t.Errorf("%s names no ReadWritePaths", name)
