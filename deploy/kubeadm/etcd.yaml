@@ -1,4 +1,4 @@
-# /etc/kubernetes/manifests/etcd.yaml of a control plane node, as kubeadm 1.37 writes it. Only the image differs (docs/kubernetes.md).
+# /etc/kubernetes/manifests/etcd.yaml of a control plane node, as kubeadm 1.37 writes it from local.yaml and patches/ (docs/set-up/kubeadm.md).
 # node1 and 10.0.0.1 are the node's name and address.
 apiVersion: v1
 kind: Pod
@@ -33,7 +33,11 @@ spec:
     - --snapshot-count=10000
     - --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
     - --watch-progress-notify-interval=5s
-    image: registry.example/keelson/etcd:3.7.4-0
+    - --backup-to=/mnt/backup/keelson/prod
+    - --backup-continuous=5s
+    - --backup-keep-for=30d
+    - --restore-if-empty=true
+    image: localhost/keelson/etcd:3.7.4-0
     imagePullPolicy: IfNotPresent
     livenessProbe:
       failureThreshold: 8
@@ -67,13 +71,16 @@ spec:
       failureThreshold: 24
       httpGet:
         host: 127.0.0.1
-        path: /readyz
+        path: /livez
         port: probe-port
         scheme: HTTP
       initialDelaySeconds: 10
       periodSeconds: 10
       timeoutSeconds: 15
     volumeMounts:
+    - mountPath: /mnt/backup
+      mountPropagation: HostToContainer
+      name: backup
     - mountPath: /var/lib/etcd
       name: etcd-data
     - mountPath: /etc/kubernetes/pki/etcd
@@ -85,6 +92,10 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   volumes:
+  - hostPath:
+      path: /mnt/backup
+      type: DirectoryOrCreate
+    name: backup
   - hostPath:
       path: /etc/kubernetes/pki/etcd
       type: DirectoryOrCreate

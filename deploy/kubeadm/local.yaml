@@ -1,9 +1,19 @@
-# kubeadm with Keelson in the place of the etcd that it runs itself: kubeadm init --config local.yaml
-# kubeadm adds /etcd and the tag to the repository: this is the image registry.example/keelson/etcd:3.7.4-0.
+# A new cluster on Keelson, with a continuous backup: kubeadm init --config local.yaml
+# Prepare the node first (docs/set-up/kubeadm.md). kubeadm adds /etcd and the tag to the repository.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: v1.37.3
 etcd:
   local:
-    imageRepository: registry.example/keelson
+    dataDir: /var/lib/etcd
+    imageRepository: localhost/keelson
     imageTag: 3.7.4-0
+    extraArgs:
+    - {name: backup-to, value: /mnt/backup/keelson/prod}
+    - {name: backup-continuous, value: 5s}
+    - {name: backup-keep-for, value: 30d}
+    - {name: restore-if-empty, value: "true"} # only with one control plane node
+---
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: InitConfiguration
+patches: {directory: /etc/kubernetes/patches}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"k8s.io/apimachinery/pkg/util/version"
 	kubeadmapi "k8s.io/kubernetes/cmd/kubeadm/app/apis/kubeadm"
 	"k8s.io/kubernetes/cmd/kubeadm/app/constants"
 	etcdphase "k8s.io/kubernetes/cmd/kubeadm/app/phases/etcd"
@@ -21,10 +22,11 @@ func load(t *testing.T, name string) *kubeadmapi.InitConfiguration {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// The InitConfiguration is the last document, if the file has one.
+	if !strings.Contains(string(content), "kind: InitConfiguration") {
+		content = append(content, "---\napiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n"...)
+	}
 	const node = `
----
-apiVersion: kubeadm.k8s.io/v1beta4
-kind: InitConfiguration
 localAPIEndpoint: {advertiseAddress: 10.0.0.1}
 nodeRegistration: {name: node1}
 `
@@ -35,11 +37,11 @@ nodeRegistration: {name: node1}
 	return c
 }
 
-// manifest returns the etcd manifest that `kubeadm init` writes.
+// manifest returns the etcd manifest that `kubeadm init` writes with our patches.
 func manifest(t *testing.T, c *kubeadmapi.InitConfiguration) string {
 	t.Helper()
 	dir := t.TempDir()
-	err := etcdphase.CreateLocalEtcdStaticPodManifestFile(dir, "", c.NodeRegistration.Name, &c.ClusterConfiguration, &c.LocalAPIEndpoint, false)
+	err := etcdphase.CreateLocalEtcdStaticPodManifestFile(dir, files+"patches", c.NodeRegistration.Name, &c.ClusterConfiguration, &c.LocalAPIEndpoint, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,22 +52,7 @@ func manifest(t *testing.T, c *kubeadmapi.InitConfiguration) string {
 	return string(content)
 }
 
-// differing returns the lines of a and b that differ.
-func differing(t *testing.T, a, b string) (of, to []string) {
-	t.Helper()
-	as, bs := strings.Split(a, "\n"), strings.Split(b, "\n")
-	if len(as) != len(bs) {
-		t.Fatalf("the manifests have %d and %d lines, want the same number:\n%s\n%s", len(as), len(bs), a, b)
-	}
-	for i := range as {
-		if as[i] != bs[i] {
-			of, to = append(of, as[i]), append(to, bs[i])
-		}
-	}
-	return of, to
-}
-
-// TestManifest checks that our manifest differs from kubeadm's default only in the image.
+// TestManifest checks that kubeadm makes our manifest from local.yaml and the patch.
 func TestManifest(t *testing.T) {
 	content, err := os.ReadFile(filepath.Join(files, "etcd.yaml"))
 	if err != nil {
@@ -79,10 +66,11 @@ func TestManifest(t *testing.T) {
 	if got := manifest(t, c); got != ours {
 		t.Errorf("kubeadm writes with local.yaml:\n%s\nwe ship:\n%s", got, ours)
 	}
-	c.Etcd.Local.ImageRepository, c.Etcd.Local.ImageTag = "", ""
-	of, to := differing(t, manifest(t, c), ours)
-	if len(of) != 1 || of[0] != "    image: registry.k8s.io/etcd:"+constants.DefaultEtcdVersion || to[0] != "    image: registry.example/keelson/etcd:3.7.4-0" {
-		t.Errorf("%q became %q, and only the image should", of, to)
+	if c.Patches == nil || c.Patches.Directory != "/etc/kubernetes/patches" {
+		t.Errorf("local.yaml names the patches %+v, want /etc/kubernetes/patches", c.Patches)
+	}
+	if tag := c.Etcd.Local.ImageTag; version.MustParseSemantic(tag).LessThan(version.MustParseSemantic(constants.DefaultEtcdVersion)) {
+		t.Errorf("kubeadm upgrade would skip the tag %s, because its own etcd is %s", tag, constants.DefaultEtcdVersion)
 	}
 }
 

@@ -1,0 +1,116 @@
+package deploy
+
+import (
+	"path"
+	"regexp"
+	"strings"
+	"testing"
+
+	"sigs.k8s.io/yaml"
+
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// setUpPage returns a page of docs/set-up, without the indentation that its numbered lists add to code blocks.
+func setUpPage(t *testing.T, name string) string {
+	t.Helper()
+	inList := regexp.MustCompile("(?ms)^   ```.*?^   ```")
+	return inList.ReplaceAllStringFunc(read(t, "../docs/set-up/"+name+".md"), func(block string) string {
+		return strings.ReplaceAll(block, "\n   ", "\n")
+	})
+}
+
+// withoutComments returns a file of deploy/ without its comment lines.
+func withoutComments(t *testing.T, name string) string {
+	t.Helper()
+	return regexp.MustCompile(`(?m)^#.*\n`).ReplaceAllString(read(t, name), "")
+}
+
+func decodeFile(t *testing.T, name string, into any) {
+	t.Helper()
+	if err := yaml.Unmarshal([]byte(read(t, name)), into); err != nil {
+		t.Fatalf("%s: %v", name, err)
+	}
+}
+
+// checkRestoreSource checks that the page restores the backup that the server writes.
+func checkRestoreSource(t *testing.T, page, backup string) {
+	t.Helper()
+	if want := "keelson restore --from " + backup + " "; !strings.Contains(setUpPage(t, page), want) {
+		t.Errorf("%s.md lacks %q", page, want)
+	}
+}
+
+// TestDistributionPages checks that the recipes show the files of deploy/ as they are.
+func TestDistributionPages(t *testing.T) {
+	for _, name := range []string{
+		"kubeadm/patches/etcd-keelson.yaml", "k3s/config.yaml", "k3s/single-server.yaml", "k3s/keelson.env", "k0s/k0s.yaml", "talos/keelson.yaml",
+	} {
+		page, _, _ := strings.Cut(name, "/")
+		if want := withoutComments(t, name); !strings.Contains(setUpPage(t, page), want) {
+			t.Errorf("%s.md does not show deploy/%s:\n%s", page, name, want)
+		}
+	}
+	section := regexp.MustCompile(`(?m)^etcd:\n(  .*\n)+`)
+	got, want := section.FindString(setUpPage(t, "kubeadm")), section.FindString(read(t, "kubeadm/local.yaml"))
+	if got == "" || got != want {
+		t.Errorf("kubeadm.md shows\n%s\nlocal.yaml has\n%s", got, want)
+	}
+}
+
+// TestDistributionKubeadm checks that the static pod's backup outlives the container.
+func TestDistributionKubeadm(t *testing.T) {
+	var pod struct {
+		Spec struct {
+			Containers []struct{ Command []string }
+		}
+	}
+	decodeFile(t, "kubeadm/etcd.yaml", &pod)
+	opts := load(t, config.Input{Args: pod.Spec.Containers[0].Command[1:]})
+	// The backup lies two levels below the mount. Without the disk its parent is then missing, and the server reports that.
+	disk := path.Dir(path.Dir(opts.BackupDir))
+	for _, want := range []string{"mountPath: " + disk + "\n", "hostPath:\n      path: " + disk + "\n"} {
+		if !strings.Contains(read(t, "kubeadm/etcd.yaml"), want) {
+			t.Errorf("the backup is in %q, but etcd.yaml lacks %q", opts.BackupDir, want)
+		}
+	}
+	checkRestoreSource(t, "kubeadm", opts.BackupDir)
+}
+
+// TestDistributionService checks that the service for k3s and k0s demands certificates, and may write its backup.
+func TestDistributionService(t *testing.T) {
+	opts := load(t, config.Input{Environ: strings.Fields("ETCD_NAME=node1 " + withoutComments(t, "k3s/keelson.env"))})
+	url := opts.ListenClientURLs.String()
+	if strings.Contains(url, "http://") || !opts.ClientTLS.ClientCertAuth {
+		t.Errorf("%s lets in clients without a certificate", url)
+	}
+	for _, name := range []string{"k3s/config.yaml", "k0s/k0s.yaml"} {
+		for _, want := range []string{`"` + url + `"`, ": " + opts.ClientTLS.TrustedCAFile + "\n"} {
+			if !strings.Contains(withoutComments(t, name), want) {
+				t.Errorf("%s lacks %q", name, want)
+			}
+		}
+		checkRestoreSource(t, path.Dir(name), opts.BackupDir)
+	}
+	if disk := path.Dir(path.Dir(opts.BackupDir)); !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+disk+"\n") {
+		t.Errorf("the unit may not write to %s", disk)
+	}
+}
+
+// TestDistributionTalos checks that the server accepts the flags of the patch.
+func TestDistributionTalos(t *testing.T) {
+	var patch struct {
+		Cluster struct {
+			Etcd struct{ ExtraArgs map[string]string }
+		}
+	}
+	decodeFile(t, "talos/keelson.yaml", &patch)
+	args := []string{"--name=node1"}
+	for name, value := range patch.Cluster.Etcd.ExtraArgs {
+		args = append(args, "--"+name+"="+value)
+	}
+	if opts := load(t, config.Input{Args: args}); opts.BackupContinuous == 0 {
+		t.Errorf("%q turns on no continuous backup", args)
+	}
+	checkRestoreSource(t, "talos", patch.Cluster.Etcd.ExtraArgs["backup-to"])
+}
