@@ -106,10 +106,11 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 	PATH=$(BIN):$$PATH protoc -I internal/node/equals/equalspb --go_out=internal/node/equals/equalspb --go_opt=paths=source_relative equals.proto
 
 .PHONY: docs
-docs: tools ## Regenerate the pages of flags, commands and conditions.
+docs: tools ## Regenerate the pages of flags, commands, conditions and metrics.
 	$(GO) test -count=1 -run '^TestFlagsPage$$' ./server/config -write
 	$(GO) test -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
 	$(GO) test -count=1 -run '^TestManualHasEachCondition$$' ./internal/base/condition -write
+	$(GO) test -count=1 -run '^TestMetricsPage$$' ./test/architecture -write
 
 ARCHES ?= amd64 arm64 armv7 riscv64
 IMAGE  ?= keelson/etcd:latest

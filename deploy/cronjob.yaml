@@ -1,6 +1,6 @@
 # Saves a snapshot every night, into a directory of the control plane node. For clusters made by kubeadm, with Keelson or etcd.
 #
-# Keelson can also make backups by itself, verify them, and put them into a bucket: see docs/scheduled-backups.md. Use this file if you want to
+# Keelson can also make backups by itself, verify them, and put them into a bucket: see docs/every-day/backups.md. Use this file if you want to
 # see your backups as jobs, or have such jobs already. It needs no shell in the images.
 #
 #   kubectl apply -f cronjob.yaml

@@ -62,9 +62,9 @@ func (m *migration) checkTakeover(ctx context.Context, p Place, source string) e
 	// Ignore an error: the reading of the table reports damage with better advice, or is allowed to go on.
 	switch status, _ := db.Status(ctx); {
 	case status.Dropped:
-		return errors.New("its rows were removed by keelson kine drop. Give Keelson's store instead: see docs/kine.md")
+		return errors.New("its rows were removed by keelson kine drop. Give Keelson's store instead: see docs/advanced/kine.md")
 	case status.Phase == kinetable.Owned:
-		m.notes = append(m.notes, "Keelson has taken over this table, so it lacks all later writes. To copy them too, give Keelson's store: see docs/kine.md")
+		m.notes = append(m.notes, "Keelson has taken over this table, so it lacks all later writes. To copy them too, give Keelson's store: see docs/advanced/kine.md")
 	}
 	return nil
 }

@@ -1,5 +1,5 @@
 # Alerts for Prometheus: etcd's (etcd-mixin), as far as Keelson has their metrics, with the mixin's thresholds, and Keelson's own.
-# docs/metrics.md says what each means here. The job of the servers is to have "etcd" or "keelson" in its name.
+# See docs/every-day/monitoring.md. The job of the servers is to have "etcd" or "keelson" in its name.
 groups:
 - name: keelson
   rules:
@@ -28,7 +28,7 @@ groups:
       severity: critical
     annotations:
       summary: There is no majority of members.
-      description: '{{ $labels.job }} has {{ $value }} members left: nothing can be written. See docs/lost-quorum.md. Servers on one Postgres need no majority: leave this rule out for them.'
+      description: '{{ $labels.job }} has {{ $value }} members left: nothing can be written. See docs/emergencies/no-leader.md. Servers on one Postgres need no majority: leave this rule out for them.'
   - alert: etcdNoLeader
     expr: |
       etcd_server_has_leader{job=~".*etcd.*|.*keelson.*"} == 0
@@ -172,7 +172,7 @@ groups:
       severity: critical
     annotations:
       summary: Stored data are damaged.
-      description: '{{ $labels.instance }} has {{ $value }} damaged entries. Requests that need them fail, and so may backups. Its log names the keys: see docs/damage.md.'
+      description: '{{ $labels.instance }} has {{ $value }} damaged entries. Requests that need them fail, and so may backups. Its log names the keys: see docs/emergencies/damaged.md.'
   - alert: KeelsonDataHealed
     expr: |
       increase(keelson_damaged_entries_healed_total{job=~".*etcd.*|.*keelson.*"}[1d]) > 0
@@ -199,7 +199,7 @@ groups:
       severity: critical
     annotations:
       summary: A server needs the decision of an operator.
-      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/conditions.md.'
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/reference/conditions.md.'
   - alert: KeelsonConditionWarning
     expr: |
       keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|one_disk|no_failover|witness_failing|backup_failing|certificate_expiring|certificate_unusable|check_hangs|kine_unnoted"} > 0
@@ -208,7 +208,7 @@ groups:
       severity: warning
     annotations:
       summary: A server will get into trouble unless somebody acts.
-      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/conditions.md.'
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/reference/conditions.md.'
   # Only a server with --peers or --restore-if-empty waits. It is a spare if as many other servers run as the cluster wants.
   - alert: KeelsonServerWaits
     expr: |
@@ -248,7 +248,7 @@ groups:
       severity: critical
     annotations:
       summary: Writes do not reach the backup.
-      description: 'The writes to {{ $labels.job }} of the last {{ $value | humanizeDuration }} are not in the backup. The log of the leader says why: see docs/backup.md.'
+      description: 'The writes to {{ $labels.job }} of the last {{ $value | humanizeDuration }} are not in the backup. The log of the leader says why: see docs/every-day/backups.md.'
   - alert: KeelsonBackupStopped
     expr: |
       max without (instance, pod) (keelson_backup_continuous_shipping{job=~".*etcd.*|.*keelson.*"}) == 0
@@ -274,7 +274,7 @@ groups:
       severity: critical
     annotations:
       summary: Two servers write backups of one store.
-      description: 'Another server writes to the backup of {{ $labels.instance }}, with other data. Stop the wrong one, or give it another place: see docs/backup.md.'
+      description: 'Another server writes to the backup of {{ $labels.instance }}, with other data. Stop the wrong one, or give it another destination: see docs/every-day/backups.md.'
   - alert: KeelsonBackupUploadsFail
     expr: |
       increase(keelson_backup_continuous_failures_total{job=~".*etcd.*|.*keelson.*"}[15m]) > 0

@@ -59,14 +59,14 @@ tests:
     - exp_labels: {severity: critical, job: keelson, instance: a, name: buried_writes}
       exp_annotations:
         summary: A server needs the decision of an operator.
-        description: 'a has the condition buried_writes. keelson status has the remedy: see docs/conditions.md.'
+        description: 'a has the condition buried_writes. keelson status has the remedy: see docs/reference/conditions.md.'
   - eval_time: 15m
     alertname: KeelsonCondition
     exp_alerts:
     - exp_labels: {severity: critical, job: keelson, instance: h, name: writes_lost, store: red}
       exp_annotations:
         summary: A server needs the decision of an operator.
-        description: 'h has the condition writes_lost in the store red. keelson status has the remedy: see docs/conditions.md.'
+        description: 'h has the condition writes_lost in the store red. keelson status has the remedy: see docs/reference/conditions.md.'
 - name: a warning alerts after ten minutes, and advice never does
   interval: 1m
   input_series:
@@ -81,4 +81,4 @@ tests:
     - exp_labels: {severity: warning, job: keelson, instance: a, name: disk_low}
       exp_annotations:
         summary: A server will get into trouble unless somebody acts.
-        description: 'a has the condition disk_low. keelson status has the remedy: see docs/conditions.md.'
+        description: 'a has the condition disk_low. keelson status has the remedy: see docs/reference/conditions.md.'

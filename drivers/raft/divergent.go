@@ -20,7 +20,7 @@ import (
 // shorter one. So all give the same advice, and never tell a member to go on alone.
 
 const refounded = "Perhaps members that had lost their data founded the cluster again. Only a member that kept its disk has the old data. " +
-	"Stop all members, keep every data directory, and continue with that member: see \"If empty members have founded the cluster again\" in docs/lost-quorum.md"
+	"Stop all members, keep every data directory, and continue with that member: see \"If empty members have founded the cluster again\" in docs/emergencies/no-leader.md"
 
 // isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.
 func (n *node) isDivergent(m *raftpb.Message) bool {

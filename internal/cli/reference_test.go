@@ -11,11 +11,11 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/display"
 )
 
-var write = flag.Bool("write", false, "write docs/commands.md")
+var write = flag.Bool("write", false, "write docs/reference/commands.md")
 
 // TestCommandsPage checks that the reference is what the table says. "make docs" writes it.
 func TestCommandsPage(t *testing.T) {
-	const path = "../../docs/commands.md"
+	const path = "../../docs/reference/commands.md"
 	if *write {
 		if err := os.WriteFile(path, []byte(reference()), 0o644); err != nil {
 			t.Fatal(err)
@@ -31,7 +31,7 @@ const referenceHead = `# Commands
 <!-- "make docs" writes this page from the table in internal/cli. -->
 
 A command exits with 0 after success, 1 after a failure, and 2 after wrong usage. Flags may follow the arguments. A flag wins over
-its variable. The server's flags are in [flags.md](flags.md) and [own-flags.md](own-flags.md), and kine's in [kine.md](kine.md).
+its variable. The server's flags are in [flags.md](flags.md), and kine's in [kine.md](../advanced/kine.md).
 `
 
 // reference returns the page. Flags that several commands share under one title stand once, at the end.

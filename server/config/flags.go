@@ -280,13 +280,13 @@ func (f *flags) backups(o *Options) {
 	f.duration(&o.BackupContinuous, backupContinuous, "Back up every change, and wait at most this long before an upload: from 10ms to 1h, such as 5s. 0: no continuous backup.")
 	f.text(&o.BackupSchedule, backupSchedule, "When to back up a snapshot: five fields as in crontab, @daily, or '@every 6h'. CRON_TZ=Zone/Name in front sets the time zone. "+
 		"A backup that was due while no server ran is made at the start. In a cluster only the leader makes backups.")
-	f.text(&o.BackupTo, backupTo, "The place for backups: a directory, or s3://BUCKET/PREFIX in any S3-compatible store.")
-	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of that store. Amazon's if empty.")
-	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the store reports.")
+	f.text(&o.BackupTo, backupTo, "The destination of backups: a directory, or s3://BUCKET/PREFIX in any S3 service.")
+	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of the S3 service. Amazon's if empty.")
+	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the S3 service reports.")
 	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "Where a URL has the bucket's name: virtual (in the host) or path. If empty or auto: virtual at Amazon, Google and Alibaba.")
 	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "A credentials file of AWS, read for every backup, with the profile of AWS_PROFILE or 'default'. "+
 		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or a role.")
-	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "More authorities for the store's certificate, besides those of the system.")
+	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "More authorities for the S3 service's certificate, besides those of the system.")
 	f.int(&o.BackupKeep, "backup-keep", "How many scheduled backups to keep. Older ones are removed after a new one was verified, unless --backup-keep-for keeps them. 0: only --backup-keep-for counts. If that is 0 too, all are kept.")
 	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled backup that is not older than this. A continuous backup reaches this far back.")
 	f.value(recipients{&o.BackupRecipients}, backupRecipient, "Encrypt all backups to this public key of age: age1…, as age-keygen prints it. "+

@@ -9,52 +9,30 @@ import (
 	"testing"
 )
 
-var writePage = flag.Bool("write", false, "regenerate docs/flags.md and docs/own-flags.md")
+var writePage = flag.Bool("write", false, "regenerate docs/reference/flags.md")
 
-// TestFlagsPage compares the pages of the flags with the code. "make docs" regenerates them.
+// TestFlagsPage compares the page of the flags with the code. "make docs" regenerates it.
 func TestFlagsPage(t *testing.T) {
-	for page, want := range map[string]string{
-		"docs/flags.md":     flagsText(flagsIntroduction, func(g group) bool { return !g.own }),
-		"docs/own-flags.md": flagsText(ownIntroduction, func(g group) bool { return g.own }),
-	} {
-		if *writePage {
-			if err := os.WriteFile("../../"+page, []byte(want), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		got, err := os.ReadFile("../../" + page)
-		if err != nil {
+	const path, begin = "../../docs/reference/flags.md", "<!-- \"make docs\" writes the rest of this page. -->\n"
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	head, _, _ := strings.Cut(string(page), begin)
+	want := head + begin + flagsText(func(g group) bool { return g.own }) + flagsText(func(g group) bool { return !g.own })
+	if *writePage {
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if string(got) != want {
-			t.Errorf("%s is out of date: run make docs", page)
-		}
+	} else if string(page) != want {
+		t.Errorf("%s is out of date: run make docs", path)
 	}
 }
 
-// The introductions begin the pages. An apostrophe stands for a backtick, which a raw string cannot contain.
-const (
-	flagsIntroduction = `# Flags and variables
-
-This page has the flags that Keelson shares with etcd. [own-flags.md](own-flags.md) has the others: Postgres, history and backups.
-Both pages are generated from the code. [install.md](install.md#set-options) has the rules for units, variables and the configuration file.
-
-Each flag but '--version' has a variable: '--data-dir' is 'ETCD_DATA_DIR'. The '--experimental-…' names of earlier releases of etcd work too.
-`
-	ownIntroduction = `# Flags that etcd lacks
-
-This page has the flags that only Keelson has. [flags.md](flags.md) has those that it shares with etcd. Both pages are generated from
-the code. [install.md](install.md#set-options) has the rules for units, variables and the configuration file.
-
-Each flag has a variable with the prefix 'KEELSON_': '--backup-dir' is 'KEELSON_BACKUP_DIR'.
-`
-)
-
-func flagsText(introduction string, shown func(group) bool) string {
+func flagsText(shown func(group) bool) string {
 	o := Default()
 	f := newFlags(&o)
 	text := &strings.Builder{}
-	text.WriteString(strings.ReplaceAll(introduction, "'", "`"))
 	for _, g := range f.groups {
 		if !shown(g) {
 			continue
@@ -92,7 +70,7 @@ func escape(s string) string {
 	return strings.NewReplacer("|", `\|`, "<", "&lt;").Replace(s)
 }
 
-// TestFlagsShown checks that the pages list every flag that has a usage text.
+// TestFlagsShown checks that the page lists every flag that has a usage text.
 func TestFlagsShown(t *testing.T) {
 	o := Default()
 	f := newFlags(&o)

@@ -31,8 +31,8 @@ func (f *flags) selfManaged(o *Options) {
 		"URL by --name. The defaults of --listen-peer-urls, --initial-advertise-peer-urls and --advertise-client-urls follow from that URL.")
 	f.uint(&o.InitialSize, initialSize, "With --peers: how many members a new cluster has. Later only 'keelson member resize' changes the size. 0: all peers.")
 	f.text(&o.Witness, witnessFlag, "With --peers: lets either of two members go on when the other fails. A directory on a share, or s3://BUCKET/PREFIX, "+
-		"on neither of the two machines. Give both the same place. It holds no keys or values, and may be the place of --backup-to. "+
-		"A bucket uses --backup-s3-endpoint and the other flags for reaching the backups' store.")
+		"on neither of the two machines. Give both the same. It holds no keys or values, and may be the same as --backup-to. "+
+		"A bucket uses --backup-s3-endpoint and the other flags for reaching the S3 service.")
 }
 
 // peersToText joins a list of peers in a configuration file.

@@ -1,4 +1,5 @@
 // Package architecture checks the project's imports against the rules of ARCHITECTURE.md.
+// It also writes and checks the manual's list of metrics.
 package architecture
 
 import (

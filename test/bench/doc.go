@@ -7,7 +7,7 @@
 //
 // The results are shown in tables. A table lists the medians and the ratio of Keelson to etcd. It also says whether Keelson meets each
 // performance target (called a floor). Tables are printed, and saved as JSON in .build/bench. A complete benchmark (see options.complete)
-// also writes an excerpt of each table into docs/benchmarks.md (see report.Excerpt). The page has no floors, no released version and
+// also writes an excerpt of each table into docs/reference/benchmarks.md (see report.Excerpt). The page has no floors, no released version and
 // no null server, and it shows each figure once. The text around its tables is written by hand.
 //
 // The binary's size and anonymous memory are reported, and have no floor.

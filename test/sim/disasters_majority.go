@@ -55,7 +55,7 @@ func (w *world) recoverFrom(l loss) {
 	}
 }
 
-// forceNewCluster follows docs/lost-quorum.md.
+// forceNewCluster follows docs/emergencies/no-leader.md.
 func (w *world) forceNewCluster(l loss) {
 	w.tell("%s is started with --force-new-cluster", l.survivor)
 	l.survivor.setFlags("--force-new-cluster", "--force-new-cluster-bump-revision=1000000000")

@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// This file changes the members as docs/self-managed.md and docs/cluster.md say.
+// This file changes the members as docs/every-day/members.md says.
 
 func (w *world) resize() {
 	sizes := slices.DeleteFunc([]int{1, 2, 3, 5}, func(size int) bool {

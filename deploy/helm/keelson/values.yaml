@@ -1,4 +1,4 @@
-# docs/helm.md is the guide. Every Secret that is named here must be in the release's namespace.
+# docs/set-up/helm.md is the guide. Every Secret that is named here must be in the release's namespace.
 
 # The number of members: 1, 3 or 5, or 2 with a witness. On Postgres, any number of servers. Change it with helm, not with kubectl scale.
 replicas: 3

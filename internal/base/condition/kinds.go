@@ -35,12 +35,12 @@ func (n Name) Kind() Kind {
 	return Kind{Name: n, Severity: Critical}
 }
 
-// Kinds lists all conditions. "make docs" writes docs/conditions.md from it.
+// Kinds lists all conditions. "make docs" writes docs/reference/conditions.md from it.
 var Kinds = []Kind{
 	{
 		Name: DiskFull, Severity: Critical,
 		Meaning: "The disk is full, so writes fail",
-		Cure:    "[Free space on that disk](disk-failures.md). The server goes on by itself",
+		Cure:    "[Free space on that disk](../emergencies/full.md). The server goes on by itself",
 	},
 	{
 		Name: DiskLow, Severity: Warning,
@@ -50,12 +50,12 @@ var Kinds = []Kind{
 	{
 		Name: SlowDisk, Severity: Warning,
 		Meaning: "In the last five minutes half of the syncs took 50 ms, one in a hundred 500 ms, or a single one 5 s",
-		Cure:    "A faster disk, or one that nothing else uses. On a single server, [`--sync=relaxed`](sd-card.md)",
+		Cure:    "A faster disk, or one that nothing else uses. On a single server, [`--sync=relaxed`](../set-up/sd-card.md)",
 	},
 	{
 		Name: StorageFailing, Severity: Critical,
 		Meaning: "The disk or the database fails or hangs, or the data directory was deleted",
-		Cure:    "[Mend it](disk-failures.md)",
+		Cure:    "[Mend it](../emergencies/damaged.md#if-the-disk-fails)",
 	},
 	{
 		Name: NoSpace, Severity: Critical, OfStore: true,
@@ -75,7 +75,7 @@ var Kinds = []Kind{
 	{
 		Name: AtQuota, Severity: Warning, OfStore: true,
 		Meaning: "A prefix has used 90 % of its quota",
-		Cure:    "[Delete keys there, or raise that quota](quotas.md)",
+		Cure:    "[Delete keys there, or raise that quota](../every-day/space.md#set-a-quota)",
 	},
 	{
 		Name: NoCompaction, Severity: Warning, OfStore: true,
@@ -100,42 +100,42 @@ var Kinds = []Kind{
 	{
 		Name: Corrupt, Severity: Critical, OfStore: true,
 		Meaning: "The alarm CORRUPT is raised, because the members' data differ",
-		Cure:    "[Replace the member that differs](damage.md)",
+		Cure:    "[Replace the member that differs](../emergencies/damaged.md)",
 	},
 	{
 		Name: DamagedValue, Severity: Critical,
 		Meaning: "A stored value is damaged, so the reads that need it fail",
-		Cure:    "[Take it from the backup, or write the key again](damage.md)",
+		Cure:    "[Take it from the backup, or write the key again](../emergencies/damaged.md)",
 	},
 	{
 		Name: AwaitsPartner, Severity: Critical,
 		Meaning: "A member of a pair has lost its partner, and must not go on alone",
-		Cure:    "[Start the partner, or mend the network](two-machines.md#if-a-member-waits)",
+		Cure:    "[Start the partner, or mend the network](../set-up/two-machines.md#if-a-member-waits)",
 	},
 	{
 		Name: NoLeader, Severity: Critical, OfStore: true,
 		Meaning: "The server knows no leader, or has lost its database. Writes fail",
-		Cure:    "Start the members that are down, or mend the network or the database. [If a majority is lost for good](lost-quorum.md), recover",
+		Cure:    "Start the members that are down, or mend the network or the database. [If a majority is lost for good](../emergencies/no-leader.md), recover",
 	},
 	{
 		Name: MemberAway, Severity: Warning,
 		Meaning: "A member is not connected",
-		Cure:    "Start it, or [replace it](cluster.md)",
+		Cure:    "Start it, or [replace it](../every-day/members.md)",
 	},
 	{
 		Name: OneDisk, Severity: Warning, OfStore: true,
 		Meaning: "One member of a pair goes on alone, so new writes are on one disk only",
-		Cure:    "[Start the other member](two-machines.md), also on an empty disk. It catches up by itself",
+		Cure:    "[Start the other member](../set-up/two-machines.md), also on an empty disk. It catches up by itself",
 	},
 	{
 		Name: NoFailover, Severity: Warning,
 		Meaning: "The members of a pair have not agreed on their witness, so the failure of one can stop both",
-		Cure:    "[Give both the same `--witness`](two-machines.md#the-witness), and mend that place",
+		Cure:    "[Give both the same `--witness`](../set-up/two-machines.md#the-witness), and mend it",
 	},
 	{
 		Name: WitnessFailing, Severity: Warning,
 		Meaning: "The member cannot use its witness, so it could not take over from its partner",
-		Cure:    "[Mend the share or the bucket](two-machines.md#the-witness)",
+		Cure:    "[Mend the share or the bucket](../set-up/two-machines.md#the-witness)",
 	},
 	{
 		Name: WitnessUnused, Severity: Advice, OfStore: true,
@@ -145,7 +145,7 @@ var Kinds = []Kind{
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true,
 		Meaning: "The last attempt at a backup has failed",
-		Cure:    "Mend the place for backups. The server tries again",
+		Cure:    "Mend the backup's directory or bucket. The server tries again",
 	},
 	{
 		Name: BackupLate, Severity: Critical, OfStore: true,
@@ -155,17 +155,17 @@ var Kinds = []Kind{
 	{
 		Name: NoBackup, Severity: Advice, OfStore: true,
 		Meaning: "The server makes no backups",
-		Cure:    "[Turn a backup on](backup.md)",
+		Cure:    "[Turn a backup on](../every-day/backups.md)",
 	},
 	{
 		Name: CertificateExpiring, Severity: Warning,
 		Meaning: "A certificate has expired, or has less than 30 days and less than a fifth of its time left",
-		Cure:    "[Replace the file](tls.md). The server reads it without a restart",
+		Cure:    "[Replace the file](../every-day/security.md#renew-certificates). The server reads it without a restart",
 	},
 	{
 		Name: CertificateUnusable, Severity: Warning,
 		Meaning: "A certificate or its key can no longer be read, or they do not match. The next start would fail",
-		Cure:    "[Mend the file](tls.md). Until then the server uses what it has read before",
+		Cure:    "[Mend the file](../every-day/security.md#renew-certificates). Until then the server uses what it has read before",
 	},
 	{
 		Name: CheckHangs, Severity: Warning,
@@ -180,27 +180,27 @@ var Kinds = []Kind{
 	{
 		Name: BuriedWrites, Severity: Critical,
 		Meaning: "The continuous backup has writes that the store lacks. They do not expire",
-		Cure:    "[Restore them, or run `keelson backup accept`](backup.md#buried-writes)",
+		Cure:    "[Restore them, or run `keelson backup accept`](../emergencies/data-lost.md#buried-writes)",
 	},
 	{
 		Name: BackupRival, Severity: Critical,
-		Meaning: "Another server writes another history of this store to the same place",
-		Cure:    "[Stop the wrong one](backup.md#timelines-gaps-and-rivals)",
+		Meaning: "Another server writes another history of this store to the same destination",
+		Cure:    "[Stop the wrong one](../every-day/backups.md#timelines-gaps-and-rivals)",
 	},
 	{
 		Name: BackupUnencrypted, Severity: Critical,
 		Meaning: "The backup is encrypted, but the server has no key. It uploads nothing",
-		Cure:    "Restart with `--backup-recipient`, or [with `--backup-unencrypted`](security.md#encrypt-backups)",
+		Cure:    "Restart with `--backup-recipient`, or [with `--backup-unencrypted`](../every-day/backups.md#encrypt-backups)",
 	},
 	{
 		Name: BackupNotShared, Severity: Critical,
-		Meaning: "The leader's uploads do not arrive in this server's place. If none has arrived since its start, this server keeps no history for the backup",
-		Cure:    "Give all servers [one place](backup.md), or mend the leader's uploads",
+		Meaning: "The leader's uploads do not arrive in this server's destination. If none has arrived since its start, this server keeps no history for the backup",
+		Cure:    "Give all servers [one destination](../every-day/backups.md), or mend the leader's uploads",
 	},
 	{
 		Name: BuriedSnapshot, Severity: Critical,
 		Meaning: "A snapshot has writes that the store lacks. No snapshot is removed",
-		Cure:    "[Restore it if you want it, and run `keelson backup accept`](scheduled-backups.md#buried-snapshots)",
+		Cure:    "[Restore it if you want it, and run `keelson backup accept`](../emergencies/data-lost.md#buried-writes)",
 	},
 	{
 		Name: SnapshotsUnencrypted, Severity: Critical,
@@ -210,67 +210,67 @@ var Kinds = []Kind{
 	{
 		Name: KinePutBack, Severity: Critical,
 		Meaning: "kine's file was replaced or written, which restores nothing. If it is surely a copy, the next start is refused",
-		Cure:    "[Restore Keelson's data, or run `keelson kine accept`](kine.md#if-a-copy-of-kines-data-is-put-back)",
+		Cure:    "[Restore Keelson's data, or run `keelson kine accept`](../advanced/kine.md#if-a-copy-of-kines-data-is-put-back)",
 	},
 	{
 		Name: StoreFailed, Severity: Critical,
 		Meaning: "A host cannot load a store, or the store has stopped or refuses all requests",
-		Cure:    "Mend the cause that `keelson store show` names, or [restore the store](host-move.md)",
+		Cure:    "Mend the cause that `keelson store show` names, or [restore the store](../advanced/many-stores.md#back-up-and-restore)",
 	},
 	{
 		Name: DamagedEntry, Severity: Critical,
 		Meaning: "A store's entry in the catalog of a host cannot be read, so the store admits nobody",
-		Cure:    "[Put a copy back, or create the store again](host-move.md#a-damaged-entry)",
+		Cure:    "[Put a copy back, or create the store again](../advanced/many-stores.md#a-damaged-entry)",
 	},
 	{
 		Name: BackupBehind, Severity: Critical,
 		Meaning: "A host has unloaded a store whose continuous backup may lack writes",
-		Cure:    "Mend the place for backups. [The host tries again](host.md#loading-and-unloading)",
+		Cure:    "Mend the backup's directory or bucket. [The host tries again](../advanced/many-stores.md#loading-and-unloading)",
 	},
 	{
 		Name: CatalogUnsaved, Severity: Critical,
 		Meaning: "A host could not back up a store's entry in the catalog",
-		Cure:    "Mend the place for backups. The host tries again",
+		Cure:    "Mend the backup's directory or bucket. The host tries again",
 	},
 	{
 		Name: NewerCatalog, Severity: Critical,
 		Meaning: "The backup has a store, or a change of one, that the host lacks",
-		Cure:    "[`keelson store recover`, or `keelson store accept`](host-move.md#if-the-backup-has-a-newer-catalog)",
+		Cure:    "[`keelson store recover`, or `keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back)",
 	},
 	{
 		Name: ServerKeyMissing, Severity: Critical,
 		Meaning: "A store was recovered without the key of its server certificate",
-		Cure:    "[`keelson store set`](host-move.md#after-a-lost-machine)",
+		Cure:    "[`keelson store set`](../advanced/many-stores.md#after-a-lost-machine)",
 	},
 	{
 		Name: RivalCluster, Severity: Critical,
 		Meaning: "A peer holds another history of the cluster",
-		Cure:    "[Decide which one goes on](lost-quorum.md#if-another-member-comes-back)",
+		Cure:    "[Decide which one goes on](../emergencies/no-leader.md#if-another-member-comes-back)",
 	},
 	{
 		Name: NewerBackup, Severity: Critical,
 		Meaning: "An empty server, or a cluster without a majority, would go on with older data than the backup has",
-		Cure:    "[Restore the newer data](restore.md#if-other-data-may-be-newer), or accept the loss as the message says",
+		Cure:    "[Restore the newer data](../emergencies/data-lost.md#if-the-restore-is-refused), or accept the loss as the message says",
 	},
 	{
 		Name: BackupInUse, Severity: Critical,
 		Meaning: "An empty server would restore a backup that another server still writes",
-		Cure:    "[Stop that server](restore.md#come-back-unattended)",
+		Cure:    "[Stop that server](../every-day/backups.md#come-back-unattended)",
 	},
 	{
 		Name: SeveralStores, Severity: Critical,
 		Meaning: "An empty server finds the backups of several stores, as after the restore of a snapshot. A server with data and `--restore-if-empty` serves, and reports it in advance",
-		Cure:    "Name one in `--backup-store`, or [remove the others](backup.md#timelines-gaps-and-rivals)",
+		Cure:    "Name one in `--backup-store`, or [remove the others](../every-day/backups.md#timelines-gaps-and-rivals)",
 	},
 	{
 		Name: Superseded, Severity: Critical,
 		Meaning: "The cluster has gone on with another history. This member keeps its data",
-		Cure:    "[`keelson member accept`, or recover from this member](lost-quorum.md#if-another-member-comes-back)",
+		Cure:    "[`keelson member accept`, or recover from this member](../emergencies/no-leader.md#if-another-member-comes-back)",
 	},
 	{
 		Name: DamagedMember, Severity: Critical,
 		Meaning: "A member with `--peers` cannot run on its data, which may be the only or the newest copy",
-		Cure:    "[A leader that has its writes, a repair, or `keelson member accept`](self-managed.md#if-a-members-data-are-damaged)",
+		Cure:    "[A leader that has its writes, a repair, or `keelson member accept`](../every-day/members.md#replace-a-member)",
 	},
 	{
 		Name: WrongVolume, Severity: Critical,
@@ -280,11 +280,11 @@ var Kinds = []Kind{
 	{
 		Name: WritesLost, Severity: Critical,
 		Meaning: "Postgres has lost writes that clients had seen",
-		Cure:    "[`keelson datastore accept`](postgres.md#if-a-failover-has-lost-writes), or [`keelson store accept`](host.md#if-the-catalog-or-a-store-goes-back) on a host",
+		Cure:    "[`keelson datastore accept`](../set-up/postgres.md#if-a-failover-has-lost-writes), or [`keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back) on a host",
 	},
 	{
 		Name: CatalogWentBack, Severity: Critical,
 		Meaning: "A host's catalog has lost changes of a store",
-		Cure:    "[Make them again, and run `keelson store accept`](host.md#if-the-catalog-or-a-store-goes-back)",
+		Cure:    "[Make them again, and run `keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back)",
 	},
 }

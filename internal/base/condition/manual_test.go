@@ -9,29 +9,27 @@ import (
 	"testing"
 )
 
-var write = flag.Bool("write", false, "write the tables of docs/conditions.md")
+var write = flag.Bool("write", false, "write the tables of docs/reference/conditions.md")
 
 func TestManualHasEachCondition(t *testing.T) {
-	const path, begin, end = "../../../docs/conditions.md", "<!-- \"make docs\" writes these tables. -->\n", "\n## "
+	const path, begin = "../../../docs/reference/conditions.md", "<!-- \"make docs\" writes the rest of this page. -->\n"
 	page, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	head, rest, _ := strings.Cut(string(page), begin)
-	_, tail, _ := strings.Cut(rest, end)
+	head, _, _ := strings.Cut(string(page), begin)
 	want := head + begin
 	for _, severity := range Severities {
-		want += "\n### " + string(severity) + "\n\n| condition | what has happened | what ends it |\n|---|---|---|\n"
+		want += "\n## " + string(severity) + "\n\n| condition | what has happened | what ends it |\n|---|---|---|\n"
 		for _, name := range namesOf(severity) {
 			k := Name(name).Kind()
 			want += fmt.Sprintf("| `%s` | %s | %s |\n", name, k.Meaning, k.Cure)
 		}
 	}
-	want += end + tail
 	if *write {
 		err = os.WriteFile(path, []byte(want), 0o644)
 	} else if string(page) != want {
-		err = errors.New("docs/conditions.md is out of date: run make docs")
+		err = errors.New("docs/reference/conditions.md is out of date: run make docs")
 	}
 	if err != nil {
 		t.Error(err)

@@ -1,6 +1,6 @@
 package condition
 
-// Name identifies a condition. It is the label of the metric, and must never change. docs/conditions.md explains each one.
+// Name identifies a condition. It is the label of the metric, and must never change. docs/reference/conditions.md explains each one.
 type Name string
 
 // Conditions of the backup.

@@ -15,7 +15,7 @@ type Reserve struct {
 // A group is large if it grows with the number of nodes or services.
 const smallReserve, largeReserve = 2e6, 16e6
 
-// reserves has the groups without a root, by the first part of their path. The first match applies. docs/quotas.md lists them too.
+// reserves has the groups without a root, by the first part of their path. The first match applies.
 var reserves = func() map[string][]Reserve {
 	all := map[string][]Reserve{}
 	add := func(r Reserve, prefixes string) {

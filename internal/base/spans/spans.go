@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// The names of the steps. docs/tracing.md explains them.
+// The names of the steps. docs/every-day/monitoring.md explains them.
 const (
 	Wait       = "wait"
 	Evaluate   = "evaluate"

@@ -122,7 +122,7 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers
 // remedy says what to do about findings.
 func (c *checkCommand) remedy() string {
 	if c.opts.Datastore != "" {
-		return "The store is damaged. Overwrite or delete each key with a damaged value, and compact. For other damage see docs/damage.md."
+		return "The store is damaged. Overwrite or delete each key with a damaged value, and compact. For other damage see docs/emergencies/damaged.md."
 	}
 	return fmt.Sprintf("The store in %s is damaged. %s", c.database, repairAdvice)
 }

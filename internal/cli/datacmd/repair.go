@@ -35,7 +35,7 @@ var Repair = &command.Command{
 	},
 	Usage: []string{"[--data-dir DIR [--wal-dir DIR] | --datastore URL] [--from SOURCE] [--apply]"},
 	Details: `Run it first without --apply: it then changes nothing, and lists what is damaged and what the repair would lose. If
-something would be lost, try again with the place of the continuous backup, or the newest snapshot, as --from.
+something would be lost, try again with the continuous backup, or the newest snapshot, as --from.
 
 With --apply it writes new files, checks them, and keeps the old ones in a folder that it names. It needs free space for one
 more database. After a loss it raises the revision, so that all clients list again.

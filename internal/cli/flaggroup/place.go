@@ -50,7 +50,7 @@ func (s *Place) DefineBucket(f *command.Flags) {
 		f.Server("--backup-s3-region REGION", "the bucket's region", &o.BackupS3Region)
 		f.Server("--backup-s3-addressing KIND", "where a URL has the bucket's name: virtual or path", &o.BackupS3Addressing)
 		f.Server("--backup-s3-credentials-file FILE", "a credentials file of AWS; its usual sources if not given", &o.BackupS3CredentialsFile)
-		f.Server("--backup-s3-trusted-ca-file FILE", "more authorities for the store's certificate", &o.BackupS3CAFile)
+		f.Server("--backup-s3-trusted-ca-file FILE", "more authorities for the S3 service's certificate", &o.BackupS3CAFile)
 	})
 }
 
@@ -61,20 +61,20 @@ func (s *Place) DefineIdentity(f *command.Flags) {
 
 // DefineToRead defines the flags of a command that reads a whole place.
 func (s *Place) DefineToRead(f *command.Flags) {
-	s.defineFrom(f, "--from PLACE", "the backups: a directory, or s3://BUCKET/PREFIX")
+	s.defineFrom(f, "--from DEST", "the backups: a directory, or s3://BUCKET/PREFIX")
 }
 
 func (s *Place) defineFrom(f *command.Flags, syntax, text string) {
 	s.reads = true
 	f.Own(syntax, text, &s.from)
 	s.DefineIdentity(f)
-	f.Under(command.OtherSpellings, func() { f.Server("--backup-to PLACE", "the server's flag; the same as --from PLACE", &s.backupTo) })
+	f.Under(command.OtherSpellings, func() { f.Server("--backup-to DEST", "the server's flag; the same as --from DEST", &s.backupTo) })
 	s.defineSeparate(f)
 }
 
 // DefineToWrite defines the flags of a command that makes a backup.
 func (s *Place) DefineToWrite(f *command.Flags) {
-	f.Server("--backup-to PLACE", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
+	f.Server("--backup-to DEST", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
 	r := &recipientsFlag{list: &s.Server.BackupRecipients}
 	f.Server("--backup-recipient KEY", "encrypt the backup to this public key of age. Repeat the flag for more keys", r)
 	r.inherited = true
@@ -93,7 +93,7 @@ func (s *Place) DefineSSE(f *command.Flags) {
 func (s *Place) defineSeparate(f *command.Flags) {
 	s.DefineBucket(f)
 	f.Under(command.OtherSpellings, func() {
-		f.Server("--backup-dir DIR", "the place DIR. As a source it stands only for the continuous backup", &s.Server.BackupDir)
+		f.Server("--backup-dir DIR", "the destination DIR. As a source it stands only for the continuous backup", &s.Server.BackupDir)
 		f.Server("--backup-s3-bucket NAME", "the same for s3://NAME", &s.Server.BackupS3Bucket)
 		f.Server("--backup-s3-prefix PREFIX", "the folder in that bucket", &s.Server.BackupS3Prefix)
 	})

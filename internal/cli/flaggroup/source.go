@@ -36,7 +36,7 @@ func (s *Source) Define(f *command.Flags) {
 
 // DefineChoice defines the flags that name a continuous backup within a place. The argument is the help of --timeline.
 func (s *Source) DefineChoice(f *command.Flags, timeline string) {
-	f.Server("--backup-store ID", "the store, if the place has several. keelson backup list shows them", &s.Store)
+	f.Server("--backup-store ID", "the store, if the source has several. keelson backup list shows them", &s.Store)
 	f.Own("--timeline ID", timeline, &s.Timeline)
 }
 

@@ -20,7 +20,7 @@ var Status = &command.Command{
 	},
 	Usage: []string{"[flags]"},
 	Details: `The command prints the members, the size against the quota, the free disk, the age of the backup, and each condition with
-its remedy. It asks all members, and needs no majority. docs/conditions.md lists the conditions.
+its remedy. It asks all members, and needs no majority. docs/reference/conditions.md lists the conditions.
 
 The exit code is 0 if all members have answered and all is well, and 1 otherwise. Advice, such as a missing backup, does not count.`,
 	Synonyms:  []string{"health", "doctor"},

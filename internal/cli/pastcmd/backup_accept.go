@@ -23,14 +23,14 @@ var BackupAccept = &command.Command{
 		"keelson backup accept --from /mnt/backups --timeline 2",
 	},
 	Usage: []string{
-		"--from PLACE --timeline ID [flags]",
-		"--from PLACE --snapshot NAME [flags]",
+		"--from DEST --timeline ID [flags]",
+		"--from DEST --snapshot NAME [flags]",
 	},
 	Details: `The server then ends the condition buried_writes at its next listing, and a restore no longer asks. The command removes
 nothing. The timeline can still be restored until it expires by --backup-keep-for. A key is needed only for a branch that
 keelson backup list does not show.
 
---snapshot does the same for a snapshot in the place, and for those that led up to it. It ends the condition
+--snapshot does the same for a snapshot in the destination, and for those that led up to it. It ends the condition
 buried_snapshot.
 
 keelson backup list shows the timelines with buried writes. keelson at --timeline ID serves one, so that you can look at it

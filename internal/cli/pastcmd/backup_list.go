@@ -21,12 +21,12 @@ import (
 // BackupList is "keelson backup list".
 var BackupList = &command.Command{
 	Name:    "backup list",
-	Summary: "List the snapshots of a place, and the spans that its continuous backup can restore.",
+	Summary: "List the snapshots of a destination, and the spans that its continuous backup can restore.",
 	Examples: [2]string{
 		"keelson backup list --from /mnt/backups",
 		"keelson backup list --from s3://backups/shop -w table",
 	},
-	Usage:     []string{"--from PLACE [flags]"},
+	Usage:     []string{"--from DEST [flags]"},
 	Details:   `The list needs no key.`,
 	NewRunner: func() command.Runner { return new(backupListCommand) },
 }

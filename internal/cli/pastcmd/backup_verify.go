@@ -18,14 +18,14 @@ import (
 // BackupVerify is "keelson backup verify".
 var BackupVerify = &command.Command{
 	Name:    "backup verify",
-	Summary: "Prove that the backups of a place can be restored.",
+	Summary: "Prove that the backups of a destination can be restored.",
 	Examples: [2]string{
 		"keelson backup verify --from /mnt/backups",
 		"keelson backup verify --from s3://backups/shop --endpoints 127.0.0.1:2379",
 	},
-	Usage: []string{"--from PLACE [--endpoints URL] [flags]"},
+	Usage: []string{"--from DEST [--endpoints URL] [flags]"},
 	Details: `The command reads every object, checks the chain, replays the log, and checks that each base equals the replay up to it. It
-also checks the SHA-256 of every snapshot in the place, unless --timeline is given. It changes nothing, and the server may
+also checks the SHA-256 of every snapshot there, unless --timeline is given. It changes nothing, and the server may
 go on.
 
 With --endpoints or ETCDCTL_ENDPOINTS it also compares the keys at the backup's newest revision with those of the server. It

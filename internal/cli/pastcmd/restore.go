@@ -41,7 +41,7 @@ is compacted. So all clients list again. Alarms are left out.
 Existing data are never overwritten: DIR must be missing or empty. The new data are read back before they are used. Until
 then they are in DIR/restoring. The next restore removes that directory if it was left behind. The source is only read.
 
-The command asks if the place has newer data that it would pass over: writes in another timeline, or a snapshot. Without a
+The command asks if the source has newer data that it would pass over: writes in another timeline, or a snapshot. Without a
 terminal it exits with 1. --to or --timeline accepts that loss.
 
 For a cluster, restore one member first. The command prints the flags for the others. With --peers, restore only the first

@@ -62,7 +62,7 @@ func (c *storeRestoreCommand) Define(f *command.Flags) {
 	c.CommandTimeout = time.Hour
 	c.Bulk = true
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.to))
-	f.Own("--backup-folder FOLDER", "the backup of another or an earlier store: its folder in the host's place for backups", &c.folder)
+	f.Own("--backup-folder FOLDER", "the backup of another or an earlier store: its folder in the host's --backup-to", &c.folder)
 	f.Own("--new-revision N", "the new revision; 1000000000 above the highest that is known if not given", &c.newRevision)
 	f.DryRun("say what would come back and how old it is", &c.dryRun)
 	f.Output("one object")

@@ -92,8 +92,8 @@ func TestRefusals(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for arg, want := range map[string]string{
 		"--endpoint=mysql://" + rest:                   "keelson migrate",
-		"--endpoint=nats://" + rest:                    "docs/kine.md",
-		"--endpoint=t4://" + rest:                      "docs/kine.md",
+		"--endpoint=nats://" + rest:                    "docs/advanced/kine.md",
+		"--endpoint=t4://" + rest:                      "docs/advanced/kine.md",
 		"--endpoint=litestream://a":                    "KEELSON_BACKUP_SCHEDULE",
 		"--endpoint=https://" + rest:                   "names an etcd",
 		"--endpoint=" + rest:                           "must begin",

@@ -58,7 +58,7 @@ func (c Config) table(logger *slog.Logger) (t takeover.Options, err error) {
 	case c.hasScheme("mysql"):
 		err = errors.New("MySQL is not supported. Move the data with: keelson migrate --from kine+mysql://… --to postgres://… Then use that database as --endpoint")
 	case c.hasScheme("nats", "jetstream", "t4", "split"):
-		err = errors.New("NATS, t4 and split are not supported. Copy the keys from the running kine: see \"Other databases\" in docs/kine.md")
+		err = errors.New("NATS, t4 and split are not supported. Copy the keys from the running kine: see \"Other databases\" in docs/advanced/kine.md")
 	case c.hasScheme("litestream"):
 		err = errors.New("litestream:// is not supported, because Litestream would copy only kine's old file. Use sqlite:// and KEELSON_BACKUP_SCHEDULE")
 	case c.Remote():

@@ -57,7 +57,7 @@ func (r *rivalry) set(by rivalEvidence, c *condition.Condition) {
 const rivalInterval = 3 * time.Second
 
 const keepOne = "Find the cluster that has your data, stop the members of the other, and replace them (keelson member remove, keelson member add): " +
-	`see "If another member comes back" in docs/lost-quorum.md`
+	`see "If another member comes back" in docs/emergencies/no-leader.md`
 
 // watchRivals raises and ends the condition for the signs that need no --peers.
 func (c *Cluster) watchRivals(ctx context.Context) error {
@@ -81,7 +81,7 @@ func (c *Cluster) divergence() *condition.Condition {
 			return &condition.Condition{
 				Text: fmt.Sprintf("the member %s has writes that this cluster never had, and is ignored", memberLabel(m.ID, c.Members())),
 				Remedy: fmt.Sprintf("To give those writes up, run keelson member remove %x. To keep them instead, "+
-					`see "If empty members have founded the cluster again" in docs/lost-quorum.md`, m.ID),
+					`see "If empty members have founded the cluster again" in docs/emergencies/no-leader.md`, m.ID),
 			}
 		}
 	}

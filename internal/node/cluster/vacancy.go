@@ -150,7 +150,7 @@ func (s *Survey) addRunning(name string, known *peer.ClusterView, own []string) 
 	case checkUnpublished(known.Members[i]) != nil:
 		s.Joinable = nil
 		s.obstacle = fmt.Errorf("the member %s still runs with its data. Remove this member (etcdctl member remove %x) and add it again, and it joins. "+
-			"If the cluster has no quorum, first continue with the surviving member that has the newest data: see docs/lost-quorum.md", name, known.Members[i].ID)
+			"If the cluster has no quorum, first continue with the surviving member that has the newest data: see docs/emergencies/no-leader.md", name, known.Members[i].ID)
 		return true
 	default:
 		s.Joinable = known

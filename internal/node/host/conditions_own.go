@@ -124,7 +124,7 @@ func (h *Host) ownConditions() []condition.Condition {
 	if !h.settings.backup.enabled {
 		found = append(found, condition.Condition{
 			Name: condition.NoBackup, Text: "the host makes no backups",
-			Remedy: "Start it with --backup-continuous 5s and --backup-to, as docs/backup.md says",
+			Remedy: "Start it with --backup-continuous 5s and --backup-to, as docs/every-day/backups.md says",
 		})
 	}
 	return found

@@ -103,7 +103,7 @@ func (s *Store) checkPaths() []condition.Condition {
 		case !isGone(path):
 		case len(s.Group.Members()) > 1:
 			return one(condition.StorageFailing, path+" was deleted or moved",
-				"Move it back, or replace this member as docs/cluster.md says. If no other member is well, first save a snapshot from this one")
+				"Move it back, or replace this member as docs/every-day/members.md says. If no other member is well, first save a snapshot from this one")
 		default:
 			return one(condition.StorageFailing, path+" was deleted or moved, and only the running server still has its data",
 				"Do not restart it yet. Save a snapshot. Then stop the server, and use keelson restore on an empty data directory",

@@ -80,7 +80,7 @@ func size(bytes int64) string { return humanize.Bytes(uint64(max(bytes, 0))) }
 // NoLeader is the condition of a member without a leader.
 var NoLeader = condition.Condition{
 	Name: condition.NoLeader, Text: "the server knows no leader, so writes fail",
-	Remedy: "Start the members that are down, or mend the network between them. If a majority is lost for good, see docs/lost-quorum.md",
+	Remedy: "Start the members that are down, or mend the network between them. If a majority is lost for good, see docs/emergencies/no-leader.md",
 }
 
 func (j *judge) leader() {
@@ -102,7 +102,7 @@ const makeRoom = "Free the space of old versions. If the live keys fill the stor
 func (j *judge) alarms() {
 	if j.alarmed("CORRUPT") {
 		j.add(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), "Replace the member whose data differ from the others', as "+
-			"docs/damage.md says. Keep its data directory: if the others had lost their disks, it has the only copy")
+			"docs/emergencies/damaged.md says. Keep its data directory: if the others had lost their disks, it has the only copy")
 	}
 	if j.alarmed("NOSPACE") {
 		j.add(condition.NoSpace, "the alarm NOSPACE stops all writes", makeRoom, reclaim...)
@@ -215,11 +215,11 @@ func (j *judge) syncs() {
 }
 
 // RelaxRemedy is the advice for a slow disk under a single server.
-const RelaxRemedy = "With --sync=relaxed, Kubernetes outlasts a slow disk: see docs/sd-card.md"
+const RelaxRemedy = "With --sync=relaxed, Kubernetes outlasts a slow disk: see docs/set-up/sd-card.md"
 
 func (j *judge) backups() {
 	if j.ContinuousBackup == nil && j.ScheduledBackup == nil {
-		j.add(condition.NoBackup, "the server makes no backups", "Start it with --backup-continuous 5s and --backup-to, as docs/backup.md says")
+		j.add(condition.NoBackup, "the server makes no backups", "Start it with --backup-continuous 5s and --backup-to, as docs/every-day/backups.md says")
 	}
 	var failing, late []string
 	for _, b := range []struct {

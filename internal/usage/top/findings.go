@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
 )
 
-// The thresholds of the findings that are no conditions. docs/top.md lists them.
+// The thresholds of the findings that are no conditions.
 const (
 	stillActive   = 10 * time.Second // a loop that has paused for longer has ended
 	minLoopWrites = 30               // of one key in the window

@@ -556,7 +556,7 @@ func (x *SyncMode) GetUnsyncedMs() int64 {
 	return 0
 }
 
-// Condition is a state that needs an operator. docs/conditions.md lists them. A restricted caller gets only a general text.
+// Condition is a state that needs an operator. docs/reference/conditions.md lists them. A restricted caller gets only a general text.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`

@@ -26,10 +26,7 @@ const (
 
 // Page returns the file that shows the table's excerpt, relative to the repository's root.
 func (t Table) Page() string {
-	if t.Name == Backup || t.Name == Host {
-		return "docs/" + t.Name + "-benchmarks.md"
-	}
-	return "docs/benchmarks.md"
+	return "docs/reference/benchmarks.md"
 }
 
 // Table describes one comparison of servers.

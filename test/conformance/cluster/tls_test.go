@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 )
 
-// TestToPeerTLS moves the peer URLs to https, following "Change from http to https" in docs/tls.md.
+// TestToPeerTLS moves the peer URLs to https, following "Change from http to https" in docs/every-day/security.md.
 // Every member must accept writes at every step, even between the change of a member's URL and that member's restart.
 func TestToPeerTLS(t *testing.T) {
 	c := newCluster(t)

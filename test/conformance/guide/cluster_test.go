@@ -14,13 +14,13 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// TestCluster runs the code block of docs/cluster.md that starts three members on one machine. All three must serve.
+// TestCluster runs the code block of docs/set-up/cluster.md that starts three members on one machine. All three must serve.
 func TestCluster(t *testing.T) {
 	bin, err := filepath.Abs(*binDir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := blocks(t, "../../../docs/cluster.md")
+	all := blocks(t, "../../../docs/set-up/cluster.md")
 	if len(all) != 1 {
 		t.Fatalf("the page has %d blocks to run, want 1", len(all))
 	}

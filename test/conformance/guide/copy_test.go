@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// A login is one way in which a reader of "Practise a restore" in docs/restore.md logs in.
+// A login is one way in which a reader of "Practise a restore" in docs/every-day/backups.md logs in.
 type login struct {
 	name        string
 	scheme      string // the scheme of the running server
@@ -60,14 +60,14 @@ keelson del --prefix /
 `
 )
 
-// TestCopyOfSnapshot starts a second server on a snapshot, as docs/restore.md does. It then brings deleted keys back from the snapshot,
-// as "Undo from a backup" in docs/undo.md does. The test changes only the paths and the port in the pages' commands.
+// TestCopyOfSnapshot starts a second server on a snapshot, as docs/every-day/backups.md does. It then brings deleted keys back from the snapshot,
+// as "Undo from a backup" in docs/every-day/undo.md does. The test changes only the paths and the port in the pages' commands.
 func TestCopyOfSnapshot(t *testing.T) {
 	bin, err := filepath.Abs(*binDir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	practise, undo := blocks(t, "../../../docs/restore.md"), blocks(t, "../../../docs/undo.md")
+	practise, undo := blocks(t, "../../../docs/every-day/backups.md"), blocks(t, "../../../docs/every-day/undo.md")
 	if len(practise) != 4 || len(undo) != 1 {
 		t.Fatalf("the pages have %d and %d blocks to run, want 4 and 1", len(practise), len(undo))
 	}

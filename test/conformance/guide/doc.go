@@ -1,4 +1,7 @@
-// Package guide runs the sh blocks of docs/operate.md in order, as an operator would. The servers use the certificates
-// and flags that kubeadm gives etcd. The package also starts the cluster of docs/cluster.md, follows the recipes that use a
-// copy of a snapshot, and checks the manual's links.
+// Package guide checks the manual's links, and runs the sh blocks of these pages, as a reader would:
+//
+//   - docs/start.md
+//   - docs/advanced/etcd-tools.md, on servers with the certificates and flags that kubeadm gives etcd
+//   - docs/set-up/cluster.md
+//   - docs/every-day/backups.md and docs/every-day/undo.md
 package guide

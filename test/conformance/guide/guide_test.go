@@ -21,10 +21,10 @@ import (
 
 var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson, etcdctl and etcdutl")
 
-const page = "../../../docs/operate.md"
+const page = "../../../docs/advanced/etcd-tools.md"
 
 // node simulates a control plane with one or more members. It uses kubeadm's certificates and flags, and the directory layout that
-// docs/operate.md describes.
+// docs/advanced/etcd-tools.md describes.
 type node struct {
 	t         *testing.T
 	dir, bin  string
@@ -187,7 +187,7 @@ exit 1
 `)
 }
 
-// expectation describes the output that a code block of docs/operate.md must print.
+// expectation describes the output that a code block of docs/advanced/etcd-tools.md must print.
 type expectation struct {
 	heading string
 	writes  []string // regular expressions that the output must match
@@ -252,7 +252,7 @@ func TestOldTools(t *testing.T) {
 	}
 }
 
-// follow runs the code blocks of docs/operate.md and checks their output.
+// follow runs the code blocks of docs/advanced/etcd-tools.md and checks their output.
 func follow(t *testing.T, n *node) {
 	want := expectations(len(n.members))
 	all := blocks(t, page)

@@ -1,6 +1,7 @@
 package guide
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,10 +16,14 @@ const root = "../../.."
 var (
 	code        = regexp.MustCompile("(?ms)^ *```.*?^ *```")
 	link        = regexp.MustCompile(`\]\(([^):#]*)(?:#([^)]*))?\)`) // relative links only: a URL has a colon
-	mention     = regexp.MustCompile(`(?:"([^"\n\\]+)\\?" in )?\b(docs/[a-z-]+\.md)`)
+	mention     = regexp.MustCompile(`(?:"([^"\n\\]+)\\?" in )?\b(docs/[\w/-]+\.md)(?:#([\w-]+))?`)
+	image       = regexp.MustCompile(`<img src="([^":]+)"`)
 	headingLine = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	punctuation = regexp.MustCompile(`[^a-z0-9 _-]`)
 )
+
+// mayMention has the extensions of the files that may name a page. Scripts and the Makefile have none.
+var mayMention = []string{"", ".conf", ".env", ".go", ".json", ".proto", ".service", ".sh", ".tpl", ".txt", ".yaml"}
 
 // TestLinks checks the links of all Markdown files. It also checks the pages and sections that messages, comments and manifests name.
 func TestLinks(t *testing.T) {
@@ -28,7 +33,7 @@ func TestLinks(t *testing.T) {
 			return err
 		}
 		switch name := entry.Name(); {
-		case entry.IsDir() && path != root && (strings.HasPrefix(name, ".") || name == "node_modules" || name == "testdata"):
+		case entry.IsDir() && path != root && (strings.HasPrefix(name, ".") && name != ".ci" || name == "node_modules" || name == "testdata"):
 			return fs.SkipDir
 		case filepath.Ext(name) == ".md":
 			for _, m := range link.FindAllStringSubmatch(prose(t, path), -1) {
@@ -39,9 +44,12 @@ func TestLinks(t *testing.T) {
 				checkTarget(t, path, target, m[2])
 				links++
 			}
-		case slices.Contains([]string{".go", ".yaml", ".env", ".service"}, filepath.Ext(name)):
+			for _, m := range image.FindAllStringSubmatch(prose(t, path), -1) {
+				checkTarget(t, path, filepath.Join(filepath.Dir(path), m[1]), "")
+			}
+		case entry.Type().IsRegular() && slices.Contains(mayMention, filepath.Ext(name)):
 			for _, m := range mention.FindAllStringSubmatch(read(t, path), -1) {
-				checkTarget(t, path, filepath.Join(root, m[2]), anchor(m[1]))
+				checkTarget(t, path, filepath.Join(root, m[2]), cmp.Or(m[3], anchor(m[1])))
 				mentions++
 			}
 		}
@@ -53,6 +61,29 @@ func TestLinks(t *testing.T) {
 	if links < 100 || mentions < 10 {
 		t.Errorf("only %d links and %d mentions were found", links, mentions)
 	}
+}
+
+// TestContents checks that the manual's first page leads to every other.
+func TestContents(t *testing.T) {
+	contents := read(t, root+"/docs/README.md")
+	for _, path := range pages(t) {
+		if name := strings.TrimPrefix(path, root+"/docs/"); name != "README.md" && !strings.Contains(contents, "]("+name+")") {
+			t.Errorf("docs/README.md has no link to %s", name)
+		}
+	}
+}
+
+// pages returns the paths of all pages of the manual.
+func pages(t *testing.T) (all []string) {
+	t.Helper()
+	for _, pattern := range []string{"/docs/*.md", "/docs/*/*.md"} {
+		found, err := filepath.Glob(root + pattern)
+		if err != nil || len(found) == 0 {
+			t.Fatalf("%s: %d pages, error %v", pattern, len(found), err)
+		}
+		all = append(all, found...)
+	}
+	return all
 }
 
 // checkTarget checks that the file target exists. If section is not empty, the file must have a heading with that anchor.

@@ -12,18 +12,19 @@ import (
 // starts a separate server. In both cases, no client sees the revision go back.
 var present = map[string]bool{
 	"migrate.md: Move back to etcd":  true, // the snapshot is saved with every kube-apiserver stopped
-	"restore.md: Practise a restore": true, // starts a separate server
+	"kubeadm.md: Move a snapshot":    true, // the same
+	"backups.md: Practise a restore": true, // starts a separate server
+	"start.md: Restore":              true, // has no other clients
 }
+
+// stopsClients matches the ways in which the pages stop kube-apiserver.
+var stopsClients = regexp.MustCompile(`(?i)stop (every kube-apiserver|the clients|both pods|k3s)|k0s stop|talosctl -n NODE reset`)
 
 // TestDocumentedRestores checks each documented command that restores older data. The command must raise the revision,
 // and its section must tell the reader to stop kube-apiserver.
 func TestDocumentedRestores(t *testing.T) {
-	pages, err := filepath.Glob("../../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	found := 0
-	for _, path := range append(pages, "../../../README.md") {
+	for _, path := range append(pages(t), "../../../README.md") {
 		if filepath.Base(path) == "commands.md" { // the reference shows syntax, and no procedure
 			continue
 		}
@@ -44,7 +45,7 @@ func TestDocumentedRestores(t *testing.T) {
 					if onRequest && (!strings.Contains(line, "--bump-revision") || !strings.Contains(line, "--mark-compacted")) {
 						t.Errorf("%s: the revision is not raised:\n%s", name, line)
 					}
-					if !regexp.MustCompile(`(?i)stop[a-z]* every kube-apiserver|every kube-apiserver has to be stopped`).MatchString(section) {
+					if !stopsClients.MatchString(section) {
 						t.Errorf("%s: the section does not say to stop kube-apiserver", name)
 					}
 				}

@@ -131,9 +131,9 @@ func tryQuotasOfTop(t *testing.T, h *harness) {
 
 // fillQuotasOfManual sets each quota of the manual, with limits of bytes and keys that are exceeded already.
 func fillQuotasOfManual(t *testing.T, h *harness) {
-	pages, _ := filepath.Glob("../../../docs/*.md")
+	pages, _ := filepath.Glob("../../../docs/*/*.md")
 	limit, found := regexp.MustCompile(`(--bytes|--keys) \S+`), 0
-	for _, page := range append(pages, "../../../README.md") {
+	for _, page := range append(pages, "../../../README.md", "../../../docs/start.md") {
 		text, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)

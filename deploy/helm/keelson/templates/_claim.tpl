@@ -47,7 +47,7 @@ storageClassName: {{ quote $live.storageClassName }}
 {{- $then = "If the class cannot expand volumes, the patch fails, and only new claims get the new size" -}}
 {{- end -}}
 {{- if or $growth (ne $class $oldClass) -}}
-{{- fail (printf "a StatefulSet cannot change %s, so nothing was changed. Run this, and repeat the upgrade. The pods keep running.%s\n%s: see \"Change the volumes\" in docs/helm.md" $change $steps $then) -}}
+{{- fail (printf "a StatefulSet cannot change %s, so nothing was changed. Run this, and repeat the upgrade. The pods keep running.%s\n%s: see \"Change the volumes\" in docs/set-up/helm.md" $change $steps $then) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}

@@ -23,7 +23,7 @@ func Conditions(e *catalog.Store) (list []condition.Condition) {
 		list = append(list, condition.Condition{
 			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so it admits no client",
 			Remedy: "Its data are untouched. Put a copy of the entry back, and restart the host. " +
-				"Or forget the entry, and create the store again as docs/host-move.md says",
+				"Or forget the entry, and create the store again as docs/advanced/many-stores.md says",
 			Command: Command("delete", e.Name, "--forget"),
 		})
 	}

@@ -64,7 +64,7 @@ func (s *Shipper) Collect(out chan<- prometheus.Metric) {
 	}
 	st, inCharge := s.current(), s.source.InCharge()
 	flag("shipping", "Whether this server is the one that writes the continuous backup: 1 is yes, 0 is no.", inCharge)
-	flag("rival", "Whether another server writes another history of this store to the same place: 1 is yes, 0 is no.", st.rival && inCharge)
+	flag("rival", "Whether another server writes another history of this store to the same destination: 1 is yes, 0 is no.", st.rival && inCharge)
 	if inCharge {
 		put(prometheus.GaugeValue, "unsafe_seconds", "The age of the oldest change that the backup may lack. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
 	}
