@@ -33,7 +33,7 @@ func TestMask(t *testing.T) {
 		`{"a":"https://u:SECRET@h:1"}`:                `{"a":"https://…@h:1"}`,
 		`"get \"s3://b/p?a=SECRET\u0026b=SECRET\" x"`: `"get \"s3://b/p?…\" x"`,
 		`dial u:SECRET@h:1?t=SECRET failed`:           `dial …@h:1?… failed`,
-		`see docs/start.md#next. Is http://h:1 well?`:      `see docs/start.md#next. Is http://h:1 well?`,
+		`see docs/start.md#next. Is http://h:1 well?`: `see docs/start.md#next. Is http://h:1 well?`,
 	} {
 		if got := Mask(text); got != want {
 			t.Errorf("got %s, want %s", got, want)
