@@ -23,7 +23,7 @@ const (
 	pipeBatch   = 256 << 10
 	pipeBatches = 8
 	// In all, a Writer waits for minPatience, and for "patience" times as long as it has worked.
-	minPatience = time.Second
+	minPatience = 3 * time.Second
 	patience    = 3
 )
 

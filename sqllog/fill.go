@@ -27,7 +27,7 @@ func (s *Store) RangeInto(ctx context.Context, r *pb.RangeRequest, layOut func(*
 }
 
 // fillDirectly fills the slots from the cache and the log, without a copy in between, and so without adding to the cache. It does that
-// only for reads that the cache would hardly help. If it returns false, the caller must fetch the values.
+// only for reads that the cache would hardly help, or does not admit. If it returns false, the caller must fetch the values.
 func (s *Store) fillDirectly(ctx context.Context, positions []int64, slots [][]byte) bool {
 	log, ok := s.log.(drivers.Filler)
 	if !ok || s.cache.suits(slots) && s.cache.admits(positions[0]) {

@@ -14,8 +14,8 @@ const snapshotAttempts = 5
 
 // Snapshot exports this server's state at one moment during the call, in the form of etcd's database file. It first calls begin(), which
 // returns a callback. That callback receives the rows of etcd's key bucket in revision order, and must not keep them. The rest of the
-// state, such as leases and users, is in the returned index. If the log is replaced, Snapshot calls begin() again, and the caller
-// must discard the earlier rows.
+// state, such as leases and users, is in the returned index. If the log is replaced, or a scrub overtakes the read,
+// Snapshot calls begin() again, and the caller must discard the earlier rows.
 //
 // Reads and writes continue during the call, but the deletion of compacted entries may be delayed. The call takes 16 bytes a row. As in etcd, no
 // leader or majority is needed. Snapshot fails with drivers.ErrCorrupt if a version that is not compacted has a damaged value.
@@ -23,8 +23,7 @@ func (s *Store) Snapshot(ctx context.Context, begin func() (func(*mvcc.Row) erro
 	return s.Dump(ctx, func(*mvcc.Dump) (func(*mvcc.Row) error, error) { return begin() })
 }
 
-// Dump is like Snapshot, but tells begin what will come: the sizes of the rows, and the index that Dump will return. It calls begin again
-// only if the log was replaced.
+// Dump is like Snapshot, but tells begin what will come: the sizes of the rows, and the index that Dump will return.
 func (s *Store) Dump(ctx context.Context, begin func(*mvcc.Dump) (func(*mvcc.Row) error, error)) (*mvcc.Index, error) {
 	if err := s.divergedErr(); err != nil {
 		return nil, err
@@ -75,6 +74,13 @@ func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.
 	var row func(*mvcc.Row) error
 	var ended error
 	var seen sighted
+	rows := 0
+	emit := func(r *mvcc.Row) error {
+		if rows++; seen.needed.Count == 0 { // otherwise the scan goes on only to list all damage
+			ended = row(r)
+		}
+		return ended
+	}
 	begin := func() error {
 		if d == nil {
 			if d, ended = s.newDump(ctx, ix); ended == nil {
@@ -88,7 +94,7 @@ func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.
 			return err
 		}
 		for i := 0; i < len(entries) && entries[i].Position <= ix.End.Position; i++ {
-			err := d.Add(&entries[i], func(r *mvcc.Row) error { ended = row(r); return ended })
+			err := d.Add(&entries[i], emit)
 			if err := seen.see(&entries[i], err); err != nil {
 				return err
 			}
@@ -112,6 +118,9 @@ func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.
 	}
 	if err := begin(); err != nil { // if the log is empty, the scan has not called begin
 		return nil, err
+	}
+	if rows != d.Rows() {
+		return nil, fmt.Errorf("%w: snapshot: the log has %d rows, and the index %d", ErrStorage, rows, d.Rows())
 	}
 	return d.Index(), nil
 }

@@ -182,3 +182,17 @@ func testSnapshotFails(t *testing.T, start starter) {
 		}
 	}
 }
+
+// A snapshot must not pass for whole if the log lacks a version of the index.
+func TestSnapshotCountsItsRows(t *testing.T) {
+	s := start(t, memory.NewStore())
+	s.must(put("lost", "v"))
+	s.must(put("last", "v"))
+	ix := s.Index()
+	if err := s.log.Scrub(t.Context(), []int64{ix.Get("lost", ix.Rev).Position}); err != nil {
+		t.Fatal(err)
+	}
+	if got := s.takeSnapshot(); !errors.Is(got.err, ErrStorage) {
+		t.Errorf("got %v, %v", got.live, got.err)
+	}
+}

@@ -270,7 +270,7 @@ func (f *flags) ours(o *Options) {
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")
 	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact there, so that all clients list again. Give 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
 	f.value(units.Size(&o.AnswerBudgetBytes), "answer-budget-bytes", "The memory for answers above 1 MiB that are not yet sent, in bytes or as in 512MiB. Further large requests wait. 0: an eighth of the memory limit, from 16 to 256 MiB. A negative number: no limit.")
-	f.text(&o.SnapshotDir, "snapshot-dir", "A directory for the temporary file of a scheduled or slowly read snapshot. If empty: the member directory under --data-dir, or TMPDIR with --datastore.")
+	f.text(&o.SnapshotDir, "snapshot-dir", "A directory for the temporary file of a snapshot. If empty: the member directory under --data-dir, or TMPDIR with --datastore.")
 	f.sync(o)
 	f.boolean(&o.NoDirectIO, "no-direct-io", "Write the Raft log of a single server through the page cache, for a disk that is slow with writes of 512 bytes. Members of a cluster always do.")
 }

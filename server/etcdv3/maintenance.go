@@ -211,26 +211,29 @@ type snapshotSender interface {
 	Send(ctx context.Context, start func(*etcdfile.Stream)) error
 }
 
-// makeSnapshot makes a snapshot, and calls start as soon as it can be read. With Options.FairSlots it holds a shared slot until the
-// snapshot is made, so a slow reader holds none.
+// makeSnapshot makes a snapshot, and calls start as soon as it can be read.
+//
+// With Options.FairSlots that is only when the snapshot is whole. So a slow reader holds no shared slot and no shared connection. And a
+// long load on a host's Postgres may have to begin again, which a stream cannot.
 func (s *maintenanceServer) makeSnapshot(ctx context.Context, start func(*etcdfile.Stream)) (err error) {
-	open := func() {
-		var snap *etcdfile.Stream
-		if sender, ok := s.opts.Snapshots.(snapshotSender); ok {
-			err = sender.Send(ctx, start)
-		} else if snap, err = s.opts.Snapshots.Open(ctx); err == nil {
-			start(snap)
+	if sender, ok := s.opts.Snapshots.(snapshotSender); ok && s.making == nil {
+		if err = sender.Send(ctx, start); errors.Is(err, io.ErrClosedPipe) {
+			return nil // the reader knows why it has left
 		}
+		return s.snapshotError(err)
 	}
+	var snap *etcdfile.Stream
+	open := func() { snap, err = s.opts.Snapshots.Open(ctx) }
 	if s.making == nil {
 		open()
 	} else if err := within(ctx, open, s.making.own, s.making.shared); err != nil {
 		return err
 	}
-	if errors.Is(err, io.ErrClosedPipe) {
-		return nil // the reader knows why it has left
+	if err != nil {
+		return s.snapshotError(err)
 	}
-	return s.snapshotError(err)
+	start(snap)
+	return nil
 }
 
 // send sends a snapshot, and counts the messages that have gone out.

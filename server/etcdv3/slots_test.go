@@ -13,6 +13,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/etcdfile"
 )
 
 // A store with logins of many users has one place in the line for hashing.
@@ -52,7 +54,7 @@ func TestCostlyHashIsNotChecked(t *testing.T) {
 func TestSlowSnapshotReadersHoldNoSharedSlot(t *testing.T) {
 	path, _ := database(t)
 	synctest.Test(t, func(t *testing.T) {
-		o := Options{Snapshots: snapshots{path: path}, SnapshotSlots: make(chan struct{}, 1), FairSlots: true, Logger: slog.New(slog.DiscardHandler)}
+		o := Options{Snapshots: neverSending{snapshots{path: path}}, SnapshotSlots: make(chan struct{}, 1), FairSlots: true, Logger: slog.New(slog.DiscardHandler)}
 		slow, other := &maintenanceServer{Server: New(o)}, &maintenanceServer{Server: New(o)}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -74,4 +76,11 @@ func TestSlowSnapshotReadersHoldNoSharedSlot(t *testing.T) {
 			t.Errorf("the other store's snapshot: %v", err)
 		}
 	})
+}
+
+// neverSending has the method Send, as the real Snapshots has. A host must not use it.
+type neverSending struct{ snapshots }
+
+func (neverSending) Send(context.Context, func(*etcdfile.Stream)) error {
+	panic("a slow reader would hold a shared slot")
 }

@@ -1,6 +1,6 @@
 // Package snapshot writes a store as an etcd database file, for Maintenance.Snapshot and `etcdutl snapshot restore`.
 //
-// The server does not keep reading the log while it waits for a slow client. So Maker.Open completes a file first, and Maker.Send
+// A slow client must not keep a read of the log open for long. So Maker.Open completes a file first, and Maker.Send
 // puts into a file what its reader is too slow for. The file is written in a subdirectory of Options.Dir. A whole one is about as
 // large as the live data plus the uncompacted history.
 package snapshot

@@ -21,8 +21,8 @@ type Row struct {
 // Dump converts log entries to the rows that etcd's database would hold once its compactions have finished. For etcd's rules, see the
 // method compact in etcd's server/storage/mvcc/key_index.go.
 //
-// The entries must be a consistent view of the log, and the index must be at least as new as that view. The index decides which versions
-// are kept, so scrubbing does not affect the result.
+// The entries must be a consistent view of the log, and the index must cover them, and each compaction that the view shows.
+// The index decides which versions are kept, so scrubbing does not affect the result.
 type Dump struct {
 	index *Index
 	// kept has the rows that the dump includes, in order. A log is in that order too, so next is usually the row to look for.
@@ -81,6 +81,9 @@ func (d *Dump) keep(key string, v *Version) {
 
 // Index returns the argument of NewDump.
 func (d *Dump) Index() *Index { return d.index }
+
+// Rows returns how many rows Sizes announces.
+func (d *Dump) Rows() int { return len(d.kept) }
 
 // Sizes announces the rows that the entries up to the end of the index give: the length of each KeyValue, and whether it is a tombstone.
 func (d *Dump) Sizes() iter.Seq2[int, bool] {

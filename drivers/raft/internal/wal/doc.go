@@ -15,7 +15,8 @@
 // and leftovers of another segment are never mistaken for a frame. A frame is called "proven" once it is known to be on disk, and
 // "unproven" until then.
 //
-// Frames are written as whole sectors, so that they can bypass the page cache (sectors.go, Options.Direct). Reads use the page cache.
+// Frames up to 1 MiB are written as whole sectors, so that they can bypass the page cache (sectors.go, Options.Direct).
+// Reads use the page cache.
 //
 // # Invariants
 //

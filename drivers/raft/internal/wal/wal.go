@@ -23,7 +23,7 @@ type Options struct {
 	SegmentBytes int64
 	// Small begins with small segments after each Open. They grow up to SegmentBytes if they fill quickly (size.go).
 	Small bool
-	// CacheBytes limits the cache of the newest entries. Older entries are read from disk. Default: 1 MiB.
+	// CacheBytes limits the cache of the newest entries, but the last one always stays. Older entries are read from disk. Default: 1 MiB.
 	CacheBytes int64
 	// ReadOnly opens the log for reading, and changes nothing on disk.
 	ReadOnly bool
