@@ -189,3 +189,24 @@ func TestRequestsOfEarlierTerm(t *testing.T) {
 		}
 	})
 }
+
+// TestDeposedDuringCheckpoint: the store ignores the checkpoint without an error, so the lease still seems to need one.
+func TestDeposedDuringCheckpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startMember(t)
+		s.becomeLeader(5)
+		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 600})
+		var sent atomic.Int32
+		s.intercept(func(request any) error {
+			s.term.Store(0)
+			if sent.Add(1) > 100 {
+				return drivers.ErrNotLeader // it ends a loop
+			}
+			return nil
+		})
+		time.Sleep(5 * time.Minute)
+		if n := sent.Load(); n != 1 {
+			t.Errorf("the deposed leader sent %d checkpoints, want 1", n)
+		}
+	})
+}

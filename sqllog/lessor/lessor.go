@@ -514,6 +514,9 @@ func (l *Lessor) beginCheckpoint(all bool, done <-chan struct{}) *mvcc.Checkpoin
 	defer l.mu.Unlock()
 	now := time.Now()
 	c := &mvcc.Checkpoint{Term: l.term}
+	if !l.countingLocked() { // the store would ignore it, and record would send it again without end
+		return c
+	}
 	for _, le := range l.leases {
 		left := le.deadline.Sub(now)
 		drift := max(time.Second, le.ttl/20)
