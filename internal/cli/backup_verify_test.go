@@ -3,11 +3,13 @@ package cli
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -145,7 +147,30 @@ func TestVerifyComparesWithTheServer(t *testing.T) {
 	if _, err := c.Compact(t.Context(), 4); err != nil {
 		t.Fatal(err)
 	}
-	expectOutput(t, 1, verify+s.endpoint, "which the server has compacted", "proved: revision 1", "could not be compared")
+	expectOutput(t, 1, verify+s.endpoint+" --max-lag=1ms", "which the server has compacted", "proved: revision 1", "could not be compared")
+}
+
+// TestVerifyWaitsBeforeItCompares uploads a write only after the proof has listed the backup.
+func TestVerifyWaitsBeforeItCompares(t *testing.T) {
+	s := newShipped(t)
+	dir := s.frozen()
+	s.put("greeting", "hello")
+	newer := s.frozen()
+	// The command reads the password after its first listing, and a pipe holds it there.
+	pipe := filepath.Join(t.TempDir(), "password")
+	kt.OK(t, syscall.Mkfifo(pipe, 0o600))
+	uploaded := make(chan error, 1)
+	go func() {
+		f, err := os.OpenFile(pipe, os.O_WRONLY, 0)
+		if err == nil {
+			_, err = f.WriteString("secret")
+			err = errors.Join(err, os.RemoveAll(dir), os.Rename(newer, dir), os.Remove(pipe), f.Close())
+		}
+		uploaded <- err
+	}()
+	expectOutput(t, 0, "backup verify --from="+dir+" --endpoints="+s.endpoint+" --user=root --password-file="+pipe,
+		"1 key is equal at revision 2", " to revision 2 (")
+	kt.OK(t, <-uploaded)
 }
 
 // TestListShowsSpans lists empty files, because a listing reads only names.

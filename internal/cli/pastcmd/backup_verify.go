@@ -23,13 +23,13 @@ var BackupVerify = &command.Command{
 		"keelson backup verify --from /mnt/backups",
 		"keelson backup verify --from s3://backups/shop --endpoints 127.0.0.1:2379",
 	},
-	Usage: []string{"--from DEST [--endpoints URL] [flags]"},
+	Usage: []string{"--from BACKUP [--endpoints URL] [flags]"},
 	Details: `The command reads every object, checks the chain, replays the log, and checks that each base equals the replay up to it. It
 also checks the SHA-256 of every snapshot there, unless --timeline is given. It changes nothing, and the server may
 go on.
 
-With --endpoints or ETCDCTL_ENDPOINTS it also compares the keys at the backup's newest revision with those of the server. It
-then waits until the backup has the server's newest write, and fails if that takes longer than --max-lag.
+With --endpoints or ETCDCTL_ENDPOINTS it first waits until the backup has the server's newest write, and fails if that takes
+longer than --max-lag. It then compares the keys at the backup's newest revision with those of the server.
 
 The exit code is 0 if the backup is proved, or has passed --checksums-only. It is 1 if not, and 2 for wrong usage.`,
 	Synonyms:  []string{"verify"},

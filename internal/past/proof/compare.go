@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -64,7 +63,6 @@ func (c *prover) compareKeys(ctx context.Context, st *archive.Store) (k Comparis
 		c.Observer.Note(note)
 	}
 	rev, now := view.At.Revision, status.GetHeader().GetRevision()
-	c.served, c.servedAt = now, time.Now()
 	c.Observer.Status("reading the server's keys")
 	served, err := readSums(ctx, pb.NewKVClient(conn), rev)
 	switch {

@@ -23,29 +23,38 @@ const (
 	minSnapshotLag, onlySnapshotLag = time.Minute, 48 * time.Hour
 )
 
-// awaitUploads waits for the continuous backup to reach the revision that the server had at the comparison. It compares no clocks.
-func (c *prover) awaitUploads(ctx context.Context, st *archive.Store) error {
+// awaitUploads waits for the continuous backup to reach the server's present revision, and returns its newest listing. If that takes too
+// long, lag says so. It compares no clocks.
+func (c *prover) awaitUploads(ctx context.Context, st *archive.Store) (_ *archive.Store, lag string, _ error) {
+	if c.Timeline != "" { // the server may write another one
+		return st, "", nil
+	}
+	conn, status, err := c.Connect(ctx)
+	if err != nil {
+		return st, "", err
+	}
+	conn.Close() // its login may expire during the wait
+	served, began := status.GetHeader().GetRevision(), time.Now()
 	settings, _ := st.Timelines[0].Settings()
 	limit := cmp.Or(c.MaxLag, 2*cmp.Or(settings.Interval, unnotedInterval)+uploadTime)
-	for listed, waited := c.servedAt, false; st.Timelines[0].Reached.Revision < c.served; waited = true {
-		if listed.Sub(c.servedAt) >= limit {
-			c.behind(fmt.Sprintf("it had revision %d more than %v ago, and the backup still ends at %s", c.served, limit, st.Timelines[0].Reached))
-			return nil
+	for listed, waited := began, false; st.Timelines[0].Reached.Revision < served; waited = true {
+		if listed.Sub(began) >= limit {
+			return st, fmt.Sprintf("it had revision %d more than %v ago, and the backup still ends at %s", served, limit, st.Timelines[0].Reached), nil
 		}
 		if waited {
-			c.Observer.Status(fmt.Sprintf("waiting up to %v for the upload of revision %d", limit, c.served))
+			c.Observer.Status(fmt.Sprintf("waiting up to %v for the upload of revision %d", limit, served))
 			if !wait.Sleep(ctx, min(limit/lagListings, uploadTime)) {
-				return ctx.Err()
+				return st, "", ctx.Err()
 			}
 		}
 		listed = time.Now()
 		catalog, err := archive.List(ctx, c.Place)
 		if err != nil {
-			return err
+			return st, "", err
 		}
 		st = cmp.Or(catalog.Store(st.ID), st)
 	}
-	return nil
+	return st, "", nil
 }
 
 // compareSnapshots is for --snapshots-only. The server's last snapshot must have all writes, or be recent.
@@ -60,7 +69,7 @@ func (c *prover) compareSnapshots(ctx context.Context, all []backup.Backup) erro
 		return b.Cluster != h.GetClusterId() || b.Mark != "" || b.Revision > h.GetRevision()
 	})
 	if len(own) == 0 {
-		c.behind("the place has no snapshot of its present history")
+		c.behind("the destination has no snapshot of its present history")
 		return nil
 	}
 	limit := onlySnapshotLag

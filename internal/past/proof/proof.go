@@ -27,7 +27,7 @@ type Options struct {
 	Identities      []age.Identity
 	// ChecksumsOnly reads no keys and values. SnapshotsOnly leaves the continuous backup out.
 	ChecksumsOnly, SnapshotsOnly bool
-	// Connect returns the server to compare with, and its status. Optional.
+	// Connect returns the server to compare with, and its status. It may be called twice. Optional.
 	Connect func(context.Context) (*etcdclient.Conn, *pb.StatusResponse, error)
 	// MaxLag is how far the backup may lag behind that server. The default is about two of the backup's intervals.
 	MaxLag time.Duration
@@ -91,9 +91,6 @@ type Result struct {
 type prover struct {
 	Options
 	result Result
-	// served is the revision that the server had at servedAt.
-	served   int64
-	servedAt time.Time
 }
 
 // Run returns an error only if it has come to no verdict.
@@ -154,7 +151,7 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 	}
 	c.result.Store = st.ID.String()
 	if c.Connect != nil {
-		c.compareWithServer(ctx, st) // first, because the server may soon compact that revision
+		st = c.compareWithServer(ctx, st) // first, because the server may soon compact that revision
 	}
 	verdicts, err := st.Verify(ctx, archive.VerifyOptions{Timeline: c.Timeline, Identities: c.Identities, ChecksumsOnly: c.ChecksumsOnly, Progress: c.Progress})
 	if err != nil {
@@ -173,9 +170,6 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 	if !slices.ContainsFunc(verdicts, func(v *archive.Verdict) bool { return len(v.Stretches)+len(v.Faults) > 0 }) {
 		c.fault("", errors.New("no moment can be restored: no base is complete"))
 	}
-	if c.result.Server == Equal && c.Timeline == "" {
-		return c.awaitUploads(ctx, st)
-	}
 	return nil
 }
 
@@ -184,12 +178,21 @@ func (c *prover) fault(timeline string, err error) {
 	c.Observer.Fault(timeline, err)
 }
 
-// compareWithServer reports the result of the comparison. A failure does not end the proof.
-func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) {
-	k, err := c.compareKeys(ctx, st)
+// compareWithServer waits for the server's last write to be uploaded, and then compares the keys. It returns the newest listing, so that
+// the proof covers that write too. A failure does not end the proof.
+func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) *archive.Store {
+	var k Comparison
+	st, lag, err := c.awaitUploads(ctx, st)
+	if err == nil {
+		k, err = c.compareKeys(ctx, st)
+	}
 	if err != nil {
 		k = Comparison{Outcome: Failed, Text: "the comparison failed: " + rpctext.Plain(source.Explain(err).Error())}
 	}
 	c.result.Server = k.Outcome
 	c.Observer.Compared(k)
+	if k.Outcome == Equal && lag != "" {
+		c.behind(lag)
+	}
+	return st
 }
