@@ -541,7 +541,8 @@ test-release: build nfpm image-readers package-readers ## Run the server from th
 	$(GO) test $(TEST_FLAGS) -v -tags image -run '^Test(Image|Package)' ./test/deploy
 
 .PHONY: package-readers
-package-readers: ## Install rpm and mandoc for test-release, if they are missing.
+package-readers: ## Install ip, rpm and mandoc for test-release, if they are missing.
+	@command -v ip >/dev/null || .ci/packages
 	@for program in rpm mandoc; do command -v $$program >/dev/null || .ci/packages $$program || exit; done
 
 .PHONY: image-readers

@@ -8,5 +8,6 @@ own_unit=/etc/systemd/system/keelson.service
 systemd_runs() { [ -d /run/systemd/system ]; }
 
 # installed_by_hand reports whether keelson.service runs a program that is not the package's. The scripts leave such a service alone.
-installed_by_hand() { [ -f $own_unit ] && ! grep -qE '^ExecStart=/usr/bin/keelson( |$)' $own_unit; }
+# The last ExecStart counts, which may be that of a drop-in.
+installed_by_hand() { grep -hs '^ExecStart=.' $own_unit $own_unit.d/*.conf | tail -n 1 | grep -qvE '^ExecStart=/usr/bin/keelson( |$)'; }
 

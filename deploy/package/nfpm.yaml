@@ -11,6 +11,7 @@ description: |-
   etcd v3 server that keeps its data in SQL
   Keelson serves the API of etcd for Kubernetes and other clients. The same
   program backs up, restores and repairs a store.
+recommends: [ca-certificates] # for a bucket
 rpm:
   buildhost: localhost # the machine's name must not change the bytes
 overrides:

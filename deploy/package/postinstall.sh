@@ -14,7 +14,7 @@ else
 fi
 
 if installed_by_hand; then
-	echo "keelson: $own_unit stays in use. To change to the package's unit, see /usr/share/doc/keelson/docs/set-up/install.md"
+	echo "keelson: $own_unit or its drop-in stays in use. To change to the package's unit, see /usr/share/doc/keelson/docs/set-up/install.md"
 elif [ -n "$first" ] && [ ! -e $settings ] && [ ! -L $settings ]; then
 	install -D -m 600 /usr/share/keelson/keelson.env $settings
 fi

@@ -282,5 +282,5 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: Requests to the place of the backup keep failing.
+      summary: Requests to the backup's destination keep failing.
       description: 'The backup of {{ $labels.instance }} has had failures for half an hour. Its log says why.'

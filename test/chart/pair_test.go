@@ -51,7 +51,7 @@ func TestRenderWitnessRefusals(t *testing.T) {
 		"witness: {existingClaim: x}":                              "witness.existingClaim has no effect unless replicas is 2",
 		"replicas: 1, witness: {s3: {bucket: x}}":                  "witness.s3.bucket has no effect unless replicas is 2",
 		pair + "{existingClaim: x}, postgres: {existingSecret: x}": "has no effect on Postgres",
-		pair + "{existingClaim: x, s3: {bucket: x}}":               "choose one place",
+		pair + "{existingClaim: x, s3: {bucket: x}}":               "choose a claim or a bucket",
 		pair + "{existingClaim: x, s3: {prefix: x}}":               "witness.s3.prefix needs",
 		pair + "{s3: {bucket: 's3://x'}}":                          "bucket",
 		pair + "{s3: {bucket: x, endpoint: x}}":                    "endpoint",

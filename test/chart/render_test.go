@@ -186,7 +186,7 @@ func TestRenderRefusals(t *testing.T) {
 		"backup: {existingClaim: x, interval: 2h}":                   "interval",
 		"{postgres: {existingSecret: x}, peerTLS: {enabled: false}}": "peerTLS.enabled has no effect",
 		"backup: {s3: {prefix: x}}":                                  "backup.s3.prefix needs",
-		"backup: {existingClaim: x, s3: {bucket: x}}":                "choose one place",
+		"backup: {existingClaim: x, s3: {bucket: x}}":                "choose a claim or a bucket",
 		"backup: {existingClaim: x, recipients: [age1x]}":            "needs backup.identitySecret",
 		"restore: {to: 1d}":                                          "restore.to needs backup",
 		"restore: {snapshot: a.db}":                                  "needs restore.existingClaim",

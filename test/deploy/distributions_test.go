@@ -97,6 +97,24 @@ func TestDistributionService(t *testing.T) {
 	}
 }
 
+// TestRecipeSettings checks that each recipe for systemd has TLS, and a backup that expires and notices a missing mount.
+func TestRecipeSettings(t *testing.T) {
+	variable := regexp.MustCompile(`(?m)^(ETCD|KEELSON)_\w+=[^"\n]*`)
+	expand := strings.NewReplacer("$ADDRESS", "10.0.0.1", "$ip", "10.0.0.1")
+	for _, page := range []string{"systemd", "two-machines", "postgres", "k3s"} {
+		t.Run(page, func(t *testing.T) {
+			opts := load(t, config.Input{Environ: variable.FindAllString("ETCD_NAME=a\n"+expand.Replace(setUpPage(t, page)), -1)})
+			if !opts.ClientTLS.ClientCertAuth || opts.BackupContinuous == 0 || opts.BackupKeepFor == 0 {
+				t.Errorf("got %+v, want client certificates, and a continuous backup that expires", opts)
+			}
+			if path.Dir(path.Dir(opts.BackupDir)) != "/var/backups/keelson" {
+				t.Errorf("the backup is in %s, want it two levels below the mount", opts.BackupDir)
+			}
+			checkRestoreSource(t, page, opts.BackupDir)
+		})
+	}
+}
+
 // TestDistributionTalos checks that the server accepts the flags of the patch.
 func TestDistributionTalos(t *testing.T) {
 	var patch struct {

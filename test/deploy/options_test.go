@@ -4,6 +4,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -63,7 +64,7 @@ func TestSystemdUnit(t *testing.T) {
 		backups = append(backups, m[1])
 	}
 	opts := load(t, config.Input{Environ: slices.Concat(environ, given, backups)})
-	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+opts.BackupDir+"\n") {
+	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+path.Dir(path.Dir(opts.BackupDir))+"\n") {
 		t.Errorf("%q is read as %+v", backups, opts)
 	}
 	// The lines for --peers and --witness must work together with those for TLS.

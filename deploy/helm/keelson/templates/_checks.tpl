@@ -43,7 +43,7 @@
 {{- include "keelson.refuse" (list "needs backup.s3.bucket or backup.existingClaim" (dict
   "backup.interval" (ne .interval "5s") "backup.keepFor" (ne .keepFor "30d") "backup.recipients" .recipients "backup.identitySecret" $identity)) -}}
 {{- end -}}
-{{- include "keelson.refuse" (list "cannot be used with backup.s3.bucket: choose one place" (dict "backup.existingClaim" (and .existingClaim .s3.bucket))) -}}
+{{- include "keelson.refuse" (list "cannot be used with backup.s3.bucket: choose a claim or a bucket" (dict "backup.existingClaim" (and .existingClaim .s3.bucket))) -}}
 {{- include "keelson.refuse" (list "needs backup.restoreIfEmpty" (dict "backup.identitySecret" (and $identity (not .restoreIfEmpty)))) -}}
 {{- include "keelson.refuse" (list "needs backup.identitySecret, or backup.restoreIfEmpty=false" (dict
   "backup.recipients" (and .recipients .restoreIfEmpty (not .identitySecret)))) -}}

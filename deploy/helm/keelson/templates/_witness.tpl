@@ -31,6 +31,6 @@ s3://{{ .s3.bucket }}/{{ .s3.prefix | default (print $.Release.Namespace "/" (in
 {{- else if not (or $bucket $claim) -}}
 {{- fail "replicas=2 needs witness.s3.bucket or witness.existingClaim: without a witness, the failure of either member stops both" -}}
 {{- end -}}
-{{- include "keelson.refuse" (list "cannot be used with witness.s3.bucket: choose one place" (dict "witness.existingClaim" (and $claim $bucket))) -}}
+{{- include "keelson.refuse" (list "cannot be used with witness.s3.bucket: choose a claim or a bucket" (dict "witness.existingClaim" (and $claim $bucket))) -}}
 {{- include "keelson.refuse" (list "needs witness.s3.bucket" (dict "witness.s3.prefix" (and $prefix (not $bucket)))) -}}
 {{- end }}
