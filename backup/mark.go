@@ -83,7 +83,7 @@ type BuriedError struct {
 }
 
 func (e *BuriedError) Error() string {
-	return fmt.Sprintf("the store went back behind the snapshot %s, or a clone of it uses this place, so no snapshot is removed", e.Backup.Name())
+	return fmt.Sprintf("the store went back behind the snapshot %s, or a clone of it uses this destination, so no snapshot is removed", e.Backup.Name())
 }
 
 func (e *BuriedError) Unwrap() error { return ErrFutureBackups }

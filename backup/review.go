@@ -12,7 +12,7 @@ import (
 // This file compares a Runner's store with the backups that it finds (invariants 6 and 7).
 
 // ErrUnencrypted means that a backup without encryption would follow an encrypted one.
-var ErrUnencrypted = errors.New("the snapshots in this place are encrypted, but there is no --backup-recipient")
+var ErrUnencrypted = errors.New("the snapshots in this destination are encrypted, but there is no --backup-recipient")
 
 // Findings are the states of a target that need an operator. The zero value has none.
 type Findings struct {

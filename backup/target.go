@@ -30,9 +30,9 @@ var (
 	ErrShort = errors.New("backup: the snapshot ended early")
 	// ErrFutureBackups means that some backups have a higher revision than the new backup, or a future time. Such backups are retained.
 	// A higher revision occurs after a restore, or if two clusters with the same ID share a target.
-	ErrFutureBackups = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this place too, or the clock was wrong")
+	ErrFutureBackups = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this destination too, or the clock was wrong")
 	// ErrLocked means that a lock, a retention period or a legal hold prevents the removal of a backup.
-	ErrLocked = errors.New("backup: the backup is locked in the store")
+	ErrLocked = errors.New("backup: the backup is locked in the bucket")
 	// ErrStalled means that an operation was aborted because the target hung or was too slow.
 	ErrStalled = errors.New("backup: the target hangs or is too slow")
 )

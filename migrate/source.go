@@ -156,7 +156,7 @@ func (m *migration) refuseStale(p Place, several bool, log datastore.Log) error 
 	case m.IgnoreWAL:
 		m.notes = append(m.notes, "the source is a database without its Raft log, which may have newer data. To copy everything, leave out --ignore-wal")
 	case !there:
-		return fmt.Errorf("%w: %s belongs to a server whose Raft log is in another place: see --wal-dir. Or accept what the database has with --ignore-wal", ErrBehind, p.Where)
+		return fmt.Errorf("%w: %s belongs to a server whose Raft log is in another directory: see --wal-dir. Or accept what the database has with --ignore-wal", ErrBehind, p.Where)
 	default:
 		return fmt.Errorf("%w: %s belongs to a member of a cluster, and the other members may have newer data. Give the endpoint of a running member, or accept what the database has with --ignore-wal", ErrBehind, p.Where)
 	}

@@ -86,7 +86,7 @@ func TestCheckFindings(t *testing.T) {
 	o := run(t, nil, "check", "--data-dir", dir)
 	want := "I2: position 2: revision 4 follows revision 2\n" +
 		"1 finding: 3 entries up to position 3 (scrubbed up to 0), revision 4 with 2 revisions kept, compact revision 2, 2 keys, 0 leases, 0 users, 0 roles, 0 members\n"
-	if o.code != 1 || o.stdout != want || !strings.Contains(o.stderr, "keelson repair") {
+	if o.code != 1 || o.stdout != want || !strings.Contains(o.stderr, "keelson repair") || !strings.Contains(o.stderr, "a code for bug reports") {
 		t.Errorf("unexpected result: %+v", o)
 	}
 	o = run(t, nil, "check", "--data-dir", dir, "--json")

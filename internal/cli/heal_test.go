@@ -207,7 +207,10 @@ func TestHealWithoutBackup(t *testing.T) {
 	other.want(0, "snapshot save "+file)
 	s.want(1, "backup heal --from "+file, "still damaged", "lacks a value")
 
-	expectOutput(t, 0, s.awaitDamage(currentWeb, "no sound copy"))
+	if command := s.awaitDamage(currentWeb, "no sound copy", "backup heal", "keelson del", "lost for good"); command != "" {
+		t.Errorf("the status offers %q, although the value may still be saved", command)
+	}
+	s.want(0, "del app/web")
 	s.want(0, "get app/ --prefix", "replicas=3")
 	s.want(0, "put app/db replicas=4")
 	remedy := s.awaitDamage(`the old value of key "app/web" at revision 3`)

@@ -79,6 +79,24 @@ func continuousIn(place string) []string {
 	return []string{"--backup-dir=" + place, "--backup-continuous=10ms"}
 }
 
+func TestStatusAfterRecover(t *testing.T) {
+	t.Parallel()
+	s, _ := staleSurvivor(t)
+	expectOutput(t, 0, "check --data-dir="+s.Dir[2], "Raft log may have writes after revision")
+	s.Empty(0, 1)
+	s.Start(2)
+	recovers(t, s)
+	awaitStatus := func(text string, want bool) {
+		await.Until(t, text, func() bool {
+			o := run(t, nil, "status", "--endpoints="+s.Clients[2])
+			return strings.Contains(o.stdout, "The store has") && strings.Contains(o.stdout, text) == want
+		})
+	}
+	awaitStatus("only 1 of its 3 members", true)
+	s.Start(0, 1)
+	awaitStatus("member_away", false)
+}
+
 func TestRecoverPrefersNewerBackup(t *testing.T) {
 	t.Parallel()
 	nt.Together(t, map[string]func(*testing.T){

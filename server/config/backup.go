@@ -39,7 +39,7 @@ func (o *Options) validateBackups() error {
 		{backupTo, o.BackupTo != "", uses, users},
 		{backupDir, o.BackupDir != "", uses, users},
 		{backupBucket, o.BackupS3Bucket != "", uses, users},
-		{"backup-keep", o.BackupKeep != 0, scheduled, "--backup-schedule: it counts scheduled backups. --backup-keep-for limits a continuous backup"},
+		{"backup-keep", o.BackupKeep != 0, scheduled, "--backup-schedule: it counts scheduled snapshots. --backup-keep-for limits a continuous backup"},
 		{"backup-keep-for", o.BackupKeepFor != 0, writes, writers},
 		{backupRecipient, len(o.BackupRecipients) > 0, writes, writers},
 		{backupUnencrypted, o.BackupUnencrypted, writes, writers},
@@ -56,7 +56,7 @@ func (o *Options) validateBackups() error {
 		checked := *o
 		return cmp.Or(checked.SetBackupPlace(o.BackupTo), errors.New("--backup-to: call EnsureDefaults before Validate"))
 	}
-	const needsPlace = " needs a place for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX"
+	const needsPlace = " needs a destination for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX"
 	switch placed := o.BackupDir != "" || o.BackupS3Bucket != ""; {
 	case !uses:
 		return nil
@@ -85,7 +85,7 @@ func (o *Options) resolveBackupTo() {
 // looksLikeURL matches a name with a scheme, and an s3 URL that has lost a slash.
 var looksLikeURL = regexp.MustCompile(`^\s*([A-Za-z][A-Za-z0-9+.-]*://|[sS]3:)`)
 
-// hasPort matches the address of a store. Ceph's tenant:bucket is a bucket's name.
+// hasPort matches the address of an S3 service. Ceph's tenant:bucket is a bucket's name.
 var hasPort = regexp.MustCompile(`:\d+$`)
 
 // SetBackupPlace sets the directory, or the bucket and its prefix, from the value of --backup-to. They must be empty before.
@@ -98,7 +98,7 @@ func (o *Options) SetBackupPlace(place string) error {
 		return errors.New("--backup-to cannot be used together with --backup-dir, --backup-s3-bucket or --backup-s3-prefix")
 	case inBucket && (bucket == "" || hasLogin || hasPort.MatchString(bucket) || strings.Contains(rest, "?")), !inBucket && looksLikeURL.MatchString(place):
 		// The message leaves the URL out, because it may have a password.
-		return errors.New("the place for backups must be a directory, or s3://BUCKET/PREFIX. Give the address of a store as --backup-s3-endpoint")
+		return errors.New("the backup's destination must be a directory, or s3://BUCKET/PREFIX. Give the address of an S3 service as --backup-s3-endpoint")
 	case inBucket:
 		o.BackupS3Bucket, o.BackupS3Prefix = bucket, prefix
 	default:
@@ -112,7 +112,7 @@ func (o *Options) SetBackupPlace(place string) error {
 func (o *Options) ValidateBackupTarget() error {
 	switch {
 	case o.BackupDir == "" && o.BackupS3Bucket == "":
-		return errors.New("backups need a place: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX")
+		return errors.New("backups need a destination: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX")
 	case o.BackupDir != "" && o.BackupS3Bucket != "":
 		return errors.New("--backup-dir and --backup-s3-bucket cannot be used together")
 	case strings.HasPrefix(o.BackupDir, "s3://") && !o.onlyScheduled():
@@ -143,7 +143,7 @@ func (o *Options) validateSSE() error {
 	return nil
 }
 
-// onlyScheduled reports whether the place serves scheduled backups alone. Releases have started with any --backup-dir then.
+// onlyScheduled reports whether the place serves scheduled snapshots alone. Releases have started with any --backup-dir then.
 func (o *Options) onlyScheduled() bool {
 	return o.BackupSchedule != "" && o.BackupContinuous == 0 && !o.RestoreIfEmpty
 }

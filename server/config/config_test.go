@@ -448,9 +448,9 @@ func TestBackups(t *testing.T) {
 	for args, says := range map[string]string{
 		"--backup-dir=d":           "--backup-dir is given without --backup-schedule, --backup-continuous or --restore-if-empty",
 		"--backup-s3-bucket=b":     "--backup-s3-bucket is given without --backup-schedule, --backup-continuous or --restore-if-empty",
-		"--backup-keep=3":          "--backup-keep is given without --backup-schedule: it counts scheduled backups. --backup-keep-for limits a continuous backup",
+		"--backup-keep=3":          "--backup-keep is given without --backup-schedule: it counts scheduled snapshots. --backup-keep-for limits a continuous backup",
 		"--backup-keep-for=3h":     "--backup-keep-for is given without --backup-schedule or --backup-continuous",
-		"--backup-schedule=@daily": "--backup-schedule needs a place for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX",
+		"--backup-schedule=@daily": "--backup-schedule needs a destination for the backups: --backup-to DIR, or --backup-to s3://BUCKET/PREFIX",
 		"--backup-schedule=@daily --backup-dir=d --backup-s3-bucket=b":  "--backup-dir and --backup-s3-bucket cannot be used together",
 		"--backup-schedule=@daily --backup-dir=d --backup-keep=-1":      "--backup-keep must not be negative",
 		"--backup-schedule=@daily --backup-dir=d --backup-keep-for=-1h": "--backup-keep-for must not be negative",

@@ -42,7 +42,7 @@ func TestVariablesOfOtherPrograms(t *testing.T) {
 // TestFatalVariables covers invalid variables that must be errors. Ignoring them would stop backups or select the wrong database.
 func TestFatalVariables(t *testing.T) {
 	for environ, says := range map[string]string{
-		"ETCD_BACKUP_SCHEDULE=@daily":                                           "--backup-schedule needs a place for the backups",
+		"ETCD_BACKUP_SCHEDULE=@daily":                                           "--backup-schedule needs a destination for the backups",
 		"ETCD_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_KEEP=7d":     "ETCD_BACKUP_KEEP: parse error: --backup-keep takes a whole number",
 		"KEELSON_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_KEEP=7d":  "ETCD_BACKUP_KEEP: parse error",
 		"KEELSON_BACKUP_SCHEDULE=@daily ETCD_BACKUP_DIR=d ETCD_BACKUP_KEEP=-1":  "--backup-keep must not be negative",

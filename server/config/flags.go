@@ -287,8 +287,8 @@ func (f *flags) backups(o *Options) {
 	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "A credentials file of AWS, read for every backup, with the profile of AWS_PROFILE or 'default'. "+
 		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or a role.")
 	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "More authorities for the S3 service's certificate, besides those of the system.")
-	f.int(&o.BackupKeep, "backup-keep", "How many scheduled backups to keep. Older ones are removed after a new one was verified, unless --backup-keep-for keeps them. 0: only --backup-keep-for counts. If that is 0 too, all are kept.")
-	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled backup that is not older than this. A continuous backup reaches this far back.")
+	f.int(&o.BackupKeep, "backup-keep", "How many scheduled snapshots to keep. Older ones are removed after a new one was verified, unless --backup-keep-for keeps them. 0: only --backup-keep-for counts. If that is 0 too, all are kept.")
+	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled snapshot that is not older than this. A continuous backup reaches this far back.")
 	f.value(recipients{&o.BackupRecipients}, backupRecipient, "Encrypt all backups to this public key of age: age1…, as age-keygen prints it. "+
 		"Repeat the flag, or separate keys by commas, for up to 32 keys. Each of them opens the backups.")
 	f.boolean(&o.BackupUnencrypted, backupUnencrypted, "End the encryption of the backups. Without this flag and without --backup-recipient, "+

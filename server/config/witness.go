@@ -21,7 +21,7 @@ func (o *Options) validateWitness() error {
 	const elsewhere = "the witness must be on neither of the two machines. Give a directory on a share, or s3://BUCKET/PREFIX"
 	switch {
 	case new(Options).SetBackupPlace(o.Witness) != nil: // the message leaves the URL out, because it may have a password
-		return errors.New("--witness must be a directory, or s3://BUCKET/PREFIX. Mount a share and give its path, or give the address of a store as --backup-s3-endpoint")
+		return errors.New("--witness must be a directory, or s3://BUCKET/PREFIX. Mount a share and give its path, or give the address of an S3 service as --backup-s3-endpoint")
 	case o.Datastore != "":
 		return errors.New("--witness is not possible with --datastore: only servers with a data directory are members. Remove one of the two")
 	case o.Peers == "":

@@ -115,7 +115,10 @@ func TestDamageWithoutBackup(t *testing.T) {
 	if c := m.see("damaged_value", "red"); !strings.Contains(c.Remedy, "keelson store heal red --from") || c.Command != "" {
 		t.Errorf("the provider sees %+v", c)
 	}
-	m.paste(m.customersView("red", "damaged_value", "delete it").Command)
+	if c := m.customersView("red", "damaged_value", "lost for good"); c.Command != "" {
+		t.Errorf("the customer sees %+v", c)
+	}
+	m.paste("keelson del app/web" + red)
 	m.paste("keelson get app/ --prefix" + red)
 	m.paste("keelson store heal red --from red.db" + m.as("admin"))
 	m.seeEnd("damaged_value", "red")

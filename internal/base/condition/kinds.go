@@ -119,7 +119,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: MemberAway, Severity: Warning,
-		Meaning: "A member is not connected",
+		Meaning: "A member is not connected, or a cluster with `--peers` has fewer members than it should",
 		Cure:    "Start it, or [replace it](../every-day/members.md)",
 	},
 	{

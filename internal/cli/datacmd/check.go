@@ -42,6 +42,8 @@ var Check = &command.Command{
 The command prints a line for each fault, and then what the store holds. The exit code is 0 if the store is sound, 1 if
 there was a fault or the store could not be read, and 2 for wrong usage.
 
+A fault's line begins with a code for bug reports. Its position is the number of the entry in the store's log.
+
 It reads the database and the Raft log together. The other members of a cluster may have more.`,
 	NewRunner: func() command.Runner { return new(checkCommand) },
 }
@@ -91,6 +93,9 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers
 	if sum.Findings > 0 || errors.Is(err, drivers.ErrCorrupt) {
 		defer fmt.Fprintln(p.Stderr, c.remedy())
 	}
+	if sum.Findings > 0 && !out.JSON {
+		fmt.Fprintln(p.Stderr, legend)
+	}
 	if err != nil {
 		return errors.Join(err, out.Err)
 	}
@@ -110,6 +115,9 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers
 	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
 		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", sum.Revision)
 	}
+	if sum.Members > 1 && c.opts.Datastore == "" {
+		fmt.Fprintf(p.Stderr, "note: this member's Raft log may have writes after revision %d. They are not counted, because its files do not show yet that a majority has them.\n", sum.Revision)
+	}
 	if sum.Unchecked > 0 {
 		fmt.Fprintf(p.Stderr, "warning: the entries up to position %d have no checksums yet, so changed bytes in them go unnoticed. A server of this version adds the checksums while it runs.\n", sum.Unchecked)
 	}
@@ -122,10 +130,13 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers
 // remedy says what to do about findings.
 func (c *checkCommand) remedy() string {
 	if c.opts.Datastore != "" {
-		return "The store is damaged. Overwrite or delete each key with a damaged value, and compact. For other damage see docs/emergencies/damaged.md."
+		return "The store is damaged. keelson repair --from can take values from a backup. Overwriting or deleting a key loses its value. See docs/emergencies/damaged.md."
 	}
 	return fmt.Sprintf("The store in %s is damaged. %s", c.database, repairAdvice)
 }
+
+// legend explains the lines of the findings. It goes to stderr, because scripts read those lines.
+const legend = "Each line above is a fault. Its first word is a code for bug reports, and a position is the number of an entry in the store's log."
 
 const repairAdvice = "keelson repair shows the remedies, and changes nothing without --apply."
 

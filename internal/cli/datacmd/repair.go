@@ -143,7 +143,7 @@ func (c *repairCommand) printItems(out *display.Printer, items []repair.Item) {
 
 func (c *repairCommand) printSummary(out *display.Printer, r repair.Report) {
 	store := fmt.Sprintf("revision %d, %s, %s", r.Store.Revision, units.Count(r.Store.Keys, "key"), units.Count(r.Store.Leases, "lease"))
-	verdict, lines := "repairable", []string{"", "Nothing was changed. The repair would lose nothing, and leave " + store + "."}
+	verdict, lines := "repairable", []string{"", "Nothing was changed: the lines above are a plan. The repair would lose nothing, and leave " + store + "."}
 	switch {
 	case r.Sound:
 		verdict, lines = "sound", []string{"sound: there is nothing to repair: " + store}
@@ -154,9 +154,9 @@ func (c *repairCommand) printSummary(out *display.Printer, r repair.Report) {
 			"The old files are in " + strings.Join(r.Kept, " and ") + ". Delete them when all is well.",
 			"Start the server with its usual flags. Then make a backup, and examine the disk."}
 	case r.Loses:
-		lines[1] = "Nothing was changed. The repair would lose what is listed above, and leave " + store + "."
+		lines[1] = "Nothing was changed: the lines above are a plan. The repair would lose what is listed above, and leave " + store + "."
 		if !c.source.Given() {
-			lines = append(lines, "A backup may save more: add --from with a snapshot, or with the place of a continuous backup.")
+			lines = append(lines, "A backup may save more: add --from with a snapshot, or with the destination of a continuous backup.")
 		}
 		fallthrough
 	default:

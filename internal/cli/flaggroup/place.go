@@ -46,7 +46,7 @@ func (s *Place) DefineBucket(f *command.Flags) {
 	o := &s.Server
 	o.Machine = f.Program.Machine
 	f.Under("Flags for a bucket", func() {
-		f.Server("--backup-s3-endpoint URL", "the store of s3://; Amazon's if not given", &o.BackupS3Endpoint)
+		f.Server("--backup-s3-endpoint URL", "the S3 service; Amazon's if not given", &o.BackupS3Endpoint)
 		f.Server("--backup-s3-region REGION", "the bucket's region", &o.BackupS3Region)
 		f.Server("--backup-s3-addressing KIND", "where a URL has the bucket's name: virtual or path", &o.BackupS3Addressing)
 		f.Server("--backup-s3-credentials-file FILE", "a credentials file of AWS; its usual sources if not given", &o.BackupS3CredentialsFile)
@@ -61,20 +61,20 @@ func (s *Place) DefineIdentity(f *command.Flags) {
 
 // DefineToRead defines the flags of a command that reads a whole place.
 func (s *Place) DefineToRead(f *command.Flags) {
-	s.defineFrom(f, "--from DEST", "the backups: a directory, or s3://BUCKET/PREFIX")
+	s.defineFrom(f, "--from BACKUP", "the backups: a directory, or s3://BUCKET/PREFIX")
 }
 
 func (s *Place) defineFrom(f *command.Flags, syntax, text string) {
 	s.reads = true
 	f.Own(syntax, text, &s.from)
 	s.DefineIdentity(f)
-	f.Under(command.OtherSpellings, func() { f.Server("--backup-to DEST", "the server's flag; the same as --from DEST", &s.backupTo) })
+	f.Under(command.OtherSpellings, func() { f.Server("--backup-to BACKUP", "the server's flag; the same as --from", &s.backupTo) })
 	s.defineSeparate(f)
 }
 
 // DefineToWrite defines the flags of a command that makes a backup.
 func (s *Place) DefineToWrite(f *command.Flags) {
-	f.Server("--backup-to DEST", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
+	f.Server("--backup-to BACKUP", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
 	r := &recipientsFlag{list: &s.Server.BackupRecipients}
 	f.Server("--backup-recipient KEY", "encrypt the backup to this public key of age. Repeat the flag for more keys", r)
 	r.inherited = true
@@ -172,7 +172,7 @@ func (s *Place) placeName() string {
 // Open returns the place that the flags name. It creates no directory.
 func (s *Place) Open() (source.Place, error) {
 	if flag, _, err := s.choose(""); flag == "" && err == nil && s.reads {
-		return nil, command.UsageError("name the place with --from: a directory, or s3://BUCKET/PREFIX")
+		return nil, command.UsageError("name the backup with --from: a directory, or s3://BUCKET/PREFIX")
 	}
 	if info, err := os.Stat(s.from); err == nil && !info.IsDir() {
 		return nil, command.UsageError("%s is a file: give its directory. keelson snapshot status checks one snapshot", s.from)

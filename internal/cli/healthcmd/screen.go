@@ -75,7 +75,7 @@ func (s *storeStatus) writeMembers(w io.Writer) {
 
 func (b backupStatus) String() string {
 	if b.AgeSeconds == nil {
-		return "No " + b.Kind + " backup is known yet."
+		return "The age of the " + b.Kind + " backup is unknown: keelson backup list shows whether there is one."
 	}
 	return fmt.Sprintf("The %s backup is %s old.", b.Kind, units.Roughly(time.Duration(*b.AgeSeconds)*time.Second))
 }

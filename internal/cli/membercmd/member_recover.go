@@ -120,6 +120,6 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 		return err
 	}
 	return p.Result(map[string]any{"changed": true},
-		"the member has accepted. It now restarts within its process as the only member, and raises the revision by 1,000,000,000.\n"+
-			"The other wanted servers then join by themselves. Follow that in its log, or with keelson member list")
+		"the member has accepted the order, and the recovery has begun. It becomes the only member, and raises the revision by 1,000,000,000.\n"+
+			"Start the other servers empty, and they join. Follow that in its log, or with keelson member list")
 }

@@ -172,7 +172,7 @@ func privateDir(parent string) (dir string, err error) {
 		dir, err = os.MkdirTemp(parent, "keelson-at-")
 	}
 	if err != nil {
-		return "", fmt.Errorf("make a private directory; set TMPDIR to another place: %w", err)
+		return "", fmt.Errorf("make a private directory; set TMPDIR to another directory: %w", err)
 	}
 	return dir, nil
 }

@@ -28,7 +28,7 @@ var Backup = &command.Command{
 		"keelson backup --backup-to /mnt/backups",
 		"keelson backup --backup-to s3://backups/shop --backup-keep 7 --dry-run",
 	},
-	Usage: []string{"--backup-to DEST [flags]"},
+	Usage: []string{"--backup-to BACKUP [flags]"},
 	Details: `A backup is a snapshot of a running Keelson or etcd. It is read back after it was stored. Then older backups are removed, if
 a flag says so. A server that makes backups in the same destination removes this one by its own rules. Names, destinations and flags are
 those of --backup-schedule, and the server's KEELSON_BACKUP_* variables count here too.

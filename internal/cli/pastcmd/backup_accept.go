@@ -23,8 +23,8 @@ var BackupAccept = &command.Command{
 		"keelson backup accept --from /mnt/backups --timeline 2",
 	},
 	Usage: []string{
-		"--from DEST --timeline ID [flags]",
-		"--from DEST --snapshot NAME [flags]",
+		"--from BACKUP --timeline ID [flags]",
+		"--from BACKUP --snapshot NAME [flags]",
 	},
 	Details: `The server then ends the condition buried_writes at its next listing, and a restore no longer asks. The command removes
 nothing. The timeline can still be restored until it expires by --backup-keep-for. A key is needed only for a branch that
@@ -107,7 +107,7 @@ func (c *backupAcceptCommand) acceptTimeline(ctx context.Context, p *command.Pro
 	}
 	if !t.Noted(archive.Accepted) {
 		if err := t.PutNote(ctx, place, store.NewNote(t, archive.Accepted)); err != nil {
-			return fmt.Errorf("write to the place: %w", err)
+			return fmt.Errorf("write to the destination: %w", err)
 		}
 	}
 	text := "Accepted the loss of " + what + ". It can be restored until it expires."

@@ -26,7 +26,7 @@ var BackupList = &command.Command{
 		"keelson backup list --from /mnt/backups",
 		"keelson backup list --from s3://backups/shop -w table",
 	},
-	Usage:     []string{"--from DEST [flags]"},
+	Usage:     []string{"--from BACKUP [flags]"},
 	Details:   `The list needs no key.`,
 	NewRunner: func() command.Runner { return new(backupListCommand) },
 }
@@ -69,7 +69,7 @@ func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []str
 	case unlisted != nil:
 		fmt.Fprintf(p.Stderr, "warning: snapshots are not shown: %v\n", unlisted)
 	case len(all)+len(catalog.Stores) == 0:
-		fmt.Fprintf(p.Stderr, "There are no backups in %s.\nFor a host, name one store's folder in that place: see keelson store show.\n", place)
+		fmt.Fprintf(p.Stderr, "There are no backups in %s.\nFor a host, name one store's folder in that destination: see keelson store show.\n", place)
 	}
 	fmt.Fprint(p.Stderr, describeStrays(catalog))
 	if p.Flags.Format == command.FormatTable {

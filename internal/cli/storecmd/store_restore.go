@@ -78,7 +78,7 @@ func (c *storeRestoreCommand) Run(ctx context.Context, p *command.Program, args 
 	case folder && c.folder == "": // an unset shell variable must not select the store's own backup
 		return command.UsageError("--backup-folder must not be empty")
 	case folder && c.source.Given():
-		return command.UsageError("--backup-folder names a backup in the host's place: leave it out, or leave out --from")
+		return command.UsageError("--backup-folder names a backup in the host's destination: leave it out, or leave out --from")
 	case c.source.Given():
 		return c.upload(ctx, p, args[0])
 	}

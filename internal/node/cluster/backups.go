@@ -30,7 +30,7 @@ type DataExtent struct {
 	Unapplied []drivers.End
 }
 
-var backupUnread = &peerspb.Backup{Unknown: "its place has not answered yet"}
+var backupUnread = &peerspb.Backup{Unknown: "its destination has not answered yet"}
 
 // comparison is one call of Options.CompareBackup.
 type comparison struct {

@@ -403,6 +403,14 @@ var _ selfmanage.Sizer = (*Cluster)(nil)
 // Size implements selfmanage.Sizer.
 func (c *Cluster) Size(ctx context.Context) (selfmanage.Size, error) { return c.Resize(ctx, 0) }
 
+// WantedMembers returns the size that this member's log asks for. It is 0 without --peers, when that size has no effect.
+func (c *Cluster) WantedMembers() int {
+	if c.manager == nil {
+		return 0
+	}
+	return c.store.Index().WantedSize().Members
+}
+
 // Resize implements selfmanage.Sizer. The size 0 changes nothing.
 func (c *Cluster) Resize(ctx context.Context, members int) (size selfmanage.Size, _ error) {
 	m := c.manager

@@ -77,7 +77,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		if f.pact != nil {
 			text += ": " + f.pact.Error()
 		}
-		add(condition.NoFailover, text, "That takes a moment after a member has returned. If it lasts, give both the same --witness, and mend that place")
+		add(condition.NoFailover, text, "That takes a moment after a member has returned. If it lasts, give both the same --witness, and mend that directory or bucket")
 	}
 	return all
 }

@@ -83,7 +83,7 @@ func TestPair(t *testing.T) {
 			s, _ := newPair(t)
 			s.Stop(1)
 			s.StartWith(1, "--witness="+t.TempDir())
-			s.AwaitLog(0, "do not share that place")
+			s.AwaitLog(0, "do not share that directory or bucket")
 			s.AwaitCondition(condition.NoFailover, 1, 0, 1)
 		},
 		"the flag is removed": func(t *testing.T) {

@@ -151,7 +151,7 @@ func (p *pair) findPact(ctx context.Context, pact string) error {
 		return err
 	}
 	if !standing.Open() {
-		return fmt.Errorf("its witness %s lacks the record that the leader has just made, so the two do not share that place", p.place)
+		return fmt.Errorf("its witness %s lacks the record that the leader has just made, so the two do not share that directory or bucket", p.place)
 	}
 	return witness.Prove(ctx, p.place)
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 )
 
-var errNoPlace = errors.New("the host keeps no backups: start it with --backup-continuous and a place, or restore a file with --from")
+var errNoPlace = errors.New("the host keeps no backups: start it with --backup-continuous and --backup-to, or restore a file with --from")
 
 // backupRestore is one call of Restore.
 type backupRestore struct {
@@ -68,7 +68,7 @@ func (r *backupRestore) choose(ctx context.Context) (request restore.Request, _ 
 	from, err := source.FromListing(listed, source.Options{Store: q.BackupStore, Identities: source.Keys(r.identities)})
 	switch {
 	case errors.Is(err, archive.ErrNoBackup) && len(listed.Stores) == 0:
-		return request, fmt.Errorf("%w. %s", err, cmp.Or(r.otherFolders(ctx), "--backup-folder names the backup of another store, and --from a scheduled backup."))
+		return request, fmt.Errorf("%w. %s", err, cmp.Or(r.otherFolders(ctx), "--backup-folder names the backup of another store, and --from a scheduled snapshot."))
 	case err != nil:
 		return request, err
 	}

@@ -96,29 +96,32 @@ func hasOnlyCopy(c condition.Condition) bool {
 	return c.Name == condition.StorageFailing && runs(c, "snapshot", "save")
 }
 
+// lacksCurrentValue reports whether the store has found no sound copy of a key's current value.
+func lacksCurrentValue(c condition.Condition) bool { return strings.Contains(c.Remedy, "keelson del") }
+
 func damageForProvider(store string, c condition.Condition) condition.Condition {
 	c.Remedy = strings.NewReplacer("keelson backup heal", "keelson store heal "+store, "keelson reclaim", "keelson store reclaim "+store).Replace(c.Remedy)
 	switch {
 	case runs(c, "backup", "heal"):
 		c.Command = admin.Command("heal", store, c.Command[3:]...)
-	case runs(c, "del"):
-		c.Remedy = "The host has found no sound copy. If you have a snapshot, use keelson store heal " + store + " --from FILE. " +
-			"Otherwise ask the store's customer to write that key again, or to delete it"
-		c.Command = nil
+	case lacksCurrentValue(c):
+		c.Remedy = "The host has found no sound copy. If you have a backup or a snapshot, use keelson store heal " + store + " --from BACKUP. " +
+			"Otherwise ask the store's customer to write that key again, or to delete it, which loses its value for good"
 	}
 	return c
 }
 
 // damageForCustomer keeps the text, which names the customer's key. The store's remedy may name the host's backup.
 func damageForCustomer(c condition.Condition) condition.Condition {
-	const noCopy = "The host has found no sound copy. If you have a snapshot, use keelson backup heal --from FILE. "
+	const noCopy = "The host has found no sound copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP. "
 	switch {
-	case runs(c, "del"):
-		c.Remedy = noCopy + "Otherwise write the key again, or delete it and lose the value"
+	case lacksCurrentValue(c):
+		c.Remedy = noCopy + "Otherwise write the key again. " +
+			"Deleting the key is the last resort: its value is lost for good"
 	case runs(c, "reclaim"):
 		c.Remedy = noCopy + "Otherwise give up the old versions of all keys up to the revision that has replaced this one"
 	default:
-		c.Remedy = askProvider + ", who may have a sound copy. If you have a snapshot, use keelson backup heal --from FILE"
+		c.Remedy = askProvider + ", who may have a sound copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP"
 		c.Command = nil
 	}
 	return c

@@ -58,7 +58,7 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 		}
 		lacked := lackedBy(s, t)
 		found.Newer += lacked
-		found.Steps = fmt.Sprintf("%sRun keelson restore --backup-store %s --timeline %s --from that place,%s", stop, s.ID, t.ID, restore)
+		found.Steps = fmt.Sprintf("%sRun keelson restore --backup-store %s --timeline %s --from that destination,%s", stop, s.ID, t.ID, restore)
 		if c.restoreIfEmpty && t == s.Timelines[0] && lacked == "" {
 			found.Steps = stop + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
 		}

@@ -41,10 +41,10 @@ func TestProbesWhileWaiting(t *testing.T) {
 				}
 			}
 			s := nt.Begin(t, comingBack(t, filepath.Join(parent, "backup"), "--auto-tls", "--listen-metrics-urls="+scheme+"://"+address))
-			await.Until(t, "the reason in the log", func() bool { return s.Log.Has("the place cannot be read") == nil })
+			await.Until(t, "the reason in the log", func() bool { return s.Log.Has("the destination cannot be read") == nil })
 			has("/livez", "200 ok\n")
-			has("/readyz", "503 [-]waiting failed: the server has no data: the place cannot be read")
-			has("/health", `503 {"health":"false","reason":"the server has no data: the place cannot be read`)
+			has("/readyz", "503 [-]waiting failed: the server has no data: the destination cannot be read")
+			has("/health", `503 {"health":"false","reason":"the server has no data: the destination cannot be read`)
 			has("/metrics", "\nkeelson_waiting 1\n")
 
 			kt.OK(t, os.Mkdir(parent, 0o700))

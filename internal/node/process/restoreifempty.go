@@ -210,7 +210,7 @@ func (r *restoreIfEmpty) withRemedy(err error) error {
 func (r *restoreIfEmpty) remedyFor(err error) string {
 	switch {
 	case errors.Is(err, errInUse):
-		return "Stop that server, or start this one without --restore-if-empty and with a place of its own"
+		return "Stop that server, or start this one without --restore-if-empty and with a destination of its own"
 	case errors.Is(err, errOnlySnapshots):
 		return "Restore one with keelson restore --from. " + source.StartEmpty
 	}
@@ -277,7 +277,7 @@ func (r *restoreIfEmpty) attempt(ctx context.Context) error {
 	case unreadable != nil:
 		return postponed{unreadable}
 	case store == nil && len(survey.Vacant) > 0:
-		return postponed{fmt.Errorf("%s holds no backup, but %s can see one: give all members the same place", r.backups, strings.Join(survey.Vacant, ", "))}
+		return postponed{fmt.Errorf("%s holds no backup, but %s can see one: give all members the same destination", r.backups, strings.Join(survey.Vacant, ", "))}
 	case store == nil:
 		return r.startEmpty(ctx)
 	}
@@ -297,7 +297,7 @@ func (r *restoreIfEmpty) attempt(ctx context.Context) error {
 func (r *restoreIfEmpty) listBackup(ctx context.Context) (*archive.Store, error) {
 	catalog, err := archive.List(ctx, r.backups)
 	if err != nil {
-		return nil, fmt.Errorf("the place cannot be read: %w", err)
+		return nil, fmt.Errorf("the destination cannot be read: %w", err)
 	}
 	r.catalog = catalog
 	store, err := catalog.Choose(r.storeID)
@@ -305,14 +305,14 @@ func (r *restoreIfEmpty) listBackup(ctx context.Context) (*archive.Store, error)
 	case !errors.Is(err, archive.ErrNoBackup):
 		return store, err
 	case r.storeID != "":
-		return nil, fmt.Errorf("%w. Check --backup-store and the place", err)
+		return nil, fmt.Errorf("%w. Check --backup-store and the destination", err)
 	case len(catalog.Strays) > 0:
 		return nil, fmt.Errorf("%s holds objects that may be the rest of a backup, such as %q. %s", r.backups, catalog.Strays[0], source.StartEmpty)
 	}
 	scheduled, err := r.place.listSnapshots(ctx, r.backups)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("the place cannot be read: %w", err)
+		return nil, fmt.Errorf("the destination cannot be read: %w", err)
 	case len(scheduled) > 0:
 		backup.Sort(scheduled)
 		return nil, fmt.Errorf("%w; the newest is %s%s", errOnlySnapshots, r.backups, scheduled[len(scheduled)-1].Name())
@@ -327,12 +327,12 @@ func (r *restoreIfEmpty) startEmpty(ctx context.Context) error {
 			return err
 		}
 	}
-	r.logger.Info("the place holds no backup: nothing is restored", "place", r.backups.String())
+	r.logger.Info("the destination holds no backup: nothing is restored", "place", r.backups.String())
 	return nil
 }
 
 var (
-	errOnlySnapshots = errors.New("the place holds only scheduled backups")
+	errOnlySnapshots = errors.New("the destination holds only scheduled snapshots")
 	errWatching      = errors.New("the store may still run elsewhere, so its backup is watched first. It is restored if it stands still")
 	errInUse         = errors.New("the backup has just been written to, so its store may still run elsewhere")
 )

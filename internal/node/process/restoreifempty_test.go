@@ -142,7 +142,7 @@ func TestReasonsForWaiting(t *testing.T) {
 		flags  []string
 	}{
 		{reason: "cannot be read", place: func(t *testing.T) string { return filepath.Join(t.TempDir(), "unmounted", "backup") }},
-		{reason: "only scheduled backups", place: holding(backup.Backup{Cluster: 1, Revision: 2, Time: time.Now()}.Name())},
+		{reason: "only scheduled snapshots", place: holding(backup.Backup{Cluster: 1, Revision: 2, Time: time.Now()}.Name())},
 		{reason: "the rest of a backup", place: holding("continuous/v1/renamed")},
 		{reason: "newer format", place: holding("continuous/v2/object")},
 		{reason: "Check --backup-store", place: (*testing.T).TempDir, flags: []string{"--backup-store=abc"}},

@@ -108,7 +108,7 @@ func (b *scheduledBackups) reportSnapshots(f backup.Findings) {
 	if f.Buried != nil {
 		text := f.Buried.Error()
 		if f.Unmarked {
-			text += ". Its mark cannot be written to the place for backups, so a restart may forget this"
+			text += ". Its mark cannot be written to the backup's destination, so a restart may forget this"
 		}
 		b.conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Remedy: b.buriedRemedy(f.Buried.Backup)})
 	} else {

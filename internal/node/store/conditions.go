@@ -162,11 +162,25 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 		}
 	}
 	if len(away) == 0 {
-		return nil
+		return s.checkSize()
 	}
 	slices.Sort(away)
 	return one(condition.MemberAway, "the server has no connection to "+strings.Join(away, ", "),
-		"Start each member that is down, or mend the network. keelson member remove takes out one that is gone for good")
+		"Start each member that is down, or mend the network. Replace one that is gone for good, as docs/every-day/members.md says")
+}
+
+// checkSize finds members that a cluster with --peers lacks, as after a recovery.
+func (s *Store) checkSize() []condition.Condition {
+	managed, ok := s.Group.(interface{ WantedMembers() int })
+	if !ok {
+		return nil
+	}
+	has, wanted := len(s.Group.Members()), managed.WantedMembers()
+	if has >= wanted {
+		return nil
+	}
+	return one(condition.MemberAway, fmt.Sprintf("the cluster has only %d of its %d members", has, wanted),
+		"Start the other servers of --peers, and they join. To stay smaller, use keelson member resize")
 }
 
 func (s *Store) checkQuotas(context.Context) []condition.Condition {

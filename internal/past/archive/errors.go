@@ -10,7 +10,7 @@ var (
 	// ErrNoBackup means that the place holds no continuous backup, or none of the wanted store.
 	ErrNoBackup = errors.New("there is no continuous backup")
 	// ErrSeveralStores means that the caller must choose one of the place's stores.
-	ErrSeveralStores = errors.New("the place holds several stores")
+	ErrSeveralStores = errors.New("the destination holds several stores")
 	// ErrNewer means that a newer Keelson wrote to the place.
 	ErrNewer = errors.New("the backup has a newer format: use the version of Keelson that wrote it")
 	// ErrContested means that two servers wrote different histories until the end. The caller must choose a timeline.

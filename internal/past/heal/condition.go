@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"sort"
-	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/damage"
@@ -86,7 +85,7 @@ func (h *Healer) remedy(e damage.Entry) (text string, command []string) {
 	case h.opts.Place == nil && len(h.opts.SourceFlags) > 0:
 		text = "Take the value from the newest snapshot"
 	default:
-		return "The server has found no sound copy. If you have a snapshot, use keelson backup heal --from FILE. " + instead, giveUp
+		return "The server has found no sound copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP. " + instead, giveUp
 	}
 	command = slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)
 	if h.opts.Encrypted || last.lacksKey() {
@@ -106,12 +105,9 @@ func (h *Healer) abandon(e damage.Entry) (text string, command []string) {
 		return "Otherwise wait for the next compaction, or give up the old versions of all keys up to the revision that has replaced this one",
 			[]string{"keelson", "reclaim", fmt.Sprint("--up-to=", h.supersededAt(e))}
 	}
-	text = "On a stopped server, keelson repair can undo one flipped bit. Otherwise write the key again with keelson put or keelson rewind, " +
-		"or delete it and lose the value"
-	if strings.HasPrefix(e.Key, "-") { // the command would take it for a flag
-		return text + ": keelson del -- KEY", nil
-	}
-	return text, []string{"keelson", "del", e.Key}
+	// There is no command to paste, because a repair or a backup that the server does not know may still save the value.
+	return "A repair can undo one flipped bit: see docs/emergencies/damaged.md before you stop the server. Otherwise write the key again " +
+		"with keelson put or keelson rewind. The last resort is keelson del, and the value is then lost for good", nil
 }
 
 // supersededAt returns the revision of the least compaction that removes an old value.

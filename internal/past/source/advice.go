@@ -27,7 +27,7 @@ const (
 )
 
 // StartEmpty says how a server with --restore-if-empty gets an empty store.
-const StartEmpty = "To begin an empty store, move the old backup out of the place"
+const StartEmpty = "To begin an empty store, move the old backup out of the destination"
 
 const (
 	hostList    = `"keelson backup list", with the flags that "keelson store show" prints,`
@@ -71,7 +71,7 @@ var advice = []struct {
 	}},
 	{is(ErrWhichSnapshot), remedies{anyReader: "Give one file as --from. keelson backup list shows them"}},
 	{is(archive.ErrNoBackup), remedies{
-		Command: "Check --backup-store and the place: the --backup-to of a server with --backup-continuous has the folder continuous. " +
+		Command: "Check --backup-store and the destination: the --backup-to of a server with --backup-continuous has the folder continuous. " +
 			"keelson backup list shows what is there, snapshots included",
 		HostRecovery: "--accept-loss makes the store empty and suspended, ready for a snapshot",
 	}},

@@ -97,7 +97,7 @@ func (j *judge) alarmed(kind string) bool {
 	return slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == kind })
 }
 
-const makeRoom = "Free the space of old versions. If the live keys fill the store, delete some or raise --quota-backend-bytes first"
+const makeRoom = "If live keys fill the store, delete some or raise --quota-backend-bytes. Then free the space of any old versions"
 
 func (j *judge) alarms() {
 	if j.alarmed("CORRUPT") {
@@ -137,7 +137,7 @@ func (j *judge) fullness() {
 	switch {
 	case j.alarmed("NOSPACE"):
 	case j.ofQuota(j.SizeBytes) >= NearlyFull:
-		j.add(condition.NearlyFull, fmt.Sprintf("the store takes %.0f%% of its quota", 100*j.ofQuota(j.SizeBytes)), makeRoom, reclaim...)
+		j.add(condition.NearlyFull, fmt.Sprintf("the store takes %d%% of its quota", j.SizeBytes*100/j.QuotaBytes), makeRoom, reclaim...)
 	case FullSoon(j.OverviewResponse):
 		fullIn := time.Duration(j.Growth.GetFullInMs()) * time.Millisecond
 		j.add(condition.FullSoon, "at this rate the store is full in "+units.Roughly(fullIn),
@@ -240,7 +240,8 @@ func (j *judge) backups() {
 			late = append(late, fmt.Sprintf("the %s backup is %s old", b.kind, units.Roughly(age)))
 		}
 	}
-	const remedy = "Check the place for backups, its room and its rights. The server's log has the cause, and the server tries again"
+	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, room and rights. " +
+		"The server's log has the cause, and the server tries again"
 	if len(failing) > 0 {
 		j.add(condition.BackupFailing, strings.Join(failing, ", and "), remedy)
 	}

@@ -18,7 +18,7 @@ func head(r *Report) (facts []fact) {
 	if !r.Restricted {
 		size, growth, full := formatBytes(s.Bytes)+", no quota", "not measured yet", "-"
 		if s.QuotaBytes > 0 {
-			size = fmt.Sprintf("%s of %s (%.0f%%)", formatBytes(s.Bytes), formatBytes(s.QuotaBytes), 100*share(s.Bytes, s.QuotaBytes))
+			size = fmt.Sprintf("%s of %s (%d%%)", formatBytes(s.Bytes), formatBytes(s.QuotaBytes), s.Bytes*100/s.QuotaBytes)
 		}
 		if s.GrowthSeconds > 0 {
 			growth = formatBytes(s.Growth) + "/s"
@@ -153,7 +153,7 @@ func joinNames(names []Name) string {
 }
 
 func hotTable(r *Report) table {
-	t := table{heading: row{figures: rateHeading, name: "HOT KEYS"}, empty: "no key was changed"}
+	t := table{heading: row{figures: rateHeading, name: "HOT KEYS"}, empty: "no key was overwritten"}
 	for _, k := range r.HotKeys {
 		below := k.FieldsNote
 		if len(k.Fields) > 0 {

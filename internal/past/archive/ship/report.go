@@ -42,7 +42,7 @@ func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline) {
 	s.update(func(st *state) { st.rival = true })
 	s.opts.Conditions.Set(condition.Condition{
 		Name: condition.BackupRival,
-		Text: fmt.Sprintf("another server writes another history of this store (%s) to the same place, or did so until lately: %s",
+		Text: fmt.Sprintf("another server writes another history of this store (%s) to the same destination, or did so until lately: %s",
 			store.ID, archive.Describe([]*archive.Timeline{other})),
 		Remedy: "Stop the wrong server, or start it without --backup-continuous. The condition ends after five listings without it",
 	})
@@ -62,7 +62,7 @@ func (s *Shipper) reportOthers(c *archive.Catalog) {
 	}
 	s.opts.Conditions.Set(condition.Condition{
 		Name:   condition.SeveralStores,
-		Text:   "the place has the backups of other stores too, and --restore-if-empty would not restore this one",
+		Text:   "the destination has the backups of other stores too, and --restore-if-empty would not restore this one",
 		Remedy: fmt.Sprintf("Start the server with --backup-store=%s. Or leave that flag out, and move the other folders out of %scontinuous/v1", own, s.opts.Place),
 	})
 }

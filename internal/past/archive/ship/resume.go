@@ -65,7 +65,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	store := catalog.Store(id)
 	if others := len(catalog.Stores); !u.warned && (others > 1 || others == 1 && store == nil) {
 		u.warned = true
-		u.logger.Warn("the place has the continuous backup of another store too: a restore will need --backup-store, and nothing removes that backup", "own_store", id.String())
+		u.logger.Warn("the destination has the continuous backup of another store too: a restore will need --backup-store, and nothing removes that backup", "own_store", id.String())
 	}
 	t, reason, err := u.continued(ctx, store, ix)
 	switch {
