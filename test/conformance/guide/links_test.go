@@ -48,7 +48,11 @@ func TestLinks(t *testing.T) {
 				checkTarget(t, path, filepath.Join(filepath.Dir(path), m[1]), "")
 			}
 		case entry.Type().IsRegular() && slices.Contains(mayMention, filepath.Ext(name)):
-			for _, m := range mention.FindAllStringSubmatch(read(t, path), -1) {
+			text := read(t, path)
+			if strings.Contains(text, "\x00") { // a stray program
+				return nil
+			}
+			for _, m := range mention.FindAllStringSubmatch(text, -1) {
 				checkTarget(t, path, filepath.Join(root, m[2]), cmp.Or(m[3], anchor(m[1])))
 				mentions++
 			}

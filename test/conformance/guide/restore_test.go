@@ -18,7 +18,18 @@ var present = map[string]bool{
 }
 
 // stopsClients matches the ways in which the pages stop kube-apiserver.
-var stopsClients = regexp.MustCompile(`(?i)stop (every kube-apiserver|the clients|both pods|k3s)|k0s stop|talosctl -n NODE reset`)
+var stopsClients = regexp.MustCompile(`(?i)stop (every\s+kube-apiserver|both pods|k3s)|k0s stop|talosctl -n NODE reset`)
+
+// TestRestoresSaveFirst checks that each procedure begins with a snapshot. A running server may have the only copy of its last writes.
+func TestRestoresSaveFirst(t *testing.T) {
+	for _, page := range []string{"emergencies/data-lost", "set-up/kubeadm", "set-up/k3s", "set-up/k0s", "set-up/systemd", "set-up/two-machines"} {
+		_, section, _ := strings.Cut(read(t, root+"/docs/"+page+".md"), "\n## Restore\n")
+		stop := stopsClients.FindStringIndex(section)
+		if stop == nil || !strings.Contains(section[:stop[0]], "keelson snapshot save --local --lost-quorum") {
+			t.Errorf("%s: the restore does not save a snapshot, and then stop kube-apiserver", page)
+		}
+	}
+}
 
 // TestDocumentedRestores checks each documented command that restores older data. The command must raise the revision,
 // and its section must tell the reader to stop kube-apiserver.
