@@ -108,7 +108,7 @@ func (s *Store) listValue(position int64, v damage.Value, advice string) {
 	now := ix.Get(v.Key, ix.Rev)
 	current := now != nil && now.Position == position
 	s.opts.Logger.Error("a stored value is damaged", "key", v.Key, "revision", v.Revision, "current", current, "position", position,
-		"remedy", "keelson status has it, unless the server heals the value", "advice", advice)
+		"remedy", "keep the server running, and run keelson status", "advice", advice)
 }
 
 // sighted collects the damaged values of a scan with ScanOptions.Damaged.

@@ -86,7 +86,7 @@ func (l *Log) missingRow(position int64) error {
 func (l *Log) damagedValues(positions []int64) error {
 	return &drivers.DamagedValues{
 		Positions: positions,
-		Advice:    fmt.Sprintf("The damage is in the table %s.log. Overwrite or delete the key, or run keelson repair with a backup", l.opts.Name),
+		Advice:    fmt.Sprintf("The damage is in the table %s.log. keelson status has the remedy, and keelson repair can take the value from a backup", l.opts.Name),
 	}
 }
 

@@ -65,12 +65,13 @@ func (l *Log) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	return advise(err, "The file is "+l.opts.Path+". Stop the server, and "+repairStore)
+	return advise(err, "The file is "+l.opts.Path+". A running server may have the only sound copy: see docs/emergencies/damaged.md "+
+		"before you stop it. Then "+repairStore)
 }
 
 // valuesError returns the error for damaged values at the given ascending positions.
 func (l *Log) valuesError(positions []int64) error {
-	return &drivers.DamagedValues{Positions: positions, Advice: "The file is " + l.opts.Path + ". Write the key again and compact, or stop the server and run keelson repair"}
+	return &drivers.DamagedValues{Positions: positions, Advice: "The file is " + l.opts.Path + ". For a running server, keelson status has the remedy. For a stopped one, run keelson repair"}
 }
 
 // explainRefusal classifies an error that keeps a log from opening. The caller names the file.
