@@ -105,7 +105,11 @@ func (j *judge) alarms() {
 			"docs/emergencies/damaged.md says. Keep its data directory: if the others had lost their disks, it has the only copy")
 	}
 	if j.alarmed("NOSPACE") {
-		j.add(condition.NoSpace, "the alarm NOSPACE stops all writes", makeRoom, reclaim...)
+		remedy := makeRoom
+		if j.ofQuota(j.SizeBytes) < NearlyFull {
+			remedy = "The store has room again. Disarm the alarm"
+		}
+		j.add(condition.NoSpace, "the alarm NOSPACE stops all writes", remedy, reclaim...)
 	}
 }
 
