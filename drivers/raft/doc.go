@@ -67,4 +67,6 @@
 //
 // R10. A single server may end its tail with batches that are not committed yet (ahead.go). They are proposed in their order, with no
 // other command between them. They are never refused after a failed write, and never flushed before they are committed.
+//
+// PAIR.md has the rules by which one of two members may go on alone.
 package raft

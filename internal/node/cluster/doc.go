@@ -5,7 +5,7 @@
 // sockets. flags.go has all the flags that it reads.
 //
 // With --peers the members follow the rules of package selfmanage. newcomer.go is a server that is no member yet, and manager.go
-// a member.
+// a member. With --witness, the files pair*.go let one of two members go on alone: see drivers/raft/PAIR.md.
 //
 // # Members that differ
 //
