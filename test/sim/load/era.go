@@ -175,8 +175,9 @@ func (e *Era) AllowCompaction() (end func(), err error) {
 // Finish stops the clients, and runs the last checks. The given connections must lead to sound members. The store then stands still.
 func (e *Era) Finish(ctx context.Context, serving []int) *Record {
 	e.writers.stop()
-	e.demand(Leases, func() error { return e.endLeases(ctx, serving[0]) })
+	// Write first: the server may still be committing a request that its client has given up, such as one for a lock.
 	e.demand(Progress, func() error { return e.leaveLease(ctx, serving[0]) })
+	e.demand(Leases, func() error { return e.endLeases(ctx, serving[0]) })
 	for _, conn := range serving {
 		e.demand(Progress, func() error { return e.send(ctx, conn, everything()).err })
 	}
