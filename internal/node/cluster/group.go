@@ -3,9 +3,11 @@ package cluster
 import (
 	"context"
 	"errors"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
@@ -21,6 +23,9 @@ var _ store.Replicated = (*Cluster)(nil)
 func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
 		err = c.assumeLeadership(ctx, term)
+		for errors.Is(err, sqllog.ErrTimeout) && wait.Sleep(ctx, time.Second) { // the disk stalls, or the process was paused
+			err = c.assumeLeadership(ctx, term)
+		}
 	}
 	id := c.Self()
 	return &mvcc.Member{ClusterID: id.Cluster, Member: &pb.Member{ID: id.Member}}, err
