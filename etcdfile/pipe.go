@@ -3,7 +3,6 @@ package etcdfile
 import (
 	"bytes"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -37,24 +36,17 @@ type Plan struct {
 // Pipe returns a Writer, and a Stream of what it writes, for two different goroutines. The Writer must get the rows and the Meta of the
 // plan. The caller must close both. The Stream has no Check and no Unlink.
 //
-// Pipe creates a file at path for a slow reader, and removes its name at once.
-func Pipe(plan Plan, path string) (*Writer, *Stream, error) {
+// Only a slow reader needs a disk. The Writer then calls spill for an empty file, which the Stream closes.
+func Pipe(plan Plan, spill func() (*os.File, error)) (*Writer, *Stream, error) {
 	head, size, err := plan.rehearse()
 	if err != nil {
 		return nil, nil, err
 	}
-	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return nil, nil, fmt.Errorf("etcdfile: create: %w", err)
-	}
-	if err := os.Remove(path); err != nil {
-		return nil, nil, errors.Join(err, file.Close())
-	}
 	p := &pipe{
-		head: head, unread: head, rest: fileSink{file: file}, began: time.Now(), err: io.ErrUnexpectedEOF,
+		head: head, unread: head, spill: spill, began: time.Now(), err: io.ErrUnexpectedEOF,
 		full: make(chan []byte, pipeBatches), empty: make(chan []byte, pipeBatches),
 	}
-	return newWriter(path, p), &Stream{source: p, size: size, left: size, hash: sha256.New()}, nil
+	return newWriter("the stream", p), &Stream{source: p, size: size, left: size, hash: sha256.New()}, nil
 }
 
 // rehearse returns the meta pages and the size of the file.
@@ -78,31 +70,37 @@ type pipe struct {
 	left        atomic.Bool // the reader has left
 
 	// The reader may use these two once "full" is closed.
-	rest fileSink
-	err  error // nil after Finish
+	rest fileSink // without a file, unless the reader was slow
+	err  error    // nil after Finish
 
 	// These are the Writer's.
-	began    time.Time
-	waited   time.Duration
-	spilling bool
+	began  time.Time
+	waited time.Duration
+	spill  func() (*os.File, error)
 
 	// These are the reader's.
 	batch, unread []byte
 }
 
+func (p *pipe) spilling() bool { return p.rest.file != nil }
+
 func (p *pipe) batchBytes() int {
-	if p.spilling {
+	if p.spilling() {
 		return p.rest.batchBytes()
 	}
 	return pipeBatch
 }
 
-func (p *pipe) write(batch []byte) ([]byte, error) {
-	p.spilling = p.spilling || !p.offer(batch)
+func (p *pipe) write(batch []byte) (_ []byte, err error) {
+	if !p.spilling() && !p.offer(batch) {
+		if p.rest.file, err = p.spill(); err != nil {
+			return nil, fmt.Errorf("keep the rest for a slow reader: %w", err)
+		}
+	}
 	switch {
 	case p.left.Load():
 		return nil, io.ErrClosedPipe
-	case p.spilling:
+	case p.spilling():
 		return p.rest.write(batch)
 	}
 	select {
@@ -133,8 +131,10 @@ func (p *pipe) seal(head []byte) error {
 	if err := p.rest.writing.Wait(); err != nil {
 		return err
 	}
-	if _, err := p.rest.file.Seek(0, io.SeekStart); err != nil {
-		return err
+	if p.spilling() {
+		if _, err := p.rest.file.Seek(0, io.SeekStart); err != nil {
+			return err
+		}
 	}
 	p.err = nil
 	close(p.full)
@@ -160,8 +160,10 @@ func (p *pipe) Read(b []byte) (int, error) {
 		case more:
 		case p.err != nil:
 			return 0, p.err
-		default:
+		case p.spilling():
 			return p.rest.file.Read(b)
+		default:
+			return 0, io.EOF
 		}
 	}
 	n := copy(b, p.unread)
@@ -173,6 +175,9 @@ func (p *pipe) Read(b []byte) (int, error) {
 func (p *pipe) Close() error {
 	p.left.Store(true)
 	for range p.full {
+	}
+	if !p.spilling() {
+		return nil
 	}
 	shrink(p.rest.file)
 	return p.rest.file.Close()

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
-	"path/filepath"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,7 +29,8 @@ func startPipe(t *testing.T, planned, rows []Row) (*Stream, <-chan error) {
 			}
 		}
 	}
-	w, s, err := Pipe(Plan{Rows: sizes, Meta: &Meta{Compact: -1}}, filepath.Join(t.TempDir(), "rest"))
+	dir := t.TempDir()
+	w, s, err := Pipe(Plan{Rows: sizes, Meta: &Meta{Compact: -1}}, func() (*os.File, error) { return os.CreateTemp(dir, "") })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +66,7 @@ func TestPipe(t *testing.T) {
 			if err := errors.Join(err, <-done); err != nil || !bytes.Equal(got, want) || s.Size() != int64(len(want)) {
 				t.Errorf("%d of %d bytes, want %d others: %v", len(got), s.Size(), len(want), err)
 			}
-			if spilled := s.source.(*pipe).spilling; spilled != slow {
+			if spilled := s.source.(*pipe).spilling(); spilled != slow {
 				t.Errorf("after a pause of %v the file was used: %v", c.pause, spilled)
 			}
 		})

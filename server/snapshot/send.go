@@ -3,6 +3,7 @@ package snapshot
 import (
 	"context"
 	"errors"
+	"os"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -18,6 +19,7 @@ var errReplaced = errors.New("the log was replaced while the snapshot was sent: 
 
 // Send is like Open, but passes the stream to start before the snapshot is made. Another goroutine must read and close that stream.
 // Send returns when the snapshot is made, however slow the reader is. If Send fails after start, so does the stream.
+// Only a slow reader needs Options.Dir. So a server can still give its data away when its directory is deleted, full or read-only.
 func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 	store, ok := m.o.Store.(dumper)
 	if !ok {
@@ -27,7 +29,7 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 		}
 		return err
 	}
-	return m.inTurn(ctx, func(path string) (size int64, err error) {
+	return m.inTurn(ctx, func() (size int64, err error) {
 		var w *etcdfile.Writer
 		var meta *etcdfile.Meta
 		defer func() {
@@ -43,7 +45,7 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 				return nil, err
 			}
 			var stream *etcdfile.Stream
-			if w, stream, err = etcdfile.Pipe(etcdfile.Plan{Rows: d.Sizes(), Meta: meta}, path); err != nil {
+			if w, stream, err = etcdfile.Pipe(etcdfile.Plan{Rows: d.Sizes(), Meta: meta}, m.unnamedFile); err != nil {
 				return nil, err
 			}
 			size = stream.Size()
@@ -55,6 +57,15 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 		}
 		return size, w.Finish(meta)
 	})
+}
+
+func (m *Maker) unnamedFile() (*os.File, error) {
+	dir, err := m.workDir()
+	if err != nil {
+		return nil, err
+	}
+	defer m.remove(dir)
+	return os.CreateTemp(dir, "")
 }
 
 func fileRow(r *mvcc.Row) etcdfile.Row {

@@ -95,12 +95,17 @@ func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _
 }
 
 func (m *Maker) makeUnlinked(ctx context.Context) (f file, err error) {
-	err = m.inTurn(ctx, func(path string) (int64, error) {
-		if f, err = m.make(ctx, path); err != nil {
+	err = m.inTurn(ctx, func() (int64, error) {
+		dir, err := m.workDir()
+		if err != nil {
+			return 0, err
+		}
+		defer m.remove(dir)
+		if f, err = m.make(ctx, filepath.Join(dir, "db")); err != nil {
 			return 0, err
 		}
 		if err := f.stream.Unlink(); err != nil {
-			m.o.Logger.Warn(notRemoved, "path", path, "error", err)
+			m.o.Logger.Warn(notRemoved, "path", dir, "error", err)
 		}
 		return f.stream.Size(), nil
 	})
@@ -109,8 +114,21 @@ func (m *Maker) makeUnlinked(ctx context.Context) (f file, err error) {
 
 const notRemoved = "a snapshot's file could not be removed"
 
-// inTurn waits for other snapshots, and calls fn with a path in a temporary directory.
-func (m *Maker) inTurn(ctx context.Context, fn func(path string) (size int64, err error)) error {
+func (m *Maker) workDir() (string, error) {
+	if err := syncdir.MkdirAll(m.o.Dir); err != nil {
+		return "", err
+	}
+	return os.MkdirTemp(m.o.Dir, prefix)
+}
+
+func (m *Maker) remove(dir string) {
+	if err := os.RemoveAll(dir); err != nil {
+		m.o.Logger.Warn(notRemoved, "path", dir, "error", err)
+	}
+}
+
+// inTurn waits for other snapshots, and calls fn.
+func (m *Maker) inTurn(ctx context.Context, fn func() (size int64, err error)) error {
 	select {
 	case m.turn <- struct{}{}:
 		defer func() { <-m.turn }()
@@ -118,17 +136,7 @@ func (m *Maker) inTurn(ctx context.Context, fn func(path string) (size int64, er
 		return ctx.Err()
 	}
 	start := time.Now()
-	if err := syncdir.MkdirAll(m.o.Dir); err != nil {
-		return fmt.Errorf("snapshot: %w", err)
-	}
-	dir, err := os.MkdirTemp(m.o.Dir, prefix)
-	if err != nil {
-		return fmt.Errorf("snapshot: %w", err)
-	}
-	size, err := fn(filepath.Join(dir, "db"))
-	if err := os.RemoveAll(dir); err != nil {
-		m.o.Logger.Warn(notRemoved, "path", dir, "error", err)
-	}
+	size, err := fn()
 	if err != nil {
 		return fmt.Errorf("snapshot: %w", err)
 	}

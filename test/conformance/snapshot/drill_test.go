@@ -384,6 +384,16 @@ func consistentUnder(t *testing.T, writer, from *server) {
 	checkSame(t, e, startBinary(t, "keelson", restoreBy(t, "keelson", last)), e.revision())
 }
 
+// A container cannot make its deleted directory again. Its server then has the only copy of the last writes.
+func TestSnapshotNeedsNoDirectory(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "gone")
+	k := startBinary(t, "keelson", t.TempDir(), "--snapshot-dir="+dir)
+	if err := errors.Join(os.RemoveAll(dir), os.WriteFile(dir, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	checkSame(t, k, start(t, restore(t, k.save())), 1)
+}
+
 // TestDrillEmpty takes a snapshot of an empty server. The temporary file must go into --snapshot-dir and be removed afterwards.
 func TestDrillEmpty(t *testing.T) {
 	dir := t.TempDir()
