@@ -42,8 +42,7 @@ func TestS3LockedObjects(t *testing.T) {
 	for _, versions := range []bool{true, false} {
 		server := versityWith(t, s3.Options{Versions: versions})
 		check(t, server.MakeLockedBucket(t.Context(), "locked"))
-		strict, err := server.Strict()
-		check(t, err)
+		strict := server.Strict()
 		defer strict.Close()
 		s := bucketOf(t, server, func(o *S3Options) { o.Bucket, o.Endpoint = "locked", strict.URL })
 		check(t, s.PutObject(t.Context(), "c/1", []byte("x")))

@@ -334,10 +334,7 @@ func TestS3Lock(t *testing.T) {
 		if err := server.MakeLockedBucket(t.Context(), "locked"); err != nil {
 			t.Fatal(err)
 		}
-		strict, err := server.Strict()
-		if err != nil {
-			t.Fatal(err)
-		}
+		strict := server.Strict()
 		defer strict.Close()
 		target := bucketOf(t, server, func(o *S3Options) { o.Bucket, o.Endpoint = "locked", strict.URL })
 		for i, size := range []int{100, 16<<20 + 1, 100, 100} {

@@ -28,8 +28,7 @@ func TestBucket(t *testing.T) {
 	kt.OK(t, err)
 	t.Cleanup(func() { kt.OK(t, server.Kill()) })
 	kt.OK(t, server.MakeLockedBucket(t.Context(), "backups"))
-	strict, err := server.Strict()
-	kt.OK(t, err)
+	strict := server.Strict()
 	t.Cleanup(strict.Close)
 	for _, variable := range s3.Environ() {
 		name, value, _ := strings.Cut(variable, "=")

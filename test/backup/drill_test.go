@@ -54,7 +54,8 @@ type place struct {
 	store   []string // the subset of flags that locates the S3 server
 	environ []string
 	options backup.S3Options
-	server  *s3.Server // nil for a directory
+	server  *s3.Server  // nil for a directory
+	staller *s3.Staller // set by stallingBucket
 }
 
 func directory(t *testing.T) place {
@@ -65,6 +66,16 @@ func directory(t *testing.T) place {
 func bucket(t *testing.T) place {
 	t.Helper()
 	return bucketOf(t, s3.Options{Binary: binary(t, "versitygw"), Dir: t.TempDir()})
+}
+
+// stallingBucket returns a bucket whose uploads can be made to hang.
+func stallingBucket(t *testing.T) place {
+	t.Helper()
+	p := bucket(t)
+	p.staller = p.server.Staller()
+	t.Cleanup(p.staller.Close)
+	p.flags[slices.Index(p.flags, p.store[0])] = "--backup-s3-endpoint=" + p.staller.URL
+	return p
 }
 
 // securedBucket returns a bucket on a TLS server with a private CA.
@@ -182,22 +193,11 @@ const (
 	inProgress = "keelson_backup_in_progress"
 )
 
-// hang pauses the S3 server at a moment when n is making a backup, so that the backup hangs.
+// hang makes the next upload of n hang, and waits for it.
 func (p place) hang(t *testing.T, n node) {
 	t.Helper()
-	for deadline := time.Now().Add(catchLimit); time.Now().Before(deadline); {
-		catchBackup(t, n)
-		if err := p.server.Pause(); err != nil {
-			t.Fatal(err)
-		}
-		if n.metric(t, inProgress) == 1 {
-			return
-		}
-		if err := p.server.Resume(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	t.Fatalf("for %v, each backup ended before the store was paused", catchLimit)
+	p.staller.Stall(true)
+	await.Until(t, "an upload that hangs", func() bool { return p.staller.Hanging() && n.metric(t, inProgress) == 1 })
 }
 
 // catchLimit gives a test some hundred chances to catch a backup in progress.
@@ -327,9 +327,9 @@ func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
 // TestDrill checks that the server removes old backups, and that each kept backup can be restored. The test kills the server
 // several times during scheduled backups, while clients write.
 func TestDrill(t *testing.T) {
-	for _, name := range []string{"dir", "s3"} {
+	for name, open := range map[string]func(*testing.T) place{"dir": directory, "s3": stallingBucket} {
 		t.Run(name, func(t *testing.T) {
-			p := places()[name](t)
+			p := open(t)
 			n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=3"), Env: p.environ})[0]
 			stop := load(t, n)
 			for round := range 4 {
@@ -345,9 +345,7 @@ func TestDrill(t *testing.T) {
 					t.Fatal(err)
 				}
 				if hang {
-					if err := p.server.Resume(); err != nil {
-						t.Fatal(err)
-					}
+					p.staller.Stall(false)
 				}
 				// Allow one backup more than --backup-keep, because the interrupted backup may have been stored completely.
 				if got := len(p.validBackups(t)); got < 1 || got > 4 {
@@ -539,7 +537,7 @@ func TestWrongCredentials(t *testing.T) {
 
 // TestS3Down checks that an S3 outage affects only the backups, and that they resume afterwards.
 func TestS3Down(t *testing.T) {
-	p := bucket(t)
+	p := stallingBucket(t)
 	if err := p.server.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -560,9 +558,6 @@ func TestS3Down(t *testing.T) {
 	p.hang(t, n)
 	if err := n.Stop(); err != nil {
 		t.Error(err)
-	}
-	if err := p.server.Resume(); err != nil {
-		t.Fatal(err)
 	}
 	p.validBackups(t)
 }

@@ -1,16 +1,15 @@
 package s3
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httputil"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -156,49 +155,14 @@ func Environ() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey}
 }
 
-// Pause sends SIGSTOP and waits until the server is suspended. Until Resume is called, connections are accepted but not answered.
-func (s *Server) Pause() error {
-	if err := s.process.Signal(syscall.SIGSTOP); err != nil {
-		return err
+// proxy passes requests to a server without TLS. It keeps the Host header, because the signature covers it.
+func (s *Server) proxy() http.Handler {
+	return &httputil.ReverseProxy{
+		Rewrite: func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = "http", s.address },
+		// If the server is down, the client gets no answer.
+		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), await.Limit)
-	defer cancel()
-	return await.Poll(ctx, "the S3 server to stop", func(context.Context) error {
-		stopped, err := s.stopped()
-		if err != nil {
-			return await.GiveUp(err)
-		}
-		if !stopped {
-			return errors.New("it still runs after SIGSTOP")
-		}
-		return nil
-	})
 }
-
-// stopped reports whether SIGSTOP has suspended all of the server's threads. On a busy machine, the signal can take a while to do so.
-func (s *Server) stopped() (bool, error) {
-	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", s.process.Pid()))
-	if err != nil || len(threads) == 0 {
-		return false, errors.Join(err, errors.New("s3: the server has no threads"))
-	}
-	for _, thread := range threads {
-		text, err := os.ReadFile(thread)
-		if errors.Is(err, os.ErrNotExist) {
-			continue // the thread has exited
-		}
-		if err != nil {
-			return false, fmt.Errorf("s3: %w", err)
-		}
-		// The state follows the thread's name, which is in parentheses and may itself contain ")". State T means stopped.
-		if state := text[bytes.LastIndexByte(text, ')')+1:]; !bytes.HasPrefix(state, []byte(" T")) {
-			return false, nil
-		}
-	}
-	return true, nil
-}
-
-// Resume continues a paused server.
-func (s *Server) Resume() error { return s.process.Signal(syscall.SIGCONT) }
 
 // Kill ends the server at once.
 func (s *Server) Kill() error {

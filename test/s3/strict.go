@@ -4,20 +4,13 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"strings"
 )
 
 // Strict returns a proxy that requires Content-MD5 or a checksum on each upload and upload part. Amazon S3 requires this
 // in a bucket with Object Lock, but versitygw does not. The caller closes the proxy.
-func (s *Server) Strict() (*httptest.Server, error) {
-	behind, err := url.Parse(s.URL())
-	if err != nil {
-		return nil, err
-	}
-	// Keep the original Host header, because the signature covers it.
-	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = behind.Scheme, behind.Host }}
+func (s *Server) Strict() *httptest.Server {
+	proxy := s.proxy()
 	return httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut && !hasChecksum(r.Header) {
 			w.Header().Set("Content-Type", "application/xml")
@@ -26,7 +19,7 @@ func (s *Server) Strict() (*httptest.Server, error) {
 			return
 		}
 		proxy.ServeHTTP(w, r)
-	})), nil
+	}))
 }
 
 func hasChecksum(h http.Header) bool {
