@@ -92,3 +92,16 @@ func TestSlowDiskSuggestsRelaxedWrites(t *testing.T) {
 		}
 	}
 }
+
+func TestNoSpaceAsksForRoomOnlyIfThereIsNone(t *testing.T) {
+	for size, want := range map[int64]string{899e6: "has room again", 900e6: "raise --quota-backend-bytes"} {
+		o := well("a")
+		o.SizeBytes, o.SizeInUseBytes, o.Alarms = size, size, []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}
+		found := Judge(o)
+		if !slices.ContainsFunc(found, func(c condition.Condition) bool {
+			return c.Name == condition.NoSpace && strings.Contains(c.Remedy, want)
+		}) {
+			t.Errorf("with %d bytes: got %v, want the remedy %q", size, found, want)
+		}
+	}
+}
