@@ -30,6 +30,7 @@ type worker struct {
 
 	sum  uint64 // checksum of the worker's writes: the sum of mix(index, revision) over all of them
 	hist stats.Histogram
+	late time.Duration // the duration of the operation that ended after the measurement
 }
 
 // wrote records an acknowledged write. Its revision must be higher than that of the client's previous write, because a client sends
@@ -94,11 +95,22 @@ func (r *Run) drive(ctx context.Context, n *node, p plan, op func(context.Contex
 		out.hist.Merge(&w.hist)
 		out.servers[w.at] += int(w.hist.Count())
 	}
-	out.counted = int(out.hist.Count())
-	if out.counted == 0 {
-		return nil, fmt.Errorf("%w: not one operation ended in %v", ErrWrong, out.elapsed)
+	if out.hist.Count() == 0 {
+		out.countLate(workers)
 	}
+	out.counted = int(out.hist.Count())
 	return out, nil
+}
+
+// countLate measures a server whose operations all outlast the measurement, by one operation of each worker.
+func (o *outcome) countLate(workers []*worker) {
+	var sum time.Duration
+	for _, w := range workers {
+		sum += w.late
+		o.hist.Record(w.late)
+		o.servers[w.at]++
+	}
+	o.elapsed = sum / time.Duration(len(workers))
 }
 
 // window is the measured period. An operation counts if it ends in this period.
@@ -113,6 +125,7 @@ func (w *worker) loop(ctx context.Context, ops int, in window, op func(context.C
 		w.done++
 		end := time.Now()
 		if end.After(in.to) {
+			w.late = end.Sub(begin)
 			return nil
 		}
 		if !end.Before(in.from) {

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/keelson-io/keelson/test/bench/nullserver"
 	"github.com/keelson-io/keelson/test/bench/server"
@@ -193,4 +195,20 @@ func TestMeasuresAreNamedOnce(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestSlowServerGetsARate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &node{procs: make([]*server.Process, 1), shared: make([]conn, 1)}
+		out, err := new(Run).drive(t.Context(), n, plan{clients: 2, warm: time.Second, measure: time.Second}, func(context.Context, *worker) error {
+			time.Sleep(4 * time.Second)
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := out.rate(); got != 0.5 {
+			t.Errorf("two clients that wait 4 s for an answer have a rate of %v, want 0.5", got)
+		}
+	})
 }
