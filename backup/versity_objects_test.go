@@ -47,7 +47,7 @@ func TestS3LockedObjects(t *testing.T) {
 		s := bucketOf(t, server, func(o *S3Options) { o.Bucket, o.Endpoint = "locked", strict.URL })
 		check(t, s.PutObject(t.Context(), "c/1", []byte("x")))
 		// With versions a removal only hides the object.
-		if err = s.RemoveObject(t.Context(), "c/1"); versions {
+		if err := s.RemoveObject(t.Context(), "c/1"); versions {
 			check(t, err)
 			wantObjects(t, s, "c/")
 			if _, err := s.ReadObject(t.Context(), "c/1", 0, 1); !errors.Is(err, fs.ErrNotExist) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/s3"
 	"github.com/keelson-io/keelson/test/testcert"
 )
@@ -208,20 +209,24 @@ func code(err error) string {
 // TestS3Hangs checks that cancellation ends a request to a hanging server.
 func TestS3Hangs(t *testing.T) {
 	server := versity(t)
-	target := bucketOf(t, server, nil)
-	if err := server.Pause(); err != nil {
-		t.Fatal(err)
-	}
+	staller := server.Staller()
+	t.Cleanup(staller.Close)
+	staller.Stall(true)
+	target := bucketOf(t, server, func(o *S3Options) { o.Endpoint = staller.URL })
 	ctx, cancel := context.WithCancelCause(t.Context())
+	ended := make(chan error, 1)
+	go func() {
+		m := &Maker{Target: target, Cluster: 7, Now: time.Now}
+		_, err := m.Make(ctx, snapshotOf("content", 42))
+		ended <- err
+	}()
+	await.Until(t, "an upload that hangs", staller.Hanging)
 	over := errors.New("over")
-	time.AfterFunc(100*time.Millisecond, func() { cancel(over) })
-	m := &Maker{Target: target, Cluster: 7, Now: time.Now}
-	if _, err := m.Make(ctx, snapshotOf("content", 42)); !errors.Is(err, over) {
+	cancel(over)
+	if err := <-ended; !errors.Is(err, over) {
 		t.Errorf("got error %v, want the cause of the cancellation", err)
 	}
-	if err := server.Resume(); err != nil {
-		t.Fatal(err)
-	}
+	staller.Stall(false)
 	if all, err := target.List(t.Context()); err != nil || len(all) > 0 {
 		t.Errorf("List() = %+v, %v; want no backups", all, err)
 	}

@@ -222,7 +222,14 @@ func (p place) validBackups(t *testing.T) []backup.Backup {
 	}
 	backup.Sort(all)
 	for _, b := range all {
-		path, cleanup := p.fetch(t, b)
+		path, cleanup, err := backup.Fetch(t.Context(), p.target.String()+b.Name(), "", p.options)
+		if err != nil {
+			now, listErr := p.target.List(t.Context())
+			if listErr != nil || slices.ContainsFunc(now, func(o backup.Backup) bool { return o.Name() == b.Name() }) {
+				t.Fatal(errors.Join(err, listErr))
+			}
+			return p.validBackups(t) // a removal can arrive after its server was killed
+		}
 		f, err := etcdfile.Open(path, etcdfile.Options{})
 		if err != nil {
 			t.Errorf("%s: %v", b.Name(), err)

@@ -394,7 +394,7 @@ func TestSnapshotNeedsNoDirectory(t *testing.T) {
 	checkSame(t, k, start(t, restore(t, k.save())), 1)
 }
 
-// TestDrillEmpty takes a snapshot of an empty server. The temporary file must go into --snapshot-dir and be removed afterwards.
+// TestDrillEmpty takes a snapshot of an empty server. It must leave no file in --snapshot-dir.
 func TestDrillEmpty(t *testing.T) {
 	dir := t.TempDir()
 	k := startBinary(t, "keelson", t.TempDir(), "--snapshot-dir="+dir)
