@@ -93,15 +93,12 @@ func TestSlowDiskSuggestsRelaxedWrites(t *testing.T) {
 	}
 }
 
-func TestNoSpaceAsksForRoomOnlyIfThereIsNone(t *testing.T) {
-	for size, want := range map[int64]string{899e6: "has room again", 900e6: "raise --quota-backend-bytes"} {
-		o := well("a")
-		o.SizeBytes, o.SizeInUseBytes, o.Alarms = size, size, []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}
-		found := Judge(o)
-		if !slices.ContainsFunc(found, func(c condition.Condition) bool {
-			return c.Name == condition.NoSpace && strings.Contains(c.Remedy, want)
-		}) {
-			t.Errorf("with %d bytes: got %v, want the remedy %q", size, found, want)
-		}
+// A member with room cannot know whether the member that raised the alarm has room too.
+func TestNoSpaceNamesBothSteps(t *testing.T) {
+	o := well("a")
+	o.Alarms = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}
+	found := Judge(o)
+	if len(found) != 1 || !strings.Contains(found[0].Remedy, "raise --quota-backend-bytes") || !strings.Contains(found[0].Remedy, "disarm") {
+		t.Errorf("got %v, want the advice to make room and to disarm the alarm", found)
 	}
 }

@@ -105,11 +105,8 @@ func (j *judge) alarms() {
 			"docs/emergencies/damaged.md says. Keep its data directory: if the others had lost their disks, it has the only copy")
 	}
 	if j.alarmed("NOSPACE") {
-		remedy := makeRoom
-		if j.ofQuota(j.SizeBytes) < NearlyFull {
-			remedy = "The store has room again. Disarm the alarm"
-		}
-		j.add(condition.NoSpace, "the alarm NOSPACE stops all writes", remedy, reclaim...)
+		// The size of this server does not tell whether there is room: another member, or a large write, may have raised the alarm.
+		j.add(condition.NoSpace, "the alarm NOSPACE stops all writes", makeRoom+". The alarm stays until this command disarms it", reclaim...)
 	}
 }
 
