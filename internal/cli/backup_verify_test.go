@@ -147,7 +147,8 @@ func TestVerifyComparesWithTheServer(t *testing.T) {
 	if _, err := c.Compact(t.Context(), 4); err != nil {
 		t.Fatal(err)
 	}
-	expectOutput(t, 1, verify+s.endpoint+" --max-lag=1ms", "which the server has compacted", "proved: revision 1", "could not be compared")
+	expectOutput(t, 1, verify+s.endpoint+" --max-lag=1ms", "which the server has compacted", "proved: revision 1",
+		"the server is ahead of the backup", "could not be compared")
 }
 
 // TestVerifyWaitsBeforeItCompares uploads a write only after the proof has listed the backup.

@@ -150,8 +150,9 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 		return err
 	}
 	c.result.Store = st.ID.String()
+	var lag string
 	if c.Connect != nil {
-		st = c.compareWithServer(ctx, st) // first, because the server may soon compact that revision
+		st, lag = c.compareWithServer(ctx, st) // before the replay, because the server may soon compact that revision
 	}
 	verdicts, err := st.Verify(ctx, archive.VerifyOptions{Timeline: c.Timeline, Identities: c.Identities, ChecksumsOnly: c.ChecksumsOnly, Progress: c.Progress})
 	if err != nil {
@@ -170,6 +171,13 @@ func (c *prover) verifyContinuous(ctx context.Context) error {
 	if !slices.ContainsFunc(verdicts, func(v *archive.Verdict) bool { return len(v.Stretches)+len(v.Faults) > 0 }) {
 		c.fault("", errors.New("no moment can be restored: no base is complete"))
 	}
+	switch {
+	case lag == "":
+	case c.result.Server == Equal:
+		c.behind(lag)
+	case c.result.Server == Failed:
+		c.Observer.Note("warning: the server is ahead of the backup: " + lag)
+	}
 	return nil
 }
 
@@ -179,8 +187,8 @@ func (c *prover) fault(timeline string, err error) {
 }
 
 // compareWithServer waits for the server's last write to be uploaded, and then compares the keys. It returns the newest listing, so that
-// the proof covers that write too. A failure does not end the proof.
-func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) *archive.Store {
+// the proof covers that write too, and the lag of awaitUploads. A failure does not end the proof.
+func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) (*archive.Store, string) {
 	var k Comparison
 	st, lag, err := c.awaitUploads(ctx, st)
 	if err == nil {
@@ -191,8 +199,5 @@ func (c *prover) compareWithServer(ctx context.Context, st *archive.Store) *arch
 	}
 	c.result.Server = k.Outcome
 	c.Observer.Compared(k)
-	if k.Outcome == Equal && lag != "" {
-		c.behind(lag)
-	}
-	return st
+	return st, lag
 }
