@@ -24,6 +24,7 @@ func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
 		err = c.assumeLeadership(ctx, term)
 		for errors.Is(err, sqllog.ErrTimeout) && wait.Sleep(ctx, time.Second) { // the disk stalls, or the process was paused
+			c.logger.Warn("the first write has timed out, and is tried again", "error", err)
 			err = c.assumeLeadership(ctx, term)
 		}
 	}
