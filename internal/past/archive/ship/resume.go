@@ -19,7 +19,7 @@ import (
 var errNotOurs = errors.New("another server keeps the backup")
 
 // errOldListing means that the place must be listed again.
-var errOldListing = errors.New("the log was scrubbed past the backup during the listing")
+var errOldListing = errors.New("another server may have uploaded since the listing")
 
 // resume lists the place, and finds the span that the log continues. If there is none, it begins a timeline (rule P2). The argument
 // says that the server is stopping.
@@ -71,6 +71,8 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case inCharge && !u.source.InCharge(): // a read can wait for a new leader, which may have begun a timeline
+		return nil, errOldListing
 	case t == nil && !inCharge && (!resigned || reason == archive.Diverged):
 		return nil, errNotOurs
 	}

@@ -168,6 +168,9 @@ func (p *place) store(t *testing.T) *archive.Store {
 
 // world is a log, and what its clients have seen.
 type world struct {
+	// cutOff, if set, holds the linearizable reads of each new Shipper until it is closed.
+	cutOff chan struct{}
+
 	t     *testing.T
 	log   *memory.Store
 	place *place
@@ -230,7 +233,11 @@ func (w *world) start(inCharge bool) *server {
 			return true
 		},
 	}))
-	s.Attach(Source{Store: s.data, Log: log, InCharge: s.inCharge.Load, Corrupt: func(*mvcc.Index) bool { return false }})
+	var source Store = s.data
+	if w.cutOff != nil {
+		source = cutOffStore{source, w.cutOff}
+	}
+	s.Attach(Source{Store: source, Log: log, InCharge: s.inCharge.Load, Corrupt: func(*mvcc.Index) bool { return false }})
 	storeCtx, stopStore := context.WithCancel(context.Background())
 	shipCtx, stopShipper := context.WithCancel(storeCtx)
 	var store, shipper sync.WaitGroup

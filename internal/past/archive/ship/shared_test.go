@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // route is one server's way to a place that others reach directly.
@@ -144,5 +145,32 @@ func TestFailedReadKeepsAMergedObject(t *testing.T) {
 		other.churn(3, time.Minute)
 		w.reasons(archive.First)
 		w.hasAll(1)
+	})
+}
+
+type cutOffStore struct {
+	Store
+	over <-chan struct{}
+}
+
+func (s cutOffStore) Linearizable(ctx context.Context) (*mvcc.Index, error) {
+	<-s.over
+	return s.Store.Linearizable(ctx)
+}
+
+// A leader lists an empty place, and is cut off. Its read succeeds when it is a follower, and its successor has begun the backup.
+func TestDeposedLeaderBeginsNoTimeline(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		next := w.start(false)
+		w.cutOff = make(chan struct{})
+		deposed := w.start(true)
+		deposed.inCharge.Store(false)
+		next.inCharge.Store(true)
+		next.churn(3, time.Second)
+		close(w.cutOff)
+		next.churn(3, 10*time.Second)
+		w.reasons(archive.First)
+		deposed.reports()
+		next.reports()
 	})
 }
