@@ -40,7 +40,7 @@ func TestFindings(t *testing.T) {
 		{"healthy, in a rollout", "", "", func(server) {}},
 		{"corrupt", "corrupt", "Replace the member", func(s server) { alarm(s, "CORRUPT") }},
 		{"full", "no_space", "/registry/pods/ has 5.0 MB", func(s server) { full(s, 0) }},
-		{"full of old versions", "no_space old_bytes", "old versions.\nkeelson reclaim\n", func(s server) { full(s, 100e6) }},
+		{"full of old versions", "no_space old_bytes", "old versions. The alarm stays until this command disarms it.\nkeelson reclaim\n", func(s server) { full(s, 100e6) }},
 		{"full, just compacted", "no_space", "", func(s server) { full(s, 100e6); s.overview.CompactRevision = 90_000 }},
 		{"a full disk, a loop and a warning", "disk_full hot_key disk_low", "Text. Remedy.", func(s server) {
 			listed(s, "Remedy", condition.DiskLow, condition.NoBackup, condition.DiskFull)
