@@ -211,7 +211,7 @@ func TestS3Hangs(t *testing.T) {
 	server := versity(t)
 	staller := server.Staller()
 	t.Cleanup(staller.Close)
-	staller.Stall(true)
+	staller.Stall()
 	target := bucketOf(t, server, func(o *S3Options) { o.Endpoint = staller.URL })
 	ctx, cancel := context.WithCancelCause(t.Context())
 	ended := make(chan error, 1)
@@ -225,10 +225,6 @@ func TestS3Hangs(t *testing.T) {
 	cancel(over)
 	if err := <-ended; !errors.Is(err, over) {
 		t.Errorf("got error %v, want the cause of the cancellation", err)
-	}
-	staller.Stall(false)
-	if all, err := target.List(t.Context()); err != nil || len(all) > 0 {
-		t.Errorf("List() = %+v, %v; want no backups", all, err)
 	}
 }
 

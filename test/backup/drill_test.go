@@ -196,7 +196,7 @@ const (
 // hang makes the next upload of n hang, and waits for it.
 func (p place) hang(t *testing.T, n node) {
 	t.Helper()
-	p.staller.Stall(true)
+	p.staller.Stall()
 	await.Until(t, "an upload that hangs", func() bool { return p.staller.Hanging() && n.metric(t, inProgress) == 1 })
 }
 
@@ -352,7 +352,7 @@ func TestDrill(t *testing.T) {
 					t.Fatal(err)
 				}
 				if hang {
-					p.staller.Stall(false)
+					p.staller.Resume()
 				}
 				// Allow one backup more than --backup-keep, because the interrupted backup may have been stored completely.
 				if got := len(p.validBackups(t)); got < 1 || got > 4 {

@@ -159,7 +159,7 @@ func Environ() []string {
 func (s *Server) proxy() http.Handler {
 	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = "http", s.address },
-		// If the server is down, the client gets no answer.
+		// If the server is down, the client gets no answer. This panic tells net/http to close the connection.
 		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 	}
 }

@@ -7,21 +7,27 @@ import (
 	"sync/atomic"
 )
 
-// Staller is a proxy that can hang from the middle of a backup on. It does not support TLS.
+// Staller is a proxy that can stop answering at an upload. It does not support TLS.
 type Staller struct {
 	*httptest.Server
-	stalling atomic.Bool
-	hanging  atomic.Bool
+	state atomic.Int32
 }
+
+// The states of a Staller.
+const (
+	passing = iota
+	awaitsUpload
+	hanging
+)
 
 // Staller returns a proxy that passes all requests on until Stall is called. The caller closes it.
 func (s *Server) Staller() *Staller {
 	p, proxy := &Staller{}, s.proxy()
 	p.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodPut && p.stalling.Load() {
-			p.hanging.Store(true)
+		if r.Method == http.MethodPut {
+			p.state.CompareAndSwap(awaitsUpload, hanging)
 		}
-		if !p.hanging.Load() {
+		if !p.Hanging() {
 			proxy.ServeHTTP(w, r)
 			return
 		}
@@ -31,11 +37,11 @@ func (s *Server) Staller() *Staller {
 	return p
 }
 
-// Stall sets whether the next upload and all requests after it hang. Such a request is neither passed on nor answered.
-func (p *Staller) Stall(on bool) {
-	p.stalling.Store(on)
-	p.hanging.Store(false)
-}
+// Stall makes the next upload hang, and all requests after it. They never reach the server.
+func (p *Staller) Stall() { p.state.Store(awaitsUpload) }
 
-// Hanging reports whether an upload has arrived since Stall(true).
-func (p *Staller) Hanging() bool { return p.hanging.Load() }
+// Resume lets new requests pass again.
+func (p *Staller) Resume() { p.state.Store(passing) }
+
+// Hanging reports whether an upload has arrived since Stall.
+func (p *Staller) Hanging() bool { return p.state.Load() == hanging }
