@@ -11,7 +11,9 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptrace"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,6 +28,9 @@ var (
 	mixedSeed = flag.Uint64("mixed-seed", testseed.Value(), "the seed of TestMixedRequests")
 	mixedRuns = flag.Int("mixed-runs", 6, "how many connections TestMixedRequests makes")
 )
+
+// unanswered ends the path of a request that gets no response.
+const unanswered = "/unanswered"
 
 // rawCodec leaves messages as they are.
 type rawCodec struct{}
@@ -45,6 +50,10 @@ func (rawCodec) Unmarshal(data mem.BufferSlice, v any) error {
 func echoing() *grpc.Server {
 	return grpc.NewServer(grpc.Creds(Credentials()), grpc.ForceServerCodecV2(rawCodec{}),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+			if method, _ := grpc.MethodFromServerStream(stream); strings.HasSuffix(method, unanswered) {
+				<-stream.Context().Done()
+				return nil
+			}
 			for {
 				var message []byte
 				if err := stream.RecvMsg(&message); err != nil {
@@ -66,6 +75,10 @@ func ignoreEOF(err error) error {
 
 // answerMixed echoes the body. If the query is a number, the handler sends that many bytes and ignores the body.
 func answerMixed(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == unanswered {
+		<-r.Context().Done()
+		return
+	}
 	if size, err := strconv.Atoi(r.URL.RawQuery); err == nil {
 		w.Write(pattern(size))
 		return
@@ -100,7 +113,7 @@ func (c *mixedClient) one(ctx context.Context, r *rand.Rand) error {
 	case 3: // the client cancels
 		ctx, cancel := context.WithTimeout(ctx, time.Duration(r.IntN(3000))*time.Microsecond)
 		defer cancel()
-		path := []string{"/", "/a/call"}[r.IntN(2)]
+		path := []string{"/", "/a/call", unanswered, "/a" + unanswered}[r.IntN(4)]
 		if err := c.exchange(ctx, http.MethodPost, path, messages(r, size), nil); ctx.Err() == nil && err != nil {
 			return err
 		}
@@ -125,13 +138,21 @@ func messages(r *rand.Rand, size int) []byte {
 	return b
 }
 
-// exchange sends a request and compares the response with want, unless want is nil. The path /a/call selects a gRPC call.
+// exchange sends a request and compares the response with want, unless want is nil. A path under /a/ selects a gRPC call.
+//
+// The end of ctx takes effect only after RoundTrip has returned, unless the server never responds. A cancelled RoundTrip of net/http
+// drops the data that it has already received, and never returns their share of the connection's window.
 func (c *mixedClient) exchange(ctx context.Context, method, path string, body, want []byte) error {
-	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+path, bytes.NewReader(body))
+	request, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	if strings.HasSuffix(path, unanswered) {
+		request = ctx
+	}
+	req, err := http.NewRequestWithContext(request, method, "http://localhost"+path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	isCall := path == "/a/call"
+	isCall := strings.HasPrefix(path, "/a/")
 	if isCall {
 		req.Header.Set("Content-Type", "application/grpc")
 		req.Header.Set("Te", "trailers")
@@ -140,6 +161,7 @@ func (c *mixedClient) exchange(ctx context.Context, method, path string, body, w
 	if err != nil {
 		return fmt.Errorf("%s %s: %w", method, path, err)
 	}
+	defer context.AfterFunc(ctx, cancel)()
 	defer resp.Body.Close()
 	got, err := io.ReadAll(resp.Body)
 	if want == nil && err == nil {
@@ -179,6 +201,30 @@ func TestMixedRequests(t *testing.T) {
 		last := messages(rand.New(rand.NewPCG(seed, 0)), 100_000)
 		if err := c.exchange(t.Context(), http.MethodPost, "/a/call", last, last); err != nil {
 			t.Fatalf("run %d: after all others: %v", run, err)
+		}
+	}
+}
+
+// TestCancelAsResponseArrives cancels each request between the arrival of its response and the return of RoundTrip.
+// Together the responses exceed the connection's window, so the test hangs if the server or mixedClient loses their share of it.
+func TestCancelAsResponseArrives(t *testing.T) {
+	listeners := open(t, Options{}, "http://127.0.0.1:0")
+	serve(t, listeners, func(o *ServerOptions) { o.GRPC, o.HTTP = echoing(), http.HandlerFunc(answerMixed) })
+	c := &mixedClient{oneConnection(t, listeners[0], nil, 64<<10)}
+	for i := range 40 {
+		ctx, cancel := context.WithCancel(t.Context())
+		buffered := make(chan struct{})
+		err := c.exchange(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+			GotFirstResponseByte: cancel,
+			WroteRequest:         func(httptrace.WroteRequestInfo) { <-buffered }, // the client keeps the stream until this returns
+		}), http.MethodGet, "/?10000", nil, nil)
+		if err == nil || errors.Is(err, context.Canceled) {
+			// This response follows the first one on the wire.
+			err = c.exchange(t.Context(), http.MethodGet, "/?1", nil, pattern(1))
+		}
+		close(buffered)
+		if err != nil {
+			t.Fatalf("after %d cancelled requests: %v", i+1, err)
 		}
 	}
 }
