@@ -5,7 +5,7 @@
 // EnsureDefaults derives the unset options. Validate rejects invalid options, with etcd's message if there is one.
 // VerifyBootstrap is a separate step, because etcd checks the initial cluster only while a member has no data.
 //
-// A configuration file may name an option as its flag does (nested.go). It never ignores a setting about security (security.go).
+// A configuration file may name an option as its flag does (nested.go). A setting that protects data is never ignored (guards.go).
 //
 // An unknown flag is an error. Every flag of etcd 3.7 is defined. There are four kinds of flags:
 //
@@ -14,7 +14,7 @@
 //   - Flags without an effect (inert.go) cause one warning that says why. Some very old flags are accepted silently, as in etcd.
 //   - Names from older releases (aliases.go) are mapped to their successors, with a warning that names the successor.
 //
-// The package must not know what a server does with the options. It reads no file but the configuration file. VerifyBootstrap may
-// query DNS, and EnsureDefaults may look up this host's address. The package never logs or exits: it returns Warnings instead.
-// It has no goroutines and no locks.
+// The package must not know what a server does with the options. It reads no file but the configuration file. Load may look for
+// a data directory, VerifyBootstrap may query DNS, and EnsureDefaults may look up this host's address. The package never logs or exits:
+// it returns Warnings instead. It has no goroutines and no locks.
 package config

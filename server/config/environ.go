@@ -4,8 +4,11 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/spelling"
 	"github.com/keelson-io/keelson/internal/base/units"
 )
 
@@ -16,42 +19,56 @@ const (
 
 // Variables returns the environment variables that can set the named flag, in order of precedence.
 //
-// Flags that etcd also has use the prefix ETCD_. Keelson's own flags use KEELSON_, because other programs use names such as
-// ETCD_BACKUP_DIR. The older ETCD_ variables for Keelson's own flags still work, for the flags that had one.
+// Every flag has a variable with the prefix KEELSON_. The flags that etcd also has keep etcd's variable. A new flag of Keelson's own
+// gets no ETCD_ variable, because other programs use names such as ETCD_BACKUP_STORE.
 func Variables(name string) []string {
 	o := Default()
 	return newFlags(&o).variables(name)
 }
 
+// ownWithEtcdVariable has those of Keelson's own flags whose ETCD_ variable a release has read. The list must not grow.
+var ownWithEtcdVariable = strings.Fields(`datastore datastore-name datastore-password-file history-retention history-certificate-names
+	metrics-name-prefixes patrol-interval force-new-cluster-bump-revision answer-budget-bytes snapshot-dir no-direct-io
+	sync sync-interval sync-relaxed-prefixes backup-schedule backup-dir backup-keep backup-keep-for backup-unencrypted backup-s3-bucket
+	backup-s3-prefix backup-s3-endpoint backup-s3-region backup-s3-addressing backup-s3-credentials-file backup-s3-trusted-ca-file`)
+
 func (f *flags) variables(name string) []string {
-	switch name {
-	case backupTo, backupContinuous, backupRecipient, backupIdentity, backupStore, backupSSE, backupKMSKey, peersFlag, initialSize, restoreIfEmpty,
-		witnessFlag, initialRootPassword, adminSocket, adminCAFile, idleTime, datastoreConnections:
+	switch fl := f.Lookup(name); {
+	case name == "version", fl != nil && fl.Value == flag.Value(obsolete{}): // these are no options
+		return []string{variable(etcdPrefix, name)}
+	case f.own(name) && !slices.Contains(ownWithEtcdVariable, name):
 		return []string{variable(ownPrefix, name)}
 	}
-	if f.own(name) {
-		return []string{variable(ownPrefix, name), variable(etcdPrefix, name)}
-	}
-	return []string{variable(etcdPrefix, name)}
+	return []string{variable(ownPrefix, name), variable(etcdPrefix, name)}
 }
 
 func variable(prefix, name string) string {
 	return prefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 }
 
-// environ returns the variables in list whose names start with ETCD_ or KEELSON_.
+// ofService matches NAME=VALUE for the variables that Kubernetes sets in every pod for each Service, such as one named keelson or etcd.
+var ofService = regexp.MustCompile(`^\w+(_SERVICE_HOST=|_SERVICE_PORT(_\w+)?=|_PORT=(tcp|udp|sctp)://|_PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
+
+// environ returns the variables in list that may be meant for the server. Their prefix may be misspelt.
 func environ(list []string) map[string]string {
 	env := map[string]string{}
 	for _, entry := range list {
-		name, value, ok := strings.Cut(entry, "=")
-		if ok && (strings.HasPrefix(name, etcdPrefix) || strings.HasPrefix(name, ownPrefix)) {
+		name, value, assigned := strings.Cut(entry, "=")
+		if assigned && (ofEtcd(name) || ofKeelson(name)) && !ofService.MatchString(entry) {
 			env[name] = value
 		}
 	}
 	return env
 }
 
-// parseEnviron sets flags from environment variables. Setting both a flag and its variable is an error, even if the variable is empty.
+func ofEtcd(name string) bool { return strings.HasPrefix(strings.ToUpper(name), etcdPrefix) }
+
+func ofKeelson(name string) bool {
+	prefix, _, found := strings.Cut(name, "_")
+	return found && spelling.Closest(prefix, []string{ownPrefix}) != ""
+}
+
+// parseEnviron sets flags from environment variables. As in etcd, a flag beside its variable is an error, even if the variable is empty.
 // Otherwise an empty variable is ignored. Warnings omit the values, which may be passwords.
 func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	var warnings []Warning
@@ -64,25 +81,48 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 	var errs []error
 	var older []string
 	f.VisitAll(func(fl *flag.Flag) {
-		names := f.variables(fl.Name)
-		if len(names) > 1 && env[names[1]] != "" {
-			older = append(older, fl.Name)
+		usual, ours := variable(etcdPrefix, fl.Name), variable(ownPrefix, fl.Name)
+		if f.own(fl.Name) {
+			if env[usual] != "" && slices.Contains(ownWithEtcdVariable, fl.Name) {
+				older = append(older, fl.Name)
+			}
+			usual = ours
 		}
-		name := names[0]
-		value, ok := env[name]
-		switch {
-		case !ok:
-		case given[fl.Name]:
-			errs = append(errs, fmt.Errorf("%w: %s", ErrShadowedEnv, name))
-		case value != "":
-			if err := f.set(fl.Name, value); err != nil {
-				errs = append(errs, fmt.Errorf("invalid value %q for %s: %w", value, name, err))
+		if _, ok := env[usual]; ok && given[fl.Name] {
+			errs = append(errs, fmt.Errorf("%w: %s", ErrShadowedEnv, usual))
+			return
+		}
+		source := ""
+		if given[fl.Name] {
+			source = "--" + fl.Name
+		}
+		for _, name := range f.certainVariables(fl.Name) {
+			switch value := env[name]; {
+			case value == "":
+			case source == "":
+				source = name
+				if err := f.set(fl.Name, value); err != nil {
+					errs = append(errs, fmt.Errorf("invalid value %q for %s: %w", value, name, err))
+				}
+			case normal(fl.Name, value) == fl.Value.String():
+			case slices.Contains(guards, fl.Name) && asks(fl.Name, value):
+				errs = append(errs, fmt.Errorf("%s and %s are the same option, but have different values: remove one", source, name))
+			default:
+				warnings = append(warnings, Warning{name, "ignored: " + source + " overrides it"})
 			}
 		}
 	})
 	ignored, err := f.parseOlder(older, env)
 	warnings = append(warnings, ignored...)
 	return warnings, errors.Join(append(errs, err)...)
+}
+
+// certainVariables returns the variables of a flag, but not the one that parseOlder reads.
+func (f *flags) certainVariables(name string) []string {
+	if f.own(name) {
+		return f.variables(name)[:1]
+	}
+	return f.variables(name)
 }
 
 // set sets a flag. An error also describes the expected format.
@@ -103,7 +143,7 @@ func (f *flags) ignored(env map[string]string) (warnings []Warning) {
 			warnings = append(warnings, Warning{fl.Name, why})
 		}
 		for _, name := range f.variables(fl.Name) {
-			if env[name] != "" && (fl.Name != configFile || byFlag) && fl.Name != "version" {
+			if env[name] != "" && (fl.Name != configFile || byFlag || env[name] != f.file) && fl.Name != "version" {
 				warnings = append(warnings, Warning{name, why})
 			}
 		}

@@ -15,7 +15,7 @@ type group struct {
 	flags    []string
 	own      bool // the flags exist only in Keelson
 	unused   bool // the flags have no effect
-	security bool // a configuration file must not ignore the flags' keys
+	security bool // the flags protect data: see guards.go
 }
 
 // flags holds a server's flags and their order in the help text. As in etcd, the forms -name, --name and --name=value all work.
@@ -276,7 +276,8 @@ func (f *flags) ours(o *Options) {
 }
 
 func (f *flags) backups(o *Options) {
-	f.begin("Keelson's own: backups").own = true
+	g := f.begin("Keelson's own: backups")
+	g.own, g.security = true, true
 	f.duration(&o.BackupContinuous, backupContinuous, "Back up every change, and wait at most this long before an upload: from 10ms to 1h, such as 5s. 0: no continuous backup.")
 	f.text(&o.BackupSchedule, backupSchedule, "When to back up a snapshot: five fields as in crontab, @daily, or '@every 6h'. CRON_TZ=Zone/Name in front sets the time zone. "+
 		"A backup that was due while no server ran is made at the start. In a cluster only the leader makes backups.")

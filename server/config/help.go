@@ -26,7 +26,7 @@ func Help(w io.Writer) error {
   keelson [flags]
 
 The flags are etcd's, and mean the same. Each has an environment variable: --data-dir is
-ETCD_DATA_DIR. The variables of Keelson's own flags begin with KEELSON_, as in KEELSON_DATASTORE.
+KEELSON_DATA_DIR. The flags that etcd has also keep its variables, such as ETCD_DATA_DIR.
 The --experimental-* names of older etcd releases work too.
 `)
 	for _, g := range f.groups {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"flag"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -10,11 +11,23 @@ import (
 	"github.com/keelson-io/keelson/internal/base/spelling"
 )
 
-// ofService matches NAME=VALUE for the variables that Kubernetes sets in every pod for each Service, such as one named keelson or etcd.
-var ofService = regexp.MustCompile(`^\w+(_SERVICE_HOST=|_SERVICE_PORT(_\w+)?=|_PORT=(tcp|udp|sctp)://|_PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
+// Unrecognized describes a variable that seems meant for Keelson, but belongs to no flag.
+type Unrecognized struct {
+	Warning
+	// Meant is the name of the flag that the variable resembles, or "".
+	Meant string
+	// Err is set if that flag protects data. A program that has the flag must not go on without it.
+	Err error
+}
 
-// unrecognized returns a warning for each variable that belongs to no flag. The warning suggests the closest name.
-func (f *flags) unrecognized(env map[string]string) (warnings []Warning) {
+// UnrecognizedVariables returns the unrecognized variables in a list of name=value, sorted by name.
+func UnrecognizedVariables(list []string) []Unrecognized {
+	o := Default()
+	return newFlags(&o).unrecognized(environ(list))
+}
+
+// unrecognized is UnrecognizedVariables for a server whose options are f.options.
+func (f *flags) unrecognized(env map[string]string) (all []Unrecognized) {
 	var names []string
 	known := map[string]bool{"ETCD_UNSUPPORTED_ARCH": true}
 	f.VisitAll(func(fl *flag.Flag) {
@@ -26,17 +39,38 @@ func (f *flags) unrecognized(env map[string]string) (warnings []Warning) {
 		}
 	})
 	for _, name := range slices.Sorted(maps.Keys(env)) {
-		if known[name] || ofService.MatchString(name+"="+env[name]) {
+		if known[name] {
 			continue
 		}
-		text := "unrecognized environment variable"
-		_, rest, _ := strings.Cut(name, "_")
-		if meant := spelling.Closest(rest, names); meant != "" {
-			text += ": did you mean " + f.variables(meant)[0] + "?"
+		u := Unrecognized{Warning: Warning{name, "unrecognized environment variable"}, Meant: meantBy(name, names)}
+		if u.Meant != "" {
+			right := variable(ownPrefix, u.Meant)
+			if ofEtcd(name) && !f.own(u.Meant) {
+				right = variable(etcdPrefix, u.Meant)
+			}
+			if f.mustNotIgnore(name, u.Meant, env[name]) {
+				u.Err = fmt.Errorf("%q: %s, and %s: did you mean %s? Correct or remove it", name, u.Text, neverIgnored, right)
+			}
+			u.Text += ": did you mean " + right + "?"
 		}
-		warnings = append(warnings, Warning{name, text})
+		all = append(all, u)
 	}
-	return warnings
+	return all
+}
+
+// namesCA matches the variables that other programs, and etcd 3.3, have for a CA.
+var namesCA = regexp.MustCompile(`(?i)^[^_]+_(peer_)?((client|server|tls|ssl|trusted)_)*ca(_?ce?rt)?(_?(file|path))?$`)
+
+// meantBy returns the one among the names of flags that an unrecognized variable stands for, or "".
+func meantBy(variable string, names []string) string {
+	_, rest, _ := strings.Cut(variable, "_")
+	switch m := namesCA.FindStringSubmatch(variable); {
+	case m == nil:
+		return spelling.Closest(strings.ReplaceAll(rest, "_CRT_", "_CERT_"), names) // CRT is as close to CRL
+	case m[1] != "":
+		return "peer-trusted-ca-file"
+	}
+	return "trusted-ca-file"
 }
 
 // carriageReturns returns a warning for each flag and variable whose value ends in a carriage return.

@@ -8,14 +8,11 @@ import (
 
 func TestMisspeltVariables(t *testing.T) {
 	for environ, meant := range map[string]string{
-		"KEELSON_HISTORY_RETENSION=1h":  "KEELSON_HISTORY_RETENTION",
-		"KEELSON_DATA_STORE=postgres:x": "KEELSON_DATASTORE",
-		"KEELSON_BACKUPS_DIR=d":         "KEELSON_BACKUP_DIR",
-		"KEELSON_DATA_DIR=d":            "ETCD_DATA_DIR",
-		"ETCD_DATADIR=d":                "ETCD_DATA_DIR",
-		"ETCD_BACKUP_SHEDULE=@daily":    "KEELSON_BACKUP_SCHEDULE",
-		"KEELSON_ANYTHING=1":            "",
-		"KEELSON_PORT=2379":             "",
+		"KEELSON_LOG_LEVL=debug":   "KEELSON_LOG_LEVEL",
+		"ETCD_LOGLEVEL=debug":      "ETCD_LOG_LEVEL",
+		"ETCD_PATROL_INTERVALL=1h": "KEELSON_PATROL_INTERVAL",
+		"KEELSON_ANYTHING=1":       "",
+		"KEELSON_PORT=2379":        "",
 	} {
 		want := Warning{Text: "unrecognized environment variable"}
 		if want.Flag, _, _ = strings.Cut(environ, "="); meant != "" {

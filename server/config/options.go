@@ -395,7 +395,7 @@ func (o *Options) EnsureDefaults() {
 	if o.SelfSignedCertValidity == 0 && !o.ClientTLS.AutoTLS && !o.PeerTLS.AutoTLS {
 		o.SelfSignedCertValidity = 1
 	}
-	o.DataDir = cmp.Or(o.DataDir, o.Name+".etcd")
+	o.DataDir = o.dataDir()
 	o.QuotaBackendBytes = cmp.Or(o.QuotaBackendBytes, defaultQuota)
 	o.AutoCompactionRetention = cmp.Or(o.AutoCompactionRetention, "0")
 	o.ClusterState = cmp.Or(o.ClusterState, ClusterStateNew)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -49,6 +50,9 @@ func Load(in Input) (Options, []Warning, error) {
 	if err != nil {
 		return o, warnings, err
 	}
+	if err := o.checkLeftBehind(in); err != nil {
+		return o, warnings, err
+	}
 	if in.Host {
 		o.hostDefaults()
 	} else {
@@ -76,6 +80,17 @@ func Parse(in Input) (Options, []Warning, error) {
 	o, warnings, err := parse(in)
 	o.Machine = in.Machine
 	o.resolveBackupTo()
+	if errors.Is(err, ErrHelp) || errors.Is(err, ErrVersion) || errors.Is(err, ErrUsage) {
+		return o, warnings, err
+	}
+	parsed := o
+	for _, u := range newFlags(&parsed).unrecognized(environ(in.Environ)) {
+		if u.Err == nil {
+			warnings = append(warnings, u.Warning)
+		} else {
+			err = errors.Join(err, u.Err)
+		}
+	}
 	return o, warnings, err
 }
 
@@ -96,9 +111,9 @@ func parse(in Input) (Options, []Warning, error) {
 		return o, nil, ErrVersion
 	}
 	env := environ(in.Environ)
-	suspect := append(f.unrecognized(env), f.carriageReturns(env)...)
-	if f.file == "" {
-		f.file = env[variable(etcdPrefix, configFile)]
+	suspect := f.carriageReturns(env)
+	for _, name := range f.variables(configFile) {
+		f.file = cmp.Or(f.file, env[name])
 	}
 	if f.file != "" {
 		ignored := f.ignored(env)

@@ -17,8 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/spelling"
 )
 
-// This file keeps one rule: a setting about security in a configuration file takes effect, or the server does not start.
-// Other settings that have no effect only cause a warning, because etcd ignores them.
+// This file applies the rule of guards.go to the keys of a configuration file. Here "security" includes all that protects data.
 
 // securityCheck looks for settings about security that the server would ignore.
 type securityCheck struct {
@@ -32,11 +31,7 @@ type securityCheck struct {
 func checkSecurity(data []byte, unknown []Warning) (warnings []Warning, err error) {
 	o := Default()
 	c := securityCheck{keys: []string{clientSection, peerSection, "cacert", "discovery-cacert"}, unknown: unknown, aliased: templates(data)}
-	for _, g := range newFlags(&o).groups {
-		if g.security {
-			c.keys = append(c.keys, g.flags...)
-		}
-	}
+	c.keys = append(c.keys, newFlags(&o).protective()...)
 	c.keys = append(c.keys, slices.Sorted(maps.Keys(keysOf(reflect.TypeFor[TLS]())))...)
 
 	documents := yaml.NewDecoder(bytes.NewReader(data))
@@ -93,7 +88,7 @@ func (c securityCheck) mapping(items yaml.MapSlice, prefix string) error {
 		key := strings.ToLower(fmt.Sprint(item.Key))
 		path, before := prefix+key, earlier[key]
 		earlier[key] = item.Value
-		if lost, _ := c.find(yaml.MapSlice{{Key: key, Value: before}}); lost != "" && !reflect.DeepEqual(before, item.Value) {
+		if lost, _ := c.find(yaml.MapSlice{{Key: key, Value: before}}); lost != "" && !lastWins(key) && !reflect.DeepEqual(before, item.Value) {
 			return fmt.Errorf("%s: the file has this key twice, with different values: keep one", path)
 		}
 		if !slices.ContainsFunc(c.unknown, func(w Warning) bool { return strings.EqualFold(w.Flag, path) }) {
@@ -106,12 +101,18 @@ func (c securityCheck) mapping(items yaml.MapSlice, prefix string) error {
 		switch found, meant := c.find(yaml.MapSlice{item}); {
 		case slices.Contains(c.aliased, path) && found != fmt.Sprint(item.Key):
 		case found != "":
-			return fmt.Errorf("%s: unknown key, and a setting about security must not be ignored: %s", prefix+found, placeOf(meant, prefix))
+			return fmt.Errorf("%s: unknown key, and %s: %s", prefix+found, neverIgnored, placeOf(meant, prefix))
 		case inSection && isSet(item.Value):
-			return fmt.Errorf("%s: unknown key, and a setting about security must not be ignored: correct or remove it", path)
+			return fmt.Errorf("%s: unknown key, and %s: correct or remove it", path, neverIgnored)
 		}
 	}
 	return nil
+}
+
+// lastWins reports whether a key that protects data may be repeated, as in a file to which overrides are appended.
+// The flag --backup-recipient adds a key each time, so its repetition is not meant as an override.
+func lastWins(key string) bool {
+	return slices.Contains(storageOptions, key) || strings.HasPrefix(key, "backup-") && key != backupRecipient
 }
 
 // find returns the path of the first key, at any depth, that is set and is spelt like a key about security. It also returns the latter.
@@ -119,11 +120,15 @@ func (c securityCheck) find(items yaml.MapSlice) (path, meant string) {
 	for _, item := range items {
 		key := fmt.Sprint(item.Key)
 		name := key[strings.LastIndexByte(key, '.')+1:] // a path such as "section.key" is no key, but people write it
-		if meant := c.meant(strings.TrimPrefix(strings.ToUpper(name), etcdPrefix)); meant != "" && isSet(item.Value) {
+		name = strings.TrimPrefix(strings.TrimPrefix(strings.ToUpper(name), etcdPrefix), ownPrefix)
+		if meant := cmp.Or(c.meant(name), c.meant(key)); meant != "" && isSet(item.Value) {
 			return key, meant
 		}
-		if path, meant := c.find(settingsIn(item.Value)); path != "" {
-			return key + "." + path, meant
+		for _, inner := range settingsIn(item.Value) { // with the whole path as its key, "backup: {to: …}" resembles backup-to
+			inner.Key = fmt.Sprint(key, ".", inner.Key)
+			if path, meant := c.find(yaml.MapSlice{inner}); path != "" {
+				return path, meant
+			}
 		}
 	}
 	return "", ""
@@ -155,7 +160,7 @@ func settingsIn(value any) yaml.MapSlice {
 	for _, element := range list {
 		switch e := element.(type) {
 		case string:
-			if name, text, assigned := strings.Cut(e, "="); strings.HasPrefix(e, "--") || strings.HasPrefix(e, etcdPrefix) {
+			if name, text, assigned := strings.Cut(e, "="); strings.HasPrefix(e, "--") || ofEtcd(name) || ofKeelson(name) {
 				settings = append(settings, yaml.MapItem{Key: name, Value: !assigned || text != "" && text != "false"})
 			}
 		case yaml.MapSlice:
@@ -187,34 +192,4 @@ func placeOf(key, prefix string) string {
 		return "did you mean " + key + "?"
 	}
 	return "write " + key + " under " + clientSection + " or " + peerSection
-}
-
-// checkBeside returns an error if a flag or a variable beside the configuration file restricts who may connect, and the file does not.
-// The parameter file holds the file's options. Images and units often set variables to their defaults, so these do not count.
-func (f *flags) checkBeside(env map[string]string, file Options) error {
-	for _, t := range []*TLS{&file.ClientTLS, &file.PeerTLS} {
-		t.ClientCertAuth = t.ClientCertAuth || t.TrustedCAFile != "" // it has the same effect
-	}
-	if file.Peers == "" && f.options.Peers+env[variable(ownPrefix, peersFlag)] != "" {
-		return fmt.Errorf("--peers and KEELSON_PEERS have no effect beside a configuration file, so each server would begin a cluster of its own: set peers in %s", f.file)
-	}
-	if file.Witness == "" && f.options.Witness+env[variable(ownPrefix, witnessFlag)] != "" {
-		return fmt.Errorf("--witness and KEELSON_WITNESS have no effect beside a configuration file, so one member's failure would stop both: set witness in %s", f.file)
-	}
-	inFile, given := newFlags(&file), f.given()
-	for _, name := range []string{
-		"client-cert-auth", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname",
-		"peer-client-cert-auth", "peer-trusted-ca-file", "peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname",
-		initialRootPassword,
-	} {
-		fl, source := f.Lookup(name), "--"+name
-		if v := f.variables(name)[0]; !given[name] && fl.Value.Set(strings.TrimSpace(env[v])) == nil {
-			source = v
-		}
-		if fl.Value.String() != fl.DefValue && inFile.Lookup(name).Value.String() == fl.DefValue {
-			return fmt.Errorf("%s has no effect beside a configuration file, and a setting about security must not be ignored: set %s in %s, or remove %s",
-				source, name, f.file, source)
-		}
-	}
-	return nil
 }

@@ -174,17 +174,26 @@ func (f *Flags) environError() error {
 	return errors.Join(errs...)
 }
 
-// warn prints a warning for each misspelt KEELSON_ variable, and for each value that ends in a carriage return.
-func (f *Flags) warn() {
-	p := f.Program
-	for _, entry := range p.Environ {
-		if name, _, _ := strings.Cut(entry, "="); f.ofServer && strings.HasPrefix(name, "KEELSON_") {
-			_, warnings, _ := config.Parse(config.Input{Environ: []string{strings.TrimRight(entry, "\r")}})
-			for _, w := range warnings {
-				p.Warn(w.Flag, w.Text)
-			}
+// checkSpelling returns an error if the command would miss a setting that protects data, because its variable is misspelt.
+// It prints a warning for each other misspelt KEELSON_ variable.
+func (f *Flags) checkSpelling() error {
+	if !f.ofServer {
+		return nil
+	}
+	for _, u := range config.UnrecognizedVariables(f.Program.Environ) {
+		switch {
+		case u.Err != nil && f.set.Lookup(u.Meant) != nil && !f.Given(u.Meant) && !f.InEnviron(u.Meant):
+			return AsUsage(u.Err)
+		case strings.HasPrefix(u.Flag, "KEELSON_"):
+			f.Program.Warn(u.Flag, u.Text)
 		}
 	}
+	return nil
+}
+
+// warn prints a warning for each value that ends in a carriage return.
+func (f *Flags) warn() {
+	p := f.Program
 	f.set.VisitAll(func(fl *flag.Flag) {
 		source, value := "--"+fl.Name, fl.Value.String()
 		if from, ok := f.environ[fl.Name]; ok && !f.Given(fl.Name) {
@@ -221,7 +230,7 @@ func (f *Flags) Parse(args []string) (rest []string, err error) {
 		n := len(args) - f.set.NArg()
 		if f.set.NArg() == 0 || n > 0 && args[n-1] == "--" {
 			f.warn()
-			return slices.Concat(f.ArgsFromFlags, rest, f.set.Args()), f.environError()
+			return slices.Concat(f.ArgsFromFlags, rest, f.set.Args()), errors.Join(f.checkSpelling(), f.environError())
 		}
 		rest, args = append(rest, f.set.Arg(0)), f.set.Args()[1:]
 	}

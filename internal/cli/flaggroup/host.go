@@ -34,7 +34,7 @@ type Host struct {
 
 // Define defines the flags of both ways.
 func (c *Host) Define(f *command.Flags) {
-	c.dataDir = cmp.Or(f.Program.Getenv("ETCD_NAME"), config.Default().Name) + ".etcd"
+	c.dataDir = cmp.Or(f.Program.Getenv("KEELSON_NAME"), f.Program.Getenv("ETCD_NAME"), config.Default().Name) + ".etcd"
 	c.CommandTimeout = cmp.Or(c.CommandTimeout, 2*time.Minute)
 	f.Under("Flags that find the host", func() {
 		f.Server("--admin-socket PATH", "the host's private socket; admin.sock in --data-dir if not given. "+

@@ -45,7 +45,7 @@ type memberOrder struct {
 
 func (o *memberOrder) Define(f *command.Flags) {
 	o.timeout = 30 * time.Second
-	f.Server("--data-dir DIR", "the running member's data directory; ETCD_DATA_DIR if not given", &o.dataDir)
+	f.Server("--data-dir DIR", "the running member's data directory; KEELSON_DATA_DIR or ETCD_DATA_DIR if not given", &o.dataDir)
 	f.Own("--timeout DURATION", "how long to wait for the member's answer; 30s if not given", &o.timeout)
 	f.DryRun("ask the member whether it would obey, say what would be lost", &o.dryRun)
 	f.Output(`"changed"`)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/spelling"
 	"github.com/keelson-io/keelson/internal/base/units"
 )
 
@@ -28,6 +29,9 @@ type commandLine struct {
 // withoutVariable has the flags that no KINE_ variable sets.
 var withoutVariable = []string{"version", "v", "yes", "dry-run", "json", "w", "write-out"}
 
+// everyAddress is the default of --listen-address.
+const everyAddress = "0.0.0.0:2379"
+
 // noEffect is the help text of a kine flag that Keelson accepts but ignores.
 const noEffect = "has no effect"
 
@@ -41,7 +45,7 @@ func newCommandLine() *commandLine {
 		f.Var(units.Duration(p), name, usage)
 	}
 	f.StringVar(&c.Endpoint, "endpoint", "", "the database: sqlite://PATH, postgres://… or memory://; "+defaultFile+" if not given")
-	f.StringVar(&c.Listener, "listen-address", "0.0.0.0:2379", "where clients connect: host:port or unix://PATH")
+	f.StringVar(&c.Listener, "listen-address", everyAddress, "where clients connect: host:port or unix://PATH")
 	f.StringVar(&c.ServerTLSConfig.CertFile, "server-cert-file", "", "the server's certificate")
 	f.StringVar(&c.ServerTLSConfig.KeyFile, "server-key-file", "", "the server's key")
 	f.StringVar(&c.ServerTLSConfig.TrustedCAFile, "trusted-ca-file", "", "require client certificates from these authorities")
@@ -92,6 +96,9 @@ func (c *commandLine) parse(args, environ []string) error {
 		variable, value, _ := strings.Cut(entry, "=")
 		name, ok := strings.CutPrefix(variable, "KINE_")
 		name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
+		if ok && value != "" && c.set.Lookup(name) == nil && spelling.Closest(name, []string{"trusted-ca-file"}) != "" {
+			return fmt.Errorf("%q is unknown, and anybody could connect without it: did you mean KINE_TRUSTED_CA_FILE? Correct or remove it", variable)
+		}
 		if !ok || c.set.Lookup(name) == nil || slices.Contains(withoutVariable, name) {
 			continue
 		}

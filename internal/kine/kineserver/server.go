@@ -10,8 +10,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -126,13 +124,10 @@ const defaultNotifyInterval = 5 * time.Second
 
 // options converts c to server options. It also validates them, so that a bad option fails before the takeover changes kine's database.
 func (c Config) options(table takeover.Options, p Program) (config.Options, error) {
-	// Like kine, set no quota and ignore the ETCD_ environment variables.
-	args := append([]string{"--name=kine", "--quota-backend-bytes=-1", fmt.Sprint("--max-request-bytes=", maxRequestBytes)}, c.Flags...)
-	own := slices.DeleteFunc(slices.Clone(p.Environ), func(v string) bool { return !strings.HasPrefix(v, "KEELSON_") })
-	o, warnings, err := config.Parse(config.Input{Args: args, Environ: own})
-	for _, w := range warnings {
-		text, _, _ := strings.Cut(w.Text, ": did you mean ETCD_") // such a variable would be ignored too
-		cmp.Or(p.Host.Logger, slog.Default()).Warn(text, "flag", w.Flag)
+	in, warnings := c.input(p.Environ)
+	o, more, err := config.Parse(in)
+	for _, w := range append(warnings, more...) {
+		cmp.Or(p.Host.Logger, slog.Default()).Warn(w.Text, "flag", w.Flag)
 	}
 	t := c.ServerTLSConfig
 	switch {
@@ -148,6 +143,9 @@ func (c Config) options(table takeover.Options, p Program) (config.Options, erro
 		return o, errors.New("--compact-interval-jitter must be between 0 and 100")
 	case t.CertFile+t.KeyFile+t.TrustedCAFile != "" && (t.CertFile == "" || t.KeyFile == ""):
 		return o, errors.New("TLS needs both --server-cert-file and --server-key-file") // kine would serve without TLS
+	}
+	if err := c.checkOverridden(o, p.Environ); err != nil {
+		return o, err
 	}
 	if table.File == "" {
 		o.Datastore = cmp.Or(table.Postgres.URL, config.DatastoreMemory)
