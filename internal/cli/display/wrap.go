@@ -1,19 +1,30 @@
 package display
 
 import (
+	"regexp"
 	"strings"
 	"unicode/utf8"
 )
 
-// Wrap breaks a text into lines of at most this width.
+var (
+	lineBreak = regexp.MustCompile(`\s*\n\s*`)
+	// unbroken matches text that must stay on one line. Spaces in a row, or between quotes, may belong to the name of a key or a file.
+	unbroken = regexp.MustCompile(`(?:"(?:[^"\\]|\\.)*"| {2,}|[^ ])+`)
+)
+
+// Wrap breaks a text into lines of at most this width, where it can. It changes only line breaks, and single spaces outside of quotes.
 func Wrap(text string, width int) (lines []string) {
 	line := ""
-	for word := range strings.FieldsSeq(text) {
-		if line != "" && utf8.RuneCountInString(line+" "+word) > width {
+	for _, word := range unbroken.FindAllString(lineBreak.ReplaceAllString(strings.TrimSpace(text), " "), -1) {
+		switch {
+		case line == "":
+			line = word
+		case utf8.RuneCountInString(line+" "+word) > width:
 			lines = append(lines, line)
-			line = ""
+			line = word
+		default:
+			line += " " + word
 		}
-		line = strings.TrimSpace(line + " " + word)
 	}
 	return append(lines, line)
 }

@@ -36,7 +36,7 @@ func (w *waitReporter) begin(ctx context.Context, settings probeSettings, condit
 
 // report publishes the reason. It does not log. Any goroutine may call it.
 func (w *waitReporter) report(reason string) {
-	reason = strings.Join(strings.Fields(reason), " ") // both formats have one line for it
+	reason = strings.NewReplacer("\n", " ", "\r", " ").Replace(strings.TrimSpace(reason)) // both formats have one line for it
 	w.reason.Store(&reason)
 	if w.probes != nil {
 		w.probes.setReason(reason)
