@@ -304,7 +304,7 @@ test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with 
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
 # The released versions, oldest first. Every later version must open their stores.
-RELEASED := 20a2900 26e47f8 f08451f0
+RELEASED := 20a2900 26e47f8 f08451f0 d69cb284
 
 .PHONY: released
 released: $(RELEASED:%=$(BIN)/keelson-%) ## Build the released versions.
