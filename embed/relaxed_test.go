@@ -7,6 +7,7 @@ import (
 	"github.com/keelson-io/keelson/embed"
 	"github.com/keelson-io/keelson/sqllog"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/livecopy"
 )
 
 func TestRelaxedWrites(t *testing.T) {
@@ -18,7 +19,7 @@ func TestRelaxedWrites(t *testing.T) {
 	s, c := start(t, embed.Config{Dir: dir, Flags: flags})
 	durable := kt.Create(t, c, "/a", "v")
 	last := kt.Create(t, c, "/registry/events/default/e", "v")
-	kt.OK(t, os.CopyFS(copied+"/member", os.DirFS(dir+"/member")))
+	kt.OK(t, livecopy.CopyFS(copied+"/member", os.DirFS(dir+"/member")))
 	stop(t, s)
 	for dir, want := range map[string]int64{dir: last, copied: durable + sqllog.ReservedRevisions} {
 		s, c = start(t, embed.Config{Dir: dir})

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/livecopy"
 )
 
 // Every member gets every batch. That includes a leader that was stopped and restarted.
@@ -437,7 +438,7 @@ func TestRemovalSurvivesRestart(t *testing.T) {
 	<-old.Removed()
 	killed := c.options(gone)
 	killed.Dir = filepath.Join(t.TempDir(), "raft")
-	if err := os.CopyFS(killed.Dir, os.DirFS(c.options(gone).Dir)); err != nil {
+	if err := livecopy.CopyFS(killed.Dir, os.DirFS(c.options(gone).Dir)); err != nil {
 		t.Fatal(err)
 	}
 	refused := func(name string, o Options) {

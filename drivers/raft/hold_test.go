@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/livecopy"
 )
 
 // copied returns a copy of a directory. For an idle server, the copy equals the state after a kill.
@@ -21,7 +22,7 @@ func copied(t *testing.T, from string) string {
 // putBack replaces a directory by a copy of another one.
 func putBack(t *testing.T, from, to string) {
 	t.Helper()
-	if err := errors.Join(os.RemoveAll(to), os.CopyFS(to, os.DirFS(from))); err != nil {
+	if err := errors.Join(os.RemoveAll(to), livecopy.CopyFS(to, os.DirFS(from))); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/proof"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/livecopy"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -71,7 +72,7 @@ func (s *shipped) put(pairs ...string) {
 // frozen returns a copy of the place, which the server does not change. The place must have too few objects for a merge.
 func (s *shipped) frozen() string {
 	dir := s.t.TempDir()
-	await.Until(s.t, "a copy between two uploads", func() bool { return os.RemoveAll(dir) == nil && os.CopyFS(dir, os.DirFS(s.place)) == nil })
+	kt.OK(s.t, livecopy.CopyFS(dir, os.DirFS(s.place)))
 	return dir
 }
 

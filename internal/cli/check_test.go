@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
+	"github.com/keelson-io/keelson/test/livecopy"
 )
 
 // output is the result of one run of the program.
@@ -179,7 +180,7 @@ func TestCheckUncertainEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	if err := errors.Join(os.CopyFS(dir, os.DirFS(o.DataDir)), log.Close()); err != nil {
+	if err := errors.Join(livecopy.CopyFS(dir, os.DirFS(o.DataDir)), log.Close()); err != nil {
 		t.Fatal(err)
 	}
 	got := run(t, nil, "check", "--data-dir", dir)

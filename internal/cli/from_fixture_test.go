@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/livecopy"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -30,7 +31,7 @@ func newPath(t *testing.T) string { return filepath.Join(t.TempDir(), "new") }
 
 func copyOfDir(t *testing.T, dir string) string {
 	to := t.TempDir()
-	kt.OK(t, os.CopyFS(to, os.DirFS(dir)))
+	kt.OK(t, livecopy.CopyFS(to, os.DirFS(dir)))
 	return to
 }
 

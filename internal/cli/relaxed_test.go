@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/config"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/livecopy"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -34,7 +35,7 @@ func TestCommandsWithRelaxedWrites(t *testing.T) {
 	says("has --sync=relaxed", "status", "--endpoints="+n.Address())
 	_, err := nt.ClientAs(t, "", n.Address()).MemberAddAsLearner(t.Context(), []string{nt.FreeURL(t)})
 	kt.Fails(t, err, "--sync=relaxed")
-	kt.OK(t, os.CopyFS(crashed, os.DirFS(dir)))
+	kt.OK(t, livecopy.CopyFS(crashed, os.DirFS(dir)))
 	stop()
 
 	kt.Equal(t, schemaOf(t, dir), 3)

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/livecopy"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -290,7 +291,7 @@ func TestForcedRivalIsReported(t *testing.T) {
 func copyDir(t *testing.T, from, to string) {
 	t.Helper()
 	kt.OK(t, os.RemoveAll(to))
-	kt.OK(t, os.CopyFS(to, os.DirFS(from)))
+	kt.OK(t, livecopy.CopyFS(to, os.DirFS(from)))
 }
 
 func removeMember(ctx context.Context, conn *grpc.ClientConn, name string) error {

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/test/livecopy"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -124,7 +125,7 @@ func (s *store) age() {
 // clone copies the files. If the server is running and idle, the copy is what a kill would leave.
 func (s *store) clone(t *testing.T) *store {
 	c := &store{T: t, dir: t.TempDir(), written: maps.Clone(s.written)}
-	ok(t, os.CopyFS(c.dir, os.DirFS(s.dir)))
+	ok(t, livecopy.CopyFS(c.dir, os.DirFS(s.dir)))
 	return c
 }
 
