@@ -154,7 +154,8 @@ var allowed = map[string]string{
 	"internal/cli": `internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
 		internal/cli/servecmd internal/cli/storecmd internal/past/source server/config`,
 	"internal/cli/command": "internal/cli/display server/config",
-	"internal/cli/datacmd": `drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
+	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover
+		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
 		internal/datastore/loss internal/past/repair internal/past/source internal/usage/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
 	"internal/cli/display": "internal/past/source internal/usage/quota internal/usage/quota/quotapb",

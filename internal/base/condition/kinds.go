@@ -174,8 +174,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: KineUnnoted, Severity: Warning,
-		Meaning: "The server cannot write its note on kine's file, so a copy that is put back may go unnoticed",
-		Cure:    "Give the disk room, or mend the rights. The server tries again",
+		Meaning: "kine's old file or table is damaged, or cannot be written. A copy that is put back may go unnoticed, and kine may be able to start",
+		Cure:    "Give the disk room, or mend the rights. The server tries again. [Replace a damaged file](../advanced/kine.md#if-kines-file-is-damaged)",
 	},
 	{
 		Name: BuriedWrites, Severity: Critical,

@@ -81,7 +81,7 @@ const (
 // KinePutBack says that kine's file was replaced or written after the takeover, which restores nothing.
 const KinePutBack Name = "kine_put_back"
 
-// KineUnnoted says that the note on kine's file cannot be written, so KinePutBack could go unnoticed.
+// KineUnnoted says that kine's retired file or table is damaged, or that its note or its seal cannot be written.
 const KineUnnoted Name = "kine_unnoted"
 
 // CheckHangs says that a Check has not returned, so its conditions are unknown. The List sets it.

@@ -7,11 +7,13 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/usage/quota"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -42,7 +44,8 @@ The command checks the store first, and refuses a damaged one: the older version
 the command, and run it again. If this version is started on the store afterwards, it converts the store forward.
 
 For the store of keelson kine or of an embedded server, name the directory that has state.db.keelson, or that directory
-itself. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in public.`,
+itself. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in public.
+kine's table becomes readable again, as the older versions expect. It still refuses writes.`,
 	NewRunner: func() command.Runner { return new(downgradeCommand) },
 }
 
@@ -70,8 +73,20 @@ func (c *downgradeCommand) Run(ctx context.Context, p *command.Program, _ []stri
 	if err := datastore.Downgrade(ctx, c.opts, slog.New(slog.DiscardHandler)); err != nil {
 		return err
 	}
+	if err := c.unsealKine(ctx, p); err != nil {
+		return fmt.Errorf("the store is converted, but kine's table is not. Remove the cause, and run the command again: %w", err)
+	}
 	return p.Result(map[string]any{"changed": true, "revision": revision},
 		fmt.Sprintf("the store is ready for the older version, at revision %d. A start of this version would convert it forward again.", revision))
+}
+
+// unsealKine must run after the conversion, which refuses a store with running servers.
+func (c *downgradeCommand) unsealKine(ctx context.Context, p *command.Program) error {
+	o := c.opts
+	if o.Datastore == "" {
+		return takeover.UnsealBeside(ctx, o.DataDir, slog.New(slog.NewTextHandler(p.Stderr, nil)))
+	}
+	return takeover.UnsealInDatabase(ctx, postgres.Options{URL: o.Datastore, Name: o.DatastoreName, PasswordFile: o.DatastorePasswordFile})
 }
 
 // listQuotas must run before the conversion. That can be interrupted after it has dropped the quotas, and a second run finds none.

@@ -23,7 +23,7 @@ var Kine = &command.Command{
 		"keelson kine --endpoint postgres://kine@db/kine --listen-address unix://kine.sock",
 	},
 	Usage:   []string{"[flags]"},
-	Details: `A link named kine does the same. The first start takes over kine's data, and blocks kine's table against writes.`,
+	Details: `A link named kine does the same. The first start takes over kine's data, and keeps kine from using its table.`,
 	Foreign: kineLine(""),
 }
 
@@ -62,6 +62,7 @@ var KineAccept = &command.Command{
 		"keelson kine accept --endpoint postgres://kine@db/kine",
 	},
 	Usage:   []string{"[flags]"},
+	Details: `If kine's SQLite file is damaged, the command moves it aside, and puts a file without rows in its place.`,
 	Foreign: kineLine("accept"),
 }
 

@@ -46,7 +46,7 @@ func TestDrop(t *testing.T) {
 				kt.Equal(t, bytes.Contains(b, []byte("SECRET")), false)
 			}
 		}
-		_, err := d.Try(t, "INSERT INTO kine (id, name) VALUES (1, 'a')")
+		_, err := d.Try(t, "INSERT INTO kine (id) VALUES (1)")
 		kt.Fails(t, err, "Keelson has taken over")
 
 		// A start creates a missing table again. It must not forget that the rows were dropped.

@@ -2,6 +2,8 @@ package kinetable
 
 import (
 	"context"
+	"database/sql"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -30,6 +32,8 @@ type Status struct {
 	Revision, BlockedAt int64
 	// Dropped reports whether Drop has removed the rows, and no rows were put back since.
 	Dropped bool
+	// Sealed reports whether Seal keeps kine from reading the table.
+	Sealed bool
 	// Schema is the Postgres schema that holds the table, or in which the table would be created.
 	Schema string
 	// Searched lists the schemas in the Postgres search path, even those that do not exist.
@@ -94,6 +98,9 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	if err == nil && s.Exists {
 		err = d.db.QueryRowContext(ctx, `SELECT COALESCE(MAX(id), 0) FROM kine `+ownQuery).Scan(&s.Revision)
 	}
+	if err == nil && s.Exists {
+		s.Sealed, err = d.dialect.hasColumn(ctx, d.db, "kine", sealedName)
+	}
 	if err == nil && d.dialect == Postgres {
 		var path string
 		err = d.db.QueryRowContext(ctx, `SELECT lower(replace(current_setting('search_path'), '$user', current_user)),
@@ -104,9 +111,12 @@ func (d *DB) Status(ctx context.Context) (s Status, err error) {
 	}
 	if err == nil && blocked {
 		err = d.db.QueryRowContext(ctx, `SELECT phase, revision FROM keelson_takeover`).Scan(&s.Phase, &s.BlockedAt)
+		if errors.Is(err, sql.ErrNoRows) {
+			err = fmt.Errorf("%w: the table keelson_takeover is empty", ErrDamaged)
+		}
 	}
 	if err == nil && blocked && s.Revision == 0 {
-		s.Dropped, err = d.hasDropMark(ctx)
+		s.Dropped, err = d.dialect.hasColumn(ctx, d.db, "keelson_takeover", "dropped")
 	}
 	return s, wrapDamage(err, d.path)
 }
@@ -130,9 +140,20 @@ func (d *DB) Own(ctx context.Context) error {
 	return d.transact(ctx, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned))
 }
 
-// Unblock makes the table writable again. The phase is then Free.
+// Unblock makes the table readable and writable again. The phase is then Free.
 func (d *DB) Unblock(ctx context.Context) error {
+	if err := d.Unseal(ctx); err != nil {
+		return err
+	}
 	return d.transact(ctx, append(unblockSQL(d.dialect), dropNote)...)
+}
+
+// transactAndCheckpoint also moves the change into SQLite's main file. Another program may keep the WAL open, and a copy may leave that out.
+func (d *DB) transactAndCheckpoint(ctx context.Context, statements ...string) error {
+	if err := d.transact(ctx, statements...); err != nil || d.dialect != SQLite {
+		return err
+	}
+	return exec(ctx, d.db, `PRAGMA wal_checkpoint(PASSIVE)`)
 }
 
 func (d *DB) transact(ctx context.Context, statements ...string) error {

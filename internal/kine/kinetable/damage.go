@@ -61,10 +61,15 @@ func (v *View) Hidden(ctx context.Context) (map[int64]bool, error) {
 // wrapDamage adds ErrDamaged and repair advice to SQLite's corruption errors.
 func wrapDamage(err error, path string) error {
 	var e sqlite3.Error
-	if errors.Is(err, ErrDamaged) || !errors.As(err, &e) || e.Code != sqlite3.ErrCorrupt && e.Code != sqlite3.ErrNotADB {
+	if errors.Is(err, ErrDamaged) || !errors.As(err, &e) || !isDamage(e) {
 		return err
 	}
 	return fmt.Errorf("%w: %w%s", ErrDamaged, err, repairAdvice(path))
+}
+
+func isDamage(e sqlite3.Error) bool {
+	// A wrong format number in the file's header has no error code of its own.
+	return e.Code == sqlite3.ErrCorrupt || e.Code == sqlite3.ErrNotADB || e.Error() == "unsupported file format"
 }
 
 func repairAdvice(path string) string {

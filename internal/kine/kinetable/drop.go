@@ -13,16 +13,6 @@ import (
 // markDropped follows blockSQL.
 var markDropped = []string{`ALTER TABLE keelson_takeover ADD COLUMN dropped INTEGER`, fmt.Sprintf(`UPDATE keelson_takeover SET phase = %d`, Owned)}
 
-// hasDropMark reports whether Drop has run. The table keelson_takeover must exist.
-func (d *DB) hasDropMark(ctx context.Context) (has bool, err error) {
-	query := `SELECT EXISTS (SELECT 1 FROM pragma_table_info('keelson_takeover') WHERE name = 'dropped')`
-	if d.dialect == Postgres {
-		query = `SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(quote_ident(current_schema()) || '.keelson_takeover') AND attname = 'dropped')`
-	}
-	err = d.db.QueryRowContext(ctx, query).Scan(&has)
-	return has, err
-}
-
 // Drop removes all rows, and returns their space to the file system. The table stays blocked, in the phase Owned.
 // Drop may be repeated. It creates the table if it is missing.
 func (d *DB) Drop(ctx context.Context) error {

@@ -24,12 +24,8 @@ func (d *DB) Serial(ctx context.Context) (serial int64, err error) {
 
 // SetSerial writes the number into an SQLite file.
 func (d *DB) SetSerial(ctx context.Context, serial int64) error {
-	err := d.transact(ctx, `CREATE TABLE IF NOT EXISTS keelson_note_v1 (serial INTEGER NOT NULL)`, `DELETE FROM keelson_note_v1`,
+	return d.transactAndCheckpoint(ctx, `CREATE TABLE IF NOT EXISTS keelson_note_v1 (serial INTEGER NOT NULL)`, `DELETE FROM keelson_note_v1`,
 		fmt.Sprintf(`INSERT INTO keelson_note_v1 VALUES (%d)`, serial))
-	if err != nil {
-		return err
-	}
-	return exec(ctx, d.db, `PRAGMA wal_checkpoint(PASSIVE)`) // another program may keep the WAL open, and a copy may leave that out
 }
 
 // Origin says whether kine's table in Postgres is the one that NoteTable has seen.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // View is a consistent snapshot of the table. It is valid only inside the callback of DB.View.
@@ -19,6 +20,15 @@ type View struct {
 	dialect Dialect
 	path    string // the database file; set only for SQLite
 	state   State
+	sealed  bool
+}
+
+// adapt makes a query fit a sealed table. In the query, the letters "name" must stand only for the column.
+func (v *View) adapt(query string) string {
+	if v.sealed {
+		return strings.ReplaceAll(query, "name", sealedName)
+	}
+	return query
 }
 
 // statements holds the SQL fragments of a dialect. Each dialect has its own way to disable indexes.
@@ -75,14 +85,19 @@ func (d *DB) View(ctx context.Context, fn func(*View) error) error {
 }
 
 // begin loads v.state. It fails if the table has a row that kine would never write.
-func (v *View) begin(ctx context.Context) error {
+func (v *View) begin(ctx context.Context) (err error) {
 	s := dialects[v.dialect]
 	if err := exec(ctx, v.tx, s.forward...); err != nil {
 		return err
 	}
+	if v.dialect != MySQL {
+		if v.sealed, err = v.dialect.hasColumn(ctx, v.tx, "kine", sealedName); err != nil {
+			return fmt.Errorf("%w: %w", errTable, err)
+		}
+	}
 	var invalid sql.NullInt64
 	query := `SELECT COALESCE(MAX(id), 0), COUNT(*), COALESCE(MAX(CASE WHEN name = 'compact_rev_key' THEN prev_revision END), 0), MIN(CASE WHEN ` + s.invalid + ` THEN id END) FROM ` + s.table
-	if err := v.tx.QueryRowContext(ctx, query).Scan(&v.state.Current, &v.state.Rows, &v.state.Compact, &invalid); err != nil {
+	if err := v.tx.QueryRowContext(ctx, v.adapt(query)).Scan(&v.state.Current, &v.state.Rows, &v.state.Compact, &invalid); err != nil {
 		return fmt.Errorf("%w: %w", errTable, err)
 	}
 	if invalid.Valid {
@@ -123,7 +138,7 @@ func (v *View) last(ctx context.Context) (_ []int64, err error) {
 		return nil, nil
 	}
 	s := dialects[v.dialect]
-	rows, err := v.tx.QueryContext(ctx, `SELECT id, name FROM `+s.table+` WHERE id <= `+s.id, v.state.Compact)
+	rows, err := v.tx.QueryContext(ctx, v.adapt(`SELECT id, name FROM `+s.table+` WHERE id <= `+s.id), v.state.Compact)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +177,7 @@ func (v *View) Backward(ctx context.Context, fn func(*Change) error) error {
 }
 
 func (v *View) each(ctx context.Context, query string, fn func(*Change) error, args ...any) (err error) {
-	rows, err := v.tx.QueryContext(ctx, query, args...)
+	rows, err := v.tx.QueryContext(ctx, v.adapt(query), args...)
 	if err != nil {
 		return err
 	}

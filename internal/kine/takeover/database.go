@@ -142,7 +142,7 @@ func (s schema) create(ctx context.Context, fill func(opener) error) (err error)
 }
 
 func (s schema) setAside(ctx context.Context) (string, error) {
-	aside, err := releasedName(s.opts.Name, func(name string) (bool, error) {
+	aside, err := datedName(s.opts.Name, releasedSuffix, func(name string) (bool, error) {
 		other := s
 		other.opts.Name = name
 		return other.exists(ctx)

@@ -10,6 +10,7 @@
 //  3. Copy the rows into a draft: a store under a temporary name. Read the draft and the table again, and compare them.
 //  4. Give the draft the store's name, atomically.
 //  5. Set the phase to Owned. The server accepts clients only after this step.
+//  6. Seal the table, so that kine can neither start nor read.
 //
 // # Invariants
 //
@@ -24,6 +25,12 @@
 //
 // T5. A copy of kine's table that is put back restores nothing. Keelson says so, until an operator calls Accept.
 //
+// T6. While Keelson serves, the table is sealed, or a condition says that it may not be. Every start seals, so this covers tables that
+// an earlier release took over. Only Release and a downgrade remove the seal.
+//
+// T7. Damage in kine's SQLite file does not keep an existing store from being served. Release renames the store before it frees the
+// table, so a store under its own name has the present data. A condition reports the damage, until Accept replaces the file.
+//
 // # States at startup
 //
 //	phase    store    meaning                              action
@@ -33,6 +40,7 @@
 //	Owned    yes      any later start                      serve, unless the table has grown or is a copy
 //	Owned    no       store lost, or crash during Release  refuse
 //	Free     yes      table replaced                       refuse, unless the table is empty
+//	unknown  yes      file damaged                         serve
 //
 // Options.Restore comes first, if the store is missing and the table is empty or Owned. If it makes a store, the start goes on with that.
 //

@@ -26,14 +26,29 @@ const Suffix = ".keelson"
 // openFile takes the takeover lock, then opens kine's file. The order matters: a server that waited for the lock with the file
 // open would be mistaken for a running kine.
 func (s *tableAndStore) openFile(ctx context.Context) (done func(), err error) {
+	unlock, err := s.lockFile(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if s.table, err = kinetable.OpenFile(ctx, s.File); err != nil {
+		unlock()
+		return nil, err
+	}
+	return func() {
+		s.table.Close()
+		unlock()
+	}, nil
+}
+
+// lockFile finds kine's file and the place of the store, and takes the takeover lock.
+func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error) {
 	if s.File, err = s.findFile(); err != nil {
 		return nil, err
 	}
 	s.store = directory{s.File + Suffix, s.Logger}
 	lockPath := s.File + Suffix + ".lock"
 	if _, err := os.Stat(lockPath); s.DryRun && errors.Is(err, fs.ErrNotExist) { // nobody holds the lock, and a dry run leaves no file
-		s.table, err = kinetable.OpenFile(ctx, s.File)
-		return func() { s.table.Close() }, err
+		return func() {}, nil
 	}
 	lock, err := os.OpenFile(lockPath, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -50,16 +65,10 @@ func (s *tableAndStore) openFile(ctx context.Context) (done func(), err error) {
 		}
 		return true, err
 	})
-	if err == nil {
-		s.table, err = kinetable.OpenFile(ctx, s.File)
-	}
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
-	return func() {
-		s.table.Close()
-		lock.Close()
-	}, nil
+	return func() { lock.Close() }, nil
 }
 
 // findFile returns the absolute path of kine's file, without symlinks. So different paths to the same file select the same store.
@@ -150,7 +159,7 @@ func (d directory) setAside(ctx context.Context) (string, error) {
 		return "", err
 	}
 	defer unlock()
-	aside, err := releasedName(d.path, func(name string) (bool, error) { return directory{path: name}.exists(ctx) })
+	aside, err := datedName(d.path, releasedSuffix, func(name string) (bool, error) { return directory{path: name}.exists(ctx) })
 	if err != nil {
 		return "", err
 	}

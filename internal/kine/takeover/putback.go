@@ -3,6 +3,7 @@ package takeover
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -46,9 +47,11 @@ func (s *tableAndStore) refuseCopy(ctx context.Context) error {
 	return nil
 }
 
+const unnotedText = "kine's table cannot be noted, so a copy that is put back may go unnoticed, and kine may be able to serve its old rows"
+
 func (o Options) warnUnnoted(err error) {
 	if err != nil {
-		o.Logger.Warn("kine's table cannot be noted, so a copy that is put back may go unnoticed", "error", err)
+		o.Logger.Warn(unnotedText, "error", err)
 	}
 }
 
@@ -83,10 +86,11 @@ func (s *tableAndStore) adoptTable(ctx context.Context) error {
 	return s.advanceSerial(ctx, n)
 }
 
-// Accept lets the store go on with its present data, although a copy of kine's table was put back. A server may be running.
+// Accept lets the store go on with its present data, although a copy of kine's table was put back. It replaces kine's file if that is
+// damaged. A server may be running.
 func Accept(ctx context.Context, o Options) error {
 	o.IfThere = true
-	return o.withLock(ctx, func(s *tableAndStore) error {
+	err := o.withLock(ctx, func(s *tableAndStore) error {
 		switch {
 		case !s.hasStore:
 			return fmt.Errorf("the store %s is missing", s.store.name())
@@ -95,14 +99,30 @@ func Accept(ctx context.Context, o Options) error {
 		case s.DryRun:
 			return nil
 		}
-		return s.adoptTable(ctx)
+		if err := s.adoptTable(ctx); err != nil {
+			return err
+		}
+		s.warnUnnoted(s.seal(ctx))
+		return nil
 	})
+	damaged, ok := errors.AsType[*damagedFileError](err)
+	if !ok {
+		return err
+	}
+	if o.DryRun {
+		o.Logger.Warn("kine's file is damaged. It would be moved aside, and replaced by one without rows", "file", damaged.file)
+		return nil
+	}
+	if err := o.replaceDamaged(ctx); err != nil {
+		return fmt.Errorf("replace the damaged file: %w", err)
+	}
+	return o.withLock(ctx, func(s *tableAndStore) error { return s.adoptTable(ctx) })
 }
 
-// Watch notes in kine's SQLite file that a server has started, and reports changes of that file. The server must have the store open
-// until it has called stop. For Postgres, Watch does nothing.
+// Watch notes in kine's SQLite file that a server has started, and reports changes of that file. It also seals the table, in SQLite or
+// Postgres, if Run could not. The server must have the store open until it has called stop.
 func Watch(ctx context.Context, o Options, conditions *condition.List) (stop func()) {
-	if o.File == "" {
+	if o.File+o.Postgres.URL == "" {
 		return func() {}
 	}
 	o.IfThere = true
@@ -112,8 +132,10 @@ func Watch(ctx context.Context, o Options, conditions *condition.List) (stop fun
 	running, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		for wait.Sleep(running, watchInterval) {
-			w.poll(running)
+		for (o.File != "" || conditions.Holds(condition.KineUnnoted)) && wait.Sleep(running, watchInterval) {
+			if o.File != "" {
+				w.poll(running)
+			}
 			if conditions.Holds(condition.KineUnnoted) && time.Since(w.noted) >= noteRetry {
 				w.note(ctx, func(n *note) { n.Serving = true })
 			}
@@ -122,7 +144,9 @@ func Watch(ctx context.Context, o Options, conditions *condition.List) (stop fun
 	return func() {
 		cancel()
 		watching.Wait()
-		w.note(ctx, func(n *note) { n.Serving = false })
+		if o.File != "" {
+			w.note(ctx, func(n *note) { n.Serving = false })
+		}
 	}
 }
 
@@ -134,28 +158,43 @@ type watcher struct {
 	noted          time.Time // the last attempt at a note
 }
 
-// note renews the note after an edit. A failure, such as a full disk, stops no server.
+// note seals the table, and renews the note of a file after an edit. A failure, such as a full disk, stops no server.
 func (w *watcher) note(ctx context.Context, edit func(*note)) {
 	w.noted = time.Now()
 	locking, cancel := context.WithTimeout(ctx, lockTime)
 	defer cancel()
-	err := w.withLock(locking, func(s *tableAndStore) error {
+	w.report(w.withLock(locking, func(s *tableAndStore) error {
+		if s.File == "" {
+			return s.seal(locking)
+		}
 		w.File = s.File // the program may change its working directory
 		n, err := w.compare(ctx, s)
 		if err != nil || n.Found == putBack { // the copy stays as it is, and shows itself again at the next start
 			return err
 		}
 		edit(&n)
-		return s.advanceSerial(ctx, n)
-	})
-	if err == nil {
+		if err := s.advanceSerial(ctx, n); err != nil {
+			return err
+		}
+		return s.seal(ctx)
+	}))
+}
+
+// report sets or clears the condition KineUnnoted.
+func (w *watcher) report(err error) {
+	switch damaged, isDamage := errors.AsType[*damagedFileError](err); {
+	case err == nil:
 		w.conditions.Clear(condition.KineUnnoted)
-		return
+	case isDamage:
+		w.File = damaged.file
+		w.conditions.Set(damaged.condition())
+	default:
+		remedy := "Check the room on the disk, and the rights of " + w.File + " and of the store beside it"
+		if w.File == "" {
+			remedy = "Check that the server's role owns the table kine, and that no dump or transaction keeps it locked"
+		}
+		w.conditions.Set(condition.Condition{Name: condition.KineUnnoted, Text: unnotedText + ": " + err.Error(), Remedy: remedy + ". The server tries again"})
 	}
-	w.conditions.Set(condition.Condition{
-		Name: condition.KineUnnoted, Text: "kine's table cannot be noted, so a copy that is put back may go unnoticed: " + err.Error(),
-		Remedy: "Check the room on the disk, and the rights of " + w.File + " and of the store beside it. The server tries again",
-	})
 }
 
 // poll compares the file once it has changed and come to rest. It only reads.
@@ -174,7 +213,7 @@ func (w *watcher) poll(ctx context.Context) {
 		return err
 	})
 	if err != nil && ctx.Err() == nil {
-		w.Logger.Warn("kine's file has changed, and cannot be read", "error", err)
+		w.report(err)
 	}
 }
 

@@ -70,8 +70,16 @@ func Run(ctx context.Context, o Options) (name string, err error) {
 		if o.IfThere && o.File == "" && !s.status.Exists && s.status.Phase == kinetable.Free {
 			return nil // the database has a store but no kine table, so there is nothing to take over
 		}
-		return s.takeOver(ctx)
+		if err := s.takeOver(ctx); err != nil {
+			return err
+		}
+		s.warnUnnoted(s.seal(ctx)) // Watch tries again, and reports a failure as a condition
+		return nil
 	})
+	if damaged, ok := errors.AsType[*damagedFileError](err); ok {
+		o.Logger.Warn(damaged.Error())
+		return damaged.file + Suffix, nil
+	}
 	if err != nil {
 		return "", fmt.Errorf("take over kine's data: %w", err)
 	}
@@ -173,7 +181,7 @@ func (s *tableAndStore) undoBlock(ctx context.Context, failure error) error {
 
 // Released describes what Release has done.
 type Released struct {
-	// WasBlocked reports whether writes to kine's table were blocked.
+	// WasBlocked reports whether kine's table was blocked or sealed.
 	WasBlocked bool
 	// Revision is the table's last revision. kine continues from it.
 	Revision int64
@@ -181,11 +189,11 @@ type Released struct {
 	Store string
 }
 
-// Release makes the table writable for kine again. It renames Keelson's store, so that a later start does a new takeover.
+// Release makes the table readable and writable for kine again. It renames Keelson's store, so that a later start does a new takeover.
 func Release(ctx context.Context, o Options) (r Released, err error) {
 	o.IfThere = true
 	err = o.withLock(ctx, func(s *tableAndStore) error {
-		r = Released{WasBlocked: s.status.Phase != kinetable.Free, Revision: s.status.Revision}
+		r = Released{WasBlocked: s.status.Phase != kinetable.Free || s.status.Sealed, Revision: s.status.Revision}
 		if !s.status.Exists && !r.WasBlocked {
 			return errors.New("the database has no table kine")
 		}
@@ -222,8 +230,9 @@ func (s *tableAndStore) previewSetAside(ctx context.Context) (string, error) {
 }
 
 // withLock calls fn with the takeover lock held. The lock excludes Run and Release in other processes.
-func (o Options) withLock(ctx context.Context, fn func(*tableAndStore) error) error {
+func (o Options) withLock(ctx context.Context, fn func(*tableAndStore) error) (err error) {
 	s := &tableAndStore{Options: o}
+	defer func() { err = s.classifyDamage(ctx, err) }()
 	open := s.openFile
 	if o.File == "" {
 		open = s.openDatabase
@@ -272,10 +281,10 @@ const otherServer = "another server, which is taking over kine's data"
 // releasedSuffix is the time layout of the suffix that Release appends to a store's name.
 const releasedSuffix = "-released-20060102-150405"
 
-// releasedName appends the current time to a store's name. If that name is taken, it tries later times, in steps of one second.
-func releasedName(store string, taken func(name string) (bool, error)) (string, error) {
+// datedName appends the current time to a name. If that name is taken, it tries later times, in steps of one second.
+func datedName(base, layout string, taken func(name string) (bool, error)) (string, error) {
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {
-		name := store + at.Format(releasedSuffix)
+		name := base + at.Format(layout)
 		if is, err := taken(name); !is || err != nil {
 			return name, err
 		}

@@ -24,7 +24,7 @@ import (
 	"github.com/keelson-io/keelson/test/pg"
 )
 
-const insert = `INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) VALUES (5, '/new', 1, 0, 0, 0, 0, 'v')`
+const insert = `INSERT INTO kine VALUES (5, '/new', 1, 0, 0, 0, 0, 'v', NULL)`
 
 func options(d kt.Database) Options {
 	return Options{File: d.File, Postgres: postgres.Options{URL: d.URL}, Logger: slog.New(slog.DiscardHandler)}

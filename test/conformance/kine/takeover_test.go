@@ -92,9 +92,22 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	kt.Equal(t, fmt.Sprintf("%d %s", ttl.GrantedTTL, ttl.Keys), "3600 [/r/ttl]")
 	kt.Equal(t, kt.Create(t, c, "/keelson", "v"), current+1)
 
+	spawn(t, binary(t, "kine"), args...).exits(1, "column")
+	keelson.signal(syscall.SIGTERM).exits(0, "")
+
+	// After a downgrade kine can read, but not write. The next start of Keelson seals the table again.
+	store := "--datastore=" + d.URL
+	if d.File != "" {
+		store = "--data-dir=" + d.File + ".keelson"
+	}
+	spawn(t, binary(t, "keelson"), "downgrade", store).exits(0, "ready for the older version")
 	kine = spawn(t, binary(t, "kine"), args...)
 	_, err = kine.client().Put(kt.Context(t), "/blocked", "v")
 	kt.Fails(t, err, "keelson kine release")
+	keelson = spawn(t, link(t), args...)
+	keelson.await(ready)
+	_, err = kine.client().Get(kt.Context(t), "/r/last")
+	kt.Fails(t, err, "column")
 	kine.signal(syscall.SIGKILL)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 	spawn(t, binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("goes on at revision ", current))

@@ -1,0 +1,98 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
+)
+
+// This file keeps damage in kine's retired file away from the store (T7).
+
+// damagedFileError says that kine's SQLite file is damaged, and that the store beside it exists.
+type damagedFileError struct {
+	file  string // absolute, without symlinks
+	cause error
+}
+
+func (e *damagedFileError) Error() string {
+	return fmt.Sprintf("kine's old file %s: %v. Keelson's data do not depend on that file, and are in %s", e.file, e.cause, e.file+Suffix)
+}
+
+func (e *damagedFileError) Unwrap() error { return e.cause }
+
+func (e *damagedFileError) condition() condition.Condition {
+	return condition.Condition{
+		Name: condition.KineUnnoted,
+		Text: fmt.Sprintf("kine's old file %s is damaged. The data are in %s, and do not depend on it", e.file, e.file+Suffix),
+		Remedy: "To move that file aside, and put one without rows in its place, run: " +
+			condition.Command("keelson", "kine", "accept", "--endpoint", "sqlite://"+e.file),
+	}
+}
+
+// classifyDamage turns damage in kine's file into a *damagedFileError, if the store exists. It returns other errors as they are.
+func (s *tableAndStore) classifyDamage(ctx context.Context, err error) error {
+	if d, ok := s.store.(directory); ok && errors.Is(err, kinetable.ErrDamaged) {
+		if has, _ := d.exists(ctx); has {
+			return &damagedFileError{s.File, err}
+		}
+	}
+	return err
+}
+
+// damagedSuffix is the time layout of the suffix that a damaged file gets.
+const damagedSuffix = "-damaged-20060102-150405"
+
+// replaceDamaged moves kine's file aside, and puts a table in its place that looks as after Drop. So Release never hands kine an empty store.
+func (o Options) replaceDamaged(ctx context.Context) error {
+	s := &tableAndStore{Options: o}
+	unlock, err := s.lockFile(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	work := s.File + Suffix + ".empty"
+	defer os.Remove(work)
+	if err := s.writeEmptyFile(ctx, work); err != nil {
+		return err
+	}
+	aside, err := datedName(s.File, damagedSuffix, func(name string) (bool, error) {
+		_, err := os.Lstat(name)
+		return err == nil, nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, suffix := range []string{"-wal", "-shm", "-journal", ""} { // SQLite would apply an old journal to the new file
+		if err := rename(s.File+suffix, aside+suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	s.Logger.Warn("kine's damaged file is moved aside. It has old values, so delete it when you no longer need them", "file", aside)
+	return rename(work, s.File)
+}
+
+// writeEmptyFile creates the replacement for kine's file, with the same owner and mode.
+func (s *tableAndStore) writeEmptyFile(ctx context.Context, path string) error {
+	info, err := os.Stat(s.File)
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		return err
+	}
+	owner := info.Sys().(*syscall.Stat_t)
+	_ = os.Lchown(path, int(owner.Uid), int(owner.Gid)) // only root can do that, and only root needs to
+	_ = os.Chmod(path, info.Mode().Perm())              // some file systems have no modes
+	table, err := kinetable.OpenFile(ctx, path)
+	if err != nil {
+		return err
+	}
+	n, _ := readNote(s.File) // with a lower number than the note's, the new file would look like an old copy
+	return errors.Join(table.Drop(ctx), table.Seal(ctx), table.SetSerial(ctx, n.Serial+1), table.Close())
+}
