@@ -33,7 +33,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 		if err != nil {
 			return err
 		}
-		m.lost = k.Lost()
+		m.lost = append(m.lost, k.Lost()...)
 		if compact := k.Whole(); compact > 0 {
 			m.lost = append(m.lost, kineconv.Shortened(compact))
 			kinetable.CompactTo(v.View, compact)
@@ -49,7 +49,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 	})
 }
 
-// checkTakeover refuses a table whose rows "keelson kine drop" has removed. It adds a note if the table is only out of date.
+// checkTakeover refuses a table whose rows "keelson kine drop" has removed. It records a loss if the table is only out of date.
 func (m *migration) checkTakeover(ctx context.Context, p Place, source string) error {
 	if p.Dialect == kine.MySQL {
 		return nil
@@ -64,7 +64,7 @@ func (m *migration) checkTakeover(ctx context.Context, p Place, source string) e
 	case status.Dropped:
 		return errors.New("its rows were removed by keelson kine drop. Give Keelson's store instead: see docs/advanced/kine.md")
 	case status.Phase == kinetable.Owned:
-		m.notes = append(m.notes, "Keelson has taken over this table, so it lacks all later writes. To copy them too, give Keelson's store: see docs/advanced/kine.md")
+		m.lost = append(m.lost, "Keelson has taken over this table, so it lacks all later writes. To copy them too, give Keelson's store: see docs/advanced/kine.md")
 	}
 	return nil
 }

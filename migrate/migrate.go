@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -34,6 +35,9 @@ type Options struct {
 
 	// Accept lets the migration continue even if some data will be lost.
 	Accept bool
+	// QuietTime is how long a running source is watched for writes, before the target is written. Without it, a small store may be
+	// copied between two writes.
+	QuietTime time.Duration
 	// DryRun stops the migration before anything is written.
 	DryRun bool
 	// IgnoreWAL copies only the source's database, so changes that are only in the write-ahead log are lost.
@@ -64,6 +68,7 @@ type Options struct {
 	Plan func(Plan)
 	// Lost, if set, is called when a running target grants leases with TTLs that differ from the source's. No key has been written yet.
 	// The migration then continues, because Options.Accept covers this loss too.
+	// Lost is also called at the end, if the source has taken writes that the plan did not list.
 	Lost func(text string)
 	// Progress is called repeatedly during each step. total is 0 if it is unknown. Optional.
 	Progress func(step string, done, total int64)
@@ -120,6 +125,10 @@ type migration struct {
 	limit   int64  // the quota of a hosted target, or 0
 	reached string // the URL of the running server that sent the snapshot
 
+	logEnd  drivers.End // where the log of a Keelson source ended when it was read
+	later   string      // what the plan said of later writes
+	written bool        // the target is complete
+
 	// allowDamage makes the migration read a damaged source as far as possible. The two fields below record the damage that was found.
 	allowDamage bool
 	damage      []string
@@ -138,7 +147,7 @@ type target interface {
 	prove(ctx context.Context, f *etcdfile.File, c *Content) (Proof, error)
 }
 
-// Run copies a store and verifies the copy.
+// Run copies a store and verifies the copy. If it returns ErrLoss with a proof, the target is written, but the source has gone on.
 func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if o.Progress == nil {
 		o.Progress = func(string, int64, int64) {}
@@ -163,6 +172,7 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
+	read := time.Now()
 	m.findV2Keys(ctx, f.Meta())
 	m.dropQuotas(f.Meta())
 	c, err := m.summarize(ctx, "reading the source", f, 0)
@@ -172,12 +182,16 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	if o.To.Kind != Endpoint {
 		c.live = nil // the map is large, and only endpointTarget needs it
 	}
+	if err := m.planLaterWrites(ctx, c, read); err != nil {
+		return proof, err
+	}
 	if err := m.approvePlan(ctx, t, c); err != nil || o.DryRun {
 		return proof, err
 	}
 	if err := t.write(ctx, f, c); err != nil {
 		return proof, fmt.Errorf("write %v: %w", o.To, err)
 	}
+	m.written = true
 	proof, err = t.prove(ctx, f, c)
 	switch {
 	case err != nil:
@@ -185,7 +199,7 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	case proof.Source != proof.Target:
 		return proof, fmt.Errorf("%w: %v", ErrDiffers, o.To)
 	}
-	return proof, nil
+	return proof, m.reportLaterWrites(ctx, c)
 }
 
 // dropQuotas removes the quotas from the source's metadata, unless the target is a new store of Keelson. A snapshot is the way to etcd,
@@ -208,7 +222,7 @@ func (m *migration) approvePlan(ctx context.Context, t target, c *Content) error
 		p.Lost = append(p.Lost, "the history of these keys: the copy is compacted at its revision")
 	}
 	p.Lost, p.Notes = append(p.Lost, m.lost...), append(p.Notes, m.notes...)
-	if m.From.Kind == Endpoint || m.From.Kind == Datastore || m.From.Kind == Kine {
+	if m.later == "" && (m.From.Kind == Endpoint || m.From.Kind == Datastore || m.From.Kind == Kine) {
 		p.Notes = append(p.Notes, "if the source still runs, stop its clients: what they write from now on is not copied")
 	}
 	if m.Plan != nil {
@@ -323,8 +337,6 @@ func (t *keelsonTarget) write(ctx context.Context, f *etcdfile.File, c *Content)
 }
 
 func (t *keelsonTarget) prove(ctx context.Context, _ *etcdfile.File, c *Content) (Proof, error) {
-	// Ignore the target's write-ahead log. The database has all the data, because no server has run on the target yet.
-	t.IgnoreWAL = true
 	proof, err := t.proveLossless(ctx, c)
 	proof.HashKV = t.restored.Hash
 	return proof, err

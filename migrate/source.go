@@ -80,18 +80,24 @@ func (m *migration) openSource(ctx context.Context, p Place) (*etcdfile.File, er
 	return f, nil
 }
 
-// dump converts a Keelson log into an etcd database file at path.
-func (m *migration) dump(ctx context.Context, p Place, path string) (err error) {
+// openLog opens a Keelson log for reading.
+func (m *migration) openLog(ctx context.Context, p Place) (datastore.Log, error) {
 	o := m.member(p)
 	if p.Kind == KeelsonDir {
 		o.WALDir = m.WALDir
 	}
-	m.Progress("reading", 0, 0)
 	open := datastore.Open
-	if m.IgnoreWAL {
+	// A new target's database has all the data, because no server has run on it yet.
+	if m.IgnoreWAL || m.written && p == m.To {
 		open = datastore.OpenDatabase
 	}
-	log, err := open(ctx, o, m.Logger, true)
+	return open(ctx, o, m.Logger, true)
+}
+
+// dump converts a Keelson log into an etcd database file at path.
+func (m *migration) dump(ctx context.Context, p Place, path string) (err error) {
+	m.Progress("reading", 0, 0)
+	log, err := m.openLog(ctx, p)
 	if err != nil {
 		return err
 	}
@@ -112,6 +118,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		}
 	}
 	if p == m.From {
+		m.logEnd = store.Index().End
 		if err := m.verifyLog(ctx, log); err != nil {
 			return err
 		}

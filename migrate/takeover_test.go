@@ -16,11 +16,11 @@ func TestSourceWasTakenOver(t *testing.T) {
 	table := takeover.Options{File: d.File, Logger: quiet()}
 	_, err := takeover.Run(kt.Context(t), table)
 	kt.OK(t, err)
-	o, notes := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: d.File}), ""
-	o.DryRun, o.Plan = true, func(p Plan) { notes = strings.Join(p.Notes, "; ") }
+	o, lost := toSnapshot(t, Place{Kind: Kine, Dialect: kine.SQLite, Where: d.File}), ""
+	o.DryRun, o.Plan = true, func(p Plan) { lost = strings.Join(p.Lost, "; ") }
 	_, err = Run(kt.Context(t), o)
 	kt.OK(t, err)
-	kt.Equal(t, strings.Contains(notes, "lacks all later writes"), true)
+	kt.Equal(t, strings.Contains(lost, "lacks all later writes"), true)
 	kt.OK(t, takeover.Drop(kt.Context(t), table))
 	_, err = Run(kt.Context(t), o)
 	kt.Fails(t, err, "keelson kine drop")

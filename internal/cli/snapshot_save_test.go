@@ -40,7 +40,10 @@ func (s *fakeSource) Status(context.Context, *pb.StatusRequest) (*pb.StatusRespo
 }
 
 func (s *fakeSource) Range(_ context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	if s.noLeader || r.Serializable {
+	if r.Serializable { // the member's own data are not newer than its snapshot
+		return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: 1}}, nil
+	}
+	if s.noLeader {
 		return nil, status.Error(codes.Unavailable, "etcdserver: no leader")
 	}
 	return &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: s.revision}}, nil
@@ -213,7 +216,7 @@ func TestSnapshotSaveLags(t *testing.T) {
 		if o := run(t, []string{longDial}, "backup", "--backup-dir", dir, "--lost-quorum", "--endpoints", address); o.code != 0 {
 			t.Errorf("got %+v, want exit code 0", o)
 		}
-		if o := run(t, nil, "migrate", "--from", "http://"+address, "--to", "snapshot:"+to, "--lost-quorum"); o.code != 0 {
+		if o := run(t, nil, "migrate", "--from", "http://"+address, "--to", "snapshot:"+to, "--lost-quorum", "--quiet-time=0s"); o.code != 0 {
 			t.Errorf("got %+v, want exit code 0", o)
 		}
 		if err := os.Remove(path); err != nil {

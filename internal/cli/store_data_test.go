@@ -244,7 +244,7 @@ func TestMigrateToStore(t *testing.T) {
 	put("/big/a", strings.Repeat("x", 1<<20+1), false)
 	want := nodetest.Must[*clientv3.GetResponse](t)(c.Get(ctx, "/red/", clientv3.WithPrefix()))
 	whole := filepath.Join(h.dir, "whole.db")
-	h.want(0, "equal", "migrate --from %s --to snapshot:%s", shared, whole)
+	h.want(0, "equal", "migrate --quiet-time 0s --from %s --to snapshot:%s", shared, whole)
 	must(c.RoleAdd(ctx, "red"))
 	must(c.RoleGrantPermission(ctx, "red", "/red/", "/red0", clientv3.PermissionType(clientv3.PermRead)))
 	for _, name := range []string{"red", "root"} {
@@ -254,7 +254,7 @@ func TestMigrateToStore(t *testing.T) {
 	must(c.AuthEnable(ctx))
 
 	h.create("red")
-	asRed := "migrate --to store:red --user red:pw --from " + shared
+	asRed := "migrate --quiet-time 0s --to store:red --user red:pw --from " + shared
 	h.want(1, "would also take", "%s --prefix /red", asRed)
 	h.want(1, "must end with", "%s --prefix /red/ --new-prefix /registry", asRed)
 	h.want(2, "must not be empty", "%s --prefix=", asRed)
@@ -282,7 +282,7 @@ func TestMigrateToStore(t *testing.T) {
 	h.want(1, "has 241 keys and 0 users: --replace", "migrate --from %s --to store:red", whole)
 
 	// Out again, and into another store over TLS.
-	out := fmt.Sprintf("migrate --from %s --cert %s/red.pem --key %[2]s/red.pem", h.url, h.dir)
+	out := fmt.Sprintf("migrate --quiet-time 0s --from %s --cert %s/red.pem --key %[2]s/red.pem", h.url, h.dir)
 	h.want(0, "equal:", "%s --to dir:%s", out, filepath.Join(h.dir, "out"))
 	h.want(0, "equal:", "%s --to kine+sqlite:%s --renumber --yes", out, filepath.Join(h.dir, "kine.db"))
 	h.create("blue")

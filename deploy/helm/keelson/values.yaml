@@ -96,6 +96,8 @@ migrate:
   from: ""
   # A Secret with ca.crt, tls.crt and tls.key for an https URL.
   tlsSecret: ""
+  # Copy although something is lost, such as the writes that the source takes meanwhile.
+  acceptLoss: false
 
 # With "snapshot" or "to", the chart starts no server. It only restores into the first member's volume. Then upgrade without these values.
 # The restore uses backup.s3's endpoint, region and Secret, backup.identitySecret, extraEnv and the extra volumes.

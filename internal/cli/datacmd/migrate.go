@@ -45,6 +45,7 @@ var Migrate = &command.Command{
 		"--check --from SOURCE --to STORE [flags]",
 	},
 	Details: `The source is only read. If the target cannot keep something, the command says so before it writes, and needs --yes.
+Writes that the source takes meanwhile are such a loss too.
 Existing data are overwritten only on request. After an interruption, run the command again.
 
 SOURCE and TARGET are one of:
@@ -78,6 +79,7 @@ The exit code is 0 if both sides are equal, 1 if something failed or would be lo
 func (c *migrateCommand) Define(f *command.Flags) {
 	o := &c.opts
 	o.Member = config.Default()
+	o.QuietTime = 3 * time.Second // Kubernetes' controllers renew their leases every 2 seconds
 	f.Own("--from SOURCE", "the store to copy", &c.from)
 	f.Own("--to TARGET", "where to put the copy", &c.to)
 	f.Own("--check", "compare an earlier migration's source with the store that was made from it. Write nothing", &c.check)
@@ -89,6 +91,7 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.Own("--wal-dir DIR", "the --wal-dir of the source's server, if the source is a data directory", &o.WALDir)
 	f.Own("--ignore-wal", "if the source's server was not stopped cleanly, copy what its database has", &o.IgnoreWAL)
 	f.Own("--lost-quorum", "copy from a running server although it lags behind its cluster or has no leader", &o.LostQuorum)
+	f.Own("--quiet-time DURATION", "how long to watch a running source for writes, before the target is written; "+o.QuietTime.String()+" if not given", &o.QuietTime)
 	f.Own("--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given", &o.TempDir)
 	f.Own("--to-cacert FILE", "as --cacert, for the target only. With any --to-… flag of these four, the target uses no certificate or user of the source", &o.TargetClient.CACert)
 	f.Own("--to-cert FILE", "as --cert, for the target only", &o.TargetClient.Cert)
@@ -272,6 +275,7 @@ func (c *migrateCommand) Run(ctx context.Context, p *command.Program, _ []string
 	proof, err := migrate.Run(ctx, c.opts)
 	out.Bar.Clear()
 	switch {
+	case errors.Is(err, migrate.ErrLoss) && proof.Of != "": // the source has gone on, so do not print "equal"
 	case errors.Is(err, migrate.ErrLoss):
 		return fmt.Errorf("%w (nothing was written)", err)
 	case proof.Of != "":

@@ -265,11 +265,12 @@ func TestMigrateDuringWrites(t *testing.T) {
 			source := start(t, name, t.TempDir())
 			end := source.write()
 			var dirs []string
-			for range 3 {
+			for range 2 {
 				dir := t.TempDir()
-				migrate(t, source.url, "dir:"+filepath.Join(dir, "data"))
+				migrate(t, source.url, "dir:"+filepath.Join(dir, "data"), "--yes")
 				dirs = append(dirs, dir)
 			}
+			checkRefused(t, "the source has gone on to revision", source.url, "dir:"+filepath.Join(t.TempDir(), "data"))
 			end()
 			for _, dir := range dirs {
 				copied := start(t, "keelson", dir)

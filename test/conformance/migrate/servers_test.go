@@ -58,7 +58,7 @@ func run(t *testing.T, name string, args ...string) string {
 // migrate runs "keelson migrate", which must succeed, and returns its output.
 func migrate(t *testing.T, from, to string, more ...string) string {
 	t.Helper()
-	out := run(t, "keelson", append([]string{"migrate", "--from", from, "--to", to}, more...)...)
+	out := run(t, "keelson", append([]string{"migrate", "--quiet-time=0s", "--from", from, "--to", to}, more...)...)
 	if !strings.Contains(out, "equal: ") {
 		t.Errorf("migrate --from %s --to %s has no proof:\n%s", from, to, out)
 	}

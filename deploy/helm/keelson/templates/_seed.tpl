@@ -11,6 +11,9 @@ The value restore is missing after --reuse-values from an older chart.
 - {{ print "--from=" .Values.migrate.from | toJson }}
 - --to=dir:/var/lib/keelson/data
 - --tmp-dir=/var/lib/keelson
+{{- if .Values.migrate.acceptLoss }}
+- --yes
+{{- end }}
 {{- if .Values.auth.existingSecret }}
 - --user=root
 - --from-password-file=/etc/keelson/auth/password
