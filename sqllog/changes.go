@@ -208,54 +208,6 @@ func (s *Store) positionBefore(ctx context.Context, rev, end int64) (int64, erro
 	return lo, nil
 }
 
-// RevisionAt finds the last batch written at or before the given time. It returns the store's revision after that batch, and the
-// batch's time. It returns 0 if all batches are later. Times are in Unix milliseconds, by the clocks of the writing servers.
-func (s *Store) RevisionAt(ctx context.Context, e Extent, at int64) (rev, written int64, err error) {
-	if err := s.divergedErr(); err != nil {
-		return 0, 0, err
-	}
-	for w := backward(0, e.end); w.next(0); {
-		var found, revision, main int64
-		err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo, Times: true}, func(entry *drivers.Entry, r mvcc.Record) error {
-			w.read++
-			if len(r.Changes) > 0 {
-				main = r.Changes[0].Main
-			}
-			main = max(main, r.Marker)
-			if t := entry.Written; t != 0 && t <= at {
-				found, revision, written = entry.Position, main, t
-			}
-			return nil
-		})
-		switch {
-		case err != nil:
-			return 0, 0, s.readFailed(ctx, err)
-		case found == 0:
-			continue
-		case revision > 0:
-			return revision, written, nil
-		}
-		// The batch was found, but its revision was not: in this window, neither the batch nor any entry before it has a revision.
-		// Search further back in the log.
-		for w := backward(0, found); w.next(0); {
-			last := int64(0)
-			err := s.scanRecords(ctx, drivers.ScanOptions{After: w.after, UpTo: w.upTo}, func(_ *drivers.Entry, r mvcc.Record) error {
-				w.read++
-				if len(r.Changes) > 0 {
-					last = r.Changes[0].Main
-				}
-				last = max(last, r.Marker)
-				return nil
-			})
-			if err != nil || last > 0 {
-				return last, written, s.readFailed(ctx, err)
-			}
-		}
-		return 1, written, nil
-	}
-	return 0, 0, nil
-}
-
 // Hidden reports whether the caller lacks the right to read some part of a range.
 func (s *Store) Hidden(ctx context.Context, keys mvcc.Range) bool {
 	return s.Index().CheckRead(CallerOf(ctx), keys) != nil

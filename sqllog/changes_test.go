@@ -265,29 +265,6 @@ func TestChangesOfManyKeys(t *testing.T) {
 	})
 }
 
-// TestRevisionAtOfAClockSetBack: if the clock showed a time more than once, RevisionAt uses the last occurrence.
-func TestRevisionAtOfAClockSetBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var back time.Duration
-		k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(-back) } })
-		begin := time.Now()
-		for i := range 10 {
-			if i == 5 {
-				back = 3 * time.Hour
-			}
-			k.must(put("k", fmt.Sprint(i))) // at 0, 1, 2, 3, 4, 2, 3, 4, 5, 6 hours
-			time.Sleep(time.Hour)
-		}
-		for hour, want := range []int64{2, 3, 7, 8, 9, 10, 11, 11} {
-			rev, written, err := k.RevisionAt(t.Context(), k.extent(), begin.Add(time.Duration(hour)*time.Hour).UnixMilli())
-			if at := begin.Add(time.Duration(min(hour, 6)) * time.Hour).UnixMilli(); err != nil || rev != want || written != at {
-				t.Errorf("hour %d: got revision %d at %d, want %d at %d: %v", hour, rev, written, want, at, err)
-			}
-		}
-		k.stop()
-	})
-}
-
 // TestChangesOfARestoredLog: the history of a restored log starts at the snapshot's compact revision.
 func TestChangesOfARestoredLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -440,6 +440,7 @@ func (s *Store) proveCurrent(ctx context.Context, ix *mvcc.Index) error {
 // append adds the builder's entries to the log, and publishes its index.
 func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *decision) error {
 	batch := drivers.Batch{Time: s.opts.Now(), Server: s.opts.Server(), Term: d.term, Entries: b.Entries()}
+	s.steps.note(ix.End.Position, batch.Time)
 	if _, err := rand.Read(batch.ID[:]); err != nil {
 		return err
 	}

@@ -40,6 +40,8 @@ type Store struct {
 	scrubber *scrubber
 	hashes   hashes
 	damages  damages
+	peaks    peaks
+	steps    stepWatch
 	buffer   *buffer // nil without Options.Relaxed
 	crashed  bool    // Begin must raise the revision
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/keyspace"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -263,6 +264,13 @@ func version(v mvcc.Version, value []byte, written int64) *historypb.Change {
 func grpcError(err error) error {
 	if d, ok := errors.AsType[*damage.Error](err); ok {
 		return status.Error(codes.DataLoss, d.Message())
+	}
+	if d, ok := errors.AsType[*walltime.Doubt](err); ok {
+		// The detail is the earliest candidate, for a client that needs only a revision of at least that age.
+		earliest := &historypb.Moment{At: &historypb.Moment_Revision{Revision: d.From.Revision}}
+		if s, failed := status.New(codes.InvalidArgument, err.Error()).WithDetails(earliest); failed == nil {
+			return s.Err()
+		}
 	}
 	switch {
 	case err == nil:

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -64,6 +65,9 @@ func (s *Store) revisionAt(ctx context.Context, t time.Time) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	rev, _, err := s.Data.RevisionAt(ctx, extent, t.UnixMilli())
+	rev, _, err := s.Data.RevisionAt(ctx, extent, s.opts.Machine.Now().Add(time.Until(t)).UnixMilli())
+	if doubt, ok := errors.AsType[*walltime.Doubt](err); ok {
+		return doubt.From.Revision, nil // the earliest candidate is old enough in any case
+	}
 	return rev, err
 }

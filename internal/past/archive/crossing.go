@@ -3,50 +3,31 @@ package archive
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// This file finds the moment that a time stands for (rule A8). Clocks differ between servers, and they jump. So the times of a log's
-// batches may pass a wanted time more than once.
-const (
-	// skew is how far the times may fall back without counting as a jump. The first crossing then stands.
-	skew = time.Second
-	// leap is the distance between two batches from which their crossing is taken for a wrong clock, if a closer crossing exists.
-	leap = 24 * time.Hour
-	// present is how far a time may lie ahead of the reader's clock without counting as the future.
-	present = time.Minute
-)
+// This file finds the moment that a time stands for (rule A8). Package walltime has the rules.
 
-// crossing is a batch that was written by the wanted time, and whose successor was not.
-type crossing struct {
-	Point
-	position int64
-	next     int64 // the time of the successor
-	// last is set for the end of the backup. Nothing is uploaded while nothing changes, so it stands for all later times up to now.
-	last bool
-	// doubtful is set if the time of the successor is wrong. It may then have been written by the wanted time too.
-	doubtful bool
-}
-
-func (c crossing) far() bool { return c.next-c.Time.UnixMilli() > leap.Milliseconds() }
+func pointOf(b walltime.Batch) Point { return Point{b.Revision, time.UnixMilli(b.Time)} }
 
 // findTime returns the moment of a time in the newest timeline that has it, or nil.
 func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (*target, error) {
 	var head *Span
-	if end, err := newest(timelines, m.Timeline != ""); err == nil && m.Time.Sub(r.machine.Now()) < present {
+	if end, err := newest(timelines, m.Timeline != ""); err == nil && m.Time.Sub(r.machine.Now()).Milliseconds() < walltime.Slack {
 		head = end.span
 	}
 	var found *target
-	var first crossing
+	var first walltime.Crossing
 	for _, t := range timelines {
 		for i := range slices.Backward(t.Spans) {
 			span := &t.Spans[i]
 			if earliest, latest := span.times(); m.Time.UnixMilli() < earliest || m.Time.UnixMilli() > latest && span != head {
 				continue
 			}
-			if found != nil && !first.last && !first.far() {
+			if found != nil && !first.Last && !first.Far() {
 				if found.timeline != t {
 					found.alsoIn(t)
 				}
@@ -56,36 +37,38 @@ func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (
 			switch {
 			case err != nil:
 				return nil, err
-			case len(all) == 0, found != nil && !first.far() && all[0].far():
+			case len(all) == 0, found != nil && !first.Far() && all[0].Far():
 			case found != nil:
 				why := fmt.Sprintf("timelines %s and %s both fit %s: give a timeline, or a revision", found.timeline.ID, t.ID, m)
-				return nil, &NotWholeError{Why: why, Nearest: []Point{first.Point, all[0].Point}}
+				return nil, &NotWholeError{Why: why, Nearest: []Point{pointOf(first.Batch), pointOf(all[0].Batch)}}
 			default:
 				if first, err = certain(all, m); err != nil {
 					return nil, err
 				}
-				found = &target{timeline: t, span: span, position: first.position, revision: first.Revision}
+				found = &target{timeline: t, span: span, position: first.Position, revision: first.Revision}
 			}
 		}
 	}
-	if first.last {
+	if first.Last {
 		found.notes = append(found.notes,
-			fmt.Sprintf("The backup ends before %s, at %s. Either nothing changed after that, or the changes were not uploaded.", m, first.Point))
+			fmt.Sprintf("The backup ends before %s, at %s. Either nothing changed after that, or the changes were not uploaded.", m, found.span.Last))
 	}
 	return found, nil
 }
 
 // certain returns the only crossing, or an error that asks for a revision.
-func certain(all []crossing, m Moment) (crossing, error) {
-	switch {
-	case len(all) > 1:
-		why := fmt.Sprintf("the server's clock was set back, and showed %s more than once: give a revision", m)
-		return crossing{}, &NotWholeError{Why: why, Nearest: []Point{all[0].Point, all[len(all)-1].Point}}
-	case all[0].doubtful:
-		why := fmt.Sprintf("the server's clock may have been ahead at %s, so later writes may belong to that time: give a revision", m)
-		return crossing{}, &NotWholeError{Why: why, Nearest: []Point{all[0].Point}}
+func certain(all []walltime.Crossing, m Moment) (walltime.Crossing, error) {
+	doubt := walltime.Judge(all)
+	if doubt == nil {
+		return all[0], nil
 	}
-	return all[0], nil
+	err := &NotWholeError{Why: fmt.Sprintf("%s is in doubt: %s: give a revision", m, doubt), WrongClock: true}
+	for _, b := range []walltime.Batch{doubt.From, doubt.To} {
+		if b != (walltime.Batch{}) {
+			err.Nearest = append(err.Nearest, pointOf(b))
+		}
+	}
+	return walltime.Crossing{}, err
 }
 
 // times returns the bounds of the span's times.
@@ -97,60 +80,54 @@ func (s *Span) times() (earliest, latest int64) {
 	return earliest, latest
 }
 
-// crosser finds the crossings in a sequence of batches.
+// crossings returns the likely batches for a time. The last argument says that the span has the end of the backup. Nothing is uploaded
+// while nothing changes, so that end stands for all later times up to now.
+func (s *Span) crossings(ctx context.Context, r *reader, m Moment, head bool) ([]walltime.Crossing, error) {
+	at, begin, n := m.Time.UnixMilli(), s.Bases[0].To.Position, len(s.Logs)
+	c := crosser{Search: walltime.NewSearch(at, r.machine.Now().UnixMilli())}
+	c.add(begin, s.First.Revision, s.First.Time.UnixMilli())
+	for i, o := range s.Logs {
+		switch {
+		case at < o.Earliest:
+			c.add(o.To.Position, o.ToRev, o.Earliest)
+		case o.Latest <= at && i+1 < n && s.Logs[i+1].Latest <= at:
+			c.add(o.To.Position, o.ToRev, o.Latest)
+		default: // a crossing may lie within o or at its end, and the name does not tell whether the clock fell back before it
+			if err := c.read(ctx, r, o, begin); err != nil {
+				if at < o.Latest || !slices.ContainsFunc(s.Bases, func(b *Base) bool { return b.To == o.To }) {
+					return nil, s.explain(err, nil)
+				}
+				c.add(o.To.Position, o.ToRev, o.Latest) // that base has replaced a bad object, or one with a former key
+			}
+		}
+	}
+	seen := at <= s.Last.Time.UnixMilli() && (n == 0 || s.Logs[n-1].Earliest <= at) // the log ended here at the wanted time, or later
+	if seen || head {
+		c.End()
+	}
+	all := c.Crossings()
+	if len(all) == 1 && all[0].Batch == (walltime.Batch{}) {
+		return nil, nil // the span begins after that time
+	}
+	for i := range all {
+		all[i].Last = all[i].Last && !seen
+	}
+	return all, nil
+}
+
+// crosser feeds a search with the batches of a span.
 type crosser struct {
-	at   int64
-	last crossing
-	// high is the latest time since the last crossing. fallen is how far the times have fallen back from there.
-	high, fallen int64
-	found        []crossing
+	*walltime.Search
+	revision int64
 }
 
-// step notes the time of the next batch. The caller then updates the revision and position in c.last.
-func (c *crosser) step(written int64) {
-	if c.last.Time.UnixMilli() <= c.at && c.at < written {
-		if c.last.next = written; len(c.found) == 0 || c.fallen > skew.Milliseconds() {
-			c.found = append(c.found, c.last)
-		}
-		c.high, c.fallen = math.MinInt64, 0
-	}
-	if n := len(c.found); n > 0 && c.at < written && c.found[n-1].next-written > skew.Milliseconds() {
-		c.found[n-1].doubtful = true
-	}
-	c.high = max(c.high, written)
-	c.last.Time, c.fallen = time.UnixMilli(written), max(c.fallen, c.high-written)
+// add takes the next batch. Its revision is 0 if it has changed no key.
+func (c *crosser) add(position, revision, written int64) {
+	c.revision = max(c.revision, revision)
+	c.Add(walltime.Batch{Position: position, Revision: c.revision, Time: written})
 }
 
-// crossings returns the likely batches for a time. The last argument says that the span has the end of the backup.
-func (s *Span) crossings(ctx context.Context, r *reader, m Moment, head bool) ([]crossing, error) {
-	base := s.Bases[0]
-	c := crosser{at: m.Time.UnixMilli(), last: crossing{Point: s.First, position: base.To.Position}}
-	for _, o := range s.Logs {
-		if c.at < o.Earliest || o.Latest <= c.at { // no crossing lies within o
-			c.step(o.Earliest)
-			c.last = crossing{Point: o.Last(), position: o.To.Position}
-			continue
-		}
-		if err := c.read(ctx, r, o, base.To.Position); err != nil {
-			return nil, s.explain(err, nil)
-		}
-	}
-	n := len(s.Logs)
-	seen := c.at <= s.Last.Time.UnixMilli() && (n == 0 || s.Logs[n-1].Earliest <= c.at) // the log ended here at the wanted time, or later
-	if c.last.last = !seen; (seen || head) && c.last.Time.UnixMilli() <= c.at {
-		c.step(c.at + 1)
-	}
-	future := r.machine.Now().Add(present).UnixMilli()
-	for i := range c.found {
-		c.found[i].doubtful = c.found[i].doubtful || c.at < future && future < c.found[i].next
-	}
-	if near := slices.DeleteFunc(slices.Clone(c.found), crossing.far); len(near) > 0 {
-		return near, nil
-	}
-	return c.found, nil
-}
-
-// read steps through the batches of an object that end after a position.
+// read adds the batches of an object that end after a position.
 func (c *crosser) read(ctx context.Context, r *reader, o *Object, after int64) error {
 	pieces, err := r.pieces(ctx, o)
 	if err != nil {
@@ -173,8 +150,8 @@ func (c *crosser) read(ctx context.Context, r *reader, o *Object, after int64) e
 			if err != nil {
 				return bad(o, "%w", err)
 			}
-			c.step(e.Written)
-			c.last.Revision, c.last.position, first = max(c.last.Revision, rev), p.From.Position+int64(i)+1, i+1
+			c.add(p.From.Position+int64(i)+1, rev, e.Written)
+			first = i + 1
 		}
 	}
 	return nil

@@ -28,6 +28,8 @@ type NotWholeError struct {
 	Why string
 	// Nearest has the whole moments before and after the wanted one, if there are any.
 	Nearest []Point
+	// WrongClock is set if the wanted time may stand for several moments.
+	WrongClock bool
 }
 
 func (e *NotWholeError) Error() string {

@@ -91,7 +91,16 @@ func (h *reader) findBounds(ctx context.Context) (err error) {
 		h.after = first
 		h.cut = true
 	case !since.Before(h.log.At.Time):
+		// The end may have an early date only because its clock was behind.
 		h.after = h.upTo
+		state, err := h.from.OpenSince(ctx, source.Moment{Time: since, Timeline: h.span.Timeline}, 0)
+		if source.Lacks(err) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		h.after = min(max(state.At.Revision, first), h.upTo)
+		return state.Close()
 	default:
 		if err := h.openStretch(ctx, h.Since, 0); err != nil {
 			return err

@@ -158,3 +158,9 @@ func (a Advisor) fill(remedy string, err error) string {
 	}
 	return strings.NewReplacer("{timeline}", timeline, "{restore}", restore, "{accept}", accept).Replace(remedy)
 }
+
+// Lacks reports whether an error says that a moment lies outside of the source. A time that is in doubt does not count.
+func Lacks(err error) bool {
+	notWhole, ok := errors.AsType[*archive.NotWholeError](err)
+	return ok && !notWhole.WrongClock
+}

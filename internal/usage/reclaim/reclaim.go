@@ -158,6 +158,11 @@ func (r *run) target(ctx context.Context, keep time.Duration) int64 {
 			revision = first.GetRevision()
 			return err
 		})
+		for _, detail := range status.Convert(err).Details() {
+			if earliest, ok := detail.(*historypb.Moment); ok { // a wrong clock has left several candidates
+				revision, err = earliest.GetRevision(), nil
+			}
+		}
 		if err != nil && status.Code(err) != codes.OutOfRange { // OutOfRange: all history is younger
 			r.ageError = err
 		}
