@@ -7,6 +7,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
 // Retention
@@ -26,8 +28,9 @@ import (
 //	    So a version never outlives the tombstone after it.
 //	T3  The bound is where the log ended one retention period ago, by this process's monotonic clock. Entries written before the process
 //	    started are dated by the times in their batches. Two rules protect against clocks that jump or differ between servers. First, a
-//	    batch never counts as newer than a batch that follows it in the log. Second, the gap between two batch times counts as at most
+//	    stretch of time counts once, however often a clock passes it. Second, the gap between two batch times counts as at most
 //	    1/24 of the period. So a long pause in the writes counts as shorter than it was, and entries are then retained for longer.
+//	    A clock that begins each boot in 1970 shows the uptime. On a single server, those uptimes add up.
 //	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the most recently superseded entries, and keeps
 //	    only their totals. When the evicted entries are due, Prune reads the log to find them again (survey.go). A server also reads the
 //	    log to fill its queue when it restarts or takes over the scrubbing.
@@ -73,6 +76,7 @@ func retentionHold(s *Store) hold {
 type retention struct {
 	period  time.Duration
 	samples []sample // ascending
+	alone   bool     // one machine dates all batches
 }
 
 // sample records that the log had reached a position by a certain time on the local clock. That time may predate this process.
@@ -112,17 +116,46 @@ type stamp struct{ position, at int64 }
 func (r *retention) begin(stamps []stamp) {
 	now, step := time.Now(), int64(r.period/clockSteps/time.Millisecond)
 	samples := make([]sample, 0, len(stamps))
-	var age int64
-	later := int64(math.MaxInt64)
-	for _, s := range slices.Backward(stamps) {
-		if later != math.MaxInt64 {
-			age += min(max(later-s.at, 0), step)
+	highest, high := make([]int64, len(stamps)), int64(0)
+	for i, s := range stamps {
+		high = max(high, s.at)
+		highest[i] = high
+	}
+	// Each of the three counts proves an age. The first is stopped by a time that is too early, and the second by one that is too late.
+	var byLowest, byHighest, byUptime int64
+	lowest := int64(math.MaxInt64)
+	for i, s := range slices.Backward(stamps) {
+		if i+1 < len(stamps) {
+			byLowest += min(max(lowest-s.at, 0), step)
+			byHighest += min(highest[i+1]-highest[i], step)
+			byUptime += min(r.uptimeBetween(s.at, stamps[i+1].at), step)
 		}
-		later = min(later, s.at)
-		samples = append(samples, sample{s.position, now.Add(-time.Duration(age) * time.Millisecond)})
+		lowest = min(lowest, s.at)
+		age := time.Duration(max(byLowest, byHighest, byUptime)) * time.Millisecond
+		samples = append(samples, sample{s.position, now.Add(-age)})
 	}
 	slices.Reverse(samples)
 	r.samples = samples
+}
+
+// uptimeBetween returns the time that has passed between two readings of a clock that was never set, or 0 for other clocks.
+func (r *retention) uptimeBetween(first, second int64) int64 {
+	switch {
+	case !r.alone || !walltime.Unset(first) || !walltime.Unset(second):
+		return 0
+	case second < first: // the machine has booted
+		return second
+	}
+	return second - first
+}
+
+// RevisionAged returns a revision that the log proves to be at least so old, or 0. Downtime and jumps of the clock count for little.
+func (s *Store) RevisionAged(ctx context.Context, age time.Duration) (int64, error) {
+	r := retention{period: age}
+	if err := r.loadTimes(ctx, s); err != nil {
+		return 0, s.readFailed(ctx, err)
+	}
+	return s.revisionUpTo(ctx, r.bound())
 }
 
 // loadTimes estimates the age of the log's entries from a sample of the times stored in its batches. It first reads the times at evenly
@@ -152,6 +185,7 @@ func (r *retention) loadTimes(ctx context.Context, s *Store) error {
 		}
 	}
 	slices.SortFunc(t.stamps, func(a, b stamp) int { return cmp.Compare(a.position, b.position) })
+	r.alone = s.opts.Peers == nil && len(s.Index().Members()) <= 1
 	r.begin(t.stamps)
 	return nil
 }
@@ -176,7 +210,7 @@ func (r *timeSampler) ask(position int64) error {
 
 func (r *timeSampler) refine(a, b stamp) error {
 	mid := a.position + (b.position-a.position)/2
-	if r.left <= 0 || mid == a.position || b.at-a.at <= r.step {
+	if r.left <= 0 || mid == a.position || a.at-walltime.Slack <= b.at && b.at-a.at <= r.step {
 		return nil
 	}
 	n := len(r.stamps)

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/internal/past/heal"
@@ -132,6 +133,10 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	if o.Hosted {
 		compaction.RevisionAt = s.revisionAt
+	} else if h.Mode == compact.Periodic {
+		// Earlier runs count, or a server that is never up for a whole period would never compact. Downtime does not: clients had no
+		// chance to catch up.
+		compaction.RevisionAt = func(ctx context.Context, _ time.Time) (int64, error) { return s.Data.RevisionAged(ctx, h.Period) }
 	}
 	s.Compactor = compact.New(compaction)
 	if err := s.Group.Start(ctx, s); err != nil {
