@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
 // Options configures a Runner. The fields from Source to Logger are required, and the rest are optional.
@@ -59,10 +60,12 @@ type Runner struct {
 	watchdog *watchdog     // detects that the running operation hangs
 
 	// Only Run's goroutine uses the fields of this group.
-	known  bool     // true if the backups were listed since this server became the leader
-	have   []Backup // this cluster's backups, newest first
-	fails  int      // number of consecutive failures
-	unmade bool     // the last backup that this leader began has failed
+	known   bool      // true if the backups were listed since this server became the leader
+	have    []Backup  // this cluster's backups, newest first
+	fails   int       // number of consecutive failures
+	unmade  bool      // the last backup that this leader began has failed
+	began   time.Time // when Run was called
+	madeOne bool      // a backup was made since then
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
 	verified map[string]bool
 	findings Findings
@@ -84,6 +87,8 @@ const (
 	reviewInterval = 30 * time.Second
 	// maxClockSkew is how far in the future a backup may be dated and still count as the latest.
 	maxClockSkew = time.Hour
+	// clockPatience is how long a clock that begins in 1970 gets to be set.
+	clockPatience = 5 * time.Minute
 	// grace is how long to wait for a cancelled operation to return.
 	grace = 2 * time.Second
 )
@@ -107,6 +112,7 @@ func NewRunner(o Options) *Runner {
 // Run makes backups until ctx ends. If an attempt fails, Run logs the error and tries again.
 func (r *Runner) Run(ctx context.Context) error {
 	ctx = WithWarnings(ctx, func(err error) { r.o.Logger.Warn(err.Error()) })
+	r.began = time.Now()
 	r.noteStart(ctx)
 	r.probe(ctx)
 	for ctx.Err() == nil {
@@ -177,7 +183,7 @@ func (r *Runner) step(ctx context.Context) time.Duration {
 func (r *Runner) untilDue() time.Duration {
 	now := r.now()
 	b, ok := r.last(now)
-	if !ok {
+	if !ok || r.ageUnknown(b, now) {
 		return 0
 	}
 	next := r.o.Schedule.Next(b.Time)
@@ -185,6 +191,13 @@ func (r *Runner) untilDue() time.Duration {
 		return poll
 	}
 	return max(0, min(poll, next.Sub(now)))
+}
+
+// ageUnknown reports whether a backup lacks writes, and may be of any age. A clock that is never set shows the same times in each boot,
+// and may never reach the next one of the schedule.
+func (r *Runner) ageUnknown(b Backup, now time.Time) bool {
+	return walltime.Unset(now.UnixMilli()) && !r.madeOne && time.Since(r.began) >= clockPatience &&
+		(r.o.Revision == nil || b.Revision < r.o.Revision())
 }
 
 // last returns the newest backup, which may still be unverified. It skips backups that are known to be corrupt or are dated in the future.
@@ -341,6 +354,7 @@ func (r *Runner) make(ctx context.Context) error {
 		return err
 	}
 	r.have, r.verified = []Backup{made.Backup}, map[string]bool{made.Name(): true}
+	r.madeOne = true
 	r.logMade(made, took)
 	return nil
 }

@@ -315,7 +315,13 @@ func (r *restoreIfEmpty) listBackup(ctx context.Context) (*archive.Store, error)
 		return nil, fmt.Errorf("the destination cannot be read: %w", err)
 	case len(scheduled) > 0:
 		backup.Sort(scheduled)
-		return nil, fmt.Errorf("%w; the newest is %s%s", errOnlySnapshots, r.backups, scheduled[len(scheduled)-1].Name())
+		newest := scheduled[len(scheduled)-1]
+		for _, b := range scheduled {
+			if b.Cluster == newest.Cluster && b.Mark == "" && b.Revision > newest.Revision { // its clock was behind
+				newest = b
+			}
+		}
+		return nil, fmt.Errorf("%w; the newest is %s%s", errOnlySnapshots, r.backups, newest.Name())
 	}
 	return nil, nil
 }

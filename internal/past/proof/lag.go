@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/internal/past/archive"
 )
 
@@ -72,14 +73,13 @@ func (c *prover) compareSnapshots(ctx context.Context, all []backup.Backup) erro
 		c.behind("the destination has no snapshot of its present history")
 		return nil
 	}
-	limit := onlySnapshotLag
-	if len(own) > 1 {
-		limit = minSnapshotLag
-	}
+	var limit time.Duration
 	for i, b := range own[1:] {
-		limit = max(limit, 2*b.Time.Sub(own[i].Time))
+		if !walltime.Undated(own[i].Time.UnixMilli(), b.Time.UnixMilli()) {
+			limit = max(limit, minSnapshotLag, 2*b.Time.Sub(own[i].Time))
+		}
 	}
-	limit = cmp.Or(c.MaxLag, limit.Round(time.Second))
+	limit = cmp.Or(c.MaxLag, limit.Round(time.Second), onlySnapshotLag)
 	c.result.Server = Recent
 	if last := own[len(own)-1]; last.Revision < h.GetRevision() && c.Machine.Now().Sub(last.Time).Abs() > limit {
 		c.behind(fmt.Sprintf("it is at revision %d, and its last snapshot %s is not of the last %v", h.GetRevision(), last.Name(), limit))

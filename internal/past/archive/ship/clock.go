@@ -1,6 +1,7 @@
 package ship
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -15,12 +16,19 @@ type clock struct {
 	first, periodBegan time.Time
 	// trusted is the lowest offset of the last period, and lowest is that of the present period.
 	trusted, lowest int64
+	// corrected is the first time in the backup that lay far ahead at the first observation. A clock that reaches it has booted in the
+	// past, and was set since. That counts as a start, or a server that is never up for a whole period would remove nothing.
+	corrected int64
 }
 
 // observe notes the wall clock's time. In the first period, the time that the backup proves stands in for it.
 func (c *clock) observe(wall time.Time, store *archive.Store, period time.Duration) {
-	if c.first.IsZero() {
+	if c.first.IsZero() || c.corrected != 0 && wall.UnixMilli() >= c.corrected {
 		*c = clock{first: time.Now(), periodBegan: time.Now(), trusted: provenTime(store, wall, period), lowest: wall.UnixMilli()}
+		times := objectTimes(store, math.MaxInt64)
+		if i, _ := slices.BinarySearch(times, wall.Add(farAhead).UnixMilli()); i < len(times) {
+			c.corrected = times[i]
+		}
 	}
 	offset := wall.UnixMilli() - time.Since(c.first).Milliseconds()
 	if c.lowest = min(c.lowest, offset); time.Since(c.periodBegan) >= period {

@@ -163,3 +163,67 @@ func TestOtherLeadersClockRemovesNothing(t *testing.T) {
 		w.hasAll(first)
 	})
 }
+
+// unsetClock makes the wall clock begin in 1970.
+func (w *world) unsetClock() { w.skew.Store(int64(time.Until(time.Unix(20, 0)))) }
+
+// A write with an early date may have come after the wanted time.
+func TestTimeAroundABootInThePast(t *testing.T) {
+	for _, c := range []struct {
+		name                string
+		idle                time.Duration // before the wanted time
+		writes, unset, asks bool          // writes is set if a write follows the wanted time before the boot
+	}{
+		{name: "1970", writes: true, unset: true},
+		{name: "1970, after idle days", idle: 2 * day, writes: true, unset: true},
+		{name: "1970, next to the time", unset: true, asks: true},
+		{name: "behind, after idle days", idle: 2 * day, writes: true, asks: true},
+		{name: "behind, next to the time", asks: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				w.opts.Interval = time.Minute
+				s := w.start(true)
+				s.churn(3, 2*time.Minute)
+				sleep(c.idle)
+				m, want := archive.Moment{Time: time.Now()}, w.rev
+				if sleep(time.Second); c.writes {
+					s.churn(1, 2*time.Minute)
+				}
+				s.stop()
+				if w.skew.Store(int64(-30 * time.Minute)); c.unset {
+					w.unsetClock()
+				}
+				s = w.start(true)
+				s.churn(2, 2*time.Minute)
+				w.skew.Store(0)
+				s.churn(2, 2*time.Minute)
+				if !c.asks {
+					w.has(m, want)
+				} else if _, err := w.open(m); !errors.As(err, new(*archive.NotWholeError)) {
+					t.Errorf("got %v, want a question", err)
+				}
+			})
+		})
+	}
+}
+
+func TestBootsIn1970Expire(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.KeepFor, w.opts.Interval = 8*time.Hour, time.Minute
+		var revisions []int64 // one for each hour
+		for range 24 {
+			w.unsetClock()
+			s := w.start(true)
+			s.churn(1, 15*time.Minute)
+			w.skew.Store(0)
+			s.churn(3, 15*time.Minute)
+			s.stop()
+			revisions = append(revisions, w.rev)
+		}
+		w.hasAll(revisions[15])
+		if span := w.place.store(t).Timelines[0].Spans[0]; span.First.Revision < revisions[7] || len(span.Bases) > 5 {
+			t.Errorf("the backup begins at %s, and has %d bases", span.First, len(span.Bases))
+		}
+	})
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -252,7 +253,7 @@ func (k *keeper) baseDue(span *archive.Span) bool {
 		logged += o.Size
 	}
 	return span.End.Position-base.To.Position >= k.tuning.baseEntries || logged >= max(baseRatio*base.Size(), k.tuning.baseBytes) ||
-		span.Last.Time.Sub(base.Last().Time).Abs() >= baseAge(k.opts.KeepFor)
+		!walltime.Undated(span.Last.Time.UnixMilli(), base.Latest) && span.Last.Time.Sub(base.Last().Time).Abs() >= baseAge(k.opts.KeepFor)
 }
 
 // baseAge returns the longest stretch of changes between two bases.
