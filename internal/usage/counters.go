@@ -12,6 +12,7 @@ import (
 // Counters has the last minutes of one store on one server. Its methods are safe for concurrent use.
 type Counters struct {
 	started int64
+	began   time.Time // started, by the monotonic clock
 	writes  writes
 	clients clients
 	syncs   syncs
@@ -27,10 +28,16 @@ type Counters struct {
 
 // NewCounters returns counters that begin now. The caller must close them.
 func NewCounters(m machine.Machine) *Counters {
-	return &Counters{machine: m, started: m.Now().UnixMilli(), spaces: spaces{turn: make(chan struct{}, 1)}}
+	return &Counters{machine: m, started: m.Now().UnixMilli(), began: time.Now(), spaces: spaces{turn: make(chan struct{}, 1)}}
 }
 
 func (c *Counters) unixMS() int64 { return c.machine.Now().UnixMilli() }
+
+// startedAt returns the time of the start by the clock as it is set now. Clients tell servers apart by it, so it moves only in whole minutes.
+func (c *Counters) startedAt() int64 {
+	step := c.machine.Now().Sub(time.UnixMilli(c.started)) - time.Since(c.began)
+	return c.started + step.Round(time.Minute).Milliseconds()
+}
 
 // Observe is a sqllog.Observer.
 func (c *Counters) Observe(u sqllog.Update) {

@@ -97,7 +97,7 @@ func (s *Service) measure(ctx context.Context) *usagepb.OverviewResponse {
 	resp.Sync, resp.Retained = o.Counters.syncs.report(windowOf(now, keptMS)), s.retained()
 	resp.ScheduledBackup, resp.ContinuousBackup = o.Backups()
 
-	t := o.Counters.writes.trend(now, o.Counters.started)
+	t := o.Counters.writes.trend(now, o.Counters.startedAt())
 	resp.CompactRevision, resp.CompactedUnixMs, resp.AutoCompaction = max(ix.Compact, 0), t.compactedAt, o.CompactEvery > 0
 	t.everCompacted, t.autoEvery = ix.Compact > 0, o.CompactEvery.Milliseconds()
 	if total, inUse, err := o.Size(ctx); err != nil {

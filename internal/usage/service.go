@@ -78,7 +78,7 @@ func New(o Options) *Service {
 
 func (s *Service) responder(v *viewer, now int64) *usagepb.Responder {
 	o := &s.opts
-	r := &usagepb.Responder{ClusterId: o.Cluster, MemberId: o.Member, NowUnixMs: now, StartedUnixMs: o.Counters.started, Restricted: v.restricted}
+	r := &usagepb.Responder{ClusterId: o.Cluster, MemberId: o.Member, NowUnixMs: now, StartedUnixMs: o.Counters.startedAt(), Restricted: v.restricted}
 	for _, m := range o.Members() {
 		if m.ID == o.Member {
 			r.Name = m.Name
@@ -172,7 +172,7 @@ func (s *Service) Activity(ctx context.Context, r *usagepb.ActivityRequest) (*us
 	}
 	c, now := s.opts.Counters, s.opts.Counters.unixMS()
 	q := &activityQuery{ActivityRequest: r, viewer: v, window: windowOf(now, cmp.Or(r.WindowMs, defaultWindowMS))}
-	started := min(c.started, now) // the clock may have been set back
+	started := min(c.startedAt(), now) // the clock may have been set back
 	shown := window{from: max(now-keptMS+slotMS, started) / slotMS * slotMS, now: now}
 	resp := &usagepb.ActivityResponse{
 		Responder: s.responder(v, now), WindowMs: max(now-max(q.window.from, started), 1), SlotMs: slotMS, FirstSlotUnixMs: shown.from,

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -76,7 +77,11 @@ func (l *Lessor) Wake(ctx context.Context, clock func() (time.Time, error)) erro
 	if err != nil {
 		return err
 	}
-	l.charge(r, max(now.Sub(time.UnixMilli(r.Since)), 0))
+	lasted := max(now.Sub(time.UnixMilli(r.Since)), 0)
+	if walltime.Undated(r.Since, now.UnixMilli()) {
+		lasted = 0 // the clock was set meanwhile (R1)
+	}
+	l.charge(r, lasted)
 	for woken := time.Now(); ; {
 		due := l.expiredBy(woken)
 		if len(due) == 0 {

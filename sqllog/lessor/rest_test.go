@@ -162,3 +162,14 @@ func TestWakingAtOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestClockIsSetDuringRest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := granted(t)
+		s.kill()
+		if err := s.Rest(t.Context(), func() (time.Time, error) { return time.Unix(300, 0), nil }); err != nil {
+			t.Fatal(err)
+		}
+		s.log.join(t, true).woken().has(2, 1000*time.Second, time.Second)
+	})
+}

@@ -159,7 +159,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: CertificateExpiring, Severity: Warning,
-		Meaning: "A certificate has expired, or has less than 30 days and less than a fifth of its time left",
+		Meaning: "A certificate has expired, is not valid yet, or has less than 30 days and less than a fifth of its time left",
 		Cure:    "[Replace the file](../every-day/security.md#renew-certificates). The server reads it without a restart",
 	},
 	{

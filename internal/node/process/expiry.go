@@ -113,9 +113,11 @@ func readCertificates(path string) []*x509.Certificate {
 	return all
 }
 
-// DescribeExpiry returns words such as "expires in 3 days", or "" if the certificate has enough time left.
+// DescribeExpiry returns words such as "expires in 3 days", or "" if the certificate is valid, and has enough time left.
 func DescribeExpiry(cert *x509.Certificate) string {
 	switch left := time.Until(cert.NotAfter); {
+	case time.Until(cert.NotBefore) > time.Minute:
+		return "is not valid before " + cert.NotBefore.UTC().Format(time.RFC3339) + " (check this machine's clock first)"
 	case left <= 0:
 		return "has expired"
 	case left < min(expiryNotice, cert.NotAfter.Sub(cert.NotBefore)/expiryPart):

@@ -83,3 +83,17 @@ func TestConditionsOfLoadedStores(t *testing.T) {
 		t.Errorf("got %v, %v", families, err)
 	}
 }
+
+func TestDeletionIn1970GetsItsDay(t *testing.T) {
+	boot, now := time.Unix(20, 0), time.Now()
+	e := aged(&catalog.Store{
+		Name: "red", ID: "red", Location: "new", State: catalog.Deleted, DeletedAt: boot,
+		Retired: []catalog.Retired{{Location: "old", Since: boot}},
+	}, now)
+	if e = aged(e, now.Add(catalog.KeepDeleted/2)); len(e.Retired) != 1 || e.Retired[0].Due {
+		t.Errorf("data are dropped because the clock was set: %+v", e)
+	}
+	if e = aged(e, now.Add(catalog.KeepDeleted)); len(e.Retired) != 2 {
+		t.Errorf("the data outlast their day: %+v", e)
+	}
+}

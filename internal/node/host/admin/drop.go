@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 )
 
@@ -39,10 +40,20 @@ func aged(e *catalog.Store, now time.Time) *catalog.Store {
 	if e.WentBack != nil {
 		return e // A6
 	}
+	// What was dated before the clock was set gets its day from now on.
+	if walltime.Undated(e.DeletedAt.UnixMilli(), now.UnixMilli()) {
+		e = edited(e)
+		e.DeletedAt = now
+	}
 	if e.State == catalog.Deleted && !remnant(e) && now.Sub(e.DeletedAt) >= catalog.KeepDeleted {
 		e = purged(e)
 	}
 	for i, r := range e.Retired {
+		if walltime.Undated(r.Since.UnixMilli(), now.UnixMilli()) {
+			e = edited(e)
+			e.Retired[i].Since = now
+			continue
+		}
 		// After this time nobody fills a location any more.
 		if (r.Filling || !r.Due) && now.Sub(r.Since) >= catalog.KeepDeleted {
 			e = edited(e)
