@@ -8,13 +8,11 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
-	"regexp"
 	"time"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
-	s3signer "github.com/minio/minio-go/v7/pkg/signer"
 
+	"github.com/keelson-io/keelson/internal/base/holdback"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -37,7 +35,7 @@ func (s *S3) CreateObject(ctx context.Context, name string, data []byte) error {
 	o.SetMatchETagExcept("*")
 	for try := 1; ; try++ {
 		_, err := attempt(ctx, &attempts{s: s, sent: len(data)}, func(ctx context.Context, c minio.Core) (minio.UploadInfo, error) {
-			once := bytes.NewBuffer(data) // minio repeats a request only if its body can seek
+			once := holdback.Body(ctx, bytes.NewBuffer(data)) // minio repeats a request only if its body can seek
 			return c.PutObject(ctx, s.o.Bucket, s.o.Prefix+name, once, int64(len(data)), s.contentMD5(data), "", o)
 		})
 		if minio.ToErrorResponse(err).StatusCode != http.StatusPreconditionFailed {
@@ -48,7 +46,7 @@ func (s *S3) CreateObject(ctx context.Context, name string, data []byte) error {
 			continue
 		case refusal.StatusCode == http.StatusPreconditionFailed:
 			err = fs.ErrExist
-		case refusal.StatusCode == http.StatusNotImplemented, refusal.Code == minio.NotImplemented, refusal.Code == "ExcessHeaderValues":
+		case refusal.StatusCode == http.StatusNotImplemented, refusal.Code == minio.NotImplemented:
 			err = fmt.Errorf("%w: the server refuses a conditional write: %w", errors.ErrUnsupported, err)
 		default:
 			err = hideMissingFile(cause(ctx, err))
@@ -99,23 +97,4 @@ func hideMissingFile(err error) error {
 		return errors.New(err.Error())
 	}
 	return err
-}
-
-var signedRegion = regexp.MustCompile(`/([^/]*)/s3/aws4_request`)
-
-// withGoogleCondition replaces If-None-Match, which Google honours only in reads. minio cannot send Google's header, and the signature
-// must cover it. So the request is signed again.
-func (s *S3) withGoogleCondition(r *http.Request) (*http.Request, error) {
-	r = r.Clone(r.Context())
-	r.Header.Del("If-None-Match")
-	r.Header.Set("X-Goog-If-Generation-Match", "0")
-	region := signedRegion.FindStringSubmatch(r.Header.Get("Authorization"))
-	if region == nil {
-		return r, nil
-	}
-	keys, err := s.keys.RetrieveWithCredContext(&credentials.CredContext{Client: &http.Client{Transport: transport{s}}, Context: r.Context()})
-	if err != nil {
-		return r, err
-	}
-	return s3signer.SignV4(*r, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, region[1]), nil
 }

@@ -54,6 +54,7 @@ func TestS3CreateObject(t *testing.T) {
 	}
 }
 
+// Google refuses its own headers in a request that has Amazon's.
 func TestS3CreateObjectAtGoogle(t *testing.T) {
 	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "storage.googleapis.com", Region: "auto", Getenv: env(s3.Environ()...)})
 	check(t, err)
@@ -65,8 +66,7 @@ func TestS3CreateObjectAtGoogle(t *testing.T) {
 		}), nil
 	}
 	check(t, s.CreateObject(t.Context(), "1", []byte("x")))
-	const condition = "x-goog-if-generation-match"
-	if signed := sent.Get("Authorization"); sent.Get(condition) != "0" || !strings.Contains(signed, condition) || !strings.Contains(signed, "/auto/s3/") {
+	if sent.Get("If-None-Match") != "*" || strings.Contains(fmt.Sprint(sent), "X-Goog-") {
 		t.Errorf("the request has the headers %v", sent)
 	}
 }

@@ -6,8 +6,6 @@ import (
 	"io"
 	"net/http"
 	"regexp"
-
-	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
 
 // observer follows the HTTP requests of one call. It travels in their context, under observerKey.
@@ -34,9 +32,6 @@ var (
 // RoundTrip implements http.RoundTripper.
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	next, err := t.s.transport()
-	if err == nil && r.Header.Get("If-None-Match") == "*" && s3utils.IsGoogleEndpoint(*t.s.endpoint) {
-		r, err = t.s.withGoogleCondition(r)
-	}
 	if err != nil {
 		if r.Body != nil {
 			r.Body.Close()

@@ -176,7 +176,7 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 		c.recovering = o.Recover
 	}
 	if o.Witness != nil {
-		c.pair = &pair{manager: c.manager, place: o.Witness, lookAgain: make(chan struct{}, 1)}
+		c.pair = &pair{manager: c.manager, place: o.Witness, proof: witness.NewProof(o.Witness), lookAgain: make(chan struct{}, 1)}
 	}
 	if err := datastore.AwaitUnused(ctx, c.logger, "the data directory "+c.flags.DataDir, func() error { return c.openLog(ctx) }); err != nil {
 		return nil, err

@@ -23,6 +23,7 @@ import (
 type pair struct {
 	*manager
 	place   witness.Place
+	proof   *witness.Proof
 	started time.Time
 
 	// stopping is set once this member has begun a planned stop.
@@ -272,10 +273,10 @@ func (p *pair) withinTerm(ctx context.Context, term uint64) (context.Context, co
 	return ctx, cancel
 }
 
-// protects reports whether both members hold an open pact, as far as this one knows.
+// protects reports whether both members hold an open pact in a fit place, as far as this one knows.
 func (p *pair) protects(s raft.PairState) bool {
 	f := p.findings()
-	return s.MayClaim() && s.Pact.Token == "" && f.spent != s.Pact.ID && f.unshared != s.Pact.ID
+	return s.MayClaim() && s.Pact.Token == "" && f.spent != s.Pact.ID && f.unshared != s.Pact.ID && p.proof.Unfit() == nil
 }
 
 // awaitCounted waits until a starting member votes, and then a little for its pact. Whoever restarts the two in turn waits for that.

@@ -38,7 +38,12 @@ func awaitWholePair(s *nt.Site) {
 
 // crash stops both members, and leaves their files and the witness as they were before.
 func crash(t *testing.T, s *nt.Site) {
-	dirs := []string{s.Dir[0], s.Dir[1], strings.TrimPrefix(s.Flags[0], "--witness=")}
+	crashWith(t, s, strings.TrimPrefix(s.Flags[0], "--witness="))
+}
+
+// crashWith stops both members, and leaves their files and the other directories as they were before.
+func crashWith(t *testing.T, s *nt.Site, others ...string) {
+	dirs := append([]string{s.Dir[0], s.Dir[1]}, others...)
 	synctest.Wait()
 	for _, dir := range dirs {
 		kt.OK(t, os.CopyFS(dir+".image", os.DirFS(dir)))

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -30,15 +31,27 @@ const (
 // claimBackoff is the pause between two claims. Each one syncs a file.
 var claimBackoff = wait.Backoff{First: 200 * time.Millisecond, Max: 2 * time.Second}
 
-// CheckWitness refuses a place that has proved unfit. A place that does not answer is no reason to stop: no pact is made without a proof.
+// CheckWitness keeps a server without data from starting with a place that proves unfit. A server with data must serve, and reports
+// the place instead. A place that does not answer is no reason to stop either: no pact is made or claimed without a proof.
 func CheckWitness(ctx context.Context, place witness.Place, dirs Dirs) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	// Later a missing directory is more likely a share that is not mounted.
-	if dir, ok := place.(*witness.Dir); ok && !raft.HasPact(dirs.raftDir()) {
-		_ = dir.Make(ctx) // the proof fails then, and the member reports that
+	if raft.HasPact(dirs.raftDir()) {
+		return nil // a missing directory is now more likely a share that is not mounted
 	}
-	if err := witness.Prove(ctx, place); errors.Is(err, witness.ErrUnfit) {
+	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	brief, cancelBrief := context.WithTimeout(ctx, startTimeout)
+	defer cancelBrief()
+	if dir, ok := place.(*witness.Dir); ok {
+		_ = dir.Make(brief) // the proof fails then, and the member reports that
+	}
+	if segments, _ := os.ReadDir(dirs.raftDir()); len(segments) > 0 {
+		return nil
+	}
+	err := witness.Probe(brief, place)
+	if err == nil {
+		err = witness.NewProof(place).Renew(ctx)
+	}
+	if errors.Is(err, witness.ErrUnfit) {
 		return fmt.Errorf("--witness %s cannot be used: %w", place, err)
 	}
 	return nil
@@ -109,6 +122,9 @@ func (p *pair) claim(ctx context.Context, s raft.PairState) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
+	if err := p.proof.Require(ctx); err != nil {
+		return fmt.Errorf("it cannot use the witness either: %w", err)
+	}
 	token, err := p.log.Pair().Token(ctx, s.Pact.ID)
 	if err != nil {
 		return fmt.Errorf("it cannot note its claim: %w", err)
@@ -133,12 +149,12 @@ func (p *pair) claim(ctx context.Context, s raft.PairState) error {
 func (p *pair) beginPact(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
-	if p.nextPact != "" {
+	if p.nextPact != "" && p.proof.Unfit() == nil {
 		if standing, err := p.witness().Look(ctx, p.nextPact); err != nil || standing.Open() {
 			return err
 		}
 	}
-	if err = witness.Prove(ctx, p.place); err == nil {
+	if err = p.proof.Renew(ctx); err == nil {
 		p.nextPact, err = p.witness().Begin(ctx)
 	}
 	return err
@@ -153,7 +169,7 @@ func (p *pair) findPact(ctx context.Context, pact string) error {
 	if !standing.Open() {
 		return fmt.Errorf("its witness %s lacks the record that the leader has just made, so the two do not share that directory or bucket", p.place)
 	}
-	return witness.Prove(ctx, p.place)
+	return p.proof.Renew(ctx)
 }
 
 func (p *pair) endLater(pacts ...oldPact) {
@@ -173,8 +189,8 @@ func (p *pair) watchWitness(ctx context.Context) error {
 		var err error
 		if p.isPair() {
 			err = cmp.Or(p.endPacts(errand), p.checkPact(errand, s))
-			if err == nil && (s.Pact.ID == "" || time.Since(proved) > proofInterval) {
-				err = witness.Prove(errand, p.place)
+			if err == nil && (s.Pact.ID == "" || p.proof.Unfit() != nil || time.Since(proved) > proofInterval) {
+				err = p.proof.Renew(errand)
 				proved = time.Now()
 			}
 		}

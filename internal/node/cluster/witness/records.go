@@ -1,7 +1,6 @@
 package witness
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -153,28 +152,4 @@ func (w Witness) Look(ctx context.Context, pact string) (Standing, error) {
 func isRecord(data []byte) bool {
 	var r record
 	return json.Unmarshal(data, &r) == nil && r.Says != ""
-}
-
-// ErrUnfit means that a place cannot be a witness.
-var ErrUnfit = errors.New("it does not refuse to create an object twice, so both members could go on alone. " +
-	"Use a share, or an S3 server that honours If-None-Match")
-
-// Prove shows that the place can be written and read, and that it refuses a second creation. It returns ErrUnfit if it does not refuse.
-func Prove(ctx context.Context, p Place) error {
-	const name = folder + "probe"
-	// The first creation succeeds in a new place. So does the second, if somebody has just emptied the place.
-	for range 3 {
-		data := []byte(rand.Text() + "\n")
-		err := p.Create(ctx, name, data)
-		if errors.Is(err, errors.ErrUnsupported) {
-			return fmt.Errorf("%w (%w)", ErrUnfit, err)
-		}
-		if unlessTaken(err) != nil {
-			return err
-		}
-		if stored, failed := p.Read(ctx, name); failed != nil || err != nil && !bytes.Equal(stored, data) {
-			return failed
-		}
-	}
-	return ErrUnfit
 }

@@ -69,7 +69,7 @@ func (o *overwriting) Create(_ context.Context, _ string, data []byte) error {
 
 func (o *overwriting) Read(context.Context, string) ([]byte, error) { return o.data, nil }
 
-func TestProve(t *testing.T) {
+func TestProbe(t *testing.T) {
 	sound := NewDir(t.TempDir())
 	for i, c := range []struct {
 		place Place
@@ -82,7 +82,7 @@ func TestProve(t *testing.T) {
 		{&overwriting{answer: errors.ErrUnsupported}, ErrUnfit},
 		{&overwriting{answer: fs.ErrPermission}, fs.ErrPermission},
 	} {
-		if err := Prove(t.Context(), c.place); !errors.Is(err, c.want) {
+		if err := Probe(t.Context(), c.place); !errors.Is(err, c.want) {
 			t.Errorf("case %d: got %v, want %v", i, err, c.want)
 		}
 	}
