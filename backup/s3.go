@@ -69,8 +69,10 @@ type S3 struct {
 	transport func() (http.RoundTripper, error)
 	sse       encrypt.ServerSide // nil if uploads ask for no encryption
 	running   calls
-	// cached is the client, or nil. It remembers the bucket's region.
-	cached atomic.Pointer[minio.Client]
+	// cached is the client, or nil.
+	cached atomic.Pointer[regionalClient]
+	// learnedRegion is the string that the bucket has last named as its region.
+	learnedRegion atomic.Value
 
 	mu         sync.Mutex
 	failedPuts map[string]bool // keys whose upload by this process failed; their parts may still be in the bucket
@@ -130,12 +132,8 @@ func (s *S3) putOptions() minio.PutObjectOptions {
 // String implements Target.
 func (s *S3) String() string { return "s3://" + s.o.Bucket + "/" + s.o.Prefix }
 
-// S3.with passes the client to the callback. It adds the target's name to any error.
-func (s *S3) with(do func(*minio.Client) error) error {
-	c, err := s.client()
-	if err == nil {
-		err = do(c)
-	}
+// finish takes the result of a call. It adds the target's name to any error.
+func (s *S3) finish(err error) error {
 	if s.forgetAfter(err); err != nil {
 		return fmt.Errorf("%s: %w", s, err)
 	}
@@ -148,16 +146,24 @@ func (s *S3) Put(ctx context.Context, b Backup, r io.Reader) error {
 	key := s.o.Prefix + b.Name()
 	o := s.putOptions()
 	o.SendContentMd5 = s.takesMD5()
-	return s.with(func(c *minio.Client) error {
+	if s.region() == "" && !s.answered.Load() {
+		// r can be read only once, so another request must find the region. The upload reports all other failures.
+		_, _ = s.send(func(c *minio.Client) error {
+			_, err := c.BucketExists(ctx, s.o.Bucket)
+			return err
+		})
+	}
+	_, err := s.send(func(c *minio.Client) error {
 		_, err := c.PutObject(ctx, s.o.Bucket, key, r, b.Size, o)
-		if err != nil {
-			// Remember the key for Sweep. minio tries to remove the uploaded parts itself, but that fails if the S3 server hangs.
-			s.mu.Lock()
-			s.failedPuts[key] = true
-			s.mu.Unlock()
-		}
 		return err
 	})
+	if err != nil {
+		// Remember the key for Sweep. minio tries to remove the uploaded parts itself, but that fails if the S3 server hangs.
+		s.mu.Lock()
+		s.failedPuts[key] = true
+		s.mu.Unlock()
+	}
+	return s.finish(err)
 }
 
 // takesMD5 reports whether uploads carry the header Content-MD5. They usually do, because Object Lock requires a checksum and older
@@ -171,7 +177,7 @@ func (s *S3) takesMD5() bool {
 // Remove implements Target. In a versioned bucket Remove only adds a delete marker, and the data stay until a lifecycle rule removes
 // them. At Amazon, buckets with Object Lock are always versioned.
 func (s *S3) Remove(ctx context.Context, name string) error {
-	return s.with(func(c *minio.Client) error { return s.remove(ctx, c, name) })
+	return s.finish(s.inRegion(func(c *minio.Client) error { return s.remove(ctx, c, name) }))
 }
 
 func (s *S3) remove(ctx context.Context, c *minio.Client, name string) error {
@@ -230,7 +236,7 @@ func (s *S3) sweep(ctx context.Context, cluster uint64, age time.Duration) error
 		}
 		return err
 	}
-	return s.with(func(c *minio.Client) error {
+	return s.finish(s.inRegion(func(c *minio.Client) error {
 		return s.withPrefix(clusterPrefix(cluster)+"-", func(prefix string) error { return sweep(c, prefix) })
-	})
+	}))
 }

@@ -79,19 +79,24 @@ func (t *trust) transport() (http.RoundTripper, error) {
 const tries = 3
 
 // client returns a client that uses the current credentials and CAs.
-func (s *S3) client() (*minio.Client, error) {
+func (s *S3) client() (*regionalClient, error) {
 	if _, err := s.transport(); err != nil {
 		return nil, err
 	}
-	if c := s.cached.Load(); c != nil {
+	region := s.region()
+	if c := s.cached.Load(); c != nil && c.region == region {
 		return c, nil
 	}
-	c, err := s.newClient()
+	made, err := s.newClient(region)
+	if err != nil {
+		return nil, err
+	}
+	c := &regionalClient{made, region}
 	s.cached.Store(c)
-	return c, err
+	return c, nil
 }
 
-// forgetAfter drops what may have made the bucket refuse a request: the client's region, and credentials that were revoked.
+// forgetAfter drops what may have made the bucket refuse a request: a region that minio has assumed, and credentials that were revoked.
 func (s *S3) forgetAfter(err error) {
 	refusal, ok := errors.AsType[minio.ErrorResponse](err)
 	if !ok || refusal.StatusCode >= http.StatusTooManyRequests || errors.Is(err, ErrLocked) {

@@ -73,9 +73,9 @@ func (s *S3) chooseEndpoint() (err error) {
 
 // newClient returns a client that keeps to a given endpoint. minio would replace each of Amazon's by a dualstack one, which a private
 // endpoint may not serve. Only Amazon's global name still leads to the bucket's region.
-func (s *S3) newClient() (*minio.Client, error) {
+func (s *S3) newClient(region string) (*minio.Client, error) {
 	c, err := minio.New(s.endpoint.Host, &minio.Options{
-		Creds: credentials.New(&s.keys), Secure: s.endpoint.Scheme == "https", Transport: transport{s}, Region: s.o.Region,
+		Creds: credentials.New(&s.keys), Secure: s.endpoint.Scheme == "https", Transport: transport{s}, Region: region,
 		MaxRetries: tries, BucketLookup: s.lookup,
 	})
 	if err != nil || s.o.Endpoint == "" {

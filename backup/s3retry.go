@@ -125,12 +125,11 @@ func request[T any](ctx context.Context, a attempts, do func(context.Context, mi
 // attempt runs do once, under the protection of guardedFor. Each byte that is sent or received counts as progress.
 func attempt[T any](ctx context.Context, a *attempts, do func(context.Context, minio.Core) (T, error)) (T, error) {
 	s := a.s
-	return guardedFor(ctx, a.stall(), s.running, func(ctx context.Context, p *watchdog) (none T, err error) {
-		c, err := s.client()
-		if err != nil {
-			return none, err
-		}
-		value, err := do(context.WithValue(ctx, observerKey{}, &observer{watchdog: p}), minio.Core{Client: c})
+	return guardedFor(ctx, a.stall(), s.running, func(ctx context.Context, p *watchdog) (value T, err error) {
+		err = s.inRegion(func(c *minio.Client) (err error) {
+			value, err = do(context.WithValue(ctx, observerKey{}, &observer{watchdog: p}), minio.Core{Client: c})
+			return err
+		})
 		if err == nil {
 			s.answered.Store(true)
 		}
