@@ -2,6 +2,7 @@ package backup
 
 import (
 	"math"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -34,6 +35,18 @@ func FuzzEndpoint(f *testing.F) {
 		}
 		if again, err := parseEndpoint(u.String()); err != nil || *again != *u || u.User != nil || u.Path != "" {
 			t.Errorf("%q was read as %v, and then as %v with error %v", text, u, again, err)
+		}
+	})
+}
+
+// FuzzProfiles checks that a secret of one word without quotes is read unchanged, whatever stands before its profile.
+func FuzzProfiles(f *testing.F) {
+	f.Add("[profile a]\ns3 =\n  b = 'c' # d", "long#secret")
+	plain := regexp.MustCompile(`^[!#-&(-~]{2,}$`)
+	f.Fuzz(func(t *testing.T, before, secret string) {
+		all, err := parseProfiles(before + "\n[default]\nsecret = " + secret)
+		if got := all["default"]["secret"]; err == nil && plain.MatchString(secret) && got != secret {
+			t.Errorf("%q was read as %q", secret, got)
 		}
 	})
 }

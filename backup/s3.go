@@ -35,7 +35,7 @@ type S3Options struct {
 	Addressing string
 	// Region is the bucket's region. The defaults are, in order: AWS_REGION, AWS_DEFAULT_REGION and the region that the server reports.
 	Region string
-	// CredentialsFile is an AWS credentials file, reread for every request. The profile is AWS_PROFILE or "default".
+	// CredentialsFile is an AWS credentials file, reread for every request. The profile is AWS_PROFILE or "default". It may name a role.
 	// If the field is empty, these sources are tried in order:
 	//  1. AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
 	//  2. the files in AWS_SHARED_CREDENTIALS_FILE and AWS_CONFIG_FILE. Unless there is a web identity, the defaults are

@@ -172,3 +172,19 @@ func TestS3SweepUnsupported(t *testing.T) {
 		}
 	}
 }
+
+// TestTokenService only compares URLs. It sends no request.
+func TestTokenService(t *testing.T) {
+	for _, c := range []struct{ endpoint, profileRegion, want string }{
+		{"", "", "https://sts.us-east-1.amazonaws.com"},
+		{"", "cn-north-1", "https://sts.cn-north-1.amazonaws.com.cn"},
+		{"s3.eu-west-1.amazonaws.com", "us-west-2", "https://sts.eu-west-1.amazonaws.com"},
+		{"http://store.test:9000", "us-west-2", "http://store.test:9000"},
+	} {
+		s := &S3{o: S3Options{Bucket: "backups", Endpoint: c.endpoint, Getenv: env()}}
+		check(t, s.chooseEndpoint())
+		if got, _ := s.tokenService(c.profileRegion); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}

@@ -23,10 +23,16 @@ const (
 	renewalPause = 30 * time.Second
 )
 
+// The names of two sources.
+const containerRole, machineRole = "the role of the container", "the role of the machine"
+
+// getter fetches credentials.
+type getter func(*credentials.CredContext) (credentials.Value, error)
+
 // source is a place that has credentials.
 type source struct {
 	name string
-	get  func(*credentials.CredContext) (credentials.Value, error)
+	get  getter
 	// file is set for a file, which may be missing or empty while it is replaced.
 	file bool
 }
@@ -127,42 +133,47 @@ func (e *sourceError) Error() string { return fmt.Sprintf("backup: %s: %v", e.na
 func (s *S3) findSource() (source, error) {
 	env := s.o.Getenv
 	if s.o.CredentialsFile != "" {
-		found, err := s.fileSource(s.o.CredentialsFile)
-		return found.despite(s.refuseRole(s.o.CredentialsFile)), err
+		return s.profileSource(s.profileIn(s.o.CredentialsFile))
 	}
-	if id, secret := env("AWS_ACCESS_KEY_ID"), env("AWS_SECRET_ACCESS_KEY"); id != "" && secret != "" {
-		return source{name: "AWS_ACCESS_KEY_ID", get: credentials.NewStaticV4(id, secret, env("AWS_SESSION_TOKEN")).GetWithContext}, nil
+	if keys, ok := s.variableSource(); ok {
+		return keys, nil
 	}
-	files := s.sharedFiles()
-	// A web identity and the keys of a named file come before a profile's role. No other source may stand in for it.
-	unassumed := s.refuseRole(files...)
-	var passed []error
-	for _, file := range files {
-		found, err := s.fileSource(file)
-		if err == nil && (unassumed == nil || file == env("AWS_SHARED_CREDENTIALS_FILE")) {
-			return found.despite(unassumed), nil
+	p := s.profileIn(s.sharedFiles()...)
+	var passed error
+	if len(p.files) > 0 {
+		found, err := s.profileSource(p)
+		if err == nil {
+			return found, nil
 		}
-		passed = append(passed, err)
+		passed = err
 	}
+	_, unassumed := s.roleOf(p)
 	if unassumed != nil && env("AWS_WEB_IDENTITY_TOKEN_FILE") == "" {
-		return source{}, unassumed
+		return source{}, passed // the role of a container or a machine must not stand in for another
 	}
 	role, ok := s.roleSource()
 	if !ok {
-		return source{}, errors.Join(append([]error{ErrNoCredentials}, passed...)...)
+		return source{}, errors.Join(ErrNoCredentials, passed)
 	}
 	get := role.get
 	role.get = func(cc *credentials.CredContext) (credentials.Value, error) {
 		v, err := get(cc)
 		if err != nil {
-			err = errors.Join(append([]error{err}, passed...)...)
+			err = errors.Join(err, passed)
 		}
 		return v, err
 	}
-	if unassumed == nil && env("AWS_PROFILE") != "" {
-		return role.despite(errors.Join(passed...)), nil
+	if unassumed != nil || env("AWS_PROFILE") != "" {
+		return role.despite(passed), nil
 	}
-	return role.despite(unassumed), nil
+	return role, nil
+}
+
+// variableSource returns the keys in the environment.
+func (s *S3) variableSource() (source, bool) {
+	env := s.o.Getenv
+	id, secret := env("AWS_ACCESS_KEY_ID"), env("AWS_SECRET_ACCESS_KEY")
+	return source{name: "AWS_ACCESS_KEY_ID", get: credentials.NewStaticV4(id, secret, env("AWS_SESSION_TOKEN")).GetWithContext}, id != "" && secret != ""
 }
 
 // despite returns a source that warns at each use that it stands in for a profile. A nil reason changes nothing.
@@ -203,9 +214,9 @@ func (s *S3) roleSource() (source, bool) {
 			endpoint = cmp.Or(endpoint, env("AWS_ENDPOINT_URL"))
 		}
 	case env("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") != "" || env("AWS_CONTAINER_CREDENTIALS_FULL_URI") != "":
-		name = "the role of the container"
+		name = containerRole
 	case isAmazon(s.endpoint) && !strings.EqualFold(env("AWS_EC2_METADATA_DISABLED"), "true"):
-		name, endpoint = "the role of the machine", strings.TrimRight(env("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")
+		name, endpoint = machineRole, strings.TrimRight(env("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")
 	default:
 		return source{}, false
 	}

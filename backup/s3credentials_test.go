@@ -119,7 +119,7 @@ func TestHangingSourceKeepsValidCredentials(t *testing.T) {
 	})
 }
 
-func TestProfileWithRoleIsRefused(t *testing.T) {
+func TestRoleWithoutSourceIsRefused(t *testing.T) {
 	const role = "role_arn = arn\n"
 	keys := string(profileWith("default", "BASE"))
 	for name, c := range map[string]struct{ credentials, config, variable string }{

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"slices"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
@@ -20,9 +19,17 @@ const amazon = "https://s3.amazonaws.com"
 var amazonDomains = []string{"amazonaws.com", "amazonaws.com.cn", "amazonaws.eu", "c2s.ic.gov", "sc2s.sgov.gov"}
 
 // isAmazon reports whether an endpoint belongs to Amazon. The EC2 instance's IAM role is used only for such endpoints.
-func isAmazon(endpoint *url.URL) bool {
+func isAmazon(endpoint *url.URL) bool { return amazonDomain(endpoint) != "" }
+
+// amazonDomain returns the one of amazonDomains that an endpoint is in, or "".
+func amazonDomain(endpoint *url.URL) string {
 	host := "." + strings.TrimSuffix(strings.ToLower(endpoint.Hostname()), ".")
-	return slices.ContainsFunc(amazonDomains, func(domain string) bool { return strings.HasSuffix(host, "."+domain) })
+	for _, domain := range amazonDomains {
+		if strings.HasSuffix(host, "."+domain) {
+			return domain
+		}
+	}
+	return ""
 }
 
 // parseEndpoint parses the URL of an S3 server. The default scheme is https.

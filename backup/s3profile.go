@@ -6,9 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
-	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -20,89 +21,118 @@ import (
 var (
 	errNoKeys    = errors.New("it has no aws_access_key_id and aws_secret_access_key")
 	errNoProfile = errors.New("it lacks the profile")
-	errRole      = errors.New("role_arn is not supported: use a profile whose credential_process runs aws configure export-credentials")
-	// errFormat replaces the errors of the parser, which may quote a secret.
-	errFormat = errors.New("it does not have the format of AWS's tools, in UTF-8")
 )
 
-// profile is a section of a file.
-type profile struct{ file, name string }
+// profile is a section of one or more files. The settings of an earlier file win.
+type profile struct {
+	files []string
+	name  string
+}
 
-func (s *S3) profileIn(file string) profile {
-	return profile{file, cmp.Or(s.o.Getenv("AWS_PROFILE"), "default")}
+func (s *S3) profileIn(files ...string) profile {
+	return profile{files, cmp.Or(s.o.Getenv("AWS_PROFILE"), "default")}
 }
 
 func (p profile) String() string {
-	return fmt.Sprintf("the credentials file %s, profile %s", p.file, p.name)
+	return fmt.Sprintf("the credentials file %s, profile %s", strings.Join(p.files, " and "), p.name)
 }
 
-// fileSource returns a profile of a file, if that leads to credentials.
-func (s *S3) fileSource(file string) (source, error) {
-	p := s.profileIn(file)
-	if _, err := p.settings(); err != nil {
-		return source{}, &sourceError{p.String(), err}
+// blame adds the profile's name to an error, which may be nil.
+func (p profile) blame(err error) error {
+	if err == nil {
+		return nil
 	}
-	return source{name: p.String(), file: true, get: p.credentials}, nil
+	return &sourceError{p.String(), err}
 }
 
-// refuseRole returns an error if the profile names a role in one of the files. AWS's tools would use its keys only to assume that role.
-func (s *S3) refuseRole(files ...string) error {
-	for _, file := range files {
-		p := s.profileIn(file)
-		if settings, _ := p.settings(); settings["role_arn"] != "" {
-			return &sourceError{p.String(), errRole}
+// profileSource returns the role of a profile, or else its own credentials. The files may change from one to the other at any time.
+//
+// AWS's tools would use the keys beside a role only to assume that role. If that cannot be done, only the keys of a file that the
+// user has named stand in, with a warning.
+func (s *S3) profileSource(p profile) (source, error) {
+	choose := func() (getter, error) {
+		role, unassumed := s.roleOf(p)
+		if role != nil {
+			return role, nil
 		}
+		if unassumed == nil {
+			_, err := p.settings()
+			return p.credentials, err
+		}
+		named := s.profileIn(cmp.Or(s.o.CredentialsFile, s.o.Getenv("AWS_SHARED_CREDENTIALS_FILE")))
+		if _, err := named.settings(); err != nil {
+			return nil, unassumed
+		}
+		return source{name: named.String(), get: named.credentials}.despite(unassumed).get, nil
 	}
-	return nil
+	_, err := choose()
+	return source{name: p.String(), file: true, get: func(cc *credentials.CredContext) (credentials.Value, error) {
+		get, err := choose()
+		if err != nil {
+			return credentials.Value{}, err
+		}
+		return get(cc)
+	}}, p.blame(err)
 }
 
-// settings returns the keys of the profile. It also returns an error unless they lead to credentials.
-func (p profile) settings() (map[string]string, error) {
-	data, err := os.ReadFile(p.file)
+func (s settings) hasKeys() bool {
+	return s["aws_access_key_id"] != "" && s["aws_secret_access_key"] != ""
+}
+
+// settingsIn returns the profile's settings in one file. It also returns an error unless they have credentials of their own.
+func (p profile) settingsIn(file string) (settings, error) {
+	data, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	parsed, err := ini.LoadSources(ini.LoadOptions{PreserveSurroundedQuote: true}, data)
-	if err != nil {
-		return nil, errFormat
-	}
-	section, err := parsed.GetSection(p.name)
-	if err != nil {
-		section, err = parsed.GetSection("profile " + p.name)
-	}
-	if err != nil {
-		return nil, errNoProfile
-	}
-	has := func(key string) bool { return section.Key(key).String() != "" }
+	all, err := parseProfiles(string(data))
+	set := all[p.name]
 	switch {
-	case has("aws_access_key_id") && has("aws_secret_access_key"), has("credential_process"), has("sso_role_name"):
-	case has("role_arn"):
-		err = errRole
-	default:
-		err = errNoKeys
+	case set == nil:
+		return nil, cmp.Or(err, errNoProfile)
+	case set.hasKeys():
+	case set["aws_access_key_id"] != "", set["credential_process"] == "" && set["sso_role_name"] == "":
+		return set, errNoKeys
 	}
-	return section.KeysHash(), err
+	return set, nil
 }
 
+// settings returns the settings of all files. It also returns an error unless one file has credentials.
+func (p profile) settings() (settings, error) {
+	merged := settings{}
+	var errs []error
+	for _, file := range slices.Backward(p.files) {
+		set, err := p.settingsIn(file)
+		maps.Copy(merged, set)
+		errs = append(errs, err)
+	}
+	if slices.Contains(errs, nil) {
+		return merged, nil
+	}
+	slices.Reverse(errs)
+	return merged, errors.Join(slices.Compact(errs)...)
+}
+
+// credentials returns those of the first file that has any. It ignores a role.
 func (p profile) credentials(cc *credentials.CredContext) (credentials.Value, error) {
-	settings, err := p.settings()
-	if err != nil {
-		return credentials.Value{}, err
+	for _, file := range p.files {
+		switch set, err := p.settingsIn(file); {
+		case err != nil:
+		case set.hasKeys():
+			token := cmp.Or(set["aws_session_token"], set["aws_security_token"])
+			return credentials.NewStaticV4(set["aws_access_key_id"], set["aws_secret_access_key"], token).GetWithContext(cc)
+		case set["sso_role_name"] == "":
+			return runCredentialProcess(cc.Context, set["credential_process"])
+		default:
+			v, err := credentials.NewFileAWSCredentials(file, p.name).GetWithContext(cc)
+			if ini.IsErrDelimiterNotFound(err) {
+				err = errFormat
+			}
+			return v, err
+		}
 	}
-	if command := settings["credential_process"]; command != "" && settings["aws_access_key_id"] == "" && settings["sso_role_name"] == "" {
-		return runCredentialProcess(cc.Context, command)
-	}
-	v, err := credentials.NewFileAWSCredentials(p.file, p.name).GetWithContext(cc)
-	if ini.IsErrDelimiterNotFound(err) {
-		err = errFormat
-	}
-	return v, err
+	return credentials.Value{}, errNoKeys
 }
-
-var (
-	quoted = regexp.MustCompile(`"([^"]*)"|'([^']*)'`)
-	word   = regexp.MustCompile(`(` + quoted.String() + `|\S)+`)
-)
 
 // runCredentialProcess runs a command without a shell. minio would refuse one that has no arguments, and knows no quotes.
 func runCredentialProcess(ctx context.Context, command string) (v credentials.Value, err error) {
