@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
@@ -88,5 +89,28 @@ func TestBackupFailsWithoutServer(t *testing.T) {
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("got files %v, %v; want none", left, err)
+	}
+}
+
+func TestBackupListOfAHost(t *testing.T) {
+	dir, records := t.TempDir(), fstest.MapFS{}
+	for _, name := range []string{
+		"red/00000001.red_z.t.a", "red/00000002.red_z.purged.purged", "red/00000003.red_a.t.b", "red/00000004.red_a.t.c",
+		"blue/00000001.blue_b.t.a", "blue/00000002.blue_b.purged.purged",
+	} {
+		records["catalog/v1/"+name+".none"] = &fstest.MapFile{Data: []byte("{}")}
+	}
+	if err := os.CopyFS(dir, records); err != nil {
+		t.Fatal(err)
+	}
+	const table = "STORE STATE FOLDER LOCATION blue purged blue_b ~/blue_b red purged red_z ~/red_z red present red_a ~/red_a"
+	for format, want := range map[string]string{
+		"simple": table, "table": table, "json": `{"name":"red","state":"present","folder":"red_a","from":"~/red_a"}`,
+	} {
+		o := run(t, nil, "backup", "list", "--from", dir, "-w", format)
+		got := strings.Join(strings.Fields(strings.ReplaceAll(o.stdout, dir, "~")), " ")
+		if o.code != 0 || !strings.HasSuffix(got, want) || strings.Contains(o.stderr, "no backups") {
+			t.Errorf("%s: unexpected result: %+v", format, o)
+		}
 	}
 }

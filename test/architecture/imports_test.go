@@ -177,7 +177,7 @@ var allowed = map[string]string{
 	"internal/cli/pastcmd": `backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
 		internal/node/cluster/selfmanage internal/node/timemachine internal/past/archive internal/past/history
 		internal/past/heal internal/usage/top internal/usage/usagepb
-		internal/node/host/admin/adminpb
+		internal/node/host/admin/adminpb internal/node/host/catalogbackup
 		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
 		internal/service/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host

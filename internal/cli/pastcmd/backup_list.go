@@ -27,7 +27,7 @@ var BackupList = &command.Command{
 		"keelson backup list --from s3://backups/shop -w table",
 	},
 	Usage:     []string{"--from BACKUP [flags]"},
-	Details:   `The list needs no key.`,
+	Details:   `The list needs no key. For a host's destination it shows the stores, also the purged ones, and the folder of each.`,
 	NewRunner: func() command.Runner { return new(backupListCommand) },
 }
 
@@ -35,7 +35,7 @@ type backupListCommand struct{ place flaggroup.Place }
 
 func (c *backupListCommand) Define(f *command.Flags) {
 	c.place.DefineToRead(f)
-	f.Output("an object for each timeline and each snapshot", command.FormatTable)
+	f.Output("an object for each timeline, each snapshot and each store of a host", command.FormatTable)
 	f.Under(command.OtherSpellings, func() {
 		// Releases had one set of flags for both commands, and scripts may pass the same ones.
 		const text = "flags of keelson backup. They have no effect here"
@@ -45,7 +45,7 @@ func (c *backupListCommand) Define(f *command.Flags) {
 	})
 }
 
-// Run lists the continuous backups, and then the snapshots, the oldest first.
+// Run lists a host's stores, the continuous backups, and then the snapshots, the oldest first.
 func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
 	c.place.Server.BackupIdentityFile = ""
 	place, err := c.place.Open()
@@ -57,6 +57,10 @@ func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []str
 		return unlisted
 	}
 	backup.Sort(all)
+	hosted, unknown := listHosted(ctx, place) // the credentials of a single store may not reach that folder
+	if err := printHosted(p, hosted); err != nil {
+		return err
+	}
 	catalog, err := archive.List(ctx, place)
 	switch {
 	case errors.Is(err, archive.ErrNewer), err != nil && len(all) == 0:
@@ -68,8 +72,15 @@ func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []str
 		return unlisted
 	case unlisted != nil:
 		fmt.Fprintf(p.Stderr, "warning: snapshots are not shown: %v\n", unlisted)
-	case len(all)+len(catalog.Stores) == 0:
-		fmt.Fprintf(p.Stderr, "There are no backups in %s.\nFor a host, name one store's folder in that destination: see keelson store show.\n", place)
+	case len(all)+len(catalog.Stores) > 0:
+	case len(hosted) > 0:
+		return nil
+	case errors.Is(unknown, archive.ErrNewer):
+		return unknown
+	case unknown != nil:
+		fmt.Fprintf(p.Stderr, "warning: %s has no backups of a single store, and a host's stores are not shown: %v\n", place, unknown)
+	default:
+		fmt.Fprintf(p.Stderr, "There are no backups in %s.\nFor a host of an older release, name one store's folder there: see keelson store show.\n", place)
 	}
 	fmt.Fprint(p.Stderr, describeStrays(catalog))
 	if p.Flags.Format == command.FormatTable {

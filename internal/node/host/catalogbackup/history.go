@@ -67,13 +67,18 @@ func (h History) Present() string {
 	return ""
 }
 
-// IDs returns the set of the stores that have had the name.
-func (h History) IDs() map[string]bool {
-	ids := map[string]bool{}
-	for _, r := range h {
-		ids[r.id] = true
+// Stores yields the ID of each store that has had the name, the oldest first, and whether a head still has that store.
+func (h History) Stores(yield func(id string, present bool) bool) {
+	seen := map[string]bool{}
+	for _, r := range slices.Backward(h) {
+		if seen[r.id] {
+			continue
+		}
+		seen[r.id] = true
+		if !yield(r.id, slices.ContainsFunc(h.heads(), func(head record) bool { return head.id == r.id && head.stamp != purged })) {
+			return
+		}
 	}
-	return ids
 }
 
 // Newest returns the name of the newest object. The history must not be empty.
