@@ -25,7 +25,7 @@ const (
 )
 
 // ErrUnfit means that a place cannot be a witness.
-var ErrUnfit = errors.New("it does not refuse to create an object twice, so both members could go on alone")
+var ErrUnfit = errors.New("the storage does not refuse to create an object twice, so both members could go on alone")
 
 var (
 	errOverwrites = fmt.Errorf("%w. Use a share, or an S3 server that honours If-None-Match", ErrUnfit)
