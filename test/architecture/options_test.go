@@ -22,7 +22,7 @@ var wiring = map[string]string{
 	"node/host":              "host.go settings.go",
 	"node/instance":          "instance.go",
 	"node/timemachine":       "timemachine.go",
-	"kine/kineserver":        "server.go",
+	"kine/kineserver":        "server.go variables.go",
 	"kine/takeover":          "drop.go",
 }
 
