@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
 // ErrNoValidity is returned by SelfSigned if years is 0.
@@ -38,7 +39,7 @@ func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
 	if err := syncdir.MkdirAll(dir); err != nil {
 		return KeyPair{}, err
 	}
-	cert, key, err := selfSigned(urls, years)
+	cert, key, err := selfSigned(urls, years, time.Now())
 	if err != nil {
 		return KeyPair{}, fmt.Errorf("make a certificate: %w", err)
 	}
@@ -48,12 +49,11 @@ func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
 	return pair, writePEM(pair.CertFile, "CERTIFICATE", cert)
 }
 
-func selfSigned(urls []url.URL, years uint) (cert, key []byte, err error) {
+func selfSigned(urls []url.URL, years uint, now time.Time) (cert, key []byte, err error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 128))
 	if err != nil {
 		return nil, nil, err
 	}
-	now := time.Now()
 	template := &x509.Certificate{
 		SerialNumber:          serial,
 		Subject:               pkix.Name{Organization: []string{"keelson"}},
@@ -63,6 +63,9 @@ func selfSigned(urls []url.URL, years uint) (cert, key []byte, err error) {
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 		IsCA:                  true,
+	}
+	if walltime.Unset(now.UnixMilli()) { // the certificate would expire when the clock is set
+		template.NotAfter = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC) // no expiry, by RFC 5280
 	}
 	for _, u := range urls {
 		if ip := net.ParseIP(u.Hostname()); ip != nil {
