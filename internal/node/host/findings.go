@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 )
 
@@ -169,7 +170,7 @@ func (f *findings) save() {
 }
 
 func (f *findings) write(all map[string]finding) error {
-	if err := os.MkdirAll(filepath.Dir(f.path), 0o700); err != nil {
+	if err := syncdir.MkdirAll(filepath.Dir(f.path)); err != nil {
 		return err
 	}
 	draft, err := os.OpenFile(f.path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
@@ -179,5 +180,8 @@ func (f *findings) write(all map[string]finding) error {
 	if err := errors.Join(json.NewEncoder(draft).Encode(all), disk.SyncFile(draft), draft.Close()); err != nil {
 		return err
 	}
-	return disk.RenameFile(draft.Name(), f.path)
+	if err := disk.RenameFile(draft.Name(), f.path); err != nil {
+		return err
+	}
+	return syncdir.Sync(filepath.Dir(f.path))
 }

@@ -2,7 +2,9 @@ package host
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
+	"path/filepath"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -10,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/condition"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 func TestKnownDamageOutlastsRestart(t *testing.T) {
@@ -52,6 +55,21 @@ func TestDamagedFindingsStopNoHost(t *testing.T) {
 		f.wantOwner(red, "red")
 		if f.Check(nt.Patient(t)); len(f.conditions()["red"]) > 0 {
 			t.Errorf("with %q: %v", text, f.conditions())
+		}
+	}
+}
+
+func TestFindingsOutlastPowerCut(t *testing.T) {
+	device, logger := simdisk.New(t.TempDir(), 1), slog.New(slog.DiscardHandler)
+	defer device.Close()
+	f := openFindings(filepath.Join(device.Dir(), "data"), logger)
+	f.set("red", newFinding([]condition.Condition{{Name: condition.DamagedValue}}, 0))
+	f.save()
+	for range 20 { // each cut loses other changes
+		after := t.TempDir()
+		device.Image(simdisk.PowerCut, after)
+		if openFindings(filepath.Join(after, "data"), logger).of("red").empty() {
+			t.Fatal("the finding is lost")
 		}
 	}
 }

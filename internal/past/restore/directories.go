@@ -234,6 +234,10 @@ func (s *lockedDirs) rollBackWAL() error {
 		if err := errors.Join(os.RemoveAll(s.wal.work(raftName)), disk.RenameFile(s.wal.path(raftName), s.wal.work(raftName))); err != nil {
 			return err
 		}
+		// The caller removes placedWAL from another disk. A Raft log that came back after that would count as a store.
+		if err := syncdir.Strict(s.wal.dir); err != nil {
+			return err
+		}
 	}
 	return empty(s.wal.work(""))
 }
