@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/server/config"
@@ -45,7 +46,8 @@ The command asks if the source has newer data that it would pass over: writes in
 terminal it exits with 1. --to or --timeline accepts that loss.
 
 For a cluster, restore one member first. The command prints the flags for the others. With --peers, restore only the first
-peer. Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.`,
+peer, which serves once all have joined. If a machine is lost, give --alone on any one peer: it serves at once.
+Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.`,
 	MaxArgs:   command.AnyNumber,
 	Synonyms:  []string{"backup restore"},
 	NewRunner: func() command.Runner { return new(restoreCommand) },
@@ -57,12 +59,14 @@ type restoreCommand struct {
 	request restore.Request
 	dryRun  bool
 	others  []string // the names of the other members
+	peers   string   // all of --peers; see keepOwnPeer
 }
 
 func (c *restoreCommand) Define(f *command.Flags) {
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.request.At))
 	f.DryRun("say what would come back and how old it is", &c.dryRun)
 	f.Own("--new-revision N", "the revision of the new store. Give it as the restore of the first member prints it", &c.request.Revision)
+	f.Own("--alone", "with --peers: restore on any one peer, which serves before the others join. Their old data must not run again", &c.request.Alone)
 	f.Output("one object")
 	c.source.Define(f)
 	flaggroup.DefineDestination(f, &c.opts)
@@ -102,6 +106,11 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 }
 
 func (c *restoreCommand) check(f *command.Flags) (err error) {
+	if c.request.Alone {
+		if err := c.keepOwnPeer(f); err != nil {
+			return err
+		}
+	}
 	if !c.dryRun {
 		err = refuseGuess(f)
 	}
@@ -112,6 +121,24 @@ func (c *restoreCommand) check(f *command.Flags) (err error) {
 		err = command.UsageError("--initial-cluster names other members, but servers that share a --datastore find each other there")
 	}
 	return err
+}
+
+// keepOwnPeer implements --alone: the data are made as if --peers listed only this member.
+func (c *restoreCommand) keepOwnPeer(f *command.Flags) error {
+	if c.opts.Peers == "" || c.opts.Datastore != "" || f.Given("initial-cluster") {
+		return command.UsageError("--alone needs --peers, and is not possible with --datastore or --initial-cluster")
+	}
+	peers, err := selfmanage.ParsePeers(c.opts.Peers)
+	if err != nil {
+		return command.UsageError("--peers: %v", err)
+	}
+	rank := peers.Rank(c.opts.Name)
+	if rank < 0 {
+		return command.UsageError("--peers does not list %s: give this server's --name", c.opts.Name)
+	}
+	c.peers = c.opts.Peers
+	c.opts.Peers = peers[rank : rank+1].String()
+	return nil
 }
 
 // refuseGuess returns a usage error if only a variable of the server says where the data belong. The variables for the backup count,
@@ -179,7 +206,14 @@ func (c *restoreCommand) report(r restore.Result) string {
 		fmt.Fprintf(&b, "\nRestore %s too, with the same Keelson version and the same flags, but each member's own --name and --initial-advertise-peer-urls.\n"+
 			"Give them exactly this moment, or the members refuse each other:\n  %s --new-revision=%d\n", strings.Join(c.others, ", "), moment, r.Revision)
 	}
-	b.WriteString(nextSteps(&c.opts))
+	server := c.opts
+	if c.request.Alone {
+		server.Peers = c.peers
+		b.WriteString("This member serves at once. Its writes are on one disk until another peer has joined.\n")
+	} else if server.Peers != "" {
+		b.WriteString("This member serves once the other peers have joined. " + selfmanage.RestoreAlone + ".\n")
+	}
+	b.WriteString(nextSteps(&server))
 	b.WriteString("\nKeep every kube-apiserver stopped until the server answers. If this is only a copy, start it without --backup-continuous.\n")
 	return b.String()
 }

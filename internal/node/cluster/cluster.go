@@ -202,10 +202,8 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	if dir != c.flags.raftDir() {
 		c.warnUnusedWALDir()
 	}
-	if c.manager != nil {
-		if err := c.manager.prepare(ctx, raftOptions(c.flags, path, dir, c.logger)); err != nil {
-			return err
-		}
+	if err := c.readSideFiles(ctx, raftOptions(c.flags, path, dir, c.logger)); err != nil {
+		return err
 	}
 	o := raftOptions(c.flags, path, dir, c.logger)
 	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, true) }
@@ -247,6 +245,17 @@ func (c *Cluster) openLog(ctx context.Context) error {
 		return errors.Join(err, c.log.Close())
 	}
 	return nil
+}
+
+// readSideFiles acts on the files beside the database and the Raft log, before those are opened.
+func (c *Cluster) readSideFiles(ctx context.Context, o raft.Options) error {
+	if err := datastore.RemoveStrayFiles(c.flags.Dirs.asConfig()); err != nil {
+		return err
+	}
+	if c.manager == nil {
+		return c.checkNotes()
+	}
+	return c.manager.prepare(ctx, o)
 }
 
 // checkForcing makes the checks of --force-new-cluster on a read-only log, so that a refusal changes no file. It returns the check

@@ -105,7 +105,7 @@ func readRemains(ctx context.Context, o Dirs) (_ *selfmanage.Remains, err error)
 	if log.Member != 0 {
 		r.Origin = new(log.Origin)
 	}
-	superseded, err := exists(filepath.Join(memberDir(o), supersededName))
+	superseded, err := exists(filepath.Join(memberDir(o), datastore.Superseded))
 	switch {
 	case superseded:
 		r.Doubt = errors.New("this server may have writes that the cluster lacks")
@@ -176,7 +176,7 @@ func (n *Newcomer) checkCovered(leader *peerspb.State) error {
 	}
 	n.remains.Doubt = err
 	note := &peerspb.Supersession{Version: notesVersion, Why: leader.Name + " has led another history", Revision: leader.Revision}
-	return errors.Join(err, writeNote(filepath.Join(memberDir(n.o.Flags.Dirs), supersededName), note))
+	return errors.Join(err, writeNote(filepath.Join(memberDir(n.o.Flags.Dirs), datastore.Superseded), note))
 }
 
 // takeOrder answers an order of the operator, and reports whether the data are given up. refusal is nil if a peer has a leader.

@@ -12,8 +12,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -24,32 +24,12 @@ const probeTimeout = 3 * time.Second
 // mayForce returns a function that checks that all other members are down. The check runs before --force-new-cluster changes anything.
 func (c *Cluster) mayForce(ctx context.Context) func(raft.Identity) error {
 	return func(self raft.Identity) error {
-		ix, err := c.loadMembers(ctx)
+		ix, err := datastore.LoadMembers(ctx, c.log)
 		if err != nil {
 			return err
 		}
 		return c.refuseIfOthersRun(ctx, self, ix)
 	}
-}
-
-// loadMembers reads the members from the database, before the store is loaded.
-func (c *Cluster) loadMembers(ctx context.Context) (*mvcc.Index, error) {
-	b := mvcc.NewIndex().Edit(false)
-	err := c.log.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
-		for i, e := range entries {
-			if e.Kind != mvcc.KindMember && e.Kind != mvcc.KindJoined {
-				continue
-			}
-			if err := b.Load(entries[i : i+1]); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, fmt.Errorf("read who the members are: %w", err)
-	}
-	return b.Index(drivers.End{}), nil
 }
 
 // refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer.

@@ -17,7 +17,6 @@ import (
 // of a former member. The note moves aside together with that directory, which is the last step. So a crash leaves no half of a store.
 
 const (
-	removedName = "removed"
 	removedText = "This member was removed from its cluster. With --peers the server sets these data aside when it joins again.\n"
 	asideSuffix = selfmanage.AsideSuffix
 )
@@ -25,7 +24,7 @@ const (
 func memberDir(o Dirs) string { return filepath.Dir(datastore.DatabaseIn(o.DataDir)) }
 
 func noteRemoval(o Dirs) error {
-	if err := writeDurably(filepath.Join(memberDir(o), removedName), removedText); err != nil {
+	if err := writeDurably(filepath.Join(memberDir(o), datastore.Removed), removedText); err != nil {
 		return fmt.Errorf("note that this member was removed: %w", err)
 	}
 	return nil
@@ -33,7 +32,7 @@ func noteRemoval(o Dirs) error {
 
 // IsFormer reports whether the data directory has the data of a member that knows of its removal.
 func IsFormer(o Dirs) (bool, error) {
-	return exists(filepath.Join(memberDir(o), removedName))
+	return exists(filepath.Join(memberDir(o), datastore.Removed))
 }
 
 func exists(path string) (bool, error) {
@@ -44,12 +43,24 @@ func exists(path string) (bool, error) {
 	return err == nil, err
 }
 
-// storeDirs returns the directories of a member's store, the member directory last.
-func storeDirs(o Dirs) []string {
-	if o.WALDir == "" {
-		return []string{memberDir(o)}
+// checkNotes refuses a start without --peers on data that must not be served.
+func (c *Cluster) checkNotes() error {
+	why, err := datastore.WhyWithheld(c.flags.DataDir)
+	if why == "" || c.flags.ForceNewCluster {
+		return err
 	}
-	return []string{o.raftDir(), memberDir(o)}
+	return fmt.Errorf("%s. Start it with --peers again, or replace it as docs/every-day/members.md says. "+
+		"To make a cluster of its own from these data, stop the other members, and start it once with --force-new-cluster", why)
+}
+
+// storeMoves returns the old and new paths that give a suffix to a member's store. The member directory comes last.
+func storeMoves(o Dirs, suffix string) (moves [][2]string) {
+	if o.WALDir != "" {
+		for _, part := range append([]string{""}, datastore.RaftSuffixes()...) {
+			moves = append(moves, [2]string{o.raftDir() + part, o.raftDir() + suffix + part})
+		}
+	}
+	return append(moves, [2]string{memberDir(o), memberDir(o) + suffix})
 }
 
 // setAside renames a former member's directories. It replaces those of an earlier removal, so that they cannot fill the disk.
@@ -59,8 +70,8 @@ func setAside(o Dirs) error {
 			return err
 		}
 	}
-	for _, dir := range storeDirs(o) {
-		if err := moveAway(dir, dir+asideSuffix); err != nil {
+	for _, move := range storeMoves(o, asideSuffix) {
+		if err := moveAway(move[0], move[1]); err != nil {
 			return fmt.Errorf("set the old data aside: %w", err)
 		}
 	}
@@ -72,9 +83,8 @@ func discard(o Dirs) error {
 	if err := noteRemoval(o); err != nil {
 		return err
 	}
-	for _, dir := range storeDirs(o) {
-		trash := dir + ".discarded"
-		if err := errors.Join(moveAway(dir, trash), os.RemoveAll(trash)); err != nil {
+	for _, move := range storeMoves(o, ".discarded") {
+		if err := errors.Join(moveAway(move[0], move[1]), os.RemoveAll(move[1])); err != nil {
 			return fmt.Errorf("discard the empty store: %w", err)
 		}
 	}

@@ -22,9 +22,11 @@ var _ store.Replicated = (*Cluster)(nil)
 // A single server that cannot write to its disk does not become the leader, and serves only reads.
 func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
 	if _, term, leading, _ := c.log.Leader(); leading && c.log.Alone() {
+		waiting := c.conditions.NewPart()
+		defer waiting.Report()
 		err = c.assumeLeadership(ctx, term)
 		for errors.Is(err, sqllog.ErrTimeout) && wait.Sleep(ctx, time.Second) { // the disk stalls, or the process was paused
-			c.logger.Warn("the first write has timed out, and is tried again", "error", err)
+			waiting.Report(store.StalledStart())
 			err = c.assumeLeadership(ctx, term)
 		}
 	}
@@ -51,6 +53,8 @@ func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(fun
 		spawn(c.pair.keepWhole)
 		spawn(c.pair.watchWitness)
 		spawn(c.pair.report)
+	} else if len(c.absent(c.store.Index())) > 0 {
+		context.AfterFunc(ctx, c.conditions.Watch(ctx, c.checkOneDisk))
 	}
 	c.awaitForceDone(ctx)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
@@ -41,6 +42,9 @@ var errFormer = &Restart{why: "this member was removed from the cluster"}
 // prepare reads the notes of the member directory, before the log is opened. It returns a Restart if the member must not run.
 func (m *manager) prepare(ctx context.Context, o raft.Options) (err error) {
 	m.loadNotes()
+	if m.restoredAlone, err = exists(datastore.NoteIn(m.flags.DataDir, datastore.Alone)); err != nil {
+		return err
+	}
 	if !m.recovering {
 		if m.recovering, err = m.resumesRecovery(ctx, raft.IsForcing(o.Dir)); err != nil {
 			return err
@@ -149,9 +153,7 @@ func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 }
 
 // recoveryNote returns the path of the file that keeps an accepted order to recover across a crash.
-func recoveryNote(o Dirs) string { return filepath.Join(memberDir(o), recoveringName) }
-
-const recoveringName = "recovering"
+func recoveryNote(o Dirs) string { return filepath.Join(memberDir(o), datastore.Recovering) }
 
 func noteRecovery(o Dirs) error {
 	if err := writeDurably(recoveryNote(o), "This member has accepted keelson member recover. Its next start with --peers goes on with that.\n"); err != nil {
@@ -160,7 +162,7 @@ func noteRecovery(o Dirs) error {
 	return nil
 }
 
-func forgetRecovery(o Dirs) error { return removeNote(o, recoveringName) }
+func forgetRecovery(o Dirs) error { return removeNote(o, datastore.Recovering) }
 
 // removeNote removes a file of the member directory for good.
 func removeNote(o Dirs, name string) error {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -185,8 +186,10 @@ func (c *Cluster) removeOthers(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := forgetRecovery(c.flags.Dirs); err != nil {
-		return fmt.Errorf("note that the recovery is over: %w", err)
+	for _, name := range []string{datastore.Removed, datastore.Superseded, datastore.Recovering} {
+		if err := removeNote(c.flags.Dirs, name); err != nil {
+			return fmt.Errorf("note that the recovery is over: %w", err)
+		}
 	}
 	if err := c.log.EndForcing(); err != nil {
 		return fmt.Errorf("note that the new cluster is there: %w", err)

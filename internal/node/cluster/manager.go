@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/sqllog"
@@ -44,6 +45,8 @@ type manager struct {
 	initialSize int
 	ownURLs     []string
 	checksPeers bool // the peer port demands certificates
+	// restoredAlone is set if "keelson restore --alone" has waived the founding (F5).
+	restoredAlone bool
 
 	// recoverer is the peer URL of another member that has accepted an order to recover since the last leader, or nil.
 	recoverer atomic.Pointer[string]
@@ -106,7 +109,7 @@ func (m *manager) isFounding(ix *mvcc.Index) bool {
 // firstSize returns the wanted size for a log that has none.
 func (m *manager) firstSize(ix *mvcc.Index) *mvcc.WantedSize {
 	members := len(ix.Members())
-	return &mvcc.WantedSize{Members: max(m.initialSize, members), Founding: members == 1 && m.initialSize > 1}
+	return &mvcc.WantedSize{Members: max(m.initialSize, members), Founding: members == 1 && m.initialSize > 1 && !m.restoredAlone}
 }
 
 // run looks after the cluster until ctx ends or this member stops.
@@ -287,8 +290,10 @@ func (m *manager) recordFirstSize(ctx context.Context, ix *mvcc.Index) error {
 	}
 	size := m.firstSize(ix)
 	m.logger.Info("recording the cluster's wanted size", "size", size.Members)
-	_, err := m.store.Do(ctx, size, 0)
-	return err
+	if _, err := m.store.Do(ctx, size, 0); err != nil {
+		return err
+	}
+	return removeNote(m.flags.Dirs, datastore.Alone)
 }
 
 // view describes the members of ix, as the leader sees them. The caller holds membersLock.

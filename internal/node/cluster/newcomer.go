@@ -141,6 +141,9 @@ func (n *Newcomer) attempt(ctx context.Context) (*peerspb.Admission, error) {
 		return nil, Transient{errors.New(first.Outage(0).Advice)}
 	}
 	if err := first.Vacant(n.terms); err != nil {
+		if n.o.Flags.RestoreIfEmpty && slices.ContainsFunc(first, func(a selfmanage.Answer) bool { return a.State == nil }) {
+			err = fmt.Errorf("%w. %s", err, selfmanage.RestoreAlone)
+		}
 		return nil, Transient{err}
 	}
 	if n.rank > 0 {

@@ -167,9 +167,9 @@ func (m *manager) nameRemovals(ix *mvcc.Index) error {
 	})
 }
 
-// endFork notes the fork, once the other members are removed. A superseded member then is one no more.
+// endFork notes the fork, once the other members are removed.
 func (m *manager) endFork(ix *mvcc.Index) error {
-	err := m.changeNotes(func(n *peerspb.Notes) {
+	return m.changeNotes(func(n *peerspb.Notes) {
 		f := n.Forking
 		n.Forking = nil
 		for _, r := range f.GetRemovals() {
@@ -185,8 +185,4 @@ func (m *manager) endFork(ix *mvcc.Index) error {
 			last.Overrules = lastOf(append(last.Overrules, f.Overrules...), maxForks)
 		}
 	})
-	if err != nil {
-		return err
-	}
-	return removeNote(m.flags.Dirs, supersededName)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -83,24 +84,12 @@ func (p *pair) side() raft.PairState {
 	return s
 }
 
-// absent returns the members that vote by the log, but that Raft's only voter does without. Such a member has failed or stopped,
-// or has just joined.
-func (c *Cluster) absent(ix *mvcc.Index) (ids []uint64) {
+// absent is datastore.Absent for a member that may be of a pair.
+func (c *Cluster) absent(ix *mvcc.Index) []uint64 {
 	if c.manager == nil && !c.wasPaired {
 		return nil
 	}
-	voters := 0
-	for _, m := range c.log.Members() {
-		if x := ix.MemberByID(m.ID); !m.Learner {
-			voters++
-		} else if x != nil && !x.IsLearner {
-			ids = append(ids, m.ID)
-		}
-	}
-	if voters != 1 {
-		return nil
-	}
-	return ids
+	return datastore.Absent(c.log, ix)
 }
 
 func (c *Cluster) nameOf(id uint64) string {
@@ -198,9 +187,13 @@ func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) boo
 }
 
 func (p *pair) supersede(ctx context.Context, why string) {
+	p.supersedeWith(ctx, &peerspb.Supersession{Why: why})
+}
+
+func (p *pair) supersedeWith(ctx context.Context, note *peerspb.Supersession) {
 	p.superseded.Do(func() {
 		own, _ := p.state(context.WithoutCancel(ctx), nil) // the note also works without it
-		p.giveWay(&peerspb.Supersession{Why: why}, own)
+		p.giveWay(note, own)
 	})
 }
 

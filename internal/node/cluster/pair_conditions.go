@@ -67,11 +67,12 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	case waits != "":
 		add(condition.AwaitsPartner, waits, p.waitingRemedy())
 	case s.Voters == 1:
-		text := "the member " + p.nameOf(p.onlyVoter()) + " goes on alone, so new writes are on one disk only"
+		alone := p.oneDisk()
 		if s.Solo() && f.welcome != nil {
-			text += "; " + f.welcome.Error()
+			alone.Text += "; " + f.welcome.Error()
 		}
-		add(condition.OneDisk, text, "Start the other member, or mend the network. It catches up by itself, also on an empty disk")
+		alone.Remedy += ". It catches up by itself, also on an empty disk"
+		all = append(all, alone)
 	case s.Partner != 0 && !s.Lost && !p.protects(s) && p.unfit() == "":
 		text := "the two members have not agreed on their witness, so the failure of one can stop both"
 		if f.pact != nil {
@@ -82,8 +83,25 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	return all
 }
 
-func (p *pair) onlyVoter() uint64 {
-	for _, m := range p.log.Members() {
+func (c *Cluster) oneDisk() condition.Condition {
+	return condition.Condition{
+		Name: condition.OneDisk, Text: "the member " + c.nameOf(c.onlyVoter()) + " goes on alone, so new writes are on one disk only",
+		Remedy: "Start the other member, or mend the network",
+	}
+}
+
+// checkOneDisk is for a member that has taken over, and now runs without --witness. Its partner votes as soon as it is connected.
+func (c *Cluster) checkOneDisk(context.Context) []condition.Condition {
+	for _, id := range c.absent(c.store.Index()) {
+		if id != c.Self().Member && c.ActiveSince(id).IsZero() {
+			return []condition.Condition{c.oneDisk()}
+		}
+	}
+	return nil
+}
+
+func (c *Cluster) onlyVoter() uint64 {
+	for _, m := range c.log.Members() {
 		if !m.Learner {
 			return m.ID
 		}

@@ -84,6 +84,16 @@ func TestPair(t *testing.T) {
 			awaitWholePair(s)
 			s.WantKeys("first second third", 0, 1)
 		},
+		"a missing share is not made again with an unused --wal-dir": func(t *testing.T) {
+			s, witness := newPair(t)
+			s.Stop(1)
+			kt.OK(t, os.RemoveAll(witness))
+			s.StartWith(1, "--wal-dir="+t.TempDir())
+			s.WantKeys("first", 1)
+			if _, err := os.Stat(witness); err == nil {
+				t.Error("the member has made a local directory its witness")
+			}
+		},
 		"two places": func(t *testing.T) {
 			s, _ := newPair(t)
 			s.Stop(1)
@@ -100,7 +110,9 @@ func TestPair(t *testing.T) {
 			s.Start(0)
 			time.Sleep(time.Minute)
 			s.Put(0, "second")
+			s.AwaitCondition(condition.OneDisk, 1, 0)
 			s.StartWith(1, flags...)
+			s.AwaitCondition(condition.OneDisk, 0, 0)
 			s.AwaitCondition(condition.NoFailover, 1, 1)
 			s.WantKeys("first second", 0, 1)
 		},
@@ -117,9 +129,10 @@ func TestPair(t *testing.T) {
 			s, _ := newPair(t)
 			s.Stop(1)
 			s.Stop(0)
-			s.First(1).StartOne(t, 0)
+			s.StartWith(0, "--peers=", "--witness=", "--advertise-client-urls="+s.Clients[0], "--listen-peer-urls="+s.Peers[0])
 			time.Sleep(time.Minute)
 			s.Put(0, "second")
+			s.AwaitCondition(condition.OneDisk, 1, 0)
 		},
 		"one member returns after a crash of both": func(t *testing.T) {
 			s, _ := newPair(t)

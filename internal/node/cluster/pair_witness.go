@@ -11,7 +11,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 )
 
@@ -34,7 +37,8 @@ var claimBackoff = wait.Backoff{First: 200 * time.Millisecond, Max: 2 * time.Sec
 // CheckWitness keeps a server without data from starting with a place that proves unfit. A server with data must serve, and reports
 // the place instead. A place that does not answer is no reason to stop either: no pact is made or claimed without a proof.
 func CheckWitness(ctx context.Context, place witness.Place, dirs Dirs) error {
-	if raft.HasPact(dirs.raftDir()) {
+	raftDir, _ := dirs.findRaftDir() // the start reports the error
+	if raft.HasPact(raftDir) {
 		return nil // a missing directory is now more likely a share that is not mounted
 	}
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
@@ -44,7 +48,7 @@ func CheckWitness(ctx context.Context, place witness.Place, dirs Dirs) error {
 	if dir, ok := place.(*witness.Dir); ok {
 		_ = dir.Make(brief) // the proof fails then, and the member reports that
 	}
-	if segments, _ := os.ReadDir(dirs.raftDir()); len(segments) > 0 {
+	if _, err := os.Stat(datastore.DatabaseIn(dirs.DataDir)); err == nil { // a restored store has no Raft log yet
 		return nil
 	}
 	err := witness.Probe(brief, place)
@@ -68,18 +72,35 @@ func (p *pair) start(ctx context.Context) error {
 	if p.recovering && s.Pact.ID != "" {
 		p.endLater(oldPact{id: s.Pact.ID, recovered: true})
 	}
-	if !s.Solo() || s.Pact.Partner == 0 || !p.isPair() {
+	if !p.isPair() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	var asking sync.WaitGroup
-	asking.Go(func() { _ = p.checkPact(ctx, s) }) // watchWitness tries again
-	if other, err := p.look(ctx, s.Pact.Partner); err == nil && p.wentAlone(s) {
-		p.yieldsTo(ctx, s.Pact.Partner, other)
+	asking.Go(func() { p.yieldToRestore(ctx) })
+	if s.Solo() && s.Pact.Partner != 0 {
+		asking.Go(func() { _ = p.checkPact(ctx, s) }) // watchWitness tries again
+		if other, err := p.look(ctx, s.Pact.Partner); err == nil && p.wentAlone(s) {
+			p.yieldsTo(ctx, s.Pact.Partner, other)
+		}
 	}
 	asking.Wait()
 	return p.ended()
+}
+
+// yieldToRestore implements H7. The witness knows nothing of a restore, and H4 might stop the restored member instead of this one.
+func (p *pair) yieldToRestore(ctx context.Context) {
+	ix := p.store.Index()
+	if p.LacksData() || p.flags.ForceNewCluster {
+		return
+	}
+	for _, a := range p.surveyor().ask(ctx, p.peers, &peerspb.State{PeerUrls: p.ownURLs}) {
+		if x := a.State; x.GetLeader() != 0 && !x.Founding && x.Cluster != p.Self().Cluster && headroom.Between(ix.Rev, x.Revision) {
+			why := fmt.Sprintf("the cluster was restored without this member, and %s has the new history", a.Name)
+			p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: x.Revision})
+		}
+	}
 }
 
 // wentAlone reports whether this member is the only voter, and the partner of its pact is still a member.

@@ -27,14 +27,11 @@ import (
 // This file has a server with --peers that has data, and must neither serve them nor give them up: a superseded member, or a server
 // with the volume of another. It is "parked". It opens no log, tells the peers why, and waits for the operator.
 
-// supersededName is the file in the member directory that keeps a member superseded across restarts.
-const supersededName = "superseded"
-
 // giveWay stops this member, because another history serves. The next Open decides about its data: only then has it stopped writing.
 func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
 	note.Version = notesVersion
 	note.Own = own
-	if err := writeNote(filepath.Join(memberDir(m.flags.Dirs), supersededName), note); err != nil {
+	if err := writeNote(filepath.Join(memberDir(m.flags.Dirs), datastore.Superseded), note); err != nil {
 		m.end(fmt.Errorf("%s, so this member must not serve: %w", note.Why, err))
 		return
 	}
@@ -44,7 +41,7 @@ func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
 // checkSuperseded returns a Restart if this member has given way, unless the operator has ordered it to recover.
 func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
 	note := new(peerspb.Supersession)
-	switch err := readNote(filepath.Join(memberDir(m.flags.Dirs), supersededName), note); {
+	switch err := readNote(filepath.Join(memberDir(m.flags.Dirs), datastore.Superseded), note); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:

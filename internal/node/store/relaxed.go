@@ -35,7 +35,9 @@ func (s *Store) begin(ctx context.Context) error {
 			return nil
 		case errors.Is(errors.Join(err, s.diskFailure()), drivers.ErrNoSpace):
 			waiting.Report(one(condition.DiskFull, "the disk is full, so the server cannot start", diskFullRemedy)...)
-		case !errors.Is(err, sqllog.ErrTimeout) && !errors.Is(err, drivers.ErrNotLeader):
+		case errors.Is(err, sqllog.ErrTimeout):
+			waiting.Report(StalledStart())
+		case !errors.Is(err, drivers.ErrNotLeader):
 			return err
 		}
 		if !wait.Sleep(ctx, time.Second) {

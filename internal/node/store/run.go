@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/service/locks"
 	"github.com/keelson-io/keelson/internal/usage"
@@ -85,6 +86,11 @@ func (s *Store) awaitStop(ctx context.Context, stop <-chan struct{}) error {
 	case <-ctx.Done():
 	}
 	return nil
+}
+
+// StalledStart returns the condition of a server that repeats its first write. No check runs before that write is done.
+func StalledStart() condition.Condition {
+	return condition.Condition{Name: condition.StorageFailing, Text: "the first write to the disk has timed out, so the server cannot start yet", Remedy: hangRemedy}
 }
 
 // serve answers clients until ctx ends.

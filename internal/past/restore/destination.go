@@ -92,6 +92,9 @@ func (s Destination) makeRoom(d *lockedDirs) error {
 	if d.wal != nil {
 		_ = syscall.Rmdir(d.wal.path(raftName))
 	}
+	if err := datastore.RemoveStrayFiles(*s.Flags); err != nil {
+		return err
+	}
 	old := d.data.path(memberName)
 	if err := syscall.Rmdir(old); err == nil || errors.Is(err, syscall.ENOENT) {
 		return nil

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/server/config"
@@ -36,6 +37,8 @@ type Request struct {
 	AsIs bool
 	// SeveralMembers is set if other members restore the same state separately.
 	SeveralMembers bool
+	// Alone lets a member with --peers serve before the other peers have joined.
+	Alone bool
 	// Store is the new store's ID in its own backup. If it is 0, the new store continues the backup that it comes from.
 	Store archive.StoreID
 
@@ -220,7 +223,10 @@ func (s Destination) write(ctx context.Context, r *restoration) error {
 		if len(founders.Members) > 1 || work.WALDir != "" && !r.AsIs {
 			m.voters = founders.Members
 		}
-		return m.write(ctx, fill)
+		if err := m.write(ctx, fill); err != nil || !r.Alone {
+			return err
+		}
+		return writeSynced(datastore.NoteIn(work.DataDir, datastore.Alone), "This member was restored with --alone, and serves without its peers.\n")
 	})
 }
 

@@ -10,6 +10,9 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 )
 
+// RestoreAlone is the advice for a restore that cannot wait for all peers.
+const RestoreAlone = "If a machine is lost for good, run keelson restore --alone on one stopped, empty server, which then serves without the others"
+
 // Outage explains why a server finds no leader.
 type Outage struct {
 	// Advice says what is wrong, and what the operator can do.
@@ -65,7 +68,11 @@ func (s Survey) Outage(cluster uint64) Outage {
 	if backup.GetNewer() == "" && backup.GetUnknown() == "" {
 		backup = nil
 	}
-	text += recoveryAdvice(newest, backup)
+	steps := backup.GetSteps()
+	if len(silent) > 0 {
+		steps += ". " + RestoreAlone
+	}
+	text += recoveryAdvice(newest, backup, steps)
 	kept := s.where(Answer.isSuperseded)
 	if len(kept) > 0 {
 		text += fmt.Sprintf(". But %v. Give --accept-loss to the command, on the server whose data you keep", kept)
@@ -91,7 +98,7 @@ func (a Answer) misplacedIn(cluster uint64) bool {
 }
 
 // recoveryAdvice says which data to go on with after a lost majority. backup is nil if no backup can be newer than the member.
-func recoveryAdvice(newest Answer, backup *peerspb.Backup) string {
+func recoveryAdvice(newest Answer, backup *peerspb.Backup, restoreSteps string) string {
 	name := newest.Name
 	revision := newest.State.Revision
 	switch {
@@ -100,7 +107,7 @@ func recoveryAdvice(newest Answer, backup *peerspb.Backup) string {
 			"(in Kubernetes: kubectl exec %[1]s -- keelson member recover). The others then join it. Writes that it lacks are lost", name, revision)
 	case backup.Newer != "":
 		return fmt.Sprintf("The backup is newer than every member that runs: %s, and %s has revision %d. %s. "+
-			"To go on with the older data of %[2]s instead, run keelson member recover --accept-loss on %[2]s", backup.Newer, name, revision, backup.Steps)
+			"To go on with the older data of %[2]s instead, run keelson member recover --accept-loss on %[2]s", backup.Newer, name, revision, restoreSteps)
 	}
 	return fmt.Sprintf("Of the members, %s is the newest, with revision %d. The backup may be newer, but %s. "+
 		"Once it can be read, this advice changes. To go on without it, run keelson member recover --accept-loss on %[1]s", name, revision, backup.Unknown)
