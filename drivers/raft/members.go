@@ -148,10 +148,13 @@ func (l *Log) Configured(id uint64) bool {
 	return n != nil && isMember(n.conf.Load(), id)
 }
 
-// Members returns Raft's applied configuration, or nil before Start. It does not block.
+// Members returns Raft's applied configuration, or nil before Start unless the log is read-only. It does not block.
 func (l *Log) Members() []Member {
 	if n := l.node.Load(); n != nil {
 		return members(n.conf.Load())
+	}
+	if _, there := l.Identity(); there && l.opts.Database.ReadOnly {
+		return members(l.known.conf)
 	}
 	return nil
 }

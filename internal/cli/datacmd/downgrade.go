@@ -154,6 +154,9 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
 		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", sum.Revision)
 	}
+	if err := c.warnOfMember(ctx, p, log); err != nil {
+		return 0, err
+	}
 	if c.quotas, _, err = datastore.Quotas(ctx, log); err != nil {
 		return 0, err
 	}
