@@ -92,9 +92,6 @@ func TestDistributionService(t *testing.T) {
 		}
 		checkRestoreSource(t, path.Dir(name), opts.BackupDir)
 	}
-	if disk := path.Dir(path.Dir(opts.BackupDir)); !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+disk+"\n") {
-		t.Errorf("the unit may not write to %s", disk)
-	}
 }
 
 // TestRecipeSettings checks that each recipe for systemd has TLS, and a backup that expires and notices a missing mount.

@@ -4,7 +4,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -58,13 +57,13 @@ func TestSystemdUnit(t *testing.T) {
 	if opts := load(t, config.Input{Environ: slices.Concat(environ, given)}); opts.ListenClientURLs.String() != "http://127.0.0.1:2379" {
 		t.Errorf("%q is read as %+v", given, opts)
 	}
-	// Uncommenting the backup variables must enable scheduled backups. The unit must allow writes to the backup directory.
+	// Uncommenting the backup variables must enable scheduled backups.
 	var backups []string
 	for _, m := range regexp.MustCompile(`(?m)^#(KEELSON_BACKUP_(?:SCHEDULE|KEEP|TO)=.*)$`).FindAllStringSubmatch(variables, -1) {
 		backups = append(backups, m[1])
 	}
 	opts := load(t, config.Input{Environ: slices.Concat(environ, given, backups)})
-	if opts.BackupSchedule == "" || opts.BackupKeep == 0 || !strings.Contains(read(t, "systemd/keelson.service"), "\nReadWritePaths=-"+path.Dir(path.Dir(opts.BackupDir))+"\n") {
+	if opts.BackupSchedule == "" || opts.BackupKeep == 0 {
 		t.Errorf("%q is read as %+v", backups, opts)
 	}
 	// The lines for --peers and --witness must work together with those for TLS.
@@ -74,23 +73,6 @@ func TestSystemdUnit(t *testing.T) {
 	}
 	if opts := load(t, config.Input{Environ: peers}); opts.AdvertiseClientURLs.String() != "https://s2.example:2379" || opts.Witness == "" {
 		t.Errorf("%q is read as %+v", peers, opts)
-	}
-	// Each path in ReadWritePaths needs the prefix "-", or the unit fails to start when that directory is missing.
-	// This also applies to the examples in the docs.
-	guide, err := os.ReadFile("../../docs/set-up/systemd.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, text := range map[string]string{"keelson.service": read(t, "systemd/keelson.service"), "keelson.env": variables, "systemd.md": string(guide)} {
-		paths := regexp.MustCompile(`ReadWritePaths=(.?)`).FindAllStringSubmatch(text, -1)
-		if len(paths) == 0 {
-			t.Errorf("%s names no ReadWritePaths", name)
-		}
-		for _, m := range paths {
-			if m[1] != "-" {
-				t.Errorf("%s has a ReadWritePaths without -, which keeps the unit from starting", name)
-			}
-		}
 	}
 	var help strings.Builder
 	if err := config.Help(&help); err != nil {
@@ -156,5 +138,20 @@ func TestSystemdAnalyze(t *testing.T) {
 	}
 	if out, err := exec.Command(analyze, "verify", path).CombinedOutput(); err != nil || len(out) > 0 {
 		t.Errorf("systemd-analyze verify: error %v, output %s; want neither", err, out)
+	}
+}
+
+// systemd does not start a unit while a path in these settings fails. The prefix "-" forgives only a missing path.
+func TestUnitNeedsNoShare(t *testing.T) {
+	needsPath := regexp.MustCompile(`(ReadWritePaths|ReadOnlyPaths|BindPaths|RequiresMountsFor)=.*|ProtectSystem=strict`)
+	pages, err := filepath.Glob("../../docs/*/*.md")
+	if err != nil || len(pages) == 0 {
+		t.Fatalf("the manual has %d pages: %v", len(pages), err)
+	}
+	for _, name := range append(pages, "../../deploy/systemd/keelson.service", "../../deploy/systemd/keelson.env") {
+		text, err := os.ReadFile(name)
+		if found := needsPath.Find(text); err != nil || found != nil {
+			t.Errorf("%s has %q: %v", name, found, err)
+		}
 	}
 }
