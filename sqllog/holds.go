@@ -74,7 +74,7 @@ func backupHold(s *Store) hold {
 			return position
 		},
 		firm:    func() bool { return firm },
-		warning: "the database is close to its quota; changes that the continuous backup lacks are no longer kept for it",
+		warning: "the database is close to its quota or fills its disk; changes that the continuous backup lacks are no longer kept for it",
 	}
 }
 

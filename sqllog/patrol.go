@@ -144,7 +144,7 @@ func (p *patroller) read(ctx context.Context, after, upTo int64) error {
 			return ctx.Err()
 		case err == nil:
 			span = min(2*span, patrolSpan)
-		case !errors.Is(err, drivers.ErrCorrupt) && !s.endReadable(ctx):
+		case damage.WhollyUnreadable(err), !errors.Is(err, drivers.ErrCorrupt) && !s.endReadable(ctx):
 			// The database is away. That is no damage, and the health checks report it.
 			if !wait.Sleep(ctx, recheckEvery) {
 				return ctx.Err()

@@ -68,7 +68,7 @@ func retentionHold(s *Store) hold {
 			r.record(s.Index().End.Position)
 			return r.bound()
 		},
-		warning: "the database is close to its quota; less history is kept than --history-retention asks for",
+		warning: "the database is close to its quota or fills its disk; less history is kept than --history-retention asks for",
 	}
 }
 

@@ -25,7 +25,7 @@ func (l *Log) requestCut(n *node) {
 	if n.alone() {
 		enough = size >= 2*n.wal.SegmentBytes()
 	}
-	if err == nil && !enough {
+	if err == nil && !enough && !n.crowded(size) {
 		return
 	}
 	n.post(n.cut)
@@ -85,20 +85,20 @@ func (n *node) moveMarker() (uint64, error) {
 }
 
 // lastRemovable returns the last Raft index that may be removed. Some entries before the marker are retained, so that slow members can
-// catch up. Fewer entries are retained when the Raft log is large.
+// catch up. Fewer entries are retained when the Raft log is large, or crowds its disk.
 func (n *node) lastRemovable(markerIndex uint64) uint64 {
 	keep := n.log.opts.CatchUpEntries
 	size, err := n.wal.Size()
 	switch {
 	case n.alone():
 		return markerIndex
-	case err != nil, size > tooLarge*raftLogBytes:
+	case err != nil, size > tooLarge*raftLogBytes, n.crowded(size):
 		keep = 0
 	case size > raftLogBytes:
 		keep /= 8
 	}
 	index := markerIndex - min(markerIndex, keep)
-	if n.state == raft.StateLeader && size <= tooLarge*raftLogBytes {
+	if n.state == raft.StateLeader && size <= tooLarge*raftLogBytes && (size < slowMemberBytes || !n.log.inReserve.Load()) {
 		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			switch {
 			case !n.active(id) && !n.log.copies.fetches(id):
@@ -124,6 +124,9 @@ func (n *node) lastRemovable(markerIndex uint64) uint64 {
 
 // If the Raft log exceeds tooLarge*raftLogBytes bytes, no entries are retained for slow members.
 const tooLarge = 8
+
+// slowMemberBytes takes the place of that limit on a full disk. A member that lags a little must not need a copy, which takes more room.
+const slowMemberBytes = 4 * segmentBytes
 
 // marker returns a Raft snapshot that has no rows: only the configuration, and the end and hash of the log.
 func marker(entry entryID, conf *raftpb.ConfState, end drivers.End, hash uint64) *raftpb.Snapshot {

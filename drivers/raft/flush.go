@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
@@ -60,6 +61,10 @@ func (l *Log) flusher(ctx context.Context, n *node) {
 			err = l.withDBLocked(func(f *sqlite.Log) error { return why.save(context.WithoutCancel(ctx), f) })
 		}
 		l.setDiskError(&l.database, err)
+		if errors.Is(err, drivers.ErrNoSpace) {
+			l.requestCut(n)
+			n.wal.DropSpare()
+		}
 		switch {
 		case err == nil:
 			l.requestCut(n)

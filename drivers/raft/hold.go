@@ -23,9 +23,9 @@ func (l *Log) watchOutsiders() {
 	}
 }
 
-// held reports whether another program is reading the data directory.
+// held reports whether another program is reading the data directory. The hold gives way to a full disk.
 func (l *Log) held() bool {
-	now := l.outsiders.Active()
+	now := l.outsiders.Active() && !l.inReserve.Load()
 	if was := l.holding.Swap(now); now && !was {
 		l.logger.Info("another program reads the data directory; changes of the database wait in memory until it is done")
 	}

@@ -63,6 +63,8 @@ type Log struct {
 	epoch       atomic.Uint64 // counts how often a fetched copy has replaced the database
 	healed      int64         // the rows that were healed in databases which have been replaced since
 
+	current atomic.Pointer[sqlite.Log] // the database that was opened last, for callers that must not wait for dbMu
+
 	// These fields serve Log.heal. Log.replayed is nil until Open has replayed a Raft log.
 	replayed atomic.Pointer[replayedLog]
 	missed   recent[int64]  // positions that were just searched in vain
@@ -73,6 +75,7 @@ type Log struct {
 	freed             wake.Signal         // signaled when the semaphore above is released
 	saveRequests      chan struct{}
 	raftLog, database diskState
+	inReserve         atomic.Bool // see room.go
 	// unresolved is set while the outcome of an append is not known.
 	unresolved atomic.Bool
 	copies     copies
@@ -564,6 +567,7 @@ func (l *Log) Uncache() error { return l.withDBLocked((*sqlite.Log).Uncache) }
 
 // Defragment implements drivers.Defragmenter.
 func (l *Log) Defragment(ctx context.Context) error {
+	defer l.measureRoom(ctx)
 	if err := l.flush(ctx); err != nil {
 		return fmt.Errorf("defragment: %w", err)
 	}

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
 )
 
 // Member is a voter or a learner in Raft's configuration. A learner receives entries but does not vote.
@@ -173,8 +174,17 @@ func (l *Log) Failure() error {
 			return *p
 		}
 	}
-	return l.unwritable()
+	if err := l.ReadFailure(); damage.WhollyUnreadable(err) {
+		return err
+	}
+	if err := l.unwritable(); err != nil || !l.inReserve.Load() {
+		return err
+	}
+	return errReserve
 }
+
+// ReadFailure is sqlite.Log.ReadFailure, for the database.
+func (l *Log) ReadFailure() error { return l.current.Load().ReadFailure() }
 
 // Configure changes Raft's configuration to the given members, one member at a time, and waits until this member has applied the
 // changes. On a follower Configure returns drivers.ErrNotLeader, unless no change is needed.

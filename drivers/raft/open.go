@@ -108,6 +108,7 @@ func (l *Log) use(file *sqlite.Log) {
 		file.HealFrom(func(ctx context.Context, positions []int64) []sqlite.Row { return l.heal(ctx, dbCtx, positions) })
 	}
 	l.db, l.dbCtx, l.cancelDBCtx = file, dbCtx, cancel
+	l.current.Store(file)
 }
 
 // Advice for files that are from different moments. The option keepNewer works only if the Raft log reaches back to the database.
@@ -260,6 +261,7 @@ func (l *Log) launch(n *node) {
 	})
 	l.background.Go(func() { defer contain.Catch(running); n.runWatchdog() })
 	l.background.Go(func() { defer contain.Catch(flushing); l.flusher(flushing, n) })
+	l.background.Go(func() { defer contain.Catch(running); l.watchRoom(running, n) })
 	l.node.Store(n)
 	l.started.All()
 }

@@ -65,7 +65,7 @@ func (l *Log) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	return advise(err, "The file is "+l.opts.Path+". A running server may have the only sound copy: see docs/emergencies/damaged.md "+
+	return advise(l.blameDisk(err), "The file is "+l.opts.Path+". A running server may have the only sound copy: see docs/emergencies/damaged.md "+
 		"before you stop it. Then "+repairStore)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
+	damaged "github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -71,6 +72,9 @@ type Log struct {
 	healed       atomic.Int64
 	healReminder *reminder.Reminder
 
+	unreadable atomic.Pointer[damaged.ReadError] // see ReadFailure
+	readFailed chan struct{}                      // wakes Log.rereader; capacity 1
+
 	closed    chan struct{}
 	closeOnce wait.Once
 	closeErr  error
@@ -113,10 +117,11 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 		checking:       make(chan struct{}, 1),
 		interruptCheck: make(chan struct{}),
 		freed:          make(chan struct{}, 1),
+		readFailed:     make(chan struct{}, 1),
 		healReminder:   new(reminder.Reminder),
 	}
 	if err := l.open(); err != nil {
-		err = explainRefusal(err)
+		err = explainRefusal(l.blameDisk(err))
 		if l.mustStayOpen(err) {
 			// Do not change a database that Open refuses. The database may have a -wal file from an older Keelson, and recoverFiles
 			// has left a connection open. Closing that connection would copy the -wal into the database, and delete the -wal. So keep

@@ -103,6 +103,9 @@ func (s *salvaging) open() error {
 		return err
 	}
 	header := make([]byte, headerBytes)
+	if err := refuseUnreadable(s.file, info.Size()); err != nil {
+		return err
+	}
 	if _, _ = s.file.ReadAt(header, 0); isBolt(header) {
 		return fmt.Errorf("%w: it is a snapshot, or a database of etcd: see keelson snapshot restore", drivers.ErrForeign)
 	}

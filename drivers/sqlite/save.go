@@ -5,9 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -183,6 +185,10 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 	frames, size, err := s.newestFrames(p)
 	if err != nil {
 		return 0, err
+	}
+	// Do not begin to grow the file in vain. That would take the room for the journal of a later save, which may shrink the file.
+	if growth := (int64(size) - int64(s.length)) * s.pageSize; growth > 0 && growth > s.log.space().Free {
+		return 0, &fs.PathError{Op: "extend", Path: s.log.opts.Path, Err: syscall.ENOSPC}
 	}
 	return size, s.overwrite(change{frames: frames, size: size, length: max(size, s.length)}, held)
 }
@@ -470,6 +476,9 @@ func (s *saver) report(err error) {
 	was := s.failed.Swap(err != nil)
 	if err != nil {
 		s.retryAt.Store(s.size.Load() + s.log.opts.CheckpointBytes/retryDivisor)
+		if !was && errors.Is(err, syscall.ENOSPC) {
+			signal(s.log.freed) // the free pages must give way
+		}
 	} else {
 		s.retryAt.Store(0)
 	}

@@ -35,7 +35,7 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	now.ledger, changed = before.ledger.Without(positions)
 	now.scrubbed = now.ledger.Mark()
 	err := l.writer.delete(positions, &now.head, changed)
-	stuck := errors.Is(classify(err), drivers.ErrCorrupt)
+	stuck := errors.Is(l.explain(err), drivers.ErrCorrupt)
 	if stuck {
 		// SQLite cannot delete a row on damaged pages. That must not stop all scrubs. The ledger decides which rows the log has.
 		err = l.writer.delete(nil, &now.head, changed)

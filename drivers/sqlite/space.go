@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
@@ -28,6 +30,7 @@ func (l *Log) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { defer contain.Catch(ctx); l.vacuumer(ctx) })
 	wg.Go(func() { defer contain.Catch(ctx); l.sealer(ctx) })
+	wg.Go(func() { defer contain.Catch(ctx); l.rereader(ctx) })
 	defer wg.Wait()
 	defer cancel()
 	return l.saver.run(ctx)
@@ -59,18 +62,25 @@ func (l *Log) vacuumer(ctx context.Context) {
 }
 
 // releaseFreePages vacuums until the free space is within the limit of Options.FreePages. It also stops when only
-// "reserve" bytes are still free.
+// "reserve" bytes are still free. On a disk that is short of space it releases all free pages.
 func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 	if l.opts.FreePages < 0 {
 		return nil
 	}
-	for {
+	short := l.space().Short()
+	for released := false; ; released = true {
 		total, inUse, err := l.Size(ctx)
 		if err != nil {
 			return err
 		}
 		excess := (total - inUse) - max(total*int64(l.opts.FreePages)/100, reserve)
+		if short {
+			excess = total - inUse
+		}
 		if excess < vacuumBytes {
+			if short && released {
+				return l.SaveUnlessHeld(ctx) // only a save shrinks the file
+			}
 			return nil
 		}
 		if l.held() { // saves are paused, so leave the WAL's limited memory for appends
@@ -88,6 +98,8 @@ func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 		}
 	}
 }
+
+func (l *Log) space() mounts.Space { return mounts.SpaceOf(filepath.Dir(l.opts.Path)) }
 
 func sleep(ctx context.Context, d time.Duration) error {
 	select {

@@ -100,7 +100,7 @@ func (l *Log) value(r *reader, position, unchecked int64) (value []byte, sound b
 	} else { // the row has no checksums yet, or something is wrong
 		r.borrowed.Release()
 		defer clear(r.value.row)
-		if found, err = r.value.queryRow(position); err != nil && !errors.Is(classify(err), drivers.ErrCorrupt) {
+		if found, err = r.value.queryRow(position); err != nil && !errors.Is(l.explain(err), drivers.ErrCorrupt) {
 			return nil, false, err
 		}
 		if exists = found || err != nil; found {

@@ -2,11 +2,13 @@ package etcdv3
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -22,15 +24,19 @@ type sizeEstimate struct {
 // A lease counts as leaseOverhead bytes towards the quota. A put counts as kvOverhead plus its key and value. The numbers are etcd's.
 const leaseOverhead, kvOverhead = 64, 256
 
-// checkQuota refuses a request that would exceed the quota, and raises the NOSPACE alarm.
+// checkQuota refuses a request that would exceed the quota, and raises the NOSPACE alarm. It also keeps new data out of the
+// disk's reserve. That needs no alarm, so writes go on as soon as there is room.
 func (s *Server) checkQuota(ctx context.Context, request any) error {
-	limit := s.opts.QuotaBytes
-	if limit <= 0 {
-		return nil
-	}
 	need := cost(request)
 	if need == 0 {
 		return nil // the request frees space, or only reads
+	}
+	if s.opts.Failure != nil && errors.Is(s.opts.Failure(), mounts.ErrReserve) && !announcesCompaction(request) {
+		return grpcError(mvcc.ErrNoSpace)
+	}
+	limit := s.opts.QuotaBytes
+	if limit <= 0 {
+		return nil
 	}
 	// A put that keeps its value stores that value again. Its size is unknown here, so the estimate takes the largest.
 	most := need + keptValues(request)*int64(s.opts.MaxRequestBytes)
@@ -69,6 +75,12 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 			"alarm", "NOSPACE", "size", size, "quota", limit, "remedy", "keelson reclaim")
 	}
 	return grpcError(mvcc.ErrNoSpace)
+}
+
+// announcesCompaction reports whether a request is the small write without which kube-apiserver does not compact.
+func announcesCompaction(request any) bool {
+	txn, ok := request.(*pb.TxnRequest)
+	return ok && len(txn.Success) == 1 && string(txn.Success[0].GetRequestPut().GetKey()) == "compact_rev_key" && cost(txn) < 2*kvOverhead
 }
 
 // estimateFits reports whether the database need not be measured, if it has grown by so many bytes.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"os"
+	"syscall"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -45,12 +47,17 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 				return nil, err
 			}
 			var stream *etcdfile.Stream
-			if w, stream, err = etcdfile.Pipe(etcdfile.Plan{Rows: d.Sizes(), Meta: meta}, m.unnamedFile); err != nil {
+			var sent int64
+			spill := func() (*os.File, error) { return m.unnamedFile(size - sent) }
+			if w, stream, err = etcdfile.Pipe(etcdfile.Plan{Rows: d.Sizes(), Meta: meta}, spill); err != nil {
 				return nil, err
 			}
 			size = stream.Size()
 			start(stream)
-			return func(r *mvcc.Row) error { return w.Add(fileRow(r)) }, nil
+			return func(r *mvcc.Row) error {
+				sent += int64(len(r.KeyValue))
+				return w.Add(fileRow(r))
+			}, nil
 		})
 		if err != nil {
 			return 0, err
@@ -59,12 +66,17 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 	})
 }
 
-func (m *Maker) unnamedFile() (*os.File, error) {
+// unnamedFile returns a file for so many bytes. It must leave a reserve, because the store may be on the same disk.
+func (m *Maker) unnamedFile(size int64) (*os.File, error) {
 	dir, err := m.workDir()
 	if err != nil {
 		return nil, err
 	}
 	defer m.remove(dir)
+	left := mounts.SpaceOf(dir)
+	if left.Free -= size; left.InReserve(size) {
+		return nil, &os.PathError{Op: "write", Path: m.o.Dir, Err: syscall.ENOSPC}
+	}
 	return os.CreateTemp(dir, "")
 }
 

@@ -149,4 +149,5 @@ func (c *Cluster) Counts() metrics.Consensus {
 func (c *Cluster) HasLeader() bool            { return c.LeaderID() != 0 }
 func (c *Cluster) Halted() <-chan struct{}    { return c.log.Halted() }
 func (c *Cluster) DiskFailure() error         { return c.log.Failure() }
+func (c *Cluster) ReadFailure() error         { return c.log.ReadFailure() }
 func (c *Cluster) Corrupted() <-chan struct{} { return *c.corrupted.Load() }

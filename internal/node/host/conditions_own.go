@@ -23,8 +23,6 @@ import (
 
 const (
 	ownCheckInterval = 10 * time.Second
-	// A disk is low with less than 1/lowDiskPart of it free, and less than lowDiskBytes.
-	lowDiskPart, lowDiskBytes = 10, 1e9
 
 	makeDiskRoom = "Delete other files on that disk, or enlarge it. keelson store delete --purge drops a store that you no longer need"
 )
@@ -101,7 +99,7 @@ func (h *Host) checkDisk(context.Context) []condition.Condition {
 	switch {
 	case free == 0:
 		return []condition.Condition{h.diskFull()}
-	case free < min(total/lowDiskPart, lowDiskBytes):
+	case mounts.Space{Free: free, Total: total}.Low():
 		text := fmt.Sprintf("%s has only %s free", h.storage(), humanize.Bytes(uint64(free)))
 		return []condition.Condition{{Name: condition.DiskLow, Text: text, Remedy: makeDiskRoom}}
 	}

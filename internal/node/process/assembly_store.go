@@ -67,7 +67,8 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	}
 	if hasFiles(f) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))
-		o.Paths = []string{restore.Absolute(datastore.DatabaseIn(f.DataDir)), restore.Absolute(datastore.RaftDir(*f))}
+		o.Database = restore.Absolute(datastore.DatabaseIn(f.DataDir))
+		o.Paths = []string{o.Database, restore.Absolute(datastore.RaftDir(*f))}
 	}
 	if hasFiles(f) && f.WALDir != "" {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.WALDir))

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// While a backup stands still, a store keeps superseded keys and values for it. They are firm up to 1/firmPart of the quota.
+	// While a backup stands still, a store keeps superseded keys and values for it. They are firm up to 1/firmPart of the quota or the disk.
 	firmPart = 20
 	// maxKeptForBackup limits them in a store without a quota.
 	maxKeptForBackup = 2 << 30
@@ -55,7 +55,7 @@ func (c *continuous) observe(u sqllog.Update) {
 	}
 }
 
-// limit implements sqllog.Options.Backup. A quota limits what is kept for the backup. Without one, the disk must not fill either.
+// limit implements sqllog.Options.Backup. The quota and the disk limit what is kept for the backup.
 func (c *continuous) limit() (position int64, firm bool) {
 	position, firm = c.Limit()
 	kept := c.store.Data.RetentionStats().Bytes
@@ -67,6 +67,9 @@ func (c *continuous) limit() (position int64, firm bool) {
 	if quota <= 0 && kept-c.keptBefore > maxKeptForBackup {
 		c.Overruled()
 		return math.MaxInt64, false
+	}
+	if disk := c.store.diskBytes.Load(); disk > 0 {
+		quota = min(quota, disk)
 	}
 	return position, firm && kept-c.keptBefore <= quota/firmPart
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -33,10 +34,9 @@ const (
 	checkInterval = 30 * time.Second
 	// probeTimeout limits the test whether a failed storage works again.
 	probeTimeout = time.Second
-	// A disk is low with less than 1/lowDiskPart of it free, and less than lowDiskBytes.
-	lowDiskPart, lowDiskBytes = 10, 1e9
 
 	diskFullRemedy = "Delete other files on that disk, or enlarge it. Leave the server's own files alone. The server then goes on by itself"
+	reserveRemedy  = "Delete other files on that disk, or enlarge it. Or free old versions with keelson reclaim. The server then goes on by itself"
 	hangRemedy     = "Examine that disk. The server goes on when it answers"
 )
 
@@ -79,6 +79,11 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if found := s.checkPaths(); found != nil {
 		return found
 	}
+	if s.raft != nil {
+		if err := s.raft.ReadFailure(); err != nil {
+			return one(condition.StorageFailing, err.Error(), "Examine that disk, and the kernel's log. Do not restart the server yet: see docs/emergencies/damaged.md")
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	err := s.healthy(ctx)
@@ -86,6 +91,8 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 		err = s.failure() // the probe may only have run out of time
 	}
 	switch {
+	case errors.Is(err, mounts.ErrReserve):
+		return one(condition.DiskFull, disk+" is full, so writes fail", reserveRemedy)
 	case errors.Is(err, drivers.ErrNoSpace):
 		return one(condition.DiskFull, disk+" is full, so writes fail", diskFullRemedy)
 	case errors.Is(err, sqllog.ErrTimeout) && s.mayRelax():
@@ -93,7 +100,11 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
 		return nil
 	}
-	return one(condition.StorageFailing, disk+" fails: "+etcdv3.Explain(err), "Examine it. The server's log has the details")
+	cause := etcdv3.Explain(err)
+	if errno, ok := errors.AsType[syscall.Errno](err); ok && s.raft != nil {
+		cause += " (" + errno.Error() + ")"
+	}
+	return one(condition.StorageFailing, disk+" fails: "+cause, "Examine it. The server's log has the details")
 }
 
 // checkPaths finds deleted files. The driver would notice them only at the next write.
@@ -141,7 +152,7 @@ func (s *Store) checkRoom(context.Context) (found []condition.Condition) {
 		if fullest == nil || free < fullest.FreeBytes {
 			fullest = &usagepb.Disk{FreeBytes: free, TotalBytes: total}
 		}
-		if free < min(total/lowDiskPart, lowDiskBytes) && !errors.Is(s.failure(), drivers.ErrNoSpace) {
+		if (mounts.Space{Free: free, Total: total}).Low() && !errors.Is(s.failure(), drivers.ErrNoSpace) {
 			found = one(condition.DiskLow, fmt.Sprintf("the disk of %s has only %s free", dir, humanize.Bytes(uint64(free))),
 				"Delete other files on that disk, or enlarge it. keelson reclaim gives back what the store does not need")
 		}

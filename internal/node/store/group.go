@@ -82,6 +82,8 @@ type Consensus interface {
 type Condition interface {
 	// DiskFailure returns why this member cannot write its own files, or nil.
 	DiskFailure() error
+	// ReadFailure returns the error of a read that the disk refuses, or nil. It may concern only one sector.
+	ReadFailure() error
 	// Halted returns a channel that is closed while this member's disk hangs.
 	Halted() <-chan struct{}
 	// Corrupt reports whether a CORRUPT alarm applies to this member.

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -65,6 +66,7 @@ func explainForOperator(err error) error {
 //   - a full disk: reads still work, and a restart may fail
 //   - any failure of a --datastore
 //   - a deleted directory: only the running server still has the data
+//   - a database that cannot be read: the server would not start, and its memory may have the only copy
 //   - a diverged log: an operator must decide how to continue
 //   - the first minutes of a stall with --sync=relaxed: a restart would lose writes
 func (s *Store) SerializableRead(ctx context.Context) error {
@@ -72,7 +74,8 @@ func (s *Store) SerializableRead(ctx context.Context) error {
 		return nil
 	}
 	err := s.healthy(ctx)
-	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) || s.raft == nil {
+	if errors.Is(err, drivers.ErrNoSpace) || errors.Is(err, drivers.ErrDiverged) || errors.Is(err, fs.ErrNotExist) ||
+		damage.WhollyUnreadable(err) || s.raft == nil {
 		return nil
 	}
 	return explainForOperator(err)

@@ -37,6 +37,10 @@ func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 	if u.Compacted {
 		s.Compactor.Compacted()
 	}
+	select {
+	case s.updated <- struct{}{}:
+	default:
+	}
 }
 
 // count passes an update to the metrics. It must run before the lessor forgets the leases that have ended.

@@ -48,6 +48,8 @@ type Options struct {
 	Checks []condition.Check
 	// Dirs are the directories whose disks must have room for the store. Optional.
 	Dirs []string
+	// Database is the file with the log. The history gives way to free space on its disk. Optional.
+	Database string
 	// Paths are the files and directories with the store's data. They must not vanish while it runs. Optional.
 	Paths []string
 	// Shared is what this store shares with others. Default: it shares nothing.

@@ -22,7 +22,7 @@ const (
 
 // underSpacePressure implements sqllog.Options.Pressed.
 func (s *Store) underSpacePressure(ctx context.Context, needed func() (entries, bytes int64)) bool {
-	underSpacePressure := s.nearQuota(ctx, s.Data.Index(), needed)
+	underSpacePressure := s.nearQuota(ctx, s.Data.Index(), needed) || s.crowdsDisk(ctx)
 	if underSpacePressure && s.backup != nil {
 		s.backup.Overruled() // the scrubber asks only if a limit holds it back
 	}

@@ -126,6 +126,7 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 		g.Go(contain.Task(ctx, func() error { return s.Lessor.Run(gctx) }))
 		g.Go(contain.Task(ctx, func() error { return s.Compactor.Run(sqllog.WithCaller(gctx, mvcc.ServerItself)) }))
 		g.Go(contain.Task(ctx, func() error { return s.Data.Patrol(gctx, s.opts.PatrolInterval) }))
+		g.Go(contain.Task(ctx, func() error { return s.giveWay(gctx) }))
 	}
 	s.Group.Launch(gctx, api, spawn)
 	if s.backup != nil {

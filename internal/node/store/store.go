@@ -55,6 +55,8 @@ type Store struct {
 	cluster, member atomic.Uint64                // the IDs, once they are known
 	disk            atomic.Pointer[usagepb.Disk] // see checkRoom
 	paths           []string                     // see checkPaths
+	diskBytes       atomic.Int64                 // the size of the disk of Options.Database, or 0
+	updated         chan struct{}                // wakes giveWay; capacity 1; nil if no history is kept on a disk
 	ready           chan struct{}
 	diverged        chan error // capacity 1
 }
@@ -67,7 +69,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	o.ensureDefaults()
 	s := &Store{
 		Limits: o.Limits, opts: o, logger: o.Logger, counted: o.Reporting.Counted, log: o.Log, Group: o.Group, Tracer: o.Tracer,
-		hub: watch.NewHub(o.hubOptions()), ready: make(chan struct{}), diverged: make(chan error, 1),
+		hub: watch.NewHub(o.hubOptions()), ready: make(chan struct{}), diverged: make(chan error, 1), updated: o.updateSignal(),
 	}
 	s.usage = usage.NewCounters(o.Machine)
 	s.Clock.machine = o.Machine

@@ -17,7 +17,7 @@ const (
 // risksBackup reports whether a compaction up to a moment may delete changes that the continuous backup lacks.
 func (s *state) risksBackup(unixMs int64) bool {
 	return s.any(func(m member) bool {
-		return m.ContinuousBackup != nil && m.QuotaBytes > 0 && m.SizeBytes >= m.QuotaBytes/100*pressedPercent
+		return m.ContinuousBackup != nil && (m.diskFull() || m.QuotaBytes > 0 && m.SizeBytes >= m.QuotaBytes/100*pressedPercent)
 	}) && !s.any(func(m member) bool { return m.ContinuousBackup.GetLastUnixMs() >= unixMs })
 }
 

@@ -91,6 +91,12 @@ func (r *run) judge(ctx context.Context) {
 		return cmp.Compare(b.SizeBytes-b.QuotaBytes, a.SizeBytes-a.QuotaBytes)
 	})
 	for _, m := range fullestFirst {
+		if m.diskFull() && !failed {
+			r.add(Problem{
+				Condition: condition.DiskFull, Text: fmt.Sprintf("The disk of %s is still full. The live keys take %s", m.name, size(m.LiveBytes)),
+				Remedy: "Delete keys that you do not need, or other files on that disk, or enlarge it. " + again, Command: r.line("size"),
+			})
+		}
 		m.Alarms = r.now.leader().Alarms // a follower may not have applied the disarming yet
 		for _, c := range m.conditions(condition.NoSpace, condition.NearlyFull, condition.OldBytes, condition.NoCompaction, condition.FreeSpace) {
 			p := Problem{Condition: c.Name, Text: "Afterwards " + c.Text}
@@ -176,6 +182,9 @@ func (r *run) describe() {
 		if i := slices.IndexFunc(r.before.databases, func(b member) bool { return b.id() == m.id() || b.SharedDatabase }); i >= 0 {
 			d.BytesBefore = r.before.databases[i].SizeBytes
 		}
+		if !m.SharedDatabase && !slices.Contains(r.shrunk, m.id()) {
+			d.Bytes = max(d.Bytes, d.BytesBefore)
+		}
 		d.FreedBytes = max(d.BytesBefore-d.Bytes, 0)
 		r.result.Databases = append(r.result.Databases, d)
 	}
@@ -203,7 +212,8 @@ func (r *run) describeHistory() {
 	}
 	switch kept := now.Retained; {
 	case kept.GetRetentionMs() > 0:
-		r.note("--history-retention keeps %s of compacted history. From 80%% of the quota on, the server deletes the oldest early.", size(kept.GetBytes()))
+		r.note("--history-retention keeps %s of compacted history. From 80%% of the quota on, the server deletes the oldest early. "+
+			"It does so on a nearly full disk too.", size(kept.GetBytes()))
 	case kept.GetBytes() > 0 && now.ContinuousBackup != nil:
 		r.note("%s of compacted history stay until the continuous backup has them.", size(kept.GetBytes()))
 	}

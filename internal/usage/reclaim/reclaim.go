@@ -65,6 +65,8 @@ type run struct {
 	ageError error
 	// passedBackup is set if a compaction has gone beyond the continuous backup.
 	passedBackup bool
+	// shrunk has the members that were defragmented. The size of another member may have fallen only in its memory.
+	shrunk []uint64
 }
 
 // Run frees what it can. It returns an error only if it could not begin, or if ctx ends. Other failures are problems in the result.
@@ -196,6 +198,7 @@ func (r *run) compact(ctx context.Context, keep time.Duration) bool {
 }
 
 func (r *run) defragment(ctx context.Context) {
+	r.shrunk = nil
 	for _, m := range r.now.databases {
 		r.progress("defragmenting " + m.name)
 		if err := r.call(ctx, m, func(ctx context.Context, conn top.Conn) error {
@@ -205,6 +208,8 @@ func (r *run) defragment(ctx context.Context) {
 			return err
 		}); err != nil && !stillFull(err) {
 			r.fail("defragment "+m.name, err)
+		} else {
+			r.shrunk = append(r.shrunk, m.id())
 		}
 	}
 }

@@ -24,7 +24,7 @@ const mb, lastRevision = 1_000_000, 100
 
 // fakeStore has the members 1 to 3, of which 1 leads, and a quota of 100 MB. It has had one revision a minute. Sizes are in MB.
 type fakeStore struct {
-	live, overhead                   int64
+	live, overhead, disk             int64
 	old                              map[int64]int64 // by the revision that frees them
 	down, corrupt, diskFull, learner uint64
 	shared, noAlarm, dryRun          bool
@@ -70,10 +70,10 @@ func (m fakeMember) Invoke(_ context.Context, method string, req, reply any, _ .
 		m.compacted = r.Revision
 		m.steps = append(m.steps, fmt.Sprint("c", r.Revision))
 	case *pb.DefragmentRequest:
+		m.sizes[m.id] = m.inUse() // on a full disk only in memory
 		if m.id == m.diskFull {
 			return rpctypes.ErrGRPCNoSpace
 		}
-		m.sizes[m.id] = m.inUse()
 		m.steps = append(m.steps, fmt.Sprint("d", m.id))
 	case *pb.AlarmRequest:
 		m.noAlarm = true
@@ -93,6 +93,9 @@ func (m fakeMember) overview(o *usagepb.OverviewResponse) {
 	}
 	if !m.noAlarm {
 		o.Alarms = append(o.Alarms, &usagepb.RaisedAlarm{MemberId: 1, Type: "NOSPACE"})
+	}
+	if m.disk > 0 && m.sizes[m.id] >= m.disk {
+		o.Conditions = append(o.Conditions, &usagepb.Condition{Name: "disk_full"})
 	}
 	if m.corrupt != 0 {
 		o.Alarms = append(o.Alarms, &usagepb.RaisedAlarm{MemberId: m.corrupt, Type: "CORRUPT"})
@@ -140,7 +143,10 @@ func TestRun(t *testing.T) {
 		"member down":    {fakeStore{old: old{50: 100}, down: 3}, "c95 d2 d1 NOSPACE", "Member 3 is left out", false},
 		"learner":        {fakeStore{old: old{50: 100}, learner: 3}, "c95 d2 d1 NOSPACE", "The learner 3", true},
 		"corrupt":        {fakeStore{old: old{50: 100}, corrupt: 2}, "c95 d3 d1 NOSPACE", "CORRUPT stays", false},
-		"full disk":      {fakeStore{old: old{50: 90, 100: 10}, diskFull: 2}, "c95 d3 d1", "defragment 2: the disk is full", false},
+		"full disk":      {fakeStore{old: old{50: 90, 100: 10}, diskFull: 2}, "c95 d3 d1 NOSPACE", "defragment 2: the disk is full", false},
+		"nothing freed":  {fakeStore{old: old{50: 50}, diskFull: 2, noAlarm: true}, "c95 d3 d1", "Freed 0 B on 2", false},
+		"small disk":     {fakeStore{old: old{100: 20}, disk: 20, shared: true, noAlarm: true}, "c95 d1 c99 d1 c100 d1", "Freed 20 MB", true},
+		"keys fill disk": {fakeStore{live: 20, disk: 20, noAlarm: true}, "c95 d2 d3 d1", "is still full", false},
 		"quick backup":   {fakeStore{old: old{100: 100}, shared: true, backupEvery: 5 * time.Second}, "c95 d1 c99 d1 c100 d1 NOSPACE", "Disarmed", true},
 		"slow backup":    {fakeStore{old: old{50: 100}, backupEvery: time.Hour}, "c95 d2 d3 d1 NOSPACE", "gap", true},
 	} {

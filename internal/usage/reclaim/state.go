@@ -39,6 +39,10 @@ func (m member) corrupt() bool {
 	})
 }
 
+func (m member) diskFull() bool {
+	return slices.ContainsFunc(m.Conditions, func(c *usagepb.Condition) bool { return c.Name == string(condition.DiskFull) })
+}
+
 func (m member) roomAt(size int64) bool {
 	return m.QuotaBytes <= 0 || size < m.QuotaBytes-min(largeRequest, m.QuotaBytes/roomPart)
 }
@@ -188,6 +192,7 @@ func (s *state) needsCompaction() bool {
 	alarmed := len(s.alarms(pb.AlarmType_NOSPACE)) > 0
 	return s.any(func(m member) bool {
 		return alarmed && !m.roomAt(m.SizeBytes) && m.roomAt(m.LiveBytes) ||
+			m.diskFull() && m.OldBytes >= largeRequest ||
 			m.nearlyFullAt(m.SizeBytes) && !m.nearlyFullAt(s.leastSize(m)) ||
 			len(m.conditions(condition.OldBytes, condition.NoCompaction)) > 0
 	}) && (s.space == nil || s.space.Total.GetOldVersions() > 0)

@@ -223,10 +223,7 @@ func (w *WAL) rotate(im image, bytes int64) error {
 	w.noteNext()
 	if w.begun = time.Now(); bytes != w.SegmentBytes() {
 		w.grown.Store(bytes)
-		if w.spare { // it is too small now
-			w.spare = false
-			_ = disk.RemoveFile(w.sparePath()) // if it remains, Open deletes it
-		}
+		w.dropSpare() // it is too small now
 	}
 	w.mu.Lock()
 	w.segments = append(w.segments, s)
@@ -277,6 +274,22 @@ func (w *WAL) dropBefore(number uint64) {
 
 // sparePath returns the path of the file that is kept for reuse. Open deletes this file with the other temporary files.
 func (w *WAL) sparePath() string { return filepath.Join(w.o.Dir, spareName) }
+
+// DropSpare deletes the file that is kept for reuse, to make room on a full disk.
+func (w *WAL) DropSpare() {
+	w.writing.Lock()
+	defer w.writing.Unlock()
+	if w.usable() == nil {
+		w.dropSpare()
+	}
+}
+
+func (w *WAL) dropSpare() {
+	if w.spare {
+		w.spare = false
+		_ = disk.RemoveFile(w.sparePath()) // if it remains, Open deletes it
+	}
+}
 
 // collect deletes the unneeded segments, but keeps one file for reuse. A failed deletion is retried by the next call, or by Open.
 func (w *WAL) collect(reusable []uint64) {

@@ -1,6 +1,7 @@
 #include "memwal.h"
 #include "readahead.h"
 
+#include <errno.h>
 #include <pthread.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -26,12 +27,13 @@ struct memwal {
 	// The first page of SQLite's index of the WAL, or NULL. All connections share that page. It is valid until "mapper" unmaps it.
 	const volatile uint32_t *index;
 	sqlite3_file *mapper;
+	memwal_failure failed; // the last read of the database that failed
 	sqlite3_int64 size;
 	char *chunks[CHUNKS];
 };
 
 static memwal *all;
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; // guards the list above, and the fields "next" and "path" of each WAL
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; // guards the list above, and the fields "next", "path" and "failed" of each WAL
 
 memwal *memwal_new(long long id) {
 	memwal *w = calloc(1, sizeof *w);
@@ -68,6 +70,17 @@ void memwal_free(memwal *w) {
 long long memwal_size(memwal *w) { return w->size; }
 void memwal_settling(memwal *w, int on) { w->settling = on, w->settled++; }
 void memwal_prefetch(memwal *w, int fd) { w->fd = fd; }
+
+// memwal_failed_read takes an ID, so that it may be called after memwal_free.
+memwal_failure memwal_failed_read(long long id, int forget) {
+	pthread_mutex_lock(&lock);
+	memwal *w = all;
+	while (w && w->id != id) w = w->next;
+	memwal_failure failed = w ? w->failed : (memwal_failure){0};
+	if (w && forget) w->failed.error = 0;
+	pthread_mutex_unlock(&lock);
+	return failed;
+}
 
 // memwal_frames reads mxFrame and nBackfill from the index: https://sqlite.org/walformat.html#the_wal_index_header. All versions of
 // SQLite share that format, because they may share a database.
@@ -170,7 +183,14 @@ static int db_read(sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
 	db_file *d = (db_file *)f;
 	if (d->settled != d->wal->settled) reader_forget(&d->ahead);
 	d->settled = d->wal->settled;
-	return reader_read(&d->ahead, DB(f), p, n, at);
+	int rc = reader_read(&d->ahead, DB(f), p, n, at);
+	if (rc != SQLITE_OK && rc != SQLITE_IOERR_SHORT_READ) {
+		memwal_failure failed = {at, errno ? errno : EIO};
+		pthread_mutex_lock(&lock);
+		d->wal->failed = failed;
+		pthread_mutex_unlock(&lock);
+	}
+	return rc;
 }
 
 static int db_close(sqlite3_file *f) { return reader_forget(&((db_file *)f)->ahead), CALL(f, xClose); }

@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"unsafe"
 )
 
@@ -90,6 +91,15 @@ func (w *WAL) Settle(fn func() error) error {
 	defer C.memwal_settling(w.wal, 0)
 	return fn()
 }
+
+// FailedRead returns the offset and the error of the last read of the database that failed. The error is 0 if there is none.
+func (w *WAL) FailedRead() (at int64, errno syscall.Errno) {
+	failed := C.memwal_failed_read(C.longlong(w.id), 0)
+	return int64(failed.at), syscall.Errno(failed.error)
+}
+
+// ForgetFailedRead resets FailedRead.
+func (w *WAL) ForgetFailedRead() { C.memwal_failed_read(C.longlong(w.id), 1) }
 
 // Free releases the WAL's memory. The caller must close all connections first.
 func (w *WAL) Free() { C.memwal_free(w.wal) }

@@ -4,6 +4,10 @@ typedef struct memwal memwal;
 typedef struct {
 	long long frames, copied;
 } memwal_counts;
+typedef struct {
+	long long at;
+	int error; // an errno, or 0
+} memwal_failure;
 
 const char *memwal_register(const char *parent);
 memwal *memwal_new(long long id);
@@ -13,3 +17,4 @@ long long memwal_size(memwal *);
 memwal_counts memwal_frames(memwal *);
 void memwal_settling(memwal *, int);
 void memwal_prefetch(memwal *, int fd);
+memwal_failure memwal_failed_read(long long id, int forget);

@@ -1,0 +1,77 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/wait"
+)
+
+// This file makes compacted history give way to free disk (F1 in package mounts). It is kept for --history-retention or for a backup.
+
+// rowBytes is the approximate size of an entry without its key and value.
+const rowBytes = 96
+
+// updateSignal returns the value of Store.updated.
+func (o *Options) updateSignal() chan struct{} {
+	if o.Database == "" || o.History.Retention <= 0 && o.Continuous == nil {
+		return nil
+	}
+	return make(chan struct{}, 1)
+}
+
+func (s *Store) keptBytes() int64 {
+	kept := s.Data.RetentionStats()
+	return kept.Bytes + rowBytes*kept.Entries
+}
+
+// crowdsDisk reports whether the compacted history must give way.
+func (s *Store) crowdsDisk(ctx context.Context) bool {
+	if s.opts.Database == "" {
+		return false
+	}
+	_, data, err := s.log.Size(ctx)
+	if err != nil {
+		return false
+	}
+	space := mounts.SpaceFor(s.opts.Database, data)
+	if err := s.diskFailure(); errors.Is(err, drivers.ErrNoSpace) && !errors.Is(err, mounts.ErrReserve) {
+		space = mounts.SpaceOf(filepath.Dir(s.opts.Database)) // free pages are of no use until they can be saved
+	}
+	return space.Crowds(s.keptBytes())
+}
+
+// giveWay scrubs while the history crowds the disk, until ctx ends. The compactor alone is too slow for a small disk.
+func (s *Store) giveWay(ctx context.Context) error {
+	if s.updated == nil {
+		return nil
+	}
+	for {
+		space := mounts.SpaceOf(filepath.Dir(s.opts.Database))
+		s.diskBytes.Store(space.Total)
+		pause, idle := space.Pause(), checkInterval
+		if space.Short() {
+			idle = time.Second // refused writes cause no update
+		}
+		for !space.Ample() && s.crowdsDisk(ctx) {
+			before := s.keptBytes()
+			if s.Compactor.Finish(ctx) != nil || s.keptBytes() == before { // the compactor logs a failure that lasts
+				pause = time.Second
+				break
+			}
+		}
+		if !wait.Sleep(ctx, pause) {
+			return nil
+		}
+		select {
+		case <-s.updated:
+		case <-time.After(idle):
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
