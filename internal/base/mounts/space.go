@@ -21,7 +21,7 @@ const (
 	// The reserve is 1/reservePart of the store, and at most reserveBytes.
 	reservePart, reserveBytes = 3, 32 << 20
 	// Less than trifle is not worth giving up. A store below smallStore has too little to free, and so has no reserve.
-	trifle, smallStore = 1 << 20, 4 << 20
+	trifle, smallStore = 4 << 20, 8 << 20
 	// fastestFill is the assumed limit of a store's growth, in bytes per millisecond.
 	fastestFill = 2 << 20
 	// unlimited is the size of a disk that reports none. Sums with it do not overflow.
