@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
@@ -41,6 +42,9 @@ func Await(ctx context.Context, logger *slog.Logger, try func() error) error {
 
 // unavailable reports whether err says that the database is down, starting, full or out of reach.
 func unavailable(err error) bool {
+	if errors.Is(err, pgclient.ErrLookAlike) { // err may also tell of another address, which is down
+		return false
+	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		// pgbouncer has one code for all errors, so only the text tells a mistake in the URL from an outage.
 		for _, mistake := range [...]string{"authentication failed", "unsupported startup parameter", "no such user", "no such database"} {

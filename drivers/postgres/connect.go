@@ -48,6 +48,8 @@ type connector struct {
 	// privateSessions means that no pooler shares the sessions with other clients. It is set while notifications are received.
 	// Their arrival proves that the sessions are private (rule P6).
 	privateSessions atomic.Bool
+	// serverAccepted is set once new connections need no check for a look-alike of Postgres. A read-only log makes none.
+	serverAccepted atomic.Bool
 }
 
 // connect creates the pool, without opening a connection yet.

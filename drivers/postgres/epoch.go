@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
 const (
@@ -72,6 +73,12 @@ func (l *Log) Epoch() uint64 {
 // validate refuses a read-only database server, and records the timeline of a writable server. Each new connection is
 // validated, because a host name may point to another server after a failover.
 func (l *Log) validate(ctx context.Context, c *pgconn.PgConn) error {
+	if !l.serverAccepted.Load() {
+		if err := pgclient.RefuseLookAlike(ctx, c); err != nil {
+			return err
+		}
+		l.serverAccepted.Store(true)
+	}
 	row, err := queryRow(ctx, c, stateSQL)
 	switch {
 	case timelineUnavailable(err):

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 )
 
 // code returns the SQLSTATE of a database error, or "".
@@ -68,7 +69,7 @@ var errRefused = errors.New("refused")
 // driver's own errors, and for invalid options.
 func isPermanent(err error) bool {
 	for _, e := range [...]error{
-		context.Canceled, errRefused, errNoRow, errStale, errPassword,
+		context.Canceled, errRefused, errNoRow, errStale, errPassword, pgclient.ErrLookAlike,
 		drivers.ErrConflict, drivers.ErrUncertain, drivers.ErrUnresolved, drivers.ErrScrubbed, drivers.ErrDiverged, drivers.ErrEpoch, drivers.ErrNoSpace,
 		drivers.ErrReadOnly, drivers.ErrCorrupt, drivers.ErrForeign, drivers.ErrNewer, drivers.ErrClosed,
 	} {

@@ -51,5 +51,6 @@ func unopened(ctx context.Context, opts Options, fn func(context.Context, *Log, 
 	if err := l.connect(); err != nil {
 		return err
 	}
+	l.serverAccepted.Store(true) // a log on a look-alike can still be set aside
 	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return fn(ctx, l, c) })
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 )
 
@@ -39,6 +40,9 @@ func (s *tableAndStore) openDatabase(ctx context.Context) (done func(), err erro
 	config, err := s.Postgres.ConnConfig()
 	if err != nil {
 		return nil, err
+	}
+	if s.refuseLookAlike {
+		config.AfterConnect = pgclient.RefuseLookAlike
 	}
 	start := time.Now()
 	err = s.await(ctx, "the database, which cannot be reached", func() (_ bool, err error) {

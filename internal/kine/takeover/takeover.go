@@ -28,6 +28,8 @@ type Options struct {
 	// its own: it is empty, or its rows were taken over before. Optional.
 	Restore func(ctx context.Context, name string) error
 	Logger  *slog.Logger
+
+	refuseLookAlike bool // only Run does, so that the way back to kine stays open
 }
 
 // store is where Keelson keeps its data: a data directory or a Postgres schema.
@@ -62,6 +64,7 @@ type tableAndStore struct {
 // Run takes over kine's data, unless that was done before. It returns the store's name: a data directory for SQLite, or a
 // --datastore-name for Postgres. If o.IfThere is set and there is neither a table nor a store, Run returns "".
 func Run(ctx context.Context, o Options) (name string, err error) {
+	o.refuseLookAlike = true
 	err = o.withLockRetrying(ctx, func(s *tableAndStore) error {
 		if o.IfThere && !s.status.Exists && s.status.Phase == kinetable.Free && !s.hasStore {
 			return nil
