@@ -9,7 +9,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/sqlite"
 )
 
 // This file implements drivers.Relaxer, for a server that is alone (R10). A batch that is ahead enters the tail at once. Sync later
@@ -114,32 +113,4 @@ func (l *Log) confirm(a *applied, e *raftpb.Entry) error {
 	a.seal(e)
 	l.tail.confirmFirst()
 	return nil
-}
-
-// Reserved implements drivers.Relaxer.
-func (l *Log) Reserved() (reserved bool) {
-	_ = l.withDBLocked(func(f *sqlite.Log) error {
-		reserved = f.Reserved()
-		return nil
-	})
-	return reserved
-}
-
-// Reserve implements drivers.Relaxer.
-func (l *Log) Reserve(ctx context.Context) error {
-	if !l.Alone() {
-		return errors.New("a member of a cluster cannot be ahead of its disk")
-	}
-	return l.withDBLocked(func(f *sqlite.Log) error { return f.Reserve(ctx) })
-}
-
-// Release implements drivers.Relaxer. The same save takes the last batches, so no copy of the database lacks both them and the note.
-func (l *Log) Release(ctx context.Context) error {
-	if err := l.Sync(ctx); err != nil {
-		return err
-	}
-	if err := l.flush(ctx); err != nil {
-		return err
-	}
-	return l.withDBLocked(func(f *sqlite.Log) error { return f.Release(ctx) })
 }

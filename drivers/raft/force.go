@@ -47,6 +47,11 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 	if err := l.saveAll(ctx); err != nil { // save first: the new Raft log will not have these entries (R2)
 		return err
 	}
+	if l.reservedFile.Load() { // nor will it have the note, so the database must
+		if err := l.Reserve(ctx); err != nil {
+			return err
+		}
+	}
 	hs, _, err := l.wal.InitialState()
 	if err != nil {
 		return err

@@ -45,6 +45,8 @@ type Log struct {
 	tail  *tail
 	// endUncertain is set by Open; see EndUncertain.
 	endUncertain bool
+	// reservedFile is set while the Raft log has the note of drivers.Relaxer.
+	reservedFile atomic.Bool
 	// markSaved is set once the database file has a mark, which proves to a later start that a Raft log existed (R2).
 	markSaved   atomic.Bool
 	identity    atomic.Pointer[Identity] // the cluster and member that own the Raft log

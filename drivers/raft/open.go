@@ -136,6 +136,7 @@ func (l *Log) openRaftLog(ctx context.Context) (err error) {
 		return err
 	}
 	l.replayed.Store(&replayedLog{l.wal, l.known.last.index})
+	l.reservedFile.Store(l.Alone() && hasReservedFile(l.opts.Dir)) // an older version may have left the file, and added members
 	l.noteDoubt()
 	switch {
 	case l.known.diverged == nil:

@@ -38,6 +38,7 @@ func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
 	}
 	out.Cluster, out.Member, out.Origin = found.Identity.Cluster, found.Identity.Member, found.Identity.Origin
 	out.Stopped = found.Stopped
+	out.Reserved = out.Exists && !out.Shared && hasReservedFile(dir)
 	s.replay(db)
 	out.Newest = out.End.End
 	for end := range s.vouched {

@@ -91,6 +91,8 @@ type RaftLog struct {
 	Certain bool
 	// Stopped is set if the Raft log has the note of a clean stop.
 	Stopped bool
+	// Reserved is set if the Raft log has the note of drivers.Relaxer.
+	Reserved bool
 	// Next is a mark for a batch that follows End.
 	Next Mark
 }

@@ -57,7 +57,7 @@ func (p *plan) remedy() (entries []drivers.Entry, _ error) {
 
 // mayLackRelaxedWrites reports whether the store may have crashed with --sync=relaxed. Clients may then have seen higher revisions.
 func (p *plan) mayLackRelaxedWrites() bool {
-	return p.db.Reserved || p.db.VersionLost && !p.raft.Stopped
+	return p.db.Reserved || p.raft.Reserved || p.db.VersionLost && !p.raft.Stopped
 }
 
 func (p *plan) reportMended() {
