@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/damage"
@@ -67,11 +69,25 @@ type edit struct {
 }
 
 // Do commits a request, and returns the response with its values once the write is durable. mvcc.Evaluate lists the request types. The
-// last argument estimates the request's size in the log. The caller must not modify the request afterwards.
+// last argument estimates the request's size in the log. The caller must not modify the request afterwards. Do sets the ID of a lease
+// grant that has none.
 //
 // After drivers.ErrUncertain, ErrTimeout, ErrStalled or the context's error, the request may or may not take effect. After
 // drivers.ErrNotLeader the request certainly has no effect. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
 func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
+	if grant, ok := request.(*pb.LeaseGrantRequest); ok && grant.ID == 0 {
+		grant.ID = s.newLeaseID(grant.TTL)
+	}
+	resp, err := s.submit(ctx, request, size)
+	if s.lostLeases != nil && errors.Is(err, mvcc.ErrLeaseNotFound) {
+		if err = s.regrant(ctx, request); err == nil {
+			return s.submit(ctx, request, size)
+		}
+	}
+	return resp, err
+}
+
+func (s *Store) submit(ctx context.Context, request any, size int) (any, error) {
 	if err := s.divergedErr(); err != nil {
 		return nil, err
 	}
@@ -483,6 +499,9 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 	old := s.index.Load()
 	ix := b.Index(end)
 	s.hashes.compacted(b.Compactions()) // must happen before Prune can see the compaction
+	if s.lostLeases != nil {
+		s.lostLeases.noteEnded(ix, b.Leases())
+	}
 	s.setIndex(ix)
 	s.arrivals.arrived(end.Position)
 	at := b.AuthChangedAt()

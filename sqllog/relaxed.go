@@ -61,7 +61,7 @@ const leasesAtOnce = 1000
 
 func (s *Store) skipReserved(ctx context.Context) error {
 	ix := s.Index()
-	if _, err := s.Do(ctx, &mvcc.Bump{By: ReservedRevisions}, 0); err != nil {
+	if err := s.raiseOnce(ctx); err != nil {
 		return err
 	}
 	var whole []mvcc.Remaining
@@ -74,8 +74,21 @@ func (s *Store) skipReserved(ctx context.Context) error {
 		}
 	}
 	s.opts.Logger.Info("the last run did not stop cleanly, and may have lost relaxed writes; the revision is raised and compacted, so that all clients list again",
-		"from", ix.Rev, "revision", s.Index().Rev)
+		"from", s.raiseTo-ReservedRevisions, "revision", s.Index().Rev)
 	return nil
+}
+
+// raiseOnce raises the revision. An attempt that has timed out may still take effect, so the next one waits behind it (X9).
+func (s *Store) raiseOnce(ctx context.Context) (err error) {
+	if s.raiseTo == 0 {
+		s.raiseTo = s.Index().Rev + ReservedRevisions
+	} else {
+		_, err = s.Do(ctx, &mvcc.Barrier{}, 0)
+	}
+	if err == nil && s.Index().Rev < s.raiseTo {
+		_, err = s.Do(ctx, &mvcc.Bump{By: ReservedRevisions}, 0)
+	}
+	return err
 }
 
 // End makes all writes durable, and later ones strict. Without it the next start counts as one after a crash. The store must still run.

@@ -53,6 +53,15 @@ func onCard(t *testing.T, test func(*testing.T, *card)) {
 }
 
 func startCard(t *testing.T, dir string, relaxed *Relaxed) *card {
+	c := openCard(t, dir, relaxed)
+	c.ok(c.Begin(t.Context()))
+	if relaxed != nil {
+		c.ok(c.Relax(t.Context()))
+	}
+	return c
+}
+
+func openCard(t *testing.T, dir string, relaxed *Relaxed) *card {
 	c := &card{t: t, disk: simdisk.New(dir, 1)}
 	t.Cleanup(c.disk.Close)
 	quiet := slog.New(slog.DiscardHandler)
@@ -76,10 +85,6 @@ func startCard(t *testing.T, dir string, relaxed *Relaxed) *card {
 		running.Wait()
 		c.ok(c.raft.Close())
 	})
-	c.ok(c.Begin(t.Context()))
-	if relaxed != nil {
-		c.ok(c.Relax(t.Context()))
-	}
 	return c
 }
 
@@ -121,12 +126,7 @@ func (c *card) stall() (end func()) {
 }
 
 // afterPowerCut starts a strict server on what a power cut would leave now.
-func (c *card) afterPowerCut() *card {
-	synctest.Wait()
-	dir := c.t.TempDir()
-	c.disk.Image(simdisk.PowerCut, dir)
-	return startCard(c.t, dir, nil)
-}
+func (c *card) afterPowerCut() *card { return startCard(c.t, c.image(), nil) }
 
 func (c *card) wantValue(key, want string) {
 	c.t.Helper()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/damage"
@@ -44,6 +45,9 @@ type Store struct {
 	steps    stepWatch
 	buffer   *buffer // nil without Options.Relaxed
 	crashed  bool    // Begin must raise the revision
+	raiseTo  int64   // set by its first attempt
+
+	lostLeases *lostLeases // nil unless this run is relaxed, or follows the crash of a relaxed one
 
 	calls    chan *call
 	callPool sync.Pool // reuses *call values
@@ -100,6 +104,9 @@ func (s *Store) open(ctx context.Context) error {
 	}
 	s.index.Store(ix)
 	s.crashed = drivers.IsReserved(s.log)
+	if s.crashed || s.opts.Relaxed != nil {
+		s.lostLeases = &lostLeases{start: time.Now()}
+	}
 	if s.opts.Relaxed != nil {
 		if s.buffer, err = newBuffer(s); err != nil {
 			return err

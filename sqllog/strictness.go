@@ -81,6 +81,7 @@ func resourceClass(ix *mvcc.Index, key string) keyClass {
 // keyWrite is a put or a delete that a request may make.
 type keyWrite struct {
 	key                 string
+	lease               int64
 	isRange, keepsValue bool
 }
 
@@ -89,7 +90,7 @@ func appendWrites(all []keyWrite, request any) []keyWrite {
 	switch r := request.(type) {
 	case *pb.PutRequest:
 		if r != nil {
-			all = append(all, keyWrite{key: string(r.Key), keepsValue: r.IgnoreValue})
+			all = append(all, keyWrite{key: string(r.Key), lease: r.Lease, keepsValue: r.IgnoreValue})
 		}
 	case *pb.DeleteRangeRequest:
 		if r != nil {

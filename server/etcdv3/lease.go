@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"math/rand/v2"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -22,9 +21,6 @@ type leaseServer struct {
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	if err := s.checkQuota(ctx, r); err != nil {
 		return nil, err
-	}
-	for r.ID == 0 {
-		r.ID = rand.Int64()
 	}
 	return committed[*pb.LeaseGrantResponse](ctx, s.Server, r)
 }
