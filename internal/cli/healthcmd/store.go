@@ -133,6 +133,9 @@ func (s *storeStatus) describe(m *memberStatus, o *usagepb.OverviewResponse) {
 		s.Notes = append(s.Notes, fmt.Sprintf("%s has --sync=relaxed, and syncs heartbeats and events within %v. The disk and any continuous backup are %d s behind.",
 			m.Name, time.Duration(mode.IntervalMs)*time.Millisecond, *m.UnsyncedSeconds))
 	}
+	if until := o.SyncMode.GetStrictUntil(); until != "" {
+		s.Notes = append(s.Notes, fmt.Sprintf("%s syncs every write until %s. Only then does --sync=relaxed take effect.", m.Name, until))
+	}
 	if health.FromEtcdAPI(o) {
 		s.Notes = append(s.Notes, m.Name+" runs etcd or an older Keelson, which does not report its disk, damage, backups or certificates.")
 	} else if !o.HasConditions {

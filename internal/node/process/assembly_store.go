@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -58,9 +59,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	if o.Continuous, err = continuousOptionsOf(f, a.host); err != nil {
 		return store.Options{}, err
 	}
-	if f.Relaxed() {
-		o.Relaxed = &sqllog.Relaxed{Interval: cmp.Or(f.SyncInterval, config.DefaultSyncInterval), Prefixes: f.RelaxedPrefixes()}
-	}
+	setRelaxed(&o, f)
 	o.Healing = a.healingOptions(o.Continuous)
 	if o.Continuous != nil {
 		o.Continuous.Conditions = a.conditions
@@ -148,4 +147,14 @@ func (a *assembly) webOptions(answers *budget.Budget) httpapi.Options {
 		o.CommandLine = config.ShownArguments(os.Args)
 	}
 	return o
+}
+
+func setRelaxed(o *store.Options, f *config.Options) {
+	if !f.Relaxed() {
+		return
+	}
+	o.Relaxed = &sqllog.Relaxed{Interval: cmp.Or(f.SyncInterval, config.DefaultSyncInterval), Prefixes: f.RelaxedPrefixes()}
+	if o.Continuous != nil || f.BackupSchedule != "" {
+		o.BackedUpNote = restore.Absolute(filepath.Join(f.DataDir, "member", "backed-up"))
+	}
 }

@@ -57,6 +57,7 @@ func (f *front) Attach(g *grpc.Server) (tasks []store.Task, err error) {
 		}
 		tasks = append(tasks, runner.Run)
 		f.store.ScheduledBackup = func() *usagepb.BackupState { return f.backups.state(runner.Stats()) }
+		f.store.SetSnapshotRevision(func() int64 { return runner.Stats().Last.Revision })
 	}
 	if f.mayWait {
 		if err := f.metrics.Register(waitingGauge(0)); err != nil {

@@ -75,6 +75,8 @@ type Options struct {
 	Past bool
 	// Relaxed is sqllog.Options.Relaxed. The server must be the only member, and Limits.CannotGrow must be set.
 	Relaxed *sqllog.Relaxed
+	// BackedUpNote is the file in which a relaxed store notes how far its backup reaches. Set it if there is a backup of either kind.
+	BackedUpNote string
 	// Continuous configures the continuous backup. Default: none.
 	Continuous *ship.Options
 	// Healing says where damaged values can be found, and where damage is noted.

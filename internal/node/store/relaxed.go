@@ -46,27 +46,63 @@ func (s *Store) begin(ctx context.Context) error {
 	}
 }
 
-// relaxAgain is the pause after a failure to begin with relaxed writes.
+// relaxAgain is the longest pause between two steps of a relaxer.
 const relaxAgain = 10 * time.Second
 
-// relax begins with relaxed writes, if they are wanted. On a full disk the server starts as a strict one, and the result tries again.
+// relax begins with relaxed writes, if they are wanted. If it cannot, the server starts as a strict one, and the result tries again.
 func (s *Store) relax(ctx context.Context) Task {
-	var failing reminder.Reminder
-	try := func() bool {
-		err := s.Data.Relax(ctx)
-		if r := s.opts.Relaxed; err == nil {
-			s.logger.Info("heartbeats and events are answered before they are on the disk", "sync", "relaxed", "interval", r.Interval, "more_prefixes", r.Prefixes)
-		} else if ctx.Err() == nil && failing.Due(err.Error()) {
-			s.logger.Warn("all writes are strict until the database can be written", "error", err)
-		}
-		return err == nil
+	if s.opts.Relaxed == nil {
+		return func(context.Context) error { return nil }
 	}
-	done := s.opts.Relaxed == nil || try()
+	r := &relaxer{store: s}
+	if s.opts.BackedUpNote != "" {
+		r.note = readBackedUpNote(s.opts.BackedUpNote)
+	}
+	r.step(ctx)
 	return func(ctx context.Context) error {
-		for !done && wait.Sleep(ctx, relaxAgain) {
-			done = try()
+		for pause := time.Second; (!r.relaxed || r.note != nil) && wait.Sleep(ctx, pause); pause = min(2*pause, relaxAgain) {
+			r.step(ctx)
 		}
 		return nil
+	}
+}
+
+// relaxer turns relaxed writes on as soon as that is safe, and keeps the note for the next start up to date.
+type relaxer struct {
+	store   *Store
+	note    *backedUpNote // nil without backups
+	relaxed bool
+	failing reminder.Reminder
+}
+
+func (r *relaxer) step(ctx context.Context) {
+	s := r.store
+	var err error
+	if r.note != nil {
+		err = r.note.check(s.Data.Index().Rev, s.backedUpRevision())
+	}
+	switch {
+	case r.relaxed: // an old note only makes the next start more careful
+		return
+	case err == nil:
+		err = s.Data.Relax(ctx)
+	case drivers.IsReserved(s.log): // the next crash must not raise the revision
+		err = errors.Join(err, s.Data.End(ctx))
+	}
+	if err == nil {
+		r.relaxed = true
+		s.strictUntil.Store(nil)
+		o := s.opts.Relaxed
+		s.logger.Info("heartbeats and events are answered before they are on the disk", "sync", "relaxed", "interval", o.Interval, "more_prefixes", o.Prefixes)
+		return
+	}
+	until := "the database can be written"
+	if errors.Is(err, errAboveBackup) {
+		until = "the next backup succeeds"
+	}
+	s.strictUntil.Store(&until)
+	if ctx.Err() == nil && r.failing.Due(err.Error()) {
+		s.logger.Warn("all writes are strict until "+until, "error", err)
 	}
 }
 
@@ -90,7 +126,9 @@ func (s *Store) mayRelax() bool {
 
 func (s *Store) syncMode() *usagepb.SyncMode {
 	m := &usagepb.SyncMode{MayRelax: s.mayRelax()}
-	if r := s.opts.Relaxed; r != nil {
+	if until := s.strictUntil.Load(); until != nil {
+		m.StrictUntil = *until
+	} else if r := s.opts.Relaxed; r != nil {
 		m.IntervalMs = r.Interval.Milliseconds()
 		m.UnsyncedMs = s.Data.Durability().Age.Milliseconds()
 	}

@@ -35,6 +35,9 @@ type Store struct {
 	// ScheduledBackup returns the state of the scheduled backups. Front.Attach sets it if there are any.
 	ScheduledBackup func() *usagepb.BackupState
 
+	snapshotRevision atomic.Pointer[func() int64]
+	strictUntil      atomic.Pointer[string] // what Options.Relaxed waits for, or nil
+
 	opts    Options
 	logger  *slog.Logger
 	counted *metrics.Metrics

@@ -499,8 +499,10 @@ type SyncMode struct {
 	// may_relax is set on a strict server that could take --sync=relaxed.
 	MayRelax bool `protobuf:"varint,1,opt,name=may_relax,json=mayRelax,proto3" json:"may_relax,omitempty"`
 	// interval_ms is --sync-interval, or 0 on a strict server. unsynced_ms is the age of the oldest write that is not on the disk.
-	IntervalMs    int64 `protobuf:"varint,2,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
-	UnsyncedMs    int64 `protobuf:"varint,3,opt,name=unsynced_ms,json=unsyncedMs,proto3" json:"unsynced_ms,omitempty"`
+	IntervalMs int64 `protobuf:"varint,2,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
+	UnsyncedMs int64 `protobuf:"varint,3,opt,name=unsynced_ms,json=unsyncedMs,proto3" json:"unsynced_ms,omitempty"`
+	// strict_until is set on a server that is strict in spite of --sync=relaxed. It says what the server waits for.
+	StrictUntil   string `protobuf:"bytes,4,opt,name=strict_until,json=strictUntil,proto3" json:"strict_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -554,6 +556,13 @@ func (x *SyncMode) GetUnsyncedMs() int64 {
 		return x.UnsyncedMs
 	}
 	return 0
+}
+
+func (x *SyncMode) GetStrictUntil() string {
+	if x != nil {
+		return x.StrictUntil
+	}
+	return ""
 }
 
 // Condition is a state that needs an operator. docs/reference/conditions.md lists them. A restricted caller gets only a general text.
@@ -2216,13 +2225,14 @@ const file_usage_proto_rawDesc = "" +
 	"\n" +
 	"live_bytes\x18\x16 \x01(\x03R\tliveBytes\x12\x1b\n" +
 	"\told_bytes\x18\x17 \x01(\x03R\boldBytes\x121\n" +
-	"\tsync_mode\x18\x18 \x01(\v2\x14.keelson.v1.SyncModeR\bsyncMode\"i\n" +
+	"\tsync_mode\x18\x18 \x01(\v2\x14.keelson.v1.SyncModeR\bsyncMode\"\x8c\x01\n" +
 	"\bSyncMode\x12\x1b\n" +
 	"\tmay_relax\x18\x01 \x01(\bR\bmayRelax\x12\x1f\n" +
 	"\vinterval_ms\x18\x02 \x01(\x03R\n" +
 	"intervalMs\x12\x1f\n" +
 	"\vunsynced_ms\x18\x03 \x01(\x03R\n" +
-	"unsyncedMs\"\xa5\x01\n" +
+	"unsyncedMs\x12!\n" +
+	"\fstrict_until\x18\x04 \x01(\tR\vstrictUntil\"\xa5\x01\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\"\n" +

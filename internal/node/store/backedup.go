@@ -1,0 +1,85 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+// This file keeps promise X9 of sqllog/RELAXED.md: crashes do not raise the revision out of a restore's reach.
+
+const (
+	// maxAboveBackup is how far above its backup a store may begin with relaxed writes. Twice as much would look like a restore.
+	maxAboveBackup = headroom.Revisions / 4
+	// backedUpStep is how far the backup goes on before the note is written again.
+	backedUpStep   = maxAboveBackup / 25
+	backedUpFormat = "version 1\nrevision %d\n"
+)
+
+var errAboveBackup = errors.New("the revision is far above that of the last backup, and each crash would raise it further")
+
+// backedUpNote is a file with a revision that the backup has reached. A start needs it while the backup is unreachable.
+type backedUpNote struct {
+	path     string
+	missing  bool
+	revision int64
+}
+
+// readBackedUpNote takes a note that cannot be read for revision 0.
+func readBackedUpNote(path string) *backedUpNote {
+	text, err := os.ReadFile(path)
+	n := &backedUpNote{path: path, missing: errors.Is(err, fs.ErrNotExist)}
+	_, _ = fmt.Sscanf(string(text), backedUpFormat, &n.revision)
+	return n
+}
+
+// check updates the note, and returns errAboveBackup if the store must stay strict.
+func (n *backedUpNote) check(current, backedUp int64) (err error) {
+	switch {
+	case n.missing: // a new or restored store need not wait for its first backup
+		err = n.write(current)
+	case backedUp >= n.revision+backedUpStep:
+		err = n.write(backedUp)
+	}
+	if err == nil && current-max(n.revision, backedUp) >= maxAboveBackup {
+		return errAboveBackup
+	}
+	return err
+}
+
+func (n *backedUpNote) write(revision int64) error {
+	f, err := disk.OpenFile(n.path+".new", os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt(fmt.Appendf(nil, backedUpFormat, revision), 0)
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err := errors.Join(disk.RenameFile(n.path+".new", n.path), syncdir.Sync(filepath.Dir(n.path))); err != nil {
+		return err
+	}
+	n.missing = false
+	n.revision = revision
+	return nil
+}
+
+// SetSnapshotRevision tells the store how to find the revision of the last scheduled backup.
+func (s *Store) SetSnapshotRevision(last func() int64) { s.snapshotRevision.Store(&last) }
+
+// backedUpRevision returns the revision from which a restore would count, or 0 if it is unknown.
+func (s *Store) backedUpRevision() int64 {
+	if s.backup != nil {
+		return s.backup.Revision()
+	}
+	if last := s.snapshotRevision.Load(); last != nil {
+		return (*last)()
+	}
+	return 0
+}

@@ -1,0 +1,113 @@
+package store_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/bubble"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
+)
+
+// board is a server with --sync=relaxed on a simulated disk.
+type board struct {
+	*nt.Node
+	t     *testing.T
+	disk  *simdisk.Disk
+	flags []string
+	stop  func() error
+}
+
+func startBoard(t *testing.T, dir string, flags ...string) *board {
+	b := &board{t: t, disk: simdisk.New(dir, 1), flags: flags}
+	t.Cleanup(b.disk.Close)
+	b.start()
+	return b
+}
+
+func (b *board) start() {
+	o, _, err := config.Load(config.Input{Machine: bubble.Machine(b.t), Args: append([]string{
+		"--sync=relaxed", "--data-dir=" + b.disk.Dir(), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
+	}, b.flags...)})
+	kt.OK(b.t, err)
+	s := nt.Begin(b.t, o)
+	b.Node, b.stop = s.Ready(b.t), s.Stop
+}
+
+func (b *board) afterPowerCut() *board {
+	synctest.Wait()
+	dir := b.t.TempDir()
+	b.disk.Image(simdisk.PowerCut, dir)
+	kt.OK(b.t, b.stop())
+	return startBoard(b.t, dir, b.flags...)
+}
+
+func (b *board) wantStrictUntil(want string) {
+	b.t.Helper()
+	if m := overviewOf(b.t, b.Client(b.t)).SyncMode; m.StrictUntil != want || (m.IntervalMs > 0) != (want == "") {
+		b.t.Errorf("the mode is {%v}, want strict_until %q", m, want)
+	}
+}
+
+func TestCrashesStayWithinReachOfARestore(t *testing.T) {
+	for name, flag := range map[string]string{"continuous": "--backup-continuous=5s", "scheduled": "--backup-schedule=@every 1m"} {
+		t.Run(name, func(t *testing.T) { bubble.Test(t, func(t *testing.T) { crashWithoutBackup(t, flag) }) })
+	}
+}
+
+func crashWithoutBackup(t *testing.T, flag string) {
+	share := t.TempDir()
+	unmount := func() {
+		synctest.Wait()
+		kt.OK(t, os.Rename(share, share+".away"))
+		kt.OK(t, os.WriteFile(share, nil, 0o600))
+	}
+	b := startBoard(t, t.TempDir(), flag, "--backup-dir="+filepath.Join(share, "backups"))
+	time.Sleep(90 * time.Second)
+	unmount()
+	const earlierCrashes = 248
+	_, err := b.Data.Do(sqllog.WithCaller(t.Context(), mvcc.ServerItself), &mvcc.Bump{By: earlierCrashes * sqllog.ReservedRevisions}, 0)
+	kt.OK(t, err)
+	b = b.afterPowerCut()
+	b.wantStrictUntil("")
+	b = b.afterPowerCut().afterPowerCut()
+	b.wantStrictUntil("the next backup succeeds")
+	kt.Equal(t, b.Data.Index().Rev, 1+headroom.Revisions/4)
+
+	synctest.Wait()
+	kt.OK(t, os.Remove(share))
+	kt.OK(t, os.Rename(share+".away", share))
+	time.Sleep(90 * time.Second)
+	b.wantStrictUntil("")
+	unmount()
+	b.afterPowerCut().wantStrictUntil("")
+}
+
+func TestStartOnFullDiskIsReportedAsStrict(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		b := startBoard(t, t.TempDir())
+		kt.OK(t, b.stop())
+		b.disk.OnOp(func(op disk.Op) error {
+			if op.Kind == disk.Write && strings.HasSuffix(op.Path, "db-journal") {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		b.start()
+		b.wantStrictUntil("the database can be written")
+		b.disk.OnOp(nil)
+		time.Sleep(time.Minute)
+		b.wantStrictUntil("")
+	})
+}
