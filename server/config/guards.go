@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -23,6 +24,26 @@ var guards = []string{
 	"peer-client-cert-auth", "peer-trusted-ca-file", "peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname",
 	backupContinuous, backupSchedule, backupRecipient, backupSSE, backupKMSKey, restoreIfEmpty,
 	"datastore", "datastore-name", "history-retention", witnessFlag,
+}
+
+// guessedNames are names that people guess for a guard. They differ from it by a whole word, which is too much for a check of spelling.
+var guessedNames = map[string]*regexp.Regexp{
+	backupRecipient:     regexp.MustCompile(`^(backup|age)+recipients?(file|path)?$`),
+	initialRootPassword: regexp.MustCompile(`^(initialrootpassword(path)?|rootpasswordfile)$`),
+	"client-cert-auth":  regexp.MustCompile(`^client(certificate)?auth$`),
+	"datastore":         regexp.MustCompile(`^datastoreendpoint$`),
+	witnessFlag:         regexp.MustCompile(`^witness(dir|path|url|bucket)$`),
+}
+
+// guessedGuard returns the guard for which name is a guess, or "". Case, hyphens and underscores do not count.
+func guessedGuard(name string) string {
+	name = strings.NewReplacer("-", "", "_", "").Replace(strings.ToLower(name))
+	for guard, guesses := range guessedNames {
+		if guesses.MatchString(name) {
+			return guard
+		}
+	}
+	return ""
 }
 
 // storageOptions say where the data are, and which copies of them exist.

@@ -64,6 +64,9 @@ var namesCA = regexp.MustCompile(`(?i)^[^_]+_(peer_)?((client|server|tls|ssl|tru
 // meantBy returns the one among the names of flags that an unrecognized variable stands for, or "".
 func meantBy(variable string, names []string) string {
 	_, rest, _ := strings.Cut(variable, "_")
+	if guard := guessedGuard(rest); guard != "" && !ofEtcd(variable) {
+		return guard
+	}
 	switch m := namesCA.FindStringSubmatch(variable); {
 	case m == nil:
 		return spelling.Closest(strings.ReplaceAll(rest, "_CRT_", "_CERT_"), names) // CRT is as close to CRL

@@ -144,7 +144,7 @@ func (c securityCheck) meant(name string) string {
 	closest, word := spelling.Closest(name, c.keys), letters.Replace(strings.ToLower(name))
 	switch m := qualified.FindStringSubmatch(word); {
 	case m == nil || letters.Replace(closest) == word:
-		return closest
+		return cmp.Or(closest, guessedGuard(name))
 	case m[1] == "cafile":
 		return "trusted-ca-file"
 	default:
