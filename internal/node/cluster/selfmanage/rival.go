@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 )
 
-// This file decides which of two histories serves. DESIGN.md has the rules H1 to H6.
+// This file decides which of two histories serves. DESIGN.md has the rules H1 to H7.
 
 // History is what a member knows of its own history. The member must have the entry that adds it.
 type History struct {
@@ -143,7 +143,7 @@ func (r relation) yield(h History, to Answer, why string) *peerspb.Supersession 
 	return y
 }
 
-// givesWay implements rules H4 and H5, for a rival that has a leader.
+// givesWay implements rules H4 and H5, and the tie of H7, for a rival that has a leader.
 func (h History) givesWay(r relation, rival *peerspb.State, s Survey, peers Peers) bool {
 	sides := h.sides(rival, s, peers)
 	winner := nobody
@@ -153,13 +153,18 @@ func (h History) givesWay(r relation, rival *peerspb.State, s Survey, peers Peer
 	}
 	switch {
 	case h.Leader != 0:
-		return winner != us
+		return winner == them || winner == nobody && !(r.foreign && h.isRestoredPair(rival))
 	case winner == them:
 		return true
 	}
 	// A member without a leader follows the fork that removed it, unless its own side is about to elect one.
 	running := s.where(func(a Answer) bool { return h.Shares(a) && isVoter(h.State, a.State.Member) })
 	return r.split(h.Member) != nil && len(running) <= len(filter(h.Members, func(m *peerspb.Member) bool { return !m.Learner }))/2
+}
+
+// isRestoredPair reports whether this member of a pair was restored without a rival of another cluster. It never holds for both.
+func (h History) isRestoredPair(rival *peerspb.State) bool {
+	return h.Wanted == 2 && rival.Wanted == 2 && !h.Founding && headroom.Between(rival.Revision, h.Revision)
 }
 
 type side int

@@ -78,6 +78,10 @@ func TestJudge(t *testing.T) {
 		"a stray, and spares":            {states{foreign(led("a", 1)), led("bca", 3), led("bca", 3), empty(1), empty(2)}, "reports"},
 		"a stray on a spare":             {states{led("ab", 2), led("ab", 2), empty(1), foreign(led("d", 5)), empty(2)}, "reports"},
 		"a founding on the spares":       {states{nil, led("b", 1), founding(foreign(led("cde", 5))), nil, nil}, "stays"},
+		"a pair's restored member":       {states{foreign(led("ab", 2)), raised(led("b", 2))}, "reports"},
+		"a pair's lost member":           {states{raised(foreign(led("a", 2))), led("ba", 2)}, "yields"},
+		"two restores of a pair":         {states{raised(foreign(led("a", 2))), raised(led("b", 2))}, "yields"},
+		"a restore beside a whole pair":  {states{foreign(led("ac", 2)), raised(led("b", 2)), foreign(led("ac", 2))}, "yields"},
 		"another cluster's majority":     {states{foreign(led("ac", 3)), leaderless(led("abc", 3)), foreign(led("ac", 3))}, "yields"},
 	} {
 		s := surveyOf(c.states...)
