@@ -168,3 +168,32 @@ func TestBoardReportsACertificateOfTheFuture(t *testing.T) {
 		t.Errorf("got %q, want a hint at the clock", got)
 	}
 }
+
+// A restore with a slow clock begins a timeline that seems to cover the end of the older one.
+func TestBoardRefusesATimeThatFitsTwoTimelines(t *testing.T) {
+	for _, idle := range []time.Duration{0, 48 * time.Hour} {
+		bubble.Test(t, func(t *testing.T) {
+			place := t.TempDir()
+			b := newBoard(t, "--backup-continuous=1s", "--backup-to="+place)
+			b.boot(time.Now().Add(-idle))
+			b.want("put /app/a precious", 0, "")
+			b.setClock()
+			before := time.Now().Format(time.RFC3339)
+			time.Sleep(time.Second)
+			b.want("del /app/a", 0, "")
+			nt.AwaitBackup(t, place, 3)
+			b.stop()
+
+			dir := filepath.Join(t.TempDir(), "restored")
+			b = newBoard(t, append(b.flags, "--data-dir="+dir)...)
+			b.offset.Store(int64(-30 * time.Minute))
+			b.want("restore --from "+place+" --data-dir "+dir, 0, "")
+			b.boot(b.Now())
+			b.want("put /other 1", 0, "")
+			b.setClock()
+			b.want("put /other 2", 0, "")
+			nt.AwaitBackup(t, place, b.node.Data.Index().Rev)
+			b.want("rewind /app/ --apply --from "+place+" --to "+before, 1, "revision 2 (")
+		})
+	}
+}

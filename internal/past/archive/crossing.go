@@ -13,7 +13,7 @@ import (
 
 func pointOf(b walltime.Batch) Point { return Point{b.Revision, time.UnixMilli(b.Time)} }
 
-// findTime returns the moment of a time in the newest timeline that has it, or nil.
+// findTime returns the moment of a time in the newest timeline that has it, or nil. It fails if an older one disagrees.
 func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (*target, error) {
 	var head *Span
 	if end, err := newest(timelines, m.Timeline != ""); err == nil && m.Time.Sub(r.machine.Now()).Milliseconds() < walltime.Slack {
@@ -27,20 +27,20 @@ func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (
 			if earliest, latest := span.times(); m.Time.UnixMilli() < earliest || m.Time.UnixMilli() > latest && span != head {
 				continue
 			}
-			if found != nil && !first.Last && !first.Far() {
+			all, err := span.crossings(ctx, r, m, span == head)
+			if found != nil && !first.Last && !first.Far() && !contradicts(all, first) { // so an older span may be unreadable
 				if found.timeline != t {
 					found.alsoIn(t)
 				}
 				continue
 			}
-			all, err := span.crossings(ctx, r, m, span == head)
 			switch {
 			case err != nil:
 				return nil, err
-			case len(all) == 0, found != nil && !first.Far() && all[0].Far():
+			case len(all) == 0, found != nil && !first.Far() && all[0].Far() && !contradicts(all, first):
 			case found != nil:
 				why := fmt.Sprintf("timelines %s and %s both fit %s: give a timeline, or a revision", found.timeline.ID, t.ID, m)
-				return nil, &NotWholeError{Why: why, Nearest: []Point{pointOf(first.Batch), pointOf(all[0].Batch)}}
+				return nil, &NotWholeError{Why: why, Nearest: []Point{pointOf(first.Batch), pointOf(all[0].Batch)}, WrongClock: true}
 			default:
 				if first, err = certain(all, m); err != nil {
 					return nil, err
@@ -54,6 +54,11 @@ func findTime(ctx context.Context, r *reader, timelines []*Timeline, m Moment) (
 			fmt.Sprintf("The backup ends before %s, at %s. Either nothing changed after that, or the changes were not uploaded.", m, found.span.Last))
 	}
 	return found, nil
+}
+
+// contradicts reports whether the crossings of an older span put the time at another revision. A leap of a wrong clock does not count.
+func contradicts(older []walltime.Crossing, c walltime.Crossing) bool {
+	return len(older) > 0 && older[0].Revision != c.Revision && (!older[0].Far() || walltime.Judge(older) == nil)
 }
 
 // certain returns the only crossing, or an error that asks for a revision.
