@@ -23,6 +23,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
 // Condition is a state that needs an operator.
@@ -78,6 +79,7 @@ type List struct {
 
 type held struct {
 	Condition
+	began    time.Time // Since, by the monotonic clock
 	reminder reminder.Reminder
 }
 
@@ -97,7 +99,7 @@ func (l *List) Set(c Condition) {
 	l.mu.Lock()
 	h := l.held[c.Name]
 	if h == nil {
-		h = &held{Condition: Condition{Since: l.machine.Now()}}
+		h = &held{Condition: Condition{Since: l.machine.Now()}, began: time.Now()}
 		l.held[c.Name] = h
 	}
 	c.Since = h.Since
@@ -137,6 +139,9 @@ func (l *List) All() (all []Condition) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, h := range l.held {
+		if now := l.machine.Now(); walltime.Undated(h.Since.UnixMilli(), now.UnixMilli()) { // the clock was set meanwhile
+			h.Since = now.Add(-time.Since(h.began))
+		}
 		all = append(all, h.Condition)
 	}
 	slices.SortFunc(all, func(a, b Condition) int { return cmp.Compare(a.Name, b.Name) })

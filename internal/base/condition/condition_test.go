@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // gauges returns the value of the metric for each name.
@@ -75,4 +77,21 @@ func TestCommand(t *testing.T) {
 			t.Errorf("%s printed %q (%v), want %q", Command(words...), got, err, word)
 		}
 	}
+}
+
+type shiftedClock struct{ by time.Duration }
+
+func (c *shiftedClock) Now() time.Time { return time.Now().Add(c.by) }
+
+func TestSinceAfterABootIn1970(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		clock, began := &shiftedClock{time.Until(time.Unix(20, 0))}, time.Now()
+		l := NewListOn(machine.Machine{Clock: clock}, slog.New(slog.DiscardHandler))
+		l.Set(Condition{Name: BuriedWrites})
+		time.Sleep(time.Minute)
+		clock.by = 0
+		if got := l.All()[0].Since; !got.Equal(began) {
+			t.Errorf("the condition holds since %v, want %v", got, began)
+		}
+	})
 }
