@@ -21,7 +21,7 @@ const proposedAtOnce = 2 << 20
 
 // AppendAhead implements drivers.Relaxer.
 func (l *Log) AppendAhead(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
-	if err := errors.Join(batch.Validate(), l.usable(ctx), l.Failure()); err != nil {
+	if err := errors.Join(batch.Validate(), l.usable(ctx), l.appendFailure()); err != nil {
 		return fmt.Errorf("append: %w", err)
 	}
 	end, hash := l.tail.ends()

@@ -169,6 +169,14 @@ func (l *Log) ConfigMatches(want []Member) bool {
 // Failure returns the error that currently prevents writes, or nil. A disk error, such as a full disk, is cleared when a retry
 // succeeds. An error that has ended the Raft loop is permanent; see Failed.
 func (l *Log) Failure() error {
+	if err := l.appendFailure(); err != nil || !l.inReserve.Load() {
+		return err
+	}
+	return errReserve
+}
+
+// appendFailure is Failure without the disk's reserve, in which appends still work.
+func (l *Log) appendFailure() error {
 	if n := l.node.Load(); n != nil {
 		if p := n.failure.Load(); p != nil {
 			return *p
@@ -177,10 +185,7 @@ func (l *Log) Failure() error {
 	if err := l.ReadFailure(); damage.WhollyUnreadable(err) {
 		return err
 	}
-	if err := l.unwritable(); err != nil || !l.inReserve.Load() {
-		return err
-	}
-	return errReserve
+	return l.unwritable()
 }
 
 // ReadFailure is sqlite.Log.ReadFailure, for the database.

@@ -177,14 +177,14 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 	l.launch(n)
 	for onlyVoter(l.known.conf, n.id) {
 		_, _, leading, changed := l.Leader()
-		if leading || l.Failure() != nil {
+		if leading || l.appendFailure() != nil {
 			break
 		}
 		select {
 		case <-changed:
 		case <-n.failed:
 		case <-n.done:
-			if l.Failure() == nil {
+			if l.appendFailure() == nil {
 				return drivers.ErrClosed
 			}
 		case <-l.ctx.Done():

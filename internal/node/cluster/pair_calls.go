@@ -37,8 +37,11 @@ func (p *pair) look(ctx context.Context, id uint64) (*peerspb.Side, error) {
 }
 
 // unfit says why this member must not be the one that goes on, or returns "".
-func (p *pair) unfit() string {
-	switch err := p.log.Failure(); {
+func (p *pair) unfit() string { return p.unfitWith(p.log.Failure()) }
+
+// unfitWith is unfit, for a given failure of the disk.
+func (p *pair) unfitWith(err error) string {
+	switch {
 	case p.stopping.Load():
 		return "it is stopping"
 	case err != nil:

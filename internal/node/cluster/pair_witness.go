@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
@@ -27,6 +28,8 @@ const (
 	lookInterval = 10 * time.Second
 	// proofInterval is how often such a look also writes. A share may be full, and credentials may have lost that right.
 	proofInterval = time.Minute
+	// reserveDelay is how long a member in its disk's reserve leaves the claim to its partner, which may have more room.
+	reserveDelay = 5 * time.Second
 	// maxToEnd limits the pacts that wait for their last record.
 	maxToEnd = 16
 )
@@ -108,12 +111,16 @@ func (p *pair) wentAlone(s raft.PairState) bool { return s.Solo() && p.log.Confi
 
 // takeOver claims the pact while the partner is lost (P2). Nothing else may delay it.
 func (p *pair) takeOver(ctx context.Context) error {
+	var lostAt time.Time
 	for failures := 0; ctx.Err() == nil; {
 		s, changed := p.log.Pair().State()
 		var retry <-chan time.Time
 		var err error
 		if s.Lost {
-			err = p.claim(ctx, s)
+			if failures == 0 {
+				lostAt = time.Now()
+			}
+			err = p.claim(ctx, s, lostAt)
 			failures++
 			retry = time.After(claimBackoff.Pause(failures))
 		} else {
@@ -130,8 +137,12 @@ func (p *pair) takeOver(ctx context.Context) error {
 }
 
 // claim returns the reason why this member does not go on alone.
-func (p *pair) claim(ctx context.Context, s raft.PairState) error {
-	switch unfit := p.unfit(); {
+func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) error {
+	failure := p.log.Failure()
+	if errors.Is(failure, mounts.ErrReserve) && time.Since(lostAt) >= reserveDelay {
+		failure = nil // it can free space only if it goes on
+	}
+	switch unfit := p.unfitWith(failure); {
 	case s.Pact.GivenUp != "":
 		return errors.New(s.Pact.GivenUp)
 	case !s.MayClaim():

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
@@ -116,29 +118,54 @@ func (failingDisk) Do(disk.Call) error { return syscall.EIO }
 
 // A store that has filled its disk with old versions takes the compaction of kube-apiserver, and then goes on.
 func TestFullDiskTakesCompaction(t *testing.T) {
-	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
-		kv := onSmallDisks(t, 1)
-		for range 2 * smallDiskBytes / largeValue {
-			if _, err := overwrite(t.Context(), kv); err != nil && !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
-				t.Fatal(err)
+	single := func(t *testing.T, flags ...string) {
+		kv := onSmallDisks(t, 1, flags...)
+		fillDisk(t, kv)
+		compactAndWrite(t, kv)
+	}
+	bubble.Each(t, map[string]func(*testing.T){
+		"strict":  func(t *testing.T) { single(t) },
+		"relaxed": func(t *testing.T) { single(t, "--sync=relaxed") },
+		"the survivor of a pair": func(t *testing.T) {
+			s := nodetest.NewSite(t, 2, "--witness="+t.TempDir())
+			for _, dir := range s.Dir {
+				t.Cleanup(disk.Mount(dir, smallDisk(dir)))
 			}
-		}
-		if _, err := overwrite(t.Context(), kv); err == nil {
-			t.Fatal("the disk is not full")
-		}
-		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("compact_rev_key"), Value: []byte("1")}}
-		txn, err := kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}}})
-		if err == nil {
-			_, err = kv.Compact(t.Context(), &pb.CompactionRequest{Revision: txn.Header.Revision})
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		await.Success(t, "a write", func(ctx context.Context) error {
-			_, err := overwrite(ctx, kv)
-			return err
-		})
+			s.Found()
+			time.Sleep(5 * time.Second)
+			s.AwaitCondition(condition.NoFailover, 0, 0, 1)
+			kv := pb.NewKVClient(nodetest.PlainConn(t, strings.TrimPrefix(s.Clients[0], "http://")))
+			fillDisk(t, kv)
+			s.AwaitCondition(condition.DiskFull, 1, 0)
+			s.Stop(1)
+			s.AwaitCondition(condition.OneDisk, 1, 0)
+			compactAndWrite(t, kv)
+		},
+	})
+}
+
+func fillDisk(t *testing.T, kv pb.KVClient) {
+	var err error
+	for range 2 * smallDiskBytes / largeValue {
+		_, err = overwrite(t.Context(), kv)
+	}
+	if !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+		t.Fatalf("the last write: %v, want a full disk", err)
+	}
+}
+
+func compactAndWrite(t *testing.T, kv pb.KVClient) {
+	put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("compact_rev_key"), Value: []byte("1")}}
+	txn, err := kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}}})
+	if err == nil {
+		_, err = kv.Compact(t.Context(), &pb.CompactionRequest{Revision: txn.Header.Revision})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	await.Success(t, "a write", func(ctx context.Context) error {
+		_, err := overwrite(ctx, kv)
+		return err
 	})
 }
 
