@@ -73,7 +73,7 @@ type Log struct {
 	healReminder *reminder.Reminder
 
 	unreadable atomic.Pointer[damaged.ReadError] // see ReadFailure
-	readFailed chan struct{}                      // wakes Log.rereader; capacity 1
+	readFailed chan struct{}                     // wakes Log.rereader; capacity 1
 
 	closed    chan struct{}
 	closeOnce wait.Once
