@@ -92,7 +92,9 @@ func (sc *scrubber) pruneDue(ctx context.Context, pause func(context.Context) er
 		if total > 0 {
 			kept := sc.backlog.queue.all()
 			for _, h := range overruled {
-				sc.store.opts.Logger.Warn(h.warning, "removed", total, "kept", kept.Entries, "kept_bytes", kept.Bytes)
+				if sc.warned.Due(h.warning) {
+					sc.store.opts.Logger.Warn(h.warning, "removed", total, "kept", kept.Entries, "kept_bytes", kept.Bytes)
+				}
 			}
 		}
 		return total, err

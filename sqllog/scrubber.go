@@ -5,6 +5,7 @@ import (
 	"math"
 	"sync/atomic"
 
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -23,6 +24,7 @@ type scrubber struct {
 	kept atomic.Pointer[Kept] // the totals of the queue at the end of the last Prune
 	// dropped counts the reloads that discarded superseded entries. Prune must find such entries in the log again (rule S3 in survey.go).
 	dropped atomic.Uint64
+	warned  reminder.Reminder // on a small disk a hold is overruled every second
 }
 
 // newScrubber returns the scrubber of a store that is about to load its log. The load must pass the superseded entries that it finds to
