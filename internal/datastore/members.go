@@ -45,3 +45,22 @@ func Absent(log *raft.Log, ix *mvcc.Index) (ids []uint64) {
 	}
 	return ids
 }
+
+// AbsentPartners returns the names of the other members that are Absent. A log without Raft has none.
+func AbsentPartners(ctx context.Context, log Log) (names []string, _ error) {
+	member, ok := log.(*raft.Log)
+	if !ok {
+		return nil, nil
+	}
+	ix, err := LoadMembers(ctx, member)
+	if err != nil {
+		return nil, err
+	}
+	self, _ := member.Identity()
+	for _, id := range Absent(member, ix) {
+		if id != self.Member {
+			names = append(names, ix.MemberByID(id).Name)
+		}
+	}
+	return names, nil
+}

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -105,7 +104,7 @@ func CompletePeers(f *command.Flags, o *config.Options) error {
 		return command.UsageError("--%s is not possible with --peers or KEELSON_PEERS, which describes the member itself: remove it, or give --peers=", others[i])
 	}
 	if err := restore.CheckFirstPeer(o); err != nil {
-		return command.UsageError("%v. %s. For a separate copy, give --peers=", err, selfmanage.RestoreAlone)
+		return command.UsageError("%v. %s. For a separate copy, give --peers=", err, restore.AloneAdvice)
 	}
 	o.AdvertisePeerURLs = nil // EnsureDefaults derives them
 	return nil

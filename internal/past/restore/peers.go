@@ -10,6 +10,9 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
+// AloneAdvice says how to restore on a peer that CheckFirstPeer refuses.
+const AloneAdvice = selfmanage.RestoreAlone
+
 // CheckFirstPeer returns an error if the options have --peers, but are not those of the first peer. New data make a cluster of one
 // member, so data on two peers would make two clusters.
 func CheckFirstPeer(opts *config.Options) error {
