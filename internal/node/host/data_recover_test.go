@@ -315,6 +315,7 @@ func TestEarlierFoldersInDirectoryBucket(t *testing.T) {
 	f.wantSaved()
 	place, red := folderBucket{f.saver.Place}, f.Listing().Stores["red"]
 	f.purge("red")
+	f.wantSaved()
 	if got := foldersOf(t.Context(), place, red); len(got) != 1 || !got[red.ID] {
 		t.Errorf("got %v, want %s", got, red.ID)
 	}

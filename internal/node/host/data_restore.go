@@ -155,7 +155,10 @@ func (r *backupRestore) otherFolders(ctx context.Context) string {
 // foldersOf returns the folders of all stores that have had an entry's name. The result is only a hint, so it may be incomplete.
 func foldersOf(ctx context.Context, place archive.Objects, e *catalog.Store) map[string]bool {
 	history, _ := (&catalogbackup.Backup{Place: place}).History(ctx, e.Name)
-	folders := maps.Collect(history.Stores)
+	folders := map[string]bool{}
+	for id := range history.Stores {
+		folders[id] = true
+	}
 	// Earlier releases saved no entries. A directory bucket refuses this prefix, and a listing of all stores would take too long.
 	_ = place.ListObjects(ctx, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {
 		if folder, _, ok := strings.Cut(name, "/"); ok {
