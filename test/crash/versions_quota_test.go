@@ -212,6 +212,7 @@ func TestVersionsQuotasInCluster(t *testing.T) {
 }
 
 // TestVersionsExactQuota checks that a version without quotas for exact keys never takes such a key for a prefix.
+// With a later version, it checks that such a quota outlasts the upgrade.
 func TestVersionsExactQuota(t *testing.T) {
 	t.Parallel()
 	if !releasedHas(t, "quota") {
@@ -223,6 +224,15 @@ func TestVersionsExactQuota(t *testing.T) {
 	first.binary = *released
 	e.serve(t, first)
 	e.write(t, first, 3, "old")
+	if !strings.HasSuffix(*released, "f08451f0") {
+		wantText(t, first.quota(t, *released, set), "set the quota")
+		succeed(t, first.terminate())
+		first.switchTo(t, newer)
+		e.serve(t, first)
+		wantPut(t, first, "/app", 100, codes.ResourceExhausted)
+		wantPut(t, first, "/app-dashboards", 100, codes.OK)
+		return
+	}
 	wantText(t, first.quota(t, newer, "set /app --keys 9"), "set the quota")
 	refused := func(members ...*server) {
 		for _, s := range members {
