@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -33,8 +34,12 @@ func NewCounters(m machine.Machine) *Counters {
 
 func (c *Counters) unixMS() int64 { return c.machine.Now().UnixMilli() }
 
-// startedAt returns the time of the start by the clock as it is set now. Clients tell servers apart by it, so it moves only in whole minutes.
+// startedAt returns the time of the start. It corrects a start in 1970 once the clock is set. Clients tell servers apart by the result,
+// so the correction is in whole minutes.
 func (c *Counters) startedAt() int64 {
+	if !walltime.Undated(c.started, c.unixMS()) {
+		return c.started
+	}
 	step := c.machine.Now().Sub(time.UnixMilli(c.started)) - time.Since(c.began)
 	return c.started + step.Round(time.Minute).Milliseconds()
 }

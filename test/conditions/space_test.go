@@ -114,9 +114,7 @@ func oldBytes(t *testing.T) (*server, cure) {
 }
 
 func noCompaction(t *testing.T) (*server, cure) {
-	s := serve(t, smallQuota)
-	s.compact(s.put("k", 1)) // without a compaction the uptime counts, which pass does not change
-	s.put("k", 40)
+	s, _ := oldBytes(t)
 	s.pass(20 * time.Minute)
 	return s, nil
 }
