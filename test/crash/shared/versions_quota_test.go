@@ -16,7 +16,7 @@ import (
 
 // TestVersionsQuotasOnPostgres sets the first quota during an upgrade, starts an old server, and takes the store back.
 // An early version holds the quota up, and does not start afterwards. A later one enforces the quota beside this version,
-// but treats a quota for an exact key as an early version treats any.
+// but f08451f0 treats a quota for an exact key as an early version treats any.
 func TestVersionsQuotasOnPostgres(t *testing.T) {
 	t.Parallel()
 	v := &versions{t: t}
@@ -41,7 +41,11 @@ func TestVersionsQuotasOnPostgres(t *testing.T) {
 		keelson("set the quota", "quota", "set", "k", "--keys=1", endpoint)
 	} else {
 		keelson("set the quota", "quota", "set", "k", "--keys=1", "--endpoints="+old.Endpoint())
-		keelson("older version", "quota", "set", "k", "--exact", "--bytes=1", endpoint)
+		want := "older version"
+		if recent() {
+			want = "set the quota"
+		}
+		keelson(want, "quota", "set", "k", "--exact", "--bytes=1", endpoint)
 	}
 	keelson("set the quota", "quota", "set", "gone", "--keys=1", endpoint)
 	keelson("removed", "quota", "remove", "gone", endpoint)
@@ -58,9 +62,12 @@ func TestVersionsQuotasOnPostgres(t *testing.T) {
 		keelson("set the quota", "quota", "set", "k", "--exact", "--bytes=1", endpoint)
 		keelson("removed", "quota", "remove", "k", endpoint)
 	}
-	if p, err := launch.Start(t.Context(), launch.Options{Binary: *released, Dir: v.dirs[3], Name: "late", Flags: []string{datastore}}); err == nil {
-		v.ok(p.Kill())
-		t.Fatal("an old server has started on a store with a quota that it does not know")
+	late, err := launch.Start(t.Context(), launch.Options{Binary: *released, Dir: v.dirs[3], Name: "late", Flags: []string{datastore}})
+	if err == nil {
+		v.ok(late.Stop())
+	}
+	if (err == nil) != recent() {
+		t.Fatalf("a released server must start if and only if it knows the store's quota: got %v", err)
 	}
 	v.ok(current.Stop())
 	keelson("drops 1 quota", "downgrade", datastore)

@@ -25,6 +25,9 @@ func early() bool {
 	return strings.HasSuffix(*released, "20a2900") || strings.HasSuffix(*released, "26e47f8")
 }
 
+// recent reports whether the released version is later than the first three. It knows quotas for exact keys, and the mark of lost writes.
+func recent() bool { return !early() && !strings.HasSuffix(*released, "f08451f0") }
+
 // versions is a store on Postgres that servers of two versions share.
 type versions struct {
 	*deployment
