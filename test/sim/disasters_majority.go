@@ -17,8 +17,8 @@ type loss struct {
 	kept, last mark
 }
 
-func (w *world) leaveOne() loss {
-	l := loss{survivor: w.victim()}
+func (w *world) leaveOne() *loss {
+	l := &loss{survivor: w.victim()}
 	l.lost = without(w.members(), l.survivor)
 	l.kept = w.mark(l.survivor)
 	l.last = l.kept
@@ -36,8 +36,16 @@ func (w *world) leaveOne() loss {
 	return l
 }
 
+// noteKept waits until the survivor serves, and finds out whether it has the last mark after all. The end of its cut can deliver what
+// the others had sent before they lost their power.
+func (w *world) noteKept(l *loss) {
+	if w.contents(l.survivor).get(l.last.key) != nil {
+		l.kept = l.last
+	}
+}
+
 // recoverFrom orders the survivor to go on alone. It must ask first if the backup is newer.
-func (w *world) recoverFrom(l loss) {
+func (w *world) recoverFrom(l *loss) {
 	args := []string{"member", "recover"}
 	w.tell("$ keelson member recover on %s", l.survivor)
 	w.await("the recovery", func() error {
@@ -50,17 +58,18 @@ func (w *world) recoverFrom(l loss) {
 		}
 		return errors.Join(err, errors.New("the survivor does not serve"))
 	})
+	w.noteKept(l)
 	if l.last != l.kept && backedUp(w.plan) && !slices.Contains(args, "--accept-loss") {
 		w.fail(promiseNoSilentLoss, "%s has recovered without a word, although only the backup has %s", l.survivor, l.last.key)
 	}
 }
 
 // forceNewCluster follows docs/emergencies/no-leader.md.
-func (w *world) forceNewCluster(l loss) {
+func (w *world) forceNewCluster(l *loss) {
 	w.tell("%s is started with --force-new-cluster", l.survivor)
 	l.survivor.setFlags("--force-new-cluster", "--force-new-cluster-bump-revision=1000000000")
 	l.survivor.shutDown()()
-	w.contents(l.survivor)
+	w.noteKept(l)
 	l.survivor.setFlags()
 	l.survivor.shutDown()()
 	members := []*node{l.survivor}
@@ -70,7 +79,7 @@ func (w *world) forceNewCluster(l loss) {
 	}
 }
 
-func (w *world) checkRecovered(l loss) {
+func (w *world) checkRecovered(l *loss) {
 	w.checkState(l.survivor, w.record.Last())
 	w.checkRaised(l.survivor, l.last)
 	if l.last != l.kept && backedUp(w.plan) {
