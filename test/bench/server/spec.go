@@ -32,7 +32,7 @@ const (
 	KeelsonRelaxed = "keelson-relaxed"
 )
 
-// released is the Git commit of Keelson's released version. RELEASED in the Makefile must list it, so that make builds it.
+// released is the Git commit of Keelson's released version. RELEASED in test/programs.mk must list it, so that make builds it.
 const released = "20a2900"
 
 // Spec says how one server is started.
