@@ -10,29 +10,28 @@ GO_WANTED := $(shell sed -n 's/^go //p' go.mod)
 
 .DEFAULT_GOAL := help
 
-# The targets that a newcomer needs first.
-FIRST := run build test lint sim fuzz kube kube-down bench docs release image clean
+TIERS  := test test-ci test-all
+DAILY  := run build lint sim fuzz kube kube-down bench docs release image clean
+SUITES := $(shell grep -oE '^test-[a-z0-9-]+' .ci/suites)
 
-# The targets that have a description, and the suites among them.
+# The targets that have a description.
 TARGETS = $(shell sed -nE 's/^([a-z][a-z0-9-]*):.*\#\# .*/\1/p' $(MAKEFILE_LIST))
-SUITES  = $(filter test-%,$(TARGETS))
 
 describe = for target in $(1); do awk -F ':.*\#\# ' -v t=$$target '$$1 == t { printf "  make %-20s %s\n", t, $$2 }' $(MAKEFILE_LIST); done
 
 .PHONY: help help-all
 help:
-	@echo "Start here:"
-	@$(call describe,$(FIRST))
-	@echo; echo "Suites (CONTRIBUTING.md says which one tests your change):"
-	@echo $(sort $(SUITES)) | fold -s -w 110 | sed 's/^/  /'
-	@echo; echo "make help-all describes the suites, and the targets that build and install their tools."
-help-all:
-	@echo "Start here:"
-	@$(call describe,$(FIRST))
-	@echo; echo "Suites:"
+	@echo "The three tiers of tests:"
+	@$(call describe,$(TIERS))
+	@echo; echo "Before you send a change:"
+	@$(call describe,test-changed)
+	@echo; echo "Other tasks:"
+	@$(call describe,$(DAILY) help-all)
+help-all: help ## Also describe each suite, and the targets that build and install tools.
+	@echo; echo "Suites (make test-all LIST=1 shows their costs, and when CI runs them):"
 	@$(call describe,$(sort $(SUITES)))
 	@echo; echo "Tools:"
-	@$(call describe,$(filter-out $(FIRST) $(SUITES),$(TARGETS)))
+	@$(call describe,$(filter-out $(TIERS) test-changed $(DAILY) help-all $(SUITES),$(TARGETS)))
 
 .PHONY: tools
 tools: ## Check that a Go toolchain and a C compiler are installed.
@@ -120,15 +119,17 @@ JOBS    := $(shell echo $$((2 * $$(nproc))))
 OVERLAP  = -p $(JOBS) -parallel $(JOBS)
 
 # Where the tests keep their temporary files.
-test sim: export TMPDIR = $(shell test/tools/tmpdir)
-test-%: export TMPDIR = $(shell test/tools/tmpdir)
+test sim $(SUITES): export TMPDIR = $(shell test/tools/tmpdir)
 
 # go test starts the packages in the order of its arguments. These take longest, so they come first.
 SLOWEST := ./internal/node/cluster ./drivers/postgres
 
 .PHONY: test
-test: build postgres ## Test every product package, run a few seeds of the simulator, and compare the server's answers with etcd's recorded ones. Five to six minutes on two cores.
+test: build postgres ## Test every product package, a few seeds of the simulator, and etcd's recorded answers. Five to six minutes on two cores.
 	@$(MAKE) --no-print-directory -j 2 product-tests corpus-test sim-test
+
+# make test runs the first of the simulator's fixed seeds, and test-sim runs the rest.
+FIRST_SEEDS := 6
 
 .PHONY: product-tests corpus-test sim-test
 product-tests:
@@ -136,7 +137,15 @@ product-tests:
 corpus-test:
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 sim-test:
-	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds 6 -workers 1
+	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds $(FIRST_SEEDS) -workers 1
+
+.PHONY: test-ci test-all test-changed
+test-ci: ## Run what CI runs for this commit. About 45 minutes on two cores, as root.
+	@.ci/run
+test-all: ## Run lint-all and every suite, with a new seed. Takes hours, and needs root. LIST=1 only lists them.
+	@.ci/local all
+test-changed: ## Run the suites that your change touches. LIST=1 only lists them. BASE=HEAD~3 says where the change starts.
+	@.ci/local changed
 
 TIME := 10m
 
@@ -145,17 +154,8 @@ sim: tools ## Look for rare faults with new seeds of the simulator, on all cores
 	$(GO) test -count=1 -vet=off -timeout 0 -v -run '^TestSim$$' ./test/sim $(if $(SEED),-seed "$(SEED)" -retries 19,-time "$(TIME)") $(SIM)
 
 .PHONY: fuzz
-fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. FUZZ selects some, as in FUZZ=archive.
+fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. After a change of a parser, select its package, as in FUZZ=archive.
 	GO=$(GO) test/tools/fuzz "$(TIME)" "$(FUZZ)"
-
-# Random tests have a fixed seed, unless TEST_SEED names another. Only test-all takes a new one.
-NEW_SEED := $(shell date +%s)
-
-.PHONY: test-all new-seed
-test-all: export TEST_SEED ?= $(NEW_SEED)
-test-all: new-seed test lint-all test-full test-fuzz test-race-engine test-race-servers test-conformance test-old-tools test-mariadb test-javascript test-browser test-tracing test-alerts test-pair-model test-system-sqlite test-bench test-crash test-damage test-continuous test-versions test-conditions test-shared test-cluster test-sim test-kube test-apiserver38 test-postgres test-etcd test-etcd-cluster test-etcd-e2e test-control-plane test-pair-kube test-flash test-host test-host-kube test-host-etcd test-host-storage test-differential test-etcdctl-checks test-snapshot-many test-release test-release-cross test-emulated test-crash-long test-shared-long test-chart ## Run the suites one after another, with a new seed. Needs root.
-new-seed:
-	@echo "TEST_SEED=$$TEST_SEED"
 
 .PHONY: bench
 bench: build peers postgres kube-components released ## Benchmark keelson against etcd and kine. About 70 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".

@@ -12,7 +12,7 @@ EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 .PHONY: compile-own
 compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) ./...
-	$(EXPORT) -race $$(GO=$(GO) test/tools/packages race | grep -vE '$(SERVERS)')
+	$(EXPORT) -race ./internal/node/cluster $$(GO=$(GO) test/tools/packages race | grep -vE '$(SERVERS)')
 	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear
 
 .PHONY: compile-others

@@ -1,14 +1,13 @@
 # The recipes of the suites. The Makefile includes this file. Each suite also has a row in .ci/suites.
 
-.PHONY: test-full
+.PHONY: $(SUITES)
+
 test-full: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Run what make test samples or leaves out: whole sweeps of faults, all settings of the drivers, tests that need etcd or an S3 server.
-	$(GO) test -tags peers $(TEST_FLAGS) $$(GO=$(GO) test/tools/packages full)
+	full=$$(GO=$(GO) test/tools/packages full) && tests=$$(test/tools/sampled $$full) && $(GO) test -tags peers $(TEST_FLAGS) -run "$$tests" $$full
 
-.PHONY: test-sim
-test-sim: tools ## Run fixed seeds of the simulator, for about five processor minutes. TEST_SEED is the first.
-	$(GO) test $(TEST_FLAGS) -v ./test/sim -seeds 50
+test-sim: tools ## Run the fixed seeds of the simulator that follow those of make test. Together they are 50, and TEST_SEED is the first.
+	TEST_SEED=$$(($${TEST_SEED:-1} + $(FIRST_SEEDS))) $(GO) test $(TEST_FLAGS) -v ./test/sim -seeds $$((50 - $(FIRST_SEEDS)))
 
-.PHONY: test-fuzz
 test-fuzz: tools ## Run each fuzzer for a moment.
 	GO=$(GO) test/tools/fuzz 1m
 
@@ -24,11 +23,13 @@ RACE = $(GO) test -race -short $(TEST_FLAGS) -timeout 40m -skip '$(SEQUENTIAL)'
 # The tests of these packages run whole servers. They take most of the time under the race detector.
 SERVERS := /(internal/(node|cli|kine)|embed|migrate)(/|$$)
 
-.PHONY: test-race test-race-servers test-race-engine
-test-race: test-race-engine test-race-servers ## Run the tests with concurrency under the race detector.
-test-race-servers: postgres ## Run the part of test-race that starts whole servers.
-	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -E '$(SERVERS)')
-test-race-engine: postgres ## Run the other part of test-race.
+.PHONY: test-race
+test-race: test-race-engine test-race-cluster test-race-servers ## Run the three suites that use the race detector.
+test-race-cluster: tools ## Test internal/node/cluster under the race detector.
+	$(RACE) ./internal/node/cluster
+test-race-servers: postgres ## Test the other packages that start whole servers under the race detector.
+	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -E '$(SERVERS)' | grep -vxF ./internal/node/cluster)
+test-race-engine: postgres ## Test the packages with concurrency that start no whole server under the race detector.
 	$(RACE) $$(GO=$(GO) test/tools/packages race | grep -vE '$(SERVERS)')
 	$(GO) test -race $(TEST_FLAGS) -run '^TestContractDatabase$$' -skip '$(SEQUENTIAL)' ./drivers/postgres # -short leaves it out
 
@@ -41,68 +42,56 @@ BROWSER    := ^TestBrowser
 # The tests of keelson host have targets of their own too.
 HOSTED := ^TestHosted
 
-.PHONY: test-conformance
+# Other suites run these packages. make test runs TestCorpus on SQLite.
+ELSEWHERE := /test/(architecture|conditions|hosted|sim)$$
+
 test-conformance: build peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
-	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|$(HOSTED)' $$($(GO) list ./test/... | grep -vE '/test/(conditions|sim$$)')
+	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|^TestCorpus$$' $$($(GO) list ./test/... | grep -vE '$(ELSEWHERE)')
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
 	cd cmd/keelson-kube && $(GO) test $(TEST_FLAGS) ./...
 
-.PHONY: test-old-tools
 test-old-tools: build peers old-tools ## Follow the operator's guide with etcdctl 3.4, 3.5 and 3.6.
 	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_TOOLS)' ./test/conformance/guide
 
-.PHONY: test-mariadb
 test-mariadb: build peers mariadb ## Migrate from and to kine on MariaDB.
 	$(GO) test $(TEST_FLAGS) -v -run '$(MARIADB)' ./test/conformance/migrate
 
-.PHONY: test-javascript
 test-javascript: build peers node ## Run a JavaScript client.
 	$(GO) test $(TEST_FLAGS) -v -run '$(JAVASCRIPT)' ./test/conformance/clients
 
-.PHONY: test-browser
 test-browser: build chromium ## Test the page of keelson top --html in Chromium.
 	$(GO) test $(TEST_FLAGS) -v -run '$(BROWSER)' ./test/browser
 
-.PHONY: test-tracing
 test-tracing: build $(BIN)/kube-apiserver ## Follow a trace from a kube-apiserver through keelson into the OpenTelemetry Collector's receiver.
 	cd test/otlp && $(GO) test $(TEST_FLAGS) -v ./...
 
-.PHONY: test-alerts
 test-alerts: promtool ## Test the alerts in deploy/prometheus with promtool.
 	$(BIN)/promtool test rules deploy/prometheus/*_test.yaml
 
-.PHONY: test-pair-model
-test-pair-model: spin ## Check the rules of a pair and its witness in a model, with spin.
+test-pair-model: spin ## Check the rules of a pair and its witness in a model, with spin. Make each change of a rule in drivers/raft/PAIR.md in test/model/pair.pml too.
 	test/model/check
 
 # -test.parallel: these tests wait more than they compute.
-.PHONY: test-chart
 test-chart: build peers postgres compile-chart ## Test the Helm chart on the cluster in KUBECONFIG: see test/chart/doc.go. CHART takes flags, as in CHART="-test.run Render".
 	test/tools/chart -test.v -test.timeout $(TIMEOUT) -test.parallel 4 $(CHART)
 
-.PHONY: test-system-sqlite
 test-system-sqlite: system-sqlite ## Test the SQLite driver with the system's SQLite library, which k3s links.
 	$(GO) test -tags libsqlite3 $(TEST_FLAGS) ./drivers/sqlite
 
-.PHONY: test-bench
 test-bench: build peers postgres ## Run the benchmark's own tests.
 	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # these tests count the bytes written to a real disk
 
-.PHONY: test-crash
 test-crash: build ## Kill the server under load for a minute, and break its disk. CRASH takes flags, as in CRASH="-seed 7".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^TestDamage$$' . $(CRASH)
 
-.PHONY: test-damage
 test-damage: build ## Damage the files of stopped and killed servers in some hundred ways. DAMAGE takes flags, as in DAMAGE="-times 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestDamage$$' . $(DAMAGE)
 
 # -parallel: these tests wait more than they compute.
-.PHONY: test-continuous
 test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with a real S3 server. On Postgres, compare 100 moments with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
 # -parallel: the tests of clusters wait more than they compute.
-.PHONY: test-versions
 test-versions: build released postgres ## Run each released version and this version in turn on one store, and kill each under load. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
 	cd test/crash && for version in $(RELEASED); do \
 		echo "with $$version:"; \
@@ -110,113 +99,89 @@ test-versions: build released postgres ## Run each released version and this ver
 		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
 	done
 
-.PHONY: test-shared
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway|LostWrites)$$' ./shared $(SHARED)
 
 # -parallel: the cases wait more than they compute.
-.PHONY: test-conditions
-test-conditions: clock-server released postgres ## Bring about each condition, see it in status, top and the metric, and end it. Needs user namespaces.
+test-conditions: clock-server released postgres ## Bring about each condition, see it in status, top and the metric, and end it. Each new condition needs a case. Needs user namespaces.
 	$(GO) test $(TEST_FLAGS) -parallel 6 ./test/conditions
 
-.PHONY: test-cluster
 test-cluster: build clock-server ## Run short drills on clusters of real processes, with SIGSTOP, partitions and clock jumps. Needs root or user namespaces. CLUSTER takes flags, as in CLUSTER="-seed 7".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./cluster $(CLUSTER)
 
-.PHONY: test-kube
 test-kube: build ## Run the storage tests of k8s.io/apiserver.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
 
 APISERVER38 = ./upstream -versions ../../apiserver38 -toolchain go1.27.3
 
-.PHONY: test-apiserver38 compile-apiserver38
+.PHONY: compile-apiserver38
 test-apiserver38: build ## Run the storage tests of Kubernetes 1.38. They need Go 1.27, which the go command fetches for them.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -run '^TestUpstreamPackages$$' $(APISERVER38)
 compile-apiserver38: tools ## Compile those tests ahead of test-apiserver38.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' $(APISERVER38)
 
-.PHONY: test-etcd
 test-etcd: build peers ## Run etcd's own single-member tests.
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -skip '^Test(Cluster|E2E|Compile|Hosted)$$' ./...
 
 # SHARD selects a part of etcd's tests: 2/4 is the second of four. They use fixed ports, so shards need network namespaces to run at once.
 SHARD ?= 1/1
 
-.PHONY: test-etcd-cluster
 test-etcd-cluster: build peers ## Run etcd's own tests unchanged, most of them on three members. At most 15 minutes on two cores.
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestCluster$$' . -shard $(SHARD)
 
-.PHONY: test-etcd-e2e
 test-etcd-e2e: build peers ## Run etcd's own end-to-end tests. Ten minutes on two cores.
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestE2E$$' . -shard $(SHARD)
 
-.PHONY: test-postgres
 test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outputs, random requests, histories and the storage tests of k8s.io/apiserver on Postgres.
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Etcdctl|Differential|History|HistoryKilled|Undo)$$' ./test/conformance -datastore postgres
 	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(TEST_FLAGS) -p 1 ./store ./upstream
 
-.PHONY: test-control-plane
 test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a Kubernetes control plane with kill -9: one server, two on Postgres, three with Raft. Also tests kubeadm joins, migration from and to kine, two clusters on one server, continuous backup, and envtest. Ten minutes.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)|$(TWO_MACHINES)' ./cluster ./envtest
 
 TWO_MACHINES := ^TestPair$$
 
-.PHONY: test-pair-kube
-test-pair-kube: build $(BIN)/kube-apiserver $(BIN)/versitygw ## Kill, stop and cut off the members of a pair under two kube-apiservers, with the witness in a directory and on an S3 server. PAIR takes flags, as in PAIR="-hold 1m".
+test-pair-kube: build $(BIN)/kube-apiserver $(BIN)/versitygw ## Kill, stop and cut off the members of a pair under two kube-apiservers, with the witness in a directory and on an S3 server. It logs pauses and failed requests. PAIR="-hold 1m" makes each fault last a minute.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -v -parallel 2 -run '$(TWO_MACHINES)' ./cluster $(PAIR)
 
 FLASH := ^TestFlash$$
 
-.PHONY: test-flash
-test-flash: build kube-components ## Stall the disk under a control plane with --sync=relaxed for a minute, and then cut its power. Needs root and loop devices.
+test-flash: build kube-components ## Stall the disk under a control plane with --sync=relaxed for a minute, and then cut its power. Needs root and loop devices, as does make bench BENCH="-table flash", which measures that mode.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -v -run '$(FLASH)' ./cluster
 
-.PHONY: test-host
 test-host: build postgres ## Show that no credential of a hosted store reaches another. Check histories on 20 stores while hosts and Postgres fail.
 	$(GO) test $(TEST_FLAGS) -v ./test/hosted
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '$(HOSTED)' ./shared $(SHARED)
 
-.PHONY: test-host-kube
 test-host-kube: build $(BIN)/kube-apiserver ## Run three kube-apiservers on one host, and restore one. Make the calls of Kamaji, vCluster and HyperShift.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -v -run '$(HOSTED)' ./cluster
 
-.PHONY: test-host-etcd
 test-host-etcd: hosted-etcd peers ## Run etcd's own single-member tests on a hosted store.
 	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '$(HOSTED)' .
 
-.PHONY: test-host-storage
 test-host-storage: hosted-etcd postgres $(BIN)/pg ## Run the storage tests of k8s.io/apiserver on a hosted store. STORAGE_DATASTORE=postgres puts it into Postgres.
 	cd test/kube && STORAGE_SERVER=$(BIN)/hosted-etcd $(GO) test $(TEST_FLAGS) -p 1 ./store ./upstream
 
-.PHONY: test-differential
 test-differential: build peers ## Compare keelson with etcd on many random requests. DIFFER takes flags, as in DIFFER="-seed 7".
 	$(GO) test $(TEST_FLAGS) -v -run '^TestDifferential$$' ./test/conformance -rounds 200 $(DIFFER)
 
-.PHONY: test-etcdctl-checks
 test-etcdctl-checks: build peers ## Run the checks of etcdctl, which take a minute.
 	$(GO) test $(TEST_FLAGS) -v -run '^TestEtcdctlChecks$$' ./test/conformance -checks perf,datascale
 
-.PHONY: test-snapshot-many
 test-snapshot-many: build peers ## Save and restore a snapshot of 1,000,000 keys, and print the memory used.
 	$(GO) test $(TEST_FLAGS) -v -run '^TestMany$$' ./test/conformance/snapshot -keys 1000000
 
-.PHONY: test-crash-long
-test-crash-long: build ## Kill the server under load for ten minutes. CRASH takes flags.
+test-long: build peers postgres ## Run the faults of test-crash for ten minutes, and those of test-shared for 15. CRASH and SHARED take flags, as in SHARED="-seed 7 -histories 1".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestKill$$' . -rounds 200 $(CRASH)
-
-.PHONY: test-shared-long
-test-shared-long: build peers postgres ## Run test-shared for 15 minutes. SHARED takes flags, as in SHARED="-seed 7 -histories 1".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^TestEtcdCluster$$|$(HOSTED)' ./shared -rounds 14 -histories 6 $(SHARED)
 	-cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestEtcdCluster$$' ./shared $(SHARED) # etcd itself fails this at times
 
-.PHONY: test-release
 test-release: build nfpm image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.
 	$(GO) test $(TEST_FLAGS) -v -tags image -run '^Test(Image|Package)' ./test/deploy
 
 CROSS ?= $(firstword $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES)))
 
-.PHONY: test-release-cross
 test-release-cross: tools nfpm ## Check that the release and its archive build for one other architecture. CROSS names it.
 	GO=$(GO) deploy/tools/release $(CROSS)
 
@@ -225,8 +190,8 @@ EMULATED ?= armv7
 EMULATED_PACKAGES := ./sqllog/mvcc ./etcdfile ./drivers/raft
 EMULATED_TESTS    := ^Test(LastMarkerFarApart|BboltChangesWrittenTrees|CommandWithHugeLength|RoundTrip)$$
 
-.PHONY: test-emulated compile-emulated emulator
-test-emulated: compile-emulated ## Move a store to armv7 and back, and test the limits of 32 bits, under qemu-user. EMULATED="armv7 riscv64" tests both.
+.PHONY: compile-emulated emulator
+test-emulated: compile-emulated ## Move a store to armv7 and back, and test the limits of 32 bits, under qemu-user. EMULATED="armv7 riscv64" tests both. Run it after a change of C code, a system call, or a size or a revision in an int. test/tools/cross armv7 test -short PACKAGE runs other tests.
 	$(GO) test $(TEST_FLAGS) -v ./test/emulated -arches "$(EMULATED)"
 	for arch in $(EMULATED); do GO=$(GO) test/tools/cross $$arch test -short $(TEST_FLAGS) -run '$(EMULATED_TESTS)' $(EMULATED_PACKAGES) || exit; done
 compile-emulated: build emulator ## Compile the server and some tests for EMULATED ahead of test-emulated.

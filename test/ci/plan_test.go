@@ -1,4 +1,4 @@
-// Package ci tests the scripts in .ci, on small repositories of its own.
+// Package ci tests the scripts in .ci, on small repositories of its own. It also checks .ci/suites against this repository.
 package ci
 
 import (
@@ -13,16 +13,24 @@ import (
 
 const suites = `
 # a comment
-test         | 1 | always |       |
-test-a       | 2 | 60     | tools | a
-test-b X=1   | 1 | 60     |       | b
-test-c       | 1 | 60     |       | c
+test       | always   | 90 | 1 |         |
+    *
+test-a     | rotation | 60 | 2 |         | tools
+    a
+test-b X=1 | rotation | 60 | 1 |         | tools
+    b
+test-c     | rotation | 60 | 1 | history |
+    c
+    lib/*.go
+test-d     | never    | 5  | 1 |         |
+    lib test/d
 `
 
 // makefile has every target that .ci/run calls. Each one records its call. The target that BREAK names fails.
 // The target that VANISH names kills the shell that runs its step.
 const makefile = `
-postgres staticcheck compile-own compile-others lint lint-all tools test test-a test-b test-c:
+.PHONY: test
+postgres staticcheck compile-own compile-others lint-all tools test test-a test-b test-c test-d:
 	@echo "$(strip $@ $(SHARD) $(X))" >>calls
 	@[ "$(BREAK)" != $@ ]
 	@[ "$(VANISH)" != $@ ] || kill -9 $$(cut -d" " -f4 /proc/$$(cut -d" " -f4 /proc/$$PPID/stat)/stat)
@@ -40,9 +48,10 @@ func newRepository(t *testing.T) *repository {
 	if err := os.CopyFS(filepath.Join(r.dir, ".ci"), os.DirFS("../../.ci")); err != nil {
 		t.Fatal(err)
 	}
-	r.must("git init -q")
+	r.must("git init -q -b main")
 	r.commit(0, map[string]string{
-		".ci/suites": suites, ".ci/packages": "#!/bin/sh\n", "Makefile": makefile, "a": "", "b": "", "c": "",
+		".ci/suites": suites, ".ci/packages": "#!/bin/sh\n", "Makefile": makefile, "a": "some text", "b": "", "c": "",
+		".gitignore": "calls\n.build\n",
 	})
 	return r
 }
@@ -86,10 +95,11 @@ func (r *repository) commit(days int, files map[string]string) {
 
 // TestChangedSuitesComeFirst changes the files of one suite again and again. That suite comes first, but the others get their turns.
 func TestChangedSuitesComeFirst(t *testing.T) {
-	const want = `run|test|1||always
+	const want = `run|test|1|||always
 skip|test-a|its 60 s do not fit the budget of 119 s
-run|test-b X=1|1||changed
+run|test-b X=1|1||tools|changed
 skip|test-c|its 60 s do not fit the budget of 119 s
+skip|test-d|CI never runs it
 `
 	r := newRepository(t)
 	for i, others := 0, 0; i < 8 || others == 0; i++ {

@@ -1,11 +1,9 @@
 package ci
 
 import (
-	"os"
 	"os/exec"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 )
@@ -15,7 +13,7 @@ func TestRunCompilesFirst(t *testing.T) {
 	r := newRepository(t)
 	r.must(".ci/run")
 	calls := strings.Split(strings.TrimSpace(r.must("cat calls")), "\n")
-	first := []string{"compile-others", "compile-own", "lint", "lint-all", "postgres", "staticcheck", "tools"}
+	first := []string{"compile-others", "compile-own", "lint-all", "postgres", "staticcheck", "tools"}
 	then := []string{"test", "test-a 1/2", "test-a 2/2", "test-b 1", "test-c"}
 	if len(calls) < len(first) {
 		t.Fatalf("the calls were %q", calls)
@@ -32,7 +30,7 @@ func TestRunReportsFailure(t *testing.T) {
 	r := newRepository(t)
 	for target, step := range map[string]string{
 		"postgres": "postgres", "compile-own": "compile-own", "compile-others": "compile-others", "tools": "tools",
-		"lint": "lint", "lint-all": "lint-all", "test": "test", "test-a": "test-a-2", "test-c": "test-c",
+		"lint-all": "lint-all", "test": "test", "test-a": "test-a-2", "test-c": "test-c",
 	} {
 		out, err := r.sh("BREAK=" + target + " .ci/run")
 		_, summary, _ := strings.Cut(out, "=== Summary")
@@ -110,40 +108,14 @@ func TestRunReportsLostStep(t *testing.T) {
 func TestRunNamesWhatIsLeftOut(t *testing.T) {
 	r := newRepository(t)
 	_, summary, _ := strings.Cut(r.must("CI_BUDGET=0 .ci/run"), "=== Summary")
-	if n := strings.Count(summary, "left out"); n != 3 || strings.Contains(r.must("cat calls"), "test-") {
-		t.Errorf("three suites must be left out, and the summary is%s", summary)
+	if n := strings.Count(summary, "left out"); n != 4 || strings.Contains(r.must("cat calls"), "test-") {
+		t.Errorf("four suites must be left out, and the summary is%s", summary)
 	}
 }
 
-// TestSuitesCoverTestAll checks that CI knows every suite of make test-all, and that each can fit the budget.
-func TestSuitesCoverTestAll(t *testing.T) {
-	read := func(name string) string {
-		text, err := os.ReadFile("../../" + name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return string(text)
+func TestRunNamesWhatCannotRun(t *testing.T) {
+	r := newRepository(t).clone("--depth 1")
+	if out := r.must(".ci/run"); !regexp.MustCompile(`(?m)^test-c .* NOT RUN: .*history`).MatchString(out) || strings.Contains(r.calls(), "test-c") {
+		t.Errorf("test-c cannot run in a shallow clone, and the output is\n%s", out)
 	}
-	all := strings.Fields(regexp.MustCompile(`(?m)^test-all: new-seed (.*) ##`).FindStringSubmatch(read("Makefile"))[1])
-	known := []string{"lint-all", "test-shared-long", "test-flash"} // CI lints by itself; the others are too long, or need loop devices
-	budget := number(t, regexp.MustCompile(`CI_BUDGET:-(\d+)`).FindStringSubmatch(read(".ci/plan"))[1])
-	for _, row := range regexp.MustCompile(`(?m)^(test\S*)[^|]*\|[^|]*\| *(\w+)`).FindAllStringSubmatch(read(".ci/suites"), -1) {
-		known = append(known, row[1])
-		if row[2] != "always" && number(t, row[2]) > budget {
-			t.Errorf("%s can never run: it takes %s s, and the budget is %d s", row[1], row[2], budget)
-		}
-	}
-	slices.Sort(all)
-	if slices.Sort(known); !slices.Equal(all, known) {
-		t.Errorf("make test-all has %q, but CI has %q", all, known)
-	}
-}
-
-func number(t *testing.T, text string) int {
-	t.Helper()
-	n, err := strconv.Atoi(text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
 }

@@ -1,6 +1,6 @@
 // Package sweep shortens long tests under go test -short, which make test uses. Without that flag it changes nothing.
 //
-// make test-full runs every package that uses this one without -short, so CI tries all cases.
+// make test-full runs every test that uses this package without -short, so CI tries all cases.
 package sweep
 
 import (

@@ -23,7 +23,7 @@ var (
 )
 
 // mayMention has the extensions of the files that may name a page. Scripts and the Makefile have none.
-var mayMention = []string{"", ".conf", ".env", ".go", ".json", ".proto", ".service", ".sh", ".tpl", ".txt", ".yaml"}
+var mayMention = []string{"", ".conf", ".env", ".go", ".json", ".mk", ".proto", ".service", ".sh", ".tpl", ".txt", ".yaml"}
 
 // TestLinks checks the links of all Markdown files. It also checks the pages and sections that messages, comments and manifests name.
 func TestLinks(t *testing.T) {
