@@ -4,13 +4,9 @@ package metrics
 
 import (
 	"bufio"
-	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -20,8 +16,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // shape describes a metric without its values.
@@ -139,25 +134,11 @@ func TestMetricsMatchEtcd(t *testing.T) {
 
 // startEtcds starts three etcd members, waits until all are connected, and kills one. It returns the client URLs of the other two.
 func startEtcds(t *testing.T) []string {
-	path, err := filepath.Abs("../../.build/bin/etcd")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v (make peers builds it)", err)
-	}
 	const members = 3
-	var clients, peers, initial []string
-	for i := range members {
-		clients, peers = append(clients, freeURL(t)), append(peers, freeURL(t))
-		initial = append(initial, fmt.Sprintf("m%d=%s", i, peers[i]))
-	}
-	var etcds []*child.Process
-	for i := range members {
-		cmd := exec.Command(path, "--data-dir", t.TempDir(), "--name", fmt.Sprintf("m%d", i), "--metrics=extensive", "--log-outputs", "/dev/null",
-			"--listen-client-urls", clients[i], "--advertise-client-urls", clients[i],
-			"--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i], "--initial-cluster", strings.Join(initial, ","))
-		etcds = append(etcds, child.Run(t, cmd))
+	etcds := launch.RunCluster(t, members, launch.Options{Binary: "etcd", Flags: []string{"--metrics=extensive"}})
+	var clients []string
+	for _, etcd := range etcds {
+		clients = append(clients, etcd.URL())
 	}
 	var leader int
 	await.Until(t, "the cluster to be whole", func() bool {
@@ -187,5 +168,3 @@ func startEtcds(t *testing.T) []string {
 	etcds[dies].Kill()
 	return slices.Delete(clients, dies, dies+1)
 }
-
-func freeURL(t *testing.T) string { return "http://" + ports.Address(t) }

@@ -12,8 +12,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -61,19 +60,10 @@ func TestCronJob(t *testing.T) {
 	kubeadm := testcert.NewDir(t, certs)
 	kubeadm.Issue("server", "127.0.0.1")
 	kubeadm.Save("healthcheck-client", kubeadm.CA.Client("healthcheck-client", testcert.Hosts("127.0.0.1")))
-	address := ports.Address(t)
-	process, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, "keelson"), Dir: t.TempDir(), Flags: []string{
-		"--listen-client-urls=https://" + address, "--advertise-client-urls=https://" + address, "--client-cert-auth",
+	server := launch.Run(t, launch.Options{Secure: true, StopAtEnd: true, Flags: []string{
+		"--client-cert-auth",
 		"--cert-file=" + filepath.Join(certs, "server.crt"), "--key-file=" + filepath.Join(certs, "server.key"), "--trusted-ca-file=" + filepath.Join(certs, "ca.crt"),
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := process.Stop(); err != nil {
-			t.Error(err)
-		}
-	}()
 	old := time.Now().Add(-40 * 24 * time.Hour)
 	for _, name := range []string{"etcd-backup-1-a.db", "etcd-backup-1-b.db.part", "another.db"} {
 		path := filepath.Join(backups, name)
@@ -93,14 +83,14 @@ func TestCronJob(t *testing.T) {
 		command := slices.Clone(c.Command)
 		for i, arg := range command {
 			arg = strings.ReplaceAll(arg, "$(POD_NAME)", name)
-			arg = strings.ReplaceAll(arg, "127.0.0.1:2379", address)
+			arg = strings.ReplaceAll(arg, "127.0.0.1:2379", server.Endpoint)
 			for _, m := range c.VolumeMounts {
 				arg = strings.ReplaceAll(arg, m.MountPath, volumes[m.Name])
 			}
 			command[i] = arg
 		}
 		if strings.HasPrefix(command[0], "etcd") {
-			command[0] = binary(t, command[0])
+			command[0] = launch.Binary(t, command[0])
 		}
 		if out, err := exec.CommandContext(t.Context(), command[0], command[1:]...).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %q: %v\n%s", c.Name, command, err, out)

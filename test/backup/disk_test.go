@@ -3,7 +3,6 @@ package backup
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -12,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // namespaceEnv is set in the child process of inMountNamespace. The variable's value is the name of the test.
@@ -28,7 +27,7 @@ func inMountNamespace(t *testing.T) bool {
 		}
 		return true
 	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=10m", "-bin="+filepath.Dir(binary(t, "keelson")))
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=10m")
 	cmd.Env = append(os.Environ(), namespaceEnv+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if os.Geteuid() != 0 {
@@ -58,7 +57,7 @@ func TestFullDisk(t *testing.T) {
 		}
 	})
 	p := place{target: backup.NewReadDir(dir), flags: []string{"--backup-dir=" + dir}}
-	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=1")})[0]
+	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=1")})
 	await.Until(t, "a backup", func() bool { return n.metric(t, made) >= 1 })
 	stop := load(t, n)
 	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
@@ -93,7 +92,7 @@ func TestNoSpaceForSnapshot(t *testing.T) {
 		}
 	})
 	p := directory(t)
-	n := start(t, launch.Options{Flags: append(p.flags, "--snapshot-dir="+temp, "--backup-schedule=@every 1s")})[0]
+	n := start(t, launch.Options{Flags: append(p.flags, "--snapshot-dir="+temp, "--backup-schedule=@every 1s")})
 	await.Until(t, "a backup", func() bool { return n.metric(t, made) >= 1 })
 	stop := load(t, n)
 	await.Until(t, "the refusal of a backup for lack of space", func() bool { return strings.Contains(n.LogTail(), "not enough disk space") })

@@ -16,7 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/s3"
 )
 
@@ -26,7 +26,7 @@ func TestDrill(t *testing.T) {
 	for name, open := range map[string]func(*testing.T) place{"dir": directory, "s3": stallingBucket} {
 		t.Run(name, func(t *testing.T) {
 			p := open(t)
-			n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=3"), Env: p.environ})[0]
+			n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=3"), Env: p.environ})
 			stop := load(t, n)
 			for round := range 4 {
 				await.Until(t, "two backups", func() bool { return n.metric(t, made) >= 2 })
@@ -47,7 +47,7 @@ func TestDrill(t *testing.T) {
 				if got := len(p.validBackups(t)); got < 1 || got > 4 {
 					t.Errorf("%d backups, want 1 to 4", got)
 				}
-				if err := n.Restart(t.Context()); err != nil {
+				if err := n.Start(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -82,14 +82,14 @@ func TestDrill(t *testing.T) {
 
 func (n node) restartWithoutBackups(t *testing.T) error {
 	t.Helper()
-	return errors.Join(n.Stop(), n.RestartWith(t.Context()))
+	return errors.Join(n.Stop(), n.StartWith(t.Context()))
 }
 
 // command runs keelson with p's environment variables, and checks that the command leaves no temporary files.
 func (p place) command(t *testing.T, args ...string) (out string, err error) {
 	t.Helper()
 	temp := t.TempDir()
-	cmd := exec.CommandContext(t.Context(), binary(t, "keelson"), args...)
+	cmd := exec.CommandContext(t.Context(), launch.Binary(t, "keelson"), args...)
 	cmd.Env = slices.Concat(os.Environ(), p.environ, []string{"TMPDIR=" + temp})
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
@@ -117,12 +117,12 @@ func TestCommand(t *testing.T) {
 	for name, open := range places() {
 		t.Run(name, func(t *testing.T) {
 			p := open(t)
-			n := start(t, launch.Options{})[0]
+			n := start(t, launch.Options{})
 			stop := load(t, n)
 			await.Until(t, "the server to have keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
 			stop()
 			for i := range 3 {
-				out := p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint(), "--backup-keep=2"}, p.flags...)...)
+				out := p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint, "--backup-keep=2"}, p.flags...)...)
 				all := p.validBackups(t)
 				if len(all) != min(i+1, 2) || !strings.HasPrefix(out, p.target.String()+all[len(all)-1].Name()+"  revision ") {
 					t.Errorf("got backups %+v and output %q", all, out)
@@ -146,9 +146,10 @@ func TestCommand(t *testing.T) {
 func TestCluster(t *testing.T) {
 	p := bucket(t)
 	o := launch.Options{Flags: append(p.flags, "--backup-schedule=@every 2s"), Env: p.environ}
-	a, b, c := o, o, o
-	a.Name, b.Name, c.Name = "a", "b", "c"
-	nodes := start(t, a, b, c)
+	var nodes []node
+	for _, s := range launch.RunCluster(t, 3, o) {
+		nodes = append(nodes, node{s, s.Dial(t)})
+	}
 	var leader node
 	await.Until(t, "two backups by a leader", func() bool {
 		for _, n := range nodes {
@@ -163,7 +164,7 @@ func TestCluster(t *testing.T) {
 	for _, n := range nodes {
 		sum += n.metric(t, made)
 		if n.metric(t, made) > 0 && n.metric(t, "etcd_server_is_leader") != 1 {
-			t.Errorf("%s does not lead, and has made %v backups", n.Endpoint(), n.metric(t, made))
+			t.Errorf("%s does not lead, and has made %v backups", n.Endpoint, n.metric(t, made))
 		}
 	}
 	if all := p.validBackups(t); float64(len(all)) < sum {
@@ -174,7 +175,7 @@ func TestCluster(t *testing.T) {
 	}
 	await.Until(t, "two backups by the next leader", func() bool {
 		for _, n := range nodes {
-			if n.Endpoint() != leader.Endpoint() && n.metric(t, made) >= 2 {
+			if n.Endpoint != leader.Endpoint && n.metric(t, made) >= 2 {
 				return true
 			}
 		}
@@ -195,7 +196,7 @@ func TestCluster(t *testing.T) {
 
 func (n node) checkNoSecretsLogged(t *testing.T) {
 	t.Helper()
-	log, err := os.ReadFile(n.LogPath())
+	log, err := os.ReadFile(n.Log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -219,7 +220,7 @@ func TestWrongCredentials(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--log-level=debug", "--backup-s3-credentials-file="+file)})[0]
+	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--log-level=debug", "--backup-s3-credentials-file="+file)})
 	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
 	if n.metric(t, "keelson_backup_last_result") != 0 || n.metric(t, made) > 0 {
 		t.Error("a backup succeeded with wrong credentials")
@@ -237,7 +238,7 @@ func TestS3Down(t *testing.T) {
 	if err := p.server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s"), Env: p.environ})[0]
+	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s"), Env: p.environ})
 	await.Until(t, "two failed backups", func() bool { return n.metric(t, failed) >= 2 })
 	if _, err := pb.NewKVClient(n).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}); err != nil {
 		t.Error(err)
@@ -262,7 +263,7 @@ func TestS3Down(t *testing.T) {
 func TestDirectoryMissing(t *testing.T) {
 	above := filepath.Join(t.TempDir(), "mounted")
 	p := place{target: backup.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-dir=" + filepath.Join(above, "backups")}}
-	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})[0]
+	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})
 	await.Until(t, "a failed backup", func() bool { return n.metric(t, failed) >= 1 })
 	if err := os.Mkdir(above, 0o700); err != nil {
 		t.Fatal(err)
@@ -281,7 +282,7 @@ func TestRefusedAtStart(t *testing.T) {
 		"the bucket's endpoint must be":      {"--backup-schedule=@daily", "--backup-s3-bucket=backups", "--backup-s3-endpoint=ftp://127.0.0.1:1"},
 		"Bucket name cannot be shorter than": {"--backup-schedule=@daily", "--backup-s3-bucket=b"},
 	} {
-		cmd := exec.CommandContext(t.Context(), binary(t, "keelson"), append(flags, "--data-dir="+filepath.Join(t.TempDir(), "data"))...)
+		cmd := exec.CommandContext(t.Context(), launch.Binary(t, "keelson"), append(flags, "--data-dir="+filepath.Join(t.TempDir(), "data"))...)
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 		out, err := cmd.CombinedOutput()
 		if exit := new(exec.ExitError); !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(string(out), says) {

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -22,9 +22,9 @@ func TestPostgres(t *testing.T) {
 	})
 	p := directory(t)
 	o := launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--datastore="+database.URL("postgres"))}
-	first := start(t, o)[0]
+	first := start(t, o)
 	await.Until(t, "two backups by the first server", func() bool { return first.metric(t, made) >= 2 })
-	second := start(t, o)[0]
+	second := start(t, o)
 	before := first.metric(t, made)
 	await.Until(t, "two more backups", func() bool { return first.metric(t, made) >= before+2 })
 	if n := second.metric(t, made); n > 0 {

@@ -12,7 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestRestoreAfterDataLoss deletes a server's data and restores a backup with the documented commands.
@@ -20,18 +20,18 @@ func TestRestoreAfterDataLoss(t *testing.T) {
 	for name, open := range places() {
 		t.Run(name, func(t *testing.T) {
 			p := open(t)
-			n := start(t, launch.Options{})[0]
+			n := start(t, launch.Options{})
 			stop := load(t, n)
 			await.Until(t, "the server to have keys", func() bool { return n.metric(t, "etcd_debugging_mvcc_keys_total") > 100 })
 			stop()
 			was := n.addHistory(t)
-			p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint()}, p.flags...)...)
+			p.run(t, append([]string{"backup", "--endpoints=" + n.Endpoint}, p.flags...)...)
 			all := p.validBackups(t)
 			if len(all) != 1 || all[0].Revision != was.hash.HashRevision {
 				t.Fatalf("got backups %+v, want one at the revision of %+v", all, was.hash)
 			}
 			from := p.target.String() + all[0].Name()
-			data := filepath.Join(filepath.Dir(n.LogPath()), "data")
+			data := filepath.Join(filepath.Dir(n.Log), "data")
 			if err := n.Kill(); err != nil {
 				t.Fatal(err)
 			}
@@ -62,7 +62,7 @@ func TestRestoreAfterDataLoss(t *testing.T) {
 			if err := restore(from); err == nil || !strings.Contains(err.Error(), data) {
 				t.Errorf("restore over existing data: got %v, want an error that names the directory", err)
 			}
-			if err := n.Restart(t.Context()); err != nil {
+			if err := n.Start(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			is := n.state(t, was.hash.HashRevision)

@@ -5,11 +5,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -26,25 +24,10 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/s3"
 	"github.com/keelson-io/keelson/test/testcert"
 )
-
-var binDir = flag.String("bin", "../../.build/bin", "directory of keelson, etcdctl and versitygw")
-
-func binary(t *testing.T, name string) string {
-	t.Helper()
-	path, err := filepath.Abs(filepath.Join(*binDir, name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: make build peers builds it", err)
-	}
-	return path
-}
 
 // place is a backup target, with the flags and environment variables that select it.
 type place struct {
@@ -64,7 +47,7 @@ func directory(t *testing.T) place {
 
 func bucket(t *testing.T) place {
 	t.Helper()
-	return bucketOf(t, s3.Options{Binary: binary(t, "versitygw"), Dir: t.TempDir()})
+	return bucketOf(t, s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: t.TempDir()})
 }
 
 // stallingBucket returns a bucket whose uploads can be made to hang.
@@ -83,7 +66,7 @@ func securedBucket(t *testing.T) place {
 	dir := t.TempDir()
 	testcert.NewDir(t, dir).Issue("server", "127.0.0.1")
 	p := bucketOf(t, s3.Options{
-		Binary: binary(t, "versitygw"), Dir: t.TempDir(), CertFile: filepath.Join(dir, "server.crt"), KeyFile: filepath.Join(dir, "server.key"),
+		Binary: launch.Binary(t, "versitygw"), Dir: t.TempDir(), CertFile: filepath.Join(dir, "server.crt"), KeyFile: filepath.Join(dir, "server.key"),
 	})
 	p.options.CAFile = filepath.Join(dir, "ca.crt")
 	p.store = append(p.store, "--backup-s3-trusted-ca-file="+p.options.CAFile)
@@ -134,42 +117,21 @@ func places() map[string]func(*testing.T) place {
 
 // node is a server process and a connection to it.
 type node struct {
-	*launch.Process
+	*launch.Server
 	*grpc.ClientConn
 }
 
-// start starts servers as one cluster.
-func start(t *testing.T, all ...launch.Options) (nodes []node) {
+// start starts a single server.
+func start(t *testing.T, o launch.Options) node {
 	t.Helper()
-	for i := range all {
-		all[i].Binary, all[i].Dir = binary(t, "keelson"), t.TempDir()
-	}
-	processes, err := launch.StartCluster(t.Context(), all)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, p := range processes {
-		conn, err := script.Dial(p.Endpoint())
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() {
-			if err := errors.Join(conn.Close(), p.Kill()); err != nil {
-				t.Error(err)
-			}
-			if t.Failed() {
-				t.Logf("the end of %s:\n%s", p.LogPath(), p.LogTail())
-			}
-		})
-		nodes = append(nodes, node{p, conn})
-	}
-	return nodes
+	s := launch.Run(t, o)
+	return node{s, s.Dial(t)}
 }
 
 // metric returns a value from /metrics, or 0 if the metric is missing or the server is down.
 func (n node) metric(t *testing.T, name string) float64 {
 	t.Helper()
-	resp, err := http.Get("http://" + n.Endpoint() + "/metrics")
+	resp, err := http.Get("http://" + n.Endpoint + "/metrics")
 	if err != nil {
 		return 0
 	}
@@ -297,14 +259,8 @@ func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
 	if _, err := restore.Dir(t.Context(), f, &o, restore.Options{}, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
-	process, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, "keelson"), Dir: dir})
-	if err != nil {
-		t.Fatal(err)
-	}
-	conn, err := script.Dial(process.Endpoint())
-	if err != nil {
-		t.Fatal(err)
-	}
+	process := launch.Run(t, launch.Options{Dir: dir})
+	conn := process.Dial(t)
 	defer func() {
 		if err := errors.Join(conn.Close(), process.Stop()); err != nil {
 			t.Error(err)

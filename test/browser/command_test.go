@@ -9,19 +9,15 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/usage/top"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestBrowserCommand opens the pages that the command writes for a real server.
 func TestBrowserCommand(t *testing.T) {
-	binary, err := filepath.Abs("../../.build/bin/keelson")
-	must(t, err)
-	server, err := launch.Start(t.Context(), launch.Options{Binary: binary, Dir: t.TempDir()})
-	must(t, err)
-	t.Cleanup(func() { must(t, server.Kill()) })
+	server := launch.Run(t, launch.Options{})
 	keelson := func(arguments ...string) {
 		t.Helper()
-		if output, err := exec.CommandContext(t.Context(), binary, append(arguments, "--endpoints="+server.Endpoint())...).CombinedOutput(); err != nil {
+		if output, err := exec.CommandContext(t.Context(), server.Binary, append(arguments, "--endpoints="+server.Endpoint)...).CombinedOutput(); err != nil {
 			t.Fatalf("keelson %q: %v\n%s", arguments, err, output)
 		}
 	}

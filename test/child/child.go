@@ -31,6 +31,8 @@ type Options struct {
 	OwnGroup bool
 	// Detached lets the process outlive its parent, in a session of its own. It needs Log.
 	Detached bool
+	// Enter is called on the thread that starts the process, and may move it into a namespace. The thread is not used again.
+	Enter func() error
 	// AtExit is called when the process has exited, before it is reaped and before any wait ends. Its counters in /proc are still readable.
 	AtExit func(pid int)
 }
@@ -48,7 +50,7 @@ type Process struct {
 func Start(cmd *exec.Cmd, o Options) (*Process, error) {
 	p := &Process{cmd: cmd, options: o, exited: make(chan struct{})}
 	if err := p.start(); err != nil {
-		return nil, fmt.Errorf("start %s: %w", p.Name(), err)
+		return nil, fmt.Errorf("start %s: %w", p.Program(), err)
 	}
 	return p, nil
 }
@@ -63,7 +65,7 @@ func Run(tb testing.TB, cmd *exec.Cmd) *Process {
 	tb.Cleanup(func() {
 		p.Kill()
 		if tb.Failed() {
-			tb.Logf("the output of %s ends:\n%s", p.Name(), p.Tail())
+			tb.Logf("the output of %s ends:\n%s", p.Program(), p.Tail())
 		}
 	})
 	return p
@@ -105,7 +107,12 @@ func (p *Process) start() error {
 // ends a thread whose goroutine exits while locked to it. So supervise keeps the thread to itself while the process runs.
 func (p *Process) supervise(started chan<- error) {
 	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
+	if p.options.Enter == nil {
+		defer runtime.UnlockOSThread()
+	} else if err := p.options.Enter(); err != nil {
+		started <- err
+		return
+	}
 	err := p.cmd.Start()
 	started <- err
 	if err != nil {
@@ -126,8 +133,8 @@ func waitWithoutReaping(pid int) {
 	}
 }
 
-// Name returns the program's name, without its directory.
-func (p *Process) Name() string { return filepath.Base(p.cmd.Path) }
+// Program returns the program's name, without its directory.
+func (p *Process) Program() string { return filepath.Base(p.cmd.Path) }
 
 // Pid returns the process's ID.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
@@ -142,16 +149,19 @@ func (p *Process) Running() bool { return p != nil && p.Err() == nil }
 func (p *Process) Err() error {
 	select {
 	case <-p.exited:
-		return fmt.Errorf("%s: %w (%v)", p.Name(), ErrExited, p.cmd.ProcessState)
+		return fmt.Errorf("%s: %w (%v)", p.Program(), ErrExited, p.cmd.ProcessState)
 	default:
 		return nil
 	}
 }
 
 // ExitCode waits until the process is gone, and returns its exit code. That is -1 if a signal ended the process.
-func (p *Process) ExitCode() int {
+func (p *Process) ExitCode() int { return p.ExitStatus().ExitStatus() }
+
+// ExitStatus waits until the process is gone, and returns how it ended.
+func (p *Process) ExitStatus() syscall.WaitStatus {
 	<-p.exited
-	return p.cmd.ProcessState.ExitCode()
+	return p.cmd.ProcessState.Sys().(syscall.WaitStatus)
 }
 
 // Signal sends a signal and does not wait. It returns os.ErrProcessDone if the process is gone.
@@ -175,7 +185,7 @@ func (p *Process) Stop(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 		p.Kill()
-		return p.withTail(fmt.Errorf("%s did not stop on SIGTERM: %w", p.Name(), ctx.Err()))
+		return p.withTail(fmt.Errorf("%s did not stop on SIGTERM: %w", p.Program(), ctx.Err()))
 	}
 }
 
@@ -206,7 +216,7 @@ func (p *Process) Await(ctx context.Context, what string, check func(context.Con
 
 // AwaitLog waits until the output contains text. It fails if the process exits or ctx ends first.
 func (p *Process) AwaitLog(ctx context.Context, text string) error {
-	return p.Await(ctx, fmt.Sprintf("%q from %s", text, p.Name()), func(context.Context) error {
+	return p.Await(ctx, fmt.Sprintf("%q from %s", text, p.Program()), func(context.Context) error {
 		if !strings.Contains(p.Output(), text) {
 			return errors.New("it was not printed")
 		}

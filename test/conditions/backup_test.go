@@ -38,7 +38,7 @@ func (s *server) awaitSnapshot() {
 func (s *server) clone() *server {
 	s.stop()
 	other := newServer(s.t)
-	kt.OK(s.t, os.CopyFS(other.dir, os.DirFS(s.dir)))
+	kt.OK(s.t, os.CopyFS(other.DataDir, os.DirFS(s.DataDir)))
 	return other
 }
 
@@ -98,7 +98,7 @@ func backupNotShared(t *testing.T) (*server, cure) {
 	datastore := "--datastore=" + pg.Run(t, pg.Options{}).URL("postgres")
 	serve(t, continuous(place, datastore)...).backedUp(place)
 	s := newServer(t)
-	s.name = "n1"
+	s.Name = "n1"
 	return s.start(continuous(apart, datastore)...).ready(), func(string) { s.start(continuous(place, datastore)...) }
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 	"github.com/keelson-io/keelson/test/testcert"
 )
@@ -18,7 +19,7 @@ func withCertificate(t *testing.T) (s *server, path string, renew cure) {
 	s, path = newServer(t), filepath.Join(t.TempDir(), "server")
 	renew = func(string) { kt.OK(t, testcert.SelfSigned("server", testcert.Hosts("127.0.0.1")).Write(path)) }
 	renew("")
-	s.start("--cert-file="+path+".crt", "--key-file="+path+".key", "--listen-client-urls=http://"+s.endpoint+",https://"+ports.Address(t))
+	s.start("--cert-file="+path+".crt", "--key-file="+path+".key", "--listen-client-urls=http://"+s.Endpoint+",https://"+ports.Address(t))
 	s.ready().awaitStatus(status.sound)
 	return s, path, renew
 }
@@ -43,10 +44,10 @@ func certificateUnusable(t *testing.T) (*server, cure) {
 }
 
 func (s *server) startKine() (file string) {
-	file = filepath.Join(s.dir, "state.db")
-	s.launch("kine", "--endpoint=sqlite://"+file, "--listen-address="+s.endpoint, "--metrics-bind-address="+s.metrics).ready()
+	file = filepath.Join(s.DataDir, "state.db")
+	s.startAs(launch.Verbatim, "kine", "--endpoint=sqlite://"+file, "--listen-address="+s.Endpoint, "--metrics-bind-address="+s.metrics).ready()
 	// The server is ready a moment before it has written its first note.
-	kt.OK(s.t, s.process.AwaitLog(s.t.Context(), "Kine available"))
+	kt.OK(s.t, s.AwaitLog(s.t.Context(), "Kine available"))
 	return file
 }
 
@@ -73,7 +74,7 @@ func kineUnnoted(t *testing.T) (*server, cure) {
 func checkHangs(t *testing.T) (*server, cure) {
 	s := serve(t)
 	s.stop()
-	path := filepath.Join(s.dir, "member", "suspects")
+	path := filepath.Join(s.DataDir, "member", "suspects")
 	kt.OK(t, syscall.Mkfifo(path, 0o600))
 	return s.start().ready(), func(string) { kt.OK(t, os.WriteFile(path, nil, 0o600)) }
 }

@@ -24,7 +24,7 @@ func corrupt(t *testing.T) (*server, cure) {
 
 func oneDown(t *testing.T, of int) (*server, cure) {
 	all := cluster(t, of)
-	all[1].process.Kill()
+	all[1].Kill()
 	return all[0], func(string) { all[1].start() }
 }
 
@@ -33,10 +33,10 @@ func memberAway(t *testing.T) (*server, cure) { return oneDown(t, 3) }
 
 func rivalCluster(t *testing.T) (*server, cure) {
 	s, stray := serve(t), newServer(t)
-	stray.name = "stray"
+	stray.Name = "stray"
 	stray.start().ready().put("k", 1)
-	stray.start("--peers=stray=" + stray.peer).ready()
-	s.start("--initial-size=1", "--peers=n0="+s.peer+",n1="+stray.peer)
+	stray.start("--peers=stray=" + stray.PeerURL).ready()
+	s.start("--initial-size=1", "--peers=n0="+s.PeerURL+",n1="+stray.PeerURL)
 	return s, func(string) { stray.stop() }
 }
 

@@ -19,7 +19,7 @@ type pair struct {
 // wholePair starts a pair, and waits until either member may fail.
 func wholePair(t *testing.T) pair {
 	p := pair{first: newServer(t), second: newServer(t), share: t.TempDir()}
-	p.second.name = "n1"
+	p.second.Name = "n1"
 	p.start(p.first)
 	p.start(p.second)
 	p.first.awaitStatus(func(st status) bool {
@@ -30,7 +30,7 @@ func wholePair(t *testing.T) pair {
 
 // start sets a long election timeout, so that a busy machine causes no failover.
 func (p pair) start(s *server) {
-	s.start("--peers=n0="+p.first.peer+",n1="+p.second.peer, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
+	s.start("--peers=n0="+p.first.PeerURL+",n1="+p.second.PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
 }
 
 func (p pair) loseShare(t *testing.T) cure {
@@ -61,13 +61,13 @@ func witnessFailing(t *testing.T) (*server, cure) {
 func awaitsPartner(t *testing.T) (*server, cure) {
 	p := wholePair(t)
 	p.loseShare(t)
-	p.second.process.Kill()
+	p.second.Kill()
 	return p.first, func(string) { p.start(p.second) }
 }
 
 func witnessUnused(t *testing.T) (*server, cure) {
 	s := newServer(t)
-	alone := "--peers=n0=" + s.peer
+	alone := "--peers=n0=" + s.PeerURL
 	s.start(alone).ready()
-	return s.start(alone+",n1="+newServer(t).peer, "--initial-size=1", "--witness="+t.TempDir()), func(string) { s.start(alone) }
+	return s.start(alone+",n1="+newServer(t).PeerURL, "--initial-size=1", "--witness="+t.TempDir()), func(string) { s.start(alone) }
 }

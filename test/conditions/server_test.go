@@ -15,30 +15,31 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/backoff"
 
-	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-const binDir, keelson = "../../.build/bin/", binDir + "keelson-clock"
+// keelson is the binary whose clock a test can set.
+const keelson = "keelson-clock"
 
-// server is a program that can be started several times on the same data and ports.
+// server is a server with a clock and a metrics port of its own.
 type server struct {
-	t                       *testing.T
-	name, dir, clock        string
-	endpoint, peer, metrics string
-	// program has the words before the server's flags.
-	program []string
-	process *child.Process
-	conn    *grpc.ClientConn
-	ahead   time.Duration
+	*launch.Server
+	t              *testing.T
+	clock, metrics string
+	conn           *grpc.ClientConn
+	ahead          time.Duration
 }
 
 func newServer(t *testing.T) *server {
-	s := &server{t: t, name: "n0", dir: t.TempDir(), clock: filepath.Join(t.TempDir(), "clock"), program: []string{keelson}}
-	s.endpoint, s.peer, s.metrics = ports.Address(t), "http://"+ports.Address(t), ports.Address(t)
+	s := &server{t: t, clock: filepath.Join(t.TempDir(), "clock"), metrics: ports.Address(t)}
+	s.Server = launch.Prepare(t, launch.Options{
+		Binary: keelson, Name: "n0", DataDir: t.TempDir(), NoInitialCluster: true, Env: []string{"CLOCK_FILE=" + s.clock}, StopTimeout: await.Limit,
+	})
 	return s
 }
 
@@ -50,9 +51,9 @@ func cluster(t *testing.T, count int) (all []*server) {
 	var peers []string
 	for i := range count {
 		s := newServer(t)
-		s.name = fmt.Sprint("n", i)
+		s.Name = fmt.Sprint("n", i)
 		all = append(all, s)
-		peers = append(peers, s.name+"="+s.peer)
+		peers = append(peers, s.Name+"="+s.PeerURL)
 	}
 	for _, s := range all {
 		s.start("--initial-cluster=" + strings.Join(peers, ","))
@@ -65,35 +66,31 @@ func cluster(t *testing.T, count int) (all []*server) {
 
 // start stops the server if it runs, and starts it with these flags.
 func (s *server) start(flags ...string) *server {
-	return s.launch(append([]string{
-		"--name=" + s.name, "--data-dir=" + s.dir, "--listen-client-urls=http://" + s.endpoint, "--advertise-client-urls=http://" + s.endpoint,
-		"--listen-peer-urls=" + s.peer, "--initial-advertise-peer-urls=" + s.peer, "--listen-metrics-urls=http://" + s.metrics, "--bcrypt-cost=4",
-	}, flags...)...)
+	return s.startAs(launch.Etcd, append([]string{"--listen-metrics-urls=http://" + s.metrics, "--bcrypt-cost=4"}, flags...)...)
 }
 
-func (s *server) launch(args ...string) *server {
+func (s *server) startAs(syntax launch.Syntax, flags ...string) *server {
 	s.stop()
-	cmd := exec.Command(s.program[0], slices.Concat(s.program[1:], args)...)
-	cmd.Env = append(os.Environ(), "CLOCK_FILE="+s.clock)
-	s.process = child.Run(s.t, cmd)
-	conn, err := grpc.NewClient(s.endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	kt.OK(s.t, err)
-	s.conn = conn
-	s.t.Cleanup(func() { conn.Close() })
+	s.Syntax, s.Flags = syntax, flags
+	kt.OK(s.t, s.Launch())
+	s.t.Cleanup(s.Process.Kill) // before the end of anything that these flags name
+	// A request that is not retried must outlast a slow handshake.
+	patient := grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: await.Limit})
+	s.conn = s.Dial(s.t, launch.FailFast, patient)
 	return s
 }
 
 func (s *server) stop() {
-	if s.process.Running() {
+	if s.Running() {
 		s.conn.Close()
-		kt.OK(s.t, s.process.Stop(kt.Context(s.t)))
+		kt.OK(s.t, s.Stop())
 	}
 }
 
 // await fails at once if the server exits.
 func (s *server) await(what string, check func(context.Context) error) {
 	s.t.Helper()
-	kt.OK(s.t, s.process.Await(kt.Context(s.t), what, check))
+	kt.OK(s.t, s.Await(kt.Context(s.t), what, check))
 }
 
 func (s *server) ready() *server {
@@ -159,15 +156,15 @@ func (s *server) pass(d time.Duration) {
 	seconds := fmt.Sprint(int(s.ahead.Seconds()))
 	kt.OK(s.t, os.WriteFile(s.clock+".new", []byte(seconds), 0o600))
 	kt.OK(s.t, os.Rename(s.clock+".new", s.clock))
-	kt.OK(s.t, s.process.AwaitLog(kt.Context(s.t), "off by "+seconds+" s"))
+	kt.OK(s.t, s.AwaitLog(kt.Context(s.t), "off by "+seconds+" s"))
 }
 
 // run runs a client's command on this server. If the command prints nothing, the result is its error.
 func (s *server) run(args ...string) (stdout string, code int) {
 	var stderr strings.Builder
-	cmd := exec.CommandContext(s.t.Context(), keelson, args...)
+	cmd := exec.CommandContext(s.t.Context(), launch.Binary(s.t, keelson), args...)
 	if !slices.Contains(args, "--endpoints") {
-		cmd.Args = append(cmd.Args, "--endpoints="+s.endpoint)
+		cmd.Args = append(cmd.Args, "--endpoints="+s.Endpoint)
 	}
 	cmd.Stderr = &stderr
 	out, _ := cmd.Output() // the code tells
@@ -184,9 +181,7 @@ func (s *server) mustRun(args ...string) {
 // paste runs a line in a shell, and returns the directory in which it ran.
 func paste(t *testing.T, line string) (dir string) {
 	t.Helper()
-	program, err := filepath.Abs(keelson)
-	kt.OK(t, err)
-	cmd := exec.CommandContext(kt.Context(t), "bash", "-c", `keelson() { "$0" "$@"; }; `+line, program)
+	cmd := exec.CommandContext(kt.Context(t), "bash", "-c", `keelson() { "$0" "$@"; }; `+line, launch.Binary(t, keelson))
 	cmd.Dir = t.TempDir()
 	if out, err := cmd.CombinedOutput(); err != nil || line == "" {
 		t.Fatalf("%q: %v\n%s", line, err, out)

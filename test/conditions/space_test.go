@@ -19,9 +19,9 @@ import (
 // crowdedDisk starts a server on a disk of its own. Another file then takes all but some bytes, until the cure deletes it.
 func crowdedDisk(t *testing.T, left int64) (*server, cure) {
 	s := newServer(t)
-	s.program = []string{"unshare", "--map-root-user", "--mount", "sh", "-c", `mount -t tmpfs -o size=64m,mode=700 disk "$0" && exec "$@"`, s.dir, keelson}
+	s.Wrapper = []string{"unshare", "--map-root-user", "--mount", "sh", "-c", `mount -t tmpfs -o size=64m,mode=700 disk "$0" && exec "$@"`, s.DataDir}
 	s.start().ready().put("k", 1)
-	disk := fmt.Sprintf("/proc/%d/root%s", s.process.Pid(), s.dir)
+	disk := fmt.Sprintf("/proc/%d/root%s", s.Pid(), s.DataDir)
 	other := filepath.Join(disk, "other")
 	if err := os.WriteFile(other, make([]byte, 64<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("the disk is not full: %v", err)
@@ -56,18 +56,18 @@ func slowDisk(t *testing.T) (*server, cure) {
 func storageFailing(t *testing.T) (*server, cure) {
 	s := serve(t)
 	s.put("saved", 1)
-	for _, path := range []string{datastore.DatabaseIn(s.dir), s.dir + "/member"} {
+	for _, path := range []string{datastore.DatabaseIn(s.DataDir), s.DataDir + "/member"} {
 		kt.OK(t, os.Rename(path, path+".aside"))
 		s.shows(condition.StorageFailing)
 		kt.OK(t, os.Rename(path+".aside", path))
 		s.ends(condition.StorageFailing)
 	}
-	kt.OK(t, os.RemoveAll(s.dir))
+	kt.OK(t, os.RemoveAll(s.DataDir))
 	return s, func(command string) {
 		snapshot := filepath.Join(paste(t, command), "snapshot.db")
-		s.process.Kill()
-		s.dir += "/new"
-		paste(t, condition.Command("keelson", "restore", "--from", snapshot, "--data-dir", s.dir))
+		s.Kill()
+		s.DataDir += "/new"
+		paste(t, condition.Command("keelson", "restore", "--from", snapshot, "--data-dir", s.DataDir))
 		if out, _ := s.start().ready().run("get", "saved", "--keys-only"); !strings.HasPrefix(out, "saved") {
 			t.Errorf("the key is lost: %s", out)
 		}

@@ -56,9 +56,9 @@ func TestMembersDown(t *testing.T) {
 	all := cluster(t, 3)
 	s := all[0]
 	kt.Equal(t, len(s.awaitStatus(status.sound).Members), 3)
-	all[2].process.Kill()
+	all[2].Kill()
 	s.wantScreen("n2 did not answer", "WARNING member_away, says n0, n1", "NOT WELL")
-	all[1].process.Kill()
+	all[1].Kill()
 	s.wantScreen("n1 did not answer", "n2 did not answer", "CRITICAL no_leader", "The store has")
 	s.start().awaitStatus(lacksLeader)
 }
@@ -66,9 +66,9 @@ func TestMembersDown(t *testing.T) {
 func TestPasswordWithoutMajority(t *testing.T) {
 	t.Parallel()
 	all := cluster(t, 2)
-	nt.Users(t, all[0].endpoint)
+	nt.Users(t, all[0].Endpoint)
 	all[0].awaitStatus(status.sound, "--user=root:root")
-	all[1].process.Kill()
+	all[1].Kill()
 	all[0].awaitStatus(lacksLeader, "--user=root:root")
 }
 
@@ -76,13 +76,13 @@ func TestLearner(t *testing.T) {
 	t.Parallel()
 	all := cluster(t, 1)
 	s, learner := all[0], newServer(t)
-	_, err := pb.NewClusterClient(s.conn).MemberAdd(kt.Context(t), &pb.MemberAddRequest{PeerURLs: []string{learner.peer}, IsLearner: true})
+	_, err := pb.NewClusterClient(s.conn).MemberAdd(kt.Context(t), &pb.MemberAddRequest{PeerURLs: []string{learner.PeerURL}, IsLearner: true})
 	kt.OK(t, err)
 	s.awaitStatus(func(st status) bool { return st.has(condition.MemberAway) })
-	learner.name = "n1"
-	learner.start("--initial-cluster-state=existing", "--initial-cluster=n0="+s.peer+",n1="+learner.peer)
+	learner.Name = "n1"
+	learner.start("--initial-cluster-state=existing", "--initial-cluster=n0="+s.PeerURL+",n1="+learner.PeerURL)
 	kt.Equal(t, s.awaitStatus(status.sound).Members[1].Role, "learner")
-	nt.Users(t, s.endpoint)
+	nt.Users(t, s.Endpoint)
 	kt.Equal(t, len(learner.awaitStatus(status.sound, "--user=root:root").Members), 2)
 }
 
@@ -91,7 +91,7 @@ func TestRestrictedUser(t *testing.T) {
 	s, path, _ := withCertificate(t)
 	s.put("bob/k", 1)
 	s.mustRun("quota", "set", "bob/", "--keys=1")
-	nt.Users(t, s.endpoint, "ann", "bob")
+	nt.Users(t, s.Endpoint, "ann", "bob")
 	s.awaitStatus(func(st status) bool { return st.has(condition.AtQuota) }, "--user=bob:bob")
 	s.awaitStatus(status.sound, "--user=ann:ann")
 	kt.OK(t, os.Remove(path+".key"))
@@ -109,10 +109,10 @@ func TestPostgres(t *testing.T) {
 	t.Parallel()
 	db := pg.Run(t, pg.Options{})
 	s, other := serve(t, "--datastore="+db.URL("postgres")), newServer(t)
-	other.name = "n1"
+	other.Name = "n1"
 	other.start("--datastore=" + db.URL("postgres")).ready().stop()
 	s.awaitStatus(status.sound)
-	s.awaitStatus(func(st status) bool { return !st.Well && len(st.Members) == 2 }, "--endpoints", s.endpoint+","+other.endpoint)
+	s.awaitStatus(func(st status) bool { return !st.Well && len(st.Members) == 2 }, "--endpoints", s.Endpoint+","+other.Endpoint)
 	kt.OK(t, db.Kill())
 	s.wantScreen("CRITICAL no_leader", "Start the database")
 	s.shows(condition.NoLeader)
@@ -124,7 +124,7 @@ func TestPostgres(t *testing.T) {
 func TestReleasedServer(t *testing.T) {
 	t.Parallel()
 	s := newServer(t)
-	s.program = []string{binDir + "keelson-f08451f0"}
+	s.Binary = "keelson-f08451f0"
 	s.start(smallQuota).ready().awaitStatus(status.sound)
 	s.wantScreen("older Keelson")
 	s.fill()
@@ -141,7 +141,7 @@ func TestServersWithoutUsageService(t *testing.T) {
 	t.Parallel()
 	for _, release := range []string{"20a2900", "26e47f8"} {
 		s := newServer(t)
-		s.program = []string{binDir + "keelson-" + release}
+		s.Binary = "keelson-" + release
 		s.start(smallQuota).ready().put("k", 1)
 		if st := s.awaitStatus(status.sound); st.Keys != nil || st.has(condition.NoBackup) {
 			t.Errorf("the status claims what %s cannot tell: %s", release, st.text)

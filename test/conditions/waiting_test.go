@@ -65,7 +65,7 @@ func (s *server) order(line string) {
 	args, found := strings.CutPrefix(line, "keelson ")
 	kt.Equal(s.t, found, true)
 	s.await(line, func(ctx context.Context) error {
-		out, err := exec.CommandContext(ctx, keelson, strings.Fields(args)...).CombinedOutput()
+		out, err := exec.CommandContext(ctx, s.Binary, strings.Fields(args)...).CombinedOutput()
 		if err != nil {
 			wait.Sleep(ctx, betweenCommands)
 			return errors.New(string(out))
@@ -99,9 +99,9 @@ func backupInUse(t *testing.T) (*server, cure) {
 // leftBehind returns a stopped member with a write that its recovered cluster lacks, and its flag --peers.
 func leftBehind(t *testing.T) (_ *server, peers string) {
 	all := []*server{newServer(t), newServer(t), newServer(t)}
-	peers = fmt.Sprintf("--peers=n0=%s,n1=%s,n2=%s", all[0].peer, all[1].peer, all[2].peer)
+	peers = fmt.Sprintf("--peers=n0=%s,n1=%s,n2=%s", all[0].PeerURL, all[1].PeerURL, all[2].PeerURL)
 	for i, s := range all {
-		s.name = fmt.Sprint("n", i)
+		s.Name = fmt.Sprint("n", i)
 		s.start(peers)
 	}
 	for _, s := range all {
@@ -114,7 +114,7 @@ func leftBehind(t *testing.T) (_ *server, peers string) {
 	all[0].put("lost", 1)
 	all[0].stop()
 	all[1].stop()
-	all[2].start(peers).order("keelson member recover --data-dir=" + all[2].dir)
+	all[2].start(peers).order("keelson member recover --data-dir=" + all[2].DataDir)
 	all[2].ready().put("k", 1)
 	return all[0], peers
 }
@@ -130,7 +130,7 @@ func superseded(t *testing.T) (*server, cure) {
 
 func damagedMember(t *testing.T) (*server, cure) {
 	s, peers := leftBehind(t)
-	path := filepath.Join(s.dir, "member", "keelson.db")
+	path := filepath.Join(s.DataDir, "member", "keelson.db")
 	data, err := os.ReadFile(path)
 	kt.OK(t, err)
 	copy(data, "no header")
@@ -140,8 +140,8 @@ func damagedMember(t *testing.T) (*server, cure) {
 
 func wrongVolume(t *testing.T) (*server, cure) {
 	s, other := newServer(t), newServer(t)
-	own := "--peers=n0=" + s.peer
+	own := "--peers=n0=" + s.PeerURL
 	s.start(own).ready()
-	s.start("--name=n1", own+",n1="+other.peer, "--listen-peer-urls="+other.peer, "--initial-advertise-peer-urls="+other.peer)
+	s.start("--name=n1", own+",n1="+other.PeerURL, "--listen-peer-urls="+other.PeerURL, "--initial-advertise-peer-urls="+other.PeerURL)
 	return s, func(string) { s.start(own) }
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/keelson-io/keelson/test/conformance/ctl"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 var checks = flag.String("checks", "datascale", "etcdctl's checks to run, which put load on the server")
@@ -74,6 +76,6 @@ func compareEtcdctl(t *testing.T, tested, format string, steps []ctl.Step) {
 // ctlTarget starts an empty server for etcdctl.
 func ctlTarget(t *testing.T, name string) ctl.Target {
 	t.Helper()
-	p := start(t, binary(t, name), nil)
-	return ctl.Target{Etcdctl: binary(t, "etcdctl"), Endpoint: p.Endpoint(), Peer: p.PeerEndpoint(), Dir: filepath.Clean(t.TempDir()), Conn: p.Conn()}
+	p := start(t, launch.Binary(t, name), nil)
+	return ctl.Target{Etcdctl: launch.Binary(t, "etcdctl"), Endpoint: p.Endpoint, Peer: strings.TrimPrefix(p.PeerURL, "http://"), Dir: filepath.Clean(t.TempDir()), Conn: p.Conn()}
 }

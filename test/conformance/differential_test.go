@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"os"
 	"path/filepath"
@@ -10,8 +11,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/test/conformance/differ"
-	"github.com/keelson-io/keelson/test/conformance/launch"
 	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 	"google.golang.org/grpc"
 )
 
@@ -76,7 +77,7 @@ func compareRandom(t *testing.T, pair differ.Pair, rounds int, generate func(see
 
 // freshServers returns a function that starts a new server for each script.
 func freshServers(tb testing.TB, name string, flags []string, opts ...grpc.DialOption) differ.Start {
-	path := binary(tb, name)
+	path := launch.Binary(tb, name)
 	flags = slices.Concat([]string{"--max-txn-ops=8", "--bcrypt-cost=4"}, flags)
 	return func(ctx context.Context) (script.Server, func(), error) {
 		dir, err := os.MkdirTemp(tb.TempDir(), name)
@@ -87,26 +88,12 @@ func freshServers(tb testing.TB, name string, flags []string, opts ...grpc.DialO
 		if err != nil {
 			return nil, nil, err
 		}
-		conn, err := script.Dial(p.Endpoint(), opts...)
-		stop := func() { stopServer(tb, p, conn, dir) }
-		if err != nil {
-			stop()
-			return nil, nil, err
+		conn := p.Dial(tb, opts...)
+		stop := func() {
+			if err := errors.Join(conn.Close(), p.Kill(), os.RemoveAll(dir)); err != nil {
+				tb.Error(err)
+			}
 		}
-		return &process{Process: p, conn: conn}, stop, nil
-	}
-}
-
-func stopServer(tb testing.TB, p *launch.Process, conn *grpc.ClientConn, dir string) {
-	if conn != nil {
-		if err := conn.Close(); err != nil {
-			tb.Error(err)
-		}
-	}
-	if err := p.Kill(); err != nil {
-		tb.Error(err)
-	}
-	if err := os.RemoveAll(dir); err != nil {
-		tb.Error(err)
+		return &process{Server: p, conn: conn}, stop, nil
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/keelson-io/keelson/test/conformance/history"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 var (
@@ -51,7 +51,7 @@ func checkHistories(t *testing.T, name string, kills int) {
 
 // recording holds a server, the requests sent to it, and its watchers.
 type recording struct {
-	process  *launch.Process
+	process  *launch.Server
 	recorder *history.Recorder
 	views    []*history.View
 }
@@ -59,8 +59,8 @@ type recording struct {
 // recordHistory puts load on a server in rounds. Every round except the last ends with a kill.
 func recordHistory(t *testing.T, name string, seed uint64, kills int) *recording {
 	t.Helper()
-	p := start(t, binary(t, name), nil)
-	h := &recording{process: p.Process, recorder: history.NewRecorder(), views: []*history.View{
+	p := start(t, launch.Binary(t, name), nil)
+	h := &recording{process: p.Server, recorder: history.NewRecorder(), views: []*history.View{
 		history.NewView("all", []byte("k"), []byte("l")), history.NewView("all too", []byte("k"), []byte("l")),
 		history.NewView("k0", []byte("k0"), nil), history.NewView("k1 to k3", []byte("k1"), []byte("k3")),
 	}}
@@ -121,7 +121,7 @@ func (h *recording) round(ctx context.Context, load *history.Load, kill bool) er
 		return nil
 	}
 	_ = watchers.Wait() // ignore the errors: the kill broke the streams
-	if err := errors.Join(killed, h.process.Restart(ctx)); err != nil {
+	if err := errors.Join(killed, h.process.Start(ctx)); err != nil {
 		return err
 	}
 	h.recorder.Served()
@@ -129,8 +129,8 @@ func (h *recording) round(ctx context.Context, load *history.Load, kill bool) er
 }
 
 // dialHistory returns a connection whose requests fail when the server is down, instead of waiting for a restart.
-func dialHistory(p *launch.Process) (*grpc.ClientConn, error) {
-	return grpc.NewClient(p.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+func dialHistory(p *launch.Server) (*grpc.ClientConn, error) {
+	return grpc.NewClient(p.Endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
 }
 
 // awaitViews waits until every view has reached the current revision.

@@ -11,33 +11,34 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 func startInMemory(t *testing.T, flags ...string) (*process, *clientv3.Client) {
-	p := start(t, binary(t, "keelson"), append(flags, "--datastore=memory:"))
-	return p, kt.Client(t, clientv3.Config{Endpoints: []string{p.Endpoint()}})
+	p := start(t, launch.Binary(t, "keelson"), append(flags, "--datastore=memory:"))
+	return p, kt.Client(t, clientv3.Config{Endpoints: []string{p.Endpoint}})
 }
 
 func TestMemorySnapshot(t *testing.T) {
 	p, c := startInMemory(t)
 	rev, dir := kt.Create(t, c, "a", "v"), t.TempDir()
 	for _, args := range [][]string{
-		{"etcdctl", "--endpoints=" + p.Endpoint(), "snapshot", "save", dir + "/snapshot"},
+		{"etcdctl", "--endpoints=" + p.Endpoint, "snapshot", "save", dir + "/snapshot"},
 		{"etcdutl", "snapshot", "restore", dir + "/snapshot", "--data-dir=" + dir + "/data"},
 	} {
-		if out, err := exec.CommandContext(kt.Context(t), binary(t, args[0]), args[1:]...).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(kt.Context(t), launch.Binary(t, args[0]), args[1:]...).CombinedOutput(); err != nil {
 			t.Fatalf("command %v failed: %v\n%s", args, err, out)
 		}
 	}
-	etcd := start(t, binary(t, "etcd"), []string{"--data-dir=" + dir + "/data"})
-	restored := kt.Client(t, clientv3.Config{Endpoints: []string{etcd.Endpoint()}})
+	etcd := start(t, launch.Binary(t, "etcd"), []string{"--data-dir=" + dir + "/data"})
+	restored := kt.Client(t, clientv3.Config{Endpoints: []string{etcd.Endpoint}})
 	kt.Equal(t, kt.Get(t, restored, "a"), "v")
 	kt.Equal(t, kt.Create(t, restored, "b", "v"), rev+1)
 
 	kt.OK(t, p.Restart(t.Context(), false))
 	kt.Equal(t, kt.Get(t, c, "a"), "")
 	kt.Equal(t, strings.Contains(p.LogTail(), "in memory"), true)
-	files, err := os.ReadDir(filepath.Dir(p.LogPath()))
+	files, err := os.ReadDir(filepath.Dir(p.Log))
 	kt.OK(t, err)
 	kt.Equal(t, fmt.Sprint(files), "[- server.log]")
 }
@@ -54,7 +55,7 @@ func TestMemoryQuota(t *testing.T) {
 	kt.OK(t, err)
 	_, err = c.Compact(ctx, r.Header.Revision, clientv3.WithCompactPhysical())
 	kt.OK(t, err)
-	_, err = c.Defragment(ctx, p.Endpoint())
+	_, err = c.Defragment(ctx, p.Endpoint)
 	kt.OK(t, err)
 	_, err = c.AlarmDisarm(ctx, &clientv3.AlarmMember{})
 	kt.OK(t, err)

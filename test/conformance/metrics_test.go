@@ -13,8 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // family is a metric as /metrics shows it.
@@ -28,36 +27,22 @@ var label = regexp.MustCompile(`(\w+)="((?:[^"\\]|\\.)*)"`)
 // metricsOf starts a cluster, sends several kinds of requests, and returns the merged metrics of all members.
 func metricsOf(t *testing.T, path string, members int) map[string]*family {
 	t.Helper()
-	var all []launch.Options
-	for i := range members {
-		all = append(all, launch.Options{Binary: path, Name: fmt.Sprint("s", i), Dir: t.TempDir(), Flags: []string{"--metrics=extensive"}})
+	cluster := launch.RunCluster(t, members, launch.Options{Binary: path, Flags: []string{"--metrics=extensive"}})
+	for _, m := range cluster {
+		defer m.Kill()
 	}
-	cluster, err := launch.StartCluster(t.Context(), all)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		for _, m := range cluster {
-			if err := m.Kill(); err != nil {
-				t.Error(err)
-			}
-		}
-	}()
-	useAll(t, cluster[0].Endpoint())
+	useAll(t, cluster[0])
 	families := map[string]*family{}
 	for _, m := range cluster {
-		readMetrics(t, m.Endpoint(), families)
+		readMetrics(t, m.Endpoint, families)
 	}
 	return families
 }
 
 // useAll sends several kinds of requests, so that the metrics with labels appear in /metrics.
-func useAll(t *testing.T, endpoint string) {
+func useAll(t *testing.T, s *launch.Server) {
 	t.Helper()
-	conn, err := script.Dial(endpoint)
-	if err != nil {
-		t.Fatal(err)
-	}
+	conn := s.Dial(t)
 	defer conn.Close()
 	kv, lease, key := pb.NewKVClient(conn), pb.NewLeaseClient(conn), []byte("k")
 	for _, do := range []func() error{
@@ -136,7 +121,7 @@ func TestMetrics(t *testing.T) {
 	table := tableOfMetrics(t)
 	for _, members := range []int{1, 3} {
 		t.Run(fmt.Sprint(members), func(t *testing.T) {
-			theirs, ours := metricsOf(t, binary(t, "etcd"), members), metricsOf(t, binary(t, "keelson"), members)
+			theirs, ours := metricsOf(t, launch.Binary(t, "etcd"), members), metricsOf(t, launch.Binary(t, "keelson"), members)
 			for _, name := range slices.Sorted(maps.Keys(theirs)) {
 				want, got, row := theirs[name], ours[name], table[name]
 				switch {

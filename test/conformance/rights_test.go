@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // span is the time from a request to its answer.
@@ -79,18 +79,9 @@ func TestPermissionsAcrossKills(t *testing.T) {
 	if *server == "keelson" {
 		flags = append(flags, "--history-retention=1h") // checkWriters needs the whole history of the roles
 	}
-	p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, *server), Dir: t.TempDir(), Flags: flags})
-	if err != nil {
-		t.Fatal(err)
-	}
-	stopped := false
-	defer func() {
-		if !stopped {
-			_ = p.Kill()
-		}
-	}()
+	p := launch.Run(t, launch.Options{Binary: *server, Flags: flags})
 	connect := func(user string) *clientv3.Client {
-		c, err := clientv3.New(clientv3.Config{Endpoints: []string{p.Endpoint()}, Username: user, Password: user, Logger: zap.NewNop(), MaxUnaryRetries: 1})
+		c, err := clientv3.New(clientv3.Config{Endpoints: []string{p.Endpoint}, Username: user, Password: user, Logger: zap.NewNop(), MaxUnaryRetries: 1})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -181,14 +172,13 @@ func TestPermissionsAcrossKills(t *testing.T) {
 	}
 	for range *kills {
 		moreAnswers()
-		if err := errors.Join(p.Kill(), p.Restart(ctx)); err != nil {
+		if err := errors.Join(p.Kill(), p.Start(ctx)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	moreAnswers()
 	over.Store(true)
 	work.Wait()
-	stopped = true
 	if err := p.Stop(); err != nil {
 		t.Error(err)
 	}
@@ -210,7 +200,7 @@ func TestPermissionsAcrossKills(t *testing.T) {
 		t.Logf("u%d: %d changes, %d uses, %d of them decided", i, len(r.flips), len(r.uses), decided)
 	}
 	if *server == "keelson" {
-		checkWriters(t, filepath.Join(filepath.Dir(p.LogPath()), "data", "member", "keelson.db"))
+		checkWriters(t, filepath.Join(p.DataDir, "member", "keelson.db"))
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // tlsServer is a server that a test restarts repeatedly, each time with different TLS files or flags.
@@ -29,7 +30,7 @@ type tlsServer struct {
 
 func newTLSServer(t *testing.T) *tlsServer {
 	t.Helper()
-	s := &tlsServer{t: t, process: start(t, binary(t, *server), nil), dir: t.TempDir()}
+	s := &tlsServer{t: t, process: start(t, launch.Binary(t, *server), nil), dir: t.TempDir()}
 	s.pair, s.another = s.selfSigned(), s.selfSigned()
 	return s
 }
@@ -58,8 +59,8 @@ func (s *tlsServer) restart(flags ...string) error {
 	if err := s.Stop(); err != nil {
 		s.t.Fatal(err)
 	}
-	at := "https://" + s.Endpoint()
-	return s.RestartWith(s.t.Context(), slices.Concat(s.flags, []string{"--listen-client-urls=" + at, "--advertise-client-urls=" + at}, flags)...)
+	at := "https://" + s.Endpoint
+	return s.StartWith(s.t.Context(), slices.Concat(s.flags, []string{"--listen-client-urls=" + at, "--advertise-client-urls=" + at}, flags)...)
 }
 
 // getHealth requests /health with pair as the client certificate. An empty pair sends no certificate.
@@ -74,7 +75,7 @@ func (s *tlsServer) getHealth(pair listen.KeyPair) error {
 		config.Certificates = []tls.Certificate{cert}
 	}
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}, Timeout: 10 * time.Second}
-	r, err := client.Get("https://" + s.Endpoint() + "/health")
+	r, err := client.Get("https://" + s.Endpoint + "/health")
 	if err == nil {
 		r.Body.Close()
 	}
@@ -123,7 +124,7 @@ func TestTLSFiles(t *testing.T) {
 // The revocation list may be missing if the server does not ask for client certificates.
 func TestUnusedTLSFiles(t *testing.T) {
 	s := newTLSServer(t)
-	plain := []string{"--listen-client-urls=http://" + s.Endpoint(), "--advertise-client-urls=http://" + s.Endpoint()}
+	plain := []string{"--listen-client-urls=http://" + s.Endpoint, "--advertise-client-urls=http://" + s.Endpoint}
 	pair := []string{"--cert-file=" + s.pair.CertFile, "--key-file=" + s.pair.KeyFile}
 	for _, flags := range [][]string{
 		append(plain, pair[0]),
@@ -155,7 +156,7 @@ func TestTLSRejections(t *testing.T) {
 		if err := s.restart(append(files, c.flags...)...); err != nil {
 			t.Fatal(err)
 		}
-		before := len(read(t, s.LogPath()))
+		before := len(read(t, s.Log))
 		if s.getHealth(c.client) == nil {
 			t.Errorf("the client was accepted, want %v", c.want)
 		}
@@ -176,7 +177,7 @@ func TestTLSRejections(t *testing.T) {
 func (s *tlsServer) awaitLine(message string, from int) (line map[string]any) {
 	s.t.Helper()
 	await.Until(s.t, "the log line "+message, func() bool {
-		for text := range bytes.Lines(read(s.t, s.LogPath())[from:]) {
+		for text := range bytes.Lines(read(s.t, s.Log)[from:]) {
 			line = nil
 			if json.Unmarshal(text, &line) == nil && line["msg"] == message {
 				return true

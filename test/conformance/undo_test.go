@@ -20,8 +20,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // undo runs "keelson history" and "keelson rewind" against a server or a cluster.
@@ -46,11 +45,11 @@ func TestUndo(t *testing.T) {
 		t.Logf("%s has no history", *server)
 		return
 	}
-	path := binary(t, "keelson")
+	path := launch.Binary(t, "keelson")
 	flags := []string{"--history-retention=1h", "--max-txn-ops=16"}
 	t.Run("one", func(t *testing.T) {
 		p := start(t, path, flags)
-		u := newUndo(t, p.conn, p.Endpoint())
+		u := newUndo(t, p.conn, p.Endpoint)
 		u.checkAll()
 		u.put("/r/1", 0)
 		u.put("/r/2", 0)
@@ -70,7 +69,7 @@ func TestUndo(t *testing.T) {
 	t.Run("small", func(t *testing.T) {
 		// "keelson rewind" must succeed even if its planned transactions are larger than the server's --max-request-bytes.
 		p := start(t, path, []string{"--history-retention=1h", "--max-request-bytes=20000"})
-		u := newUndo(t, p.conn, p.Endpoint())
+		u := newUndo(t, p.conn, p.Endpoint)
 		for i := range 130 {
 			u.must(u.kv.Put(t.Context(), &pb.PutRequest{Key: fmt.Appendf(nil, "/s/%03d", i), Value: bytes.Repeat([]byte{byte(i)}, 9000)}))
 		}
@@ -84,7 +83,7 @@ func TestUndo(t *testing.T) {
 	})
 	t.Run("not kept", func(t *testing.T) {
 		p := start(t, path, nil)
-		u := newUndo(t, p.conn, p.Endpoint())
+		u := newUndo(t, p.conn, p.Endpoint)
 		u.put("/n/a", 0)
 		u.put("/n/b", 0)
 		_, rev := u.all("/n/")
@@ -111,25 +110,10 @@ func TestUndo(t *testing.T) {
 		return
 	}
 	t.Run("cluster", func(t *testing.T) {
-		var all []launch.Options
-		for i := range 3 {
-			all = append(all, launch.Options{Binary: path, Dir: t.TempDir(), Name: fmt.Sprint("m", i), Flags: flags})
-		}
-		members, err := launch.StartCluster(t.Context(), all)
-		if err != nil {
-			t.Fatal(err)
-		}
+		members := launch.RunCluster(t, 3, launch.Options{Flags: flags, StopAtEnd: true})
 		for _, m := range members {
-			t.Cleanup(func() {
-				if err := m.Stop(); err != nil {
-					t.Error(err)
-				}
-			})
-			conn, err := script.Dial(m.Endpoint())
-			if err != nil {
-				t.Fatal(err)
-			}
-			newUndo(t, conn, m.Endpoint()).checkAll()
+			conn := m.Dial(t)
+			newUndo(t, conn, m.Endpoint).checkAll()
 			conn.Close()
 		}
 		undoDifferent(t, members[0], members[2])
@@ -161,11 +145,11 @@ func undoTLS(t *testing.T, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := newUndo(t, p.conn, "https://"+p.Endpoint())
+	u := newUndo(t, p.conn, "https://"+p.Endpoint)
 	u.put("/t", 0)
 	tls := append(p.flags, "--listen-client-urls="+u.endpoints, "--advertise-client-urls="+u.endpoints,
 		"--cert-file="+pair.CertFile, "--key-file="+pair.KeyFile, "--trusted-ca-file="+pair.CertFile, "--client-cert-auth")
-	if err := errors.Join(p.Stop(), p.RestartWith(t.Context(), tls...)); err != nil {
+	if err := errors.Join(p.Stop(), p.StartWith(t.Context(), tls...)); err != nil {
 		t.Fatal(err)
 	}
 	for _, command := range [][]string{{"history", "/t"}, {"rewind", "--prefix=/t", "--to=1"}} {
@@ -181,16 +165,12 @@ func undoTLS(t *testing.T, path string) {
 }
 
 // undoDifferent checks that each member follows its own --history-retention, and answers from its own log.
-func undoDifferent(t *testing.T, keeps, other *launch.Process) {
-	if err := errors.Join(other.Stop(), other.RestartWith(t.Context())); err != nil {
+func undoDifferent(t *testing.T, keeps, other *launch.Server) {
+	if err := errors.Join(other.Stop(), other.StartWith(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	conn, err := script.Dial(keeps.Endpoint())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	a, b := newUndo(t, conn, keeps.Endpoint()), newUndo(t, conn, other.Endpoint())
+	conn := keeps.Dial(t)
+	a, b := newUndo(t, conn, keeps.Endpoint), newUndo(t, conn, other.Endpoint)
 	a.put("/d/a", 0)
 	before, rev := a.all("/d/")
 	a.deleteAll("/d/")
@@ -224,21 +204,9 @@ func (u *undo) untilGone(prefix string, rev int64) {
 // and that server's flag decides how much is kept.
 func undoShared(t *testing.T, path string) {
 	first := start(t, path, []string{"--history-retention=1h"})
-	second, err := launch.Start(t.Context(), launch.Options{Binary: path, Dir: t.TempDir(), Name: "second", Flags: first.flags[:2]})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := second.Stop(); err != nil {
-			t.Error(err)
-		}
-	})
-	conn, err := script.Dial(second.Endpoint())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	a, b := newUndo(t, first.conn, first.Endpoint()), newUndo(t, conn, second.Endpoint())
+	second := launch.Run(t, launch.Options{Name: "second", Flags: first.flags[:2], StopAtEnd: true})
+	conn := second.Dial(t)
+	a, b := newUndo(t, first.conn, first.Endpoint), newUndo(t, conn, second.Endpoint)
 	a.put("/p/a", 0)
 	a.put("/p/b", 0)
 	before, rev := a.all("/p/")
@@ -309,7 +277,7 @@ func (u *undo) keelson(args ...string) (stdout string, code int) {
 	u.t.Helper()
 	ctx, cancel := context.WithTimeout(u.t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, binary(u.t, "keelson"), slices.Concat(args, u.flags, []string{"--endpoints=" + u.endpoints})...)
+	cmd := exec.CommandContext(ctx, launch.Binary(u.t, "keelson"), slices.Concat(args, u.flags, []string{"--endpoints=" + u.endpoints})...)
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	err := cmd.Run()

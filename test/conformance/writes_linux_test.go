@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestWriteCalls counts the server's write syscalls per put. A value that spans many pages must reach the disk in a few large writes.
@@ -20,15 +22,15 @@ func TestWriteCalls(t *testing.T) {
 		// for the disk, for the response, for flow control, and to wake up the Go runtime.
 		most = pages
 	)
-	p := start(t, binary(t, *server), nil)
+	p := start(t, launch.Binary(t, *server), nil)
 	kv := pb.NewKVClient(p.conn)
 	var calls []int64
 	for i := range puts {
-		before := writeCalls(t, p.PID())
+		before := writeCalls(t, p.Pid())
 		if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: fmt.Append(nil, i), Value: make([]byte, pages<<12)}); err != nil {
 			t.Fatal(err)
 		}
-		calls = append(calls, writeCalls(t, p.PID())-before)
+		calls = append(calls, writeCalls(t, p.Pid())-before)
 	}
 	slices.Sort(calls)
 	if median := calls[puts/2]; median < 1 || median > most {

@@ -13,7 +13,7 @@ func checkStore(ctx context.Context, srv *server) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, srv.binary, "check", "--data-dir="+srv.data).CombinedOutput()
+	out, err := exec.CommandContext(ctx, srv.Binary, "check", "--data-dir="+srv.DataDir).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("keelson check: %w\n%s", err, out)
 	}

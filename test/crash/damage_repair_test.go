@@ -58,9 +58,9 @@ func (c *trial) repair(ctx context.Context) string {
 	if c.rng.IntN(2) == 0 {
 		args = append(args, "--from="+c.snapshot)
 	}
-	c.damaged().write(c.t, c.srv.data)
+	c.damaged().write(c.t, c.srv.DataDir)
 	planned, _ := c.command(ctx, args...)
-	if !maps.EqualFunc(readImage(c.t, c.srv.data), c.damaged(), bytes.Equal) {
+	if !maps.EqualFunc(readImage(c.t, c.srv.DataDir), c.damaged(), bytes.Equal) {
 		c.fault("keelson repair changed the files without --apply")
 	}
 	output, applied := c.command(ctx, append(args, "--apply")...)

@@ -150,12 +150,12 @@ func (b *builder) must(err error) {
 	}
 }
 
-func (b *builder) path(name string) string { return filepath.Join(b.srv.data, name) }
+func (b *builder) path(name string) string { return filepath.Join(b.srv.DataDir, name) }
 
 func (b *builder) start() {
-	b.must(b.srv.start(b.t.Context()))
+	b.must(b.srv.Start(b.t.Context()))
 	var err error
-	b.api, err = dialAPI(b.srv.client)
+	b.api, err = dialAPI(b.srv.Endpoint)
 	b.must(err)
 	client := b.api
 	b.t.Cleanup(func() { client.Close() })
@@ -173,12 +173,12 @@ func (b *builder) restart() context.Context {
 func (b *builder) stop() {
 	b.must(b.Close())
 	b.must(b.srv.terminate())
-	b.image, b.author.truths = readImage(b.t, b.srv.data), []truth{b.now()}
+	b.image, b.author.truths = readImage(b.t, b.srv.DataDir), []truth{b.now()}
 }
 
 func (b *builder) kill() {
-	b.must(b.srv.kill())
-	b.image, b.killed = readImage(b.t, b.srv.data), true
+	b.must(b.srv.Kill())
+	b.image, b.killed = readImage(b.t, b.srv.DataDir), true
 }
 
 // lastWrites are too few for a flush. So after a kill only the Raft log has them.
@@ -232,7 +232,7 @@ func (b *builder) endInSave(ctx context.Context) {
 // stopWithJournal stops the server. It returns the files from before the stop, and the first journal that was written since.
 func (b *builder) stopWithJournal() (before image, journal []byte) {
 	b.must(nil)
-	before = readImage(b.t, b.srv.data)
+	before = readImage(b.t, b.srv.DataDir)
 	kept := filepath.Join(b.t.TempDir(), "journal")
 	b.must(os.WriteFile(kept, nil, 0o600))
 	if err := os.Link(kept, b.path(journalFile)); !errors.Is(err, fs.ErrExist) {
@@ -240,7 +240,7 @@ func (b *builder) stopWithJournal() (before image, journal []byte) {
 	}
 	b.must(b.Close())
 	b.must(b.srv.terminate())
-	b.image = readImage(b.t, b.srv.data)
+	b.image = readImage(b.t, b.srv.DataDir)
 	journal, err := os.ReadFile(kept)
 	b.must(err)
 	return before, journal

@@ -128,10 +128,10 @@ func (c *trial) fault(format string, args ...any) {
 func (c *trial) run() string {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 2*waitTimeout)
 	defer cancel()
-	c.damaged().write(c.t, c.srv.data)
+	c.damaged().write(c.t, c.srv.DataDir)
 	c.check(ctx)
 	if c.image[journalFile] != nil {
-		c.damaged().write(c.t, c.srv.data) // keelson check has rolled the journal back
+		c.damaged().write(c.t, c.srv.DataDir) // keelson check has rolled the journal back
 	}
 	if c.serve(ctx, c.readWriteRead) && !c.t.Failed() {
 		c.serve(ctx, func(ctx context.Context, client *api) []failedRequest { return c.read(ctx, client) })
@@ -152,7 +152,7 @@ func (c *trial) run() string {
 
 // command runs keelson on the data directory. It returns the output, and reports whether the command succeeded.
 func (c *trial) command(ctx context.Context, args ...string) (string, bool) {
-	cmd := exec.CommandContext(ctx, c.srv.binary, append(args, "--data-dir="+c.srv.data)...)
+	cmd := exec.CommandContext(ctx, c.srv.Binary, append(args, "--data-dir="+c.srv.DataDir)...)
 	out, err := cmd.CombinedOutput()
 	if code := cmd.ProcessState.ExitCode(); code != 0 && code != 1 {
 		c.fault("keelson %s: %v\n%.2000s", args[0], err, out)
@@ -175,14 +175,14 @@ func (c *trial) wantAdvice(who, message string) {
 	if c.isSegment() {
 		name = raftDir
 	}
-	if !strings.Contains(message, filepath.Join(c.srv.data, name)) || !remedy.MatchString(message) {
+	if !strings.Contains(message, filepath.Join(c.srv.DataDir, name)) || !remedy.MatchString(message) {
 		c.fault("%s does not name %s and a remedy: %.1000s", who, name, message)
 	}
 }
 
 // logged returns the server's lines of the given levels, and those that have no level.
 func (c *trial) logged(levels string) string {
-	b, err := os.ReadFile(c.srv.log)
+	b, err := os.ReadFile(c.srv.Log)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -191,30 +191,28 @@ func (c *trial) logged(levels string) string {
 
 // serve starts the server, calls use, and stops the server. It reports whether the server ended without an error.
 func (c *trial) serve(ctx context.Context, use func(context.Context, *api) []failedRequest) bool {
-	if err := errors.Join(os.RemoveAll(c.srv.log), c.srv.launch()); err != nil {
+	if err := errors.Join(os.RemoveAll(c.srv.Log), c.srv.Launch()); err != nil {
 		c.t.Fatal(err)
 	}
-	defer c.srv.kill()
+	defer c.srv.Kill()
 	var failed []failedRequest
-	select {
-	case <-c.srv.ready:
-		client, err := dialAPI(c.srv.client)
+	switch err := c.srv.AwaitReady(ctx); {
+	case err == nil:
+		client, err := dialAPI(c.srv.Endpoint)
 		if err != nil {
 			c.t.Fatal(err)
 		}
 		failed = use(ctx, client)
 		client.Close()
-		if err := c.srv.terminate(); err != nil && !errors.Is(err, os.ErrProcessDone) && !errors.As(err, new(*exec.ExitError)) {
+		if err := c.srv.Stop(); err != nil {
 			c.fault("the server does not stop: %v", err)
 			return false
 		}
-		<-c.srv.exited
-	case <-c.srv.exited:
-	case <-ctx.Done():
+	case c.srv.Running():
 		c.fault("the server neither serves nor ends")
 		return false
 	}
-	ended := c.srv.err != nil
+	ended := c.srv.ExitCode() != 0
 	if ended {
 		c.judgeRefusal()
 	}
@@ -225,8 +223,8 @@ func (c *trial) serve(ctx context.Context, use func(context.Context, *api) []fai
 func (c *trial) judgeRefusal() {
 	c.reach(outcomeRefused)
 	switch message := c.logged("error|fatal"); {
-	case c.srv.cmd.ProcessState.ExitCode() != 1 || strings.Contains(message, "goroutine "):
-		c.fault("the server ended with %v", c.srv.err)
+	case c.srv.ExitCode() != 1 || strings.Contains(message, "goroutine "):
+		c.fault("the server ended with %v", c.srv.Err())
 	case c.value != nil:
 		c.fault("a bad value of %s stops the server", c.value.Key)
 	default:
@@ -262,7 +260,7 @@ func (c *trial) judge(failed []failedRequest) {
 // read compares the server with each possible truth, newest first, until one fits. That one is then the only possible one.
 func (c *trial) read(ctx context.Context, client *api) (failed []failedRequest) {
 	for i, t := range slices.Backward(c.possible) {
-		a := audit{api: client, truth: t, member: c.member, file: c.srv.data + ".snapshot", eachKey: !c.wrote}
+		a := audit{api: client, truth: t, member: c.member, file: c.srv.DataDir + ".snapshot", eachKey: !c.wrote}
 		if a.run(ctx); !a.wrong() {
 			c.possible = c.possible[i : i+1]
 			return a.failed

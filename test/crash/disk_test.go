@@ -33,11 +33,7 @@ func ownMounts(t *testing.T) bool {
 		}
 		return true
 	}
-	bin, err := filepath.Abs(*binDir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=10m", "-bin="+bin, "-server="+*serverName)
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=10m", "-server="+*serverName)
 	cmd.Env = append(os.Environ(), namespaceEnv+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if os.Geteuid() != 0 {
@@ -155,7 +151,7 @@ func awaitHealth(ctx context.Context, srv *server, path string, want int) error 
 	defer again.Stop()
 	last := "none"
 	for {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+srv.client+path, nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+srv.Endpoint+path, nil)
 		if err != nil {
 			return err
 		}
@@ -204,10 +200,10 @@ func TestFullDisk(t *testing.T) {
 	}
 	disk := mountDisk(t)
 	srv := newServer(t, disk)
-	if err := srv.start(t.Context()); err != nil {
+	if err := srv.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	client, err := newClient(srv.client)
+	client, err := newClient(srv.Endpoint)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -252,13 +248,13 @@ func TestFullDisk(t *testing.T) {
 	if err := f.fillUp(t.Context(), 4000); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(srv.kill(), os.Remove(ballast)); err != nil {
+	if err := errors.Join(srv.Kill(), os.Remove(ballast)); err != nil {
 		t.Fatal(err)
 	}
 	if err := checkStore(t.Context(), srv); err != nil {
 		t.Fatal(err)
 	}
-	if err := srv.start(t.Context()); err != nil {
+	if err := srv.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := f.check(t.Context()); err != nil {
@@ -282,16 +278,16 @@ func TestReadOnlyDirectory(t *testing.T) {
 	refuse := func(state string) {
 		t.Helper()
 		remount(unix.MS_RDONLY)
-		if output := refused(t, srv); !strings.Contains(output, "read-only file system") || !strings.Contains(output, srv.data) {
-			t.Fatalf("with %s the server does not say that %s cannot be written; it says:\n%s", state, srv.data, output)
+		if output := refused(t, srv); !strings.Contains(output, "read-only file system") || !strings.Contains(output, srv.DataDir) {
+			t.Fatalf("with %s the server does not say that %s cannot be written; it says:\n%s", state, srv.DataDir, output)
 		}
 		remount(0)
 	}
 	refuse("no data directory")
-	if err := srv.start(t.Context()); err != nil {
+	if err := srv.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	client, err := newClient(srv.client)
+	client, err := newClient(srv.Endpoint)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -300,11 +296,11 @@ func TestReadOnlyDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := srv.kill(); err != nil {
+	if err := srv.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	refuse("a store that was not closed")
-	if err := srv.start(t.Context()); err != nil {
+	if err := srv.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	f := &filler{client: client, acked: []map[string]int64{{"a/1": rev}}}

@@ -6,24 +6,25 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // refused launches the server, checks that it refuses to start, and returns its log output.
 func refused(t *testing.T, srv *server) string {
 	t.Helper()
-	if err := srv.launch(); err != nil {
+	if err := srv.Launch(); err != nil {
 		t.Fatal(err)
 	}
-	err := srv.wait()
-	if err == nil || !strings.Contains(err.Error(), "exit status") {
-		t.Fatalf("the server ended with %v, want an exit status", err)
+	await.Value(t, "the server's exit", srv.Exited())
+	if srv.ExitCode() <= 0 {
+		t.Fatalf("%v, want an exit code that reports a failure", srv.Err())
 	}
-	select {
-	case <-srv.ready:
+	if strings.Contains(srv.Output(), launch.ReadyLine) {
 		t.Fatal("the server was ready")
-	default:
 	}
-	b, err := os.ReadFile(srv.log)
+	b, err := os.ReadFile(srv.Log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,10 +38,10 @@ func refused(t *testing.T, srv *server) string {
 func TestSecondProcess(t *testing.T) {
 	dir := t.TempDir()
 	first, second := newServer(t, dir), newServer(t, dir)
-	if err := first.start(t.Context()); err != nil {
+	if err := first.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	client, err := newClient(first.client)
+	client, err := newClient(first.Endpoint)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,10 +60,10 @@ func TestSecondProcess(t *testing.T) {
 		}
 	}
 	put() // the first server still works
-	if err := first.kill(); err != nil {
+	if err := first.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := second.start(t.Context()); err != nil {
+	if err := second.Start(t.Context()); err != nil {
 		t.Fatalf("with the first one gone: %v", err)
 	}
 }
@@ -87,15 +88,15 @@ func TestForeignFiles(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			srv := newServer(t, t.TempDir())
-			path := filepath.Join(srv.data, c.path)
+			path := filepath.Join(srv.DataDir, c.path)
 			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 				t.Fatal(err)
 			}
 			if err := os.WriteFile(path, c.content, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if output := refused(t, srv); !strings.Contains(output, c.want) || !strings.Contains(output, srv.data) {
-				t.Errorf("the server does not say %q about %s; it says:\n%s", c.want, srv.data, output)
+			if output := refused(t, srv); !strings.Contains(output, c.want) || !strings.Contains(output, srv.DataDir) {
+				t.Errorf("the server does not say %q about %s; it says:\n%s", c.want, srv.DataDir, output)
 			}
 			if now, err := os.ReadFile(path); err != nil || !bytes.Equal(now, c.content) {
 				t.Errorf("%s was changed (%v)", c.path, err)

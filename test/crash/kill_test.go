@@ -65,7 +65,7 @@ func newCrasher(t *testing.T, s uint64, flags ...string) *crasher {
 		prefix:   newWatcher("prefix", "writer/", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithFragment()),
 		resuming: newWatcher("resuming", "\x00", clientv3.WithFromKey(), clientv3.WithPrevKV()),
 	}
-	client, err := newClient(srv.client)
+	client, err := newClient(srv.Endpoint)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func TestKill(t *testing.T) {
 	t.Logf("-seed=%d -rounds=%d", s, *rounds)
 	c := newCrasher(t, s, "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
 	for c.round = 1; c.round <= *rounds; c.round++ {
-		if err := c.crash(t.Context(), c.srv.kill); err != nil {
+		if err := c.crash(t.Context(), c.srv.Kill); err != nil {
 			t.Fatalf("round %d (-seed=%d): %v", c.round, s, err)
 		}
 	}
@@ -123,8 +123,8 @@ func (c *crasher) crash(ctx context.Context, end func() error) error {
 	defer moment.Stop()
 	select {
 	case <-moment.C:
-	case <-c.srv.exited:
-		return fmt.Errorf("the server ended by itself: %v", c.srv.err)
+	case <-c.srv.Exited():
+		return fmt.Errorf("the server ended by itself: %v", c.srv.Err())
 	}
 	l.ending.Store(true)
 	at := time.Now()
@@ -173,11 +173,11 @@ func (c *crasher) startAndVerify(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := c.srv.start(ctx); err != nil {
+	if err := c.srv.Start(ctx); err != nil {
 		return err
 	}
 	c.ledger.restarted(time.Now())
-	client, err := newClient(c.srv.client)
+	client, err := newClient(c.srv.Endpoint)
 	if err != nil {
 		return err
 	}
@@ -194,17 +194,17 @@ func (c *crasher) startAndVerify(ctx context.Context) error {
 }
 
 func (c *crasher) killedStart() error {
-	if err := c.srv.launch(); err != nil {
+	if err := c.srv.Launch(); err != nil {
 		return err
 	}
 	moment := time.NewTimer(time.Duration(c.rng.IntN(150)) * time.Millisecond)
 	defer moment.Stop()
 	select {
 	case <-moment.C:
-	case <-c.srv.exited:
-		return fmt.Errorf("the server does not start: %v", c.srv.err)
+	case <-c.srv.Exited():
+		return fmt.Errorf("the server does not start: %v", c.srv.Err())
 	}
-	return c.srv.kill()
+	return c.srv.Kill()
 }
 
 // verify compares the server's history and state with the ledger.

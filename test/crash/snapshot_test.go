@@ -66,13 +66,13 @@ func files(t *testing.T, dir string) (all []string) {
 
 // stalledSnapshot asks for a snapshot, and reads it only once the server has given up.
 func stalledSnapshot(t *testing.T, srv *server) error {
-	conn, err := grpc.NewClient(strings.TrimPrefix(srv.client, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
+	conn, err := grpc.NewClient(strings.TrimPrefix(srv.Endpoint, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	failures := func() int {
-		log, _ := os.ReadFile(srv.log) // without the log, the wait only takes longer
+		log, _ := os.ReadFile(srv.Log) // without the log, the wait only takes longer
 		return strings.Count(string(log), "cannot make a database snapshot")
 	}
 	before := failures()
@@ -96,10 +96,10 @@ func TestFullDiskSnapshot(t *testing.T) {
 	disk := mountDisk(t)
 	ballast := filepath.Join(disk, "ballast")
 	srv := newServer(t, t.TempDir(), "--snapshot-dir="+filepath.Join(disk, "snapshots"))
-	if err := srv.start(t.Context()); err != nil {
+	if err := srv.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	client, err := newClient(srv.client)
+	client, err := newClient(srv.Endpoint)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +130,7 @@ func TestFullDiskSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	restore := func(data string) ([]byte, error) {
-		return exec.CommandContext(t.Context(), srv.binary, "snapshot", "restore", saved, "--data-dir", data).CombinedOutput()
+		return exec.CommandContext(t.Context(), srv.Binary, "snapshot", "restore", saved, "--data-dir", data).CombinedOutput()
 	}
 	data := filepath.Join(disk, "restored")
 	for _, room := range []int64{0, 64 << 10, 1 << 20, 5 << 20, 5<<20 + 512<<10} {
@@ -151,7 +151,7 @@ func TestFullDiskSnapshot(t *testing.T) {
 		if out, err := restore(data); err != nil {
 			t.Fatalf("with room again, to %s: %v, %s", data, err, out)
 		}
-		out, err := exec.CommandContext(t.Context(), srv.binary, "check", "--data-dir", data).CombinedOutput()
+		out, err := exec.CommandContext(t.Context(), srv.Binary, "check", "--data-dir", data).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), fmt.Sprintf(" %d keys", snapshotKeys)) {
 			t.Errorf("keelson check of %s: error %v, output %s, want all keys of the snapshot", data, err, out)
 		}

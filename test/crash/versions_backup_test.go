@@ -32,7 +32,7 @@ func advance(t *testing.T, s *server, label string) moment {
 	ctx, client := connect(t, s)
 	_, err := client.Put(ctx, "/label", "") // separates the quota from the previous moment
 	succeed(t, err)
-	wantText(t, s.quota(t, s.binary, "set /brief/"+label+" --keys 5"), "set the quota")
+	wantText(t, s.quota(t, s.Binary, "set /brief/"+label+" --keys 5"), "set the quota")
 	revision := vary(ctx, t, client, label)
 	return moment{label, revision, append(content(ctx, t, client), s.quotas(t)...)}
 }
@@ -105,7 +105,7 @@ func (b backup) awaitList(t *testing.T, want ...string) {
 // verify proves the backup, and compares it with a running server.
 func (b backup) verify(t *testing.T, s *server) {
 	t.Helper()
-	out := b.run(t, append([]string{"backup", "verify", "--json", "--endpoints=" + s.client}, b.identity...)...)
+	out := b.run(t, append([]string{"backup", "verify", "--json", "--endpoints=" + s.Endpoint}, b.identity...)...)
 	wantText(t, out, `"verdict":"proved"`)
 	wantText(t, out, `"server":"equal"`)
 }
@@ -114,8 +114,8 @@ func (b backup) verify(t *testing.T, s *server) {
 func (b backup) restore(t *testing.T, flags ...string) *server {
 	t.Helper()
 	s := newServer(t, t.TempDir())
-	b.run(t, slices.Concat([]string{"restore", "--data-dir=" + s.data}, b.identity, flags)...)
-	succeed(t, s.start(t.Context()))
+	b.run(t, slices.Concat([]string{"restore", "--data-dir=" + s.DataDir}, b.identity, flags)...)
+	succeed(t, s.Start(t.Context()))
 	return s
 }
 
@@ -129,7 +129,7 @@ func (b backup) wantMoments(t *testing.T, moments ...moment) {
 		}
 		s := b.restore(t, flags...)
 		m.check(t, s)
-		succeed(t, s.kill())
+		succeed(t, s.Kill())
 	}
 }
 
@@ -171,19 +171,19 @@ func TestVersionsBackup(t *testing.T) {
 
 func testBackup(t *testing.T, recipient, identity []string) {
 	s := newServer(t, t.TempDir())
-	b := backup{program: s.binary, dir: t.TempDir(), identity: identity}
+	b := backup{program: s.Binary, dir: t.TempDir(), identity: identity}
 	serverFlags := func(b backup) []string {
 		return append([]string{"--backup-continuous=10ms", "--backup-dir=" + b.dir}, recipient...)
 	}
 	span := func(reason string, first, last int64) string { return fmt.Sprintf("%s %d-%d", reason, first, last) }
 
 	// The backup begins late, so that its base has content.
-	s.binary = *released
-	succeed(t, s.start(t.Context()))
+	s.Binary = *released
+	succeed(t, s.Start(t.Context()))
 	base := advance(t, s, "base")
 	succeed(t, s.terminate())
-	s.flags = serverFlags(b)
-	succeed(t, s.start(t.Context()))
+	s.Flags = serverFlags(b)
+	succeed(t, s.Start(t.Context()))
 	b.awaitList(t, span("first", base.revision, base.revision))
 	merged := advance(t, s, "merged")
 	b.writeUntilMerged(t, s)
@@ -206,7 +206,7 @@ func testBackup(t *testing.T, recipient, identity []string) {
 
 	// It continues the timeline on the old data directory.
 	s.switchTo(t, b.program)
-	succeed(t, s.start(t.Context()))
+	succeed(t, s.Start(t.Context()))
 	last.check(t, s)
 	upgraded := advance(t, s, "upgraded")
 	newest := advance(t, s, "newest")
@@ -217,7 +217,7 @@ func testBackup(t *testing.T, recipient, identity []string) {
 
 	// If the data directory was lost instead, it comes back from the old backup, and begins a timeline there.
 	s = newServer(t, t.TempDir(), slices.Concat(serverFlags(lost), identity, []string{"--restore-if-empty"})...)
-	succeed(t, s.start(t.Context()))
+	succeed(t, s.Start(t.Context()))
 	last.check(t, s)
 	raised := last.revision + 1_000_000_000
 	lost.awaitList(t, old, span("restored", raised, raised))

@@ -29,7 +29,7 @@ const precious = "replicas=1, and nothing else"
 // connect returns a client, and a context that limits its requests.
 func connect(t *testing.T, s *server) (context.Context, *clientv3.Client) {
 	t.Helper()
-	client, err := newClient(s.client)
+	client, err := newClient(s.Endpoint)
 	succeed(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	t.Cleanup(func() {
@@ -78,14 +78,14 @@ func (e expected) compare(ctx context.Context, client *clientv3.Client, opts ...
 // serve starts the server and compares its keys.
 func (e expected) serve(t *testing.T, s *server) {
 	t.Helper()
-	succeed(t, s.start(t.Context()))
+	succeed(t, s.Start(t.Context()))
 	succeed(t, e.compare(connect(t, s)))
 }
 
 // spoil changes a byte of the value precious in a stopped server's database. It returns a function that undoes that.
 func spoil(t *testing.T, s *server) (undo func()) {
 	t.Helper()
-	path := filepath.Join(s.data, "member", "keelson.db")
+	path := filepath.Join(s.DataDir, "member", "keelson.db")
 	data, err := os.ReadFile(path)
 	succeed(t, err)
 	if !bytes.Contains(data, []byte(precious)) {
@@ -99,7 +99,7 @@ func spoil(t *testing.T, s *server) (undo func()) {
 func awaitChecksums(t *testing.T, s *server) {
 	t.Helper()
 	await.Until(t, "the checksums", func() bool {
-		resp, err := http.Get("http://" + s.client + "/metrics")
+		resp, err := http.Get("http://" + s.Endpoint + "/metrics")
 		succeed(t, err)
 		defer resp.Body.Close()
 		page, err := io.ReadAll(resp.Body)
@@ -112,8 +112,8 @@ func awaitChecksums(t *testing.T, s *server) {
 func oldStore(t *testing.T, keys int) (s *server, e expected, newer string) {
 	t.Helper()
 	s, e = newServer(t, t.TempDir()), expected{}
-	newer, s.binary = s.binary, *released
-	succeed(t, s.start(t.Context()))
+	newer, s.Binary = s.Binary, *released
+	succeed(t, s.Start(t.Context()))
 	e.write(t, s, keys, "first")
 	revision := e.write(t, s, keys/2, "second")
 	ctx, client := connect(t, s)
@@ -124,7 +124,7 @@ func oldStore(t *testing.T, keys int) (s *server, e expected, newer string) {
 		t.Fatalf("the old store has no holes: %v\n%s", err, out)
 	}
 	const userVersionAt, checkedSchema = 60, 3 // the offset is that in SQLite's header
-	data, err := os.ReadFile(filepath.Join(s.data, "member", "keelson.db"))
+	data, err := os.ReadFile(filepath.Join(s.DataDir, "member", "keelson.db"))
 	succeed(t, err)
 	if schema := binary.BigEndian.Uint32(data[userVersionAt:]); (schema < checkedSchema) != early() {
 		t.Fatalf("the old store has schema %d, and its version counts as early: %v", schema, early())
@@ -139,9 +139,9 @@ func TestVersionsChecksums(t *testing.T) {
 	for trip := range 2 {
 		s.switchTo(t, newer)
 		for round := range 3 {
-			succeed(t, s.start(t.Context()))
+			succeed(t, s.Start(t.Context()))
 			e.write(t, s, 10, fmt.Sprint("new", trip, round))
-			succeed(t, s.kill())
+			succeed(t, s.Kill())
 		}
 		e.serve(t, s)
 		awaitChecksums(t, s)
@@ -154,7 +154,7 @@ func TestVersionsChecksums(t *testing.T) {
 			}
 		}
 		if !early() {
-			wantText(t, output(t, *released, "check", "--data-dir="+s.data), `"/precious"`)
+			wantText(t, output(t, *released, "check", "--data-dir="+s.DataDir), `"/precious"`)
 		}
 		undo()
 
@@ -163,11 +163,11 @@ func TestVersionsChecksums(t *testing.T) {
 		if out, err := s.tool(t, "downgrade").CombinedOutput(); err == nil {
 			t.Fatalf("keelson downgrade accepts a running server:\n%s", out)
 		}
-		succeed(t, s.kill())
+		succeed(t, s.Kill())
 		s.switchTo(t, *released)
 		e.serve(t, s)
 		e.write(t, s, 30, fmt.Sprint("old", trip))
-		succeed(t, s.kill())
+		succeed(t, s.Kill())
 	}
 	s.switchTo(t, newer)
 	e.serve(t, s)
@@ -183,17 +183,17 @@ func TestVersionsDowngradeKilled(t *testing.T) {
 	succeed(t, s.terminate())
 	e.serve(t, s)
 	e.write(t, s, 10, "only in the Raft log")
-	succeed(t, s.kill())
+	succeed(t, s.Kill())
 	original := t.TempDir()
-	succeed(t, os.CopyFS(original, os.DirFS(s.data)))
+	succeed(t, os.CopyFS(original, os.DirFS(s.DataDir)))
 	began := time.Now()
 	s.downgrade(t)
 	whole := time.Since(began)
 	const rounds = 8
 	for round := range time.Duration(rounds) {
-		succeed(t, os.RemoveAll(s.data))
-		succeed(t, os.CopyFS(s.data, os.DirFS(original)))
-		s.binary = newer
+		succeed(t, os.RemoveAll(s.DataDir))
+		succeed(t, os.CopyFS(s.DataDir, os.DirFS(original)))
+		s.Binary = newer
 		cmd := s.tool(t, "downgrade")
 		succeed(t, cmd.Start())
 		timer := time.AfterFunc(whole*(round+2)/rounds, func() { _ = cmd.Process.Kill() })
@@ -203,6 +203,6 @@ func TestVersionsDowngradeKilled(t *testing.T) {
 			s.switchTo(t, *released)
 		}
 		e.serve(t, s)
-		succeed(t, s.kill())
+		succeed(t, s.Kill())
 	}
 }

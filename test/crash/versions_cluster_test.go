@@ -17,7 +17,16 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/launch"
 )
+
+// newCluster prepares three members.
+func newCluster(t *testing.T, flags ...string) (members []*server) {
+	for _, s := range launch.PrepareCluster(t, 3, launch.Options{Binary: *serverName, Flags: flags, StopTimeout: waitTimeout}) {
+		members = append(members, &server{s})
+	}
+	return members
+}
 
 // joiner is a server that was added to a cluster.
 type joiner struct {
@@ -30,28 +39,28 @@ func join(t *testing.T, member *server, name, binary string) joiner {
 	t.Helper()
 	j := joiner{server: newServer(t, t.TempDir(), "--name="+name, "--initial-cluster-state=existing")}
 	if binary != "" {
-		j.binary = binary
+		j.Binary = binary
 	}
 	ctx, client := connect(t, member)
 	var peers []string
 	await.Until(t, "the new member", func() bool {
 		// The call is refused while a member has not been connected for long. The list shows whether any call has worked.
-		_, _ = client.MemberAddAsLearner(ctx, []string{"http://" + j.peer})
+		_, _ = client.MemberAddAsLearner(ctx, []string{j.PeerURL})
 		list, err := client.MemberList(ctx)
 		if err != nil {
 			return false
 		}
 		peers = nil
 		for _, m := range list.Members {
-			if m.PeerURLs[0] == "http://"+j.peer {
+			if m.PeerURLs[0] == j.PeerURL {
 				j.id, m.Name = m.ID, name
 			}
 			peers = append(peers, m.Name+"="+m.PeerURLs[0])
 		}
 		return j.id != 0
 	})
-	j.flags = append(j.flags, "--initial-cluster="+strings.Join(peers, ","))
-	succeed(t, j.launch())
+	j.InitialCluster = strings.Join(peers, ",")
+	succeed(t, j.Launch())
 	return j
 }
 
@@ -82,13 +91,13 @@ func (j joiner) promote(t *testing.T, member *server, voters int) {
 func (j joiner) remove(t *testing.T, member *server, voters int) {
 	t.Helper()
 	change(t, member, voters, func(ctx context.Context, c *clientv3.Client) { _, _ = c.MemberRemove(ctx, j.id) })
-	succeed(t, j.kill())
+	succeed(t, j.Kill())
 }
 
 func awaitLine(t *testing.T, s *server, text string) {
 	t.Helper()
 	await.Until(t, "the log line "+text, func() bool {
-		logged, err := os.ReadFile(s.log)
+		logged, err := os.ReadFile(s.Log)
 		succeed(t, err)
 		return strings.Contains(string(logged), text)
 	})
@@ -98,7 +107,7 @@ func awaitLine(t *testing.T, s *server, text string) {
 func (e expected) awaitCopy(t *testing.T, s *server) {
 	t.Helper()
 	awaitLine(t, s, "fetching a copy of the database")
-	awaitLine(t, s, readyLine)
+	awaitLine(t, s, launch.ReadyLine)
 	ctx, client := connect(t, s)
 	await.Until(t, "the keys of the copy", func() bool { return e.compare(ctx, client, clientv3.WithSerializable()) == nil })
 }
@@ -138,7 +147,7 @@ func keepWriting(t *testing.T, members []*server) (acks *atomic.Int64, check fun
 			}
 			for key := range acknowledged.Range {
 				if !has[key] {
-					t.Fatalf("%s has lost %s", s.client, key)
+					t.Fatalf("%s has lost %s", s.Endpoint, key)
 				}
 			}
 		}
@@ -149,19 +158,14 @@ func keepWriting(t *testing.T, members []*server) (acks *atomic.Int64, check fun
 // fetches a copy from the old cluster, and an old member fetches one from the upgraded cluster.
 func TestVersionsRolling(t *testing.T) {
 	t.Parallel()
-	var members []*server
-	var peers []string
-	for i := range 3 {
-		s := newServer(t, t.TempDir(), fmt.Sprintf("--name=m%d", i), "--strict-reconfig-check=false")
-		members, peers = append(members, s), append(peers, fmt.Sprintf("m%d=http://%s", i, s.peer))
-	}
-	newer := members[0].binary
+	members := newCluster(t, "--strict-reconfig-check=false")
+	newer := members[0].Binary
 	for _, s := range members {
-		s.binary, s.flags = *released, append(s.flags, "--initial-cluster="+strings.Join(peers, ","))
-		succeed(t, s.launch())
+		s.Binary = *released
+		succeed(t, s.Launch())
 	}
 	for _, s := range members {
-		awaitLine(t, s, readyLine)
+		awaitLine(t, s, launch.ReadyLine)
 	}
 	e := expected{}
 	e.write(t, members[0], 500, "old")
@@ -186,8 +190,8 @@ func TestVersionsRolling(t *testing.T) {
 func TestVersionsHeal(t *testing.T) {
 	t.Parallel()
 	old, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
-	old.binary = *released
-	succeed(t, old.start(t.Context()))
+	old.Binary = *released
+	succeed(t, old.Start(t.Context()))
 	e.write(t, old, 10, "old")
 	var second, last joiner
 	for voters := 2; voters <= 3; voters++ {
@@ -213,14 +217,14 @@ func TestVersionsHeal(t *testing.T) {
 func TestVersionsCopyOfDamage(t *testing.T) {
 	t.Parallel()
 	s, e := newServer(t, t.TempDir(), "--strict-reconfig-check=false"), expected{}
-	succeed(t, s.start(t.Context()))
+	succeed(t, s.Start(t.Context()))
 	e.write(t, s, 10, "new")
 	j := join(t, s, "first", "") // the copy moves the marker, so the Raft log no longer heals the value
 	e.awaitCopy(t, j.server)
 	j.remove(t, s, 1)
 	succeed(t, s.terminate())
 	spoil(t, s)
-	succeed(t, s.start(t.Context()))
+	succeed(t, s.Start(t.Context()))
 
 	j = join(t, s, "old", *released)
 	if early() {
@@ -236,7 +240,7 @@ func TestVersionsCopyOfDamage(t *testing.T) {
 // awaitDamagedCopy waits until a new member serves, and checks that it knows the value precious to be damaged.
 func (e expected) awaitDamagedCopy(t *testing.T, s *server) {
 	t.Helper()
-	awaitLine(t, s, readyLine)
+	awaitLine(t, s, launch.ReadyLine)
 	ctx, client := connect(t, s)
 	if resp, err := client.Get(ctx, "/precious", clientv3.WithSerializable()); status.Code(err) != codes.DataLoss {
 		t.Errorf("the damaged value is read as %v, %v", resp, err)

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/hosted"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -45,8 +46,7 @@ func TestVersionsHost(t *testing.T) {
 	if !releasedHas(t, "host") {
 		return
 	}
-	newer, err := filepath.Abs(filepath.Join(*binDir, *serverName))
-	succeed(t, err)
+	newer := launch.Binary(t, *serverName)
 	s := &site{t: t, link: filepath.Join(t.TempDir(), "keelson"), contents: map[string][]string{}}
 	s.use(*released)
 	s.Site = hosted.Run(t, hosted.Options{Binary: s.link, Flags: []string{"--backup-continuous=10ms", "--backup-dir=" + t.TempDir()}})
@@ -139,7 +139,7 @@ func (s *site) restart(end func() error, program string) {
 	s.t.Helper()
 	succeed(s.t, end())
 	s.use(program)
-	succeed(s.t, s.Hosts[0].Restart(s.t.Context()))
+	succeed(s.t, s.Hosts[0].Start(s.t.Context()))
 }
 
 func (s *site) command(args ...string) {
@@ -153,7 +153,7 @@ func (s *site) connect(cert *testcert.Cert, serverName string) (context.Context,
 	s.t.Helper()
 	config := s.TLS(cert)
 	config.ServerName = serverName
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://" + s.Hosts[0].Endpoint()}, TLS: config, Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"https://" + s.Hosts[0].Endpoint}, TLS: config, Logger: zap.NewNop()})
 	succeed(s.t, err)
 	s.t.Cleanup(func() { client.Close() })
 	return s.patient(), client

@@ -13,11 +13,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // quota runs keelson quota against a server, and returns the output.
 func (s *server) quota(t *testing.T, program, args string) string {
-	return output(t, program, strings.Fields("quota "+args+" --endpoints="+s.client)...)
+	return output(t, program, strings.Fields("quota "+args+" --endpoints="+s.Endpoint)...)
 }
 
 // output runs a program that may fail, and returns what it prints.
@@ -41,7 +42,7 @@ func (s *server) quotas(t *testing.T) (lines []string) {
 			}
 		}
 	}
-	out := s.quota(t, s.binary, "list --json")
+	out := s.quota(t, s.Binary, "list --json")
 	if err := json.Unmarshal([]byte(out), &list); err != nil {
 		t.Fatalf("keelson quota list: %v\n%s", err, out)
 	}
@@ -56,7 +57,7 @@ func wantPut(t *testing.T, s *server, key string, size int, want codes.Code) {
 	t.Helper()
 	ctx, client := connect(t, s)
 	if _, err := client.Put(ctx, key, strings.Repeat("x", size)); status.Code(err) != want {
-		t.Fatalf("%s answers a put of %d bytes at %s with %v, want %v", s.binary, size, key, err, want)
+		t.Fatalf("%s answers a put of %d bytes at %s with %v, want %v", s.Binary, size, key, err, want)
 	}
 }
 
@@ -74,12 +75,12 @@ func TestVersionsQuotasStay(t *testing.T) {
 	if !releasedHas(t, "quota") {
 		return
 	}
-	for name, end := range map[string]func(*server) error{"killed": (*server).kill, "stopped": (*server).terminate} {
+	for name, end := range map[string]func(*server) error{"killed": (*server).Kill, "stopped": (*server).terminate} {
 		t.Run(name, func(t *testing.T) {
 			s := newServer(t, t.TempDir())
-			newer := s.binary
-			s.binary = *released
-			succeed(t, s.start(t.Context()))
+			newer := s.Binary
+			s.Binary = *released
+			succeed(t, s.Start(t.Context()))
 			for _, args := range []string{
 				"keys/ --keys 9", "keys/ --keys 2", "bytes/ --bytes 1000", "each/ --each --keys 1", "rate/ --write-rate 1MB/s", "gone/ --keys 1",
 			} {
@@ -92,7 +93,7 @@ func TestVersionsQuotasStay(t *testing.T) {
 			succeed(t, end(s))
 
 			s.switchTo(t, newer)
-			succeed(t, s.start(t.Context()))
+			succeed(t, s.Start(t.Context()))
 			wantLines(t, "the quotas", s.quotas(t), []string{
 				"bytes/ each=false bytes=1000 keys=0 rate=0 use=[{bytes/ 507 1}]",
 				"each/ each=true bytes=0 keys=1 rate=0 use=[{each/red/ 510 1}]",
@@ -113,7 +114,7 @@ func TestVersionsQuotasStay(t *testing.T) {
 			want := s.quotas(t)
 			succeed(t, end(s))
 			s.switchTo(t, *released)
-			succeed(t, s.start(t.Context()))
+			succeed(t, s.Start(t.Context()))
 			wantLines(t, "the quotas after the way back", s.quotas(t), want)
 			wantPut(t, s, "each/blue/b", 1, codes.ResourceExhausted)
 		})
@@ -123,8 +124,8 @@ func TestVersionsQuotasStay(t *testing.T) {
 // TestVersionsQuotas takes a store with quotas back. After a kill, the quotas are only in the Raft log.
 func TestVersionsQuotas(t *testing.T) {
 	s, e := newServer(t, t.TempDir()), expected{}
-	newer := s.binary
-	for trip, end := range []func() error{s.kill, s.terminate, s.kill} {
+	newer := s.Binary
+	for trip, end := range []func() error{s.Kill, s.terminate, s.Kill} {
 		s.switchTo(t, newer)
 		e.serve(t, s)
 		wantText(t, s.quota(t, newer, "list"), "no quotas")
@@ -138,7 +139,7 @@ func TestVersionsQuotas(t *testing.T) {
 		if err != nil || strings.Contains(string(out), "drops 1 quota") == (trip == 2) {
 			t.Fatalf("keelson downgrade: %v\n%s", err, out)
 		}
-		s.binary = *released
+		s.Binary = *released
 		e.serve(t, s)
 		e.write(t, s, 20+trip, "old")
 		succeed(t, s.terminate())
@@ -150,20 +151,14 @@ func TestVersionsQuotas(t *testing.T) {
 // An early version holds the quota up, and cannot follow the log afterwards. A later one enforces the quota throughout.
 func TestVersionsQuotasInCluster(t *testing.T) {
 	t.Parallel()
-	var members []*server
-	var peers []string
-	for i := range 3 {
-		s := newServer(t, t.TempDir(), fmt.Sprintf("--name=m%d", i), "--strict-reconfig-check=false")
-		members, peers = append(members, s), append(peers, fmt.Sprintf("m%d=http://%s", i, s.peer))
-	}
-	first, last, newer := members[0], members[2], members[0].binary
-	last.binary = *released
+	members := newCluster(t, "--strict-reconfig-check=false")
+	first, last, newer := members[0], members[2], members[0].Binary
+	last.Binary = *released
 	for _, s := range members {
-		s.flags = append(s.flags, "--initial-cluster="+strings.Join(peers, ","))
-		succeed(t, s.launch())
+		succeed(t, s.Launch())
 	}
 	for _, s := range members {
-		awaitLine(t, s, readyLine)
+		awaitLine(t, s, launch.ReadyLine)
 	}
 	e := expected{}
 	e.write(t, first, 10, "mixed")
@@ -220,8 +215,8 @@ func TestVersionsExactQuota(t *testing.T) {
 	}
 	const set, unreadable = "set /app --exact --bytes 10", "malformed log entry: quota"
 	first := newServer(t, t.TempDir(), "--strict-reconfig-check=false")
-	newer, e := first.binary, expected{}
-	first.binary = *released
+	newer, e := first.Binary, expected{}
+	first.Binary = *released
 	e.serve(t, first)
 	e.write(t, first, 3, "old")
 	if !strings.HasSuffix(*released, "f08451f0") {
@@ -267,14 +262,14 @@ func TestVersionsExactQuota(t *testing.T) {
 	awaitLine(t, j.server, unreadable)
 	j.remove(t, first, 1)
 	succeed(t, first.terminate())
-	first.binary = *released
-	succeed(t, first.launch())
+	first.Binary = *released
+	succeed(t, first.Launch())
 	awaitLine(t, first, unreadable)
-	_ = first.kill() // it may have exited
+	_ = first.Kill() // it may have exited
 
-	first.binary = newer
+	first.Binary = newer
 	first.downgrade(t)
-	first.binary = *released
+	first.Binary = *released
 	e.serve(t, first)
 	wantPut(t, first, "/app-dashboards", 100, codes.OK)
 }

@@ -41,15 +41,15 @@ func releasedHas(t *testing.T, command string) bool {
 // Each is killed or stopped under load.
 func TestVersions(t *testing.T) {
 	c := newCrasher(t, *seed, "--auto-compaction-mode=periodic", "--auto-compaction-retention=2s")
-	binaries := []string{*released, c.srv.binary}
+	binaries := []string{*released, c.srv.Binary}
 	for c.round = 1; c.round <= *rounds; c.round++ {
 		c.srv.switchTo(t, binaries[(c.round-1)%2])
-		end := c.srv.kill
+		end := c.srv.Kill
 		if c.round%3 == 0 {
 			end = c.srv.terminate
 		}
 		if err := c.crash(t.Context(), end); err != nil {
-			t.Fatalf("round %d, %s (-seed=%d): %v", c.round, c.srv.binary, c.seed, err)
+			t.Fatalf("round %d, %s (-seed=%d): %v", c.round, c.srv.Binary, c.seed, err)
 		}
 	}
 	if err := c.finish(t.Context()); err != nil {
@@ -61,22 +61,22 @@ func TestVersions(t *testing.T) {
 // The test runs many rounds. Each round kills the server one millisecond later in its start than the previous round did.
 func TestVersionsFirstStartKilled(t *testing.T) {
 	s, original := newServer(t, t.TempDir()), t.TempDir()
-	newer := s.binary
-	s.binary = *released
-	succeed(t, s.start(t.Context()))
+	newer := s.Binary
+	s.Binary = *released
+	succeed(t, s.Start(t.Context()))
 	addKeys(t, s, 0)
-	succeed(t, s.kill())
-	succeed(t, os.CopyFS(original, os.DirFS(s.data)))
-	s.binary = newer
+	succeed(t, s.Kill())
+	succeed(t, os.CopyFS(original, os.DirFS(s.DataDir)))
+	s.Binary = newer
 	for moment := range time.Duration(50) {
-		succeed(t, os.RemoveAll(s.data))
-		succeed(t, os.CopyFS(s.data, os.DirFS(original)))
-		succeed(t, s.launch())
+		succeed(t, os.RemoveAll(s.DataDir))
+		succeed(t, os.CopyFS(s.DataDir, os.DirFS(original)))
+		succeed(t, s.Launch())
 		<-time.After(moment * time.Millisecond)
-		succeed(t, s.kill())
-		succeed(t, s.start(t.Context()))
+		succeed(t, s.Kill())
+		succeed(t, s.Start(t.Context()))
 		addKeys(t, s, 1)
-		succeed(t, s.kill())
+		succeed(t, s.Kill())
 	}
 }
 
@@ -86,18 +86,18 @@ func TestVersionsFirstStartKilled(t *testing.T) {
 // directory, except for the downgrade, where the older version starts without the flag.
 func TestVersionsWithWALDir(t *testing.T) {
 	s, walDir := newServer(t, t.TempDir()), t.TempDir()
-	for round, binary := range []string{*released, s.binary, s.binary, *released, s.binary} {
+	for round, binary := range []string{*released, s.Binary, s.Binary, *released, s.Binary} {
 		s.switchTo(t, binary)
-		s.flags = []string{"--wal-dir=" + walDir}
+		s.Flags = []string{"--wal-dir=" + walDir}
 		if strings.HasSuffix(*released, "20a2900") {
 			walDir = t.TempDir()
 			if round > 0 && binary == *released {
-				s.flags = nil
+				s.Flags = nil
 			}
 		}
-		succeed(t, s.start(t.Context()))
+		succeed(t, s.Start(t.Context()))
 		addKeys(t, s, round)
-		succeed(t, s.kill())
+		succeed(t, s.Kill())
 	}
 }
 
@@ -105,25 +105,20 @@ func TestVersionsWithWALDir(t *testing.T) {
 // It changes one member at a time, and kills all members before each change.
 func TestVersionsInCluster(t *testing.T) {
 	t.Parallel()
-	var members []*server
-	var peers []string
-	for i := range 3 {
-		s := newServer(t, t.TempDir(), fmt.Sprintf("--name=m%d", i))
-		members, peers = append(members, s), append(peers, fmt.Sprintf("m%d=http://%s", i, s.peer))
-	}
-	binaries := []string{members[0].binary, *released}
+	members := newCluster(t)
+	binaries := []string{members[0].Binary, *released}
 	for _, s := range members {
-		s.binary, s.flags = *released, append(s.flags, "--initial-cluster="+strings.Join(peers, ","))
+		s.Binary = *released
 	}
 	for round := range 10 {
 		for _, s := range members {
-			succeed(t, s.launch())
+			succeed(t, s.Launch())
 		}
 		for i, s := range members {
 			addKeys(t, s, 3*round+i)
 		}
 		for _, s := range members {
-			succeed(t, s.kill())
+			succeed(t, s.Kill())
 		}
 		members[round%3].switchTo(t, binaries[round/3%2])
 	}
@@ -133,10 +128,10 @@ func TestVersionsInCluster(t *testing.T) {
 // Only an early version needs that. The others have this version's schema, and must open the store as it is.
 func (s *server) switchTo(t *testing.T, binary string) {
 	t.Helper()
-	if s.cmd != nil && s.binary != *released && binary == *released && early() {
+	if s.Process != nil && s.Binary != *released && binary == *released && early() {
 		s.downgrade(t)
 	}
-	s.binary = binary
+	s.Binary = binary
 }
 
 // downgrade converts the store of a stopped server for the early versions.
@@ -149,13 +144,13 @@ func (s *server) downgrade(t *testing.T) {
 
 // tool returns a subcommand of the server's program, for its directories.
 func (s *server) tool(t *testing.T, name string) *exec.Cmd {
-	args := []string{name, "--data-dir=" + s.data}
-	for _, flag := range s.flags {
+	args := []string{name, "--data-dir=" + s.DataDir}
+	for _, flag := range s.Flags {
 		if strings.HasPrefix(flag, "--wal-dir=") {
 			args = append(args, flag)
 		}
 	}
-	return exec.CommandContext(t.Context(), s.binary, args...)
+	return exec.CommandContext(t.Context(), s.Binary, args...)
 }
 
 // addKeys checks that the server has exactly the keys that earlier calls of addKeys wrote. Then it adds more keys.
@@ -165,18 +160,18 @@ func addKeys(t *testing.T, s *server, calls int) {
 	const each = 50
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	client, err := newClient(s.client)
+	client, err := newClient(s.Endpoint)
 	succeed(t, err)
 	defer client.Close()
 	key := func(i int) string { return fmt.Sprintf("k%06d", i) }
 	resp, err := client.Get(ctx, "k", clientv3.WithPrefix())
 	succeed(t, err)
 	if len(resp.Kvs) != calls*each {
-		t.Fatalf("%s has %d keys, want %d", s.binary, len(resp.Kvs), calls*each)
+		t.Fatalf("%s has %d keys, want %d", s.Binary, len(resp.Kvs), calls*each)
 	}
 	for i, kv := range resp.Kvs {
 		if string(kv.Key) != key(i) || string(kv.Value) != strings.Repeat(key(i), 400) || kv.ModRevision != int64(i+2) {
-			t.Fatalf("%s has a wrong key at place %d: %s", s.binary, i, kv.Key)
+			t.Fatalf("%s has a wrong key at place %d: %s", s.Binary, i, kv.Key)
 		}
 	}
 	for i := calls * each; i < (calls+1)*each; i++ {

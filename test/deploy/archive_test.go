@@ -6,24 +6,14 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/launch"
 )
-
-// tool returns the path of a program that make test-release provides.
-func tool(t *testing.T, name string) string {
-	t.Helper()
-	path, err := filepath.Abs("../../.build/bin/" + name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
 
 // startContainerd runs a containerd with a root and a socket of its own, and returns the command that talks to it.
 func startContainerd(t *testing.T) (ctr string) {
@@ -39,8 +29,8 @@ address = "%[1]s/s"
 	if err := os.WriteFile(dir+"/config.toml", []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	child.Run(t, exec.Command(tool(t, "containerd"), "--config", dir+"/config.toml", "--log-level=error"))
-	ctr = tool(t, "ctr") + " --address " + dir + "/s"
+	child.Run(t, exec.Command(launch.Binary(t, "containerd"), "--config", dir+"/config.toml", "--log-level=error"))
+	ctr = launch.Binary(t, "ctr") + " --address " + dir + "/s"
 	await.Until(t, "containerd's answer", func() bool { return exec.Command("sh", "-c", ctr+" version").Run() == nil })
 	return ctr
 }
@@ -71,7 +61,7 @@ func unpackImage(t *testing.T, assembled string) (root string) {
 	t.Helper()
 	dir := t.TempDir()
 	shell(t, ".", "../../deploy/tools/oci "+dir+"/image.tar "+fakeRepository+":tag "+runtime.GOARCH)
-	shell(t, dir, "mkdir layout && tar -xf image.tar -C layout && "+tool(t, "umoci")+" unpack --image layout:tag bundle")
+	shell(t, dir, "mkdir layout && tar -xf image.tar -C layout && "+launch.Binary(t, "umoci")+" unpack --image layout:tag bundle")
 	contains(t, strings.Join(strings.Fields(shell(t, dir, "cat bundle/config.json")), ""),
 		`"user":{"uid":0,"gid":0`, `"args":["/usr/local/bin/etcd"]`, `"cwd":"/var/lib/etcd/"`,
 		`"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"`, `"2379/tcp,2380/tcp"`)

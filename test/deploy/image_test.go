@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestImageRoot builds the image's archive, unpacks it, and runs its programs in a chroot that contains nothing else.
@@ -44,16 +44,8 @@ func TestImageRoot(t *testing.T) {
 	if err := os.WriteFile(inRoot, []byte("#!/bin/sh\nexec chroot "+root+" /usr/local/bin/etcd \"$@\"\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	server, err := launch.Start(t.Context(), launch.Options{Binary: inRoot, Dir: t.TempDir(), Flags: []string{"--data-dir=/var/lib/etcd"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := server.Stop(); err != nil {
-			t.Error(err)
-		}
-	}()
-	_, port, _ := strings.Cut(server.Endpoint(), ":")
+	server := launch.Run(t, launch.Options{Binary: inRoot, StopAtEnd: true, Flags: []string{"--data-dir=/var/lib/etcd"}})
+	_, port, _ := strings.Cut(server.Endpoint, ":")
 	endpoint := "--endpoints=http://keelson.test:" + port
 	if out := run(t, root, "etcdctl", endpoint, "put", "greeting", "hello"); out != "OK\n" {
 		t.Errorf("put says %s", out)
@@ -92,13 +84,10 @@ func checkUnprivileged(t *testing.T, root string) {
 	if err := os.WriteFile(inRoot, []byte(script), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	server, err := launch.Start(t.Context(), launch.Options{Binary: inRoot, Dir: t.TempDir(), Flags: []string{
+	server := launch.Run(t, launch.Options{Binary: inRoot, Flags: []string{
 		"--data-dir=/volume/data", "--backup-dir=/volume/backups", "--backup-schedule=@every 1s",
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	endpoint := "--endpoints=" + server.Endpoint()
+	endpoint := "--endpoints=" + server.Endpoint
 	run(t, root, "etcdctl", endpoint, "put", "greeting", "hello")
 	run(t, root, "etcdctl", endpoint, "snapshot", "save", "/volume/snapshot.db")
 	run(t, root, "etcdctl", endpoint, "defrag")

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -16,22 +15,9 @@ import (
 
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/nodetest"
 )
-
-// binary returns the path of the server that "make build" built.
-func binary(t *testing.T) string {
-	t.Helper()
-	path, err := filepath.Abs("../../.build/bin/keelson")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: make build builds it", err)
-	}
-	return path
-}
 
 func read(t *testing.T, name string) string {
 	t.Helper()
@@ -175,26 +161,12 @@ func public() map[string][]string {
 // TestMetrics checks that a cluster member serves every metric and label that alerts and dashboards use.
 // It covers the files in deploy/, and the published alerts and dashboards for etcd.
 func TestMetrics(t *testing.T) {
-	var all []launch.Options
 	flags := []string{"--metrics=extensive", "--backup-continuous=50ms", "--backup-dir=" + t.TempDir()}
-	for _, name := range []string{"s1", "s2"} {
-		all = append(all, launch.Options{Binary: binary(t), Name: name, Dir: t.TempDir(), Flags: flags})
-	}
-	members, err := launch.StartCluster(t.Context(), all)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range members {
-		t.Cleanup(func() {
-			if err := m.Kill(); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	metrics, labels := served(t, members[0].Endpoint()), names{}
+	members := launch.RunCluster(t, 2, launch.Options{Flags: flags})
+	metrics, labels := served(t, members[0].Endpoint), names{}
 	await.Until(t, "the metrics that only the leader has, once it has a backup", func() bool {
 		for _, m := range members {
-			maps.Copy(metrics, served(t, m.Endpoint()))
+			maps.Copy(metrics, served(t, m.Endpoint))
 		}
 		return metrics["keelson_backup_continuous_unsafe_seconds"] != nil && metrics["keelson_backup_continuous_oldest_timestamp_seconds"] != nil
 	})

@@ -13,7 +13,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // load reads options as the server does, and fails the test on any error or warning.
@@ -105,15 +105,7 @@ func TestNotify(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer socket.Close()
-	p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t), Dir: t.TempDir(), Env: []string{"NOTIFY_SOCKET=" + path}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := p.Stop(); err != nil {
-			t.Error(err)
-		}
-	}()
+	launch.Run(t, launch.Options{Env: []string{"NOTIFY_SOCKET=" + path}, StopAtEnd: true})
 	message := make([]byte, 100)
 	n, err := socket.Read(message)
 	if err != nil || string(message[:n]) != "READY=1" {
@@ -133,7 +125,7 @@ func TestSystemdAnalyze(t *testing.T) {
 		t.Skip("the unit is not verified: systemd-analyze is not installed")
 	}
 	path := filepath.Join(t.TempDir(), "keelson.service")
-	if err := os.WriteFile(path, []byte(strings.Replace(unit, start, "\nExecStart="+binary(t)+"\n", 1)), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(strings.Replace(unit, start, "\nExecStart="+launch.Binary(t, "keelson")+"\n", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command(analyze, "verify", path).CombinedOutput(); err != nil || len(out) > 0 {

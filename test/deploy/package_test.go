@@ -7,11 +7,13 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestPackageFiles lets dpkg and rpm read the packages of all architectures, which have stand-in programs.
 func TestPackageFiles(t *testing.T) {
-	t.Setenv("NFPM", tool(t, "nfpm"))
+	t.Setenv("NFPM", launch.Binary(t, "nfpm"))
 	clone := fakeClone(t)
 	out := fakeRelease(t, clone)
 	query := "rpm --dbpath " + t.TempDir() + " -qp "

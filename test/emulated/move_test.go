@@ -18,7 +18,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 var arches = flag.String("arches", "", "the processors, separated by spaces; each needs .build/bin/keelson-ARCH")
@@ -42,11 +42,9 @@ func TestStoreMoves(t *testing.T) {
 	dir := t.TempDir()
 	script := filepath.Join(dir, "server")
 	choose(t, script, native)
-	p, err := launch.Start(ctx, launch.Options{Binary: script, Dir: dir, StartTimeout: 5 * time.Minute})
-	check(t, err)
-	defer func() { _ = p.Kill() }()
+	p := launch.Run(t, launch.Options{Binary: script, Dir: dir, StartTimeout: 5 * time.Minute})
 	check(t, p.Stop())
-	check(t, p.RestartWith(ctx, "--force-new-cluster", "--force-new-cluster-bump-revision=7000000000"))
+	check(t, p.StartWith(ctx, "--force-new-cluster", "--force-new-cluster-bump-revision=7000000000"))
 	check(t, p.Stop())
 
 	left := ""
@@ -55,8 +53,8 @@ func TestStoreMoves(t *testing.T) {
 		for _, arch := range slices.Concat([]string{native}, strings.Fields(*arches), []string{native}) {
 			choose(t, script, arch)
 			// The limits are too large for a 32-bit int. The election timeout gives a write more time.
-			check(t, p.RestartWith(ctx, "--max-request-bytes=3GiB", "--max-txn-ops=3000000000", "--quota-backend-bytes=8GiB", "--election-timeout=30000"))
-			c, err := clientv3.New(clientv3.Config{Endpoints: []string{p.Endpoint()}})
+			check(t, p.StartWith(ctx, "--max-request-bytes=3GiB", "--max-txn-ops=3000000000", "--quota-backend-bytes=8GiB", "--election-timeout=30000"))
+			c, err := clientv3.New(clientv3.Config{Endpoints: []string{p.Endpoint}})
 			check(t, err)
 			if found := describe(ctx, t, c); left != "" && found != left {
 				t.Fatalf("%s finds %s, want %s", arch, found, left)
@@ -65,7 +63,7 @@ func TestStoreMoves(t *testing.T) {
 			left = describe(ctx, t, c)
 			t.Logf("%s leaves %s", arch, left)
 			checkSnapshot(ctx, t, c)
-			checkHTTP2(t, p.Endpoint())
+			checkHTTP2(t, p.Endpoint)
 			check(t, c.Close())
 			check(t, end())
 		}
@@ -74,9 +72,7 @@ func TestStoreMoves(t *testing.T) {
 
 // choose writes a script that starts the server of one processor.
 func choose(t *testing.T, script, arch string) {
-	program, err := filepath.Abs("../../.build/bin/keelson")
-	check(t, err)
-	command := "'" + program + "'"
+	command := "'" + launch.Binary(t, "keelson") + "'"
 	if arch != native {
 		command = fmt.Sprintf("qemu-%s %s-%s", strings.TrimSuffix(arch, "v7"), command, arch)
 	}

@@ -46,7 +46,7 @@ func newMishap(t *testing.T, hosts int, flags ...string) *mishap {
 		m.db = pg.RunService(t)
 		flags = append(flags, "--datastore="+m.db.URL())
 	}
-	m.Site = Run(t, Options{Binary: "../../.build/bin/keelson", Hosts: hosts, Flags: flags, FirstFlags: []string{"--listen-metrics-urls=" + m.metrics}})
+	m.Site = Run(t, Options{Hosts: hosts, Flags: flags, FirstFlags: []string{"--listen-metrics-urls=" + m.metrics}})
 	return m
 }
 
@@ -141,7 +141,7 @@ func (m *mishap) restart() {
 		check(m.t, err)
 	}
 	for _, p := range m.Hosts {
-		check(m.t, p.Restart(m.t.Context()))
+		check(m.t, p.Start(m.t.Context()))
 	}
 }
 
@@ -199,7 +199,7 @@ func TestCatalogGoesBack(t *testing.T) {
 			}
 			m.mustPut(1, "calm")
 			m.mustPut(1, "reverted")
-			if log, _ := os.ReadFile(m.Hosts[0].LogPath()); !strings.Contains(string(log), wentBack) {
+			if log, _ := os.ReadFile(m.Hosts[0].Log); !strings.Contains(string(log), wentBack) {
 				m.t.Error("the log does not have the condition")
 			}
 			m.restart()
@@ -315,7 +315,7 @@ func TestHarmlessFailover(t *testing.T) {
 		m.awaitConditions()
 	}
 	for _, p := range m.Hosts {
-		if log, _ := os.ReadFile(p.LogPath()); strings.Contains(string(log), wentBack) || strings.Contains(string(log), writesLost) {
+		if log, _ := os.ReadFile(p.Log); strings.Contains(string(log), wentBack) || strings.Contains(string(log), writesLost) {
 			t.Error("a host has logged a condition")
 		}
 	}
@@ -340,7 +340,7 @@ func TestCatalogFileIsPutBack(t *testing.T) {
 	restored()
 	m.awaitConditions(wentBack+"/restored", writesLost+"/restored")
 	red()
-	check(t, errors.Join(m.Hosts[0].Stop(), m.Hosts[0].Restart(t.Context())))
+	check(t, errors.Join(m.Hosts[0].Stop(), m.Hosts[0].Start(t.Context())))
 	m.awaitConditions(wentBack+"/restored", writesLost+"/restored", wentBack+"/red")
 	m.wantRefused("red", "successor", "restored")
 	m.mustPut(0, "same")

@@ -28,7 +28,7 @@ func (m *mishap) dataOf(name string) string {
 // whileStopped makes a change between two runs of the first host.
 func (m *mishap) whileStopped(change func() error) {
 	m.t.Helper()
-	check(m.t, errors.Join(m.Hosts[0].Stop(), change(), m.Hosts[0].Restart(m.t.Context())))
+	check(m.t, errors.Join(m.Hosts[0].Stop(), change(), m.Hosts[0].Start(m.t.Context())))
 }
 
 // fill overwrites one key until the store has the alarm NOSPACE.
@@ -112,7 +112,7 @@ func TestStoresThatCannotServe(t *testing.T) {
 func TestCertificatesAndAdvice(t *testing.T) {
 	t.Parallel()
 	m := &mishap{t: t, metrics: "http://" + ports.Address(t)}
-	m.Site = Run(t, Options{Binary: "../../.build/bin/keelson", Flags: []string{"--listen-metrics-urls=" + m.metrics}})
+	m.Site = Run(t, Options{Flags: []string{"--listen-metrics-urls=" + m.metrics}})
 	m.create("red", "blue")
 	m.mustPut(0, "red")
 	m.mustPut(0, "blue")

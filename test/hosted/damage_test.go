@@ -24,7 +24,7 @@ import (
 func newBare(t *testing.T, flags ...string) *mishap {
 	m := &mishap{t: t, metrics: "http://" + ports.Address(t)}
 	flags = append(flags, "--listen-metrics-urls="+m.metrics, "--idle-time=50ms", "--data-dir=data")
-	m.Site = Run(t, Options{Binary: "../../.build/bin/keelson", Flags: flags})
+	m.Site = Run(t, Options{Flags: flags})
 	return m
 }
 

@@ -21,13 +21,13 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
 // Options configure a Site.
 type Options struct {
-	// Binary is the path of keelson.
+	// Binary is as in launch.Options.
 	Binary string
 	// Dir is an existing directory for the certificates, the data and the logs. The caller removes it.
 	Dir string
@@ -43,7 +43,7 @@ type Options struct {
 
 // Site is a group of running hosts that serve the same stores.
 type Site struct {
-	Hosts []*launch.Process
+	Hosts []*launch.Server
 	// CA is the hosts' --trusted-ca-file, and has signed their certificate. AdminCA is their --admin-ca-file.
 	CA, AdminCA *testcert.Cert
 	// Stores is an administrator's client of the first host. Its calls wait until that host runs.
@@ -84,7 +84,7 @@ func Run(tb testing.TB, o Options) *Site {
 }
 
 func (s *Site) start(ctx context.Context, o Options) (err error) {
-	if s.binary, err = filepath.Abs(o.Binary); err != nil {
+	if s.binary, err = launch.Find(cmp.Or(o.Binary, "keelson")); err != nil {
 		return err
 	}
 	if s.dir, err = filepath.Abs(o.Dir); err != nil {
@@ -108,7 +108,9 @@ func (s *Site) start(ctx context.Context, o Options) (err error) {
 		if i == 0 {
 			own = slices.Concat(flags, o.FirstFlags)
 		}
-		p, err := launch.Start(ctx, launch.Options{Host: true, Binary: s.binary, Dir: s.File(name), Name: name, Flags: own, Env: o.Env})
+		p, err := launch.Start(ctx, launch.Options{
+			Syntax: launch.Host, Secure: true, Binary: s.binary, Dir: s.File(name), WorkDir: s.File(name), Name: name, Flags: own, Env: o.Env,
+		})
 		if err != nil {
 			return err
 		}
@@ -175,5 +177,5 @@ func (s *Site) TLS(client *testcert.Cert) *tls.Config {
 // Dial returns a client of one host. It connects at its first request. The caller must close it.
 func (s *Site) Dial(host int, client *testcert.Cert, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	creds := grpc.WithTransportCredentials(credentials.NewTLS(s.TLS(client)))
-	return grpc.NewClient(s.Hosts[host].Endpoint(), append([]grpc.DialOption{creds}, opts...)...)
+	return grpc.NewClient(s.Hosts[host].Endpoint, append([]grpc.DialOption{creds}, opts...)...)
 }

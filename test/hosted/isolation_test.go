@@ -53,7 +53,7 @@ type store struct {
 func onBoth(t *testing.T, test func(*scene), flags ...string) {
 	flags = append(flags, "--bcrypt-cost=4", "--enable-pprof", "--listen-metrics-urls=http://127.0.0.1:0", "--history-retention=1h")
 	run := func(t *testing.T, flags ...string) {
-		s := &scene{Site: Run(t, Options{Binary: "../../.build/bin/keelson", Flags: flags}), t: t, routes: allRoutes(t)}
+		s := &scene{Site: Run(t, Options{Flags: flags}), t: t, routes: allRoutes(t)}
 		peer, err := net.Listen("tcp", "127.0.0.1:0")
 		check(t, err)
 		defer peer.Close()
@@ -74,7 +74,7 @@ func onBoth(t *testing.T, test func(*scene), flags ...string) {
 }
 
 func (s *scene) as(cert *testcert.Cert, changes ...func(*tls.Config)) caller {
-	c := caller{address: s.Hosts[0].Endpoint(), tls: s.TLS(cert)}
+	c := caller{address: s.Hosts[0].Endpoint, tls: s.TLS(cert)}
 	for _, change := range changes {
 		change(c.tls)
 	}

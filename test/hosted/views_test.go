@@ -47,7 +47,7 @@ func (m *mishap) paste(line string) string {
 
 // as returns the flags of a client with a certificate that the site has saved.
 func (m *mishap) as(name string) string {
-	return fmt.Sprintf(" --endpoints=https://%s --cacert=../ca.crt --cert=../%s.crt --key=../%[2]s.key", m.Hosts[0].Endpoint(), name)
+	return fmt.Sprintf(" --endpoints=https://%s --cacert=../ca.crt --cert=../%s.crt --key=../%[2]s.key", m.Hosts[0].Endpoint, name)
 }
 
 // view returns the conditions in the JSON of a command.

@@ -31,6 +31,7 @@ import (
 	"go.opentelemetry.io/collector/receiver/otlpreceiver"
 
 	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -95,12 +96,8 @@ func (c *collector) paths(trace, parent string) (paths []string) {
 	return paths
 }
 
-// run runs a program of .build/bin until the test ends.
-func run(t *testing.T, program string, args ...string) *child.Process {
-	cmd := exec.Command(filepath.Join("..", "..", ".build", "bin", program), args...)
-	cmd.Env = []string{"OTEL_BSP_SCHEDULE_DELAY=50"}
-	return child.Run(t, cmd)
-}
+// quickExport makes a program send its spans without the usual delay.
+var quickExport = []string{"OTEL_BSP_SCHEDULE_DELAY=50"}
 
 // waitTimeout limits each wait. A kube-apiserver starts slowly on a busy machine.
 const waitTimeout = 3 * time.Minute
@@ -121,20 +118,22 @@ func startAPIServer(t *testing.T, etcd string, c *collector) (*child.Process, st
 	address := ports.Address(t)
 	host, port, err := net.SplitHostPort(address)
 	ok(t, err)
-	p := run(t, "kube-apiserver", "--etcd-servers="+etcd, "--cert-dir="+dir, "--bind-address="+host, "--advertise-address="+host,
+	cmd := exec.Command(launch.Binary(t, "kube-apiserver"), "--etcd-servers="+etcd, "--cert-dir="+dir, "--bind-address="+host, "--advertise-address="+host,
 		"--secure-port="+port, "--permit-address-sharing", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
 		"--service-account-issuer=test", "--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile,
 		"--token-auth-file="+file("tokens", "token,admin,1,system:masters\n"),
 		"--tracing-config-file="+file("tracing", "apiVersion: apiserver.config.k8s.io/v1\nkind: TracingConfiguration\nendpoint: "+c.address+"\n"))
-	return p, "https://" + address
+	cmd.Env = quickExport
+	return child.Run(t, cmd), "https://" + address
 }
 
 func TestKubeAPIServer(t *testing.T) {
 	c := startCollector(t)
-	etcd := "http://" + ports.Address(t)
-	run(t, "keelson", "--data-dir="+t.TempDir(), "--listen-client-urls="+etcd, "--advertise-client-urls="+etcd,
-		"--listen-peer-urls=http://"+ports.Address(t), "--enable-distributed-tracing", "--distributed-tracing-address="+c.address)
-	apiserver, api := startAPIServer(t, etcd, c)
+	server := launch.Run(t, launch.Options{
+		Wrapper: append([]string{"env", "-i"}, quickExport...), // the caller's OTEL_ variables must not apply
+		Flags:   []string{"--enable-distributed-tracing", "--distributed-tracing-address=" + c.address},
+	})
+	apiserver, api := startAPIServer(t, server.URL(), c)
 
 	const trace, parent = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}} // the certificate is self-signed

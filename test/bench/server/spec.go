@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // The servers' names, as used on the command line and in the performance targets (report.Floor).
@@ -94,21 +96,11 @@ func withReleased(name string, specs []Spec) []Spec {
 
 // etcdArgs returns the flags for etcd and Keelson. They set only names, addresses and paths.
 func etcdArgs(p ports, o Options) []string {
-	peer := "http://" + p.peer
-	client := "http://" + p.client
-	name, cluster := "bench", "bench="+peer
+	server := launch.Options{Name: "bench", DataDir: filepath.Join(o.Dir, "bench.etcd"), Endpoint: p.client, PeerURL: "http://" + p.peer}
 	if o.Cluster != nil {
-		name, cluster = memberName(o.Member), o.Cluster.initial()
+		server.Name, server.InitialCluster = memberName(o.Member), o.Cluster.initial()
 	}
-	return []string{
-		"--name=" + name,
-		"--data-dir=" + filepath.Join(o.Dir, "bench.etcd"),
-		"--listen-client-urls=" + client,
-		"--advertise-client-urls=" + client,
-		"--listen-peer-urls=" + peer,
-		"--initial-advertise-peer-urls=" + peer,
-		"--initial-cluster=" + cluster,
-	}
+	return server.Args()
 }
 
 // LargeSpecs lists the servers that are measured with several gigabytes of data. It raises their quota, because the default is too small.
@@ -163,7 +155,8 @@ func kineMemoryArgs(p ports, o Options) []string {
 
 // kineArgs returns flags that leave kine's storage at its default: SQLite in ./db/state.db with _synchronous=NORMAL.
 func kineArgs(p ports, _ Options) []string {
-	return []string{"--listen-address=tcp://" + p.client, "--metrics-bind-address=0"}
+	server := launch.Options{Syntax: launch.Kine, Endpoint: p.client}
+	return server.Args()
 }
 
 // kineFullArgs uses kine's default SQLite parameters, except that commits are durable.

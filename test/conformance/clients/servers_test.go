@@ -6,14 +6,13 @@ import (
 	"flag"
 	"net"
 	"net/http"
-	"path/filepath"
 	"testing"
 
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-var keelson = flag.String("keelson", "../../../.build/bin/keelson", "the server under test")
+var keelson = flag.String("keelson", "keelson", "the server under test")
 
 // server listens on a plain port and on a TLS port.
 type server struct {
@@ -23,34 +22,12 @@ type server struct {
 
 // each runs a test on etcd and on Keelson.
 func each(t *testing.T, test func(*testing.T, *server)) {
-	for name, path := range map[string]string{"etcd": "../../../.build/bin/etcd", "keelson": *keelson} {
+	for name, path := range map[string]string{"etcd": "etcd", "keelson": *keelson} {
 		t.Run(name, func(t *testing.T) {
-			binary, err := filepath.Abs(path)
-			if err != nil {
-				t.Fatal(err)
-			}
-			s := &server{name: name}
-			for _, address := range []*string{&s.plain, &s.secure} {
-				port, err := ports.Free()
-				if err != nil {
-					t.Fatal(err)
-				}
-				*address = ports.At(port)
-			}
-			p, err := launch.Start(t.Context(), launch.Options{Binary: binary, Dir: t.TempDir(), Flags: []string{
-				"--auto-tls", "--listen-client-urls=http://" + s.plain + ",https://" + s.secure, "--advertise-client-urls=http://" + s.plain,
+			s := &server{name: name, plain: ports.Address(t), secure: ports.Address(t)}
+			launch.Run(t, launch.Options{Binary: path, Endpoint: s.plain, StopAtEnd: true, Flags: []string{
+				"--auto-tls", "--listen-client-urls=http://" + s.plain + ",https://" + s.secure,
 			}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() {
-				if err := p.Stop(); err != nil {
-					t.Error(err)
-				}
-				if t.Failed() {
-					t.Log(p.LogTail())
-				}
-			})
 			test(t, s)
 		})
 	}

@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -15,13 +14,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
 var (
-	binDir  = flag.String("bin", "../../../.build/bin", "directory of the servers")
 	server  = flag.String("server", "keelson", "the binary under test; etcd proves the answers")
 	rewrite = flag.Bool("rewrite", false, "write etcd's answers down")
 )
@@ -59,11 +56,9 @@ func TestMembers(t *testing.T) {
 
 // node is one server and its gRPC clients.
 type node struct {
-	*launch.Process
-	name    string
-	peerURL string
-	id      uint64
-	conn    *grpc.ClientConn
+	*launch.Server
+	id   uint64
+	conn *grpc.ClientConn
 	pb.ClusterClient
 	pb.MaintenanceClient
 	pb.KVClient
@@ -72,57 +67,27 @@ type node struct {
 // cluster holds the servers under test and their recorded answers.
 type cluster struct {
 	t     *testing.T
-	path  string
 	nodes []*node
 	lines []string
 }
 
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
-	path, err := filepath.Abs(filepath.Join(*binDir, *server))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: make build builds keelson, make peers builds etcd", err)
-	}
-	c := &cluster{t: t, path: path}
-	var all []launch.Options
-	for i := range 3 {
-		all = append(all, launch.Options{Binary: path, Dir: t.TempDir(), Name: fmt.Sprint("m", i)})
-	}
-	processes, err := launch.StartCluster(t.Context(), all)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i, p := range processes {
-		c.connect(p, all[i].Name, "http://"+p.PeerEndpoint())
+	c := &cluster{t: t}
+	for _, s := range launch.RunCluster(t, 3, launch.Options{Binary: *server}) {
+		c.connect(s)
 	}
 	return c
 }
 
-func (c *cluster) connect(p *launch.Process, name, peerURL string) *node {
+func (c *cluster) connect(s *launch.Server) *node {
 	c.t.Helper()
-	conn, err := script.Dial(p.Endpoint())
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	conn := s.Dial(c.t)
 	n := &node{
-		Process: p, name: name, peerURL: peerURL, conn: conn,
+		Server: s, conn: conn,
 		ClusterClient: pb.NewClusterClient(conn), MaintenanceClient: pb.NewMaintenanceClient(conn), KVClient: pb.NewKVClient(conn),
 	}
 	c.nodes = append(c.nodes, n)
-	c.t.Cleanup(func() {
-		if err := conn.Close(); err != nil {
-			c.t.Error(err)
-		}
-		if err := p.Kill(); err != nil {
-			c.t.Error(err)
-		}
-		if c.t.Failed() {
-			c.t.Logf("the end of %s's log:\n%s", name, p.LogTail())
-		}
-	})
 	n.id = c.status(n).Header.MemberId
 	return n
 }
@@ -132,17 +97,12 @@ func (c *cluster) join(name, peerURL string) *node {
 	c.t.Helper()
 	var all []string
 	for _, n := range c.nodes {
-		all = append(all, n.name+"="+n.peerURL)
+		all = append(all, n.Name+"="+n.PeerURL)
 	}
 	all = append(all, name+"="+peerURL)
-	p, err := launch.Start(c.t.Context(), launch.Options{Binary: c.path, Dir: c.t.TempDir(), Name: name, Flags: []string{
-		"--initial-cluster=" + strings.Join(all, ","), "--initial-cluster-state=existing",
-		"--listen-peer-urls=" + peerURL, "--initial-advertise-peer-urls=" + peerURL,
-	}})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	return c.connect(p, name, peerURL)
+	return c.connect(launch.Run(c.t, launch.Options{
+		Binary: *server, Name: name, PeerURL: peerURL, InitialCluster: strings.Join(all, ","), Flags: []string{"--initial-cluster-state=existing"},
+	}))
 }
 
 // freeURL returns an unused peer URL.
@@ -201,7 +161,7 @@ func (c *cluster) awaitAllConnected() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		c.until("steady connections", func(ctx context.Context) bool {
-			_, err := n.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{c.nodes[0].peerURL}})
+			_, err := n.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{c.nodes[0].PeerURL}})
 			return err != nil && strings.Contains(err.Error(), "Peer URLs already exists")
 		})
 	}

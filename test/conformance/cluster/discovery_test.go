@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -13,8 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/server/membership"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestDiscovery checks that three members find each other through a discovery service, and restart without it.
@@ -25,22 +22,14 @@ func TestDiscovery(t *testing.T) {
 			s := newService(t, service)
 			const token = "one"
 			s.put("/_etcd/registry/"+token+"/_config/size", "3")
-			c := &cluster{t: t, path: binary(t, *server)}
-			flags := []string{"--discovery-token=" + token, "--discovery-endpoints=" + s.Endpoint()}
-			var all []launch.Options
-			for i := range 3 {
-				all = append(all, launch.Options{Binary: c.path, Dir: t.TempDir(), Name: fmt.Sprint("m", i), Discovers: true, Flags: flags})
-			}
-			processes, err := launch.StartCluster(t.Context(), all)
-			if err != nil {
-				t.Fatal(err)
-			}
+			c := &cluster{t: t}
+			flags := []string{"--discovery-token=" + token, "--discovery-endpoints=" + s.Endpoint}
 			var ids []membership.ID
-			for i, p := range processes {
-				n := c.connect(p, all[i].Name, "http://"+p.PeerEndpoint())
-				ids = append(ids, membership.MemberID([]string{n.peerURL}, token))
+			for i, member := range launch.RunCluster(t, 3, launch.Options{Binary: *server, NoInitialCluster: true, Flags: flags}) {
+				n := c.connect(member)
+				ids = append(ids, membership.MemberID([]string{n.PeerURL}, token))
 				if n.id != uint64(ids[i]) {
-					t.Errorf("the id of %s is %x, not %x", n.name, n.id, ids[i])
+					t.Errorf("the id of %s is %x, not %x", n.Name, n.id, ids[i])
 				}
 			}
 			c.writeToAll()
@@ -66,7 +55,7 @@ func TestDiscovery(t *testing.T) {
 				}
 			}
 			for _, n := range c.nodes {
-				again.Go(func() error { return n.Restart(t.Context()) })
+				again.Go(func() error { return n.Start(t.Context()) })
 			}
 			if err := again.Wait(); err != nil {
 				t.Fatal(err)
@@ -78,19 +67,10 @@ func TestDiscovery(t *testing.T) {
 	}
 }
 
-func binary(t *testing.T, name string) string {
-	t.Helper()
-	path, err := filepath.Abs(filepath.Join(*binDir, name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
 // checkStartFails starts a server whose discovery must fail. The log must contain the given text, and no password.
 func checkStartFails(t *testing.T, says string, flags ...string) {
 	t.Helper()
-	p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, *server), Dir: t.TempDir(), Name: "late", Discovers: true, Flags: flags, StartTimeout: 8 * time.Second})
+	p, err := launch.Start(t.Context(), launch.Options{Binary: *server, Dir: t.TempDir(), Name: "late", NoInitialCluster: true, Flags: flags, StartTimeout: 8 * time.Second})
 	if err == nil {
 		t.Errorf("%q: the server started, want an error", flags)
 		if err := p.Kill(); err != nil {
@@ -105,7 +85,7 @@ func checkStartFails(t *testing.T, says string, flags ...string) {
 
 // service is a server that acts as the discovery service.
 type service struct {
-	*launch.Process
+	*launch.Server
 	t *testing.T
 	pb.KVClient
 	pb.AuthClient
@@ -113,20 +93,8 @@ type service struct {
 
 func newService(t *testing.T, name string) *service {
 	t.Helper()
-	p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, name), Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	conn, err := script.Dial(p.Endpoint())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = conn.Close()
-		if err := p.Kill(); err != nil {
-			t.Error(err)
-		}
-	})
+	p := launch.Run(t, launch.Options{Binary: name})
+	conn := p.Dial(t)
 	return &service{p, t, pb.NewKVClient(conn), pb.NewAuthClient(conn)}
 }
 

@@ -29,13 +29,13 @@ func TestHashOfCompactions(t *testing.T) {
 		{HashRevision: 6, CompactRevision: 5, Hash: 797920300},
 	} {
 		for _, n := range c.nodes {
-			c.until(fmt.Sprintf("%s's hash at %d, with compact revision %d", n.name, want.HashRevision, want.CompactRevision), func(ctx context.Context) bool {
+			c.until(fmt.Sprintf("%s's hash at %d, with compact revision %d", n.Name, want.HashRevision, want.CompactRevision), func(ctx context.Context) bool {
 				got, err := n.HashKV(ctx, &pb.HashKVRequest{Revision: want.HashRevision})
 				if err != nil || got.CompactRevision != want.CompactRevision {
 					return false
 				}
 				if got.Hash != want.Hash || got.HashRevision != want.HashRevision {
-					t.Errorf("%s has the hash %d at %d, want %d", n.name, got.Hash, got.HashRevision, want.Hash)
+					t.Errorf("%s has the hash %d at %d, want %d", n.Name, got.Hash, got.HashRevision, want.Hash)
 				}
 				return true
 			})

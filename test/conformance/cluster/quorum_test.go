@@ -24,7 +24,7 @@ func TestAliveWithoutQuorum(t *testing.T) {
 		t.Error("a put without a majority was acknowledged")
 	}
 	c.until("/livez to succeed", func(ctx context.Context) bool {
-		r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+leader.Endpoint()+"/livez", http.NoBody)
+		r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+leader.Endpoint+"/livez", http.NoBody)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -48,9 +48,9 @@ func (c *cluster) refusals() {
 	c.record(add("add a URL without a port", leader, "http://127.0.0.1"))
 	c.record(add("add a URL with a path", leader, "http://127.0.0.1:1/p"))
 	c.record(add("add a URL and one of no scheme", leader, "http://127.0.0.1:1", "127.0.0.1:2"))
-	c.record(add("add a member's URL", leader, follower.peerURL))
-	c.record(add("add a member's URL, by a follower", follower, leader.peerURL))
-	c.record(addLearner("add a member's URL as a learner", leader, follower.peerURL))
+	c.record(add("add a member's URL", leader, follower.PeerURL))
+	c.record(add("add a member's URL, by a follower", follower, leader.PeerURL))
+	c.record(addLearner("add a member's URL as a learner", leader, follower.PeerURL))
 	c.record(promote("promote nobody", leader, nobody))
 	c.record(promote("promote nobody, by a follower", follower, nobody))
 	c.record(promote("promote one that votes", leader, follower.id))
@@ -59,8 +59,8 @@ func (c *cluster) refusals() {
 	c.record(remove("remove nobody, by a follower", follower, nobody))
 	c.record(update("update nobody", leader, nobody, "http://127.0.0.1:1"))
 	c.record(update("update nobody to what are no URLs", leader, nobody, "bad"))
-	c.record(update("update to another's URL", leader, follower.id, leader.peerURL))
-	c.record(update("update to its own URL, by a follower", follower, follower.id, follower.peerURL))
+	c.record(update("update to another's URL", leader, follower.id, leader.PeerURL))
+	c.record(update("update to its own URL, by a follower", follower, follower.id, follower.PeerURL))
 	c.record(list("list after that", follower, true))
 }
 
@@ -71,7 +71,7 @@ func (c *cluster) moveLeader() {
 	c.record(move("move the leader to itself", leader, leader.id))
 	c.record(move("move the leader to a follower", leader, follower.id))
 	if now, _ := c.awaitLeader(); now != follower {
-		c.t.Errorf("the leader is %s, want %s", now.name, follower.name)
+		c.t.Errorf("the leader is %s, want %s", now.Name, follower.Name)
 	}
 	c.record(put("put after that", leader))
 }
@@ -96,7 +96,7 @@ func (c *cluster) addLearner() *pb.Member {
 	c.record(promote("promote what has not started", leader, learner.ID))
 	c.record(promote("promote what has not started, by a follower", follower, learner.ID))
 	c.record(move("move the leader to a learner", leader, learner.ID))
-	c.record(update("update a learner to another's URL", leader, learner.ID, leader.peerURL))
+	c.record(update("update a learner to another's URL", leader, learner.ID, leader.PeerURL))
 	return learner
 }
 
@@ -104,7 +104,7 @@ func (c *cluster) addLearner() *pb.Member {
 // To find out, it tries to add a member with a duplicate URL. The error is ErrUnhealthy until n is ready.
 func (c *cluster) awaitConnected(n *node) {
 	c.until("the members to be connected for long enough", func(ctx context.Context) bool {
-		_, err := n.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{n.peerURL}})
+		_, err := n.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{n.PeerURL}})
 		return !errors.Is(rpctypes.Error(err), rpctypes.ErrUnhealthy)
 	})
 }
@@ -234,7 +234,7 @@ func (c *cluster) withoutQuorum() {
 	c.lines = append(c.lines, <-open)
 	for _, n := range c.nodes {
 		if n != last {
-			if err := n.Restart(c.t.Context()); err != nil {
+			if err := n.Start(c.t.Context()); err != nil {
 				c.t.Fatal(err)
 			}
 		}

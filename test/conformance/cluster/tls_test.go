@@ -28,14 +28,14 @@ func TestToPeerTLS(t *testing.T) {
 		c.writeToAll()
 	}
 	for i, n := range c.nodes {
-		n.peerURL = strings.Replace(n.peerURL, "http:", "https:", 1)
+		n.PeerURL = strings.Replace(n.PeerURL, "http:", "https:", 1)
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
-		if _, err := c.nodes[(i+1)%3].MemberUpdate(ctx, &pb.MemberUpdateRequest{ID: n.id, PeerURLs: []string{n.peerURL}}); err != nil {
+		if _, err := c.nodes[(i+1)%3].MemberUpdate(ctx, &pb.MemberUpdateRequest{ID: n.id, PeerURLs: []string{n.PeerURL}}); err != nil {
 			t.Fatal(err)
 		}
 		c.writeToAll()
-		c.restart(n, append([]string{"--listen-peer-urls=" + n.peerURL, "--initial-advertise-peer-urls=" + n.peerURL}, files...)...)
+		c.restart(n, append([]string{"--listen-peer-urls=" + n.PeerURL, "--initial-advertise-peer-urls=" + n.PeerURL}, files...)...)
 		c.writeToAll()
 	}
 	for _, n := range c.nodes {
@@ -54,7 +54,7 @@ func TestToPeerTLS(t *testing.T) {
 // restart stops a member and starts it with these flags.
 func (c *cluster) restart(n *node, flags ...string) {
 	c.t.Helper()
-	if err := errors.Join(n.Stop(), n.RestartWith(c.t.Context(), flags...)); err != nil {
+	if err := errors.Join(n.Stop(), n.StartWith(c.t.Context(), flags...)); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -63,8 +63,8 @@ func (c *cluster) restart(n *node, flags ...string) {
 func (c *cluster) writeToAll() {
 	c.t.Helper()
 	for _, n := range c.nodes {
-		c.until("a write by "+n.name, func(ctx context.Context) bool {
-			_, err := n.Put(ctx, &pb.PutRequest{Key: []byte(n.name)})
+		c.until("a write by "+n.Name, func(ctx context.Context) bool {
+			_, err := n.Put(ctx, &pb.PutRequest{Key: []byte(n.Name)})
 			return err == nil
 		})
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -18,12 +17,10 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 var (
-	binDir = flag.String("bin", "../../../.build/bin", "directory of the server")
 	server = flag.String("server", "keelson", "the binary under test")
 	rounds = flag.Int("rounds", 6, "how often a member is killed while nothing is to be found")
 )
@@ -33,9 +30,8 @@ const waitTimeout = time.Minute
 
 // member is one server and its gRPC clients.
 type member struct {
-	*launch.Process
-	dir string
-	id  uint64
+	*launch.Server
+	id uint64
 	pb.MaintenanceClient
 	pb.KVClient
 	pb.WatchClient
@@ -47,37 +43,10 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T, flags ...string) *cluster {
-	path, err := filepath.Abs(filepath.Join(*binDir, *server))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: make build builds keelson", err)
-	}
-	var all []launch.Options
-	for i := range 3 {
-		all = append(all, launch.Options{Binary: path, Dir: t.TempDir(), Name: fmt.Sprint("m", i), Flags: flags})
-	}
-	processes, err := launch.StartCluster(t.Context(), all)
-	if err != nil {
-		t.Fatal(err)
-	}
 	c := &cluster{t: t}
-	for i, p := range processes {
-		t.Cleanup(func() {
-			if err := p.Kill(); err != nil {
-				t.Error(err)
-			}
-			if t.Failed() {
-				t.Logf("the end of %s's log:\n%s", all[i].Name, p.LogTail())
-			}
-		})
-		conn, err := script.Dial(p.Endpoint())
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = conn.Close() })
-		c.members = append(c.members, &member{p, all[i].Dir, 0, pb.NewMaintenanceClient(conn), pb.NewKVClient(conn), pb.NewWatchClient(conn)})
+	for _, p := range launch.RunCluster(t, 3, launch.Options{Binary: *server, Flags: flags}) {
+		conn := p.Dial(t)
+		c.members = append(c.members, &member{p, 0, pb.NewMaintenanceClient(conn), pb.NewKVClient(conn), pb.NewWatchClient(conn)})
 	}
 	for _, m := range c.members {
 		m.id = c.status(m).Header.MemberId
@@ -165,7 +134,7 @@ func (c *cluster) alarm(by *member, action pb.AlarmRequest_AlarmAction, id uint6
 
 func (c *cluster) health(m *member) (code int, body string) {
 	c.t.Helper()
-	resp, err := http.Get("http://" + m.Endpoint() + "/health")
+	resp, err := http.Get("http://" + m.Endpoint + "/health")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -188,7 +157,7 @@ func (c *cluster) alter(m *member, change func([]sqlite.Row) error) {
 		}
 	}
 	must(m.Stop())
-	path := filepath.Join(m.dir, "data", "member", "keelson.db")
+	path := filepath.Join(m.Dir, "data", "member", "keelson.db")
 	log, err := sqlite.Open(c.t.Context(), sqlite.Options{Path: path, ReadOnly: true})
 	must(err)
 	bounds := log.Bounds()

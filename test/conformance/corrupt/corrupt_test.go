@@ -21,16 +21,16 @@ func TestInitialCheck(t *testing.T) {
 	c.put(m, "k", "before", c.members...)
 	c.alter(m, replaceValue("before", "BEFORE"))
 	const message = "found data inconsistency with peers"
-	if err := m.Restart(t.Context()); !errors.Is(err, child.ErrExited) || !strings.Contains(err.Error(), message) {
+	if err := m.Start(t.Context()); !errors.Is(err, child.ErrExited) || !strings.Contains(err.Error(), message) {
 		t.Errorf("the start of a member with another value: %v", err)
 	}
 	c.put(c.members[1], "k2", "after", c.members[1:]...)
 	c.alter(m, replaceValue("BEFORE", "before"))
-	if err := m.Restart(t.Context()); err != nil {
+	if err := m.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	c.put(m, "k3", "at last", c.members...)
-	log, err := os.ReadFile(m.LogPath())
+	log, err := os.ReadFile(m.Log)
 	if err != nil || !strings.Contains(string(log), "initial corruption checking passed") {
 		t.Errorf("the log says nothing of the check: %v", err)
 	}
@@ -43,7 +43,7 @@ func TestPeriodicCheck(t *testing.T) {
 	leader, _ := c.leader(c.members...)
 	for name, m := range map[string]*member{"leader": leader, "follower": c.allExcept(leader)[0]} {
 		c.alter(m, replaceValue("before", "BEFORE"))
-		if err := m.Restart(t.Context()); err != nil {
+		if err := m.Start(t.Context()); err != nil {
 			t.Fatalf("restart the altered %s: %v", name, err)
 		}
 		others := c.allExcept(m)
@@ -58,7 +58,7 @@ func TestPeriodicCheck(t *testing.T) {
 		c.alarm(m, pb.AlarmRequest_DEACTIVATE, m.id)
 		c.awaitAlarms(m, m.id)
 		c.alter(m, replaceValue("BEFORE", "before"))
-		if err := m.Restart(t.Context()); err != nil {
+		if err := m.Start(t.Context()); err != nil {
 			t.Fatalf("restart the repaired %s: %v", name, err)
 		}
 		c.alarm(m, pb.AlarmRequest_DEACTIVATE, m.id)
@@ -76,7 +76,7 @@ func TestNoMajority(t *testing.T) {
 	c.put(c.members[0], "k", "before", c.members...)
 	for i, m := range c.members[1:] {
 		c.alter(m, replaceValue("before", []string{"BEFORE", "Before"}[i]))
-		if err := m.Restart(t.Context()); err != nil {
+		if err := m.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -102,7 +102,7 @@ func TestDivergedLog(t *testing.T) {
 	c.put(c.members[0], "k", "v", c.members...)
 	m := c.members[2]
 	c.alter(m, corruptLogHash)
-	if err := m.Restart(t.Context()); err != nil {
+	if err := m.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	leader, _ := c.leader(c.members...)
@@ -114,7 +114,7 @@ func TestDivergedLog(t *testing.T) {
 	c.awaitAlarms(c.members[0], m.id)
 	c.leader(c.members[:2]...)
 	c.checkRefuses(m)
-	if log, err := os.ReadFile(m.LogPath()); err == nil {
+	if log, err := os.ReadFile(m.Log); err == nil {
 		t.Logf("the member raised its own alarm as the leader: %v", strings.Contains(string(log), "raising the CORRUPT alarm"))
 	}
 	c.put(c.members[0], "k", "w", c.members[:2]...)

@@ -24,7 +24,7 @@ func TestNoFalseAlarm(t *testing.T) {
 		if err := m.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		if err := m.Restart(t.Context()); err != nil {
+		if err := m.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		load.Wait()
@@ -33,7 +33,7 @@ func TestNoFalseAlarm(t *testing.T) {
 	for _, m := range c.members {
 		c.put(m, "end", fmt.Sprint(m.id), c.members...)
 		c.awaitAlarms(m)
-		log, err := os.ReadFile(m.LogPath())
+		log, err := os.ReadFile(m.Log)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,15 +11,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
 // TestCluster runs the code block of docs/set-up/cluster.md that starts three members on one machine. All three must serve.
 func TestCluster(t *testing.T) {
-	bin, err := filepath.Abs(*binDir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	bin := filepath.Dir(launch.Binary(t, "keelson"))
 	all := blocks(t, "../../../docs/set-up/cluster.md")
 	if len(all) != 1 {
 		t.Fatalf("the page has %d blocks to run, want 1", len(all))

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -63,10 +64,7 @@ keelson del --prefix /
 // TestCopyOfSnapshot starts a second server on a snapshot, as docs/every-day/backups.md does. It then brings deleted keys back from the snapshot,
 // as "Undo from a backup" in docs/every-day/undo.md does. The test changes only the paths and the port in the pages' commands.
 func TestCopyOfSnapshot(t *testing.T) {
-	bin, err := filepath.Abs(*binDir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	bin := filepath.Dir(launch.Binary(t, "keelson"))
 	practise, undo := blocks(t, "../../../docs/every-day/backups.md"), blocks(t, "../../../docs/every-day/undo.md")
 	if len(practise) != 4 || len(undo) != 1 {
 		t.Fatalf("the pages have %d and %d blocks to run, want 4 and 1", len(practise), len(undo))

@@ -2,7 +2,6 @@ package guide
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -12,14 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
 )
-
-var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson, etcdctl and etcdutl")
 
 const page = "../../../docs/advanced/etcd-tools.md"
 
@@ -29,23 +24,14 @@ type node struct {
 	t         *testing.T
 	dir, bin  string
 	tools     string // the first directory searched for etcdctl and etcdutl
-	members   []*member
+	members   []*launch.Server
 	prelude   string   // shell commands that run before every script
 	datastore []string // datastore flags; nil if the data is in the data directory
 }
 
-type member struct {
-	*launch.Process
-	name, client, peer string
-	data               string
-}
-
 func newNode(t *testing.T, members int, datastore ...string) *node {
 	t.Helper()
-	bin, err := filepath.Abs(*binDir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	bin := filepath.Dir(launch.Binary(t, "keelson"))
 	n := &node{t: t, dir: t.TempDir(), bin: bin, tools: bin, datastore: datastore}
 	for _, d := range []string{"pki", "backups"} {
 		if err := os.Mkdir(filepath.Join(n.dir, d), 0o700); err != nil {
@@ -54,59 +40,31 @@ func newNode(t *testing.T, members int, datastore ...string) *node {
 	}
 	pki(t, filepath.Join(n.dir, "pki"))
 	for i := range members {
-		m := &member{name: fmt.Sprint("node", i+1), client: "https://" + ports.Address(t), peer: "https://" + ports.Address(t)}
-		m.data = filepath.Join(n.dir, m.name)
-		n.members = append(n.members, m)
+		name := fmt.Sprint("node", i+1)
+		o := launch.Options{Name: name, DataDir: filepath.Join(n.dir, name), Secure: true, PeerURL: "https://" + ports.Address(t)}
+		n.members = append(n.members, launch.Prepare(t, o))
 	}
 	n.start()
 	return n
-}
-
-// initial returns the value of --initial-cluster.
-func (n *node) initial() string {
-	var all []string
-	for _, m := range n.members {
-		all = append(all, m.name+"="+m.peer)
-	}
-	return strings.Join(all, ",")
 }
 
 // start starts the members, as the manifests of kubeadm do.
 func (n *node) start() {
 	n.t.Helper()
 	file := func(name string) string { return filepath.Join(n.dir, "pki", name) }
-	var g errgroup.Group
 	for _, m := range n.members {
-		if err := os.MkdirAll(m.data, 0o700); err != nil {
+		if err := os.MkdirAll(m.DataDir, 0o700); err != nil {
 			n.t.Fatal(err)
 		}
-		flags := append([]string{
-			"--advertise-client-urls=" + m.client, "--listen-client-urls=" + m.client, "--listen-metrics-urls=http://127.0.0.1:0",
+		m.InitialCluster = launch.Peers(n.members...)
+		m.Flags = append([]string{
 			"--cert-file=" + file("server.crt"), "--key-file=" + file("server.key"), "--client-cert-auth=true", "--trusted-ca-file=" + file("ca.crt"),
 			"--peer-cert-file=" + file("peer.crt"), "--peer-key-file=" + file("peer.key"), "--peer-client-cert-auth=true", "--peer-trusted-ca-file=" + file("ca.crt"),
-			"--initial-advertise-peer-urls=" + m.peer, "--listen-peer-urls=" + m.peer, "--initial-cluster=" + n.initial(),
-			"--data-dir=" + m.data, "--feature-gates=InitialCorruptCheck=true", "--snapshot-count=10000", "--watch-progress-notify-interval=5s",
-			"--quota-backend-bytes=20971520",
+			"--feature-gates=InitialCorruptCheck=true", "--snapshot-count=10000", "--watch-progress-notify-interval=5s",
+			"--quota-backend-bytes=20971520", "--listen-metrics-urls=http://127.0.0.1:0",
 		}, n.datastore...)
-		g.Go(func() (err error) {
-			m.Process, err = launch.Start(n.t.Context(), launch.Options{Binary: filepath.Join(n.bin, "keelson"), Dir: m.data, Name: m.name, Flags: flags})
-			return err
-		})
 	}
-	err := g.Wait()
-	for _, m := range n.members {
-		if p := m.Process; p != nil {
-			n.t.Cleanup(func() {
-				if err := p.Kill(); err != nil {
-					n.t.Error(err)
-				}
-				if n.t.Failed() {
-					n.t.Logf("the end of the log of %s:\n%s", m.name, p.LogTail())
-				}
-			})
-		}
-	}
-	if err != nil {
+	if err := launch.StartAll(n.t.Context(), n.members...); err != nil {
 		n.t.Fatal(err)
 	}
 }
@@ -121,18 +79,18 @@ func (n *node) stop() {
 }
 
 // sh runs a script on a member's node and returns its output.
-func (n *node) sh(m *member, script string) string {
+func (n *node) sh(m *launch.Server, script string) string {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), time.Minute)
 	defer cancel()
 	local := strings.NewReplacer(
 		"/etc/kubernetes/pki/etcd", filepath.Join(n.dir, "pki"),
 		"/var/backups", filepath.Join(n.dir, "backups"),
-		"/var/lib/etcd", m.data+"-restored",
-		"node1=https://10.0.0.1:2380", n.initial(),
-		"--name=node1", "--name="+m.name,
-		"https://10.0.0.1:2380", m.peer,
-		"https://127.0.0.1:2379", m.client,
+		"/var/lib/etcd", m.DataDir+"-restored",
+		"node1=https://10.0.0.1:2380", m.InitialCluster,
+		"--name=node1", "--name="+m.Name,
+		"https://10.0.0.1:2380", m.PeerURL,
+		"https://127.0.0.1:2379", m.URL(),
 	)
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", local.Replace(n.prelude+script))
 	cmd.Env = append(os.Environ(), "PATH="+n.tools+":"+n.bin+":"+os.Getenv("PATH"))
@@ -159,7 +117,7 @@ func (n *node) restore(script string) {
 		n.sh(n.members[0], "keelson snapshot restore /var/backups/etcd.db "+strings.Join(n.datastore, " ")+" --bump-revision=1000000000 --mark-compacted\n")
 	} else {
 		for _, m := range n.members {
-			m.data += "-restored"
+			m.DataDir += "-restored"
 		}
 	}
 	n.start()

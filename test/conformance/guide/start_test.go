@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
@@ -29,10 +30,7 @@ func TestStart(t *testing.T) {
 	if len(all) != len(want) {
 		t.Fatalf("the page has %d blocks to run, want %d", len(all), len(want))
 	}
-	bin, err := filepath.Abs(*binDir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	bin := filepath.Dir(launch.Binary(t, "keelson"))
 	const separator = "end-of-block\n"
 	script := "trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n"
 	for i, b := range all {

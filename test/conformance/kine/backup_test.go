@@ -14,13 +14,14 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/launch"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/s3"
 )
 
 // TestBackupByVariables kills keelson kine, and starts it on a new machine. Only KEELSON_ variables configure the backups.
 func TestBackupByVariables(t *testing.T) {
-	server, err := s3.Start(t.Context(), s3.Options{Binary: binary(t, "versitygw"), Dir: t.TempDir()})
+	server, err := s3.Start(t.Context(), s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: t.TempDir()})
 	kt.OK(t, err)
 	t.Cleanup(func() { kt.OK(t, server.Kill()) })
 	kt.OK(t, server.MakeBucket(t.Context(), "backups"))
@@ -44,7 +45,9 @@ func TestBackupByVariables(t *testing.T) {
 	}
 	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: server.URL()})
 	kt.OK(t, err)
-	start := func() *process { return spawn(t, binary(t, "keelson"), "kine", "--endpoint="+kt.File(t).Endpoint()) }
+	start := func() *process {
+		return spawn(t, launch.Binary(t, "keelson"), "kine", "--endpoint="+kt.File(t).Endpoint())
+	}
 
 	first := start()
 	store := nt.AwaitBackupIn(t, bucket, kt.Create(t, first.client(), "/a", "v"))

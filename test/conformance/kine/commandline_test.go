@@ -15,12 +15,13 @@ import (
 
 	"github.com/keelson-io/keelson/embed/kine/tls"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
 func TestEveryFlagOfKine(t *testing.T) {
-	help, ours := spawn(t, binary(t, "kine"), "--help"), link(t)
+	help, ours := spawn(t, launch.Binary(t, "kine"), "--help"), link(t)
 	help.exits(0, "GLOBAL OPTIONS")
 	flags := regexp.MustCompile(`(?m)^ +--([a-z0-9-]+)( value)? .*?(?:\[\$(\w+)\])?$`).FindAllStringSubmatch(help.Output(), -1)
 	kt.Equal(t, len(flags), strings.Count(help.Output(), "\n   --")-2) // the pattern must match all flags except --help and --version
@@ -47,7 +48,7 @@ func checkMetrics(t *testing.T, address string, transport *http.Transport) {
 
 // replace runs a command line with kine, kills kine, and runs the same line with Keelson.
 func replace(t *testing.T, line, socket string) (p *process) {
-	p = spawn(t, binary(t, "kine"), strings.Fields(line)...)
+	p = spawn(t, launch.Binary(t, "kine"), strings.Fields(line)...)
 	p.socket = socket
 	kt.Create(t, p.client(), "/old", "v")
 	p.signal(syscall.SIGKILL)
@@ -86,7 +87,7 @@ func TestKamaji(t *testing.T) {
 		p.socket = socket
 		return p
 	}
-	kine := replica(binary(t, "kine"))
+	kine := replica(launch.Binary(t, "kine"))
 	rev := kt.Create(t, kine.client(), "/0", "v")
 	kine.signal(syscall.SIGKILL)
 	var logs string

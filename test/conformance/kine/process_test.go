@@ -1,10 +1,8 @@
 package kine
 
 import (
-	"flag"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"syscall"
 	"testing"
 
@@ -12,23 +10,13 @@ import (
 
 	"github.com/keelson-io/keelson/test/child"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/launch"
 )
-
-var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson and kine")
-
-func binary(t *testing.T, name string) string {
-	path, err := filepath.Abs(filepath.Join(*binDir, name))
-	kt.OK(t, err)
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: run make build peers", err)
-	}
-	return path
-}
 
 // link creates a symlink named "kine" that points to the keelson binary, and returns the symlink's path.
 func link(t *testing.T) string {
 	path := kt.Dir(t) + "/kine"
-	kt.OK(t, os.Symlink(binary(t, "keelson"), path))
+	kt.OK(t, os.Symlink(launch.Binary(t, "keelson"), path))
 	return path
 }
 

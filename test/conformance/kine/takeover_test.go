@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // write makes a history of creations, updates and deletions, and compacts half of that history.
@@ -77,7 +78,7 @@ func TestTakeoverAndRelease(t *testing.T) {
 
 func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	args := []string{"--endpoint=" + endpoint, "--compact-min-retain=0"}
-	kine := spawn(t, binary(t, "kine"), args...)
+	kine := spawn(t, launch.Binary(t, "kine"), args...)
 	kine.await(ready)
 	spawn(t, link(t), args...).exits(1, "still in use")
 	compacted, current := write(t, kine.client())
@@ -92,7 +93,7 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	kt.Equal(t, fmt.Sprintf("%d %s", ttl.GrantedTTL, ttl.Keys), "3600 [/r/ttl]")
 	kt.Equal(t, kt.Create(t, c, "/keelson", "v"), current+1)
 
-	spawn(t, binary(t, "kine"), args...).exits(1, "column")
+	spawn(t, launch.Binary(t, "kine"), args...).exits(1, "column")
 	keelson.signal(syscall.SIGTERM).exits(0, "")
 
 	// After a downgrade kine can read, but not write. The next start of Keelson seals the table again.
@@ -100,8 +101,8 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	if d.File != "" {
 		store = "--data-dir=" + d.File + ".keelson"
 	}
-	spawn(t, binary(t, "keelson"), "downgrade", store).exits(0, "ready for the older version")
-	kine = spawn(t, binary(t, "kine"), args...)
+	spawn(t, launch.Binary(t, "keelson"), "downgrade", store).exits(0, "ready for the older version")
+	kine = spawn(t, launch.Binary(t, "kine"), args...)
 	_, err = kine.client().Put(kt.Context(t), "/blocked", "v")
 	kt.Fails(t, err, "keelson kine release")
 	keelson = spawn(t, link(t), args...)
@@ -110,9 +111,9 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	kt.Fails(t, err, "column")
 	kine.signal(syscall.SIGKILL)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
-	spawn(t, binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("goes on at revision ", current))
+	spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("goes on at revision ", current))
 
-	kine = spawn(t, binary(t, "kine"), args...)
+	kine = spawn(t, launch.Binary(t, "kine"), args...)
 	kt.Equal(t, observe(t, kine.client(), compacted, current), want)
 	kt.Equal(t, kt.Create(t, kine.client(), "/kine", "v"), current+1)
 	kine.signal(syscall.SIGKILL)

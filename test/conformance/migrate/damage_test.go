@@ -84,7 +84,7 @@ func TestCheckRunning(t *testing.T) {
 	s := start(t, "keelson", dir)
 	check := func(ok bool, want ...string) {
 		t.Helper()
-		out, err := try(t, "keelson", "migrate", "--check", "--from", source, "--to", s.url)
+		out, err := try(t, "keelson", "migrate", "--check", "--from", source, "--to", s.URL())
 		for _, text := range want {
 			if !strings.Contains(out, text) {
 				t.Errorf("the output lacks %q:\n%s", text, out)

@@ -110,16 +110,16 @@ func TestEtcd(t *testing.T) {
 	kept := extent{compact, current}
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
-	migrate(t, etcd.url, "dir:"+data)
-	checkRefused(t, "not empty", etcd.url, "dir:"+data)
+	migrate(t, etcd.URL(), "dir:"+data)
+	checkRefused(t, "not empty", etcd.URL(), "dir:"+data)
 
 	keelson := start(t, "keelson", dir)
 	keelson.compare(etcd, kept)
 	// Migrate from a running Keelson.
 	snapshot := filepath.Join(t.TempDir(), "snapshot")
-	migrate(t, keelson.url, "snapshot:"+snapshot)
+	migrate(t, keelson.URL(), "snapshot:"+snapshot)
 	checkRefused(t, "in use", data, "snapshot:"+snapshot+"2")
-	if err := keelson.stop(); err != nil {
+	if err := keelson.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	// Migrate from a stopped Keelson.
@@ -131,7 +131,7 @@ func TestEtcd(t *testing.T) {
 		run(t, "etcdutl", "snapshot", "restore", file, "--data-dir", filepath.Join(back, "data"))
 		again := start(t, "etcd", back)
 		again.compare(etcd, kept)
-		if err := again.stop(); err != nil {
+		if err := again.Stop(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -154,7 +154,7 @@ func TestEtcdDir(t *testing.T) {
 	current += 3
 	target := filepath.Join(t.TempDir(), "data")
 	checkRefused(t, "in use", data, "dir:"+target)
-	if err := etcd.kill(); err != nil {
+	if err := etcd.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	checkRefused(t, "was killed", data, "dir:"+target)
@@ -163,7 +163,7 @@ func TestEtcdDir(t *testing.T) {
 	etcd = start(t, "etcd", dir, late...)
 	// Send a read, to wait until etcd has replayed its WAL.
 	must[*pb.RangeResponse](t)(etcd.Range(t.Context(), &pb.RangeRequest{Key: []byte("none")}))
-	if err := etcd.stop(); err != nil {
+	if err := etcd.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	wal, elsewhere := filepath.Join(data, "member", "wal"), filepath.Join(dir, "wal")
@@ -187,17 +187,17 @@ func TestEndpoint(t *testing.T) {
 			source := start(t, "etcd", t.TempDir())
 			source.fill(3)
 			live, whole := start(t, name, t.TempDir()), start(t, name, t.TempDir())
-			checkRefused(t, "some data would be lost", source.url, live.url)
+			checkRefused(t, "some data would be lost", source.URL(), live.URL())
 			if got := live.revision(); got != 1 {
 				t.Errorf("a refused migration has made revision %d", got)
 			}
-			out := migrate(t, source.url, live.url, "--yes")
+			out := migrate(t, source.URL(), live.URL(), "--yes")
 			if !strings.Contains(out, "snapshot restore") {
 				t.Errorf("the output does not suggest snapshot restore:\n%s", out)
 			}
-			checkRefused(t, "--merge", source.url, live.url, "--yes")
-			migrate(t, source.url, live.url, "--yes", "--merge")
-			migrate(t, source.url, whole.url, "--yes", "--history")
+			checkRefused(t, "--merge", source.URL(), live.URL(), "--yes")
+			migrate(t, source.URL(), live.URL(), "--yes", "--merge")
+			migrate(t, source.URL(), whole.URL(), "--yes", "--history")
 			want := source.values()
 			for _, s := range []*server{live, whole} {
 				if got := s.values(); got != want {
@@ -231,7 +231,7 @@ func TestShortLeases(t *testing.T) {
 			var planned, lost string
 			steps := map[string]bool{}
 			o := mover.Options{
-				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.url}, Accept: true, Logger: slog.New(slog.DiscardHandler),
+				From: mover.Place{Kind: mover.Snapshot, Where: source}, To: mover.Place{Kind: mover.Endpoint, Where: s.URL()}, Accept: true, Logger: slog.New(slog.DiscardHandler),
 				Plan: func(p mover.Plan) { planned = strings.Join(p.Lost, "\n") },
 				Lost: func(text string) { lost = text },
 				// Stall the migration long enough for a short lease to expire. The first place to stall is between writes.
@@ -267,10 +267,10 @@ func TestMigrateDuringWrites(t *testing.T) {
 			var dirs []string
 			for range 2 {
 				dir := t.TempDir()
-				migrate(t, source.url, "dir:"+filepath.Join(dir, "data"), "--yes")
+				migrate(t, source.URL(), "dir:"+filepath.Join(dir, "data"), "--yes")
 				dirs = append(dirs, dir)
 			}
-			checkRefused(t, "the source has gone on to revision", source.url, "dir:"+filepath.Join(t.TempDir(), "data"))
+			checkRefused(t, "the source has gone on to revision", source.URL(), "dir:"+filepath.Join(t.TempDir(), "data"))
 			end()
 			for _, dir := range dirs {
 				copied := start(t, "keelson", dir)

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // bigFile writes an etcd database with the given number of keys. It assigns the leases round-robin.
@@ -66,7 +67,7 @@ func TestKilled(t *testing.T) {
 			for i := range 10 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(r.Int64N(int64(took))))
 				// CommandContext kills with SIGKILL.
-				out, err := exec.CommandContext(ctx, tool(t, "keelson"), "migrate", "--from", source, "--to", target+path, "--tmp-dir", temp).CombinedOutput()
+				out, err := exec.CommandContext(ctx, launch.Binary(t, "keelson"), "migrate", "--from", source, "--to", target+path, "--tmp-dir", temp).CombinedOutput()
 				killed := ctx.Err() != nil
 				cancel()
 				if err != nil && !killed {
@@ -96,9 +97,9 @@ func TestKilledOnServer(t *testing.T) {
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) {
 			target := start(t, name, t.TempDir())
-			args := []string{"migrate", "--from", source, "--to", target.url, "--yes", "--merge", "--tmp-dir", t.TempDir()}
+			args := []string{"migrate", "--from", source, "--to", target.URL(), "--yes", "--merge", "--tmp-dir", t.TempDir()}
 			for i := range 3 {
-				p := child.Run(t, exec.Command(tool(t, "keelson"), args...))
+				p := child.Run(t, exec.Command(launch.Binary(t, "keelson"), args...))
 				// Kill the migration after it has written some keys. The loop has no pause, so that the kill comes before the last key.
 				for before := target.revision(); target.revision() < before+int64(10*i+1); {
 					if err := p.Err(); err != nil {
@@ -107,8 +108,8 @@ func TestKilledOnServer(t *testing.T) {
 				}
 				p.Kill()
 			}
-			checkRefused(t, "--merge", source, target.url, "--yes")
-			if out := migrate(t, source, target.url, "--yes", "--merge"); !strings.Contains(out, "target  10000 rows, 10000 keys") {
+			checkRefused(t, "--merge", source, target.URL(), "--yes")
+			if out := migrate(t, source, target.URL(), "--yes", "--merge"); !strings.Contains(out, "target  10000 rows, 10000 keys") {
 				t.Error(out)
 			}
 		})

@@ -148,14 +148,14 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 
 	// Migrate twice: while kine is running, and after killing it.
 	running, dir := filepath.Join(t.TempDir(), "data"), t.TempDir()
-	checkRefused(t, "give its database", first.url, "dir:"+running)
+	checkRefused(t, "give its database", first.URL(), "dir:"+running)
 	migrate(t, "kine+"+source, "dir:"+running)
 	want := first.history("/registry/", "/registry0", compact, current, false)
 	seen := func(s *server, before bool) string {
 		return s.events("/registry/", "/registry0", compact+1, current, before)
 	}
 	events, before := seen(first, false), seen(first, true)
-	if err := first.kill(); err != nil {
+	if err := first.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	data := filepath.Join(dir, "data")
@@ -179,7 +179,7 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 	if lease.GrantedTTL != 3600 || len(lease.Keys) == 0 {
 		t.Errorf("the lease is %v", lease)
 	}
-	if err := keelson.stop(); err != nil {
+	if err := keelson.Stop(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -187,7 +187,7 @@ func drillKine(t *testing.T, source, back string, skip func()) {
 	migrate(t, data, "kine+"+back, "--yes")
 	checkRefused(t, "already", data, "kine+"+back, "--yes")
 	second := startKine(t, back)
-	checkRefused(t, "give its database", data, second.url, "--yes", "--merge")
+	checkRefused(t, "give its database", data, second.URL(), "--yes", "--merge")
 	checkSame(t, "Range of the other kine", want, second.history("/registry/", "/registry0", compact, current, false))
 	if got := seen(second, true); got != before {
 		t.Errorf("a watch on the other kine sees\n%s\nwant\n%s", got, before)
@@ -287,9 +287,9 @@ func TestKineSharedRevisions(t *testing.T) {
 	etcd := start(t, "etcd", t.TempDir())
 	_, current := etcd.fill(5)
 	path := filepath.Join(t.TempDir(), "state.db")
-	checkRefused(t, "--renumber", etcd.url, "kine+sqlite:"+path, "--yes")
-	checkRefused(t, "revisions: ", etcd.url, "kine+sqlite:"+path, "--renumber")
-	migrate(t, etcd.url, "kine+sqlite:"+path, "--renumber", "--yes")
+	checkRefused(t, "--renumber", etcd.URL(), "kine+sqlite:"+path, "--yes")
+	checkRefused(t, "revisions: ", etcd.URL(), "kine+sqlite:"+path, "--renumber")
+	migrate(t, etcd.URL(), "kine+sqlite:"+path, "--renumber", "--yes")
 	s := startKine(t, "sqlite://"+path)
 	if got := s.revision(); got <= current {
 		t.Errorf("the revision is %d, and was %d", got, current)

@@ -2,11 +2,8 @@ package migrate
 
 import (
 	"context"
-	"flag"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -16,32 +13,15 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/launch"
 )
-
-var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson, etcd, etcdutl and kine")
-
-func tool(t *testing.T, name string) string {
-	t.Helper()
-	path, err := filepath.Abs(filepath.Join(*binDir, name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: make build builds keelson, make peers the others", err)
-	}
-	return path
-}
 
 // try runs a command and returns its combined output.
 func try(t *testing.T, name string, args ...string) (string, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, tool(t, name), args...).CombinedOutput()
+	out, err := exec.CommandContext(ctx, launch.Binary(t, name), args...).CombinedOutput()
 	return string(out), err
 }
 
@@ -77,13 +57,7 @@ func checkRefused(t *testing.T, reason, from, to string, more ...string) {
 // server is a running server process and the gRPC clients connected to it.
 type server struct {
 	t *testing.T
-	*clients
-	stop, kill func() error
-	url        string
-}
-
-type clients struct {
-	conn *grpc.ClientConn
+	*launch.Server
 	pb.KVClient
 	pb.LeaseClient
 	pb.MaintenanceClient
@@ -91,53 +65,21 @@ type clients struct {
 	pb.WatchClient
 }
 
-func dial(t *testing.T, endpoint string) *clients {
-	t.Helper()
-	conn, err := script.Dial(endpoint)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	return clientsOf(conn)
-}
-
-func clientsOf(conn *grpc.ClientConn) *clients {
-	return &clients{conn, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn), pb.NewAuthClient(conn), pb.NewWatchClient(conn)}
+func connect(t *testing.T, s *launch.Server, opts ...grpc.DialOption) *server {
+	conn := s.Dial(t, opts...)
+	return &server{t, s, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn), pb.NewAuthClient(conn), pb.NewWatchClient(conn)}
 }
 
 // start starts etcd or Keelson on the data directory dir/data, which need not exist.
 func start(t *testing.T, name, dir string, flags ...string) *server {
 	t.Helper()
-	p, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, name), Dir: dir, Flags: flags})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := p.Kill(); err != nil {
-			t.Error(err)
-		}
-		if t.Failed() {
-			t.Logf("the end of %s's log:\n%s", name, p.LogTail())
-		}
-	})
-	return &server{t, dial(t, p.Endpoint()), p.Stop, p.Kill, "http://" + p.Endpoint()}
+	return connect(t, launch.Run(t, launch.Options{Binary: name, Dir: dir, Flags: flags}))
 }
 
 func startKine(t *testing.T, endpoint string) *server {
 	t.Helper()
-	address := ports.Address(t)
-	p := child.Run(t, exec.Command(tool(t, "kine"),
-		"--endpoint="+endpoint, "--listen-address=tcp://"+address, "--metrics-bind-address=0", "--compact-min-retain=0"))
-	stop := func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), await.Limit)
-		defer cancel()
-		return p.Stop(ctx)
-	}
-	kill := func() error {
-		p.Kill()
-		return nil
-	}
-	s := &server{t, dial(t, address), stop, kill, "http://" + address}
+	flags := []string{"--endpoint=" + endpoint, "--compact-min-retain=0"}
+	s := connect(t, launch.Run(t, launch.Options{Binary: "kine", Syntax: launch.Kine, Flags: flags, StopTimeout: await.Limit}))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := s.Range(ctx, &pb.RangeRequest{Key: []byte("/registry/health")}); err != nil {

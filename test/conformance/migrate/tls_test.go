@@ -9,9 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -30,25 +28,11 @@ func newAuthority(t *testing.T) *authority {
 // startSecure starts a server that requires client certificates signed by this CA.
 func (a *authority) startSecure(name, dir string) *server {
 	a.t.Helper()
-	address := ports.Address(a.t)
-	p, err := launch.Start(a.t.Context(), launch.Options{Binary: tool(a.t, name), Dir: dir, Flags: []string{
-		"--listen-client-urls=https://" + address, "--advertise-client-urls=https://" + address, "--client-cert-auth",
-		"--trusted-ca-file=" + a.File("ca.crt"), "--cert-file=" + a.File("both.crt"), "--key-file=" + a.File("both.key"),
+	s := launch.Run(a.t, launch.Options{Binary: name, Dir: dir, Secure: true, Flags: []string{
+		"--client-cert-auth", "--trusted-ca-file=" + a.File("ca.crt"), "--cert-file=" + a.File("both.crt"), "--key-file=" + a.File("both.key"),
 	}})
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	a.t.Cleanup(func() {
-		if err := p.Kill(); err != nil {
-			a.t.Error(err)
-		}
-		if a.t.Failed() {
-			a.t.Logf("the end of %s's log:\n%s", name, p.LogTail())
-		}
-	})
-	conn := must[*grpc.ClientConn](a.t)(script.Dial(address, grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{RootCAs: a.CA.Pool(), Certificates: []tls.Certificate{a.both.TLS()}}))))
-	a.t.Cleanup(func() { conn.Close() })
-	return &server{a.t, clientsOf(conn), p.Stop, p.Kill, "https://" + address}
+	client := &tls.Config{RootCAs: a.CA.Pool(), Certificates: []tls.Certificate{a.both.TLS()}}
+	return connect(a.t, s, grpc.WithTransportCredentials(credentials.NewTLS(client)))
 }
 
 // TestTLS migrates between servers that require client certificates. The source and the target may need different certificates.
@@ -60,12 +44,12 @@ func TestTLS(t *testing.T) {
 	target := []string{"--to-cacert", theirs.File("ca.crt"), "--to-cert", theirs.File("both.crt"), "--to-key", theirs.File("both.key"), "--yes"}
 
 	dir := filepath.Join(t.TempDir(), "data")
-	checkRefused(t, "with --cacert", from.url, "dir:"+dir)
-	checkRefused(t, "requires a client certificate, --cert and --key", from.url, "dir:"+dir, source[:2]...)
-	checkRefused(t, "the port wants TLS", "http"+from.url[len("https"):], "dir:"+dir)
-	migrate(t, from.url, "dir:"+dir, source...)
-	checkRefused(t, "unknown authority", from.url, to.url, append(source, "--yes")...)
-	migrate(t, from.url, to.url, append(source, target...)...)
+	checkRefused(t, "with --cacert", from.URL(), "dir:"+dir)
+	checkRefused(t, "requires a client certificate, --cert and --key", from.URL(), "dir:"+dir, source[:2]...)
+	checkRefused(t, "the port wants TLS", "http"+from.URL()[len("https"):], "dir:"+dir)
+	migrate(t, from.URL(), "dir:"+dir, source...)
+	checkRefused(t, "unknown authority", from.URL(), to.URL(), append(source, "--yes")...)
+	migrate(t, from.URL(), to.URL(), append(source, target...)...)
 	if want, got := from.values(), to.values(); want != got || want == "" {
 		t.Errorf("the target has %s, want %s", got, want)
 	}

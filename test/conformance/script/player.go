@@ -4,14 +4,11 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math"
 	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -26,22 +23,6 @@ type Server interface {
 
 // requestTimeout is the time limit for all requests of one command. The limit for waiting on a watch stream is settleTimeout.
 const requestTimeout = 10 * time.Second
-
-// Dial returns a connection for a player. The connection has no message size limits and reconnects quickly after a restart.
-func Dial(endpoint string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
-	quick := backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 200 * time.Millisecond}
-	opts := append([]grpc.DialOption{
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: quick, MinConnectTimeout: time.Second}),
-		grpc.WithDefaultCallOptions(
-			grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32), grpc.WaitForReady(true)),
-	}, more...)
-	conn, err := grpc.NewClient(endpoint, opts...)
-	if err != nil {
-		return nil, fmt.Errorf("script: dial %s: %w", endpoint, err)
-	}
-	return conn, nil
-}
 
 // Player plays commands on one server.
 type Player struct {

@@ -16,13 +16,12 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/server/config"
 	adopt "github.com/keelson-io/keelson/server/restore"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/ports"
 )
 
 // stoppedEtcd is like filledEtcd, but it stops the server and returns the server's directory.
@@ -79,7 +78,7 @@ func TestAdopt(t *testing.T) {
 	if err := errors.Join(os.Mkdir(work, 0o700), os.WriteFile(work+".lock", nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if err := k.Process.Restart(t.Context()); err != nil {
+	if err := k.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := filepath.Glob(work + "*"); len(got) > 0 || err != nil {
@@ -91,7 +90,7 @@ func TestAdopt(t *testing.T) {
 	if err := k.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	_, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, "etcd"), Dir: dir})
+	_, err := launch.Start(t.Context(), launch.Options{Binary: "etcd", Dir: dir})
 	if err == nil {
 		t.Fatal("etcd started in the adopted directory, want an error")
 	}
@@ -106,38 +105,16 @@ func TestAdoptRestored(t *testing.T) {
 	original, from := filledEtcd(t, 73)
 	saved := original.save()
 	checkSame(t, original, startBinary(t, "keelson", restore(t, saved)), from)
-	urls := addresses(t, 3)
-	var pairs []string
-	for i, u := range urls {
-		pairs = append(pairs, fmt.Sprintf("m%d=%s", i, u))
+	const token = "--initial-cluster-token=restored"
+	all := launch.PrepareCluster(t, 3, launch.Options{Flags: []string{token}})
+	for _, m := range all {
+		run(t, "etcdutl", append([]string{"snapshot", "restore", saved, "--bump-revision", "1000", "--mark-compacted"}, m.RestoreFlags()...)...)
 	}
-	initial := strings.Join(pairs, ",")
-	processes := make([]*launch.Process, len(urls))
-	var g errgroup.Group
-	for i, u := range urls {
-		dir, name := t.TempDir(), fmt.Sprint("m", i)
-		flags := []string{"--initial-cluster=" + initial, "--initial-advertise-peer-urls=" + u, "--initial-cluster-token=restored"}
-		run(t, "etcdutl", append([]string{"snapshot", "restore", saved, "--data-dir", filepath.Join(dir, "data"), "--name", name, "--bump-revision", "1000", "--mark-compacted"}, flags...)...)
-		if i == 0 {
-			checkRefused(t, dir, "they belong to member", "--name="+name, flags[0], flags[1], "--initial-cluster-token=other")
-			checkRefused(t, dir, "they belong to member", "--name=m1", flags[0], flags[2], "--initial-advertise-peer-urls="+urls[1])
-			checkRefused(t, dir, "couldn't find local name", flags...)
-		}
-		g.Go(func() (err error) {
-			processes[i], err = launch.Start(t.Context(), launch.Options{Binary: tool(t, "keelson"), Dir: dir, Name: name, Flags: append(flags, "--listen-peer-urls="+u)})
-			return err
-		})
-	}
-	err := g.Wait()
-	var members []*server
-	for _, p := range processes {
-		if p != nil {
-			members = append(members, connect(t, p))
-		}
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	dir, initial, own := all[0].Dir, "--initial-cluster="+all[0].InitialCluster, "--initial-advertise-peer-urls="+all[0].PeerURL
+	checkRefused(t, dir, "they belong to member", "--name=m0", initial, own, "--initial-cluster-token=other")
+	checkRefused(t, dir, "they belong to member", "--name=m1", initial, token, "--initial-advertise-peer-urls="+all[1].PeerURL)
+	checkRefused(t, dir, "couldn't find local name", initial, own, token)
+	members := startTogether(t, all...)
 	e := start(t, restore(t, saved, "--bump-revision", "1000", "--mark-compacted"))
 	for _, m := range members {
 		m.awaitSameRevision(members[0])
@@ -150,7 +127,7 @@ func checkRefused(t *testing.T, dir, says string, flags ...string) {
 	t.Helper()
 	was := contents(t, filepath.Join(dir, "data"))
 	args := append([]string{"--data-dir", filepath.Join(dir, "data"), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1", "--listen-peer-urls=http://127.0.0.1:0"}, flags...)
-	out, err := exec.CommandContext(t.Context(), tool(t, "keelson"), args...).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), launch.Binary(t, "keelson"), args...).CombinedOutput()
 	if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || !bytes.Contains(out, []byte(says)) {
 		t.Errorf("%v, and the output lacks %q:\n%s", err, says, out)
 	}
@@ -174,7 +151,7 @@ func TestAdoptRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkRefused(t, dir, "start etcd on it again and stop it with SIGTERM")
-	if err := s.Process.Restart(t.Context()); err != nil {
+	if err := s.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	s.learner("http://127.0.0.1:1")
@@ -190,7 +167,7 @@ func TestAdoptRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	url, other := addresses(t, 1)[0], t.TempDir()
+	url, other := "http://"+ports.Address(t), t.TempDir()
 	self := list.Members[0]
 	second := join(t, s, "second", url, other, fmt.Sprintf("%s=%s,second=%s", self.Name, self.PeerURLs[0], url))
 	retryUntilHealthy(t, func() error {
@@ -249,13 +226,9 @@ func join(t *testing.T, s *server, name, url, dir, initial string) *server {
 		_, err := s.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{url}})
 		return err
 	})
-	p, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, "etcd"), Dir: dir, Name: name, Flags: []string{
-		"--initial-cluster=" + initial, "--initial-cluster-state=existing", "--initial-advertise-peer-urls=" + url, "--listen-peer-urls=" + url,
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return connect(t, p)
+	return connect(t, launch.Run(t, launch.Options{
+		Binary: "etcd", Dir: dir, Name: name, PeerURL: url, InitialCluster: initial, Flags: []string{"--initial-cluster-state=existing"},
+	}))
 }
 
 // TestAdoptKilled kills a server while it adopts etcd's directory. The next start must finish the adoption.
@@ -268,7 +241,7 @@ func TestAdoptKilled(t *testing.T) {
 	want := startCopy(t, kept).hash(0)
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
-	args := []string{"--data-dir", data, "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1", "--listen-peer-urls=http://127.0.0.1:0", "--initial-advertise-peer-urls=http://127.0.0.1:1", "--initial-cluster=default=http://127.0.0.1:1"}
+	killed := launch.Prepare(t, launch.Options{Dir: dir})
 	fresh := func() {
 		t.Helper()
 		if err := errors.Join(os.RemoveAll(data), os.CopyFS(data, os.DirFS(kept))); err != nil {
@@ -286,9 +259,11 @@ func TestAdoptKilled(t *testing.T) {
 	for range kills / 3 {
 		fresh()
 		for range 2 {
-			p := child.Run(t, exec.Command(tool(t, "keelson"), args...))
+			if err := killed.Launch(); err != nil {
+				t.Fatal(err)
+			}
 			time.Sleep(time.Duration(rng.Int64N(int64(takes * 3 / 2))))
-			p.Kill()
+			killed.Kill()
 		}
 		if _, err := os.Stat(filepath.Join(data, "member", "snap", "db")); err != nil {
 			taken++

@@ -12,7 +12,7 @@ import (
 // as connects as a user whose password equals the user name.
 func (s *server) as(t *testing.T, user string) *clientv3.Client {
 	t.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Username: user, Password: user, Logger: zap.NewNop()})
+	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint}, Username: user, Password: user, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func TestRestoreKeepsAuth(t *testing.T) {
 				t.Fatal(err)
 			}
 			path := t.TempDir() + "/db"
-			run(t, "etcdctl", "--endpoints", from.Endpoint(), "--user", "root:root", "snapshot", "save", path)
+			run(t, "etcdctl", "--endpoints", from.Endpoint, "--user", "root:root", "snapshot", "save", path)
 			to := startBinary(t, names[1], restoreBy(t, tools[names[1]], path))
 			if r, err := to.as(t, "u").Get(ctx, "a"); err != nil || len(r.Kvs) != 1 {
 				t.Errorf("get a permitted key: %v, error %v; want one key", r, err)

@@ -17,12 +17,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
 )
@@ -97,7 +96,7 @@ func TestDrill(t *testing.T) {
 			k.compact(at)
 			k.change(rand.New(rand.NewPCG(13, 13)), 10)
 			again := filepath.Join(t.TempDir(), "again")
-			run(t, "keelson", "snapshot", "save", again, "--endpoints", k.Endpoint())
+			run(t, "keelson", "snapshot", "save", again, "--endpoints", k.Endpoint)
 			sameTools(t, again)
 			e := start(t, restore(t, again))
 			checkSame(t, k, e, at+1)
@@ -150,52 +149,20 @@ func TestRestoreDatabaseFile(t *testing.T) {
 	}
 	bare := copyFile(t, database(dir))
 	sameTools(t, bare)
-	if err := s.Process.Restart(t.Context()); err != nil {
+	if err := s.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	checkSame(t, s, startBinary(t, "keelson", restoreBy(t, "keelson", bare, "--skip-hash-check")), 1)
 }
 
-// addresses returns n unused peer URLs.
-func addresses(t *testing.T, n int) (urls []string) {
-	t.Helper()
-	for range n {
-		urls = append(urls, "http://"+ports.Address(t))
-	}
-	return urls
-}
-
 // cluster restores three members from a snapshot and starts them.
-func cluster(t *testing.T, path string) (members []*server, initial string) {
+func cluster(t *testing.T, path string) []*server {
 	t.Helper()
-	urls := addresses(t, 3)
-	var pairs []string
-	for i, u := range urls {
-		pairs = append(pairs, fmt.Sprintf("m%d=%s", i, u))
+	all := launch.PrepareCluster(t, 3, launch.Options{Flags: []string{"--initial-cluster-token=restored"}})
+	for _, m := range all {
+		restoreMember(t, m, path)
 	}
-	initial = strings.Join(pairs, ",")
-	processes := make([]*launch.Process, len(urls))
-	var g errgroup.Group
-	for i, u := range urls {
-		name := fmt.Sprint("m", i)
-		flags := []string{"--initial-cluster=" + initial, "--initial-advertise-peer-urls=" + u, "--initial-cluster-token=restored"}
-		dir := t.TempDir()
-		run(t, "keelson", append([]string{"snapshot", "restore", path, "--data-dir", filepath.Join(dir, "data"), "--name", name}, flags...)...)
-		g.Go(func() (err error) {
-			processes[i], err = launch.Start(t.Context(), launch.Options{Binary: tool(t, "keelson"), Dir: dir, Name: name, Flags: append(flags, "--listen-peer-urls="+u)})
-			return err
-		})
-	}
-	err := g.Wait()
-	for _, p := range processes {
-		if p != nil {
-			members = append(members, connect(t, p))
-		}
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return members, initial
+	return startTogether(t, all...)
 }
 
 // awaitSameRevision waits until s has applied all committed writes. It then checks that s has the same revision as the given member.
@@ -231,21 +198,17 @@ func (s *server) add(url string) {
 // The cluster must accept writes and a new member. A member must deliver a complete snapshot even when there is no leader.
 func TestDrillCluster(t *testing.T) {
 	original, from := filledEtcd(t, 41)
-	members, initial := cluster(t, original.save())
+	members := cluster(t, original.save())
 	for _, m := range members {
 		m.awaitSameRevision(members[0])
 		checkSame(t, original, m, from)
 	}
 	members[1].change(rand.New(rand.NewPCG(42, 42)), 30)
-	url := addresses(t, 1)[0]
+	url := "http://" + ports.Address(t)
 	members[2].add(url)
-	p, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, "keelson"), Dir: t.TempDir(), Name: "m3", Flags: []string{
-		"--initial-cluster=" + initial + ",m3=" + url, "--initial-cluster-state=existing", "--initial-advertise-peer-urls=" + url, "--listen-peer-urls=" + url,
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	fourth := connect(t, p)
+	fourth := connect(t, launch.Run(t, launch.Options{
+		Name: "m3", PeerURL: url, InitialCluster: members[0].InitialCluster + ",m3=" + url, Flags: []string{"--initial-cluster-state=existing"},
+	}))
 	fourth.awaitSameRevision(members[0])
 	for _, m := range members {
 		m.awaitSameRevision(fourth)
@@ -278,7 +241,7 @@ func TestDrillCluster(t *testing.T) {
 // TestDrillFollower checks that the snapshots of all members have the same content.
 func TestDrillFollower(t *testing.T) {
 	original, from := filledEtcd(t, 51)
-	members, _ := cluster(t, original.save())
+	members := cluster(t, original.save())
 	members[0].change(rand.New(rand.NewPCG(52, 52)), 20)
 	var first *etcdfile.File
 	for _, m := range members {
@@ -306,7 +269,7 @@ func TestDrillWrites(t *testing.T) {
 		})
 	}
 	t.Run("cluster", func(t *testing.T) {
-		members, _ := cluster(t, empty.save())
+		members := cluster(t, empty.save())
 		consistentUnder(t, members[0], members[1])
 	})
 }

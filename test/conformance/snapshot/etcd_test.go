@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
@@ -17,30 +15,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/test/conformance/launch"
-	"github.com/keelson-io/keelson/test/conformance/script"
+	"github.com/keelson-io/keelson/test/launch"
 )
-
-var binDir = flag.String("bin", "../../../.build/bin", "directory of etcd, etcdctl and etcdutl")
-
-func tool(t *testing.T, name string) string {
-	t.Helper()
-	path, err := filepath.Abs(filepath.Join(*binDir, name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: make build builds keelson, make peers etcd, etcdctl and etcdutl", err)
-	}
-	return path
-}
 
 // run returns the output of a command, which must succeed.
 func run(t *testing.T, name string, args ...string) []byte {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, tool(t, name), args...)
+	cmd := exec.CommandContext(ctx, launch.Binary(t, name), args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -53,7 +36,7 @@ func run(t *testing.T, name string, args ...string) []byte {
 // server is a real etcd, or a Keelson, with clients.
 type server struct {
 	t *testing.T
-	*launch.Process
+	*launch.Server
 	pb.KVClient
 	pb.LeaseClient
 	pb.MaintenanceClient
@@ -70,29 +53,25 @@ func start(t *testing.T, dir string) *server {
 // startBinary starts etcd or Keelson.
 func startBinary(t *testing.T, name, dir string, flags ...string) *server {
 	t.Helper()
-	p, err := launch.Start(t.Context(), launch.Options{Binary: tool(t, name), Dir: dir, Flags: flags})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return connect(t, p)
+	return connect(t, launch.Run(t, launch.Options{Binary: name, Dir: dir, Flags: flags}))
 }
 
-// connect creates clients for a server, and kills the server when the test ends.
-func connect(t *testing.T, p *launch.Process) *server {
+// startTogether starts members of a cluster.
+func startTogether(t *testing.T, some ...*launch.Server) (members []*server) {
 	t.Helper()
-	t.Cleanup(func() {
-		if err := p.Kill(); err != nil {
-			t.Error(err)
-		}
-		if t.Failed() {
-			t.Logf("the end of the log of %s:\n%s", p.Endpoint(), p.LogTail())
-		}
-	})
-	conn, err := script.Dial(p.Endpoint())
-	if err != nil {
+	if err := launch.StartAll(t.Context(), some...); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = conn.Close() })
+	for _, p := range some {
+		members = append(members, connect(t, p))
+	}
+	return members
+}
+
+// connect creates clients for a server.
+func connect(t *testing.T, p *launch.Server) *server {
+	t.Helper()
+	conn := p.Dial(t)
 	return &server{t, p, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn), pb.NewAuthClient(conn), pb.NewClusterClient(conn)}
 }
 
@@ -121,7 +100,7 @@ func database(dir string) string { return filepath.Join(dir, "data", "member", "
 func (s *server) save() (path string) {
 	s.t.Helper()
 	path = filepath.Join(s.t.TempDir(), "snapshot")
-	run(s.t, "etcdctl", "--endpoints", s.Endpoint(), "snapshot", "save", path)
+	run(s.t, "etcdctl", "--endpoints", s.Endpoint, "snapshot", "save", path)
 	return path
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -42,7 +43,7 @@ func largeSnapshot(t *testing.T) (path string) {
 // It reports whether the restore finished before the kill.
 func runAndKill(t *testing.T, rng *rand.Rand, takes time.Duration, args []string) (ended bool) {
 	t.Helper()
-	cmd := exec.Command(tool(t, "keelson"), args...)
+	cmd := exec.Command(launch.Binary(t, "keelson"), args...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Start(); err != nil {
@@ -170,7 +171,7 @@ func TestConcurrentRestores(t *testing.T) {
 		results := make(chan result)
 		for range 3 {
 			go func() {
-				out, err := exec.Command(tool(t, "keelson"), append([]string{"snapshot", "restore", path}, place...)...).CombinedOutput()
+				out, err := exec.Command(launch.Binary(t, "keelson"), append([]string{"snapshot", "restore", path}, place...)...).CombinedOutput()
 				results <- result{out, err}
 			}()
 		}

@@ -15,6 +15,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 var many = flag.Int("keys", 20_000, "how many keys TestMany has")
@@ -35,7 +37,7 @@ func TestMany(t *testing.T) {
 	before := k.peak()
 	limit := int64(floor + *many*perKey)
 	path := filepath.Join(t.TempDir(), "snapshot.db")
-	saving := measured(t, "keelson", "snapshot", "save", path, "--endpoints", k.Endpoint())
+	saving := measured(t, "keelson", "snapshot", "save", path, "--endpoints", k.Endpoint)
 	info, err := os.Stat(path)
 	if err != nil {
 		t.Fatal(err)
@@ -91,7 +93,7 @@ func (s *server) count() int64 {
 
 func (s *server) peak() int64 {
 	s.t.Helper()
-	n, err := peak(s.PID())
+	n, err := peak(s.Pid())
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -122,7 +124,7 @@ func measured(t *testing.T, name string, args ...string) (c cost) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	begun := time.Now()
-	cmd := exec.CommandContext(ctx, tool(t, name), args...)
+	cmd := exec.CommandContext(ctx, launch.Binary(t, name), args...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Start(); err != nil {

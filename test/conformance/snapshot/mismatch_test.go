@@ -2,88 +2,42 @@ package snapshot
 
 import (
 	"context"
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
-// memberConfig holds the directory and the flags of one member.
-type memberConfig struct {
-	t         *testing.T
-	name, dir string
-	flags     []string
-}
-
-func threeMembers(t *testing.T) (all []*memberConfig) {
+// restoreMember replaces a member's data with a snapshot.
+func restoreMember(t *testing.T, m *launch.Server, path string, more ...string) {
 	t.Helper()
-	var pairs []string
-	urls := addresses(t, 3)
-	for i, u := range urls {
-		pairs = append(pairs, fmt.Sprintf("m%d=%s", i, u))
+	if err := os.RemoveAll(m.DataDir); err != nil {
+		t.Fatal(err)
 	}
-	for i, u := range urls {
-		all = append(all, &memberConfig{t, fmt.Sprint("m", i), t.TempDir(), []string{"--initial-cluster=" + strings.Join(pairs, ","), "--initial-advertise-peer-urls=" + u, "--listen-peer-urls=" + u}})
-	}
-	return all
-}
-
-// restore replaces the member's data with a snapshot.
-func (o *memberConfig) restore(path string, more ...string) {
-	o.t.Helper()
-	data := filepath.Join(o.dir, "data")
-	if err := os.RemoveAll(data); err != nil {
-		o.t.Fatal(err)
-	}
-	run(o.t, "keelson", append([]string{"snapshot", "restore", path, "--data-dir", data, "--name", o.name, o.flags[0], o.flags[1]}, more...)...)
-}
-
-// startTogether starts members concurrently, because a member becomes ready only when the others are running.
-func startTogether(t *testing.T, some ...*memberConfig) (members []*server) {
-	t.Helper()
-	processes, errs := make([]*launch.Process, len(some)), make(chan error)
-	for i, o := range some {
-		go func() {
-			var err error
-			processes[i], err = launch.Start(t.Context(), launch.Options{Binary: tool(t, "keelson"), Dir: o.dir, Name: o.name, Flags: o.flags})
-			errs <- err
-		}()
-	}
-	for range some {
-		if err := <-errs; err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, p := range processes {
-		members = append(members, connect(t, p))
-	}
-	return members
+	run(t, "keelson", slices.Concat([]string{"snapshot", "restore", path}, m.RestoreFlags(), more)...)
 }
 
 // checkRejected starts a member that the cluster must reject. It waits for the given text in the logs of this member
 // and of the listed servers, then kills the member.
-func (o *memberConfig) checkRejected(what string, others ...*server) {
-	o.t.Helper()
-	p := child.Run(o.t, exec.Command(tool(o.t, "keelson"), append([]string{
-		"--name", o.name, "--data-dir", filepath.Join(o.dir, "data"), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
-	}, o.flags...)...))
+func checkRejected(t *testing.T, p *launch.Server, what string, others ...*server) {
+	t.Helper()
+	if err := p.Launch(); err != nil {
+		t.Fatal(err)
+	}
 	defer p.Kill()
-	ctx, cancel := context.WithTimeout(o.t.Context(), await.Limit)
+	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
 	defer cancel()
 	if err := p.AwaitLog(ctx, what); err != nil {
-		o.t.Errorf("%s: %v", o.name, err)
+		t.Errorf("%s: %v", p.Name, err)
 		return
 	}
 	for _, s := range others {
-		await.Until(o.t, "the other members to say "+what, func() bool { return strings.Contains(s.LogTail(), what) })
+		await.Until(t, "the other members to say "+what, func() bool { return strings.Contains(s.LogTail(), what) })
 	}
 }
 
@@ -100,24 +54,24 @@ func TestMismatchedRestore(t *testing.T) {
 	saved := original.save()
 	original.txn(put("later", []byte("v"), 0))
 	later := original.save()
-	all := threeMembers(t)
-	all[0].restore(saved)
-	all[1].restore(saved)
-	all[2].restore(later)
+	all := launch.PrepareCluster(t, 3, launch.Options{})
+	restoreMember(t, all[0], saved)
+	restoreMember(t, all[1], saved)
+	restoreMember(t, all[2], later)
 	members := startTogether(t, all[0], all[1])
-	all[2].checkRejected(elsewhere, members...)
-	all[2].restore(saved, "--bump-revision", "1000", "--mark-compacted")
-	all[2].checkRejected(elsewhere)
-	if err := os.RemoveAll(filepath.Join(all[2].dir, "data")); err != nil {
+	checkRejected(t, all[2], elsewhere, members...)
+	restoreMember(t, all[2], saved, "--bump-revision", "1000", "--mark-compacted")
+	checkRejected(t, all[2], elsewhere)
+	if err := os.RemoveAll(all[2].DataDir); err != nil {
 		t.Fatal(err)
 	}
-	all[2].checkRejected(elsewhere)
+	checkRejected(t, all[2], elsewhere)
 	for i, m := range members {
 		if r, err := m.Range(t.Context(), &pb.RangeRequest{Key: []byte("later")}); err != nil || r.Count > 0 {
 			t.Errorf("m%d returned %v, error %v; want no key from the later snapshot", i, r, err)
 		}
 	}
-	all[2].restore(saved)
+	restoreMember(t, all[2], saved)
 	third := startTogether(t, all[2])[0]
 	third.awaitSameRevision(members[0])
 	checkSame(t, third, members[1], from)
@@ -125,6 +79,6 @@ func TestMismatchedRestore(t *testing.T) {
 	if err := third.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	all[2].restore(saved)
-	all[2].checkRejected(before)
+	restoreMember(t, all[2], saved)
+	checkRejected(t, all[2], before)
 }

@@ -9,7 +9,7 @@ import (
 func TestQuotasInSnapshot(t *testing.T) {
 	from := startBinary(t, "keelson", t.TempDir())
 	from.txn(put("/q/a", []byte("1"), 0))
-	run(t, "keelson", "quota", "set", "/q/", "--keys=1", "--endpoints", from.Endpoint())
+	run(t, "keelson", "quota", "set", "/q/", "--keys=1", "--endpoints", from.Endpoint)
 	from.txn(put("/other", []byte("1"), 0))
 	path := from.save()
 	sameTools(t, path)
@@ -19,7 +19,7 @@ func TestQuotasInSnapshot(t *testing.T) {
 	}
 	to.txn(put("/q/b", []byte("1"), 0))
 	back := startBinary(t, "keelson", restoreBy(t, "keelson", to.save()))
-	if list := run(t, "keelson", "quota", "list", "--endpoints", back.Endpoint()); !strings.Contains(string(list), "200 %") {
+	if list := run(t, "keelson", "quota", "list", "--endpoints", back.Endpoint); !strings.Contains(string(list), "200 %") {
 		t.Errorf("the quotas after the way through etcd:\n%s", list)
 	}
 }

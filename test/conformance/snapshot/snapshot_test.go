@@ -282,7 +282,7 @@ func TestAuth(t *testing.T) {
 		Enabled  bool   `json:"enabled"`
 		Revision uint64 `json:"authRevision"`
 	}
-	unmarshal(t, run(t, "etcdctl", "--endpoints", s.Endpoint(), "--user", "root:secret", "auth", "status", "--write-out", "json"), &r)
+	unmarshal(t, run(t, "etcdctl", "--endpoints", s.Endpoint, "--user", "root:secret", "auth", "status", "--write-out", "json"), &r)
 	if !r.Enabled || r.Revision != 5 {
 		t.Errorf("auth status %+v, want enabled at revision 5", r)
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // shortTTL is the TTL, in seconds, of leases that are never renewed.
@@ -21,8 +23,9 @@ const shortTTL = 2
 func TestClocks(t *testing.T) {
 	d := newDrill(t, 3)
 	for _, m := range d.members {
-		m.binary = binary(t, *serverName+"-clock")
-		m.clock = filepath.Join(m.dir, "clock")
+		m.Binary = launch.Binary(t, *serverName+"-clock")
+		m.clock = filepath.Join(m.Dir, "clock")
+		m.Env = []string{"CLOCK_FILE=" + m.clock}
 	}
 	d.form(3)
 	const hour, year = 3600, 365 * 24 * 3600
@@ -133,7 +136,7 @@ func (d *drill) setClock(n, by int) error {
 		return err
 	}
 	return d.until(fmt.Sprintf("member %d to be off by %v", n, off), func(context.Context) error {
-		log, err := os.ReadFile(m.logPath())
+		log, err := os.ReadFile(m.Log)
 		if err != nil {
 			return err
 		}

@@ -40,7 +40,7 @@ func (d *drill) until(what string, holds func(ctx context.Context) error) error 
 func (d *drill) tails() string {
 	var text string
 	for _, m := range d.members {
-		text += fmt.Sprintf("--- %s (to run: %v), the end of its log:\n%s\n", m.name, m.Up(), m.tail())
+		text += fmt.Sprintf("--- %s (to run: %v), the end of its log:\n%s\n", m.Name, m.up, m.LogTail())
 	}
 	return text
 }
@@ -78,7 +78,7 @@ func (d *drill) settle() error {
 	var errs []error
 	for i, v := range d.views {
 		// Skip the watchers of members that are down. d.views has two watchers per member, then one watcher that switches between members.
-		if n := i / 2; n >= len(d.members) || d.members[n].Up() {
+		if n := i / 2; n >= len(d.members) || d.members[n].up {
 			errs = append(errs, v.Await(ctx, rev))
 		}
 	}

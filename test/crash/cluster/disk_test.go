@@ -60,7 +60,7 @@ func fullDisk(t *testing.T, isLeader, separateWAL bool) {
 			return err
 		}
 		for range largeWrites {
-			if m.Gone() {
+			if !m.Running() {
 				break
 			}
 			err := d.until("a large write", func(ctx context.Context) error {
@@ -73,11 +73,11 @@ func fullDisk(t *testing.T, isLeader, separateWAL bool) {
 			}
 		}
 		err := d.awaitProgressWithout(full)
-		if separateWAL && !m.Gone() {
+		if separateWAL && m.Running() {
 			err = errors.Join(err, d.awaitNoLeader(full))
 		}
 		err = errors.Join(err, m.free())
-		d.t.Logf("the member with a full disk has ended: %v", m.Gone())
+		d.t.Logf("the member with a full disk has ended: %v", !m.Running())
 		if err != nil {
 			return err
 		}
@@ -106,7 +106,7 @@ func (d *drill) awaitNoLeader(n int) error {
 // recover waits for member n to serve again after space was freed. It restarts the member if necessary.
 func (d *drill) recover(n int) error {
 	m := d.members[n]
-	if !m.Gone() {
+	if m.Running() {
 		ctx, cancel := context.WithTimeout(d.t.Context(), attemptTimeout)
 		defer cancel()
 		for ctx.Err() == nil {

@@ -14,14 +14,13 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/test/conformance/history"
 	"github.com/keelson-io/keelson/test/crash/lab"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -89,23 +88,18 @@ func newDrill(t *testing.T, members int) *drill {
 	s := *seed
 	t.Logf("-seed=%d", s)
 	d := &drill{t: t, seed: s, rng: rand.New(rand.NewPCG(s, 0)), recorder: history.NewRecorder(), broken: make([]int, members), began: make([][]time.Duration, members)}
-	// Create the directories first. Cleanups run in reverse order, so the directories are removed after the servers have stopped.
-	dirs := make([]string, members)
-	for i := range dirs {
-		dirs[i] = t.TempDir()
-	}
 	d.net = lab.NewNetwork(t)
 	d.ctx, d.stop = context.WithCancel(t.Context())
-	t.Cleanup(d.close)
-	for i, dir := range dirs {
+	for i := range members {
 		h, err := d.net.Add()
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.members = append(d.members, &member{name: fmt.Sprintf("m%d", i), Process: lab.Process{Host: h}, binary: binary(t, *serverName), dir: dir})
+		d.members = append(d.members, newMember(t, fmt.Sprintf("m%d", i), h))
 	}
+	t.Cleanup(d.close) // runs before the directories of the members are removed
 	for i := range 2 * members {
-		d.links = append(d.links, d.dial(i%members))
+		d.links = append(d.links, &link{ClientConn: d.members[i%members].Dial(t, launch.FailFast)})
 		d.links[i].closed.Store(true)
 	}
 	return d
@@ -120,22 +114,9 @@ func (d *drill) close() {
 			d.t.Error(err)
 		}
 	}
-	for _, l := range d.links {
-		_ = l.Close()
-	}
 	if d.t.Failed() {
 		d.saveArtifacts()
 	}
-}
-
-// dial returns a link to member n. The link reconnects automatically. Requests fail at once while the link is disconnected.
-func (d *drill) dial(n int) *link {
-	connect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, MaxDelay: 200 * time.Millisecond}, MinConnectTimeout: time.Second}
-	conn, err := grpc.NewClient("passthrough:"+d.members[n].Host.Address()+":2379", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithConnectParams(connect))
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	return &link{ClientConn: conn}
 }
 
 // conn returns a connection to member n for requests that the test sends directly. It works even while link.closed blocks the load.
@@ -151,9 +132,9 @@ func (d *drill) admit(open bool, members ...int) {
 }
 
 // begin starts member n. It records the start time, so that goesBack knows which of the member's processes answered a request.
-func (d *drill) begin(n int, flags ...string) error {
+func (d *drill) begin(n int) error {
 	d.began[n] = append(d.began[n], d.recorder.Now())
-	return d.members[n].start(flags...)
+	return d.members[n].start()
 }
 
 // form starts the first n members as a new cluster.
@@ -282,7 +263,7 @@ func (d *drill) during(inject func() error) error {
 func (d *drill) up() []int {
 	var up []int
 	for i, m := range d.members {
-		if m.Up() {
+		if m.up {
 			up = append(up, i)
 		}
 	}

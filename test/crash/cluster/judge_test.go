@@ -70,7 +70,7 @@ func withoutError(ops []*history.Op, with error) []*history.Op {
 // memberRemoved reports whether the watcher's member has left the cluster.
 func (d *drill) memberRemoved(v *history.View) bool {
 	n := slices.Index(d.views, v) / 2
-	return n < len(d.members) && !d.members[n].Up()
+	return n < len(d.members) && !d.members[n].up
 }
 
 // checkHashes compares the members' hashes at one revision.
@@ -104,7 +104,7 @@ func sameHash(a, b *pb.HashKVResponse) error {
 func (d *drill) checkMemberLists() error {
 	var want []string
 	for _, n := range d.up() {
-		want = append(want, fmt.Sprintf("%s %s %s", d.members[n].name, d.members[n].peerURL(), d.members[n].clientURL()))
+		want = append(want, fmt.Sprintf("%s %s %s", d.members[n].Name, d.members[n].PeerURL, d.members[n].URL()))
 	}
 	return d.each(d.up(), func(n int) error {
 		return d.until(fmt.Sprintf("the list of members at %d", n), func(ctx context.Context) error {
@@ -222,8 +222,8 @@ func (d *drill) saveArtifacts() {
 	}
 	errs := []error{os.WriteFile(filepath.Join(dir, "history.txt"), text, 0o600)}
 	for _, m := range d.members {
-		if b, err := os.ReadFile(m.logPath()); err == nil { // a member that never started has no log
-			errs = append(errs, os.WriteFile(filepath.Join(dir, m.name+".log"), b, 0o600))
+		if b, err := os.ReadFile(m.Log); err == nil { // a member that never started has no log
+			errs = append(errs, os.WriteFile(filepath.Join(dir, m.Name+".log"), b, 0o600))
 		}
 	}
 	d.t.Errorf("the history and the members' logs are in %s (%v)", dir, errors.Join(errs...))

@@ -4,97 +4,84 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
+	"testing"
+	"time"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/crash/lab"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // member is a server and its network namespace. The server may be stopped.
 type member struct {
-	lab.Process
-	name        string
-	binary      string
-	dir         string // holds server.log and, by default, the data directory
-	disk        string // mount point of the member's small disk, if any
-	separateWAL bool   // the small disk holds only the Raft log
-	clock       string // the file with the wall clock's offset (CLOCK_FILE, see test/clock)
-	flags       []string
+	*launch.Server
+	Host        *lab.Host
+	up          bool     // the server was started, and the test has not ended it since
+	disk        string   // mount point of the member's small disk, if any
+	separateWAL bool     // the small disk holds only the Raft log
+	clock       string   // the file with the wall clock's offset (CLOCK_FILE, see test/clock)
 	extra       []string // extra flags for joining the cluster
 }
 
-func (m *member) clientURL() string { return "http://" + m.Host.Address() + ":2379" }
-func (m *member) peerURL() string   { return "http://" + m.Host.Address() + ":2380" }
-func (m *member) logPath() string   { return filepath.Join(m.dir, "server.log") }
-
-func (m *member) data() string {
-	if m.disk != "" && !m.separateWAL {
-		return filepath.Join(m.disk, "data")
-	}
-	return filepath.Join(m.dir, "data")
-}
-
-func (m *member) tail() string {
-	b, err := os.ReadFile(m.logPath())
-	if err != nil {
-		return err.Error()
-	}
-	return string(b[max(0, len(b)-3000):])
+func newMember(t *testing.T, name string, h *lab.Host) *member {
+	return &member{Host: h, Server: launch.Prepare(t, launch.Options{
+		Binary: *serverName, Name: name, Endpoint: h.Address() + ":2379", PeerURL: "http://" + h.Address() + ":2380",
+		Child: child.Options{Enter: h.Enter}, StopTimeout: 30 * time.Second,
+	})}
 }
 
 // configure sets the member's flags. state is the value of --initial-cluster-state.
 func (m *member) configure(state string, cluster []*member, more ...string) {
-	var all []string
+	var all []*launch.Server
 	for _, o := range cluster {
-		all = append(all, o.name+"="+o.peerURL())
+		all = append(all, o.Server)
 	}
-	m.flags = append([]string{
-		"--name=" + m.name,
-		"--data-dir=" + m.data(),
-		"--listen-client-urls=" + m.clientURL(),
-		"--advertise-client-urls=" + m.clientURL(),
-		"--listen-peer-urls=" + m.peerURL(),
-		"--initial-advertise-peer-urls=" + m.peerURL(),
-		"--initial-cluster=" + strings.Join(all, ","),
-		"--initial-cluster-state=" + state,
-	}, append(strings.Fields(*serverFlags), more...)...)
+	m.InitialCluster = launch.Peers(all...)
+	m.Flags = slices.Concat([]string{"--initial-cluster-state=" + state}, strings.Fields(*serverFlags), more)
 	if m.separateWAL {
-		m.flags = append(m.flags, "--wal-dir="+filepath.Join(m.disk, "wal"))
+		m.Flags = append(m.Flags, "--wal-dir="+filepath.Join(m.disk, "wal"))
+	} else if m.disk != "" {
+		m.DataDir = filepath.Join(m.disk, "data")
 	}
 }
 
-// start starts the process and returns at once. The flags passed as arguments apply only to this start.
-func (m *member) start(more ...string) error {
-	log, err := os.OpenFile(m.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
+// start starts the process and returns at once.
+func (m *member) start() error {
+	if err := errors.Join(m.checkAlive(), m.Launch()); err != nil {
 		return err
 	}
-	defer log.Close()
-	cmd := exec.Command(m.binary, append(m.flags[:len(m.flags):len(m.flags)], more...)...)
-	cmd.Stdout, cmd.Stderr = log, log
-	if m.clock != "" {
-		cmd.Env = append(os.Environ(), "CLOCK_FILE="+m.clock)
-	}
-	if err := m.Start(cmd); err != nil {
-		return fmt.Errorf("start %s: %w", m.name, err)
-	}
+	m.up = true
 	return nil
 }
 
 // checkAlive returns an error if the process exited unexpectedly.
-func (m *member) checkAlive() error { return m.explain(m.CheckAlive()) }
+func (m *member) checkAlive() error {
+	if !m.up {
+		return nil
+	}
+	return m.explain(m.Err())
+}
 
-func (m *member) stop() error { return m.explain(m.End(syscall.SIGTERM)) }
-func (m *member) kill() error { return m.explain(m.End(syscall.SIGKILL)) }
+func (m *member) stop() error {
+	m.up = false
+	return m.explain(m.Stop())
+}
+
+func (m *member) kill() error {
+	m.up = false
+	return m.Kill()
+}
 
 // explain adds the member's name and the end of its log to an error.
 func (m *member) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("%s: %w; its log ends:\n%s", m.name, err, m.tail())
+	return fmt.Errorf("%s: %w; its log ends:\n%s", m.Name, err, m.LogTail())
 }
 
 // shiftClock sets the offset of the member's wall clock.
@@ -108,7 +95,7 @@ func (m *member) shiftClock(seconds int) error {
 
 // smallDisk mounts a tmpfs for the member.
 func (m *member) smallDisk(megabytes int) error {
-	disk := filepath.Join(m.dir, "disk")
+	disk := filepath.Join(m.Dir, "disk")
 	if err := os.Mkdir(disk, 0o700); err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func (d *drill) join(n, by int) error {
 	cluster := append(d.running(), m)
 	var id uint64
 	err := d.until("a member added", func(ctx context.Context) error {
-		r, err := pb.NewClusterClient(d.conn(by)).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{m.peerURL()}, IsLearner: true})
+		r, err := pb.NewClusterClient(d.conn(by)).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{m.PeerURL}, IsLearner: true})
 		if err == nil {
 			id = r.Member.ID
 			return nil
@@ -67,7 +67,7 @@ func (d *drill) join(n, by int) error {
 		// The request may have succeeded despite the error.
 		l, listErr := pb.NewClusterClient(d.conn(by)).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 		for _, one := range l.GetMembers() {
-			if first(one.PeerURLs) == m.peerURL() {
+			if first(one.PeerURLs) == m.PeerURL {
 				id = one.ID
 				return nil
 			}

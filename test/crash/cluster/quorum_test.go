@@ -113,7 +113,7 @@ func (d *drill) checkWatchEnds(n int) error {
 func (d *drill) awaitStatus(n, code int, paths ...string) error {
 	for _, path := range paths {
 		err := d.until(fmt.Sprintf("status %d of %s at member %d", code, path, n), func(ctx context.Context) error {
-			request, err := http.NewRequestWithContext(ctx, http.MethodGet, d.members[n].clientURL()+path, nil)
+			request, err := http.NewRequestWithContext(ctx, http.MethodGet, d.members[n].URL()+path, nil)
 			if err != nil {
 				return err
 			}

@@ -38,7 +38,7 @@ var waysBack = map[string]func(setback) *server{
 		srv, dir, image := s.imaged()
 		s.write(srv)
 		must(s.t, srv.Stop())
-		must(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Restart(s.t.Context())))
+		must(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Start(s.t.Context())))
 		return srv
 	},
 	"a lost end of the Raft log": func(s setback) *server {
@@ -49,7 +49,7 @@ var waysBack = map[string]func(setback) *server{
 		raft := filepath.Join("member", "raft")
 		must(s.t, errors.Join(os.RemoveAll(filepath.Join(image, raft)), os.Rename(filepath.Join(dir, raft), filepath.Join(image, raft))))
 		s.zeroFromLostValue(filepath.Join(image, raft))
-		must(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Restart(s.t.Context())))
+		must(s.t, errors.Join(os.RemoveAll(dir), os.Rename(image, dir), srv.Start(s.t.Context())))
 		return srv
 	},
 	"--force-new-cluster on a member that is behind": func(s setback) *server { return s.forced() },
@@ -66,7 +66,7 @@ func (s setback) forced(flags ...string) *server {
 	must(s.t, behind.Stop())
 	s.write(all.without(behind).shipper(s.t))
 	all.without(behind).each(s.t, func(srv *server) error { return srv.Kill() })
-	must(s.t, behind.RestartWith(s.t.Context(), slices.Concat(behind.flags, flags, []string{"--force-new-cluster"})...))
+	must(s.t, behind.StartWith(s.t.Context(), slices.Concat(behind.flags, flags, []string{"--force-new-cluster"})...))
 	return behind
 }
 
@@ -76,7 +76,7 @@ func (s setback) imaged() (srv *server, dir, image string) {
 	srv, dir, image = start(s.t, o)[0], filepath.Join(o.Dir, "data"), filepath.Join(o.Dir, "image")
 	s.reader.awaitSafe(s.t, 1)
 	must(s.t, srv.Stop())
-	must(s.t, errors.Join(os.CopyFS(image, os.DirFS(dir)), srv.Restart(s.t.Context())))
+	must(s.t, errors.Join(os.CopyFS(image, os.DirFS(dir)), srv.Start(s.t.Context())))
 	return srv, dir, image
 }
 
@@ -89,7 +89,7 @@ func (s setback) onPostgres(keep func(*pg.Service) (goBack func())) *server {
 	s.write(srv)
 	must(s.t, srv.Kill())
 	goBack()
-	must(s.t, srv.Restart(s.t.Context()))
+	must(s.t, srv.Start(s.t.Context()))
 	return srv
 }
 
@@ -146,7 +146,7 @@ func (s setback) awaitConditions(srv *server, want float64) {
 // pasteRemedy gives a shell the last command of the server's log that begins with this pattern.
 func (s setback) pasteRemedy(srv *server, words string) {
 	s.t.Helper()
-	log, err := os.ReadFile(srv.LogPath())
+	log, err := os.ReadFile(srv.Log)
 	must(s.t, err)
 	found := regexp.MustCompile(words+`[^"]*`).FindAll(log, -1)
 	if len(found) == 0 {
@@ -181,7 +181,7 @@ func TestBackupsKnowBetter(t *testing.T) {
 			s.awaitConditions(srv, 1)
 
 			must(t, srv.Stop())
-			must(t, srv.RestartWith(t.Context(), srv.flags...))
+			must(t, srv.StartWith(t.Context(), srv.flags...))
 			s.awaitConditions(srv, 1)
 			s.pasteRemedy(srv, `keelson backup accept [^"]*--timeline`)
 			s.pasteRemedy(srv, `keelson backup accept [^"]*--snapshot`)

@@ -97,7 +97,7 @@ func TestTwoOwners(t *testing.T) {
 
 	copied := options(t, b)
 	must(t, os.CopyFS(filepath.Join(copied.Dir, "data"), os.DirFS(filepath.Join(original.Dir, "data"))))
-	must(t, one[0].Restart(t.Context()))
+	must(t, one[0].Start(t.Context()))
 	both := []store{one, start(t, copied)}
 	records := []*record{common.fork(parted), common.fork(parted)}
 	for i, s := range both {
@@ -108,7 +108,7 @@ func TestTwoOwners(t *testing.T) {
 			records[i].fill(t, s[0], 1+i, 100)
 			if rival, err := s[0].metric(ctx, "rival"); rival == 0 {
 				unaware = fmt.Errorf("server %d has not (%v)", i, err)
-			} else if log, err := os.ReadFile(s[0].LogPath()); !rivalLine.Match(log) { // the line comes after the metric
+			} else if log, err := os.ReadFile(s[0].Log); !rivalLine.Match(log) { // the line comes after the metric
 				unaware = fmt.Errorf("the log of server %d does not mention the other server (%v)", i, err)
 			}
 		}
@@ -172,7 +172,7 @@ func TestPostgresGoesBack(t *testing.T) {
 	finish()
 	must(t, s[0].Kill())
 
-	must(t, s[0].RestartWith(t.Context(), append(s[0].flags, "--datastore="+standby.URL("postgres"))...))
+	must(t, s[0].StartWith(t.Context(), append(s[0].flags, "--datastore="+standby.URL("postgres"))...))
 	kept := lost.fork(parted)
 	kept.follow(t, s)
 	last := kept.fill(t, s[0], 10, 100) // fewer than were lost, so the newest moment is not the highest revision

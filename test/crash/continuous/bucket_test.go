@@ -18,6 +18,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/s3"
 )
 
@@ -57,7 +58,7 @@ type bucket struct {
 func newBucket(t *testing.T) *bucket {
 	t.Helper()
 	dir := t.TempDir()
-	server, err := s3.Start(t.Context(), s3.Options{Binary: binary(t, "versitygw"), Dir: dir})
+	server, err := s3.Start(t.Context(), s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: dir})
 	must(t, err)
 	t.Cleanup(func() { _ = server.Kill() })
 	must(t, server.MakeBucket(t.Context(), bucketName))

@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -121,7 +121,7 @@ func (d *drill) step(o outage, f fault) {
 	t, r := d.t, d.record
 	r.progress(t, stretch)
 	srv := d.store.shipper(t)
-	t.Logf("revision %d: the bucket %s, and %s is %s", r.position(), o, srv.Endpoint(), f.name)
+	t.Logf("revision %d: the bucket %s, and %s is %s", r.position(), o, srv.Endpoint, f.name)
 	d.edge()
 	d.bucket.fail(t, o)
 	d.churn()
@@ -158,14 +158,14 @@ func (d *drill) inspect() {
 
 func (d *drill) kill(srv *server) {
 	must(d.t, srv.Kill())
-	must(d.t, srv.Restart(d.t.Context()))
+	must(d.t, srv.Start(d.t.Context()))
 }
 
 func (d *drill) killAll(*server) {
 	for _, srv := range d.store {
 		must(d.t, srv.Kill())
 	}
-	d.store.each(d.t, func(srv *server) error { return srv.Restart(d.t.Context()) })
+	d.store.each(d.t, func(srv *server) error { return srv.Start(d.t.Context()) })
 }
 
 // takeOver waits until another server ships, and has got writes to ship.
@@ -179,7 +179,7 @@ func (d *drill) stop(srv *server) {
 	d.bucket.set(works) // a stop would wait for the bucket
 	must(d.t, srv.Stop())
 	d.takeOver(srv)
-	must(d.t, srv.Restart(d.t.Context()))
+	must(d.t, srv.Start(d.t.Context()))
 }
 
 // pause leaves a server behind that still believes that it ships.
@@ -235,7 +235,7 @@ func (d *drill) restore(from *reader) {
 	must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
 	defer cancel()
-	got, err := read(ctx, start(t, o)[0].Endpoint())
+	got, err := read(ctx, start(t, o)[0].Endpoint)
 	must(t, err)
 	if got.revision <= d.last {
 		t.Fatalf("the restored store has revision %d, want more than %d", got.revision, d.last)

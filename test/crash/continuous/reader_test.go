@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 	"github.com/keelson-io/keelson/test/s3"
 )
@@ -35,7 +36,7 @@ type reader struct {
 
 func newReader(t *testing.T, flags []string) *reader {
 	t.Helper()
-	return &reader{binary: binary(t, "keelson"), flags: flags, address: ports.Address(t), temp: t.TempDir()}
+	return &reader{binary: launch.Binary(t, "keelson"), flags: flags, address: ports.Address(t), temp: t.TempDir()}
 }
 
 func (r *reader) command(ctx context.Context, args ...string) *exec.Cmd {

@@ -2,12 +2,10 @@ package continuous
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -22,11 +20,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/s3"
 )
-
-var binDir = flag.String("bin", "../../../.build/bin", "directory of keelson and versitygw")
 
 // interval is short, so that a few seconds make enough objects for merges.
 const interval = 50 * time.Millisecond
@@ -41,19 +37,9 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func binary(t *testing.T, name string) string {
-	t.Helper()
-	path, err := filepath.Abs(filepath.Join(*binDir, name))
-	must(t, err)
-	if _, err := os.Stat(path); err != nil {
-		t.Fatalf("%v: make build builds keelson, make peers builds versitygw", err)
-	}
-	return path
-}
-
 // server is one process, and a connection that follows it through restarts.
 type server struct {
-	*launch.Process
+	*launch.Server
 	conn  *grpc.ClientConn
 	flags []string
 }
@@ -65,37 +51,36 @@ type store []*server
 func options(t *testing.T, b *bucket, flags ...string) launch.Options {
 	t.Helper()
 	return launch.Options{
-		Binary: binary(t, "keelson"), Dir: t.TempDir(), Env: s3.Environ(),
+		Dir: t.TempDir(), Env: s3.Environ(),
 		Flags: slices.Concat([]string{"--backup-continuous=" + interval.String()}, b.serverFlags(), flags),
 	}
 }
 
-// start starts one server, or the members of a cluster.
-func start(t *testing.T, all ...launch.Options) store {
+// start starts one server.
+func start(t *testing.T, o launch.Options) store {
 	t.Helper()
-	processes, err := launch.StartCluster(t.Context(), all)
-	must(t, err)
-	var s store
-	for i, p := range processes {
-		conn, err := dial(p.Endpoint())
+	return connect(t, launch.Run(t, o))
+}
+
+func connect(t *testing.T, servers ...*launch.Server) (s store) {
+	t.Helper()
+	for _, p := range servers {
+		conn, err := dial(p.Endpoint)
 		must(t, err)
 		t.Cleanup(func() {
 			_ = conn.Close()
-			if err := p.Kill(); err != nil {
-				t.Error(err)
-			}
 			if t.Failed() {
-				t.Logf("%s says about its backup:\n%s", p.Endpoint(), backupLog(p))
+				t.Logf("%s says about its backup:\n%s", p.Endpoint, backupLog(p))
 			}
 		})
-		s = append(s, &server{p, conn, all[i].Flags})
+		s = append(s, &server{p, conn, p.Flags})
 	}
 	return s
 }
 
 // backupLog returns the last lines that a server has logged about its backup, or as errors.
-func backupLog(p *launch.Process) string {
-	text, err := os.ReadFile(p.LogPath())
+func backupLog(p *launch.Server) string {
+	text, err := os.ReadFile(p.Log)
 	if err != nil {
 		return err.Error()
 	}
@@ -110,13 +95,7 @@ func alone(t *testing.T, b *bucket, flags ...string) store {
 
 func cluster(t *testing.T, b *bucket, flags ...string) store {
 	t.Helper()
-	var all []launch.Options
-	for i := range 3 {
-		o := options(t, b, flags...)
-		o.Name = fmt.Sprint("member-", i)
-		all = append(all, o)
-	}
-	return start(t, all...)
+	return connect(t, launch.RunCluster(t, 3, options(t, b, flags...))...)
 }
 
 // dial returns a connection that reconnects quickly. Requests fail at once while it is disconnected.
@@ -155,7 +134,7 @@ func (s *server) metric(ctx context.Context, name string) (float64, error) {
 
 // sample returns the value of a series.
 func (s *server) sample(ctx context.Context, name string) (float64, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.Endpoint()+"/metrics", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.Endpoint+"/metrics", nil)
 	if err != nil {
 		return 0, err
 	}
@@ -174,7 +153,7 @@ func (s *server) sample(ctx context.Context, name string) (float64, error) {
 			return strconv.ParseFloat(strings.TrimSpace(value), 64)
 		}
 	}
-	return 0, fmt.Errorf("%s has no metric %s", s.Endpoint(), name)
+	return 0, fmt.Errorf("%s has no metric %s", s.Endpoint, name)
 }
 
 // sum adds up a metric of all servers.

@@ -1,4 +1,4 @@
-// Package lab runs servers on hosts whose network a test can break.
+// Package lab provides hosts whose network a test can break.
 //
 // Each host is a network namespace on a shared bridge. The test process also runs in its own namespaces. So it reaches no other
 // network, and it leaves no server, network or mount behind, even if it is killed. That needs root or user namespaces.

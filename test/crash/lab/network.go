@@ -114,8 +114,13 @@ func (n *Network) Heal() error {
 	return errors.Join(errs...)
 }
 
-// Do runs f in the host's network namespace. The sockets that f opens, and the processes that it starts, stay in that namespace.
-func (h *Host) Do(f func() error) error { return inNamespace(h, f) }
+// Enter moves the calling thread into the host's network namespace. It is meant for child.Options.Enter.
+func (h *Host) Enter() error {
+	if err := unix.Setns(int(h.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
+		return fmt.Errorf("enter a network namespace: %w", err)
+	}
+	return nil
+}
 
 // inNamespace runs f in h's network namespace, on a thread that exits afterwards. If h is nil, f runs in the test's namespace.
 func inNamespace(h *Host, f func() error) error {
@@ -123,8 +128,8 @@ func inNamespace(h *Host, f func() error) error {
 	go func() {
 		runtime.LockOSThread() // never unlocked, so no other goroutine inherits the namespace
 		if h != nil {
-			if err := unix.Setns(int(h.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
-				done <- fmt.Errorf("enter a network namespace: %w", err)
+			if err := h.Enter(); err != nil {
+				done <- err
 				return
 			}
 		}

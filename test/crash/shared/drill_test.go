@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 	"github.com/keelson-io/keelson/test/conformance/history"
 	"github.com/keelson-io/keelson/test/crash/linear"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -69,7 +70,7 @@ func newDrill(t *testing.T, d *deployment, seed uint64) *drill {
 	t.Helper()
 	r := &drill{deployment: d, t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), recorder: history.NewRecorder(), pause: pause, wrap: unwrapped}
 	for i := range 2 * len(d.servers) {
-		r.conns = append(r.conns, dial(t, d.servers[i%len(d.servers)]))
+		r.conns = append(r.conns, d.servers[i%len(d.servers)].Dial(t, launch.FailFast))
 	}
 	r.ctx, r.stop = context.WithCancel(t.Context())
 	var all []int

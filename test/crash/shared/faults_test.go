@@ -28,7 +28,7 @@ func serverFaults() []fault {
 		}},
 		{"a server is restarted", func(ctx context.Context, d *drill) error {
 			p := d.servers[d.pick()]
-			return errors.Join(p.Stop(), p.Restart(ctx))
+			return errors.Join(p.Stop(), p.Start(ctx))
 		}},
 		{"kill -9 of a server, twice", func(ctx context.Context, d *drill) error {
 			i := d.pick()
@@ -52,7 +52,7 @@ func databaseFaults() []fault {
 		{"kill -9 of the database and a server", func(ctx context.Context, d *drill) error {
 			i := d.pick()
 			err := errors.Join(d.database.Kill(), d.servers[i].Kill())
-			return errors.Join(err, d.database.Restart(ctx), d.servers[i].Restart(ctx))
+			return errors.Join(err, d.database.Restart(ctx), d.servers[i].Start(ctx))
 		}},
 		{"the database is paused", func(_ context.Context, d *drill) error {
 			err := d.database.Pause()
@@ -104,7 +104,7 @@ func (d *drill) randomMillis(least, most int) time.Duration {
 func (d *drill) killAndRestart(ctx context.Context, i int, after time.Duration) error {
 	err := d.servers[i].Kill()
 	time.Sleep(after)
-	if err = errors.Join(err, d.servers[i].Restart(ctx)); err != nil {
+	if err = errors.Join(err, d.servers[i].Start(ctx)); err != nil {
 		return fmt.Errorf("server %d: %w", i, err)
 	}
 	return nil

@@ -32,7 +32,7 @@ const (
 
 // TestHostedHistories records a history on each of 20 stores, while their hosts and Postgres fail.
 func TestHostedHistories(t *testing.T) {
-	options := hosted.Options{Binary: binary(t, "keelson"), Flags: []string{"--idle-time=" + idleTime.String()}}
+	options := hosted.Options{Flags: []string{"--idle-time=" + idleTime.String()}}
 	t.Run("postgres", func(t *testing.T) {
 		o, db := options, pg.Run(t, pg.Options{Durable: true})
 		o.Hosts, o.Flags = 2, append(o.Flags, "--datastore="+db.URL(database))

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/ports"
 )
@@ -27,7 +27,7 @@ type setback struct {
 }
 
 type plain struct {
-	*launch.Process
+	*launch.Server
 	metrics string
 }
 
@@ -41,16 +41,12 @@ func (s setback) ok(errs ...error) {
 func (s setback) start(binary, url string) plain {
 	s.t.Helper()
 	metrics := "http://" + ports.Address(s.t)
-	p, err := launch.Start(s.t.Context(), launch.Options{
-		Binary: binary, Dir: s.t.TempDir(), Flags: []string{"--datastore=" + url, "--listen-metrics-urls=" + metrics},
-	})
-	s.ok(err)
-	(&deployment{servers: []*launch.Process{p}}).killOnCleanup(s.t)
+	p := launch.Run(s.t, launch.Options{Binary: binary, Flags: []string{"--datastore=" + url, "--listen-metrics-urls=" + metrics}})
 	return plain{p, metrics}
 }
 
 func (s setback) call(p plain, fn func(context.Context, pb.KVClient) error) error {
-	conn, err := grpc.NewClient(p.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(p.Endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	s.ok(err)
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(s.t.Context(), requestTimeout)
@@ -107,7 +103,7 @@ func (s setback) awaitRefusal(p plain) {
 
 func (s setback) keelson(args ...string) string {
 	s.t.Helper()
-	out, err := exec.CommandContext(s.t.Context(), binary(s.t, "keelson"), args...).CombinedOutput()
+	out, err := exec.CommandContext(s.t.Context(), launch.Binary(s.t, "keelson"), args...).CombinedOutput()
 	if err != nil {
 		s.t.Fatalf("%v: %v\n%s", args, err, out)
 	}
@@ -116,7 +112,7 @@ func (s setback) keelson(args ...string) string {
 
 // lose starts a server, and lets the database go back from revision 5 to 2.
 func (s setback) lose(keep func() func(), meanwhile func()) (witness plain) {
-	witness = s.start(binary(s.t, "keelson"), s.db.URL())
+	witness = s.start(launch.Binary(s.t, "keelson"), s.db.URL())
 	s.mustPut(witness)
 	goBack := keep()
 	for range 3 {
@@ -132,10 +128,10 @@ func TestLostWrites(t *testing.T) {
 		"a failover, and a restart": func(s setback) { s.restartAndAccept(s.lose(s.db.Fork, func() {})) },
 		"a dump, and a restart":     func(s setback) { s.restartAndAccept(s.lose(s.db.Dump, func() {})) },
 		"witnesses are late": func(s setback) {
-			first := s.start(binary(s.t, "keelson"), s.db.URL())
+			first := s.start(launch.Binary(s.t, "keelson"), s.db.URL())
 			var late plain
 			second := s.lose(s.db.Fork, func() {
-				late = s.start(binary(s.t, "keelson"), s.db.URL())
+				late = s.start(launch.Binary(s.t, "keelson"), s.db.URL())
 				s.mustPut(first)
 				s.ok(first.Pause(), late.Pause())
 			})
@@ -148,12 +144,12 @@ func TestLostWrites(t *testing.T) {
 			}
 		},
 		"another server has used the revisions again": func(s setback) {
-			witness := s.start(binary(s.t, "keelson"), s.db.URL())
+			witness := s.start(launch.Binary(s.t, "keelson"), s.db.URL())
 			failOver := s.db.Fork()
 			s.mustPut(witness)
 			s.ok(witness.Pause())
 			failOver()
-			other := s.start(binary(s.t, "keelson"), s.db.URL())
+			other := s.start(launch.Binary(s.t, "keelson"), s.db.URL())
 			s.mustPut(other)
 			s.mustPut(other)
 			s.ok(witness.Resume())
@@ -171,10 +167,10 @@ func TestLostWrites(t *testing.T) {
 		},
 		"a snapshot is restored": func(s setback) {
 			file := s.t.TempDir() + "/snapshot"
-			witness := s.start(binary(s.t, "keelson"), s.db.URL())
+			witness := s.start(launch.Binary(s.t, "keelson"), s.db.URL())
 			failOver := s.db.Fork()
 			s.mustPut(witness)
-			s.keelson("snapshot", "save", file, "--endpoints="+witness.Endpoint())
+			s.keelson("snapshot", "save", file, "--endpoints="+witness.Endpoint)
 			failOver()
 			s.awaitRefusal(witness)
 			_, err := s.db.Primary.Query(s.t.Context(), "ALTER SCHEMA keelson RENAME TO old")
@@ -185,7 +181,7 @@ func TestLostWrites(t *testing.T) {
 			}
 		},
 		"nothing is lost": func(s setback) {
-			p := s.start(binary(s.t, "keelson"), s.db.URL())
+			p := s.start(launch.Binary(s.t, "keelson"), s.db.URL())
 			s.mustPut(p)
 			s.db.SwitchOver()
 			s.mustPut(p)
@@ -210,7 +206,7 @@ func (s setback) restartAndAccept(witness plain) {
 		GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA keelson TO guest`)
 	s.ok(err)
 	started := make(chan error, 1)
-	go func() { started <- witness.Restart(s.t.Context()) }()
+	go func() { started <- witness.Start(s.t.Context()) }()
 	s.awaitCondition(witness, 1)
 	if len(started) > 0 {
 		s.t.Fatalf("the start has ended: %v", <-started)

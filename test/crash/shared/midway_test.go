@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -22,16 +22,12 @@ func TestStoppedMidway(t *testing.T) {
 	line := newValve(t, db.Address())
 	var d deployment
 	for _, address := range []string{line.Addr().String(), db.Address()} {
-		p, err := launch.Start(t.Context(), launch.Options{Binary: binary(t, "keelson"), Dir: t.TempDir(), Flags: []string{
+		p := launch.Run(t, launch.Options{Flags: []string{
 			"--datastore=" + strings.Replace(db.URL(database), db.Address(), address, 1), "--max-request-bytes=100000000",
 		}})
-		if err != nil {
-			t.Fatal(err)
-		}
 		d.servers = append(d.servers, p)
 	}
-	d.killOnCleanup(t)
-	stopped, other := pb.NewKVClient(dial(t, d.servers[0])), pb.NewKVClient(dial(t, d.servers[1]))
+	stopped, other := pb.NewKVClient(d.servers[0].Dial(t, launch.FailFast)), pb.NewKVClient(d.servers[1].Dial(t, launch.FailFast))
 	put := func(c pb.KVClient, value string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 		defer cancel()

@@ -183,7 +183,7 @@ func (d *drill) saveArtifacts() {
 		errs = append(errs, os.WriteFile(filepath.Join(dir, "porcupine.html"), v.Page, 0o600))
 	}
 	for i, p := range d.servers {
-		b, err := os.ReadFile(p.LogPath())
+		b, err := os.ReadFile(p.Log)
 		errs = append(errs, err, os.WriteFile(filepath.Join(dir, fmt.Sprintf("server%d.log", i)), b, 0o600))
 	}
 	d.t.Errorf("the history and the servers' logs are in %s (%v)", dir, errors.Join(errs...))

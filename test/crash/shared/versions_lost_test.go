@@ -18,12 +18,12 @@ func TestVersionsWithLostWrites(t *testing.T) {
 	s.awaitRefusal(witness)
 	if recent() {
 		started := make(chan error, 1)
-		go func() { started <- old.Restart(t.Context()) }()
+		go func() { started <- old.Start(t.Context()) }()
 		s.awaitCondition(old, 1)
 		s.keelson("datastore", "accept", "--datastore="+s.db.URL())
 		s.ok(await.Value(t, "the start", started))
 	} else {
-		s.ok(old.Restart(t.Context()))
+		s.ok(old.Start(t.Context()))
 		if revision, err := s.put(old); err == nil {
 			t.Fatalf("the released server gave out the revision %d", revision)
 		}

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -19,28 +19,24 @@ import (
 // but f08451f0 treats a quota for an exact key as an early version treats any.
 func TestVersionsQuotasOnPostgres(t *testing.T) {
 	t.Parallel()
-	v := &versions{t: t}
-	for range 4 {
-		v.dirs = append(v.dirs, t.TempDir())
-	}
-	v.deployment = (&deployment{database: pg.Run(t, pg.Options{})}).killOnCleanup(t)
+	v := &versions{t: t, deployment: &deployment{database: pg.Run(t, pg.Options{})}}
 	datastore := "--datastore=" + v.database.URL(database)
 	keelson := func(want string, args ...string) {
 		t.Helper()
-		if out, err := exec.CommandContext(t.Context(), binary(t, "keelson"), args...).CombinedOutput(); !strings.Contains(string(out), want) {
+		if out, err := exec.CommandContext(t.Context(), launch.Binary(t, "keelson"), args...).CombinedOutput(); !strings.Contains(string(out), want) {
 			t.Fatalf("keelson %v: got %v and %q, want %q", args, err, out, want)
 		}
 	}
 	old := v.start(*released)
-	current := v.start(binary(t, "keelson"))
+	current := v.start(launch.Binary(t, "keelson"))
 	v.write(current)
-	endpoint := "--endpoints=" + current.Endpoint()
+	endpoint := "--endpoints=" + current.Endpoint
 	if early() {
 		keelson("older version", "quota", "set", "k", "--keys=1", endpoint)
 		v.ok(old.Stop())
 		keelson("set the quota", "quota", "set", "k", "--keys=1", endpoint)
 	} else {
-		keelson("set the quota", "quota", "set", "k", "--keys=1", "--endpoints="+old.Endpoint())
+		keelson("set the quota", "quota", "set", "k", "--keys=1", "--endpoints="+old.Endpoint)
 		want := "older version"
 		if recent() {
 			want = "set the quota"
@@ -53,7 +49,7 @@ func TestVersionsQuotasOnPostgres(t *testing.T) {
 		t.Error("a put has passed the quota")
 	}
 	if !early() {
-		for _, p := range []*launch.Process{old, v.start(*released)} {
+		for _, p := range []*launch.Server{old, v.start(*released)} {
 			if err := v.put(p, "k"); status.Code(err) != codes.ResourceExhausted {
 				t.Errorf("an old server answers a put beyond the quota with %v", err)
 			}
@@ -62,7 +58,7 @@ func TestVersionsQuotasOnPostgres(t *testing.T) {
 		keelson("set the quota", "quota", "set", "k", "--exact", "--bytes=1", endpoint)
 		keelson("removed", "quota", "remove", "k", endpoint)
 	}
-	late, err := launch.Start(t.Context(), launch.Options{Binary: *released, Dir: v.dirs[3], Name: "late", Flags: []string{datastore}})
+	late, err := launch.Start(t.Context(), launch.Options{Binary: *released, Dir: t.TempDir(), Name: "late", Flags: []string{datastore}})
 	if err == nil {
 		v.ok(late.Stop())
 	}

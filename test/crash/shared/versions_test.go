@@ -13,7 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/conformance/launch"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -32,21 +32,16 @@ func recent() bool { return !early() && !strings.HasSuffix(*released, "f08451f0"
 type versions struct {
 	*deployment
 	t    *testing.T
-	dirs []string
 	keys int
 }
 
 // TestVersionsOnPostgres upgrades a store without a stop, converts it back, and starts this version again.
 func TestVersionsOnPostgres(t *testing.T) {
 	t.Parallel()
-	v := &versions{t: t}
-	for range 5 {
-		v.dirs = append(v.dirs, t.TempDir())
-	}
-	v.deployment = (&deployment{database: pg.Run(t, pg.Options{})}).killOnCleanup(t)
+	v := &versions{t: t, deployment: &deployment{database: pg.Run(t, pg.Options{})}}
 	old := v.start(*released)
 	v.write(old)
-	current := v.start(binary(t, "keelson"))
+	current := v.start(launch.Binary(t, "keelson"))
 	for range 2 {
 		v.write(current)
 		v.write(old)
@@ -61,26 +56,26 @@ func TestVersionsOnPostgres(t *testing.T) {
 		v.await(schemaAndSums, "2|f|t")
 		v.ok(current.Stop())
 		v.ok(old.Kill())
-		v.ok(old.Restart(t.Context()))
+		v.ok(old.Start(t.Context()))
 		v.write(old)
 		v.ok(old.Stop())
 	}
 
 	v.query("DELETE FROM keelson.servers") // saves the wait for the killed server
-	if out, err := exec.CommandContext(t.Context(), binary(t, "keelson"), "downgrade", "--datastore="+v.database.URL(database)).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), launch.Binary(t, "keelson"), "downgrade", "--datastore="+v.database.URL(database)).CombinedOutput(); err != nil {
 		t.Fatalf("keelson downgrade: %v\n%s", err, out)
 	}
 	old = v.start(*released)
 	v.write(old)
 	v.ok(old.Stop())
-	v.write(v.start(binary(t, "keelson")))
+	v.write(v.start(launch.Binary(t, "keelson")))
 }
 
 // schemaAndSums selects the schema number, whether a row lacks checksums, and whether a row has them.
 const schemaAndSums = "SELECT version, bool_or(sums IS NULL), bool_or(sums IS NOT NULL) FROM keelson.head, keelson.log GROUP BY 1"
 
 // switchSchema checks that the schema changes once an early server is gone, and that this shuts the server out. It ends both servers.
-func (v *versions) switchSchema(old, current *launch.Process) {
+func (v *versions) switchSchema(old, current *launch.Server) {
 	t := v.t
 	v.await(schemaAndSums, "1|t|t")
 
@@ -89,7 +84,7 @@ func (v *versions) switchSchema(old, current *launch.Process) {
 	v.query("UPDATE keelson.servers SET seen = seen - interval '1 minute'")
 	v.await("SELECT version FROM keelson.head", "2")
 	v.ok(current.Kill())
-	v.ok(current.Restart(t.Context()))
+	v.ok(current.Start(t.Context()))
 	v.await("SELECT unchecked FROM keelson.head", "0")
 	const state = "SELECT count(*), count(*) - count(sums) FROM keelson.log"
 	v.ok(old.Resume())
@@ -114,13 +109,10 @@ func (v *versions) ok(err error) {
 	}
 }
 
-func (v *versions) start(binary string) *launch.Process {
+func (v *versions) start(binary string) *launch.Server {
 	v.t.Helper()
 	n := len(v.servers)
-	p, err := launch.Start(v.t.Context(), launch.Options{
-		Binary: binary, Dir: v.dirs[n], Name: fmt.Sprint("s", n), Flags: []string{"--datastore=" + v.database.URL(database)},
-	})
-	v.ok(err)
+	p := launch.Run(v.t, launch.Options{Binary: binary, Name: fmt.Sprint("s", n), Flags: []string{"--datastore=" + v.database.URL(database)}})
 	v.servers = append(v.servers, p)
 	return p
 }
@@ -140,14 +132,14 @@ func (v *versions) await(sql, want string) {
 }
 
 // call runs requests on a server.
-func (v *versions) call(p *launch.Process, fn func(context.Context, pb.KVClient) error) error {
+func (v *versions) call(p *launch.Server, fn func(context.Context, pb.KVClient) error) error {
 	ctx, cancel := context.WithTimeout(v.t.Context(), requestTimeout)
 	defer cancel()
-	return fn(ctx, pb.NewKVClient(dial(v.t, p)))
+	return fn(ctx, pb.NewKVClient(p.Dial(v.t, launch.FailFast)))
 }
 
 // put writes a key twice, so that a compaction has something to scrub.
-func (v *versions) put(p *launch.Process, key string) error {
+func (v *versions) put(p *launch.Server, key string) error {
 	return v.call(p, func(ctx context.Context, kv pb.KVClient) error {
 		for _, value := range []string{"first", strings.Repeat(key, 400)} {
 			if _, err := kv.Put(ctx, &pb.PutRequest{Key: []byte(key), Value: []byte(value)}); err != nil {
@@ -158,7 +150,7 @@ func (v *versions) put(p *launch.Process, key string) error {
 	})
 }
 
-func (v *versions) compact(p *launch.Process) error {
+func (v *versions) compact(p *launch.Server) error {
 	return v.call(p, func(ctx context.Context, kv pb.KVClient) error {
 		_, err := kv.Compact(ctx, &pb.CompactionRequest{Revision: int64(2 * v.keys), Physical: true})
 		return err
@@ -166,7 +158,7 @@ func (v *versions) compact(p *launch.Process) error {
 }
 
 // write checks that a server has exactly the keys of the earlier calls, and adds more.
-func (v *versions) write(p *launch.Process) {
+func (v *versions) write(p *launch.Server) {
 	v.t.Helper()
 	key := func(i int) string { return fmt.Sprintf("k%06d", i) }
 	v.ok(v.call(p, func(ctx context.Context, kv pb.KVClient) error {

@@ -219,7 +219,7 @@ func (c *Cluster) startKwok() error {
 // kwok does not retry a request that failed with an internal error.
 func (c *Cluster) RestartKwok() error {
 	for i, p := range c.processes {
-		if p.Name() == "kwok" {
+		if p.Program() == "kwok" {
 			p.Kill()
 			c.processes = slices.Delete(c.processes, i, i+1)
 			return c.startKwok()
@@ -284,7 +284,7 @@ func (c *Cluster) Config() (*rest.Config, error) {
 func (c *Cluster) PIDs() map[string]int {
 	pids := map[string]int{}
 	for _, p := range c.processes {
-		pids[p.Name()] = p.Pid()
+		pids[p.Program()] = p.Pid()
 	}
 	return pids
 }
@@ -293,7 +293,7 @@ func (c *Cluster) PIDs() map[string]int {
 func (c *Cluster) Running() map[string]bool {
 	running := map[string]bool{}
 	for _, p := range c.processes {
-		running[p.Name()] = p.Running()
+		running[p.Program()] = p.Running()
 	}
 	return running
 }

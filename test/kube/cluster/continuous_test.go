@@ -21,13 +21,14 @@ import (
 
 	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
 // backedUp is a control plane on one server with continuous backup.
 type backedUp struct {
 	*harness
-	server *storage.Server
+	server *launch.Server
 	place  string // the flag that names the backup
 }
 
@@ -36,12 +37,7 @@ func TestContinuousBackup(t *testing.T) {
 	const namespace = "precious"
 	h := &backedUp{harness: emptyHarness(t)}
 	h.place = "--backup-dir=" + filepath.Join(h.dir, "backup")
-	var err error
-	h.server, err = storage.Start(t.Context(), storage.Options{Dir: h.dir, Flags: []string{"--backup-continuous=500ms", h.place, "--restore-if-empty"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(h.server.Kill)
+	h.server = storage.Run(t, launch.Options{Dir: h.dir, Flags: []string{"--backup-continuous=500ms", h.place, "--restore-if-empty"}})
 	h.storage = []server{h.server}
 	// A restore and kube-apiserver's next attempt to connect take about ten seconds. By default the controllers exit after so long, and
 	// no kubelet would start them again here.
@@ -113,10 +109,10 @@ func (h *backedUp) testLostDisk(t *testing.T, namespace string) {
 	h.awaitSafe(t, before)
 
 	h.server.Kill()
-	if err := os.RemoveAll(h.server.DataDir()); err != nil {
+	if err := os.RemoveAll(h.server.DataDir); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.server.Restart(t.Context()); err != nil {
+	if err := h.server.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/kube/device"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 type onFlash struct {
 	*harness
 	disk   *device.Device
-	server *storage.Server
+	server *launch.Server
 	writes *load
 }
 
@@ -60,11 +61,7 @@ func startOnFlash(t *testing.T) *onFlash {
 	})
 	// With these limits every commit and request logs a warning. An idle server would log almost nothing during the stall.
 	flags := []string{"--sync=relaxed", "--enable-pprof", "--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"}
-	h.server, err = storage.Start(t.Context(), storage.Options{Dir: h.disk.Dir(), Flags: flags})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(h.server.Kill)
+	h.server = storage.Run(t, launch.Options{Dir: h.disk.Dir(), Flags: flags})
 	// The page cache hides a stall from most writes of log output. With this attribute, each of them waits for the device.
 	if out, err := exec.Command("chattr", "+S", h.server.LogFile()).CombinedOutput(); err != nil {
 		t.Fatalf("chattr: %v: %s", err, out)
@@ -122,10 +119,10 @@ func (h *onFlash) testPowerCut(t *testing.T) {
 	lost := h.awaitRenewals(t)
 	h.cluster.KillControllers()
 	before := h.revision(t)
-	if err := h.disk.CutPower(h.server.PID(), h.server.Done()); err != nil {
+	if err := h.disk.CutPower(h.server.Pid(), h.server.Exited()); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.server.Restart(t.Context()); err != nil {
+	if err := h.server.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 
@@ -199,7 +196,7 @@ func (h *onFlash) insistOnMap(ctx context.Context) *corev1.ConfigMap {
 func (h *onFlash) checkAlive(ctx context.Context, want map[string]Leader) (oldest time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, renewDeadline)
 	defer cancel()
-	if err := errors.Join(h.cluster.Exited(), get(ctx, h.server.Endpoint()+"/livez")); err != nil {
+	if err := errors.Join(h.cluster.Exited(), get(ctx, h.server.URL()+"/livez")); err != nil {
 		return 0, err
 	}
 	leaders, err := Leaders(ctx, h.kube)
@@ -257,7 +254,7 @@ func (h *onFlash) revision(t *testing.T) int64 {
 // goroutines returns Keelson's stacks for a failure message. They show what waits for the disk.
 func (h *onFlash) goroutines() string {
 	client := http.Client{Timeout: renewDeadline}
-	answer, err := client.Get(h.server.Endpoint() + "/debug/pprof/goroutine?debug=1")
+	answer, err := client.Get(h.server.URL() + "/debug/pprof/goroutine?debug=1")
 	if err != nil {
 		return err.Error()
 	}

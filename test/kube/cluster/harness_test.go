@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -35,11 +36,10 @@ const (
 
 // server is a storage server: Keelson, etcd or kine.
 type server interface {
-	Endpoint() string
-	Kill()
-	Restart(ctx context.Context) error
+	URL() string
+	Kill() error
+	Start(ctx context.Context) error
 	Stop() error
-	Tail(lines int) string
 }
 
 // harness holds a control plane, its storage servers (one or more), and Kubernetes clients.
@@ -69,15 +69,7 @@ func newHarness(t *testing.T, names ...string) *harness {
 		}
 	}
 	for _, name := range names {
-		s, err := storage.Start(t.Context(), storage.Options{Dir: h.dir, Name: name, Datastore: place, Flags: []string{"--history-retention=1h"}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() {
-			if err := s.Stop(); err != nil {
-				t.Error(err)
-			}
-		})
+		s := storage.Run(t, launch.Options{Dir: h.dir, StopAtEnd: true, Name: name, Flags: append(place.Flags(), "--history-retention=1h")})
 		h.storage = append(h.storage, s)
 	}
 	h.startAPI(t, Options{})
@@ -90,7 +82,7 @@ func newHarness(t *testing.T, names ...string) *harness {
 // emptyHarness returns a harness with a directory but no processes.
 func emptyHarness(t *testing.T) *harness {
 	t.Helper()
-	binDir, err := storage.BinDir()
+	binDir, err := launch.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,30 +94,22 @@ func (h *harness) startAPI(t *testing.T, o Options) {
 	t.Helper()
 	var endpoints []string
 	for _, s := range h.storage {
-		endpoints = append(endpoints, s.Endpoint())
+		endpoints = append(endpoints, s.URL())
 	}
 	o.BinDir, o.Dir, o.StorageEndpoint = h.binDir, h.dir, strings.Join(endpoints, ",")
 	o.EventTTL, o.CompactionInterval = eventTTL, compactionInterval
 	c, err := Start(t.Context(), o)
 	if err != nil {
-		t.Fatalf("start kube-apiserver: %v\n%s", err, h.storageTails(40))
+		t.Fatalf("start kube-apiserver: %v", err)
 	}
 	h.cluster, h.access = c, o
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("%s%s", c.Tails(60), h.storageTails(60))
+			t.Log(c.Tails(60))
 		}
 		c.Stop()
 	})
 	h.connect(t)
-}
-
-func (h *harness) storageTails(lines int) string {
-	var b strings.Builder
-	for _, s := range h.storage {
-		b.WriteString(s.Tail(lines))
-	}
-	return b.String()
 }
 
 // keptDir creates a directory under parent. The directory is kept if the test fails, so that its logs can be read.

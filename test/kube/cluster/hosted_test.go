@@ -20,15 +20,14 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
 
 // storeHost is a running "keelson host" on a directory.
 type storeHost struct {
-	*child.Process
-	server      // nil: the tests neither kill nor restart a host
+	*launch.Server
 	t           *testing.T
 	binDir, dir string
 	name        string // in the client URL
@@ -36,10 +35,7 @@ type storeHost struct {
 	ca          *authority
 }
 
-func (h *storeHost) Endpoint() string      { return fmt.Sprintf("https://%s:%d", h.name, h.port) }
-func (h *storeHost) Tail(lines int) string { return process.Tail(h.LogFile(), lines) }
-func (h *storeHost) Kill()                 { h.Process.Kill() }
-func (h *storeHost) Stop() error           { return h.Process.Stop(context.Background()) }
+func (h *storeHost) URL() string { return fmt.Sprintf("https://%s:%d", h.name, h.port) }
 
 func startStoreHost(t *testing.T, flags ...string) *storeHost {
 	empty := emptyHarness(t)
@@ -50,16 +46,14 @@ func startStoreHost(t *testing.T, flags ...string) *storeHost {
 	h := &storeHost{t: t, binDir: empty.binDir, dir: empty.dir, name: "127.0.0.1", port: port}
 	h.ca = h.authority("ca")
 	files := h.serverCert(h.ca, "host", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)} })
-	h.Process, err = startProgram(h.file("keelson.log"), filepath.Join(h.binDir, "keelson"), append([]string{
-		"host", "--data-dir=" + h.file("data"), "--listen-client-urls=" + h.Endpoint(), "--admin-socket=" + h.socket(),
-		"--cert-file=" + files.StorageCert, "--key-file=" + files.StorageKey, "--trusted-ca-file=" + h.file("ca.crt"),
-		"--watch-progress-notify-interval=5s", "--backup-dir=" + h.file("backup"), "--backup-continuous=1s",
-	}, flags...)...)
-	h.check(err)
-	t.Cleanup(h.Kill)
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-	defer cancel()
-	h.check(h.AwaitLog(ctx, "ready to serve client requests"))
+	h.Server = storage.Run(t, launch.Options{
+		Binary: "keelson", Syntax: launch.Host, Dir: h.dir, Endpoint: ports.At(port), Secure: true, StartTimeout: waitTimeout,
+		Flags: append([]string{
+			"--admin-socket=" + h.socket(),
+			"--cert-file=" + files.StorageCert, "--key-file=" + files.StorageKey, "--trusted-ca-file=" + h.file("ca.crt"),
+			"--watch-progress-notify-interval=5s", "--backup-dir=" + h.file("backup"), "--backup-continuous=1s",
+		}, flags...),
+	})
 	return h
 }
 
@@ -118,7 +112,7 @@ func (h *storeHost) tryStore(arguments ...string) error {
 	arguments = slices.Concat([]string{"store"}, arguments, []string{"--admin-socket=" + h.socket()})
 	output, err := exec.CommandContext(h.t.Context(), filepath.Join(h.binDir, "keelson"), arguments...).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("keelson %q: %w\n%s%s", arguments, err, output, h.Tail(20))
+		return fmt.Errorf("keelson %q: %w\n%s%s", arguments, err, output, h.LogTail())
 	}
 	h.t.Logf("%s", output)
 	return nil
@@ -217,7 +211,7 @@ func TestHostedClusters(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			hash, err := client.HashKV(ctx, h.Endpoint(), 0)
+			hash, err := client.HashKV(ctx, h.URL(), 0)
 			if err == nil && (hash.CompactRevision < 2 || asked.Count == 0 || string(asked.Kvs[0].Value) != strconv.FormatInt(hash.CompactRevision, 10)) {
 				err = fmt.Errorf("the store is compacted to %d, and kube-apiserver has noted %v", hash.CompactRevision, asked.Kvs)
 			}

@@ -51,7 +51,7 @@ func testStorageKilled(t *testing.T, h *harness) {
 		}
 		h.awaitPods(t, namespace, "shop:1", replicas)
 		if len(h.storage) > 1 {
-			if err := victim.Restart(t.Context()); err != nil {
+			if err := victim.Start(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -77,7 +77,7 @@ func killUnderLoad(t *testing.T, h *harness, w *load, victim server, replicas in
 	h.kubectl(t, "", "--namespace="+w.namespace, "scale", "deployment/"+application, fmt.Sprintf("--replicas=%d", replicas))
 	victim.Kill()
 	if len(h.storage) == 1 {
-		if err := victim.Restart(t.Context()); err != nil {
+		if err := victim.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"net/url"
 	"os"
 	"os/exec"
@@ -17,18 +16,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
-	"github.com/keelson-io/keelson/test/ports"
+	"github.com/keelson-io/keelson/test/launch"
 )
-
-// kine is a server that is started with kine's command line. Its binary is either the real kine or Keelson.
-type kine struct {
-	dir, binary, database string
-	port                  int
-	process               *child.Process
-}
 
 // kineSQLite returns kine's endpoint for a file, with the parameters that k3s uses.
 func kineSQLite(file string) string {
@@ -36,39 +26,9 @@ func kineSQLite(file string) string {
 }
 
 // startKine starts the real kine, and passes the database argument as --endpoint.
-func startKine(t *testing.T, h *harness, database string) *kine {
+func startKine(t *testing.T, h *harness, database string) *launch.Server {
 	t.Helper()
-	port, err := ports.Free()
-	if err != nil {
-		t.Fatal(err)
-	}
-	k := &kine{dir: h.dir, binary: filepath.Join(h.binDir, "kine"), database: database, port: port}
-	if err := k.Restart(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(k.Kill)
-	return k
-}
-
-func (k *kine) Endpoint() string      { return fmt.Sprintf("http://127.0.0.1:%d", k.port) }
-func (k *kine) Kill()                 { k.process.Kill() }
-func (k *kine) Tail(lines int) string { return process.Tail(k.process.LogFile(), lines) }
-
-func (k *kine) Restart(ctx context.Context) (err error) {
-	k.process, err = startProgram(filepath.Join(k.dir, "kine.log"), k.binary,
-		"--endpoint="+k.database, "--listen-address=tcp://"+strings.TrimPrefix(k.Endpoint(), "http://"), "--metrics-bind-address=0")
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	return k.process.AwaitLog(ctx, "Kine available at")
-}
-
-func (k *kine) Stop() error {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	return k.process.Stop(ctx)
+	return storage.Run(t, launch.Options{Binary: "kine", Syntax: launch.Kine, Dir: h.dir, Flags: []string{"--endpoint=" + database}, StopTimeout: time.Minute})
 }
 
 // TestInPlaceOfKine runs kube-apiserver on kine, then on Keelson with the same command line, and then on kine again.
@@ -98,7 +58,7 @@ const kineNamespace = "replaced"
 func replaceKine(t *testing.T, h *harness, database string) {
 	k := startKine(t, h, database)
 	h.storage = []server{k}
-	original, keelson, link := k.binary, filepath.Join(h.binDir, "keelson"), filepath.Join(h.dir, "kine")
+	original, keelson, link := k.Binary, filepath.Join(h.binDir, "keelson"), filepath.Join(h.dir, "kine")
 	if err := os.Symlink(keelson, link); err != nil {
 		t.Fatal(err)
 	}
@@ -114,8 +74,8 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	}
 	start := func(binary, want string) {
 		t.Helper()
-		k.binary = binary
-		if err := k.Restart(t.Context()); err != nil {
+		k.Binary = binary
+		if err := k.Start(t.Context()); err != nil {
 			t.Fatalf("restart the storage server: %v", err)
 		}
 		h.startAPI(t, api)
@@ -133,7 +93,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	stop()
 
 	start(link, objects)
-	if log := k.process.Output(); !strings.Contains(log, "Keelson in the place of kine") {
+	if log := k.Output(); !strings.Contains(log, "Keelson in the place of kine") {
 		t.Fatalf("the link did not start Keelson:\n%s", log)
 	}
 	h.watchAcross(t, onKine, "on-keelson")

@@ -26,9 +26,8 @@ import (
 	"k8s.io/kubernetes/cmd/kubeadm/app/util/staticpod"
 
 	"github.com/keelson-io/keelson/test/await"
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // probeTimeout equals the timeout in kubeadm's manifests.
@@ -37,11 +36,9 @@ const probeTimeout = 15 * time.Second
 // host simulates a control plane node. Each host has its own loopback address, directory and storage server.
 // kubeadm's own code writes the manifests and sends the requests. The test acts as the kubelet and starts the manifest's command.
 type host struct {
-	config  *kubeadmapi.InitConfiguration
-	dir     string
-	binary  string
-	pod     *corev1.Pod // read from the manifest
-	process *child.Process
+	*launch.Server
+	config *kubeadmapi.InitConfiguration
+	pod    *corev1.Pod // read from the manifest
 }
 
 // newHosts creates one host per name. Each gets the certificates that `kubeadm init phase certs etcd-…` would create, signed by one CA.
@@ -55,17 +52,16 @@ func newHosts(t *testing.T, dir string, names ...string) []*host {
 	network := fmt.Sprintf("127.%d.%d", 1+rand.IntN(254), rand.IntN(256))
 	var hosts []*host
 	for i, name := range names {
-		h := &host{dir: filepath.Join(dir, name), binary: binary}
-		h.config = kubeadmConfig(h.dir, name, fmt.Sprintf("%s.%d", network, i+1))
+		h := &host{Server: launch.Prepare(t, launch.Options{
+			Binary: binary, Syntax: launch.Verbatim, Name: name, Dir: filepath.Join(dir, name), StopTimeout: stopTimeout, StopAtEnd: true,
+		})}
+		h.config = kubeadmConfig(h.Dir, name, fmt.Sprintf("%s.%d", network, i+1))
+		h.Endpoint, h.Secure = strings.TrimPrefix(etcdutil.GetClientURL(&h.config.LocalAPIEndpoint), "https://"), true
+		h.PeerURL = etcdutil.GetPeerURL(&h.config.LocalAPIEndpoint)
 		hosts = append(hosts, h)
 		if err := h.certify(hosts[0]); err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() {
-			if err := h.Stop(); err != nil {
-				t.Error(err)
-			}
-		})
 	}
 	return hosts
 }
@@ -122,12 +118,8 @@ func (h *host) certify(first *host) error {
 	return nil
 }
 
-func (h *host) name() string           { return h.config.NodeRegistration.Name }
-func (h *host) peerURL() string        { return etcdutil.GetPeerURL(&h.config.LocalAPIEndpoint) }
 func (h *host) pki(name string) string { return filepath.Join(h.config.CertificatesDir, name) }
-func (h *host) manifests() string      { return filepath.Join(h.dir, "manifests") }
-
-func (h *host) Endpoint() string { return etcdutil.GetClientURL(&h.config.LocalAPIEndpoint) }
+func (h *host) manifests() string      { return filepath.Join(h.Dir, "manifests") }
 
 // bootstrap writes the manifest of an initial member of a new cluster.
 func (h *host) bootstrap(members ...*host) error {
@@ -136,11 +128,11 @@ func (h *host) bootstrap(members ...*host) error {
 	if len(members) > 1 {
 		var all []string
 		for _, m := range members {
-			all = append(all, m.name()+"="+m.peerURL())
+			all = append(all, m.Name+"="+m.PeerURL)
 		}
 		config.Etcd.Local.ExtraArgs = append(config.Etcd.Local.ExtraArgs, kubeadmapi.Arg{Name: "initial-cluster", Value: strings.Join(all, ",")})
 	}
-	return etcdphase.CreateLocalEtcdStaticPodManifestFile(h.manifests(), "", h.name(), config, &h.config.LocalAPIEndpoint, false)
+	return etcdphase.CreateLocalEtcdStaticPodManifestFile(h.manifests(), "", h.Name, config, &h.config.LocalAPIEndpoint, false)
 }
 
 // join runs the etcd phases of `kubeadm join --control-plane`, and returns when the member is a voter.
@@ -152,39 +144,39 @@ func (h *host) join(ctx context.Context, client kubernetes.Interface) error {
 	defer cancel(nil)
 	kubelet := make(chan error, 1)
 	go func() { kubelet <- h.startOnManifest(ctx) }()
-	err := etcdphase.CreateStackedEtcdStaticPodManifestFile(client, h.manifests(), "", h.name(), &h.config.ClusterConfiguration,
+	err := etcdphase.CreateStackedEtcdStaticPodManifestFile(client, h.manifests(), "", h.Name, &h.config.ClusterConfiguration,
 		&h.config.LocalAPIEndpoint, false, h.config.CertificatesDir)
 	if err != nil {
 		cancel(err)
 	}
 	if err := errors.Join(err, <-kubelet); err != nil {
-		return fmt.Errorf("%s joins: %w\n%s", h.name(), err, h.Tail(40))
+		return fmt.Errorf("%s joins: %w\n%s", h.Name, err, h.LogTail())
 	}
 	return h.mirror(ctx, client)
 }
 
 // startOnManifest waits for the manifest and starts the server.
 func (h *host) startOnManifest(ctx context.Context) error {
-	err := await.Poll(ctx, "the manifest of "+h.name(), func(context.Context) error {
+	err := await.Poll(ctx, "the manifest of "+h.Name, func(context.Context) error {
 		_, err := staticpod.ReadStaticPodFromDisk(constants.GetStaticPodFilepath(constants.Etcd, h.manifests()))
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return h.Restart(ctx)
+	return h.Start(ctx)
 }
 
 // mirror creates the static pod's mirror pod, as a kubelet does. kubeadm uses mirror pods to find the members.
 func (h *host) mirror(ctx context.Context, client kubernetes.Interface) error {
 	pod := h.pod.DeepCopy()
-	pod.Name += "-" + h.name()
-	pod.Annotations[corev1.MirrorPodAnnotationKey] = h.name()
-	pod.Spec.NodeName = h.name()
+	pod.Name += "-" + h.Name
+	pod.Annotations[corev1.MirrorPodAnnotationKey] = h.Name
+	pod.Spec.NodeName = h.Name
 	pods := client.CoreV1().Pods(pod.Namespace)
 	made, err := pods.Create(ctx, pod, metav1.CreateOptions{})
 	if err != nil {
-		return fmt.Errorf("mirror the pod of %s: %w", h.name(), err)
+		return fmt.Errorf("mirror the pod of %s: %w", h.Name, err)
 	}
 	made.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}
 	_, err = pods.UpdateStatus(ctx, made, metav1.UpdateOptions{})
@@ -197,13 +189,13 @@ func (h *host) reset(ctx context.Context, client kubernetes.Interface) error {
 		return err
 	}
 	select {
-	case <-h.process.Exited():
+	case <-h.Exited():
 	case <-ctx.Done():
-		return fmt.Errorf("%s was removed but still runs: %w", h.name(), ctx.Err())
+		return fmt.Errorf("%s was removed but still runs: %w", h.Name, ctx.Err())
 	}
 	pods := client.CoreV1().Pods(h.pod.Namespace)
 	now := int64(0)
-	if err := pods.Delete(ctx, h.pod.Name+"-"+h.name(), metav1.DeleteOptions{GracePeriodSeconds: &now}); err != nil {
+	if err := pods.Delete(ctx, h.pod.Name+"-"+h.Name, metav1.DeleteOptions{GracePeriodSeconds: &now}); err != nil {
 		return err
 	}
 	return errors.Join(os.RemoveAll(h.manifests()), os.RemoveAll(h.config.Etcd.Local.DataDir))
@@ -215,12 +207,12 @@ func (h *host) start() error {
 	if h.pod, err = staticpod.ReadStaticPodFromDisk(constants.GetStaticPodFilepath(constants.Etcd, h.manifests())); err != nil {
 		return err
 	}
-	h.process, err = startProgram(h.logFile(), h.binary, h.pod.Spec.Containers[0].Command[1:]...)
-	return err
+	h.Flags = h.pod.Spec.Containers[0].Command[1:]
+	return h.Launch()
 }
 
-// Restart starts the server and waits until the manifest's startup probe succeeds. It also works for the first start.
-func (h *host) Restart(ctx context.Context) error {
+// Start starts the server and waits until the manifest's startup probe succeeds.
+func (h *host) Start(ctx context.Context) error {
 	if err := h.start(); err != nil {
 		return err
 	}
@@ -238,7 +230,7 @@ func (h *host) await(ctx context.Context) error {
 		}
 	}
 	url := strings.ToLower(string(probe.Scheme)) + "://" + net.JoinHostPort(probe.Host, port) + probe.Path
-	return h.process.Await(ctx, probe.Path+" of "+h.name(), func(ctx context.Context) error { return get(ctx, url) })
+	return h.Await(ctx, probe.Path+" of "+h.Name, func(ctx context.Context) error { return get(ctx, url) })
 }
 
 // get sends an HTTP probe as a kubelet does.
@@ -259,27 +251,3 @@ func get(ctx context.Context, url string) error {
 	}
 	return nil
 }
-
-// Lose deletes the stopped server's data directory.
-func (h *host) Lose(storage.Datastore) error { return os.RemoveAll(h.config.Etcd.Local.DataDir) }
-
-// Place returns the flags that make `keelson snapshot restore` write to this server's storage.
-func (h *host) Place() []string {
-	return storage.Place(h.pod.Spec.Containers[0].Command[1:])
-}
-
-func (h *host) Kill() { h.process.Kill() }
-
-// Stop sends SIGTERM to the server, if it was started, and waits for the server to exit.
-func (h *host) Stop() error {
-	if h.process == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
-	defer cancel()
-	return h.process.Stop(ctx)
-}
-
-func (h *host) Tail(lines int) string { return process.Tail(h.logFile(), lines) }
-
-func (h *host) logFile() string { return filepath.Join(h.dir, "member-"+h.name()+".log") }

@@ -16,6 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestLostDatabase lists two storage servers in --etcd-servers, and cuts one of them off from Postgres. The caches of kube-apiserver
@@ -28,11 +29,7 @@ func TestLostDatabase(t *testing.T) {
 	}
 	relayed, cut := relay(t, direct)
 	for i, place := range []storage.Datastore{direct, relayed} {
-		s, err := storage.Start(t.Context(), storage.Options{Dir: h.dir, Name: fmt.Sprint("s", i), Datastore: place})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(s.Kill)
+		s := storage.Run(t, launch.Options{Dir: h.dir, Name: fmt.Sprint("s", i), Flags: place.Flags()})
 		h.storage = append(h.storage, s)
 	}
 	h.startAPI(t, Options{})

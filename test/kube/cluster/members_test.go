@@ -25,7 +25,7 @@ func (h *host) member(t *testing.T) *clientv3.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{h.Endpoint()}, TLS: tls, Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{h.URL()}, TLS: tls, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func leader(t *testing.T, hosts []*host) int {
 		found = -1
 		named := map[uint64]bool{}
 		for i, client := range clients {
-			status, err := client.Status(ctx, hosts[i].Endpoint())
+			status, err := client.Status(ctx, hosts[i].URL())
 			if err != nil {
 				return err
 			}
@@ -65,7 +65,7 @@ func checkMembers(t *testing.T, hosts []*host) {
 	clients := connect(t, hosts)
 	var want []string
 	for _, h := range hosts {
-		want = append(want, fmt.Sprintf("%s %s %s learner=false", h.name(), h.peerURL(), h.Endpoint()))
+		want = append(want, fmt.Sprintf("%s %s %s learner=false", h.Name, h.PeerURL, h.URL()))
 	}
 	slices.Sort(want)
 	for i, client := range clients {
@@ -81,7 +81,7 @@ func checkMembers(t *testing.T, hosts []*host) {
 		}
 		slices.Sort(got)
 		if !slices.Equal(got, want) {
-			t.Errorf("%s says that the members are\n%s\nwant\n%s", hosts[i].name(), strings.Join(got, "\n"), strings.Join(want, "\n"))
+			t.Errorf("%s says that the members are\n%s\nwant\n%s", hosts[i].Name, strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	}
 	awaitMembers(t, "equal hashes", func(ctx context.Context) error { return equalHashes(ctx, hosts, clients) })
@@ -95,7 +95,7 @@ func equalHashes(ctx context.Context, hosts []*host, clients []*clientv3.Client)
 	}
 	var hashes []string
 	for i, client := range clients {
-		hash, err := client.HashKV(ctx, hosts[i].Endpoint(), get.Header.Revision)
+		hash, err := client.HashKV(ctx, hosts[i].URL(), get.Header.Revision)
 		if err != nil {
 			return err
 		}

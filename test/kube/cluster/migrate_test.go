@@ -13,6 +13,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestMigrated migrates a control plane from kine on SQLite (the setup of k3s) to Keelson and back.
@@ -41,15 +42,7 @@ func TestMigrated(t *testing.T) {
 	data := filepath.Join(h.dir, "keelson.data")
 	out := h.migrate(t, "kine+sqlite:"+first, "dir:"+data)
 	t.Logf("from kine to Keelson:\n%s", out)
-	keelson, err := storage.Start(t.Context(), storage.Options{Dir: h.dir})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := keelson.Stop(); err != nil {
-			t.Error(err)
-		}
-	})
+	keelson := storage.Run(t, launch.Options{Dir: h.dir, StopAtEnd: true})
 	h.storage = []server{keelson}
 	h.resume(t, namespace, before, 8)
 	h.await(t, "the expiry of events", func(ctx context.Context) error {

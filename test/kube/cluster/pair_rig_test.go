@@ -22,8 +22,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/test/child"
-	"github.com/keelson-io/keelson/test/kube/process"
+	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 	"github.com/keelson-io/keelson/test/s3"
 )
@@ -86,17 +85,15 @@ func (c *cable) pass(ctx context.Context, to, from net.Conn) {
 
 // pairMember is a server whose partner and whose kube-apiservers reach it through cables.
 type pairMember struct {
-	name, program, log string
-	metrics            string
-	flags              []string
-	clients, peer      *cable
-	partner            *pairMember
+	*launch.Server
+	metrics       string
+	clients, peer *cable
+	partner       *pairMember
 	// direct uses no cable, and repeats no request.
 	direct *grpc.ClientConn
 	// loseWitness takes the witness away from this member only.
 	loseWitness func() (mend func())
 
-	process *child.Process
 	// listeners are closed with the process, so that its addresses refuse connections.
 	listeners []io.Closer
 }
@@ -106,17 +103,18 @@ type pair [2]*pairMember
 // newPair returns two members that have no witness yet, and do not run.
 func newPair(t *testing.T, h *harness) (p pair) {
 	for i, name := range []string{"a", "b"} {
-		p[i] = &pairMember{
-			name: name, program: filepath.Join(h.binDir, "keelson"), log: filepath.Join(h.dir, name+".log"),
-			clients: newCable(t, ports.Address(t)), peer: newCable(t, ports.Address(t)), metrics: ports.Address(t),
-		}
+		s := launch.Prepare(t, launch.Options{
+			Name: name, DataDir: filepath.Join(h.dir, name), Log: filepath.Join(h.dir, name+".log"),
+			NoInitialCluster: true, Env: s3.Environ(), StopTimeout: waitTimeout,
+		})
+		p[i] = &pairMember{Server: s, clients: newCable(t, s.Endpoint), peer: newCable(t, ports.Address(t)), metrics: ports.Address(t)}
+		s.PeerURL = "http://" + p[i].peer.from
 	}
 	for i, m := range p {
 		m.partner = p[1-i]
-		m.flags = []string{
-			"--name=" + m.name, "--data-dir=" + filepath.Join(h.dir, m.name), "--listen-metrics-urls=http://" + m.metrics,
-			"--listen-client-urls=http://" + m.clients.to, "--advertise-client-urls=" + m.Endpoint(),
-			"--listen-peer-urls=http://" + m.peer.to, fmt.Sprintf("--peers=a=http://%s,b=http://%s", p[0].peer.from, p[1].peer.from),
+		m.Flags = []string{
+			"--listen-metrics-urls=http://" + m.metrics, "--advertise-client-urls=" + m.URL(),
+			"--listen-peer-urls=http://" + m.peer.to, "--peers=" + launch.Peers(p[0].Server, p[1].Server),
 		}
 		var err error
 		m.direct, err = grpc.NewClient(m.clients.to, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry())
@@ -131,10 +129,10 @@ func (p pair) useDirectory(t *testing.T, h *harness) {
 	share := filepath.Join(h.dir, "share")
 	must(t, os.MkdirAll(filepath.Join(share, "witness"), 0o700))
 	for _, m := range p {
-		path := filepath.Join(h.dir, m.name+".mount")
+		path := filepath.Join(h.dir, m.Name+".mount")
 		mount := func() { must(t, os.Symlink(share, path)) }
 		mount()
-		m.flags = append(m.flags, "--witness="+filepath.Join(path, "witness"))
+		m.Flags = append(m.Flags, "--witness="+filepath.Join(path, "witness"))
 		m.loseWitness = func() func() {
 			must(t, os.Remove(path))
 			return mount
@@ -153,7 +151,7 @@ func (p pair) useBucket(t *testing.T, h *harness) {
 		l, err := c.listen(t.Context())
 		must(t, err)
 		t.Cleanup(func() { l.Close() })
-		m.flags = append(m.flags, "--witness=s3://witness/shop", "--backup-s3-endpoint=http://"+c.from, "--backup-s3-region="+s3.Region)
+		m.Flags = append(m.Flags, "--witness=s3://witness/shop", "--backup-s3-endpoint=http://"+c.from, "--backup-s3-region="+s3.Region)
 		m.loseWitness = func() func() { return cutCables(c) }
 	}
 }
@@ -169,11 +167,10 @@ func cutCables(cables ...*cable) (mend func()) {
 	}
 }
 
-func (m *pairMember) Endpoint() string      { return "http://" + m.clients.from }
-func (m *pairMember) Tail(lines int) string { return process.Tail(m.log, lines) }
+func (m *pairMember) URL() string { return "http://" + m.clients.from }
 
-// Restart does not wait until the member serves.
-func (m *pairMember) Restart(ctx context.Context) (err error) {
+// Start does not wait until the member serves.
+func (m *pairMember) Start(ctx context.Context) error {
 	for _, c := range []*cable{m.clients, m.peer} {
 		l, err := c.listen(ctx)
 		if err != nil {
@@ -181,25 +178,20 @@ func (m *pairMember) Restart(ctx context.Context) (err error) {
 		}
 		m.listeners = append(m.listeners, l)
 	}
-	cmd := exec.Command(m.program, m.flags...)
-	cmd.Env = append(os.Environ(), s3.Environ()...)
-	m.process, err = child.Start(cmd, child.Options{Log: m.log, OwnGroup: true})
-	return err
+	return m.Launch()
 }
 
-func (m *pairMember) Kill() {
+func (m *pairMember) Kill() error {
 	for _, l := range m.listeners {
 		l.Close()
 	}
 	m.listeners = nil
-	m.process.Kill()
+	return m.Server.Kill()
 }
 
 func (m *pairMember) Stop() error {
 	defer m.Kill()
-	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
-	defer cancel()
-	return m.process.Stop(ctx)
+	return m.Server.Stop()
 }
 
 func (m *pairMember) put(ctx context.Context) error {
@@ -256,18 +248,18 @@ func (p pair) awaitWhole(t *testing.T) (leader *pairMember) {
 	t.Helper()
 	awaitMembers(t, "a whole pair", func(ctx context.Context) error {
 		// The exit code is 1 for a slow disk too.
-		out, _ := exec.CommandContext(ctx, p[0].program, "status", "-w", "json", "--endpoints="+p[0].Endpoint()+","+p[1].Endpoint()).Output()
+		out, _ := exec.CommandContext(ctx, p[0].Binary, "status", "-w", "json", "--endpoints="+p[0].URL()+","+p[1].URL()).Output()
 		var status pairStatus
 		err := json.Unmarshal(out, &status)
 		roles := status.roles()
 		for _, m := range p {
-			if roles["leader"] == m.name && roles["voter"] == m.partner.name {
+			if roles["leader"] == m.Name && roles["voter"] == m.partner.Name {
 				leader = m
 				return nil
 			}
 		}
 		wait.Sleep(ctx, 300*time.Millisecond)
-		return errors.Join(err, p[0].process.Err(), p[1].process.Err(), errors.New(string(out)))
+		return errors.Join(err, p[0].Err(), p[1].Err(), errors.New(string(out)))
 	})
 	return leader
 }

@@ -22,12 +22,12 @@ type pairFault func(*testing.T, *pairMember) (mend func())
 
 func killMember(t *testing.T, m *pairMember) func() {
 	m.Kill()
-	return func() { must(t, m.Restart(context.Background())) }
+	return func() { must(t, m.Start(context.Background())) }
 }
 
 func stopMember(t *testing.T, m *pairMember) func() {
 	must(t, m.Stop())
-	return func() { must(t, m.Restart(context.Background())) }
+	return func() { must(t, m.Start(context.Background())) }
 }
 
 // splitPair lets the members lose only each other. Either may win.
@@ -95,8 +95,8 @@ type site struct {
 func startSite(t *testing.T, p pair) *site {
 	s := &site{pair: p}
 	for _, m := range p {
-		must(t, m.Restart(t.Context()))
-		t.Cleanup(m.Kill)
+		must(t, m.Start(t.Context()))
+		t.Cleanup(func() { m.Kill() })
 	}
 	p.awaitWhole(t)
 	for range p {
@@ -137,7 +137,7 @@ func (s *site) try(t *testing.T, d drill) (wentOn bool) {
 		heirs = append(heirs, victim)
 	}
 
-	t.Logf("the fault hits %s", victim.name)
+	t.Logf("the fault hits %s", victim.Name)
 	mend := d.fault(t, victim)
 	wentOn = awaitHeir(t, heirs)
 	time.Sleep(*hold)
@@ -231,7 +231,7 @@ func (s *site) probes() (all []*probe) {
 // extraProbes returns the probes that are only logged: a plain writer on each member, and each kube-apiserver's /readyz and watch.
 func (s *site) extraProbes() (all []*probe) {
 	for _, m := range s.pair {
-		all = append(all, &probe{name: "gRPC on " + m.name, every: 5 * time.Millisecond, request: m.put})
+		all = append(all, &probe{name: "gRPC on " + m.Name, every: 5 * time.Millisecond, request: m.put})
 	}
 	for i, h := range s.apis {
 		all = append(all, &probe{name: fmt.Sprint("readyz on ", i), every: time.Second / 2, request: func(ctx context.Context) error {

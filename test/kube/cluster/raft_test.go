@@ -57,7 +57,7 @@ func TestKubeadmJoins(t *testing.T) {
 	if err := one.bootstrap(); err != nil {
 		t.Fatal(err)
 	}
-	if err := one.Restart(t.Context()); err != nil {
+	if err := one.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	h.startAPI(t, one.tlsOptions())
@@ -75,7 +75,7 @@ func TestKubeadmJoins(t *testing.T) {
 		t.Helper()
 		w.awaitMore(t, writesBetween)
 		if err := change(); err != nil {
-			t.Fatalf("%s: %v\n%s", name, err, h.storageTails(40))
+			t.Fatalf("%s: %v", name, err)
 		}
 		w.awaitMore(t, writesBetween)
 		checkMembers(t, members)

@@ -17,17 +17,8 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
-
-// restorable is a storage server whose data can be lost and restored.
-type restorable interface {
-	server
-	// Lose simulates the loss of a stopped server's data. It deletes the data directory. If the server keeps its data in a shared
-	// database, Lose switches the server to the given empty datastore instead.
-	Lose(storage.Datastore) error
-	// Place returns the flags that make `keelson snapshot restore` write to this server's storage.
-	Place() []string
-}
 
 // bump is the value of --bump-revision. It must exceed the number of revisions written since the snapshot.
 const bump = 1_000_000_000
@@ -36,7 +27,7 @@ const bump = 1_000_000_000
 func (h *harness) restore(t *testing.T, file string) {
 	t.Helper()
 	var place storage.Datastore
-	if _, shared := h.storage[0].(*storage.Server); shared && len(h.storage) > 1 {
+	if _, shared := h.storage[0].(*launch.Server); shared && len(h.storage) > 1 {
 		var err error
 		if place, err = storage.Postgres(t.Context()); err != nil {
 			t.Fatal(err)
@@ -47,11 +38,14 @@ func (h *harness) restore(t *testing.T, file string) {
 		s.Kill()
 	}
 	for _, s := range h.storage {
-		r := s.(restorable)
-		if err := r.Lose(place); err != nil {
+		r, plain := s.(*launch.Server)
+		if !plain {
+			r = s.(*host).Server
+		}
+		if err := storage.Lose(r, place); err != nil {
 			t.Fatal(err)
 		}
-		if p := strings.Join(r.Place(), " "); !slices.Contains(places, p) {
+		if p := strings.Join(r.RestoreFlags(), " "); !slices.Contains(places, p) {
 			places = append(places, p)
 		}
 	}
@@ -65,7 +59,7 @@ func (h *harness) restore(t *testing.T, file string) {
 	}
 	var g errgroup.Group
 	for _, s := range h.storage {
-		g.Go(func() error { return s.Restart(t.Context()) })
+		g.Go(func() error { return s.Start(t.Context()) })
 	}
 	if err := g.Wait(); err != nil {
 		t.Fatal(err)

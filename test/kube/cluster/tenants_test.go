@@ -19,6 +19,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -91,18 +92,10 @@ func newTenants(t *testing.T, one, two string) (first, second *harness, root *cl
 	}
 	pair, err := a.server()
 	files := write("server", pair, err)
-	s, err := storage.Start(t.Context(), storage.Options{Dir: shared.dir, Secure: true, Flags: []string{
+	s := storage.Run(t, launch.Options{Dir: shared.dir, StopAtEnd: true, Secure: true, Flags: []string{
 		"--cert-file=" + files.StorageCert, "--key-file=" + files.StorageKey, "--client-cert-auth", "--trusted-ca-file=" + ca,
 		"--auto-compaction-retention=" + tenantRetention.String(), fmt.Sprintf("--quota-backend-bytes=%d", tenantQuota),
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := s.Stop(); err != nil {
-			t.Error(err)
-		}
-	})
 	shared.storage = []server{s}
 	pair, err = a.client("root")
 	shared.access = write("root", pair, err)

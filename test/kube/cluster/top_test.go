@@ -19,6 +19,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 var (
@@ -61,7 +62,7 @@ func TestFlood(t *testing.T) {
 
 	var screen string
 	h.await(t, "both clients in keelson top", func(ctx context.Context) error {
-		output, err := exec.CommandContext(ctx, filepath.Join(h.binDir, "keelson"), "top", "--once", "--endpoints="+h.storage[0].Endpoint()).CombinedOutput()
+		output, err := exec.CommandContext(ctx, filepath.Join(h.binDir, "keelson"), "top", "--once", "--endpoints="+h.storage[0].URL()).CombinedOutput()
 		if screen = string(output); err != nil {
 			return fmt.Errorf("%w: %s", err, screen)
 		}
@@ -111,11 +112,7 @@ func TestFlood(t *testing.T) {
 func newFloodHarness(t *testing.T) *harness {
 	t.Helper()
 	h := emptyHarness(t)
-	s, err := storage.Start(t.Context(), storage.Options{Dir: h.dir})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(s.Kill)
+	s := storage.Run(t, launch.Options{Dir: h.dir})
 	h.storage = []server{s}
 	h.startAPI(t, Options{Rate: 500, Flags: []string{"--etcd-compaction-interval=5m", "--event-ttl=1h"}})
 	if err := h.cluster.StartControllers(); err != nil {

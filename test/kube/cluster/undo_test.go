@@ -25,7 +25,7 @@ func (h *harness) keelson(t *testing.T, arguments ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	arguments = append(slices.Clone(arguments), "--endpoints="+h.storage[0].Endpoint(), "--cacert="+h.access.StorageCA, "--cert="+h.access.StorageCert, "--key="+h.access.StorageKey)
+	arguments = append(slices.Clone(arguments), "--endpoints="+h.storage[0].URL(), "--cacert="+h.access.StorageCA, "--cert="+h.access.StorageCert, "--key="+h.access.StorageKey)
 	cmd := exec.CommandContext(ctx, filepath.Join(h.binDir, "keelson"), arguments...)
 	output, err := cmd.CombinedOutput()
 	if err != nil {
@@ -37,7 +37,7 @@ func (h *harness) keelson(t *testing.T, arguments ...string) string {
 // client returns a client of the first storage server.
 func (h *harness) client(t *testing.T) *clientv3.Client {
 	t.Helper()
-	config := clientv3.Config{Endpoints: []string{h.storage[0].Endpoint()}, Logger: zap.NewNop()}
+	config := clientv3.Config{Endpoints: []string{h.storage[0].URL()}, Logger: zap.NewNop()}
 	if h.access.StorageCA != "" {
 		var err error
 		config.TLS, err = transport.TLSInfo{CertFile: h.access.StorageCert, KeyFile: h.access.StorageKey, TrustedCAFile: h.access.StorageCA}.ClientConfig()

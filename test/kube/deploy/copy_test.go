@@ -20,6 +20,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // The load is 1,500 puts a second, of 3 kB each. Keys are overwritten and compacted, so pages change all over the database.
@@ -32,7 +33,7 @@ const (
 
 // busy is a server under constant write load.
 type busy struct {
-	*storage.Server
+	*launch.Server
 	client *clientv3.Client
 	stop   func() // ends the load
 
@@ -53,11 +54,10 @@ func must(t *testing.T, err error) {
 }
 
 func startBusy(t *testing.T) *busy {
-	srv, err := storage.Start(t.Context(), storage.Options{Dir: t.TempDir(), Flags: []string{"--auto-compaction-retention=1s"}})
-	must(t, err)
-	t.Cleanup(srv.Kill)
+	srv := storage.Run(t, launch.Options{Flags: []string{"--auto-compaction-retention=1s"}})
 	b := &busy{Server: srv, puts: map[int64][2]int{}}
-	b.client, err = clientv3.New(clientv3.Config{Endpoints: []string{srv.Endpoint()}, Logger: zap.NewNop()})
+	var err error
+	b.client, err = clientv3.New(clientv3.Config{Endpoints: []string{srv.URL()}, Logger: zap.NewNop()})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -104,7 +104,7 @@ func (b *busy) backUp(t *testing.T, copyDir func(from, to string) error) (dir st
 	defer b.stop()
 	for {
 		dir, revision = t.TempDir(), b.acknowledged()
-		if err := copyDir(b.DataDir(), dir); !errors.Is(err, fs.ErrNotExist) {
+		if err := copyDir(b.DataDir, dir); !errors.Is(err, fs.ErrNotExist) {
 			must(t, err)
 			return dir, revision
 		}
@@ -123,8 +123,8 @@ func keelson(t *testing.T, args ...string) {
 // verify starts the stopped server and checks that no put is missing, up to the server's current revision.
 // The server must have reached at least the given revision.
 func (b *busy) verify(t *testing.T, least int64) {
-	keelson(t, "check", "--data-dir", b.DataDir())
-	must(t, b.Restart(t.Context()))
+	keelson(t, "check", "--data-dir", b.DataDir)
+	must(t, b.Start(t.Context()))
 	resp, err := b.client.Get(t.Context(), "/", clientv3.WithPrefix())
 	must(t, err)
 	want := map[string]string{}
@@ -177,8 +177,8 @@ func TestRollback(t *testing.T) {
 			t.Parallel()
 			b := startBusy(t)
 			backup, revision := b.backUp(t, copyDir)
-			must(t, os.RemoveAll(filepath.Join(b.DataDir(), "member")))
-			must(t, kubeadmfiles.CopyDir(backup, b.DataDir()))
+			must(t, os.RemoveAll(filepath.Join(b.DataDir, "member")))
+			must(t, kubeadmfiles.CopyDir(backup, b.DataDir))
 			must(t, b.Stop())
 			b.verify(t, revision)
 		})
@@ -191,7 +191,7 @@ func TestRollbackIntoDataDir(t *testing.T) {
 	t.Parallel()
 	b := startBusy(t)
 	backup, _ := b.backUp(t, kubeadmfiles.CopyDir)
-	must(t, exec.Command("cp", "-r", backup, b.DataDir()).Run())
+	must(t, exec.Command("cp", "-r", backup, b.DataDir).Run())
 	b.Kill()
 	b.verify(t, b.acknowledged())
 }
@@ -203,13 +203,13 @@ func TestCommandsAfterKill(t *testing.T) {
 	b.stop()
 	b.Kill()
 	killed, snapshot := filepath.Join(t.TempDir(), "killed"), filepath.Join(t.TempDir(), "snapshot")
-	must(t, os.Rename(b.DataDir(), killed))
-	keelson(t, "migrate", "--from", "dir:"+killed, "--to", "dir:"+b.DataDir())
+	must(t, os.Rename(b.DataDir, killed))
+	keelson(t, "migrate", "--from", "dir:"+killed, "--to", "dir:"+b.DataDir)
 	b.verify(t, b.acknowledged())
 
 	b.Kill()
-	must(t, os.RemoveAll(b.DataDir()))
+	must(t, os.RemoveAll(b.DataDir))
 	keelson(t, "migrate", "--from", "dir:"+killed, "--to", "snapshot:"+snapshot)
-	keelson(t, append([]string{"snapshot", "restore", snapshot}, b.Place()...)...)
+	keelson(t, append([]string{"snapshot", "restore", snapshot}, b.RestoreFlags()...)...)
 	b.verify(t, b.acknowledged())
 }

@@ -15,14 +15,14 @@ import (
 	ctrlzap "sigs.k8s.io/controller-runtime/pkg/log/zap"
 
 	"github.com/keelson-io/keelson/test/kube/process"
-	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // TestControllerInMemory tests the controller with Keelson as envtest's etcd.
 // Keelson must log that its data is in memory, write no file, and be empty after a restart.
 func TestControllerInMemory(t *testing.T) {
 	ctrl.SetLogger(ctrlzap.New())
-	bin, err := storage.BinDir()
+	bin, err := launch.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,18 +6,18 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 
 	"github.com/keelson-io/keelson/test/child"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // Datastore is a named store in a database. The zero value means that a server uses its data directory.
 type Datastore struct{ URL, Name string }
 
-// flags returns the server flags that select d.
-func (d Datastore) flags() []string {
+// Flags returns the server flags that select d.
+func (d Datastore) Flags() []string {
 	if d.URL == "" {
 		return nil
 	}
@@ -46,11 +46,11 @@ func Postgres(ctx context.Context) (Datastore, error) {
 
 // startPostgres runs the command test/pg/cmd/pg. That command is killed when this process exits, and takes its server along.
 func startPostgres(ctx context.Context) error {
-	dir, err := BinDir()
+	binary, err := launch.Find("pg")
 	if err != nil {
 		return err
 	}
-	cmd := exec.Command(filepath.Join(dir, "pg"))
+	cmd := exec.Command(binary)
 	if _, err := cmd.StdinPipe(); err != nil { // the command stops at the end of its stdin, and cmd keeps this pipe open
 		return err
 	}

@@ -1,5 +1,6 @@
-// Package storage runs etcd or Keelson as a child process. The Kubernetes tests work with both servers. Running them on etcd shows
+// Package storage chooses etcd or Keelson for test/launch. The Kubernetes tests work with both servers. Running them on etcd shows
 // whether the tests themselves are correct.
 //
 // The environment variable STORAGE_SERVER names the program. The default is .build/bin/keelson in the repository.
+// STORAGE_DATASTORE=postgres gives each server a new datastore in Postgres, unless its flags name one.
 package storage

@@ -28,6 +28,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/await"
 	server "github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -50,7 +51,7 @@ type setup struct {
 // fixture is kube-apiserver's etcd3 store, connected to its own storage server.
 type fixture struct {
 	storage.Interface
-	server      *server.Server
+	server      *launch.Server
 	client      *kubernetes.Client
 	reads       *storagetesting.KVRecorder
 	lists       *storagetesting.KubernetesRecorder
@@ -70,7 +71,7 @@ func newFixture(t *testing.T, s setup) *fixture {
 	}
 	resetServerFeatures(t)
 	f := &fixture{
-		server:      startServer(t, s.flags),
+		server:      server.Run(t, launch.Options{Flags: s.flags, StopAtEnd: true}),
 		codec:       &faultyCodec{Codec: exampleCodec()},
 		transformer: newReplaceableTransformer(storagetesting.NewPrefixTransformer([]byte(valuePrefix), false)),
 	}
@@ -87,28 +88,11 @@ func resetServerFeatures(t *testing.T) {
 	t.Cleanup(func() { etcdfeature.DefaultFeatureSupportChecker = before })
 }
 
-func startServer(t *testing.T, flags []string) *server.Server {
-	t.Helper()
-	s, err := server.Start(t.Context(), server.Options{Dir: t.TempDir(), Flags: flags})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := s.Stop(); err != nil {
-			t.Error(err)
-		}
-		if t.Failed() {
-			t.Log(s.Tail(40))
-		}
-	})
-	return s
-}
-
 // connect makes the client, which records what the store reads.
 func (f *fixture) connect(t *testing.T) {
 	t.Helper()
 	client, err := kubernetes.New(clientv3.Config{
-		Endpoints:   []string{f.server.Endpoint()},
+		Endpoints:   []string{f.server.URL()},
 		DialTimeout: 10 * time.Second,
 		Logger:      zap.NewNop(),
 	})

@@ -5,7 +5,6 @@ package testserver
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 // NewTestConfig returns etcd's defaults. RunEtcd chooses the ports and the data directory.
@@ -40,22 +40,7 @@ func RunEtcd(t T, settings ...any) *kubernetes.Client {
 			t.Fatalf("RunEtcd does not know a setting of the type %T", setting)
 		}
 	}
-	s, err := storage.Start(t.Context(), storage.Options{
-		Dir:    t.TempDir(),
-		Flags:  flags(cfg),
-		Secure: !cfg.ClientTLSInfo.Empty(),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := s.Stop(); err != nil {
-			t.Error(err)
-		}
-		if t.Failed() {
-			fmt.Fprintln(os.Stderr, s.Tail(40))
-		}
-	})
+	s := storage.Run(t, launch.Options{Flags: flags(cfg), Secure: !cfg.ClientTLSInfo.Empty(), StopAtEnd: true})
 	return connect(t, s, cfg)
 }
 
@@ -74,14 +59,14 @@ func flags(cfg *embed.Config) []string {
 	return f
 }
 
-func connect(t testing.TB, s *storage.Server, cfg *embed.Config) *kubernetes.Client {
+func connect(t testing.TB, s *launch.Server, cfg *embed.Config) *kubernetes.Client {
 	t.Helper()
 	tls, err := cfg.ClientTLSInfo.ClientConfig()
 	if err != nil {
 		t.Fatal(err)
 	}
 	client, err := kubernetes.New(clientv3.Config{
-		Endpoints:   []string{s.Endpoint()},
+		Endpoints:   []string{s.URL()},
 		DialTimeout: 10 * time.Second,
 		TLS:         tls,
 		Logger:      zap.NewNop(),

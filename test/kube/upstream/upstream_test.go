@@ -19,6 +19,7 @@ import (
 	_ "k8s.io/apiserver/pkg/storage/etcd3/testing" // keeps the dependencies of upstream's tests in go.sum
 
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const apiserver = "k8s.io/apiserver"
@@ -97,7 +98,7 @@ func changedCopy(from string) (string, error) {
 	const ours = "../testserver/server.go"
 	server, serverErr := os.ReadFile(ours)
 	changes, changesErr := os.ReadFile("upstream_test.go")
-	bin, binErr := storage.BinDir()
+	bin, binErr := launch.BinDir()
 	if err := errors.Join(serverErr, changesErr, binErr); err != nil {
 		return "", err
 	}

@@ -87,14 +87,14 @@ func run(args []string) error {
 	host := site.Hosts[0]
 	// Load the store now. Some tests allow their first requests little time.
 	web := http.Client{Transport: &http.Transport{TLSClientConfig: site.TLS(client)}}
-	response, err := web.Get("https://" + host.Endpoint() + "/version")
+	response, err := web.Get("https://" + host.Endpoint + "/version")
 	if err != nil {
 		return err
 	}
 	response.Body.Close()
 	go func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
-			go relay(conn, host.Endpoint(), site.TLS(client))
+			go relay(conn, host.Endpoint, site.TLS(client))
 		}
 	}()
 	fmt.Println("ready to serve client requests")

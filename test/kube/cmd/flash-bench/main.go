@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/kube/cluster"
 	"github.com/keelson-io/keelson/test/kube/device"
-	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -67,7 +67,7 @@ func run(ctx context.Context, o options) (err error) {
 	if o.server == "" || o.dir == "" || o.idle <= 0 {
 		return errors.New("give -server, -dir, and an -idle above 0")
 	}
-	bin, err := storage.BinDir()
+	bin, err := launch.BinDir()
 	if err != nil {
 		return err
 	}
@@ -80,14 +80,14 @@ func run(ctx context.Context, o options) (err error) {
 		return err
 	}
 	defer b.server.Kill()
-	b.cluster, err = cluster.Start(ctx, cluster.Options{BinDir: bin, Dir: o.dir, StorageEndpoint: b.server.Endpoint(), NoKwok: true})
+	b.cluster, err = cluster.Start(ctx, cluster.Options{BinDir: bin, Dir: o.dir, StorageEndpoint: b.server.URL(), NoKwok: true})
 	if err != nil {
 		return err
 	}
 	defer b.cluster.Stop()
 	for _, step := range []func(context.Context) error{b.startControllers, b.measureIdle, b.measureStall, b.measureStop} {
 		if err := step(ctx); err != nil {
-			return fmt.Errorf("%w\n%s%s", err, b.cluster.Tails(20), b.server.Tail(20))
+			return fmt.Errorf("%w\n%s%s", err, b.cluster.Tails(20), b.server.LogTail())
 		}
 	}
 	return json.NewEncoder(os.Stdout).Encode(b.figures)
@@ -97,7 +97,7 @@ func run(ctx context.Context, o options) (err error) {
 type bench struct {
 	options options
 	disk    *device.Device
-	server  server
+	server  *launch.Server
 	cluster *cluster.Cluster
 	figures figures
 }
@@ -158,7 +158,7 @@ func (b *bench) measureStall(ctx context.Context) error {
 		}
 	}
 	select {
-	case <-b.server.Done():
+	case <-b.server.Exited():
 		return errors.New("the storage server has exited in the stall")
 	default:
 		return nil

@@ -14,7 +14,7 @@ import (
 	"k8s.io/client-go/kubernetes"
 
 	"github.com/keelson-io/keelson/test/kube/cluster"
-	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 const (
@@ -110,13 +110,13 @@ func deployment(i int, size int32) *appsv1.Deployment {
 }
 
 // firstWrite restarts the killed server, and returns the time until the server answers a write.
-func firstWrite(ctx context.Context, server *storage.Server) (time.Duration, error) {
+func firstWrite(ctx context.Context, server *launch.Server) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	begin := time.Now()
 	started := make(chan error, 1)
-	go func() { started <- server.Restart(ctx) }()
-	for !write(ctx, server.Endpoint()) {
+	go func() { started <- server.Start(ctx) }()
+	for !write(ctx, server.URL()) {
 		select {
 		case <-time.After(writeAgain):
 		case <-ctx.Done():

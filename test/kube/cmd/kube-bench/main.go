@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/cluster"
 	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 type options struct {
@@ -62,16 +63,16 @@ func run(ctx context.Context, o options) error {
 	}
 	if o.bin == "" {
 		var err error
-		if o.bin, err = storage.BinDir(); err != nil {
+		if o.bin, err = launch.BinDir(); err != nil {
 			return err
 		}
 	}
-	server, err := storage.Start(ctx, storage.Options{Binary: o.server, Dir: o.dir, Flags: o.backupFlags()})
+	server, err := storage.Start(ctx, launch.Options{Binary: o.server, Dir: o.dir, Flags: o.backupFlags()})
 	if err != nil {
 		return err
 	}
 	defer server.Kill()
-	c, err := cluster.Start(ctx, cluster.Options{BinDir: o.bin, Dir: o.dir, StorageEndpoint: server.Endpoint(), Rate: rate, CompactionInterval: o.compact})
+	c, err := cluster.Start(ctx, cluster.Options{BinDir: o.bin, Dir: o.dir, StorageEndpoint: server.URL(), Rate: rate, CompactionInterval: o.compact})
 	if err != nil {
 		return err
 	}
@@ -81,13 +82,13 @@ func run(ctx context.Context, o options) error {
 	}
 	found, err := measure(ctx, o, c, server)
 	if err != nil {
-		return fmt.Errorf("%w\n%s%s", err, c.Tails(20), server.Tail(20))
+		return fmt.Errorf("%w\n%s%s", err, c.Tails(20), server.LogTail())
 	}
 	return json.NewEncoder(os.Stdout).Encode(found)
 }
 
 // measure creates the nodes and pods, lets the control plane settle, and returns the figures.
-func measure(ctx context.Context, o options, c *cluster.Cluster, server *storage.Server) (figures, error) {
+func measure(ctx context.Context, o options, c *cluster.Cluster, server *launch.Server) (figures, error) {
 	if o.nodes > 0 {
 		if err := fill(ctx, c, o.nodes, o.pods); err != nil {
 			return nil, err
@@ -106,23 +107,23 @@ func measure(ctx context.Context, o options, c *cluster.Cluster, server *storage
 }
 
 // idle measures the server's resource usage during d.
-func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures, error) {
-	before, err := process.Used(server.PID())
+func idle(ctx context.Context, d time.Duration, server *launch.Server) (figures, error) {
+	before, err := process.Used(server.Pid())
 	if err != nil {
 		return nil, err
 	}
 	if err := sleep(ctx, d); err != nil {
 		return nil, err
 	}
-	after, err := process.Used(server.PID())
+	after, err := process.Used(server.Pid())
 	if err != nil {
 		return nil, err
 	}
-	memory, err := process.ResidentBytes(server.PID())
+	memory, err := process.ResidentBytes(server.Pid())
 	if err != nil {
 		return nil, err
 	}
-	anonymous, err := process.AnonymousBytes(server.PID())
+	anonymous, err := process.AnonymousBytes(server.Pid())
 	return figures{
 		"written":   float64(after.Written - before.Written),
 		"cpu":       (after.CPU - before.CPU).Seconds(),
@@ -133,21 +134,21 @@ func idle(ctx context.Context, d time.Duration, server *storage.Server) (figures
 
 // busy returns the figures for a server that has just handled the creation of the pods. It reads the resources that the server has used
 // so far. Then it kills the server and measures how long the restart takes.
-func busy(ctx context.Context, server *storage.Server) (figures, error) {
-	used, err := process.Used(server.PID())
+func busy(ctx context.Context, server *launch.Server) (figures, error) {
+	used, err := process.Used(server.Pid())
 	if err != nil {
 		return nil, err
 	}
-	memory, err := process.ResidentBytes(server.PID())
+	memory, err := process.ResidentBytes(server.Pid())
 	if err != nil {
 		return nil, err
 	}
-	anonymous, err := process.AnonymousBytes(server.PID())
+	anonymous, err := process.AnonymousBytes(server.Pid())
 	if err != nil {
 		return nil, err
 	}
 	server.Kill()
-	size, err := diskUsage(server.DataDir())
+	size, err := diskUsage(server.DataDir)
 	if err != nil {
 		return nil, err
 	}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/kube/cluster"
-	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 func (o options) backupFlags() []string {
@@ -27,17 +27,17 @@ func (o options) backupFlags() []string {
 }
 
 // shipped stops the control plane, and returns the bytes that it has written and the bytes that the server has uploaded.
-func shipped(ctx context.Context, c *cluster.Cluster, server *storage.Server) (figures, error) {
+func shipped(ctx context.Context, c *cluster.Cluster, server *launch.Server) (figures, error) {
 	c.Stop()
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	written, err := writtenBytes(ctx, server.Endpoint())
+	written, err := writtenBytes(ctx, server.URL())
 	if err != nil {
 		return nil, err
 	}
 	var found map[string]float64
 	err = await.Poll(ctx, "the last upload", func(ctx context.Context) (err error) {
-		if found, err = backupMetrics(ctx, server.Endpoint()); err == nil && found["unsafe_seconds"] > 0 {
+		if found, err = backupMetrics(ctx, server.URL()); err == nil && found["unsafe_seconds"] > 0 {
 			err = errors.New("some writes are not safe yet")
 		}
 		return err

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/test/kube/cluster"
 	"github.com/keelson-io/keelson/test/kube/process"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 func main() {
@@ -50,7 +51,7 @@ type result struct {
 type figures map[string]map[string][]float64
 
 func run(ctx context.Context, output string, rounds int, idle time.Duration, servers []string) error {
-	bin, err := storage.BinDir()
+	bin, err := launch.BinDir()
 	if err != nil {
 		return err
 	}
@@ -97,12 +98,12 @@ func measure(ctx context.Context, bin, binary string, idle time.Duration) (resul
 		return result{}, err
 	}
 	defer os.RemoveAll(dir)
-	server, err := storage.Start(ctx, storage.Options{Binary: binary, Dir: dir})
+	server, err := storage.Start(ctx, launch.Options{Binary: binary, Dir: dir})
 	if err != nil {
 		return result{}, err
 	}
 	defer server.Kill()
-	c, err := cluster.Start(ctx, cluster.Options{BinDir: bin, Dir: dir, StorageEndpoint: server.Endpoint()})
+	c, err := cluster.Start(ctx, cluster.Options{BinDir: bin, Dir: dir, StorageEndpoint: server.URL()})
 	if err != nil {
 		return result{}, err
 	}
@@ -115,17 +116,17 @@ func measure(ctx context.Context, bin, binary string, idle time.Duration) (resul
 }
 
 // sample reads the server's memory once a second, starting immediately.
-func sample(ctx context.Context, server *storage.Server, idle time.Duration) (resident, anonymous []int64, _ error) {
+func sample(ctx context.Context, server *launch.Server, idle time.Duration) (resident, anonymous []int64, _ error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	end := time.After(idle)
 	for {
-		n, err := process.ResidentBytes(server.PID())
+		n, err := process.ResidentBytes(server.Pid())
 		if err != nil {
 			return nil, nil, err
 		}
 		resident = append(resident, n)
-		if n, err = process.AnonymousBytes(server.PID()); err != nil {
+		if n, err = process.AnonymousBytes(server.Pid()); err != nil {
 			return nil, nil, err
 		}
 		anonymous = append(anonymous, n)
@@ -133,7 +134,7 @@ func sample(ctx context.Context, server *storage.Server, idle time.Duration) (re
 		case <-tick.C:
 		case <-end:
 			return resident, anonymous, nil
-		case <-server.Done():
+		case <-server.Exited():
 			return nil, nil, child.ErrExited
 		case <-ctx.Done():
 			return nil, nil, ctx.Err()

@@ -10,8 +10,10 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/keelson-io/keelson/test/child"
 	"github.com/keelson-io/keelson/test/kube/cluster"
 	"github.com/keelson-io/keelson/test/kube/storage"
+	"github.com/keelson-io/keelson/test/launch"
 )
 
 func main() {
@@ -24,7 +26,7 @@ func main() {
 }
 
 func run(ctx context.Context, arguments []string) error {
-	bin, err := storage.BinDir()
+	bin, err := launch.BinDir()
 	if err != nil {
 		return err
 	}
@@ -68,16 +70,16 @@ func (p paths) up(ctx context.Context) error {
 
 // start starts the storage server and kube-apiserver. If either fails, nothing is left running.
 func (p paths) start(ctx context.Context) (err error) {
-	server, err := storage.Start(ctx, storage.Options{Dir: p.dir, Detached: true})
+	server, err := storage.Start(ctx, launch.Options{Dir: p.dir, Child: child.Options{Detached: true}})
 	if err != nil {
 		return err
 	}
-	c, err := cluster.Start(ctx, cluster.Options{BinDir: p.bin, Dir: p.dir, StorageEndpoint: server.Endpoint(), Detached: true})
+	c, err := cluster.Start(ctx, cluster.Options{BinDir: p.bin, Dir: p.dir, StorageEndpoint: server.URL(), Detached: true})
 	if err != nil {
 		server.Kill()
 		return err
 	}
-	started := []component{{name: server.Name(), pid: server.PID()}}
+	started := []component{{name: server.Program(), pid: server.Pid()}}
 	for name, pid := range c.PIDs() {
 		started = append(started, component{name: name, pid: pid})
 	}
@@ -88,7 +90,7 @@ func (p paths) start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	fmt.Printf("kube-apiserver runs on %s (%s).\n", server.Name(), server.Endpoint())
+	fmt.Printf("kube-apiserver runs on %s (%s).\n", server.Program(), server.URL())
 	return p.explain(started)
 }
 
