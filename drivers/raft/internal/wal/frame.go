@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"bytes"
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
@@ -154,10 +155,13 @@ func (h header) scan(segment []byte, until uint64) []frame {
 // proof looks for evidence that the frame with sequence number seq was synced. It searches the segment from the given offset, and
 // returns the first frame that records such a sync.
 func (h header) proof(segment []byte, off int64, seq uint64) (frame, bool) {
+	magic := binary.LittleEndian.AppendUint32(nil, h.seal.magic)
 	for ; off+frameHeader <= int64(len(segment)); off += frameAlign {
-		if binary.LittleEndian.Uint32(segment[off:]) != h.seal.magic {
-			continue
+		at := bytes.Index(segment[off:], magic) // most of a segment is often unused
+		if at < 0 {
+			break
 		}
+		off += int64(at - at%frameAlign)
 		if f, ok := h.seal.decode(segment, off); ok && f.proves() >= seq {
 			return f, true
 		}
