@@ -117,7 +117,7 @@ func (s *Site) StartWith(i int, more ...string) {
 	s.t.Helper()
 	opts, _, err := config.Load(config.Input{Machine: s.Machine, Args: slices.Concat([]string{
 		"--name=" + s.Names[i], "--data-dir=" + s.Dir[i], "--listen-client-urls=" + s.Clients[i], "--listen-metrics-urls=" + s.metrics[i],
-		"--peers=" + s.List(),
+		"--peers=" + s.List(), "--bcrypt-cost=4",
 	}, s.Flags, more)})
 	kt.OK(s.t, err)
 	s.Logs[i] = new(kt.Log)
@@ -265,6 +265,9 @@ func (s *Site) AwaitCondition(name condition.Name, value int, servers ...int) {
 	s.t.Helper()
 	line := fmt.Sprintf("%s{name=%q} %d\n", condition.Metric, name, value)
 	for _, i := range servers {
+		if value == 1 && name.Kind().Severity != condition.Advice {
+			s.AwaitLog(i, "condition="+string(name)) // the log is much cheaper to poll
+		}
 		await.Success(s.t, s.Names[i]+" to show "+line, func(ctx context.Context) error {
 			page, err := s.Page(ctx, i, "/metrics")
 			if err == nil && !strings.Contains(page, line) {
