@@ -20,8 +20,9 @@ import (
 )
 
 // Members that stop before the first election remember each other, without the discovery service.
+//
+// This test runs in real time, so it is not parallel: under the race detector it would share one thread with busy bubbles.
 func TestDiscoveredBeforeALeader(t *testing.T) {
-	t.Parallel()
 	service := newMembers(t, 1)
 	s, err := service.Open(t, 0, config.ClusterStateNew)
 	if err != nil {

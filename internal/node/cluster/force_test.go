@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -109,7 +110,8 @@ func TestForceIgnoresOtherClusters(t *testing.T) {
 }
 
 // Using --force-new-cluster on one member must not stop the rest of the old cluster. The forced member tells the others that they were
-// removed. The others ignore that report, because they have their own leader.
+// removed. The others ignore that report, because they have their own leader. Without --peers neither side can know that it is the
+// stray one. Both serve, and both report the rival.
 func TestForceDoesNotStopOldCluster(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMembers(t, 3)
@@ -124,7 +126,7 @@ func TestForceDoesNotStopOldCluster(t *testing.T) {
 		a, _ := m.StartOne(t, 0)
 		b, _ := m.StartOne(t, 1)
 		putSomewhere(t, "k", a, b)
-		nt.Run(t, forced)
+		stop := nt.Run(t, forced)
 		<-clusterOf(forced).ForceDone()
 		id := clusterOf(forced).Self()
 		for _, n := range []*nt.Node{a, b} {
@@ -141,6 +143,13 @@ func TestForceDoesNotStopOldCluster(t *testing.T) {
 		putSomewhere(t, "k", a, b)
 		if !forced.Group.InCharge() || len(forced.Group.Members()) != 1 {
 			t.Errorf("forced member: got members %v, want it to lead alone", forced.Group.Members())
+		}
+		for _, n := range []*nt.Node{a, b, forced} {
+			await.Until(t, "the condition", func() bool { return n.Conditions().Holds(condition.RivalCluster) })
+		}
+		stop()
+		for _, n := range []*nt.Node{a, b} {
+			await.Until(t, "the end of the condition", func() bool { return !n.Conditions().Holds(condition.RivalCluster) })
 		}
 	})
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
@@ -261,30 +260,6 @@ func TestUnrankedHistories(t *testing.T) {
 			s.AwaitCondition(condition.RivalCluster, 0, 0)
 			s.NeverLogged("begins again", 0)
 		},
-	})
-}
-
-// Without --peers neither side can know that it is the stray one. Both serve, and both say so.
-func TestForcedRivalIsReported(t *testing.T) {
-	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
-		m := newMembers(t, 3)
-		_, stops := m.Start(t)
-		for _, stop := range stops {
-			stop()
-		}
-		forced := nt.Must[*nt.Node](t)(m.Open(t, 2, config.ClusterStateNew, "--force-new-cluster"))
-		a, _ := m.StartOne(t, 0)
-		b, _ := m.StartOne(t, 1)
-		putSomewhere(t, "k", a, b)
-		stop := nt.Run(t, forced)
-		for _, n := range []*nt.Node{a, b, forced} {
-			await.Until(t, "the condition", func() bool { return n.Conditions().Holds(condition.RivalCluster) })
-		}
-		stop()
-		for _, n := range []*nt.Node{a, b} {
-			await.Until(t, "the end of the condition", func() bool { return !n.Conditions().Holds(condition.RivalCluster) })
-		}
 	})
 }
 
