@@ -11,10 +11,12 @@ test-sim: tools ## Run the fixed seeds of the simulator that follow those of mak
 test-fuzz: tools ## Run each fuzzer for a moment.
 	GO=$(GO) test/tools/fuzz 1m
 
-# These tests go through many faults or many bytes, one after another. The race detector makes them ten times slower, and has little
-# to find in them. make test runs them.
+# These tests go through many faults, bytes or simulated days, one after another. The race detector makes them ten times slower,
+# and has little to find in them. make test runs them.
 SEQUENTIAL := ^Test(PowerLoss|ManyFaults|OneFault|CrashAtEachStep|Flipped.*|Truncated|RowsDeletedByHand|ProveDiffers|RangeEncoding.*|WatchEncoding)$$
 SEQUENTIAL := $(SEQUENTIAL)|^Test(EstimateSize|Memory|BadObjects|FoldHoldsFewLines|MixedCopiesAreRefused|DamagedEndIsNeverHidden|ChangesOfManyKeys)$$
+SEQUENTIAL := $(SEQUENTIAL)|^Test(BuriedSnapshotIsKept|SlowerScheduleStillExpires|Expiry|ShortRunsExpire|ShorterRetentionCounts)$$
+SEQUENTIAL := $(SEQUENTIAL)|^Test(Clone|Copy|WrongClock|JumpBeforeARestart)RemovesNothing(OfProduction)?$$
 SEQUENTIAL := $(SEQUENTIAL)|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch|Crash)$$
 
 # -timeout: the bubbles of internal/node/cluster compute for minutes on one thread, which other suites may starve.
