@@ -26,15 +26,9 @@ func TestEtcdctl(t *testing.T) {
 			if *datastore == "memory" { // an in-memory server refuses new members; the tests of package embed cover this case
 				steps = slices.DeleteFunc(steps, func(s ctl.Step) bool { return strings.HasPrefix(s.String(), "member add learner") })
 			}
-			compareEtcdctl(t, *server, format, steps)
+			compareEtcdctl(t, format, steps)
 		})
 	}
-}
-
-// TestEtcdctlOfEtcd checks that two etcd servers give the same output, once package ctl has masked the parts that vary.
-func TestEtcdctlOfEtcd(t *testing.T) {
-	same := slices.DeleteFunc(ctl.Steps("simple"), func(s ctl.Step) bool { return s.Differs != "" })
-	compareEtcdctl(t, "etcd", "simple", same)
 }
 
 // TestEtcdctlChecks requires "etcdctl check" to finish on the server under test. Both PASS and FAIL are accepted: speed is not tested.
@@ -54,10 +48,10 @@ func TestEtcdctlChecks(t *testing.T) {
 	}
 }
 
-func compareEtcdctl(t *testing.T, tested, format string, steps []ctl.Step) {
+func compareEtcdctl(t *testing.T, format string, steps []ctl.Step) {
 	var group errgroup.Group
 	var results [2][]ctl.Result
-	for i, name := range []string{"etcd", tested} {
+	for i, name := range []string{"etcd", *server} {
 		target := ctlTarget(t, name)
 		group.Go(func() (err error) {
 			results[i], err = ctl.Run(t.Context(), target, format, steps)

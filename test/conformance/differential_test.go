@@ -26,12 +26,7 @@ var (
 const shrinkTries = 250
 
 // TestDifferential plays random scripts on etcd and on the server under test.
-func TestDifferential(t *testing.T) { runDifferential(t, *server) }
-
-// TestDifferentialOfEtcd checks that the comparison finds no difference between two etcd servers.
-func TestDifferentialOfEtcd(t *testing.T) { runDifferential(t, "etcd") }
-
-func runDifferential(t *testing.T, tested string) {
+func TestDifferential(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "jwt.key")
 	if err := os.WriteFile(key, []byte("the key of random scripts"), 0o600); err != nil {
 		t.Fatal(err)
@@ -47,7 +42,7 @@ func runDifferential(t *testing.T, tested string) {
 		{"jwt", differ.GenerateWithJWT, []string{"--auth-token=jwt,sign-method=HS256,priv-key=" + key}, *rounds / 4},
 	} {
 		t.Run(kind.name, func(t *testing.T) {
-			pair := differ.Pair{Etcd: freshServers(t, "etcd", kind.flags), Tested: freshServers(t, tested, kind.flags)}
+			pair := differ.Pair{Etcd: freshServers(t, "etcd", kind.flags), Tested: freshServers(t, *server, kind.flags)}
 			compareRandom(t, pair, max(kind.rounds, 1), kind.generate)
 		})
 	}

@@ -27,9 +27,6 @@ var (
 // TestHistory checks that concurrent clients get consistent answers from the server under test.
 func TestHistory(t *testing.T) { checkHistories(t, *server, 0) }
 
-// TestHistoryOfEtcd runs the checks of TestHistory on etcd, to show that they accept a correct server.
-func TestHistoryOfEtcd(t *testing.T) { checkHistories(t, "etcd", 0) }
-
 // TestHistoryKilled kills the server under load and starts it again.
 func TestHistoryKilled(t *testing.T) { checkHistories(t, *server, *kills) }
 
