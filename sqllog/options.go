@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -59,6 +60,8 @@ type Options struct {
 	Relaxed *Relaxed
 	// Now is the clock for batch times. Default time.Now.
 	Now func() time.Time
+	// Machine can shrink the cache, the buffers and the steps of the work. Only tests set it.
+	Machine machine.Machine
 
 	// The hooks below are called before the observers.
 
@@ -130,12 +133,12 @@ type Options struct {
 // EnsureDefaults sets the unset options to their defaults.
 func (o *Options) EnsureDefaults() {
 	o.MinLeaseTTL = cmp.Or(o.MinLeaseTTL, 2)
-	o.CacheBytes = cmp.Or(o.CacheBytes, 16<<20)
+	o.CacheBytes = cmp.Or(o.CacheBytes, o.Machine.Size(16<<20))
 	o.MaxBatchRequests = cmp.Or(o.MaxBatchRequests, 1024)
-	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, 4<<20)
+	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, o.Machine.Size(4<<20))
 	o.MaxWaiting = cmp.Or(o.MaxWaiting, 4096)
 	o.Timeout = cmp.Or(o.Timeout, 7*time.Second)
-	o.bufferBytes = cmp.Or(o.bufferBytes, defaultBufferBytes)
+	o.bufferBytes = cmp.Or(o.bufferBytes, o.Machine.Size(defaultBufferBytes))
 	o.loadAtOnce = cmp.Or(o.loadAtOnce, 1<<18)
 	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, defaultQueueBytes)
 	o.maxHashedBytes = cmp.Or(o.maxHashedBytes, 256<<20)

@@ -185,7 +185,7 @@ func (sc *scrubber) scrub(ctx context.Context, pause func(context.Context) error
 	// Stop before the last entry of the durable index: it marks the end of the log and must stay. Later entries cannot be freed yet.
 	last, _ := slices.BinarySearch(all, sc.store.Durability().Index.End.Position)
 	for removed < last {
-		chunk := all[removed:min(removed+scrubbedAtOnce, last)]
+		chunk := all[removed:min(removed+sc.store.opts.Machine.Size(scrubbedAtOnce), last)]
 		// refresh fails if the log has lost or replaced entries. The scrub must then stop, because live entries
 		// may now be at these positions.
 		if err = sc.store.refresh(ctx); err != nil {

@@ -136,7 +136,7 @@ func (s *Store) RangeStream(ctx context.Context, r *pb.RangeRequest, chunkBytes 
 // History fails with drivers.ErrCorrupt at the first event whose value is damaged.
 func (s *Store) History(ctx context.Context, ix *mvcc.Index, from int64, fn func([]*mvcc.Event) bool) (err error) {
 	var herr error
-	h := history{ix: ix, from: from, fn: func(events []*mvcc.Event) bool {
+	h := history{ix: ix, from: from, limit: s.opts.Machine.Size(historyBytes), fn: func(events []*mvcc.Event) bool {
 		if herr = s.refresh(ctx); herr != nil {
 			return false
 		}
@@ -195,6 +195,7 @@ var errEnough = errors.New("enough")
 type history struct {
 	ix      *mvcc.Index
 	from    int64
+	limit   int // of bytes
 	fn      func([]*mvcc.Event) bool
 	pending []*mvcc.Event
 	bytes   int
@@ -210,7 +211,7 @@ func (h *history) add(entries []drivers.Entry) error {
 		if len(events) == 0 {
 			continue
 		}
-		if n := len(h.pending); n > 0 && h.pending[n-1].Main != events[0].Main && (n >= historyEvents || h.bytes >= historyBytes) {
+		if n := len(h.pending); n > 0 && h.pending[n-1].Main != events[0].Main && (n >= historyEvents || h.bytes >= h.limit) {
 			if err := h.flush(); err != nil {
 				return err
 			}

@@ -68,4 +68,7 @@ func (n *node) send(messages []*raftpb.Message) {
 		messages = slices.DeleteFunc(slices.Clone(messages), func(m *raftpb.Message) bool { return n.divergent[m.GetTo()] })
 	}
 	n.net.Send(messages)
+	for _, m := range messages {
+		n.log.opts.Machine.Announce(m)
+	}
 }

@@ -108,7 +108,7 @@ func (l *Log) awaitFlush(ctx context.Context, n *node, delay <-chan time.Time) f
 	for {
 		filled := l.tail.filled.Next()
 		switch pending := l.tail.pending(); {
-		case pending >= flushBytes:
+		case pending >= l.opts.Machine.Size(flushBytes):
 			return full
 		case pending > 0 && delay == nil:
 			delay, check = time.After(l.opts.flushDelay()), time.Tick(segmentDelay)
@@ -135,7 +135,7 @@ func (l *Log) flush(ctx context.Context) error {
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
 	for {
-		batches, pendingBytes := l.tail.unflushed(2 * flushBytes)
+		batches, pendingBytes := l.tail.unflushed(2 * l.opts.Machine.Size(flushBytes))
 		if pendingBytes == 0 {
 			return nil
 		}

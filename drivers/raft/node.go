@@ -142,6 +142,7 @@ func newNode(l *Log, w *wal.WAL, net Network) (*node, error) {
 	n.member = isMember(known.conf, n.id)
 	n.beginAbstaining()
 	n.hard = hs
+	l.opts.Machine.Announce(w)
 	n.unackedMarker = snap.GetMetadata().GetIndex()
 	n.counts.committed.Store(hs.GetCommit())
 	n.applied.Store(known.last.index)
@@ -158,7 +159,7 @@ func (n *node) startRaft(known recovered) (err error) {
 	n.rn, err = raft.NewRawNode(&raft.Config{
 		ID: n.id, Storage: storage{n.wal, known, n}, Logger: raftLogger{n.logger},
 		ElectionTick: l.opts.electionTicks(), HeartbeatTick: 1,
-		MaxSizePerMsg: maxMessage, MaxInflightMsgs: maxInflight, MaxInflightBytes: maxInflightBytes,
+		MaxSizePerMsg: uint64(l.opts.Machine.Size(maxMessage)), MaxInflightMsgs: maxInflight, MaxInflightBytes: maxInflightBytes,
 		CheckQuorum: true, PreVote: l.opts.PreVote, ReadOnlyOption: raft.ReadOnlySafe,
 		DisableProposalForwarding: true, StepDownOnRemoval: true,
 		Applied: known.last.index,

@@ -88,6 +88,7 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	end, mark := l.db.LastMark()
 	_, hash := decodeMark(mark)
 	l.tail = newTail(end, hash)
+	l.tail.machine = l.opts.Machine
 	l.markSaved.Store(mark != sqlite.Mark{})
 	there, err := HasRaftLog(l.opts.Dir)
 	if err == nil && there {

@@ -52,7 +52,7 @@ type Options struct {
 	// Small is for one of many logs in a process. The Raft log then begins with files of 128 KiB, which grow if they fill quickly.
 	// The format is the same.
 	Small bool
-	// Machine can suspend the member's ticks. Only tests set it.
+	// Machine can suspend and observe the member, and shrink its buffers. Only tests set it.
 	Machine machine.Machine
 	// Logger receives messages for operators. Default: slog.Default().
 	Logger *slog.Logger
@@ -83,10 +83,11 @@ func (o Options) withDefaults() Options {
 	o.CopyTimeout = cmp.Or(o.CopyTimeout, 30*time.Second)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.Database.Logger = cmp.Or(o.Database.Logger, o.Logger)
+	o.Database.Machine = o.Machine
 	o.Database.Lazy = true // the database may save late, because the Raft log has the unsaved batches
 	if o.SaveRarely {
 		o.Database.SaveEvery = rareDelay
-		o.Database.CheckpointBytes = rareBytes
+		o.Database.CheckpointBytes = int64(o.Machine.Size(rareBytes))
 	}
 	for _, callback := range []*func(time.Duration){&o.Synced, &o.Saved, &o.MarkerMoved, &o.Copied} {
 		if *callback == nil {
@@ -101,7 +102,7 @@ func (o Options) electionTicks() int { return max(int(o.ElectionTimeout/o.Heartb
 
 func (o Options) wal() wal.Options {
 	return wal.Options{
-		Dir: o.Dir, Continues: o.Database.Path, SegmentBytes: segmentBytes, Small: o.Small,
+		Dir: o.Dir, Continues: o.Database.Path, SegmentBytes: int64(o.Machine.Size(segmentBytes)), Small: o.Small,
 		ReadOnly: o.Database.ReadOnly, Synced: o.Synced, Written: o.Written, Logger: o.Logger,
 	}
 }

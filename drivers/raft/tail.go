@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // The type "applied" is a batch that the tail holds in memory.
@@ -45,6 +46,8 @@ const keptBytes = 1 << 20
 
 // tail is the end of the log, in memory. It has every committed batch that is not flushed yet, and some flushed ones.
 type tail struct {
+	machine machine.Machine
+
 	mu sync.RWMutex
 	// batches holds consecutive batches, up to the end of the log. Those in batches[:flushed] are also in the database.
 	batches      []*applied
@@ -96,7 +99,7 @@ func (t *tail) count(a *applied) {
 	}
 	t.bytes += a.bytes
 	t.pendingBytes += a.bytes
-	if t.pendingBytes == a.bytes || t.pendingBytes >= flushBytes {
+	if t.pendingBytes == a.bytes || t.pendingBytes >= t.machine.Size(flushBytes) {
 		t.filled.All()
 	}
 }
@@ -175,7 +178,7 @@ func (t *tail) flushedTo(n int) {
 	}
 	t.flushed += n
 	drop := 0
-	for drop < t.flushed && t.bytes > keptBytes+t.pendingBytes {
+	for drop < t.flushed && t.bytes > t.machine.Size(keptBytes)+t.pendingBytes {
 		t.bytes -= t.batches[drop].bytes
 		drop++
 	}

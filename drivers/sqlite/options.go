@@ -11,6 +11,8 @@ import (
 	"time"
 
 	sqlite3 "github.com/mattn/go-sqlite3"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 // Options configures a log. Only Path is required.
@@ -55,6 +57,9 @@ type Options struct {
 	// Logger receives warnings from the background work. Default: slog.Default().
 	Logger *slog.Logger
 
+	// Machine can shrink the steps of the work. Only tests set it.
+	Machine machine.Machine
+
 	// vfs names the SQLite VFS that a writable log uses. Tests set this field. Default: unix-excl.
 	vfs string
 	// reserve is how many bytes of free pages the file keeps after a scrub, so that appends can reuse them. They are kept for reserveTime.
@@ -65,7 +70,7 @@ func (o Options) withDefaults() Options {
 	o.Readers = cmp.Or(o.Readers, 4)
 	o.WriterCache = cmp.Or(o.WriterCache, 4<<20)
 	o.ReaderCache = cmp.Or(o.ReaderCache, 1<<20)
-	o.CheckpointBytes = cmp.Or(o.CheckpointBytes, 4<<20)
+	o.CheckpointBytes = cmp.Or(o.CheckpointBytes, int64(o.Machine.Size(4<<20)))
 	o.SaveEvery = cmp.Or(o.SaveEvery, 30*time.Second)
 	o.PageSize = cmp.Or(o.PageSize, 4096)
 	if o.FreePages == 0 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/borrow"
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // reader is a pooled read connection. Only one goroutine uses it at a time.
@@ -81,6 +82,9 @@ func (r *reader) rowAt(value bool) *stmt {
 func (l *Log) read(ctx context.Context, fn func(*reader) error) error {
 	if err := l.usable(ctx); err != nil {
 		return err
+	}
+	if err := disk.BeforeRead(l.opts.Path); err != nil {
+		return l.explain(fmt.Errorf("%w: %w", errRefusedRead, err))
 	}
 	var r *reader
 	select {

@@ -97,7 +97,7 @@ func (s *slice) fillSound(r *reader) {
 		}
 		s.rows, s.covered = append(s.rows, row), row.Position
 		bytes += len(row.Meta) + len(row.Value)
-		return len(s.rows) < sliceRows && bytes < sliceBytes
+		return len(s.rows) < sliceRows && bytes < s.log.opts.Machine.Size(sliceBytes)
 	})
 }
 
@@ -123,7 +123,7 @@ func (s *slice) fill(q *stmt) error {
 			return errStop
 		}
 		s.rows, s.covered = append(s.rows, row), row.Position
-		if bytes += len(row.Meta) + len(row.Value); len(s.rows) >= sliceRows || bytes >= sliceBytes {
+		if bytes += len(row.Meta) + len(row.Value); len(s.rows) >= sliceRows || bytes >= s.log.opts.Machine.Size(sliceBytes) {
 			return errStop
 		}
 		return nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"syscall"
 	"time"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	damaged "github.com/keelson-io/keelson/internal/base/damage"
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // SQLite reports a read that fails with EIO as "database disk image is malformed". This file restores the cause. See DAMAGE.md.
@@ -28,10 +28,13 @@ func (l *Log) ReadFailure() error {
 	return nil
 }
 
+// errRefusedRead stands for SQLite's error on a simulated disk, which SQLite bypasses.
+var errRefusedRead = errors.New("the database cannot be read")
+
 // blameDisk replaces an error of SQLite if the disk refuses reads.
 func (l *Log) blameDisk(err error) error {
-	e, ok := errors.AsType[sqlite3.Error](err)
-	if !ok || e.Code != sqlite3.ErrCorrupt && e.Code != sqlite3.ErrIoErr {
+	e, _ := errors.AsType[sqlite3.Error](err)
+	if e.Code != sqlite3.ErrCorrupt && e.Code != sqlite3.ErrIoErr && !errors.Is(err, errRefusedRead) {
 		return err
 	}
 	u := l.examineReads()
@@ -60,9 +63,9 @@ func (l *Log) examineReads() *damaged.ReadError {
 }
 
 // tryRead returns 0 unless the disk refuses the read. The end of the file is no failure.
-func tryRead(file io.ReaderAt, at, size int64) syscall.Errno {
+func tryRead(file *os.File, at, size int64) syscall.Errno {
 	_, err := file.ReadAt(make([]byte, size), at)
-	errno, _ := errors.AsType[syscall.Errno](err)
+	errno, _ := errors.AsType[syscall.Errno](errors.Join(disk.BeforeRead(file.Name()), err))
 	return errno
 }
 

@@ -9,12 +9,14 @@ import (
 	"sync/atomic"
 )
 
-// A Device decides the outcome of each change to the files below a directory. Its methods are called concurrently.
+// A Device decides the outcome of each operation on the files below a directory. Its methods are called concurrently.
 type Device interface {
 	// Opened announces a new File. The file may have changed in ways that the device has not seen.
 	Opened(f *os.File)
 	// Do performs a call, or a part of it, or nothing. It may block.
 	Do(c Call) error
+	// Read decides whether a read of a file works. It may block.
+	Read(path string) error
 	// Room returns the free bytes and the size of the device.
 	Room() (free, total int64)
 }

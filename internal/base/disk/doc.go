@@ -1,6 +1,6 @@
 // Package disk changes files, and lets a simulated device stand in for the disk below a directory. It knows nothing of the project.
 //
-// The path chooses the device, as on a real machine. Files are always real files, so reads, locks and listings use package os.
+// The path chooses the device, as on a real machine. Files are always real files, so locks, listings and the reads of small files use package os.
 //
 // # Invariants
 //

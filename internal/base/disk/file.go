@@ -56,7 +56,22 @@ func SyncFile(f *os.File) error {
 }
 
 // ReadAt implements io.ReaderAt.
-func (f *File) ReadAt(p []byte, offset int64) (int, error) { return f.file.ReadAt(p, offset) }
+func (f *File) ReadAt(p []byte, offset int64) (int, error) {
+	if f.device != nil {
+		if err := f.device.Read(f.file.Name()); err != nil {
+			return 0, err
+		}
+	}
+	return f.file.ReadAt(p, offset)
+}
+
+// BeforeRead announces a read that does not use a File, such as one by a library. Only a simulated device returns an error.
+func BeforeRead(path string) error {
+	if device := At(path); device != nil {
+		return device.Read(path)
+	}
+	return nil
+}
 
 // Stat describes the file.
 func (f *File) Stat() (fs.FileInfo, error) { return f.file.Stat() }

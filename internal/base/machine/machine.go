@@ -30,11 +30,36 @@ type Scheduler interface {
 	Yield()
 }
 
+// Observer gets the facts of Machine.Announce.
+type Observer interface {
+	// Observe may block. It must not keep or change the fact.
+	Observe(fact any)
+}
+
 // Machine is where a program runs. A nil field stands for the system's own, so the zero value is the real machine.
 type Machine struct {
 	Network   Network
 	Clock     Clock
 	Scheduler Scheduler
+	Observer  Observer
+	// Shrink divides the results of Size, if it is above 1.
+	Shrink int
+}
+
+// Size returns the size of a cache, a buffer or a step of work, given the usual one. The program must be correct with any size.
+// The simulator shrinks them, so that a few writes cause as many flushes, cuts and evictions as gigabytes do on a real machine.
+func (m Machine) Size(usual int) int {
+	if m.Shrink <= 1 {
+		return usual
+	}
+	return max(1, usual/m.Shrink)
+}
+
+// Announce shows the simulator what the program has just sent or loaded. A fact should be a pointer, which costs no allocation.
+func (m Machine) Announce(fact any) {
+	if m.Observer != nil {
+		m.Observer.Observe(fact)
+	}
 }
 
 // Net returns the machine's network. It is never nil.

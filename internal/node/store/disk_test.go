@@ -26,7 +26,8 @@ const smallDiskBytes, largeValue = 48 << 20, 256 << 10
 // smallDisk is a disk.Device that only limits the size of the files in a directory.
 type smallDisk string
 
-func (smallDisk) Opened(*os.File) {}
+func (smallDisk) Opened(*os.File)   {}
+func (smallDisk) Read(string) error { return nil }
 
 func (d smallDisk) Room() (free, total int64) {
 	free = smallDiskBytes

@@ -163,10 +163,13 @@ type Shared struct {
 const hostedRecentBytes = 1 << 20
 
 func (o *Options) hubOptions() watch.Options {
+	hub := watch.Options{Logger: o.Logger}
 	if o.Hosted {
-		return watch.Options{Logger: o.Logger, RecentBytes: hostedRecentBytes}
+		hub.RecentBytes = hostedRecentBytes
 	}
-	return watch.Options{Logger: o.Logger}
+	hub.EnsureDefaults()
+	hub.RecentBytes, hub.StreamBytes = o.Machine.Size(hub.RecentBytes), o.Machine.Size(hub.StreamBytes)
+	return hub
 }
 
 // defaultProgressInterval is etcd's.

@@ -82,6 +82,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		Cache: o.Shared.Cache, Corrupt: s.corrupt, Retain: o.History.Retention, Pressed: s.underSpacePressure, NoCompactionHashes: o.Past,
 		CertificateInPuts: o.History.CertificateInPuts,
 		Now:               o.Machine.Now,
+		Machine:           o.Machine,
 		Relaxed:           o.Relaxed,
 		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks},
 	}

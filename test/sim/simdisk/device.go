@@ -32,6 +32,19 @@ func (d device) Opened(f *os.File) {
 	}
 }
 
+func (d device) Read(path string) error {
+	d.mu.Lock()
+	hook, crashed := d.readHook, d.crashed
+	d.mu.Unlock()
+	if hook == nil || crashed {
+		return nil
+	}
+	if err := hook(path); err != nil {
+		return &fs.PathError{Op: "read", Path: path, Err: err}
+	}
+	return nil
+}
+
 func (d device) Do(c disk.Call) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

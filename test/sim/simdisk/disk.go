@@ -34,6 +34,7 @@ type Disk struct {
 	mu       sync.Mutex
 	rand     *rand.Rand
 	hook     func(disk.Op) error
+	readHook func(path string) error
 	waiting  []*disk.Call // the calls that are in the hook
 	crashed  bool
 	capacity int64 // the limit on the sum of the files' lengths, or Plenty
@@ -77,6 +78,13 @@ func (d *Disk) OnOp(hook func(disk.Op) error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.hook = hook
+}
+
+// OnRead is like OnOp, for reads. A failed read changes nothing.
+func (d *Disk) OnRead(hook func(path string) error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.readHook = hook
 }
 
 // Late wraps the error of a hook. The operation then takes effect, and fails nevertheless.
