@@ -151,7 +151,7 @@ TIME := 10m
 
 .PHONY: sim
 sim: tools ## Look for rare faults with new seeds of the simulator, on all cores, as in TIME=30m. SEED=7 repeats one. SIM takes flags, as in SIM="-with resize".
-	$(GO) test -count=1 -vet=off -timeout 0 -v -run '^TestSim$$' ./test/sim $(if $(SEED),-seed "$(SEED)" -retries 19,-time "$(TIME)") $(SIM)
+	$(GO) test -count=1 -vet=off -timeout 0 -v -run '^TestSim$$' ./test/sim $(if $(SEED),-seed "$(SEED)",-time "$(TIME)") $(SIM)
 
 .PHONY: fuzz
 fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. After a change of a parser, select its package, as in FUZZ=archive.

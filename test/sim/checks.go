@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -40,6 +39,7 @@ const (
 // eventually repeats try until it succeeds, or has failed for the bound without any fault.
 func (w *world) eventually(bound time.Duration, try func() error) error {
 	for began := time.Now(); ; time.Sleep(min(200*time.Millisecond+time.Since(began)/5, 10*time.Second)) {
+		w.haltForAudit()
 		if err := try(); err == nil || min(time.Since(began), w.calmFor()) > bound {
 			return err
 		}
@@ -49,7 +49,7 @@ func (w *world) eventually(bound time.Duration, try func() error) error {
 // await demands that try succeeds in the end.
 func (w *world) await(what string, try func() error) {
 	if err := w.eventually(progressBound, try); err != nil {
-		w.fail(promiseProgress, "waiting for %s: %v", what, err)
+		w.failAndAudit(promiseProgress, "waiting for %s: %v", what, err)
 	}
 }
 
@@ -70,7 +70,7 @@ func (w *world) probeAny(nodes []*node) (err error) {
 // awaitWrite demands that one of the servers soon accepts a write.
 func (w *world) awaitWrite(nodes ...*node) {
 	if err := w.eventually(writeBound, func() error { return w.probeAny(nodes) }); err != nil {
-		w.fail(promiseProgress, "no write by %v: %v", nodes, err)
+		w.failAndAudit(promiseProgress, "no write by %v: %v", nodes, err)
 	}
 }
 
@@ -110,7 +110,21 @@ var outages = []fault{
 	suddenPowerCut,
 }
 
-var suddenPowerCut = fault{kind{name: "power cut"}, func(_ *world, n *node) func() { return n.crash(simdisk.PowerCut) }}
+var suddenKill, suddenPowerCut = sudden(simdisk.Kill), sudden(simdisk.PowerCut)
+
+func sudden(how simdisk.Loss) fault {
+	return fault{kind{name: how.String()}, func(_ *world, n *node) func() { return n.crash(how) }}
+}
+
+// checkService often demands writes between two rounds of faults.
+func (w *world) checkService() {
+	switch w.dice.intN(8) {
+	case 0, 1, 2:
+		w.awaitWrite(w.nodes...)
+	case 3, 4:
+		w.checkMajorityServes()
+	}
+}
 
 // checkMajorityServes demands writes during the outage of one member. It is left out while the operator is busy.
 func (w *world) checkMajorityServes() {
@@ -124,13 +138,13 @@ func (w *world) checkMajorityServes() {
 		w.checkFailover()
 		return
 	}
-	// Without pre-vote a deaf member deposes every leader, as in etcd. A full store needs the operator.
-	if w.size.Load() < 3 || w.plan.smallQuota || slices.Contains(w.plan.tuning, "--pre-vote=false") {
+	outage := pick(w.dice, outages...)
+	if w.size.Load() < 3 || w.mayBeFull() || w.excused(deafWithoutPreVote, outage.name == "one-way cut" && w.plan.has(noPreVote)) {
 		return
 	}
 	w.awaitWhole()
 	away := w.oftenLeader(w.members())
-	w.inject(pick(w.dice, outages...), away, func() {
+	w.inject(outage, away, func() {
 		w.dice.sleep(5 * time.Second)
 		for _, n := range without(w.members(), away) {
 			for began := time.Now(); ; time.Sleep(500 * time.Millisecond) {
@@ -139,7 +153,7 @@ func (w *world) checkMajorityServes() {
 					break
 				}
 				if time.Since(began) > writeBound {
-					w.fail(promiseMajority, "only %s is away, but %v", away, err)
+					w.failAndAudit(promiseMajority, "only %s is away, but %v", away, err)
 				}
 			}
 		}
@@ -164,22 +178,32 @@ func (w *world) noteCondition(n *node, name condition.Name, text string) {
 		w.tell("%s reports %s", n, name)
 	}
 	anyDamaged := slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged.Load() })
-	if (w.era.Load() != nil || w.relaxed.Load()) && (ofHistory || ofDamage && !anyDamaged) {
-		w.fail(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
+	if (w.era.Load() != nil || w.relaxed.Load() != nil) && (ofHistory || ofDamage && !anyDamaged) {
+		go w.failAndAudit(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
 	}
 }
 
 // noteDamage is called when a member with --peers finds its files damaged. It may then join anew without any condition.
 func (w *world) noteDamage(n *node) {
 	if w.era.Load() != nil && !n.damaged.Load() {
-		w.fail(promiseNoFalseAlarm, "%s has a sound disk, but finds its data damaged: see %s", n, logFile)
+		go w.failAndAudit(promiseNoFalseAlarm, "%s has a sound disk, but finds its data damaged: see %s", n, logFile)
 	}
 }
 
-// mayExit reports whether the manual lets a server end in this way.
-func (w *world) mayExit(n *node, err error) bool {
-	says := func(text string) bool { return err != nil && strings.Contains(err.Error(), text) }
-	return !w.plan.peers && (n.damaged.Load() || n.leaving.Load() || says("no peer URL of the cluster has answered"))
+// checkMembersAgree compares the hashes of all versions that the members keep. The store must stand still.
+func (w *world) checkMembersAgree() {
+	hashes := map[int64]uint32{} // by the compacted revision
+	for _, n := range w.members() {
+		var got *pb.HashKVResponse
+		w.await("the hash of "+n.name, func() (err error) {
+			got, err = call(pb.NewMaintenanceClient(n.conn).HashKV, &pb.HashKVRequest{Revision: w.record.Last()})
+			return unless(err, rpctypes.ErrGRPCCompacted.Error())
+		})
+		if other, ok := hashes[got.GetCompactRevision()]; ok && other != got.GetHash() {
+			w.fail(promiseOneHistory, "%s has %v, but another member has the hash %d", n, got, other)
+		}
+		hashes[got.GetCompactRevision()] = got.GetHash()
+	}
 }
 
 // awaitReport demands that one of the servers reports one of the conditions.

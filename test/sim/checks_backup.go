@@ -32,7 +32,7 @@ func (w *world) awaitUpload(revision int64) (id string) {
 
 // spans yields all spans of the continuous backup, with their timelines.
 func (w *world) spans(yield func(string, source.Span) bool) {
-	catalog, err := archive.List(context.Background(), w.bucket.Objects(""))
+	catalog, err := archive.List(context.Background(), w.bucket.Objects(w.folder()))
 	w.must(err)
 	for _, store := range catalog.Stores {
 		for _, timeline := range store.Timelines {
@@ -61,14 +61,14 @@ func (w *world) checkMoments() {
 	}
 	w.awaitUpload(w.record.Last())
 	var early time.Duration
-	if !w.plan.trueClocks() {
-		early = w.plan.keepFor * 3 / 4 // a smaller jump looks like a pause: see "What cannot be noticed" in internal/node/DESIGN.md
+	if w.excused(earlyRemoval, !w.plan.trueClocks()) {
+		early = w.plan.keepFor * 3 / 4
 	}
 	err := moments.Check(context.Background(), moments.Options{
-		Place: w.bucket.Objects(""), Model: w.record, Seed: w.dice.seed(),
+		Place: w.bucket.Objects(w.folder()), Model: w.record, Seed: w.dice.seed(),
 		Identities: []age.Identity{w.files.identity}, KeepFor: w.plan.keepFor, TrueClocks: w.plan.trueClocks(),
 		ClockError:  early,
-		MayHaveGaps: w.plan.smallQuota, Reached: func(path string) { w.reach("backup: " + path) },
+		MayHaveGaps: w.mayHaveGaps(), Reached: func(path string) { w.reach("backup: " + path) },
 	})
 	if err != nil {
 		w.fail(promiseMoments, "%v", err)

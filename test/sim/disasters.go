@@ -16,9 +16,11 @@ var disasters = []event{
 	{kind{"all disks are lost", backedUp}, (*world).loseAll},
 	{kind{"restore an earlier moment", backedUp}, (*world).restoreEarlier},
 	{kind{"all disks go back", backedUp}, (*world).allGoBack},
+	{kind{"restore a snapshot", scheduled}, (*world).restoreSnapshot},
+	{kind{"all disks go back behind a snapshot", scheduled}, (*world).goBackBehindSnapshot},
 	{kind{"a copy uses the same backup", backedUp}, (*world).runCopy},
 	{kind{clocksAhead, expiresByTrueClocks}, (*world).runAhead},
-	{kind{"the only disk is damaged", func(p *plan) bool { return !clustered(p) }}, (*world).damageOnlyDisk},
+	{kind{"the only disk is damaged", single}, (*world).damageOnlyDisk},
 	{kind{"the majority is lost", redundant}, (*world).loseMajority},
 	{kind{"the lost majority returns", selfManaged}, (*world).majorityReturns},
 	{kind{"the majority goes back", selfManaged}, (*world).majorityGoesBack},
@@ -66,7 +68,7 @@ func (w *world) checkRestored(revision int64, seen mark) {
 
 func (w *world) restoreEarlier() {
 	revision := w.record.Last()
-	if !w.login.wanted.Load() && !w.plan.smallQuota && !w.plan.has(setQuota) && w.plan.keepFor > time.Hour {
+	if !w.login.wanted.Load() && !w.plan.smallQuota && !w.mayHaveGaps() && !w.plan.has(setQuota) && w.plan.keepFor > time.Hour {
 		revision -= int64(w.dice.intN(int(min(revision-w.record.First(), 10)) + 1))
 	}
 	last := w.uploadedMark(w.members()...)
@@ -100,7 +102,7 @@ func (w *world) restoreOn(n *node, flags ...string) {
 func (w *world) tryRestore(n *node, flags ...string) error {
 	n.wipe()
 	dir := n.dataDir()
-	_, err := w.keelson(slices.Concat([]string{"restore", "--from=" + place, "--data-dir=" + dir}, w.bucketFlags(), w.identityFlags(n), flags)...)
+	_, err := w.keelson(slices.Concat([]string{"restore", "--from=" + w.destination()}, w.dirFlags(dir), w.bucketFlags(), w.identityFlags(n), flags)...)
 	if err == nil && dir != n.dataDir() {
 		return fmt.Errorf("%s has crashed during the restore", n)
 	}
@@ -155,16 +157,9 @@ func (w *world) allGoBack() {
 	putBack := w.images(w.servers())
 	buried := w.uploadedMark(w.members()...)
 	timeline := w.awaitUpload(buried.revision)
-	inSnapshot := w.plan.snapshots && w.dice.chance(70)
-	if inSnapshot {
-		time.Sleep(3 * time.Minute)
-	}
 	putBack()
 	w.amidFaults(func() {
 		w.enableAll(w.servers())
-		if inSnapshot && w.plan.trueClocks() { // a wrong clock delays the schedule
-			w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
-		}
 		if w.dice.chance(70) {
 			w.mark(w.members()...)
 		}
@@ -240,19 +235,19 @@ func (w *world) damageOnlyDisk() {
 		w.checkKept(promiseDurable, last)
 	}
 	n.disable()
-	repair := []string{"repair", "--apply", "--data-dir=" + n.dataDir()}
+	repair := append([]string{"repair", "--apply"}, w.dirFlags(n.dataDir())...)
 	if backedUp(w.plan) {
-		repair = slices.Concat(repair, w.bucketFlags(), []string{"--from=" + place})
+		repair = slices.Concat(repair, w.bucketFlags(), []string{"--from=" + w.destination()})
 	}
 	w.tell("$ keelson repair --apply")
 	if out, err := w.keelson(repair...); err != nil {
-		w.fail(promiseProgress, "%v %s", err, out)
+		w.failAndAudit(promiseProgress, "%v %s", err, out)
 	}
 	n.damaged.Store(false)
 	n.enable()
 	if w.contents(n).Header.Revision > last.revision+1000 {
 		w.checkRaised(n, last)
-		w.checkNothingInvented(n)
+		w.checkNothingInvented(n, w.contents(n))
 		time.Sleep(time.Minute) // the server may report buried writes after its first listing
 		return
 	}

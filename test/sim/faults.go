@@ -43,9 +43,10 @@ var faults = []fault{
 	{kind{"starved process", always}, (*world).starve},
 	{kind{"slow disk", always}, (*world).slowDisk},
 	{kind{"I/O errors", always}, (*world).failDisk},
+	{kind{"failing reads", always}, (*world).failReads},
 	{kind{"full disk", always}, (*world).fillDisk},
 	{kind{clockJump, always}, (*world).jumpClock},
-	{kind{startInFuture, backedUp}, (*world).startInFuture},
+	{kind{startInFuture, always}, (*world).startInFuture},
 	{kind{flakyBucket, usesBucket}, (*world).spoilBucket},
 	{kind{"emptied witness", witnessed}, (*world).emptyWitness},
 	{kind{"cut from the bucket", usesBucket}, func(w *world, n *node) func() { return w.cut(n.host, w.net.Host(bucketHost)) }},
@@ -186,13 +187,16 @@ func (w *world) cutPower(n *node) (end func()) {
 	return end
 }
 
-func (w *world) cutAllPower(n *node) func() {
+func (w *world) cutAllPower(n *node) (end func()) {
+	w.withinWrite(n, func() { end = w.cutAllPowerNow() })
+	return end
+}
+
+func (w *world) cutAllPowerNow() func() {
 	var e ends
-	w.withinWrite(n, func() {
-		for _, n := range w.nodes {
-			e = append(e, n.crash(simdisk.PowerCut))
-		}
-	})
+	for _, n := range w.nodes {
+		e = append(e, n.crash(simdisk.PowerCut))
+	}
 	return func() {
 		for _, release := range shuffled(w.dice, e) {
 			w.dice.sleep(0, 6*time.Second)
@@ -236,11 +240,11 @@ func (w *world) withinWrite(n *node, strike func()) {
 	}
 }
 
-func (w *world) stallDisk(n *node) func() { return n.stall.shut() }
+func (w *world) stallDisk(n *node) func() { return n.anyDrive().stall.shut() }
 
 // cutPowerInStall stalls the disk, and then cuts the power. A server that answers before its sync loses that write.
 func (w *world) cutPowerInStall(n *node) func() {
-	defer n.stall.shut()()
+	defer n.anyDrive().stall.shut()()
 	w.hurry(time.Second)
 	w.dice.sleep(time.Second)
 	return n.crash(simdisk.PowerCut)
@@ -260,32 +264,38 @@ func (w *world) starve(n *node) func() {
 
 func (w *world) slowDisk(n *node) func() {
 	more := int64(w.dice.upTo(1500 * time.Millisecond))
-	n.slow.Add(more)
-	return func() { n.slow.Add(-more) }
+	d := n.anyDrive()
+	d.slow.Add(more)
+	return func() { d.slow.Add(-more) }
 }
 
 // failDisk ends with a reboot. After a failed sync the page cache has data that the disk lacks.
 func (w *world) failDisk(n *node) func() {
-	n.change(func() {
-		if n.failing.Add(1); n.life != nil {
-			n.life.excused.Store(true)
-		}
-	})
+	d := n.anyDrive()
+	d.failing.Add(1)
 	return func() {
 		defer n.crash(simdisk.PowerCut)()
-		n.failing.Add(-1)
+		d.failing.Add(-1)
 	}
 }
 
+func (w *world) failReads(n *node) func() {
+	d, percent := n.anyDrive(), pick[int64](w.dice, 20, 100)
+	w.tell("  %d %% of them", percent)
+	d.unreadable.Add(percent)
+	return func() { d.unreadable.Add(-percent) }
+}
+
 func (w *world) fillDisk(n *node) func() {
-	n.setFree(pick[int64](w.dice, 0, 0, 5000, 100_000))
+	d := n.anyDrive()
+	n.setFree(d, pick[int64](w.dice, 0, 0, 5000, 100_000))
 	if w.dice.chance(50) {
 		w.tell("  overwriting needs room too, as on btrfs")
-		n.copyOnWrite.Store(true)
+		d.copyOnWrite.Store(true)
 	}
 	return func() {
-		n.copyOnWrite.Store(false)
-		n.setFree(simdisk.Plenty)
+		d.copyOnWrite.Store(false)
+		n.setFree(d, simdisk.Plenty)
 	}
 }
 

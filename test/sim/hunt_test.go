@@ -7,12 +7,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
-
-	"github.com/keelson-io/keelson/test/sim/load"
 )
 
 // hunt runs each seed in a process of its own. So a panic or a freeze ends only that seed, and no state passes from one to the next.
@@ -23,43 +20,27 @@ type hunt struct {
 	failed atomic.Int64
 }
 
-// lenient has the promises whose breach harms no data.
-var lenient = []string{promiseProgress, promiseMajority, promiseNoFalseAlarm, promiseSimulator, load.Progress}
-
 func (h *hunt) keptAs(name string) string { return filepath.Join(h.keepIn, name) }
 
-// try runs a seed. A seed does not replay exactly, so a failure is repeated to learn how rare it is.
-//
-// Fixed seeds judge a change, but may meet an old and rare fault by chance. So they let one failure pass, if it harms no data and
-// does not come again. Its story is still printed.
+// try runs a seed once. Each failure counts, however rare it is.
 func (h *hunt) try(seed uint64) {
 	promise, story := h.run(seed, fmt.Sprint(seed))
 	if story == "" {
 		return
 	}
-	first := h.failed.Add(1) == 1
+	h.failed.Add(1)
 	h.Cleanup(func() { fmt.Printf("seed %d failed on %q: see %s\n", seed, promise, h.keptAs(fmt.Sprint(seed))) }) // after the long table
-	again := 0
-	for i := range *retries {
-		if _, story := h.run(seed, fmt.Sprintf("%d-retry-%d", seed, i+1)); story != "" {
-			again++
-		}
-	}
-	report := h.Errorf
-	if *huntFor == 0 && first && *retries > 0 && again == 0 && slices.Contains(lenient, promise) {
-		report = h.Logf
-	}
-	report("%s\nIt failed again in %d of %d retries. To repeat it: make sim SEED=%d", story, again, *retries, seed)
+	h.Errorf("%s\nTo repeat it: make sim SEED=%d", story, seed)
 }
 
 func (h *hunt) repeat(seed uint64) {
 	name := fmt.Sprintf("%d-again", seed)
-	for i := range 1 + *retries {
+	for i := range *repeats {
 		if _, story := h.run(seed, name); story != "" {
 			h.Fatalf("%s\nThat was run %d.", story, i+1)
 		}
 	}
-	h.Logf("seed %d has passed %d runs. The files of the last are in %s", seed, 1+*retries, h.keptAs(name))
+	h.Logf("seed %d has passed %d runs. The files of the last are in %s", seed, *repeats, h.keptAs(name))
 }
 
 // run returns the broken promise and the story of a run that fails. It keeps the files of such a run under the given name.

@@ -27,6 +27,7 @@ type result struct {
 	Simulated, Stormy time.Duration
 	Requests          int64
 	Reached           map[string]int
+	Combined          map[string]bool
 }
 
 // journal records a run, and ends its process. It writes each line at once, so a panic loses nothing.
@@ -38,11 +39,11 @@ type journal struct {
 	seconds, stormy, requests atomic.Int64
 
 	mu      sync.Mutex
-	reached map[string]int
+	outcome result
 }
 
 func newJournal(dir string) (j *journal, err error) {
-	j = &journal{dir: dir, reached: map[string]int{}}
+	j = &journal{dir: dir, outcome: result{Reached: map[string]int{}, Combined: map[string]bool{}}}
 	if j.story, err = os.Create(filepath.Join(dir, storyFile)); err == nil {
 		j.log, err = os.Create(filepath.Join(dir, logFile))
 	}
@@ -80,17 +81,39 @@ func (j *journal) logf(format string, args ...any) {
 func (j *journal) reach(path string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.reached[path]++
+	j.outcome.Reached[path]++
+}
+
+func (j *journal) combine(name string, others ...string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, other := range others {
+		j.outcome.Combined[combination(name, other)] = true
+	}
+}
+
+// noteFailure makes the run fail, however it ends. A later failure names the promise, and adds to the detail.
+func (j *journal) noteFailure(promise, format string, args ...any) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	r, detail := &j.outcome, fmt.Sprintf(format, args...)
+	if r.Promise != promise {
+		j.tell("the promise %q is broken", promise)
+	}
+	if r.Promise == "" {
+		if f, err := os.Create(filepath.Join(j.dir, goroutinesFile)); err == nil {
+			pprof.Lookup("goroutine").WriteTo(f, 2)
+		}
+	} else {
+		detail = fmt.Sprintf("%.1200s\nAfterwards: %s", r.Detail, detail)
+	}
+	r.Promise, r.Detail = promise, detail
 }
 
 // fail ends the run with a broken promise.
 func (j *journal) fail(promise, format string, args ...any) {
-	j.mu.Lock()
-	j.tell("the promise %q is broken", promise)
-	if f, err := os.Create(filepath.Join(j.dir, goroutinesFile)); err == nil {
-		pprof.Lookup("goroutine").WriteTo(f, 2)
-	}
-	j.exit(result{Promise: promise, Detail: fmt.Sprintf(format, args...)})
+	j.noteFailure(promise, format, args...)
+	j.exit()
 }
 
 // must ends the run if the simulator itself has failed.
@@ -100,20 +123,16 @@ func (j *journal) must(err error) {
 	}
 }
 
-func (j *journal) pass() {
-	j.mu.Lock()
-	j.exit(result{})
-}
-
 // exitWithResult is the exit code of a run that has written its result. Package testing forbids the code 0.
 const exitWithResult = 10
 
-// exit is called with the lock held, so only the first outcome counts.
-func (j *journal) exit(r result) {
+// exit writes the outcome, and ends the process.
+func (j *journal) exit() {
+	j.mu.Lock()
+	r := j.outcome
 	r.Simulated = time.Duration(j.seconds.Load()) * time.Second
 	r.Stormy = time.Duration(j.stormy.Load()) * time.Second
 	r.Requests = j.requests.Load()
-	r.Reached = j.reached
 	text, err := json.Marshal(r)
 	if err == nil {
 		err = os.WriteFile(filepath.Join(j.dir, resultFile), text, 0o600)

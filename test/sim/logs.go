@@ -54,6 +54,10 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 		r.w.noteDamage(r.node)
 	case strings.Contains(record.Message, founds):
 		r.w.noteFounding(r.node)
+	case strings.Contains(record.Message, givesUpLog):
+		r.w.noteGivenUpLog(r.life)
+	case strings.Contains(record.Message, joins):
+		r.node.word.release()
 	case name == "":
 	case record.Level == slog.LevelInfo:
 		r.life.conditions.Delete(name)

@@ -122,8 +122,8 @@ func (w *world) checkRaised(n *node, seen mark) {
 }
 
 // checkNothingInvented demands that each key of a server had its value at some revision of the last era, or is from before that.
-func (w *world) checkNothingInvented(n *node) {
-	for _, kv := range w.contents(n).Kvs {
+func (w *world) checkNothingInvented(n *node, c contents) {
+	for _, kv := range c.Kvs {
 		key := string(kv.Key)
 		known := kv.ModRevision <= w.record.First() || strings.HasPrefix(key, markPrefix)
 		for rev := w.record.First(); rev <= w.record.Last() && !known; rev++ {

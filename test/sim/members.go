@@ -11,9 +11,7 @@ import (
 // This file changes the members as docs/every-day/members.md says.
 
 func (w *world) resize() {
-	sizes := slices.DeleteFunc([]int{1, 2, 3, 5}, func(size int) bool {
-		return size > len(w.nodes) || size == len(w.members()) || size == 2 && !w.plan.witness
-	})
+	sizes := slices.DeleteFunc(w.plan.sizes(), func(size int) bool { return size == len(w.members()) })
 	w.resizeTo(pick(w.dice, sizes...))
 }
 

@@ -3,18 +3,16 @@ package sim
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -33,22 +31,17 @@ type node struct {
 	conn  *grpc.ClientConn // from the clients
 	clock clock
 
-	stall   gate
-	slow    atomic.Int64                  // what a sync takes longer, as a time.Duration
+	drives  []*drive
+	word    word
 	starved atomic.Int64                  // the longest wait for the processor, as a time.Duration
-	failing atomic.Int64                  // positive while the disk returns I/O errors
 	trap    atomic.Pointer[func(disk.Op)] // is called within each operation of the disk
 	damaged atomic.Bool                   // its files may be damaged or old
 	leaving atomic.Bool                   // the operator removes its member
 	exits   atomic.Int64                  // how often the server has ended by itself
-	// copyOnWrite is set while the disk is full, and often even refuses to overwrite.
-	copyOnWrite atomic.Bool
 
 	mu       sync.Mutex
-	dir      string // each crash moves the disk to a new directory
-	disk     *simdisk.Disk
-	free     int64 // for simdisk.Disk.SetFree
-	life     *life // nil while the server is down
+	dir      string // each crash moves the disks to a new directory
+	life     *life  // nil while the server is down
 	holds    int
 	disabled bool     // the operator's own hold
 	flags    []string // those that only this server has
@@ -56,15 +49,16 @@ type node struct {
 
 // life is one run of a server. Goroutines cannot be killed, so a killed one is cut off from the network and the disk, and ends unseen.
 type life struct {
-	net     *simnet.Process
-	pause   gate
-	stop    context.CancelFunc
-	done    chan struct{}
-	killed  atomic.Bool
-	excused atomic.Bool // its disk has returned an I/O error, so it may exit
-	cramped atomic.Bool // its disk has been full
-	ready   atomic.Bool // it has begun to serve
-	process atomic.Pointer[process.Process]
+	node       *node
+	net        *simnet.Process
+	pause      gate
+	stop       context.CancelFunc
+	done       chan struct{}
+	killed     atomic.Bool
+	diskFailed atomic.Bool // its disk has returned an I/O error
+	cramped    atomic.Bool // its disk has been full
+	ready      atomic.Bool // it has begun to serve
+	process    atomic.Pointer[process.Process]
 	// conditions has the remedy for each condition.Name that the log has reported, and not ended.
 	conditions sync.Map
 }
@@ -76,7 +70,10 @@ const (
 )
 
 func (w *world) newNode(index int, name string) *node {
-	n := &node{w: w, index: index, name: name, host: w.net.Host(name), free: simdisk.Plenty, disabled: true}
+	n := &node{w: w, index: index, name: name, host: w.net.Host(name), disabled: true}
+	if n.drives = []*drive{{name: dataMount, free: simdisk.Plenty}}; w.plan.walDir {
+		n.drives = append(n.drives, &drive{name: walMount, free: simdisk.Plenty})
+	}
 	n.conn = w.connect(n)
 	n.insert(w.emptyDir())
 	return n
@@ -102,7 +99,15 @@ func (n *node) running() *life {
 func (n *node) dataDir() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return filepath.Join(n.dir, "data")
+	return filepath.Join(n.dir, dataMount, "data")
+}
+
+// dirFlags returns --data-dir, and the plan's --wal-dir beside it.
+func (w *world) dirFlags(dataDir string) []string {
+	if w.plan.walDir {
+		return []string{"--data-dir=" + dataDir, "--wal-dir=" + filepath.Join(dataDir, "../..", walMount, "wal")}
+	}
+	return []string{"--data-dir=" + dataDir}
 }
 
 func (n *node) leads() bool {
@@ -116,14 +121,13 @@ func (n *node) leads() bool {
 
 func (n *node) start() {
 	ctx, stop := context.WithCancel(context.Background())
-	l := &life{net: n.host.Start(), stop: stop, done: make(chan struct{})}
-	l.cramped.Store(n.free != simdisk.Plenty)
-	l.excused.Store(n.failing.Load() > 0)
+	l := &life{node: n, net: n.host.Start(), stop: stop, done: make(chan struct{})}
+	l.cramped.Store(slices.ContainsFunc(n.drives, func(d *drive) bool { return d.free != simdisk.Plenty }))
 	n.life = l
-	n.attach(&l.pause)
+	n.attach()
 	opts, _, err := config.Load(config.Input{
-		Args:    append(n.w.serverFlags(n), append(n.flags, "--data-dir="+filepath.Join(n.dir, "data"))...),
-		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: scheduler{n, l}},
+		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.w.dirFlags(filepath.Join(n.dir, dataMount, "data"))),
+		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: l, Observer: l, Shrink: n.w.plan.shrink},
 	})
 	n.w.must(err)
 	logger := slog.New(n.w.newLogReader(n, l))
@@ -155,11 +159,8 @@ func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logg
 func (n *node) exited(l *life, err error) {
 	n.w.tell("%s exits: %.300v", n, err)
 	n.exits.Add(1)
-	// A full disk may fail a start. It ends a running server only if it refuses to undo a write.
-	notUndone := errors.Is(err, drivers.ErrUncertain) || strings.Contains(fmt.Sprint(err), "the Raft log must be opened again")
-	forRoom := l.cramped.Load() && (!l.ready.Load() || notUndone)
-	if !forRoom && !l.excused.Load() && !n.w.mayExit(n, err) {
-		n.w.fail(promiseKeepsRunning, "%s has ended by itself: %v", n, err)
+	if !n.w.mayExit(l, err) {
+		go n.w.failAndAudit(promiseKeepsRunning, "%s has ended by itself: %v", n, err)
 	}
 	time.AfterFunc(restartDelay, n.crash(simdisk.Kill))
 }
@@ -168,7 +169,7 @@ func (n *node) exited(l *life, err error) {
 func (n *node) crash(how simdisk.Loss) (release func()) {
 	n.change(func() {
 		n.holds++
-		l, old, oldDir := n.life, n.disk, n.dir
+		l, oldDir := n.life, n.dir
 		if l != nil {
 			l.killed.Store(true)
 			if how == simdisk.Kill {
@@ -178,8 +179,12 @@ func (n *node) crash(how simdisk.Loss) (release func()) {
 			}
 		}
 		n.life, n.dir = nil, n.w.newDir()
-		n.disk = old.Crash(how, n.dir)
-		n.attach(new(gate))
+		var old ends
+		for _, d := range n.drives {
+			old = append(old, d.disk.Close)
+			d.disk = d.disk.Crash(how, filepath.Join(n.dir, d.name))
+		}
+		n.attach()
 		if l != nil {
 			l.stop()
 		}
@@ -187,7 +192,7 @@ func (n *node) crash(how simdisk.Loss) (release func()) {
 			if l != nil {
 				<-l.done
 			}
-			old.Close()
+			old.all()
 			os.RemoveAll(oldDir)
 		}()
 	})
@@ -202,7 +207,7 @@ func (n *node) shutDown() (release func()) {
 		case <-l.done:
 		case <-time.After(stopTimeout):
 			if n.w.calmFor() >= stopTimeout {
-				n.w.fail(promiseProgress, "%s does not stop", n)
+				n.w.failAndAudit(promiseProgress, "%s does not stop", n)
 			}
 		}
 	}

@@ -3,6 +3,8 @@ package sim
 import (
 	"os"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -10,61 +12,159 @@ import (
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
+// These are the mount points below a node's directory. The second is only for --wal-dir.
+const dataMount, walMount = "first", "second"
+
+// A drive is a mount point of a node, with its faults. They outlast a crash and a new disk.
+type drive struct {
+	name       string
+	stall      gate
+	slow       atomic.Int64 // what a sync takes longer, as a time.Duration
+	failing    atomic.Int64 // positive while changes return I/O errors
+	unreadable atomic.Int64 // the percentage of reads that do
+	// copyOnWrite is set while the disk is full, and often even refuses to overwrite.
+	copyOnWrite atomic.Bool
+
+	// The node's lock guards these.
+	disk *simdisk.Disk
+	free int64 // for simdisk.Disk.SetFree
+}
+
+// anyDrive chooses the drive for a fault.
+func (n *node) anyDrive() *drive {
+	d := pick(n.w.dice, n.drives...)
+	if len(n.drives) > 1 {
+		n.w.tell("  on the %s disk", d.name)
+	}
+	return d
+}
+
+func (n *node) stallAll() (end func()) {
+	var e ends
+	for _, d := range n.drives {
+		e = append(e, d.stall.shut())
+	}
+	return e.all
+}
+
 var needsRoom = map[disk.Kind]bool{disk.Write: true, disk.Create: true, disk.Mkdir: true}
 
-// attach gives the present disk the node's faults. The caller must hold the lock.
-func (n *node) attach(pause *gate) {
-	latency := newDice(n.w.seed, uint64(n.w.dirs.Load()))
-	n.disk.SetFree(n.free)
-	n.disk.OnOp(func(op disk.Op) error {
-		if op.Kind == disk.Sync || op.Kind == disk.SyncDir {
-			latency.sleep(n.w.plan.syncTime + time.Duration(n.slow.Load()))
-		}
-		n.stall.Yield()
-		pause.Yield()
-		if trap := n.trap.Load(); trap != nil {
-			(*trap)(op)
-		}
-		if n.failing.Load() > 0 && latency.chance(30) {
-			return syscall.EIO
-		}
-		if needsRoom[op.Kind] && n.copyOnWrite.Load() && latency.chance(50) {
-			return syscall.ENOSPC
-		}
-		return nil
-	})
+// attach gives the present disks their faults, and the seams of the present life. The caller must hold the lock.
+func (n *node) attach() {
+	chance, l := newDice(n.w.seed, uint64(n.w.dirs.Load())), n.life
+	for _, d := range n.drives {
+		d.disk.SetFree(d.free)
+		d.disk.OnOp(func(op disk.Op) error {
+			if op.Kind == disk.Sync || op.Kind == disk.SyncDir {
+				chance.sleep(n.w.plan.syncTime + time.Duration(d.slow.Load()))
+			}
+			d.stall.Yield()
+			err := l.passChange(op)
+			if trap := n.trap.Load(); trap != nil {
+				(*trap)(op)
+			}
+			switch {
+			case d.failing.Load() > 0 && chance.chance(30):
+				return l.ioError()
+			case needsRoom[op.Kind] && d.copyOnWrite.Load() && chance.chance(50):
+				return syscall.ENOSPC
+			}
+			return err
+		})
+		d.disk.OnRead(func(path string) error {
+			if chance.chance(int(d.unreadable.Load())) {
+				return l.ioError()
+			}
+			if l == nil || filepath.Ext(path) == ".seg" { // the Raft log reads under a sync.RWMutex
+				return nil
+			}
+			return l.pass(seamRead, "a read of "+kindOfFile(path), syscall.EIO)
+		})
+	}
 }
 
-// insert replaces the disk by one with the files of dir. The server must be down.
+// ioError and passChange accept a nil life, for a command that works on the disk of a stopped server.
+func (l *life) ioError() error {
+	if l != nil {
+		l.diskFailed.Store(true)
+	}
+	return syscall.EIO
+}
+
+func (l *life) passChange(op disk.Op) error {
+	if l == nil {
+		return nil
+	}
+	defer l.pause.Yield()
+	switch what := "a " + op.Kind.String() + " of " + kindOfFile(op.Path); {
+	case op.Kind == disk.Sync || op.Kind == disk.SyncDir:
+		return l.pass(seamSync, what, syscall.EIO)
+	case needsRoom[op.Kind]:
+		return l.pass(seamChange, what, syscall.EIO, syscall.ENOSPC)
+	default:
+		return l.pass(seamChange, what, syscall.EIO)
+	}
+}
+
+// kindOfFile returns a file's name without its serial number.
+func kindOfFile(path string) string {
+	name := filepath.Base(path)
+	if number, rest, ok := strings.Cut(name, "."); ok && strings.HasPrefix(number, "0") {
+		return "*." + rest
+	}
+	return strings.TrimRight(name, "0123456789")
+}
+
+// insert replaces the disks by new ones with the files of dir. The server must be down.
 func (n *node) insert(dir string) {
 	n.change(func() {
-		if n.disk != nil {
-			n.disk.Close()
-			os.RemoveAll(n.dir)
+		for _, d := range n.drives {
+			if d.disk != nil {
+				d.disk.Close()
+			}
+			n.w.must(os.MkdirAll(filepath.Join(dir, d.name), 0o700))
+			d.disk = simdisk.New(filepath.Join(dir, d.name), n.w.dice.seed())
 		}
-		n.dir, n.disk = dir, simdisk.New(dir, n.w.dice.seed())
-		n.attach(new(gate))
+		os.RemoveAll(n.dir)
+		n.dir = dir
+		n.attach()
+		n.word.release()
 	})
 }
 
-// wipe disables the server, and gives it an empty disk.
+// insertOne is like insert, but replaces only one of two disks.
+func (n *node) insertOne(dir string) {
+	mixed, name := n.image(), n.anyDrive().name
+	n.w.must(os.MkdirAll(filepath.Join(dir, name), 0o700))
+	n.w.must(os.RemoveAll(filepath.Join(mixed, name)))
+	n.w.must(os.Rename(filepath.Join(dir, name), filepath.Join(mixed, name)))
+	n.insert(mixed)
+}
+
+// wipe disables the server, and gives it empty disks.
 func (n *node) wipe() {
 	n.disable()
-	n.insert(n.w.emptyDir())
+	n.insert(n.w.newDir())
 	n.damaged.Store(false)
 }
 
-// image returns a directory with a snapshot of the disk.
-func (n *node) image() string {
+// image returns a directory with a snapshot of the disks.
+func (n *node) image() string { return n.copyDisks(simdisk.PowerCut) }
+
+func (n *node) copyDisks(how simdisk.Loss) string {
 	dir := n.w.newDir()
-	n.change(func() { n.disk.Image(simdisk.PowerCut, dir) })
+	n.change(func() {
+		for _, d := range n.drives {
+			d.disk.Image(how, filepath.Join(dir, d.name))
+		}
+	})
 	return dir
 }
 
-func (n *node) setFree(bytes int64) {
+func (n *node) setFree(d *drive, bytes int64) {
 	n.change(func() {
-		n.free = bytes
-		n.disk.SetFree(bytes)
+		d.free = bytes
+		d.disk.SetFree(bytes)
 		if n.life != nil {
 			n.life.cramped.Store(true)
 		}
@@ -80,13 +180,15 @@ const (
 func (n *node) flipBit(pattern string) {
 	n.damaged.Store(true)
 	n.change(func() {
-		paths, err := filepath.Glob(filepath.Join(n.dir, "data", "member", pattern))
-		if n.w.must(err); len(paths) == 0 {
-			return
-		}
-		path := pick(n.w.dice, paths...)
-		if at, err := n.disk.FlipBit(path); err == nil { // the server may just have removed it
-			n.w.tell("%s: a bit flips in byte %d of %s", n, at, filepath.Base(path))
+		for i, d := range n.drives {
+			paths, err := filepath.Glob(filepath.Join(n.dir, d.name, []string{"data/member", "wal"}[i], pattern))
+			if n.w.must(err); len(paths) == 0 {
+				continue
+			}
+			path := pick(n.w.dice, paths...)
+			if at, err := d.disk.FlipBit(path); err == nil { // the server may just have removed it
+				n.w.tell("%s: a bit flips in byte %d of %s", n, at, filepath.Base(path))
+			}
 		}
 	})
 }

@@ -42,15 +42,11 @@ func (g *gate) Yield() {
 	}
 }
 
-// scheduler implements machine.Scheduler for one life.
-type scheduler struct {
-	node *node
-	life *life
-}
-
-func (s scheduler) Yield() {
-	if most := time.Duration(s.node.starved.Load()); most > 0 {
-		s.node.w.dice.sleep(0, 0, most/20, most)
+// Yield implements machine.Scheduler.
+func (l *life) Yield() {
+	if most := time.Duration(l.node.starved.Load()); most > 0 {
+		l.node.w.dice.sleep(0, 0, most/20, most)
 	}
-	s.life.pause.Yield()
+	_ = l.pass(seamRead, "a call of the log") // it is given no error to return
+	l.pause.Yield()
 }

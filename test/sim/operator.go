@@ -68,9 +68,6 @@ func unless(err error, texts ...string) error {
 	return err
 }
 
-// lingering conditions judge the last minutes or the clients' habits. So they may hold on a sound store.
-var lingering = []condition.Name{condition.SlowDisk, condition.FullSoon, condition.NearlyFull, condition.OldBytes, condition.NoCompaction}
-
 // attend runs keelson status, and pastes its remedies. It returns nil if the store was well.
 func (w *world) attend() error {
 	out, failed := w.keelson("status", "-w", "json")
@@ -92,7 +89,7 @@ func (w *world) attend() error {
 		}
 	}
 	for _, c := range status.Conditions {
-		if c.Name.Kind().Severity == condition.Advice || slices.Contains(lingering, c.Name) {
+		if e, lingers := lingering[c.Name]; c.Name.Kind().Severity == condition.Advice || w.excused(e, lingers) {
 			continue
 		}
 		ill = append(ill, fmt.Errorf("%s: %s", c.Name, c.Text))

@@ -27,7 +27,7 @@ const (
 )
 
 func witnessed(p *plan) bool  { return p.witness }
-func usesBucket(p *plan) bool { return backedUp(p) || p.witness }
+func usesBucket(p *plan) bool { return hasBackups(p) || p.witness }
 
 // side returns a server's view of its pair. It is zero while the server is down.
 func (n *node) side() (s raft.PairState) {
@@ -47,10 +47,33 @@ func (w *world) hasPact() error {
 	if !a.MayClaim() || !b.MayClaim() || a.Pact.ID != b.Pact.ID || a.Pact.Token+b.Pact.Token != "" {
 		return fmt.Errorf("the pair has no open pact: %+v and %+v", a, b)
 	}
-	if !slices.ContainsFunc(w.bucket.Names(), func(name string) bool { return strings.HasSuffix(name, a.Pact.ID+"/1") }) {
+	if !w.hasRecord(a.Pact.ID, 1) {
 		return fmt.Errorf("the witness lacks the pact %s", a.Pact.ID)
 	}
 	return nil
+}
+
+func (w *world) hasRecord(pact string, number int) bool {
+	suffix := fmt.Sprint(pact, "/", number)
+	return slices.ContainsFunc(w.bucket.Names(), func(name string) bool { return strings.HasSuffix(name, suffix) })
+}
+
+// image is a snapshot of a member's disks. In a pair it has the pact of its time.
+type image struct{ dir, pact string }
+
+func (w *world) takeImage(n *node) image {
+	if w.isPair() {
+		return image{n.image(), n.side().Pact.ID}
+	}
+	return image{dir: n.image()}
+}
+
+// putBack inserts an image, unless its pact could still be won.
+func (w *world) putBack(old image, insert func(dir string)) {
+	if !w.excused(unclaimedPact, old.pact != "" && w.hasRecord(old.pact, 1) && !w.hasRecord(old.pact, 2)) {
+		w.tell("  the image is put back")
+		insert(old.dir)
+	}
 }
 
 // pairUp makes the cluster a whole pair, and returns its members in any order.
@@ -83,13 +106,13 @@ func within(limit time.Duration, holds func() bool) bool {
 	return true
 }
 
-var pairOutages = append(slices.Clone(outages), fault{kind{name: "kill"}, func(_ *world, n *node) func() { return n.crash(simdisk.Kill) }})
+var pairOutages = append(slices.Clone(outages), suddenKill)
 
 func (w *world) anyAlone() bool { return w.nodes[0].side().Solo() || w.nodes[1].side().Solo() }
 
 // checkFailover demands that a whole pair outlasts one outage.
 func (w *world) checkFailover() {
-	if w.plan.smallQuota {
+	if w.mayBeFull() {
 		return
 	}
 	time.Sleep(20 * time.Second) // the bucket's late requests land, and its connections work again
@@ -100,12 +123,11 @@ func (w *world) checkFailover() {
 		if outage.name == "isolation" || outage.name == "one-way cut" {
 			serving = w.members()
 		}
-		// The outage of a disk shows only at the next write.
-		if !strings.HasSuffix(outage.name, "disk") && !within(failoverBound, w.anyAlone) {
-			w.fail(promiseFailover, "only %s is away, but nobody goes on alone", away)
+		if !w.excused(lateForDisk, strings.HasSuffix(outage.name, "disk")) && !within(failoverBound, w.anyAlone) {
+			w.failAndAudit(promiseFailover, "only %s is away, but nobody goes on alone", away)
 		}
 		if !within(writeBound, func() bool { return w.probeAny(serving) == nil }) {
-			w.fail(promiseFailover, "only %s is away, but %v", away, w.probeAny(serving))
+			w.failAndAudit(promiseFailover, "only %s is away, but %v", away, w.probeAny(serving))
 		}
 	})
 	w.reach(pathFailover)
@@ -114,19 +136,18 @@ func (w *world) checkFailover() {
 // failOften strikes again as soon as the pair is whole, or just before.
 func (w *world) failOften() {
 	w.pairUp()
-	for range 40 {
+	for range 20 {
 		w.hurry(200 * time.Millisecond)
 		w.dice.sleep(0, 150*time.Millisecond)
 		n, outage := pick(w.dice, w.members()...), pick(w.dice, pairOutages...)
-		w.striking.Add(1)
+		calm := w.disturb()
 		w.tell("fault: %s (%s)", outage.name, n)
 		end := outage.begin(w, n)
 		within(pick(w.dice, 4*time.Second, 4*time.Second, w.dice.upTo(2*time.Second)), w.anyAlone)
 		w.hurry(200 * time.Millisecond)
 		w.dice.sleep(0, 500*time.Millisecond)
 		end()
-		w.lastFault.Store(time.Now().UnixNano())
-		w.striking.Add(-1)
+		calm()
 		early := w.dice.chance(20)
 		within(10*time.Second, func() bool { return w.hasPact() == nil || early && !w.anyAlone() })
 	}
@@ -134,21 +155,22 @@ func (w *world) failOften() {
 
 // takeOut cuts the power of a member of a pair, so that its partner goes on alone. Other faults may thwart some attempts.
 // before is called just before each attempt, while the pair is whole.
-func (w *world) takeOut(before func(*node)) (n, partner *node, release func()) {
+func (w *world) takeOut(n *node, before func()) (release func()) {
 	for {
-		n, partner = w.pairUp()
-		before(n)
+		w.pairUp()
+		before()
 		w.tell("%s loses its power", n)
 		release = n.crash(simdisk.PowerCut)
-		if within(10*time.Second, func() bool { return partner.side().Solo() }) {
-			return n, partner, release
+		if within(10*time.Second, w.anyAlone) {
+			return release
 		}
 		release()
 	}
 }
 
 func (w *world) emptyDiskOfPair() {
-	n, _, release := w.takeOut(func(*node) {})
+	n, _ := w.pairUp()
+	release := w.takeOut(n, func() {})
 	n.wipe()
 	release()
 	w.replace(n)
@@ -156,17 +178,16 @@ func (w *world) emptyDiskOfPair() {
 
 // returnInWrongOrder starts the member that has missed writes first, perhaps on an older image of its disk.
 func (w *world) returnInWrongOrder() {
-	var image string
-	n, partner, release := w.takeOut(func(n *node) {
-		image = n.image()
+	var old image
+	n, partner := w.pairUp()
+	release := w.takeOut(n, func() {
+		old = w.takeImage(n)
 		w.hurry(time.Second)
 		w.dice.sleep(time.Second)
 	})
 	w.awaitWrite(partner)
-	// Only a claim shows that an image is old. A planned stop may have left that for later.
-	if w.dice.chance(50) && !w.plan.has("restart") {
-		w.tell("%s gets an old disk image", n)
-		n.insert(image)
+	if w.dice.chance(50) {
+		w.putBack(old, n.insert)
 	}
 	w.tell("%s loses its power, and %s returns", partner, n)
 	releasePartner := partner.crash(simdisk.PowerCut)
@@ -179,7 +200,8 @@ func (w *world) returnInWrongOrder() {
 
 // loneImageReturns puts back the image of a member from a time when it was alone. It must not serve.
 func (w *world) loneImageReturns() {
-	other, n, release := w.takeOut(func(*node) {})
+	other, n := w.pairUp()
+	release := w.takeOut(other, func() {})
 	w.mark(n)
 	putBack := w.images([]*node{n})
 	release()
@@ -211,7 +233,8 @@ func (w *world) loneImageReturns() {
 // loseLoneMember destroys the only disk with the newest writes. The other member goes on only if the operator accepts that.
 func (w *world) loseLoneMember() {
 	safe := w.mark(w.members()...)
-	n, alone, release := w.takeOut(func(*node) {})
+	n, alone := w.pairUp()
+	release := w.takeOut(n, func() {})
 	lost := w.mark(alone)
 	alone.wipe()
 	release()
@@ -222,7 +245,7 @@ func (w *world) loseLoneMember() {
 	w.insist("member recover --accept-loss --data-dir=" + n.dataDir())
 	w.checkRaised(n, lost)
 	alone.enable()
-	if backedUp(w.plan) {
+	if hasBackups(w.plan) {
 		time.Sleep(3 * time.Minute) // the backups may report buried writes
 	}
 	w.settle()

@@ -16,6 +16,8 @@ const (
 	pathRemedy            = "check: a pasted remedy works"
 
 	beginsAgain = "the server begins again"
+	joins       = "joining a cluster"
+	givesUpLog  = "changes that the continuous backup lacks are no longer kept"
 	founds      = "this server founds one"
 	findsDamage = "this server joins anew by itself"
 )
@@ -43,7 +45,8 @@ var loggedPaths = []string{
 	"healed damaged values from the backup",
 	founds,
 	"founding a cluster",
-	"joining a cluster",
+	joins,
+	givesUpLog,
 	goesAlone,
 	"the partner has caught up",
 	"the pair is whole",
@@ -75,9 +78,9 @@ func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + str
 
 // knownPaths lists the paths that some seed should reach.
 func knownPaths() []string {
-	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathFailover, pathRemedy, pathRelaxedLost, "disaster: " + relaxedWrites.name}
+	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathFailover, pathRemedy, pathRelaxedLost}
 	for group, names := range map[string][]string{
-		"fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
+		"seam": namesOf(seams), "fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
 		"log": loggedPaths, "clients": load.Paths, "backup": moments.Paths,
 	} {
 		for _, name := range names {
@@ -86,6 +89,9 @@ func knownPaths() []string {
 	}
 	for _, name := range slices.Concat(ailments, damageAlarms, historyAlarms) {
 		all = append(all, "condition: "+string(name))
+	}
+	for _, e := range excuses {
+		all = append(all, "excuse: "+e.name)
 	}
 	for _, kind := range simbucket.Kinds {
 		all = append(all, bucketPath(kind))

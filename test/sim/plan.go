@@ -1,9 +1,10 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
+	"hash/crc32"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -21,19 +22,24 @@ type plan struct {
 	encrypted      bool
 	restoreIfEmpty bool
 
-	heavy      bool // the clients write megabytes
-	smallQuota bool
-	syncTime   time.Duration // the longest that a healthy disk takes
-	tuning     []string      // more flags for all servers
+	walDir       bool
+	syncInterval time.Duration // of --sync=relaxed, or 0
+	shrink       int           // for machine.Machine
+	floodBytes   int           // the size of a value in a flood, or 0
+	smallQuota   bool
+	syncTime     time.Duration // the longest that a healthy disk takes
+	flags        []string      // more flags for all servers
+	features     []string      // the names of all these choices
 
 	length    time.Duration // of the first era
 	lull      time.Duration // the longest time between two rounds of faults
+	seams     []kind
 	faults    []fault
 	tasks     []event
 	disasters []event
 }
 
-// kind names a fault, a task or a disaster.
+// kind names a feature, a seam, a fault, a task or a disaster.
 type kind struct {
 	name string
 	// fits reports whether it makes sense in a plan.
@@ -48,72 +54,55 @@ type event struct {
 	run func(*world)
 }
 
-func always(*plan) bool      { return true }
-func clustered(p *plan) bool { return p.machines > 1 }
-func backedUp(p *plan) bool  { return p.interval > 0 }
+func always(*plan) bool       { return true }
+func clustered(p *plan) bool  { return p.machines > 1 }
+func backedUp(p *plan) bool   { return p.interval > 0 }
+func single(p *plan) bool     { return !clustered(p) }
+func relaxed(p *plan) bool    { return p.syncInterval > 0 }
+func hasBackups(p *plan) bool { return backedUp(p) || p.snapshots }
 
+// newPlan gives each row of the tables dice of its own. So the choices are independent, and a new row changes few plans.
 func newPlan(seed uint64) *plan {
 	d := newDice(seed, 0)
-	p := &plan{size: pick(d, 1, 1, 1, 3, 3, 3, 3, 3, 3, 5)}
-	p.machines = p.size
-	if p.size < 5 && d.chance(25) {
-		p.machines += 2
+	p := &plan{size: pick(d, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 5), shrink: 1}
+	p.witness = p.size == 2
+	if p.machines = p.size; d.chance(15) && p.size < 5 {
+		p.machines += 1 + p.size%2
 	}
-	p.peers = clustered(p) && d.chance(65)
-	if own := newDice(seed, 3); own.chance(20) {
-		p.witness, p.peers = true, true
-		p.size, p.machines = 2, pick(own, 2, 2, 3)
-	}
-	p.peerTLS = clustered(p) && d.chance(15) && (!p.peers || p.machines == p.size) // the handshakes of spares are costly
-	if d.chance(65) {
-		p.interval = pick(d, time.Second, 5*time.Second, 5*time.Second)
-		p.keepFor = pick(d, 4*time.Minute, 10*time.Minute, 24*time.Hour)
-		p.snapshots = d.chance(25)
-		p.encrypted = d.chance(20)
-		p.restoreIfEmpty = d.chance(40)
-	}
-	p.heavy = d.chance(20)
-	p.smallQuota = p.heavy && d.chance(25)
-	p.syncTime = pick(d, time.Millisecond, 5*time.Millisecond, 30*time.Millisecond)
-	for _, flags := range tunings {
-		if d.chance(30) {
-			p.tuning = append(p.tuning, strings.Fields(flags)...)
+	for _, f := range features {
+		needed := p.witness && f.name == "--peers"
+		if own := f.dice(seed); f.fits(p) && (own.chance(f.percent) || needed) {
+			f.turnOn(p, own)
+			p.features = append(p.features, f.name)
 		}
 	}
-	pace := pick(d, time.Duration(1), 1, 2, 2, 6)
-	if !clustered(p) {
-		pace *= 3 // an idle single server costs next to nothing
+	p.syncTime = pick(d, time.Millisecond, 5*time.Millisecond, 30*time.Millisecond)
+	pace := pick(d, time.Duration(1), 1, 1, 2, 2, 4)
+	if single(p) {
+		pace *= 2 // an idle single server costs next to nothing
 	}
-	p.length, p.lull = pace*time.Minute, pace*5*time.Second
-	p.faults = choose(d, p, faults, 2+d.intN(4))
-	if usesBucket(p) && !p.has(flakyBucket) && d.chance(15) {
-		p.faults = append(p.faults, faults[slices.Index(namesOf(faults), flakyBucket)])
-	}
-	p.tasks = choose(d, p, tasks, d.intN(4))
-	p.disasters = choose(d, p, disasters, pick(d, 0, 0, 1, 1, 2))
-	if d.chance(25) { // the eras only fill the time between disasters
-		p.length, p.lull, p.tasks = 15*time.Second, 3*time.Second, nil
-		p.disasters = choose(d, p, disasters, 4)
-	}
-	if relaxedWrites.fits(p) && d.chance(60) {
-		p.disasters = slices.Insert(p.disasters, d.intN(len(p.disasters)+1), relaxedWrites)
+	p.length, p.lull = pace*time.Minute, pace*4*time.Second
+	p.seams = choose(seed, p, seams, pick(d, 0, 1, 2, 2, 3, 4))
+	p.faults = choose(seed, p, faults, 2+d.intN(5))
+	p.tasks = choose(seed, p, tasks, d.intN(4))
+	if p.disasters = choose(seed, p, disasters, pick(d, 0, 0, 0, 1, 1, 2, 3)); len(p.disasters) > 1 {
+		p.length /= 3 // the eras only fill the time between disasters
 	}
 	return p
 }
 
-// tunings make rare work frequent.
-var tunings = []string{
-	"--snapshot-count=20 --snapshot-catchup-entries=5",
-	"--pre-vote=false",
-	"--history-retention=1m",
-	"--patrol-interval=1m",
-	"--watch-progress-notify-interval=5s",
-	"--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true --corrupt-check-time=40s",
+func (k kind) dice(seed uint64) *dice {
+	return newDice(seed, uint64(crc32.ChecksumIEEE([]byte(k.name))))
 }
 
 // choose returns up to n rows of a table that fit the plan.
-func choose[T interface{ about() kind }](d *dice, p *plan, table []T, n int) []T {
-	fitting := slices.DeleteFunc(shuffled(d, table), func(row T) bool { return !row.about().fits(p) })
+func choose[T interface{ about() kind }](seed uint64, p *plan, table []T, n int) []T {
+	rank := map[string]uint64{}
+	for _, row := range table {
+		rank[row.about().name] = row.about().dice(seed).seed()
+	}
+	fitting := slices.DeleteFunc(slices.Clone(table), func(row T) bool { return !row.about().fits(p) })
+	slices.SortFunc(fitting, func(a, b T) int { return cmp.Compare(rank[a.about().name], rank[b.about().name]) })
 	return fitting[:min(n, len(fitting))]
 }
 
@@ -124,16 +113,18 @@ func namesOf[T interface{ about() kind }](table []T) (names []string) {
 	return names
 }
 
-// has reports whether the plan has a fault, a task or a disaster.
-func (p *plan) has(name string) bool {
-	return slices.Contains(slices.Concat(namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters)), name)
+// names lists all choices. The tasks and the disasters come last.
+func (p *plan) names() []string {
+	return slices.Concat([]string{shapes[p.size]}, p.features, namesOf(p.seams), namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters))
 }
+
+func (p *plan) has(name string) bool { return slices.Contains(p.names(), name) }
 
 func (p *plan) trueClocks() bool {
 	return !p.has(clockJump) && !p.has(startInFuture) && !p.has(clocksAhead)
 }
 
 func (p *plan) String() string {
-	return fmt.Sprintf("%d of %d machines; faults %q; tasks %q; disasters %q",
-		p.size, p.machines, namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters))
+	return fmt.Sprintf("%s on %d machines; features %q; seams %q; faults %q; tasks %q; disasters %q",
+		shapes[p.size], p.machines, p.features, namesOf(p.seams), namesOf(p.faults), namesOf(p.tasks), namesOf(p.disasters))
 }

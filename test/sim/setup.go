@@ -105,9 +105,12 @@ func peerList(nodes []*node) string {
 // serverFlags returns a server's usual command line, without its data directory.
 func (w *world) serverFlags(n *node) []string {
 	flags := []string{"--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=" + n.clientURL(), "--bcrypt-cost=4"}
-	flags = slices.Concat(flags, w.identityFlags(n), w.backupFlags(), w.plan.tuning)
+	flags = slices.Concat(flags, w.identityFlags(n), w.backupFlags(), w.plan.flags)
 	if w.plan.smallQuota {
-		flags = append(flags, "--quota-backend-bytes=12000000")
+		flags = append(flags, fmt.Sprint("--quota-backend-bytes=", max(40*w.plan.floodBytes, 1_000_000)))
+	}
+	if relaxed(w.plan) && !w.strict.Load() {
+		flags = append(flags, "--sync=relaxed", "--sync-interval="+w.plan.syncInterval.String())
 	}
 	if !slices.Contains(w.nodes, n) {
 		return flags
@@ -118,7 +121,7 @@ func (w *world) serverFlags(n *node) []string {
 	}
 	if w.plan.witness {
 		flags = append(flags, "--witness="+place)
-		if !backedUp(w.plan) {
+		if !hasBackups(w.plan) {
 			flags = append(flags, w.bucketFlags()...)
 		}
 	}
@@ -141,12 +144,19 @@ func (w *world) identityFlags(n *node) []string {
 	}
 }
 
+// folder is the part of the bucket that has the backups.
+func (w *world) folder() string      { return fmt.Sprint("store-", w.destinations.Load()) }
+func (w *world) destination() string { return place + "/" + w.folder() }
+
 func (w *world) backupFlags() []string {
 	p := w.plan
-	if !backedUp(p) {
+	if !hasBackups(p) {
 		return nil
 	}
-	flags := append(w.bucketFlags(), "--backup-to="+place, "--backup-continuous="+p.interval.String(), "--backup-keep-for="+p.keepFor.String())
+	flags := append(w.bucketFlags(), "--backup-to="+w.destination())
+	if backedUp(p) {
+		flags = append(flags, "--backup-continuous="+p.interval.String(), "--backup-keep-for="+p.keepFor.String())
+	}
 	if p.snapshots {
 		flags = append(flags, "--backup-schedule=@every 1m")
 	}

@@ -22,8 +22,8 @@ var (
 	huntFor  = flag.Duration("time", 0, "run new seeds for this long, instead of the fixed ones")
 	seeds    = flag.Uint64("seeds", 8, "the number of fixed seeds. TEST_SEED is the first")
 	oneSeed  = flag.Uint64("seed", 0, "repeat this seed until it fails, and keep its files")
-	retries  = flag.Int("retries", 3, "how often to repeat a seed")
-	only     = flag.String("with", "", "run only seeds whose plan has this text, such as the name of a fault")
+	repeats  = flag.Int("repeat", 20, "how often to run -seed at most")
+	only     = flag.String("with", "", "run only seeds whose plan has all of these names, such as 'relaxed, full disk'")
 	failures = flag.Int("failures", 5, "stop after so many failed seeds")
 	workers  = flag.Int("workers", runtime.NumCPU(), "how many seeds run at once")
 	keepIn   = flag.String("keep", "../../.build/sim", "the directory for the files of failed seeds")
@@ -47,6 +47,9 @@ func TestSim(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := &hunt{T: t, keepIn: kept, tally: newTally()}
+	if *huntFor < 0 || *seeds == 0 || *workers < 1 || *failures < 1 || *repeats < 1 {
+		t.Fatal("-time, -seeds, -repeat, -workers and -failures must be positive")
+	}
 	if *oneSeed != 0 {
 		h.repeat(*oneSeed)
 		return
@@ -66,24 +69,25 @@ func TestSim(t *testing.T) {
 	running.Wait()
 	if !testing.Short() {
 		h.tally.printPaths(os.Stdout)
+		printUncombined(os.Stdout, plannedCombinations(), h.tally.sum.Combined)
 	}
 	h.tally.printSums(os.Stdout)
 }
 
 // seedSource returns a function that gives out the seeds that the flags ask for. It is safe for concurrent use.
 func seedSource() (next func() (uint64, bool), err error) {
-	if *huntFor < 0 || *seeds == 0 || *workers < 1 || *failures < 1 {
-		return nil, fmt.Errorf("-time, -seeds, -workers and -failures must be positive")
-	}
 	var last, given atomic.Uint64
 	last.Store(testseed.Value() - 1)
 	if *huntFor > 0 {
 		last.Store(rand.Uint64N(1e9))
 	}
-	wanted := func(seed uint64) bool { return strings.Contains(newPlan(seed).String(), *only) }
+	wanted := func(seed uint64) bool {
+		plan := strings.ToLower(newPlan(seed).String())
+		return !slices.ContainsFunc(strings.Split(strings.ToLower(*only), ","), func(name string) bool { return !strings.Contains(plan, strings.TrimSpace(name)) })
+	}
 	for seed := uint64(0); !wanted(seed); seed++ {
 		if seed == 10_000 {
-			return nil, fmt.Errorf("-with: no plan has %q. The names are %q", *only, slices.Concat(namesOf(faults), namesOf(tasks), namesOf(disasters)))
+			return nil, fmt.Errorf("-with: no plan has %q. The names are %q", *only, allNames())
 		}
 	}
 	began := time.Now()

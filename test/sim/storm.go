@@ -24,7 +24,9 @@ func background(f func(), pause time.Duration) (stop func()) {
 }
 
 // storm injects the plan's faults into an era, while the operator does its tasks.
-func (w *world) storm(length time.Duration) {
+func (w *world) storm(length time.Duration, betweenRounds func()) {
+	w.inStorm.Store(true)
+	defer w.inStorm.Store(false)
 	end := time.Now().Add(length)
 	var operator sync.WaitGroup
 	defer operator.Wait()
@@ -38,12 +40,24 @@ func (w *world) storm(length time.Duration) {
 	})
 	for time.Now().Before(end) {
 		w.round(w.plan.lull)
-		switch w.dice.intN(8) {
-		case 0, 1, 2:
-			w.awaitWrite(w.nodes...)
-		case 3:
-			w.checkMajorityServes()
-		}
+		betweenRounds()
+	}
+}
+
+// stretchOnly stretches seams, but ends no server.
+func (w *world) stretchOnly(length time.Duration) {
+	defer w.lieInAmbush(0)()
+	w.hurry(length / 2)
+	time.Sleep(length)
+}
+
+// disturb counts as a fault, until calm is called.
+func (w *world) disturb() (calm func()) {
+	w.haltForAudit()
+	w.striking.Add(1)
+	return func() {
+		w.lastFault.Store(time.Now().UnixNano())
+		w.striking.Add(-1)
 	}
 }
 
@@ -60,14 +74,17 @@ func (w *world) amidFaults(f func()) {
 }
 
 func (w *world) perform(group string, e event) {
+	w.haltForAudit()
 	w.tell("%s: %s", group, e.name)
+	defer w.happen(group, e.name)()
 	e.run(w)
-	w.reach(group + ": " + e.name)
 	w.tell("end of %s: %s", group, e.name)
 }
 
 // round injects a few faults that overlap, and waits for their ends.
 func (w *world) round(lull time.Duration) {
+	defer w.lieInAmbush(pick(w.dice, 0, 2, 4, 8))()
+	defer w.dice.sleep(0, 3*time.Second) // the recovery has seams too
 	var running sync.WaitGroup
 	defer running.Wait()
 	for range pick(w.dice, 1, 1, 2, 2, 3, 5) {
@@ -107,21 +124,19 @@ func (w *world) oftenLeader(nodes []*node) *node {
 
 // inject keeps a fault up while a function runs.
 func (w *world) inject(f fault, n *node, meanwhile func()) {
-	w.striking.Add(1)
+	defer w.disturb()()
 	role := ""
 	if n.leads() {
 		role = ", the leader"
 	}
 	w.tell("fault: %s (%s%s)", f.name, n, role)
-	w.reach("fault: " + f.name)
+	defer w.happen("fault", f.name)()
 	w.hurry(pick(w.dice, 0, 3*time.Second))
 	end := f.begin(w, n)
 	meanwhile()
 	w.hurry(pick(w.dice, 0, 2*time.Second))
 	end()
 	w.tell("end of %s (%s)", f.name, n)
-	w.lastFault.Store(time.Now().UnixNano())
-	w.striking.Add(-1)
 }
 
 func (w *world) hurry(d time.Duration) {

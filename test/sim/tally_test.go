@@ -18,7 +18,7 @@ type tally struct {
 }
 
 func newTally() *tally {
-	t := &tally{sum: result{Reached: map[string]int{}}}
+	t := &tally{sum: result{Reached: map[string]int{}, Combined: map[string]bool{}}}
 	for _, path := range knownPaths() {
 		t.sum.Reached[path] = 0
 	}
@@ -35,6 +35,7 @@ func (t *tally) add(r result, processor time.Duration) {
 	t.sum.Simulated += r.Simulated
 	t.sum.Stormy += r.Stormy
 	t.sum.Requests += r.Requests
+	maps.Copy(t.sum.Combined, r.Combined)
 	for path, n := range r.Reached {
 		t.sum.Reached[path] += n
 	}

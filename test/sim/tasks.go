@@ -14,6 +14,7 @@ const (
 	oldImage        = "old disk image"
 	destroyedBlocks = "destroyed flash blocks"
 	flippedBits     = "flipped bits"
+	oneOfTwoDisks   = "one of two disks is lost"
 	setQuota        = "set a quota"
 )
 
@@ -24,9 +25,10 @@ var tasks = []event{
 	{kind{"take a resize back", selfManaged}, (*world).takeResizeBack},
 	{kind{"remove a member", redundant}, (*world).removeMember},
 	{kind{"emptied disk", redundant}, (*world).emptyDisk},
-	{kind{oldImage, redundant}, (*world).putImageBack},
+	{kind{oldImage, clustered}, (*world).putImageBack},
 	{kind{destroyedBlocks, redundant}, (*world).destroyBlocks},
 	{kind{flippedBits, redundant}, (*world).flipBits},
+	{kind{oneOfTwoDisks, func(p *plan) bool { return clustered(p) && p.walDir }}, (*world).loseOneDisk},
 	{kind{manyFailovers, witnessed}, (*world).failOften},
 	{kind{"emptied disk of a pair", witnessed}, (*world).emptyDiskOfPair},
 	{kind{"a pair returns in the wrong order", witnessed}, (*world).returnInWrongOrder},
@@ -45,6 +47,16 @@ func (w *world) victim() *node {
 	w.growToThree()
 	w.awaitWhole()
 	n := pick(w.dice, w.nodes[0], w.oftenLeader(w.members()), w.oftenLeader(w.members()))
+	w.tell("  of %s", n)
+	return n
+}
+
+// victimOfTampering is like victim, but leaves a pair as it is.
+func (w *world) victimOfTampering() *node {
+	if !w.isPair() && redundant(w.plan) {
+		return w.victim()
+	}
+	n, _ := w.pairUp()
 	w.tell("  of %s", n)
 	return n
 }
@@ -85,7 +97,11 @@ func (w *world) emptyDisk() {
 func (w *world) tamper(n *node, how simdisk.Loss, change func()) {
 	n.damaged.Store(true)
 	var release func()
-	w.withinWrite(n, func() { release = n.crash(how) })
+	if w.isPair() {
+		release = w.takeOut(n, func() {})
+	} else {
+		w.withinWrite(n, func() { release = n.crash(how) })
+	}
 	change()
 	for _, other := range without(w.members(), n) {
 		w.awaitWrite(other)
@@ -101,10 +117,23 @@ func (w *world) tamper(n *node, how simdisk.Loss, change func()) {
 }
 
 func (w *world) putImageBack() {
-	n := w.victim()
-	image := n.image()
+	n := w.victimOfTampering()
+	old := w.takeImage(n)
 	w.dice.sleep(2*time.Second, time.Minute)
-	w.tamper(n, simdisk.PowerCut, func() { n.insert(image) })
+	w.tamper(n, simdisk.PowerCut, func() { w.putBack(old, n.insert) })
+	w.trustAgain(n)
+}
+
+// loseOneDisk empties the disk of the database or that of the Raft log, or puts an older image of it back.
+func (w *world) loseOneDisk() {
+	n := w.victimOfTampering()
+	old := w.takeImage(n)
+	if w.dice.chance(40) {
+		w.tell("  it will be empty")
+		old = image{dir: w.newDir()}
+	}
+	w.dice.sleep(2*time.Second, time.Minute)
+	w.tamper(n, simdisk.PowerCut, func() { w.putBack(old, n.insertOne) })
 	w.trustAgain(n)
 }
 

@@ -39,9 +39,16 @@ type world struct {
 	era    atomic.Pointer[load.Era]
 	record *load.Record
 	marks  atomic.Int64 // how many were sent
-	// relaxed is set while a server has --sync=relaxed. Its crashes must raise no alarm.
-	relaxed atomic.Bool
+	// relaxed is set while the clients of relaxed.go run. Their crashes must raise no alarm.
+	relaxed atomic.Pointer[relaxedRun]
+	// strict is set while the operator has turned the plan's --sync=relaxed off.
+	strict       atomic.Bool
+	destinations atomic.Int64 // how often --backup-to has changed
+	gaveUpLog    atomic.Bool  // a server that lacked room has not kept its log for the backup
+	auditing     atomic.Bool
 
+	ambush    ambush
+	ongoing   ongoing
 	striking  atomic.Int64  // the faults that have not ended
 	lastFault atomic.Int64  // when one has last ended, in Unix nanoseconds
 	news      chan *node    // offers a server that has just logged something
@@ -53,6 +60,7 @@ func simulate(seed uint64, j *journal) {
 	w := &world{
 		journal: j, seed: seed, plan: newPlan(seed), dice: newDice(seed, 1), net: simnet.New(seed),
 		news: make(chan *node), busy: make(chan struct{}, 1),
+		ambush: ambush{visited: map[site]visits{}}, ongoing: ongoing{names: map[string]int{}},
 	}
 	w.tell("seed %d: %v", seed, w.plan)
 	w.build()
@@ -66,31 +74,42 @@ func simulate(seed uint64, j *journal) {
 		w.settle()
 		w.runEra(w.plan.length / 4)
 	}
-	w.pass()
+	w.haltForAudit()
+	w.exit()
 }
 
 // runEra runs the clients under faults, and checks all promises. It leaves a store that is well, and stands still.
 func (w *world) runEra(length time.Duration) {
+	w.combineFeatures()
+	if relaxed(w.plan) {
+		w.runRelaxed(length)
+	}
 	ctx := context.Background()
 	var conns []grpc.ClientConnInterface
 	for _, n := range w.nodes {
 		conns = append(conns, n.conn)
 	}
 	era, err := load.Begin(ctx, load.Options{
-		Seed: w.dice.seed(), Conns: conns, Heavy: w.plan.heavy,
-		Damage:  w.plan.has(flippedBits) || w.plan.has(oldImage) || w.plan.has(destroyedBlocks),
+		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage(),
 		Reached: func(path string) { w.reach("clients: " + path) },
-		Broken:  func(promise string, err error) { w.fail(promise, "%v", err) },
+		Broken: func(promise string, err error) {
+			if promise == load.Progress {
+				w.failAndAudit(promise, "%v", err)
+			}
+			w.fail(promise, "%v", err)
+		},
 	})
 	if err != nil {
-		w.fail(promiseProgress, "the clients cannot begin: %v", err)
+		w.failAndAudit(promiseProgress, "the clients cannot begin: %v", err)
 	}
 	w.tell("an era begins: %v", era)
 	w.era.Store(era)
 	w.founded.Store(true)
-	w.inStorm.Store(true)
-	w.storm(length)
-	w.inStorm.Store(false)
+	if relaxed(w.plan) {
+		w.stretchOnly(length / 8)
+	} else {
+		w.storm(length, w.checkService)
+	}
 	w.tell("the faults have ended")
 	w.settle()
 	var serving []int
@@ -99,9 +118,11 @@ func (w *world) runEra(length time.Duration) {
 		serving = append(serving, n.index)
 	}
 	w.record = era.Finish(ctx, serving)
+	w.haltForAudit()
 	w.requests.Add(int64(w.record.Requests()))
 	w.strikeAfterLastWrite()
 	w.checkLoginIsNeeded()
+	w.checkMembersAgree()
 	w.checkMoments()
 	w.era.Store(nil)
 	w.tell("the era ends at revision %d", w.record.Last())
@@ -109,7 +130,7 @@ func (w *world) runEra(length time.Duration) {
 
 // strikeAfterLastWrite shows a loss that the next write would mend or hide.
 func (w *world) strikeAfterLastWrite() {
-	if w.dice.chance(50) {
+	if relaxed(w.plan) || w.dice.chance(30) {
 		return
 	}
 	n := w.oftenLeader(w.members())

@@ -30,6 +30,7 @@ var optional = []struct {
 	{"lists", 1, (*client).list},
 	{"transactions", 1, (*client).transact},
 	{"compactions", 1, (*client).compact},
+	{"overtaking", 1, (*client).overtake},
 	{"leases", 2, (*client).useLease},
 	{"revocations", 2, (*client).revokeAndRenew},
 	{"locks", 2, (*client).useLock},
@@ -72,7 +73,7 @@ func (e *Era) startClients(ctx context.Context, rng *rand.Rand) {
 			}
 		}
 	}
-	if e.opts.Heavy {
+	if e.opts.FloodBytes > 0 {
 		e.kinds = append(e.kinds, "floods")
 		write(roaming, (*client).flood)
 		watch(roaming, (*client).watchSome)
@@ -219,9 +220,27 @@ func (c *client) compact(ctx context.Context) {
 	if !wait.Sleep(ctx, c.upTo(40*time.Second)) || c.send(ctx, c.conn, c.ifUnchanged(key, c.put(key))).err != nil {
 		return
 	}
+	c.compactUpTo(ctx, c.rng.Int64N(pick[int64](c.rng, 2, 40)))
+}
+
+// overtake supersedes and scrubs what a slow read is about to fetch.
+func (c *client) overtake(ctx context.Context) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, c.upTo(pick(c.rng, time.Second, 10*time.Second))) {
+		select {
+		case c.conn = <-c.slowReads:
+			c.transact(ctx)
+			c.update(ctx)
+			c.compactUpTo(ctx, 0)
+		case <-ctx.Done():
+		}
+	}
+}
+
+// compactUpTo leaves so many revisions of the model.
+func (c *client) compactUpTo(ctx context.Context, left int64) {
 	request := &pb.CompactionRequest{Physical: c.oneIn(3)}
 	c.locked(func() {
-		request.Revision = max(c.Last()-c.rng.Int64N(pick[int64](c.rng, 2, 40)), c.first)
+		request.Revision = max(c.Last()-left, c.first)
 		c.mayCompact = max(c.mayCompact, request.Revision)
 	})
 	if _, err := call(ctx, pb.NewKVClient(c.opts.Conns[c.conn]).Compact, request); err == nil {
@@ -234,7 +253,7 @@ func (c *client) flood(ctx context.Context) {
 	for rest := 30 * time.Second; wait.Sleep(ctx, c.upTo(rest)); rest *= 3 {
 		c.flooding.Store(true)
 		for range pick(c.rng, 6, 40) {
-			if c.send(ctx, c.conn, &pb.PutRequest{Key: []byte("/registry/secrets/shop/large"), Value: c.value(300_000)}).err != nil {
+			if c.send(ctx, c.conn, &pb.PutRequest{Key: []byte("/registry/secrets/shop/large"), Value: c.value(c.opts.FloodBytes)}).err != nil {
 				c.roam()
 			}
 			wait.Sleep(ctx, c.upTo(300*time.Millisecond))

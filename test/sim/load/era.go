@@ -63,11 +63,11 @@ type Options struct {
 	Seed uint64
 	// Conns has a connection to each machine. A machine may be down, or no member.
 	Conns []grpc.ClientConnInterface
-	// Heavy adds floods of large values.
-	Heavy bool
+	// FloodBytes adds floods of values of this size. Optional.
+	FloodBytes int
 	// Damage allows errors about damaged data.
 	Damage bool
-	// Reached counts a rare path. Broken reports a broken promise. Neither may wait.
+	// Reached counts a rare path. Broken reports a broken promise. Neither may wait, except for Progress.
 	Reached func(path string)
 	Broken  func(promise string, err error)
 }
@@ -80,6 +80,7 @@ type Era struct {
 	writers, readers group
 	serial           atomic.Int64 // makes values and lease IDs unique
 	flooding         atomic.Bool
+	slowReads        chan int // gets the connection of a server that is in the middle of a read
 
 	mu sync.Mutex
 	Record
@@ -124,6 +125,7 @@ func Begin(ctx context.Context, o Options) (*Era, error) {
 	e := &Era{
 		opts: o, Record: newRecord(base), cluster: base.Header.ClusterId, seen: base.Header.Revision, mayCompact: base.Header.Revision,
 		due: map[int64][]func(){}, leases: map[int64]*lease{}, watchers: map[*watcher]bool{}, hurried: make(chan struct{}),
+		slowReads: make(chan int),
 	}
 	rng := rand.New(rand.NewPCG(o.Seed, 0))
 	e.serial.Store(rng.Int64N(1e6) * 1e6)
@@ -144,6 +146,14 @@ func (e *Era) Hurry(d time.Duration) {
 		e.hurryUntil = until
 		close(e.hurried)
 		e.hurried = make(chan struct{})
+	}
+}
+
+// Overtake says that a server is held up in a read. A client may then write and compact there. Overtake does not wait.
+func (e *Era) Overtake(conn int) {
+	select {
+	case e.slowReads <- conn:
+	default:
 	}
 }
 
@@ -185,6 +195,28 @@ func (e *Era) Finish(ctx context.Context, serving []int) *Record {
 	e.readers.stop()
 	e.locked(e.explainRevisions)
 	return &e.Record
+}
+
+// Audit replaces Finish in a run that has stalled. It checks all data that the servers give out, before and after an attempt to revive
+// them. The result is the number of servers that have answered.
+func (e *Era) Audit(ctx context.Context, revive func()) int {
+	e.writers.stop()
+	answered := map[int]bool{}
+	for _, prepare := range []func(){func() {}, revive} {
+		prepare()
+		for conn := range e.opts.Conns {
+			local := everything()
+			local.Serializable = true
+			if e.send(ctx, conn, local).err == nil {
+				answered[conn] = true
+			}
+			if e.send(ctx, conn, everything()).err == nil {
+				_ = retry(e.checkModelIsWhole) // the watchers may stall too
+			}
+		}
+	}
+	e.locked(e.explainRevisions)
+	return len(answered)
 }
 
 // finishBound is how long each last step may take. It is longer than a short lease, or a watcher's sleep.

@@ -19,7 +19,7 @@ func TestErasFollowEachOther(t *testing.T) {
 		first := c.finish(e)
 		time.Sleep(time.Minute)
 
-		c.opts.Heavy = true
+		c.opts.FloodBytes = 300_000
 		e = c.begin()
 		hurry(e, 40*time.Second)
 		before := time.Now()
@@ -42,7 +42,7 @@ func TestCuts(t *testing.T) {
 	for seed := range *seeds {
 		bubble.Run(t, fmt.Sprint(seed), func(t *testing.T) {
 			c := startCluster(t, 3)
-			c.opts.Seed, c.opts.Heavy = seed, seed%8 == 7
+			c.opts.Seed = seed
 			c.opts.Conns = append(c.opts.Conns, c.dial(c.net.Host("down")))
 			e := c.begin()
 			for member, host := range c.hosts {

@@ -121,6 +121,7 @@ func (e *Era) explainRevisions() {
 		})
 		switch {
 		case i >= 0:
+			r.cause = e.unanswered[i]
 			e.unanswered = slices.Delete(e.unanswered, i, i+1)
 			e.opts.Reached(pathUnknownDone)
 		case e.byLockService(r):

@@ -1,0 +1,72 @@
+package sim
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/condition"
+)
+
+func scheduled(p *plan) bool { return p.snapshots }
+
+// snapshotNames returns the scheduled snapshots in the present destination.
+func (w *world) snapshotNames() []string {
+	return slices.DeleteFunc(w.bucket.Names(), func(name string) bool {
+		return !strings.HasPrefix(name, w.folder()+"/") || !strings.Contains(name, ".db")
+	})
+}
+
+// awaitSnapshot returns the name of a snapshot that has all earlier writes.
+func (w *world) awaitSnapshot() (name string) {
+	time.Sleep(15 * time.Second) // one may be under way
+	before := w.snapshotNames()
+	w.await("a snapshot", func() error {
+		for _, name = range w.snapshotNames() {
+			if !slices.Contains(before, name) {
+				return nil
+			}
+		}
+		return errors.New("the destination has no new one")
+	})
+	return name
+}
+
+func (w *world) restoreSnapshot() {
+	if w.excused(scheduleByClock, !w.plan.trueClocks()) {
+		return
+	}
+	safe := w.mark(w.members()...)
+	from := "--from=" + place + "/" + w.awaitSnapshot()
+	last := w.mark(w.members()...)
+	w.wipeAll()
+	if w.excused(snapshotBeginsAnew, true) {
+		w.destinations.Add(1)
+	}
+	w.amidFaults(func() {
+		w.restore(from)
+		w.enableAll(w.servers())
+	})
+	w.settle()
+	w.checkKept(promiseDurable, safe)
+	w.checkRestored(w.record.Last(), last)
+}
+
+// goBackBehindSnapshot puts back images that are older than a snapshot.
+func (w *world) goBackBehindSnapshot() {
+	if w.excused(scheduleByClock, !w.plan.trueClocks()) {
+		return
+	}
+	putBack := w.images(w.servers())
+	w.mark(w.members()...)
+	w.awaitSnapshot()
+	putBack()
+	w.amidFaults(func() {
+		w.enableAll(w.servers())
+		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
+	})
+	if backedUp(w.plan) {
+		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites)
+	}
+}
