@@ -190,22 +190,6 @@ func (w *world) noteDamage(n *node) {
 	}
 }
 
-// checkMembersAgree compares the hashes of all versions that the members keep. The store must stand still.
-func (w *world) checkMembersAgree() {
-	hashes := map[int64]uint32{} // by the compacted revision
-	for _, n := range w.members() {
-		var got *pb.HashKVResponse
-		w.await("the hash of "+n.name, func() (err error) {
-			got, err = call(pb.NewMaintenanceClient(n.conn).HashKV, &pb.HashKVRequest{Revision: w.record.Last()})
-			return unless(err, rpctypes.ErrGRPCCompacted.Error())
-		})
-		if other, ok := hashes[got.GetCompactRevision()]; ok && other != got.GetHash() {
-			w.fail(promiseOneHistory, "%s has %v, but another member has the hash %d", n, got, other)
-		}
-		hashes[got.GetCompactRevision()] = got.GetHash()
-	}
-}
-
 // awaitReport demands that one of the servers reports one of the conditions.
 func (w *world) awaitReport(promise string, nodes []*node, names ...condition.Name) {
 	err := w.eventually(progressBound, func() error {

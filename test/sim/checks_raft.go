@@ -28,6 +28,9 @@ func (l *life) Observe(fact any) {
 	switch fact := fact.(type) {
 	case *raftpb.Message:
 		err = n.word.give(fact)
+		if trap := n.sendTrap.Load(); trap != nil {
+			(*trap)(fact)
+		}
 		defer l.pass(seamSend, fact.GetType().String())
 	case raft.Storage:
 		err = n.word.checkKept(fact)

@@ -21,6 +21,7 @@ var disasters = []event{
 	{kind{"a copy uses the same backup", backedUp}, (*world).runCopy},
 	{kind{clocksAhead, expiresByTrueClocks}, (*world).runAhead},
 	{kind{"the only disk is damaged", single}, (*world).damageOnlyDisk},
+	{kind{"a disk loses its last write", clustered}, (*world).loseLastWrite},
 	{kind{"the majority is lost", redundant}, (*world).loseMajority},
 	{kind{"the lost majority returns", selfManaged}, (*world).majorityReturns},
 	{kind{"the majority goes back", selfManaged}, (*world).majorityGoesBack},

@@ -1,10 +1,13 @@
 package sim
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 )
@@ -211,4 +214,40 @@ func (w *world) swapVolumes() {
 	w.checkSilent([]*node{a, b}, "it has another member's volume")
 	w.amidFaults(swap)
 	w.checkKept(promiseDurable, kept)
+}
+
+// loseLastWrite destroys the end of a member's Raft log, which had a write of a bare majority. That member then meets only those that
+// lack the write. It must not help them to go on, for as long as it abstains. In a pair it must wait for its partner.
+func (w *world) loseLastWrite() {
+	n := w.victimOfTampering()
+	others := shuffled(w.dice, without(w.members(), n))
+	behind, keepers := others[:len(others)/2], others[len(others)/2:]
+	w.await("the lead of "+keepers[0].name, func() error { return w.tryMoveLeader(keepers[0]) })
+	time.Sleep(5 * time.Second)
+	w.awaitWhole()
+	meet := w.separate(behind...)
+	key := fmt.Sprint(markPrefix, w.marks.Add(1))
+	value := bytes.Repeat([]byte(key), 300) // it fills several sectors
+	w.logInAgain(keepers[0])
+	resp, err := call(pb.NewKVClient(keepers[0].conn).Put, &pb.PutRequest{Key: []byte(key), Value: value})
+	if err != nil {
+		w.failAndAudit(promiseMajority, "only %v are away, but %v", behind, err)
+	}
+	w.tell("all lose their power, and %s the last sector of %s", n, key)
+	each(w.members(), (*node).disable)
+	meet()
+	n.loseSector(value[:20*len(key)])
+	each(append(slices.Clone(behind), n), (*node).enable)
+	if time.Sleep(2800 * time.Millisecond); w.isPair() {
+		time.Sleep(10 * time.Second)
+	} else {
+		n.disable()
+	}
+	each(keepers, (*node).enable)
+	if !w.isPair() {
+		w.mark(others...)
+	}
+	n.enable()
+	w.awaitWhole()
+	w.checkKept(promiseDurable, mark{key, resp.Header.Revision})
 }

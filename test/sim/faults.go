@@ -34,6 +34,8 @@ var faults = []fault{
 	{kind{"bad look-ups", clustered}, (*world).spoilDNS},
 	{kind{"pause", always}, (*world).pause},
 	{kind{"leader sleeps through an election", clustered}, (*world).deposeInSleep},
+	{kind{"leader falls silent", clustered}, (*world).silenceLeader},
+	{kind{"interrupted stop", always}, (*world).interruptStop},
 	{kind{"restart", always}, func(_ *world, n *node) func() { return n.shutDown() }},
 	{kind{"kill", always}, (*world).kill},
 	{kind{"power cut", always}, (*world).cutPower},

@@ -11,11 +11,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -31,13 +33,14 @@ type node struct {
 	conn  *grpc.ClientConn // from the clients
 	clock clock
 
-	drives  []*drive
-	word    word
-	starved atomic.Int64                  // the longest wait for the processor, as a time.Duration
-	trap    atomic.Pointer[func(disk.Op)] // is called within each operation of the disk
-	damaged atomic.Bool                   // its files may be damaged or old
-	leaving atomic.Bool                   // the operator removes its member
-	exits   atomic.Int64                  // how often the server has ended by itself
+	drives   []*drive
+	word     word
+	starved  atomic.Int64                          // the longest wait for the processor, as a time.Duration
+	trap     atomic.Pointer[func(disk.Op)]         // is called within each operation of the disk
+	sendTrap atomic.Pointer[func(*raftpb.Message)] // is called for each message of Raft
+	damaged  atomic.Bool                           // its files may be damaged or old
+	leaving  atomic.Bool                           // the operator removes its member
+	exits    atomic.Int64                          // how often the server has ended by itself
 
 	mu       sync.Mutex
 	dir      string // each crash moves the disks to a new directory
@@ -110,13 +113,19 @@ func (w *world) dirFlags(dataDir string) []string {
 	return []string{"--data-dir=" + dataDir}
 }
 
-func (n *node) leads() bool {
-	l := n.running()
-	if l == nil {
-		return false
+// store returns nil unless the server runs.
+func (n *node) store() *store.Store {
+	if l := n.running(); l != nil {
+		if p := l.process.Load(); p != nil {
+			return p.Store()
+		}
 	}
-	p := l.process.Load()
-	return p != nil && p.Store().Group.InCharge()
+	return nil
+}
+
+func (n *node) leads() bool {
+	s := n.store()
+	return s != nil && s.Group.InCharge()
 }
 
 func (n *node) start() {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
@@ -161,10 +162,10 @@ func (n *node) copyDisks(how simdisk.Loss) string {
 	return dir
 }
 
-func (n *node) setFree(d *drive, bytes int64) {
+func (n *node) setFree(d *drive, free int64) {
 	n.change(func() {
-		d.free = bytes
-		d.disk.SetFree(bytes)
+		d.free = free
+		d.disk.SetFree(free)
 		if n.life != nil {
 			n.life.cramped.Store(true)
 		}
@@ -176,13 +177,38 @@ const (
 	raftLogFiles = "raft/*.seg"
 )
 
+func (d *drive) memberFiles(dir, pattern string) []string {
+	folder := map[string]string{dataMount: "data/member", walMount: "wal"}[d.name]
+	paths, _ := filepath.Glob(filepath.Join(dir, d.name, folder, pattern)) // the pattern is well formed
+	return paths
+}
+
+// loseSector clears the last sector of the Raft log that has the given bytes. The server must be down.
+func (n *node) loseSector(with []byte) {
+	const sector = 512
+	dir := n.image()
+	for _, d := range n.drives {
+		for _, path := range d.memberFiles(dir, raftLogFiles) {
+			data, err := os.ReadFile(path)
+			if n.w.must(err); bytes.Contains(data, with) {
+				at := bytes.LastIndex(data, with) / sector * sector
+				clear(data[at:min(at+sector, len(data))])
+				n.w.must(os.WriteFile(path, data, 0o600))
+				n.insert(dir)
+				return
+			}
+		}
+	}
+	n.w.fail(promiseDurable, "the Raft log of %s lacks a write that needed its vote", n)
+}
+
 // flipBit changes one bit in the used part of a file of the member.
 func (n *node) flipBit(pattern string) {
 	n.damaged.Store(true)
 	n.change(func() {
-		for i, d := range n.drives {
-			paths, err := filepath.Glob(filepath.Join(n.dir, d.name, []string{"data/member", "wal"}[i], pattern))
-			if n.w.must(err); len(paths) == 0 {
+		for _, d := range n.drives {
+			paths := d.memberFiles(n.dir, pattern)
+			if len(paths) == 0 {
 				continue
 			}
 			path := pick(n.w.dice, paths...)

@@ -145,11 +145,9 @@ func (w *world) settle() {
 // answerAlert is the operator on call for a store that is full.
 func (w *world) answerAlert() {
 	for _, n := range w.members() {
-		if l := n.running(); l != nil {
-			if p := l.process.Load(); p != nil && len(p.Store().Alarms()) > 0 {
-				_ = w.attend() // the alert fires again
-				return
-			}
+		if s := n.store(); s != nil && len(s.Alarms()) > 0 {
+			_ = w.attend() // the alert fires again
+			return
 		}
 	}
 }

@@ -31,10 +31,8 @@ func usesBucket(p *plan) bool { return hasBackups(p) || p.witness }
 
 // side returns a server's view of its pair. It is zero while the server is down.
 func (n *node) side() (s raft.PairState) {
-	if l := n.running(); l != nil {
-		if p := l.process.Load(); p != nil {
-			s, _ = p.Store().Group.(*cluster.Cluster).Log().Pair().State()
-		}
+	if store := n.store(); store != nil {
+		s, _ = store.Group.(*cluster.Cluster).Log().Pair().State()
 	}
 	return s
 }

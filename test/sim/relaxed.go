@@ -3,8 +3,6 @@ package sim
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,12 +10,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/sqllog"
-	"github.com/keelson-io/keelson/test/sim/load"
-	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 // A server with --sync=relaxed may lose writes in any crash, which the clients of package load do not allow. So its storm has clients
@@ -33,7 +27,7 @@ const (
 	eventPrefix  = relaxedRoot + "events/default/"
 	strictPrefix = relaxedRoot + "configmaps/events/"
 	leaseKey     = relaxedRoot + "leases/kube-system/leader"
-	leased       = "-leased" // ends a key that has a lease of etcd
+	passing      = "-passing" // ends a key that is deleted, or has a lease of etcd
 	leaseFormat  = `{"kind":"Lease","spec":{"holderIdentity":"%d","renewTime":"%d"}}`
 )
 
@@ -49,6 +43,7 @@ type relaxedRun struct {
 	mu      sync.Mutex
 	seen    map[int64]string // keys and values, by revision
 	durable []mark
+	deleted []mark
 }
 
 func (w *world) runRelaxed(length time.Duration) {
@@ -78,11 +73,15 @@ func (w *world) runRelaxed(length time.Duration) {
 }
 
 func (r *relaxedRun) underFaults(length time.Duration) {
+	kept, lease := r.putWithLease(strictPrefix, 0, longTTL)
+	defer r.checkLease(kept, lease)
 	defer ends{
 		background(func() { _, _ = r.tryWrite(eventPrefix) }, 700*time.Millisecond),
 		background(func() { _, _ = r.tryWrite(strictPrefix) }, pick(r.dice, 300*time.Millisecond, 5*time.Second, time.Minute)),
-		background(func() { _ = r.tryLease(pick(r.dice, 0, 0, 0, 0, 0, 0, 0, 1)) }, 2*time.Second),
-		background(func() { _, _ = call(r.kv.Compact, &pb.CompactionRequest{Revision: r.watched.Load()}) }, 25*time.Second),
+		background(func() { _ = r.tryLease(pick(r.dice, 0, 0, 0, 1)) }, pick(r.dice, time.Second, 5*time.Second)),
+		background(r.createAndDelete, pick(r.dice, time.Second, time.Minute)),
+		background(func() { _ = r.renew(lease) }, pick(r.dice, 300*time.Millisecond, 5*time.Second)),
+		background(func() { _, _ = call(r.kv.Compact, &pb.CompactionRequest{Revision: r.watched.Load()}) }, pick(r.dice, 5*time.Second, 25*time.Second)),
 	}.all()
 	r.storm(length, func() {
 		if r.dice.chance(50) {
@@ -127,6 +126,23 @@ func (r *relaxedRun) write(prefix string) (m mark) {
 		return err
 	})
 	return m
+}
+
+// createAndDelete repeats a delete until it is answered. That may find the key gone, although its first attempt is not durable yet.
+func (r *relaxedRun) createAndDelete() {
+	key := fmt.Appendf(nil, "%s%d%s", strictPrefix, r.serial.Add(1), passing)
+	if _, err := call(r.kv.Put, &pb.PutRequest{Key: key}); err != nil {
+		return
+	}
+	r.dice.sleep(5 * time.Second)
+	for range 3 {
+		if resp, err := call(r.kv.DeleteRange, &pb.DeleteRangeRequest{Key: key}); err == nil {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.deleted = append(r.deleted, mark{string(key), resp.Header.Revision})
+			return
+		}
+	}
 }
 
 // tryLease reads the lease, and writes it with a holder whose number is so much higher.
@@ -184,151 +200,9 @@ func (r *relaxedRun) watchOnce(ctx context.Context) {
 			if last := r.watched.Swap(ev.Kv.ModRevision); ev.Kv.ModRevision > last+1 {
 				r.fail(promiseRaise, "the watch goes from revision %d to %d without a compaction", last, ev.Kv.ModRevision)
 			}
-			if strings.HasPrefix(string(ev.Kv.Key), relaxedRoot) && !strings.HasSuffix(string(ev.Kv.Key), leased) {
+			if strings.HasPrefix(string(ev.Kv.Key), relaxedRoot) && !strings.HasSuffix(string(ev.Kv.Key), passing) {
 				r.see(ev.Kv.ModRevision, ev.Kv.Key, ev.Kv.Value)
 			}
-		}
-	}
-}
-
-func (r *relaxedRun) checkStall() {
-	r.awaitRelaxing()
-	r.await("the lease", func() error { return r.tryLease(1) })
-	r.write(strictPrefix)
-	r.tell("the disk stalls for more than a minute")
-	defer r.n.stallAll()()
-	defer background(func() {
-		if m, err := r.tryWrite(strictPrefix); err == nil {
-			r.fail(promiseDurable, "%s is acknowledged in a stall", m.key)
-		}
-	}, time.Second)()
-	for range 14 {
-		r.logInAgain(r.n)
-		m, err := r.tryWrite(eventPrefix)
-		if err == nil {
-			err = r.tryLease(0)
-		}
-		if time.Sleep(5 * time.Second); err != nil || r.watched.Load() < m.revision {
-			r.failAndAudit(promiseOutlasts, "the watch is at %d of %d, and the error is %v", r.watched.Load(), m.revision, err)
-		}
-	}
-	if !r.n.reports(condition.StorageFailing) {
-		r.failAndAudit(promiseOutlasts, "the server does not report the stall")
-	}
-}
-
-func (r *relaxedRun) checkInterval() {
-	m := r.write(eventPrefix)
-	time.Sleep(r.plan.syncInterval + 5*time.Second)
-	r.n.crash(simdisk.PowerCut)()
-	r.checkKept(promiseOnlyTail, m)
-}
-
-func (r *relaxedRun) checkCleanStop() {
-	m := r.write(eventPrefix)
-	release := r.n.shutDown()
-	r.n.crash(simdisk.PowerCut)()
-	release()
-	r.checkKept(promiseOnlyTail, m)
-	if next := r.write(eventPrefix); raised(m.revision, next.revision) {
-		r.fail(promiseNoFalseAlarm, "a clean stop raises the revision from %d to %d", m.revision, next.revision)
-	}
-}
-
-func (r *relaxedRun) checkStartOnFullDisk() {
-	m := r.write(eventPrefix)
-	release := r.n.shutDown()
-	r.tell("%s starts on a full disk", r.n)
-	d := r.n.anyDrive()
-	r.n.setFree(d, 0)
-	defer r.n.setFree(d, simdisk.Plenty)
-	release()
-	r.checkKept(promiseOnlyTail, m)
-}
-
-func (r *relaxedRun) checkStrictStart() {
-	r.awaitRelaxing()
-	last := r.write(eventPrefix)
-	r.tell("%s crashes, and starts as a strict server", r.n)
-	r.strict.Store(true)
-	r.n.crash(simdisk.PowerCut)()
-	r.checkRaised(r.n, last)
-	r.strict.Store(false)
-	r.n.shutDown()()
-}
-
-// awaitRelaxing waits for a server that has started on a full disk. It tries only every few seconds to relax.
-func (r *relaxedRun) awaitRelaxing() {
-	r.write(strictPrefix)
-	time.Sleep(15 * time.Second)
-}
-
-const relaxedTTL = 60
-
-// putWithLease grants a lease, unless it gets one.
-func (r *relaxedRun) putWithLease(prefix string, id int64) (mark, int64) {
-	key := fmt.Sprint(prefix, r.serial.Add(1), leased)
-	r.await("a write with a lease", func() error {
-		r.logInAgain(r.n)
-		if id == 0 {
-			granted, err := call(pb.NewLeaseClient(r.n.conn).LeaseGrant, &pb.LeaseGrantRequest{TTL: relaxedTTL})
-			if id = granted.GetID(); err != nil {
-				return err
-			}
-		}
-		_, err := call(r.kv.Put, &pb.PutRequest{Key: []byte(key), Lease: id})
-		return err
-	})
-	return mark{key: key}, id
-}
-
-// checkRenewal crashes right after a late renewal. The lease must then last for its whole TTL.
-func (r *relaxedRun) checkRenewal() {
-	m, id := r.putWithLease(strictPrefix, 0)
-	time.Sleep(relaxedTTL * time.Second * 3 / 4)
-	r.write(strictPrefix)
-	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
-	defer cancel()
-	stream, err := pb.NewLeaseClient(r.n.conn).LeaseKeepAlive(ctx)
-	if err == nil {
-		_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: id}) // Recv fails too
-		_, err = stream.Recv()
-	}
-	if err != nil {
-		r.failAndAudit(promiseProgress, "a renewal fails: %v", err)
-	}
-	r.n.crash(simdisk.PowerCut)()
-	time.Sleep(relaxedTTL * time.Second / 2)
-	r.checkKept(load.Leases, m)
-}
-
-// checkEventLease uses the lease of an event again after a crash, as kube-apiserver does.
-func (r *relaxedRun) checkEventLease() {
-	_, id := r.putWithLease(eventPrefix, 0)
-	r.n.crash(simdisk.PowerCut)()
-	r.putWithLease(eventPrefix, id)
-}
-
-func raised(from, to int64) bool { return to-from > sqllog.ReservedRevisions/2 }
-
-// checkLosses demands that a lost write is followed only by lost ones, up to the next raise.
-func (r *relaxedRun) checkLosses(c contents) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, m := range r.durable {
-		if !c.has(m) {
-			r.fail(promiseDurable, "%s of revision %d is lost", m.key, m.revision)
-		}
-	}
-	var lost mark
-	for _, revision := range slices.Sorted(maps.Keys(r.seen)) {
-		switch key, _, _ := strings.Cut(r.seen[revision], " "); {
-		case key == leaseKey:
-		case c.get(key) == nil:
-			lost = mark{key, revision}
-			r.reach(pathRelaxedLost)
-		case lost.key != "" && !raised(lost.revision, revision):
-			r.fail(promiseOnlyTail, "%s of revision %d is lost, but %s of revision %d is there", lost.key, lost.revision, key, revision)
 		}
 	}
 }

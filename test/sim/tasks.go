@@ -177,11 +177,13 @@ func (w *world) restartAll() {
 
 func (w *world) moveLeader() {
 	w.hurry(time.Second)
-	target := w.idOf(pick(w.dice, w.members()...))
-	w.await("the move of the leader", func() error {
-		_, err := call(pb.NewMaintenanceClient(w.oftenLeader(w.members()).conn).MoveLeader, &pb.MoveLeaderRequest{TargetID: target})
-		return err
-	})
+	target := pick(w.dice, w.members()...)
+	w.await("the move of the leader", func() error { return w.tryMoveLeader(target) })
+}
+
+func (w *world) tryMoveLeader(to *node) error {
+	_, err := call(pb.NewMaintenanceClient(w.oftenLeader(w.members()).conn).MoveLeader, &pb.MoveLeaderRequest{TargetID: w.idOf(to)})
+	return err
 }
 
 func (w *world) defragment() {

@@ -31,6 +31,7 @@ var optional = []struct {
 	{"transactions", 1, (*client).transact},
 	{"compactions", 1, (*client).compact},
 	{"overtaking", 1, (*client).overtake},
+	{"jobs", 1, (*client).runJob},
 	{"leases", 2, (*client).useLease},
 	{"revocations", 2, (*client).revokeAndRenew},
 	{"locks", 2, (*client).useLock},
@@ -76,6 +77,7 @@ func (e *Era) startClients(ctx context.Context, rng *rand.Rand) {
 	if e.opts.FloodBytes > 0 {
 		e.kinds = append(e.kinds, "floods")
 		write(roaming, (*client).flood)
+		watch(roaming, (*client).watchSome)
 		watch(roaming, (*client).watchSome)
 	}
 }
@@ -212,6 +214,16 @@ func (c *client) transact(ctx context.Context) {
 		other = &pb.DeleteRangeRequest{Key: c.pod(), RangeEnd: []byte(podsEnd), PrevKv: true}
 	}
 	c.send(ctx, c.conn, &pb.TxnRequest{Success: ops(own, other, &pb.RangeRequest{Key: c.pod()})})
+}
+
+// runJob deletes a key for good. No later write hides it if it comes back.
+func (c *client) runJob(ctx context.Context) {
+	key := fmt.Append(nil, "/registry/jobs/shop/", c.serial.Add(1))
+	for range 2 {
+		c.send(ctx, c.conn, c.put(key))
+		c.pause(ctx)
+	}
+	c.send(ctx, c.conn, &pb.DeleteRangeRequest{Key: key})
 }
 
 // compact acts as the compactor of kube-apiserver. It never passes the model.

@@ -1,0 +1,71 @@
+package sim
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/test/sim/simdisk"
+)
+
+// These faults cut a conversation of Raft short after one of its steps, whichever seams the plan has.
+
+// withinSend calls strike once, and mostly when the node has just queued one of its next few messages. That has not left yet.
+func (w *world) withinSend(n *node, most int, strike func()) {
+	var left atomic.Int64
+	left.Store(int64(1 + w.dice.intN(most)))
+	struck := make(chan struct{})
+	trap := func(m *raftpb.Message) {
+		routine := []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp, raftpb.MsgReadIndex, raftpb.MsgReadIndexResp}
+		if !slices.Contains(routine, m.GetType()) && left.Add(-1) == 0 {
+			w.tell("  it strikes %s in a %v", n, m.GetType())
+			strike()
+			close(struck)
+		}
+	}
+	n.sendTrap.Store(&trap)
+	defer n.sendTrap.CompareAndSwap(&trap, nil)
+	select {
+	case <-struck:
+	case <-time.After(3 * time.Second):
+		if left.Swap(0) <= 0 {
+			<-struck
+			return
+		}
+		strike()
+	}
+}
+
+// silenceLeader cuts the leader off amid writes. It may have answered one whose commit the others never learn from it.
+func (w *world) silenceLeader(n *node) (end func()) {
+	if i := slices.IndexFunc(w.nodes, (*node).leads); i >= 0 {
+		n = w.nodes[i]
+	}
+	w.hurry(4 * time.Second)
+	w.withinSend(n, 12, func() { end = w.isolate(n) })
+	// Unequal disks spread the steps of the election out.
+	defer w.slowDisk(pick(w.dice, without(w.nodes, n)...))()
+	time.Sleep(3 * time.Second)
+	return end
+}
+
+// interruptStop cuts the power in the middle of a hand-over. The server returns at once, but does not reach the others.
+func (w *world) interruptStop(n *node) func() {
+	var e ends
+	others := without(w.nodes, n)
+	if w.plan.witness && w.dice.chance(60) {
+		w.tell("  %v do not reach the witness", others)
+		each(others, func(other *node) { e = append(e, w.cut(other.host, w.net.Host(bucketHost))) })
+	}
+	if l := n.running(); l != nil {
+		l.stop()
+	}
+	w.withinSend(n, pick(w.dice, 2, 8), func() { each(others, func(other *node) { e = append(e, w.net.Cut(other.host, n.host)) }) })
+	w.dice.sleep(50 * time.Millisecond)
+	n.crash(simdisk.PowerCut)()
+	w.hurry(5 * time.Second)
+	time.Sleep(3 * time.Second)
+	return e.all
+}
