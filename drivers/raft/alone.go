@@ -33,10 +33,13 @@ func (l *Log) Alone() bool {
 // updateLocalReads decides whether reads may skip Raft. Reads may do so if this member is the only voter and has applied every
 // acknowledged write. If the member has been the only voter since it started, Open has applied those writes. Otherwise the member
 // must first become the leader and apply an entry of its own term. The writes of all earlier leaders come before that entry.
+//
+// A learner hears of a commit before this member has applied it, and shows it to its watchers. Reads must wait for the loop meanwhile.
 func (n *node) updateLocalReads() {
 	only := onlyVoter(n.conf.Load(), n.id)
 	n.onlyVoterSinceStart = n.onlyVoterSinceStart && only
-	n.localReads.Store(n.onlyVoterSinceStart || only && n.state == raft.StateLeader && n.appliedTerm == n.term.Load())
+	current := n.onlyVoterSinceStart || only && n.state == raft.StateLeader && n.appliedTerm == n.term.Load()
+	n.localReads.Store(current && n.applied.Load() >= n.sharedCommit)
 }
 
 // updateTicker stops the ticker while this member is the leader and alone. Otherwise it restarts the ticker.

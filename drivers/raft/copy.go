@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -402,13 +403,14 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	l.dbMu.Lock()
 	defer l.dbMu.Unlock()
 	if l.db != nil {
-		if err := l.db.Close(); err != nil {
-			return err
-		}
+		_ = l.db.Close() // a failed save is like a crash: the Raft log and the copy have those batches
 		l.healed += l.db.Integrity().Healed
 		l.db = nil
 	}
 	if !l.swapped {
+		if err := l.rollBackSave(); err != nil {
+			return err
+		}
 		if err := sqlite.Swap(l.opts.Database.Path, l.opts.Database.Path+copySuffix); err != nil {
 			return err
 		}
@@ -430,6 +432,18 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	l.tail.reset(end, hash)
 	l.replaced.All()
 	return nil
+}
+
+// rollBackSave gets rid of a journal that a failed save has left beside the closed database. It must not be applied to the copy.
+func (l *Log) rollBackSave() error {
+	if _, err := os.Lstat(l.current.Load().Path() + "-journal"); err != nil {
+		return nil // Swap looks again
+	}
+	old, err := sqlite.Open(context.WithoutCancel(l.ctx), l.opts.Database)
+	if err != nil {
+		return err
+	}
+	return old.Close()
 }
 
 // stuckTicks is how long the leader waits for a member to start fetching a copy.

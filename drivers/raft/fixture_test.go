@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/test/await"
 )
 
@@ -108,6 +109,7 @@ type cluster struct {
 	copyTimeout time.Duration
 	forgetful   bool // Options.ForgetSilentLeader
 	witnessed   bool
+	machine     machine.Machine
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -133,6 +135,7 @@ func (c *cluster) options(id uint64) Options {
 		Database: sqlite.Options{Path: filepath.Join(c.dirs[id], "keelson.db")}, Dir: filepath.Join(c.dirs[id], "raft"),
 		HeartbeatInterval: 20 * time.Millisecond, ElectionTimeout: 200 * time.Millisecond, PreVote: true, Timeout: 5 * time.Second, Logger: logger,
 		SnapshotCount: 50, CatchUpEntries: 10, CopyTimeout: c.copyTimeout, ForgetSilentLeader: c.forgetful, Witnessed: c.witnessed,
+		Machine: c.machine,
 	}
 }
 

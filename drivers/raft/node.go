@@ -77,6 +77,8 @@ type node struct {
 
 	// localReads is set while this member is the only voter and has applied all acknowledged writes. ReadIndex then needs no messages.
 	localReads          atomic.Bool
+	sharedCommit        uint64 // the highest commit index that another member may know
+	unread              error  // why Raft could not read its log
 	onlyVoterSinceStart bool
 	tickless            bool // the loop's ticker is stopped
 
@@ -171,6 +173,7 @@ func (n *node) startRaft(known recovered) (err error) {
 // loop is retrying a failed write, for example on a full disk.
 func (n *node) run(ctx context.Context) error {
 	defer close(n.done)
+	defer n.failIfUnread()
 	defer n.dropWaiters(drivers.ErrClosed)
 	tick := time.NewTicker(n.log.opts.HeartbeatInterval)
 	defer tick.Stop()

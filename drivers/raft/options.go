@@ -103,6 +103,7 @@ func (o Options) electionTicks() int { return max(int(o.ElectionTimeout/o.Heartb
 func (o Options) wal() wal.Options {
 	return wal.Options{
 		Dir: o.Dir, Continues: o.Database.Path, SegmentBytes: int64(o.Machine.Size(segmentBytes)), Small: o.Small,
-		ReadOnly: o.Database.ReadOnly, Synced: o.Synced, Written: o.Written, Logger: o.Logger,
+		CacheBytes: int64(o.Machine.Size(wal.DefaultCacheBytes)),
+		ReadOnly:   o.Database.ReadOnly, Synced: o.Synced, Written: o.Written, Logger: o.Logger,
 	}
 }

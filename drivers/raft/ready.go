@@ -36,6 +36,10 @@ func (n *node) ready(ctx context.Context) error {
 		n.term.Store(t)
 		n.changed.All()
 	}
+	if rd.HardState != nil && !n.alone() {
+		n.sharedCommit = rd.HardState.GetCommit()
+		n.updateLocalReads()
+	}
 	sendsFirst := n.state == raft.StateLeader
 	if sendsFirst && slices.ContainsFunc(rd.CommittedEntries, changesMembers) {
 		// A removed member leaves once it learns of this commit. If the leader then forgot the commit, it would need that member's vote.

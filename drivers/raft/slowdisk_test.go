@@ -2,7 +2,11 @@ package raft
 
 import (
 	"context"
+	"errors"
+	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -88,5 +92,69 @@ func TestImageIsNoCopy(t *testing.T) {
 		c.close(1)
 		c.dirs[1] = image
 		c.opensAt(1, end)
+	})
+}
+
+// The disk is full from each step of the installation on, for a second. The old database has unsaved batches.
+func TestCopyIsInstalledAfterFullDisk(t *testing.T) {
+	for step, reached := int64(1), true; reached; step++ {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t)
+			d := c.useSlowDisk(2)
+			defer d.Close()
+			defer c.close(2)
+			c.found(1)
+			c.addLearner(c.put(10))
+			c.same(1, 2, c.put(5000))
+			l := c.log(2)
+			c.fabric.isolate(2, true)
+			time.Sleep(time.Second)
+			for range 70 {
+				c.put(10)
+			}
+			if err := errors.Join(l.flush(t.Context()), c.log(1).saveAll(t.Context())); err != nil {
+				t.Fatal(err)
+			}
+			c.log(1).requestCut(c.log(1).node.Load())
+			time.Sleep(time.Second)
+			var steps atomic.Int64
+			d.OnOp(func(op disk.Op) error {
+				needsRoom := op.Kind == disk.Write || op.Kind == disk.Create
+				if needsRoom && strings.Contains(op.Path, "keelson.db") && l.node.Load().counts.installing.Load() && steps.Add(1) >= step {
+					time.AfterFunc(time.Second, func() { d.OnOp(nil) })
+					return syscall.ENOSPC
+				}
+				return nil
+			})
+			c.fabric.isolate(2, false)
+			time.Sleep(5 * time.Second)
+			if reached = steps.Load() >= step; l.Failure() != nil || steps.Load() == 0 {
+				t.Fatalf("step %d of %d: %v", step, steps.Load(), l.Failure())
+			}
+			c.same(1, 2, c.put(10))
+		})
+	}
+}
+
+// Raft panics if it cannot read an entry. That must end only the member, and not a program that embeds it.
+func TestUnreadableRaftLogFailsTheMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		d := c.useSlowDisk(1)
+		defer d.Close()
+		defer c.close(1)
+		c.found(1)
+		c.addLearner(c.put(10))
+		c.close(2)
+		for range 3 {
+			c.put(600_000) // more than the Raft log caches
+		}
+		d.OnRead(func(string) error { return syscall.EIO })
+		defer d.OnRead(nil)
+		c.open(2)
+		time.Sleep(5 * time.Second)
+		if err := c.log(1).Failure(); !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "read the Raft log") {
+			t.Errorf("got %v, want the error of the read", err)
+		}
 	})
 }

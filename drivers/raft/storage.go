@@ -1,6 +1,8 @@
 package raft
 
 import (
+	"errors"
+
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -23,10 +25,21 @@ func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return hs, s.known.conf, err
 }
 
-// Entries adds a remedy to an error about damage. Raft ends the process with that error.
+// Entries adds a remedy to an error about damage. Raft panics with that error: see node.failIfUnread.
 func (s storage) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	entries, err := s.WAL.Entries(lo, hi, maxSize)
-	return entries, s.node.log.withRemedy(err)
+	if err != nil && !errors.Is(err, raft.ErrCompacted) && !errors.Is(err, raft.ErrUnavailable) {
+		s.node.unread = s.node.log.withRemedy(err)
+		return nil, s.node.unread
+	}
+	return entries, err
+}
+
+// failIfUnread turns Raft's panic after a failed read into a failure of this member. The loop must defer it directly.
+func (n *node) failIfUnread() {
+	if n.unread != nil && recover() != nil {
+		n.fail(n.unread)
+	}
 }
 
 // Snapshot returns a marker (Raft's snapshot; see cut.go) with the newest configuration. An older marker might omit a new member, and

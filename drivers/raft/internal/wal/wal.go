@@ -13,6 +13,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
+// DefaultCacheBytes is the default of Options.CacheBytes.
+const DefaultCacheBytes = 1 << 20
+
 // Options configures a log.
 type Options struct {
 	// Dir is the directory of the log. Its parent must exist.
@@ -56,7 +59,7 @@ func (o Options) withDefaults() Options {
 		o.SegmentBytes = 16 << 20
 	}
 	if o.CacheBytes <= 0 {
-		o.CacheBytes = 1 << 20
+		o.CacheBytes = DefaultCacheBytes
 	}
 	if o.Synced == nil {
 		o.Synced = func(time.Duration) {}
