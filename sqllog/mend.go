@@ -85,7 +85,7 @@ func (s *Store) Examine(ctx context.Context, position int64) (size int, _ error)
 	switch {
 	case ctx.Err() != nil:
 		return 0, ctx.Err()
-	case errors.Is(err, drivers.ErrCorrupt), err != nil && s.endReadable(ctx):
+	case s.meansDamage(ctx, err):
 		s.listUnreadable(position, err)
 		return 0, nil
 	case err != nil:

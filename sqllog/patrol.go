@@ -144,7 +144,7 @@ func (p *patroller) read(ctx context.Context, after, upTo int64) error {
 			return ctx.Err()
 		case err == nil:
 			span = min(2*span, patrolSpan)
-		case damage.WhollyUnreadable(err), !errors.Is(err, drivers.ErrCorrupt) && !s.endReadable(ctx):
+		case !s.meansDamage(ctx, err):
 			// The database is away. That is no damage, and the health checks report it.
 			if !wait.Sleep(ctx, recheckEvery) {
 				return ctx.Err()
@@ -189,9 +189,15 @@ func (p *patroller) scan(ctx context.Context, after, upTo int64) (reached int64,
 	return after, err
 }
 
-// endReadable reports whether the last entry can be read. If so, another error of a read concerns only a part of the log, as with a
-// bad sector.
-func (s *Store) endReadable(ctx context.Context) bool {
+// meansDamage reports whether the error of a scan concerns only a part of the log, as with a bad sector. An error of unknown cause does
+// if the last entry can be read.
+func (s *Store) meansDamage(ctx context.Context, failure error) bool {
+	switch {
+	case failure == nil, damage.WhollyUnreadable(failure), errors.Is(failure, drivers.ErrClosed):
+		return false
+	case errors.Is(failure, drivers.ErrCorrupt):
+		return true
+	}
 	end := s.Index().End.Position
 	err := s.log.Scan(ctx, drivers.ScanOptions{After: end - 1, UpTo: end}, func([]drivers.Entry) error { return nil })
 	return err == nil || errors.Is(err, drivers.ErrCorrupt)

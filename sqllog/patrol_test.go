@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/base/damage"
 )
 
 const week = 7 * 24 * time.Hour
@@ -26,6 +27,7 @@ type patrolled struct {
 	uncached, scans atomic.Int64
 	slowest         atomic.Int64 // the longest time that a callback has taken
 	away            atomic.Bool  // all scans fail
+	belowTail       error        // what a scan gets that begins with the first entry
 	badSector       atomic.Int64 // a position whose scan fails with an error other than ErrCorrupt
 }
 
@@ -35,6 +37,9 @@ func (l *patrolled) Uncache() error { l.uncached.Add(1); return nil }
 
 func (l *patrolled) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
 	l.scans.Add(1)
+	if l.belowTail != nil && opts.After == 0 {
+		return l.belowTail
+	}
 	if bad := l.badSector.Load(); l.away.Load() || opts.After < bad && bad <= opts.UpTo {
 		return errors.New("input/output error")
 	}
@@ -203,4 +208,22 @@ func TestPatrolOff(t *testing.T) {
 		elapse(2 * recheckEvery)
 		s.wantListed()
 	})
+}
+
+// A member has the end of its log in memory. So that end stays readable while its database is closed or away.
+func TestAbsentDatabaseIsNoDamage(t *testing.T) {
+	for _, absent := range []error{drivers.ErrClosed, &damage.ReadError{Cause: errors.New("input/output error"), Whole: true}} {
+		synctest.Test(t, func(t *testing.T) {
+			var log patrolled
+			s := start(t, memory.NewStore(), log.option)
+			s.putMany(5, 10)
+			log.belowTail = absent
+			s.patrol(week)
+			elapse(time.Hour)
+			if _, err := s.Examine(t.Context(), 1); !errors.Is(err, absent) {
+				t.Errorf("Examine returns %v, want %v", err, absent)
+			}
+			s.wantListed()
+		})
+	}
 }
