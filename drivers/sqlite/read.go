@@ -8,7 +8,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/borrow"
-	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // reader is a pooled read connection. Only one goroutine uses it at a time.
@@ -83,8 +82,8 @@ func (l *Log) read(ctx context.Context, fn func(*reader) error) error {
 	if err := l.usable(ctx); err != nil {
 		return err
 	}
-	if err := disk.BeforeRead(l.opts.Path); err != nil {
-		return l.explain(fmt.Errorf("%w: %w", errRefusedRead, err))
+	if err := l.beforeRead(); err != nil {
+		return err
 	}
 	var r *reader
 	select {

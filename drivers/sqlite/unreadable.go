@@ -28,19 +28,28 @@ func (l *Log) ReadFailure() error {
 	return nil
 }
 
-// errRefusedRead stands for SQLite's error on a simulated disk, which SQLite bypasses.
-var errRefusedRead = errors.New("the database cannot be read")
-
 // blameDisk replaces an error of SQLite if the disk refuses reads.
 func (l *Log) blameDisk(err error) error {
-	e, _ := errors.AsType[sqlite3.Error](err)
-	if e.Code != sqlite3.ErrCorrupt && e.Code != sqlite3.ErrIoErr && !errors.Is(err, errRefusedRead) {
+	e, ok := errors.AsType[sqlite3.Error](err)
+	if !ok || e.Code != sqlite3.ErrCorrupt && e.Code != sqlite3.ErrIoErr {
 		return err
 	}
 	u := l.examineReads()
 	if u == nil {
 		return err
 	}
+	return l.noteUnreadable(u)
+}
+
+// beforeRead lets a simulated disk refuse the whole file. SQLite's own reads bypass such a disk.
+func (l *Log) beforeRead() error {
+	if err := disk.BeforeRead(l.opts.Path); err != nil {
+		return l.noteUnreadable(&damaged.ReadError{Path: l.opts.Path, Cause: err, Whole: true})
+	}
+	return nil
+}
+
+func (l *Log) noteUnreadable(u *damaged.ReadError) error {
 	l.unreadable.Store(u)
 	signal(l.readFailed)
 	if u.Whole {

@@ -76,7 +76,7 @@ func (n *node) attach() {
 			if chance.chance(int(d.unreadable.Load())) {
 				return l.ioError()
 			}
-			if l == nil || filepath.Ext(path) == ".seg" { // the Raft log reads under a sync.RWMutex
+			if l == nil || strings.Contains(path, ".seg") { // the Raft log reads under a sync.RWMutex
 				return nil
 			}
 			return l.pass(seamRead, "a read of "+kindOfFile(path), syscall.EIO)
