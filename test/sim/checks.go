@@ -116,24 +116,29 @@ func sudden(how simdisk.Loss) fault {
 	return fault{kind{name: how.String()}, func(_ *world, n *node) func() { return n.crash(how) }}
 }
 
-// checkService often demands writes between two rounds of faults.
+// checkService runs one check between two rounds of faults. Most need a whole cluster, and are left out while the operator is busy.
 func (w *world) checkService() {
-	switch w.dice.intN(8) {
-	case 0, 1, 2:
+	if w.dice.chance(35) {
 		w.awaitWrite(w.nodes...)
-	case 3, 4:
-		w.checkMajorityServes()
 	}
-}
-
-// checkMajorityServes demands writes during the outage of one member. It is left out while the operator is busy.
-func (w *world) checkMajorityServes() {
 	select {
 	case w.busy <- struct{}{}:
 		defer func() { <-w.busy }()
+		pick(w.dice, w.checkMajorityServes, w.checkOvertakenReads, w.checkHandOver, func() {}, func() {})()
 	default:
-		return
 	}
+}
+
+// checkHandOver interrupts a change of the leader in a whole cluster. Amid other faults a cluster is seldom fit for one.
+func (w *world) checkHandOver() {
+	if w.size.Load() > 1 {
+		w.awaitWhole()
+		w.inject(pick(w.dice, interruptedStop, interruptedStop, silentLeader), pick(w.dice, w.members()...), func() {})
+	}
+}
+
+// checkMajorityServes demands writes during the outage of one member.
+func (w *world) checkMajorityServes() {
 	if w.isPair() {
 		w.checkFailover()
 		return

@@ -103,7 +103,7 @@ func (w *world) restoreOn(n *node, flags ...string) {
 func (w *world) tryRestore(n *node, flags ...string) error {
 	n.wipe()
 	dir := n.dataDir()
-	_, err := w.keelson(slices.Concat([]string{"restore", "--from=" + w.destination()}, w.dirFlags(dir), w.bucketFlags(), w.identityFlags(n), flags)...)
+	_, err := w.keelson(slices.Concat([]string{"restore", "--from=" + w.destination()}, w.dirFlags(dir), w.readerFlags(), w.identityFlags(n), flags)...)
 	if err == nil && dir != n.dataDir() {
 		return fmt.Errorf("%s has crashed during the restore", n)
 	}
@@ -238,7 +238,7 @@ func (w *world) damageOnlyDisk() {
 	n.disable()
 	repair := append([]string{"repair", "--apply"}, w.dirFlags(n.dataDir())...)
 	if backedUp(w.plan) {
-		repair = slices.Concat(repair, w.bucketFlags(), []string{"--from=" + w.destination()})
+		repair = slices.Concat(repair, w.readerFlags(), []string{"--from=" + w.destination()})
 	}
 	w.tell("$ keelson repair --apply")
 	if out, err := w.keelson(repair...); err != nil {

@@ -1,20 +1,21 @@
 // Package sim runs real servers, their clients, a bucket and an operator in one process, on simulated time. CONTRIBUTING.md says how to
 // run it, and how to add a fault or a check.
 //
-// A seed chooses a plan: the members, the features, and a few faults, tasks and disasters. The run then goes like this:
+// A seed chooses a plan: the members, the features, and a few seams, faults, tasks and disasters. The run then goes like this:
 //
 //	founding, era, disaster, era, disaster, era
 //
 // In an era the clients work, rounds of faults strike, and the operator does tasks. Then the faults end, and the store must get well.
+// A run that stalls or raises a false alarm fails, and first audits its data (stall.go). excuses.go has all that a run lets pass.
 //
 // # The fault model
 //
-//   - A fault destroys no synced data. Any number may overlap, on all members.
-//   - A task may lose, damage or turn back the data of a minority. The cluster has at least three voters then, and is whole before the
-//     next such task. A member with damaged or old files starts only when all others have what it had acknowledged.
+//   - A fault destroys no synced data. Any number may overlap, on all members. Some strike at a sync, a read or a send (seams.go).
+//   - A task may lose, damage or turn back the data of a minority. In a pair, the partner goes on alone first. The cluster is whole
+//     before the next such task. A member with damaged or old files starts only when all others have what it had acknowledged.
 //   - Within these limits an era has one linearizable history, and loses no acknowledged write.
 //   - A disaster goes beyond them. The store may then go back, but not in silence.
-//   - With --sync=relaxed any crash may lose writes. So that mode runs as a disaster, with its own clients and checks (relaxed.go).
+//   - With --sync=relaxed any crash may lose writes. So the storms of that mode have their own clients and checks (relaxed.go).
 //
 // # The parts
 //
@@ -29,11 +30,13 @@
 // # What it cannot show
 //
 //   - A seed fixes the plan, but not the order of goroutines. So two runs of a seed soon differ.
-//   - Computing takes time only at machine.Machine.Yield, and a run has one thread.
+//   - Computing takes time only at the seams, and a run has one thread.
 //     Races within a few instructions are left to make test-race.
 //   - A pause stops a server's network, disk, reads of the log and Raft ticks. Its other timers go on.
 //   - Only the code that asks machine.Machine sees a wrong clock. make test-cluster has the real clock, and SIGSTOP.
 //   - No watch, keep-alive or lock lasts through a disaster. Single writes stand for the clients then.
-//   - A server has one disk, and the rollback of SQLite's journal is never torn.
+//   - The rollback of SQLite's journal is never torn. Reads fail only in the Raft log and in an open database, and never for one sector alone.
+//   - A deadlock on a lock of package sync stops the time for all servers. That fails the run, but no audit can follow.
+//   - Backups and the witness are always in the bucket, which stores an object whole or not at all.
 //   - Postgres, keelson host and kine's takeover are not simulated.
 package sim

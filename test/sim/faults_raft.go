@@ -11,6 +11,10 @@ import (
 )
 
 // These faults cut a conversation of Raft short after one of its steps, whichever seams the plan has.
+var (
+	silentLeader    = fault{kind{"leader falls silent", clustered}, (*world).silenceLeader}
+	interruptedStop = fault{kind{"interrupted stop", always}, (*world).interruptStop}
+)
 
 // withinSend calls strike once, and mostly when the node has just queued one of its next few messages. That has not left yet.
 func (w *world) withinSend(n *node, most int, strike func()) {
@@ -62,7 +66,7 @@ func (w *world) interruptStop(n *node) func() {
 	if l := n.running(); l != nil {
 		l.stop()
 	}
-	w.withinSend(n, pick(w.dice, 2, 8), func() { each(others, func(other *node) { e = append(e, w.net.Cut(other.host, n.host)) }) })
+	w.withinSend(n, pick(w.dice, 1, 3, 8), func() { each(others, func(other *node) { e = append(e, w.net.Cut(other.host, n.host)) }) })
 	w.dice.sleep(50 * time.Millisecond)
 	n.crash(simdisk.PowerCut)()
 	w.hurry(5 * time.Second)

@@ -47,6 +47,7 @@ func (l *life) Yield() {
 	if most := time.Duration(l.node.starved.Load()); most > 0 {
 		l.node.w.dice.sleep(0, 0, most/20, most)
 	}
+	l.node.w.holdRead()
 	_ = l.pass(seamRead, "a call of the log") // it is given no error to return
 	l.pause.Yield()
 }

@@ -111,9 +111,6 @@ func (l *life) pass(seam, what string, failures ...syscall.Errno) error {
 	if !blow {
 		length := w.dice.upTo(pick(w.dice, 20*time.Millisecond, 300*time.Millisecond, 300*time.Millisecond, 2*time.Second))
 		w.logf("%s loses %v in %v", n, length.Round(time.Millisecond), s)
-		if era := w.era.Load(); era != nil && seam == seamRead && length > 100*time.Millisecond {
-			era.Overtake(n.index)
-		}
 		time.Sleep(length)
 		return nil
 	}

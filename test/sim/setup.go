@@ -153,10 +153,11 @@ func (w *world) backupFlags() []string {
 	if !hasBackups(p) {
 		return nil
 	}
-	flags := append(w.bucketFlags(), "--backup-to="+w.destination())
+	flags := w.bucketFlags()
 	if backedUp(p) {
-		flags = append(flags, "--backup-continuous="+p.interval.String(), "--backup-keep-for="+p.keepFor.String())
+		flags = append(w.readerFlags(), "--backup-continuous="+p.interval.String(), "--backup-keep-for="+p.keepFor.String())
 	}
+	flags = append(flags, "--backup-to="+w.destination())
 	if p.snapshots {
 		flags = append(flags, "--backup-schedule=@every 1m")
 	}
@@ -169,7 +170,6 @@ func (w *world) backupFlags() []string {
 	return flags
 }
 
-// bucketFlags let a server or a command read the backups.
 func (w *world) bucketFlags() []string {
 	flags := []string{
 		"--backup-s3-endpoint=http://" + bucketHost + ":9000",
@@ -178,8 +178,13 @@ func (w *world) bucketFlags() []string {
 	if !w.plan.has(flakyBucket) { // otherwise the client must ask for it
 		flags = append(flags, "--backup-s3-region=sim")
 	}
-	if w.plan.encrypted {
-		flags = append(flags, "--backup-identity-file="+w.files.path("backup.key"))
-	}
 	return flags
+}
+
+// readerFlags let a server or a command read the backups.
+func (w *world) readerFlags() []string {
+	if w.plan.encrypted {
+		return append(w.bucketFlags(), "--backup-identity-file="+w.files.path("backup.key"))
+	}
+	return w.bucketFlags()
 }

@@ -45,6 +45,7 @@ type world struct {
 	strict       atomic.Bool
 	destinations atomic.Int64 // how often --backup-to has changed
 	gaveUpLog    atomic.Bool  // a server that lacked room has not kept its log for the backup
+	holdingReads atomic.Bool  // see holdRead
 	auditing     atomic.Bool
 
 	ambush    ambush

@@ -30,7 +30,6 @@ var optional = []struct {
 	{"lists", 1, (*client).list},
 	{"transactions", 1, (*client).transact},
 	{"compactions", 1, (*client).compact},
-	{"overtaking", 1, (*client).overtake},
 	{"jobs", 1, (*client).runJob},
 	{"leases", 2, (*client).useLease},
 	{"revocations", 2, (*client).revokeAndRenew},
@@ -233,19 +232,6 @@ func (c *client) compact(ctx context.Context) {
 		return
 	}
 	c.compactUpTo(ctx, c.rng.Int64N(pick[int64](c.rng, 2, 40)))
-}
-
-// overtake supersedes and scrubs what a slow read is about to fetch.
-func (c *client) overtake(ctx context.Context) {
-	for ; ctx.Err() == nil; wait.Sleep(ctx, c.upTo(pick(c.rng, time.Second, 10*time.Second))) {
-		select {
-		case c.conn = <-c.slowReads:
-			c.transact(ctx)
-			c.update(ctx)
-			c.compactUpTo(ctx, 0)
-		case <-ctx.Done():
-		}
-	}
 }
 
 // compactUpTo leaves so many revisions of the model.

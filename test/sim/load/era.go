@@ -80,7 +80,6 @@ type Era struct {
 	writers, readers group
 	serial           atomic.Int64 // makes values and lease IDs unique
 	flooding         atomic.Bool
-	slowReads        chan int // gets the connection of a server that is in the middle of a read
 
 	mu sync.Mutex
 	Record
@@ -125,7 +124,6 @@ func Begin(ctx context.Context, o Options) (*Era, error) {
 	e := &Era{
 		opts: o, Record: newRecord(base), cluster: base.Header.ClusterId, seen: base.Header.Revision, mayCompact: base.Header.Revision,
 		due: map[int64][]func(){}, leases: map[int64]*lease{}, watchers: map[*watcher]bool{}, hurried: make(chan struct{}),
-		slowReads: make(chan int),
 	}
 	rng := rand.New(rand.NewPCG(o.Seed, 0))
 	e.serial.Store(rng.Int64N(1e6) * 1e6)
@@ -146,14 +144,6 @@ func (e *Era) Hurry(d time.Duration) {
 		e.hurryUntil = until
 		close(e.hurried)
 		e.hurried = make(chan struct{})
-	}
-}
-
-// Overtake says that a server is held up in a read. A client may then write and compact there. Overtake does not wait.
-func (e *Era) Overtake(conn int) {
-	select {
-	case e.slowReads <- conn:
-	default:
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/test/bubble"
 )
 
@@ -52,6 +54,26 @@ func TestCuts(t *testing.T) {
 			}
 			if r := c.finish(e); r.Last() < r.First()+5 {
 				t.Error("the clients have hardly written")
+			}
+		})
+	}
+}
+
+// No client has an answer that shows this write, so only the last checks can find it.
+func TestAuditFindsInventedWrite(t *testing.T) {
+	for _, invented := range []bool{false, true} {
+		bubble.Run(t, fmt.Sprint(invented), func(t *testing.T) {
+			c := startCluster(t, 1)
+			e := c.begin()
+			hurry(e, 5*time.Second)
+			if invented {
+				_, err := pb.NewKVClient(c.opts.Conns[0]).Put(t.Context(), &pb.PutRequest{Key: []byte("/invented")})
+				must(t, err)
+			}
+			answered := e.Audit(t.Context(), c.net.Cut(c.hosts[0], c.net.Host("clients")))
+			e.readers.stop()
+			if found := len(c.broken) > 0; found != invented || answered != 1 {
+				t.Errorf("%d servers have answered, and the broken promises are %v", answered, c.broken)
 			}
 		})
 	}
