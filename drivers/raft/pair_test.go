@@ -239,3 +239,24 @@ func TestRefusedFollowersElectEarly(t *testing.T) {
 		}
 	})
 }
+
+// The partner's log has the entry by which this member once went alone. An older copy must not follow it, and go alone again.
+func TestOldCopyDoesNotReplayItsTimeAlone(t *testing.T) {
+	onPair(t, func(t *testing.T, p twins) {
+		image := t.TempDir()
+		synctest.Wait()
+		p.ok(os.CopyFS(image, os.DirFS(p.dirs[p.a])))
+		p.ok(p.log(p.a).Pair().Demote(t.Context(), p.b))
+		p.put(2 * maxMessage) // the promotion comes in a later message
+		p.promote()
+		p.makePact("second")
+		p.close(p.a)
+		p.ok(p.log(p.b).Pair().Won(t.Context(), "second"))
+		p.putWithout(p.a, 10)
+		p.dirs[p.a] = image
+		p.open(p.a)
+		if s, err := p.settled(p.a), p.log(p.a).Failure(); s.Solo() || !errors.Is(err, drivers.ErrCorrupt) {
+			t.Errorf("the old copy has %+v, and the failure %v", s, err)
+		}
+	})
+}

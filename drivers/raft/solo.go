@@ -2,12 +2,16 @@ package raft
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/drivers"
 )
 
 // This file notices that the partner has failed, and makes this member the only voter (P3 in PAIR.md).
@@ -101,6 +105,29 @@ func (n *node) pairConfChanged() {
 		running := n.rn != nil
 		n.pair.contact = contact{partner: partner, worked: running}
 	}
+}
+
+// checkTimeAlone fails if a MsgApp shows that this member was alone later than its Raft log knows (P7). Only this member can have
+// committed the entry that took its partner's vote. If it applied that entry again, it would go on alone with old data.
+func (n *node) checkTimeAlone(m *raftpb.Message) error {
+	for _, e := range m.Entries {
+		cc, _ := confChangeOf(e) // node.apply reports the error
+		if cc == nil || e.GetIndex() > m.GetCommit() {
+			continue
+		}
+		if term, err := n.wal.Term(e.GetIndex()); errors.Is(err, raft.ErrCompacted) || err == nil && term == e.GetTerm() {
+			continue
+		}
+		conf := n.conf.Load()
+		demotes := func(c *raftpb.ConfChangeSingle) bool {
+			return c.GetType() == raftpb.ConfChangeAddLearnerNode && c.GetNodeId() == m.GetFrom()
+		}
+		if len(members(conf)) == 2 && isMember(conf, n.id) && isVoter(conf, m.GetFrom()) && slices.ContainsFunc(cc.AsV2().GetChanges(), demotes) {
+			return fmt.Errorf("%w: the Raft log in %s is an old copy: it lacks entry %d, by which this member went on alone. %s",
+				drivers.ErrCorrupt, n.log.opts.Dir, e.GetIndex(), joinAgain)
+		}
+	}
+	return nil
 }
 
 // leadsItself reports whether P7 keeps a message from Raft.
