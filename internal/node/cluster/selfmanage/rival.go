@@ -110,7 +110,7 @@ func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 		}
 		v.Forked = v.Forked || len(r.theirs)+len(r.ours) > 0
 		// A removed member names its old leader for a moment. A cluster that is being founded serves nobody, so it stops no leader.
-		serves := a.State.Leader != 0 && a.State.Leader != h.Leader && (!a.State.Founding || h.Leader == 0)
+		serves := a.State.Leader != 0 && !h.ledBy(r, a.State) && (!a.State.Founding || h.Leader == 0)
 		if serves {
 			v.Rivals = append(v.Rivals, a)
 		}
@@ -125,6 +125,13 @@ func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 		}
 	}
 	return v
+}
+
+// ledBy reports whether another server names a leader of this history. After an ordinary removal that may be any member of it: the
+// removed server hears of no later election.
+func (h History) ledBy(r relation, x *peerspb.State) bool {
+	ordinary := !r.foreign && len(r.theirs)+len(r.ours) == 0 && !r.wins && !x.CallerRemoved && h.Removed(x.Member)
+	return x.Leader == h.Leader || ordinary && lists(h.State, x.Leader)
 }
 
 // split returns the fork that removed a member, if that member's history has not forked itself. Raft's terms can be compared only then.
