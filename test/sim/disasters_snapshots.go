@@ -62,10 +62,8 @@ func (w *world) goBackBehindSnapshot() {
 	w.mark(w.members()...)
 	w.awaitSnapshot()
 	putBack()
-	w.amidFaults(func() {
-		w.enableAll(w.servers())
-		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
-	})
+	w.amidFaults(func() { w.enableAll(w.servers()) })
+	w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
 	if backedUp(w.plan) {
 		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites)
 	}

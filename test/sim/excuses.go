@@ -59,6 +59,10 @@ var (
 		"The schedule follows the server's clock.")
 	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "set-up/two-machines.md",
 		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")
+	lateSnapshotReport = allow("a new leader reports a buried snapshot late", "every-day/backups.md",
+		"Only the leader reports the conditions of snapshots. A new one looks at them within ten seconds.")
+	keptData = allow("a damaged member waits for the operator", "every-day/members.md",
+		"If they may be the only or the newest copy, it reports `damaged_member` instead.")
 	snapshotBeginsAnew = allow("a restored snapshot needs another destination", "emergencies/data-lost.md",
 		"A snapshot begins a new store, so first give that a new `--backup-to`.")
 )

@@ -191,6 +191,10 @@ func (n *node) loseSector(with []byte) {
 		for _, path := range d.memberFiles(dir, raftLogFiles) {
 			data, err := os.ReadFile(path)
 			if n.w.must(err); bytes.Contains(data, with) {
+				if bytes.Index(data, with) < sector {
+					n.w.tell("  it stays: a file is synced with its first write before it gets its name, so this loss would show as damage")
+					return
+				}
 				at := bytes.LastIndex(data, with) / sector * sector
 				clear(data[at:min(at+sector, len(data))])
 				n.w.must(os.WriteFile(path, data, 0o600))

@@ -112,6 +112,10 @@ func (w *world) tamper(n *node, how simdisk.Loss, change func()) {
 		if !w.plan.peers && n.exits.Load() > exits {
 			w.replace(n)
 		}
+		// A database from before a recovery, or none at all, does not show that the Raft log is from after it.
+		if w.excused(keptData, w.record != nil && n.reports(condition.DamagedMember) && w.calmFor() > writeBound) {
+			_ = w.acceptLosses() // the next attempt repeats it
+		}
 		return w.isWhole()
 	})
 }

@@ -73,6 +73,10 @@ func simulate(seed uint64, j *journal) {
 	for _, d := range w.plan.disasters {
 		w.perform("disaster", d)
 		w.settle()
+		if w.excused(lateSnapshotReport, w.plan.snapshots) {
+			time.Sleep(15 * time.Second)
+			w.settle()
+		}
 		w.runEra(w.plan.length / 4)
 	}
 	w.haltForAudit()
