@@ -171,9 +171,9 @@ func (p *Process) successor(ended error) (*Process, error) {
 	next.restart = restart
 	next.rejoined = p.rejoined
 	next.waiting = p.waiting.handOver()
-	next.plate, p.plate = p.plate, next.plate               // it stays up
-	if err := p.Close(); err != nil && !restart.Damaged() { // damaged files may fail to close cleanly
-		return nil, errors.Join(err, next.Close())
+	next.plate, p.plate = p.plate, next.plate // it stays up
+	if err := p.Close(); err != nil {
+		next.logger.Warn("the data were not closed cleanly, so they are as after a crash", "error", err)
 	}
 	return next, nil
 }
