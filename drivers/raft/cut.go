@@ -21,7 +21,7 @@ func (l *Log) requestCut(n *node) {
 		return
 	}
 	size, err := n.wal.Size()
-	enough := size >= raftLogBytes || entry.index-snap.GetMetadata().GetIndex() >= l.opts.SnapshotCount
+	enough := size >= int64(l.opts.Machine.Size(raftLogBytes)) || entry.index-snap.GetMetadata().GetIndex() >= l.opts.SnapshotCount
 	if n.alone() {
 		enough = size >= 2*n.wal.SegmentBytes()
 	}

@@ -32,9 +32,9 @@ import (
 // A round is repeated if it gets no answer or the leader changes (reads.retry). No step trusts a clock, so reads stay correct
 // after a process was suspended.
 //
-// There are two shortcuts. A member that is the only voter skips all steps (updateLocalReads). A leader answers a follower without
-// heartbeats if the two members are in the same term and together form a majority (answerDirectly). The second shortcut is safe because
-// no newer leader can be elected without a vote from one of those two members. CLUSTER.md has the proof.
+// There are two shortcuts. The only voter skips all steps, unless a learner may be ahead of it (updateLocalReads).
+// A leader answers a follower without heartbeats if the two members are in the same term and together form a majority (answerDirectly).
+// That is safe because no newer leader can be elected without a vote from one of those two members. CLUSTER.md has the proof.
 
 // reads is the state of the ReadIndex rounds. The mutex guards the field "next". Only the Raft loop uses the other fields.
 type reads struct {

@@ -172,7 +172,7 @@ func (f *flags) clustering(o *Options) {
 	f.int(&o.MaxLearners, "max-learners", "The largest number of learners in a cluster.")
 	f.uint(&o.HeartbeatInterval, "heartbeat-interval", "Milliseconds between two heartbeats of the leader.")
 	f.uint(&o.ElectionTimeout, "election-timeout", "Milliseconds without a heartbeat before a member starts an election.")
-	f.boolean(&o.PreVote, "pre-vote", "Start an election only if it can be won.")
+	f.boolean(&o.PreVote, "pre-vote", "Start an election only if it can be won. Without that, a member that hears nobody deposes each leader.")
 	f.uint64(&o.SnapshotCount, "snapshot-count", "The number of Raft entries after which the Raft log is cut. A single server ignores it.")
 	f.uint64(&o.SnapshotCatchUpEntries, "snapshot-catchup-entries", "The number of Raft entries that stay for slow followers when the Raft log is cut.")
 	f.text(&o.WALDir, "wal-dir", "A separate directory for the Raft log, for example on another disk.")

@@ -144,7 +144,7 @@ func (w *world) checkMajorityServes() {
 		return
 	}
 	outage := pick(w.dice, outages...)
-	if w.size.Load() < 3 || w.mayBeFull() || w.excused(deafWithoutPreVote, outage.name == "one-way cut" && w.plan.has(noPreVote)) {
+	if w.size.Load() < 3 || w.excused(deafWithoutPreVote, outage.name == "one-way cut" && w.plan.has(noPreVote)) {
 		return
 	}
 	w.awaitWhole()
@@ -154,7 +154,7 @@ func (w *world) checkMajorityServes() {
 		for _, n := range without(w.members(), away) {
 			for began := time.Now(); ; time.Sleep(500 * time.Millisecond) {
 				err := w.probeAny([]*node{n})
-				if err == nil {
+				if err == nil || w.isFull(err) {
 					break
 				}
 				if time.Since(began) > writeBound {
@@ -167,7 +167,7 @@ func (w *world) checkMajorityServes() {
 }
 
 var (
-	// historyAlarms say that the store has gone back, or has two histories. Within an era they are false alarms.
+	// historyAlarms say that the store has gone back, or has two histories. Outside of a disaster they are false alarms.
 	historyAlarms = []condition.Name{
 		condition.BuriedWrites, condition.BuriedSnapshot, condition.BackupRival, condition.RivalCluster, condition.Superseded,
 		condition.BackupInUse, condition.WrongVolume,
@@ -182,15 +182,14 @@ func (w *world) noteCondition(n *node, name condition.Name, text string) {
 	if ofHistory || ofDamage {
 		w.tell("%s reports %s", n, name)
 	}
-	anyDamaged := slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged.Load() })
-	if (w.era.Load() != nil || w.relaxed.Load() != nil) && (ofHistory || ofDamage && !anyDamaged) {
+	if (ofHistory || ofDamage && !w.mayReportDamage(n, name)) && !w.beyondFaultModel() {
 		go w.failAndAudit(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
 	}
 }
 
 // noteDamage is called when a member with --peers finds its files damaged. It may then join anew without any condition.
 func (w *world) noteDamage(n *node) {
-	if w.era.Load() != nil && !n.damaged.Load() {
+	if !n.damaged.Load() && !w.beyondFaultModel() {
 		go w.failAndAudit(promiseNoFalseAlarm, "%s has a sound disk, but finds its data damaged: see %s", n, logFile)
 	}
 }

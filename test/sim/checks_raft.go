@@ -35,7 +35,7 @@ func (l *life) Observe(fact any) {
 	case raft.Storage:
 		err = n.word.checkKept(fact)
 	}
-	if err != nil && n.w.era.Load() != nil && !n.damaged.Load() {
+	if err != nil && !n.damaged.Load() && !n.w.beyondFaultModel() {
 		n.w.fail(promiseRemembers, "%s %v", n, err)
 	}
 }

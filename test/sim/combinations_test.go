@@ -34,6 +34,9 @@ func allNames() []string {
 	return slices.Concat(lastingNames(), namesOf(seams), namesOf(faults), namesOf(tasks), namesOf(disasters))
 }
 
+// mostNames keeps the list short after a few seeds, which combine next to nothing.
+const mostNames = 12
+
 // printUncombined has a line for each thing, with the later ones that it has never met.
 func printUncombined(w io.Writer, planned, combined map[string]bool) {
 	fmt.Fprintln(w, "These pairs were never combined, although some plan has both:")
@@ -41,6 +44,9 @@ func printUncombined(w io.Writer, planned, combined map[string]bool) {
 	for i, a := range all {
 		never := slices.DeleteFunc(slices.Clone(all[i+1:]), func(b string) bool { return !planned[combination(a, b)] || combined[combination(a, b)] })
 		if missing += len(never); len(never) > 0 {
+			if len(never) > mostNames {
+				never = append(never[:mostNames], fmt.Sprintf("and %d more", len(never)-mostNames))
+			}
 			fmt.Fprintf(w, "  %s: %s\n", a, strings.Join(never, ", "))
 		}
 	}

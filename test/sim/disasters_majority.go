@@ -230,7 +230,10 @@ func (w *world) loseLastWrite() {
 	value := bytes.Repeat([]byte(key), 300) // it fills several sectors
 	w.logInAgain(keepers[0])
 	resp, err := call(pb.NewKVClient(keepers[0].conn).Put, &pb.PutRequest{Key: []byte(key), Value: value})
-	if err != nil {
+	if w.isFull(err) {
+		meet()
+		return
+	} else if err != nil {
 		w.failAndAudit(promiseMajority, "only %v are away, but %v", behind, err)
 	}
 	w.tell("all lose their power, and %s the last sector of %s", n, key)

@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/condition"
 )
 
-func scheduled(p *plan) bool { return p.snapshots }
+// scheduled leaves out plans with wrong clocks: see scheduleByClock.
+func scheduled(p *plan) bool { return p.snapshots && p.trueClocks() }
 
 // snapshotNames returns the scheduled snapshots in the present destination.
 func (w *world) snapshotNames() []string {
@@ -20,6 +21,7 @@ func (w *world) snapshotNames() []string {
 
 // awaitSnapshot returns the name of a snapshot that has all earlier writes.
 func (w *world) awaitSnapshot() (name string) {
+	w.excused(scheduleByClock, true)
 	time.Sleep(15 * time.Second) // one may be under way
 	before := w.snapshotNames()
 	w.await("a snapshot", func() error {
@@ -34,9 +36,6 @@ func (w *world) awaitSnapshot() (name string) {
 }
 
 func (w *world) restoreSnapshot() {
-	if w.excused(scheduleByClock, !w.plan.trueClocks()) {
-		return
-	}
 	safe := w.mark(w.members()...)
 	from := "--from=" + place + "/" + w.awaitSnapshot()
 	last := w.mark(w.members()...)
@@ -55,9 +54,6 @@ func (w *world) restoreSnapshot() {
 
 // goBackBehindSnapshot puts back images that are older than a snapshot.
 func (w *world) goBackBehindSnapshot() {
-	if w.excused(scheduleByClock, !w.plan.trueClocks()) {
-		return
-	}
 	putBack := w.images(w.servers())
 	w.mark(w.members()...)
 	w.awaitSnapshot()

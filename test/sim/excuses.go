@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/condition"
@@ -24,13 +26,15 @@ func allow(name, page, sentence string) excuse {
 // These let a server exit.
 var (
 	exitAfterIOError = allow("an exit after an I/O error", "emergencies/damaged.md",
-		"The server exits if the disk fails during its start, or if it can no longer trust or read its Raft log.")
+		"The server exits if the disk fails during its start, or in a step of Raft that it cannot repeat.")
 	exitAtFullStart = allow("a start on a full disk fails", "emergencies/does-not-start.md",
 		"A start that must write needs room.")
 	exitWithoutUndo = allow("an exit on a disk that is too full to undo a write", "set-up/install.md",
 		"On a full btrfs or ZFS, the server may exit instead of waiting for room.")
 	exitOnBadData = allow("an exit on damaged or old files, without --peers", "emergencies/does-not-start.md",
 		"*the log is damaged*, *the Raft log is older than the database* | [Repair the store](damaged.md)")
+	uncleanStop = allow("a stop on a failing or full disk reports that", "set-up/sd-card.md",
+		"If the disk refuses that, the exit code is 1.")
 	exitWhenRemoved = allow("the exit of a removed member, without --peers", "every-day/members.md",
 		"The member stops, and cannot start on its data again.")
 	exitWithoutPeers = allow("a new member finds no peer, without --peers", "emergencies/does-not-start.md",
@@ -40,9 +44,13 @@ var (
 // These concern service.
 var (
 	deafWithoutPreVote = allow("a deaf member deposes each leader", "reference/flags.md",
-		"Start an election only if it can be won.")
+		"Without that, a member that hears nobody deposes each leader.")
 	fullStore = allow("a full store takes no writes", "reference/conditions.md",
 		"The alarm NOSPACE stops all writes")
+	hungStop = allow("a stop hangs amid faults", "emergencies/damaged.md",
+		"The server reports `storage_failing`, and goes on by itself when the disk answers.")
+	newLeader = allow("a change of the leader fails requests", "set-up/two-machines.md",
+		"Requests that are on their way in a failure may fail.")
 	lateForDisk = allow("a pair notices a bad disk only at a write", "set-up/two-machines.md",
 		"A disk that hangs or is full shows only at the next write.")
 	damagedReads = allow("reads of damaged values fail", "reference/conditions.md",
@@ -55,12 +63,14 @@ var (
 		"Near the quota, or on [a nearly full disk](space.md#when-the-disk-fills), it gives the log up, and leaves a *gap* that cannot be restored.")
 	earlyRemoval = allow("a wrong clock removes a backup early", "every-day/backups.md",
 		"A smaller jump across a restart or a change of the leader looks like a pause, and removal is early by that much.")
-	scheduleByClock = allow("a wrong clock delays the snapshots", "every-day/backups.md",
+	scheduleByClock = allow("disasters with snapshots need true clocks", "every-day/backups.md",
 		"The schedule follows the server's clock.")
 	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "set-up/two-machines.md",
 		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")
 	lateSnapshotReport = allow("a new leader reports a buried snapshot late", "every-day/backups.md",
 		"Only the leader reports the conditions of snapshots. A new one looks at them within ten seconds.")
+	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
+		"**Never put a copy or a restored snapshot there:** the member would have forgotten its votes and writes.")
 	keptData = allow("a damaged member waits for the operator", "every-day/members.md",
 		"If they may be the only or the newest copy, it reports `damaged_member` instead.")
 	snapshotBeginsAnew = allow("a restored snapshot needs another destination", "emergencies/data-lost.md",
@@ -89,16 +99,23 @@ func (w *world) mayExit(l *life, err error) bool {
 	says := func(text string) bool { return strings.Contains(fmt.Sprint(err), text) }
 	notUndone := errors.Is(err, drivers.ErrUncertain) || says("the Raft log must be opened again")
 	manual := !w.plan.peers
-	return w.excused(exitAfterIOError, l.diskFailed.Load()) ||
-		w.excused(exitAtFullStart, l.cramped.Load() && !l.ready.Load()) ||
+	return w.excused(exitAfterIOError, l.diskFailed.Load() && says(syscall.EIO.Error()) && (!l.ready.Load() || l.raftFailed.Load())) ||
+		w.excused(exitAtFullStart, l.cramped.Load() && !l.ready.Load() && says("no space left")) ||
 		w.excused(exitWithoutUndo, l.cramped.Load() && notUndone) ||
 		w.excused(exitOnBadData, manual && l.node.damaged.Load()) ||
-		w.excused(exitWhenRemoved, manual && l.node.leaving.Load()) ||
+		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed"))) ||
 		w.excused(exitWithoutPeers, manual && says("no peer URL of the cluster has answered"))
 }
 
-// mayBeFull reports whether an outage may meet a store that waits for the operator.
-func (w *world) mayBeFull() bool { return w.excused(fullStore, w.plan.smallQuota) }
+// mayFailToStop reports whether a server may answer SIGTERM with this error.
+func (w *world) mayFailToStop(l *life, err error) bool {
+	return errors.Is(err, context.Canceled) && !l.ready.Load() || w.excused(uncleanStop, l.diskFailed.Load() || l.cramped.Load()) || w.mayExit(l, err)
+}
+
+// isFull reports whether a write has failed only because the store waits for the operator.
+func (w *world) isFull(err error) bool {
+	return w.excused(fullStore, w.plan.smallQuota && strings.Contains(fmt.Sprint(err), "database space exceeded"))
+}
 
 func (w *world) mayHaveGaps() bool { return w.excused(gapForRoom, w.gaveUpLog.Load()) }
 
@@ -109,6 +126,18 @@ func (w *world) noteGivenUpLog(l *life) {
 	}
 }
 
-func (w *world) mayMeetDamage() bool {
-	return w.excused(damagedReads, slices.ContainsFunc([]string{flippedBits, oldImage, destroyedBlocks, oneOfTwoDisks}, w.plan.has))
+// mayMeetDamage reports whether a request may fail for damage. Any member may have forwarded it.
+func (w *world) mayMeetDamage() bool { return w.excused(damagedReads, w.anyDamaged()) }
+
+// mayReportDamage reports whether a server may have a condition of damageAlarms. All members report the alarm CORRUPT.
+func (w *world) mayReportDamage(n *node, name condition.Name) bool {
+	return n.damaged.Load() || name == condition.Corrupt && w.anyDamaged()
 }
+
+func (w *world) anyDamaged() bool {
+	return slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged.Load() })
+}
+
+// beyondFaultModel reports whether a disaster is under way, or its remedies. Members may then forget, and alarms may be true.
+// Each disaster demands what the manual promises instead.
+func (w *world) beyondFaultModel() bool { return w.excused(disasterStrikes, w.inDisaster.Load()) }

@@ -69,7 +69,10 @@ func (w *world) interruptStop(n *node) func() {
 	w.withinSend(n, pick(w.dice, 1, 3, 8), func() { each(others, func(other *node) { e = append(e, w.net.Cut(other.host, n.host)) }) })
 	w.dice.sleep(50 * time.Millisecond)
 	n.crash(simdisk.PowerCut)()
-	w.hurry(5 * time.Second)
-	time.Sleep(3 * time.Second)
+	if w.isPair() {
+		time.Sleep(4 * time.Second) // a member that has just started waits long for its partner
+	}
+	w.hurry(2 * time.Second)
+	time.Sleep(2 * time.Second)
 	return e.all
 }

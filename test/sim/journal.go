@@ -53,14 +53,14 @@ func newJournal(dir string) (j *journal, err error) {
 // longestRun is far more than any plan needs.
 const longestRun = 5 * time.Hour
 
-// keepTime counts the simulated seconds.
-func (j *journal) keepTime() {
+// keepTime counts the simulated seconds, and calls overdue after longestRun.
+func (j *journal) keepTime(overdue func()) {
 	for range time.Tick(time.Second) {
 		if j.inStorm.Load() {
 			j.stormy.Add(1)
 		}
-		if j.seconds.Add(1) > int64(longestRun.Seconds()) {
-			j.fail(promiseProgress, "the run does not end")
+		if j.seconds.Add(1) == int64(longestRun.Seconds()) {
+			overdue()
 		}
 	}
 }

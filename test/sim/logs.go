@@ -54,6 +54,9 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 		r.w.noteDamage(r.node)
 	case strings.Contains(record.Message, founds):
 		r.w.noteFounding(r.node)
+		r.node.word.release()
+	case strings.HasPrefix(record.Message, "the Raft log failed"):
+		r.life.raftFailed.Store(true)
 	case strings.Contains(record.Message, givesUpLog):
 		r.w.noteGivenUpLog(r.life)
 	case strings.Contains(record.Message, joins):

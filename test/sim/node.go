@@ -61,6 +61,7 @@ type life struct {
 	diskFailed atomic.Bool // its disk has returned an I/O error
 	cramped    atomic.Bool // its disk has been full
 	ready      atomic.Bool // it has begun to serve
+	raftFailed atomic.Bool // its Raft loop has ended
 	process    atomic.Pointer[process.Process]
 	// conditions has the remedy for each condition.Name that the log has reported, and not ended.
 	conditions sync.Map
@@ -145,8 +146,12 @@ func (n *node) start() {
 		defer close(l.done)
 		err := l.serve(ctx, opts, logger)
 		logger.Info("stopped", "error", err)
-		if ctx.Err() == nil && !l.killed.Load() {
+		switch {
+		case l.killed.Load():
+		case ctx.Err() == nil:
 			n.exited(l, err)
+		case err != nil && !n.w.mayFailToStop(l, err):
+			go n.w.failAndAudit(promiseKeepsRunning, "%s does not stop cleanly: %v", n, err)
 		}
 	}()
 }
@@ -215,7 +220,7 @@ func (n *node) shutDown() (release func()) {
 		select {
 		case <-l.done:
 		case <-time.After(stopTimeout):
-			if n.w.calmFor() >= stopTimeout {
+			if !n.w.excused(hungStop, n.w.calmFor() < stopTimeout) {
 				n.w.failAndAudit(promiseProgress, "%s does not stop", n)
 			}
 		}

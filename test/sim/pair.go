@@ -110,9 +110,6 @@ func (w *world) anyAlone() bool { return w.nodes[0].side().Solo() || w.nodes[1].
 
 // checkFailover demands that a whole pair outlasts one outage.
 func (w *world) checkFailover() {
-	if w.mayBeFull() {
-		return
-	}
 	time.Sleep(20 * time.Second) // the bucket's late requests land, and its connections work again
 	away, partner := w.pairUp()
 	outage := pick(w.dice, pairOutages...)
@@ -124,7 +121,7 @@ func (w *world) checkFailover() {
 		if !w.excused(lateForDisk, strings.HasSuffix(outage.name, "disk")) && !within(failoverBound, w.anyAlone) {
 			w.failAndAudit(promiseFailover, "only %s is away, but nobody goes on alone", away)
 		}
-		if !within(writeBound, func() bool { return w.probeAny(serving) == nil }) {
+		if !within(writeBound, func() bool { err := w.probeAny(serving); return err == nil || w.isFull(err) }) {
 			w.failAndAudit(promiseFailover, "only %s is away, but %v", away, w.probeAny(serving))
 		}
 	})

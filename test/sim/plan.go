@@ -88,6 +88,10 @@ func newPlan(seed uint64) *plan {
 	if p.disasters = choose(seed, p, disasters, pick(d, 0, 0, 0, 1, 1, 2, 3)); len(p.disasters) > 1 {
 		p.length /= 3 // the eras only fill the time between disasters
 	}
+	if i := slices.Index(namesOf(p.disasters), clocksAhead); i >= 0 { // its wrong times would confuse the later ones
+		last := len(p.disasters) - 1
+		p.disasters[i], p.disasters[last] = p.disasters[last], p.disasters[i]
+	}
 	return p
 }
 

@@ -35,7 +35,7 @@ func (r *relaxedRun) checkStall() {
 		if err == nil {
 			err = r.tryLease(0)
 		}
-		if time.Sleep(5 * time.Second); err != nil || r.watched.Load() < m.revision {
+		if time.Sleep(5 * time.Second); err != nil && !r.isFull(err) || r.watched.Load() < m.revision {
 			r.failAndAudit(promiseOutlasts, "the watch is at %d of %d, and the error is %v", r.watched.Load(), m.revision, err)
 		}
 	}

@@ -37,10 +37,7 @@ func TestSim(t *testing.T) {
 			t.Fatal(err)
 		}
 		go j.watchForFreeze()
-		synctest.Test(t, func(*testing.T) {
-			go j.keepTime()
-			simulate(*oneSeed, j)
-		})
+		synctest.Test(t, func(*testing.T) { simulate(*oneSeed, j) })
 	}
 	kept, err := filepath.Abs(*keepIn)
 	if err != nil {

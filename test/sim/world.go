@@ -39,13 +39,14 @@ type world struct {
 	era    atomic.Pointer[load.Era]
 	record *load.Record
 	marks  atomic.Int64 // how many were sent
-	// relaxed is set while the clients of relaxed.go run. Their crashes must raise no alarm.
+	// relaxed is set while the clients of relaxed.go run.
 	relaxed atomic.Pointer[relaxedRun]
 	// strict is set while the operator has turned the plan's --sync=relaxed off.
 	strict       atomic.Bool
 	destinations atomic.Int64 // how often --backup-to has changed
 	gaveUpLog    atomic.Bool  // a server that lacked room has not kept its log for the backup
 	holdingReads atomic.Bool  // see holdRead
+	inDisaster   atomic.Bool
 	auditing     atomic.Bool
 
 	ambush    ambush
@@ -63,6 +64,7 @@ func simulate(seed uint64, j *journal) {
 		news: make(chan *node), busy: make(chan struct{}, 1),
 		ambush: ambush{visited: map[site]visits{}}, ongoing: ongoing{names: map[string]int{}},
 	}
+	go j.keepTime(func() { go w.failAndAudit(promiseProgress, "the run does not end") })
 	w.tell("seed %d: %v", seed, w.plan)
 	w.build()
 	if w.plan.smallQuota {
@@ -71,12 +73,14 @@ func simulate(seed uint64, j *journal) {
 	w.found()
 	w.runEra(w.plan.length)
 	for _, d := range w.plan.disasters {
+		w.inDisaster.Store(true)
 		w.perform("disaster", d)
 		w.settle()
 		if w.excused(lateSnapshotReport, w.plan.snapshots) {
 			time.Sleep(15 * time.Second)
 			w.settle()
 		}
+		w.inDisaster.Store(false)
 		w.runEra(w.plan.length / 4)
 	}
 	w.haltForAudit()
@@ -86,6 +90,10 @@ func simulate(seed uint64, j *journal) {
 // runEra runs the clients under faults, and checks all promises. It leaves a store that is well, and stands still.
 func (w *world) runEra(length time.Duration) {
 	w.combineFeatures()
+	if w.gaveUpLog.Load() && backedUp(w.plan) {
+		w.uploadedMark(w.members()...) // an earlier gap ends here
+		w.gaveUpLog.Store(false)
+	}
 	if relaxed(w.plan) {
 		w.runRelaxed(length)
 	}
@@ -95,7 +103,7 @@ func (w *world) runEra(length time.Duration) {
 		conns = append(conns, n.conn)
 	}
 	era, err := load.Begin(ctx, load.Options{
-		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage(),
+		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage,
 		Reached: func(path string) { w.reach("clients: " + path) },
 		Broken: func(promise string, err error) {
 			if promise == load.Progress {

@@ -65,8 +65,8 @@ type Options struct {
 	Conns []grpc.ClientConnInterface
 	// FloodBytes adds floods of values of this size. Optional.
 	FloodBytes int
-	// Damage allows errors about damaged data.
-	Damage bool
+	// Damage reports whether an error about damaged data is allowed now. Optional.
+	Damage func() bool
 	// Reached counts a rare path. Broken reports a broken promise. Neither may wait, except for Progress.
 	Reached func(path string)
 	Broken  func(promise string, err error)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
@@ -30,7 +29,7 @@ func (e *Era) Overtake(ctx context.Context, conn int, begun func()) error {
 	var failures [2]error
 	for i, request := range []proto.Message{list, &pb.TxnRequest{Success: ops(list, c.put(c.pod()))}} {
 		slow.Go(func() {
-			if o := e.send(ctx, conn, request); status.Code(o.err) == codes.Unavailable || status.Code(o.err) == codes.Internal {
+			if o := e.send(ctx, conn, request); leavesOutcomeOpen[status.Code(o.err)] {
 				failures[i] = fmt.Errorf("%v fails: %w", o, o.err)
 			}
 		})

@@ -90,7 +90,7 @@ func (e *Era) checkError(o *op) {
 				e.noteEnd(l, time.Now(), fmt.Sprint(o, " does not find it"))
 			}
 		}
-	case code == codes.DataLoss && !e.opts.Damage:
+	case code == codes.DataLoss && (e.opts.Damage == nil || !e.opts.Damage()):
 		e.broken(Linearizable, "%v meets damage on sound disks: %v", o, o.err)
 	case isRead:
 	case code == codes.ResourceExhausted:

@@ -57,7 +57,7 @@ func TestJudge(t *testing.T) {
 		"a change of the leader":         {states{led("abc", 3), led("bac", 3), nil}, "stays"},
 		"an ordinary removal":            {states{accuses(led("ac", 2)), leaderless(led("abc", 3)), accuses(led("ac", 2))}, "stays"},
 		"a removal, and the same leader": {states{accuses(led("ac", 2)), led("abc", 3), nil}, "stays"},
-		"a removal, and an election":     {states{led("ba", 2), led("ba", 2), led("abc", 3)}, "stays"},
+		"a removal, and an election":     {states{raised(led("ba", 2)), raised(led("ba", 2)), raised(led("abc", 3))}, "stays"},
 		"a removal before a recovery":    {states{accuses(led("a", 3, recoveryOf(1, "c"))), leaderless(led("abc", 3)), nil}, "stays"},
 		"a recovery":                     {states{accuses(led("a", 3, recovered)), led("bca", 3), led("bca", 3)}, "stops"},
 		"a recovery that has no leader":  {states{leaderless(led("a", 3, recovered)), led("bca", 3), led("bca", 3)}, "stops"},
