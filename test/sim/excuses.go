@@ -37,6 +37,8 @@ var (
 		"If the disk refuses that, the exit code is 1.")
 	exitWhenRemoved = allow("the exit of a removed member, without --peers", "every-day/members.md",
 		"The member stops, and cannot start on its data again.")
+	exitBeforeKnown = allow("a new member asks one that lags, without --peers", "emergencies/does-not-start.md",
+		"If it is, start again: the member that answered may have lagged")
 	exitWithoutPeers = allow("a new member finds no peer, without --peers", "emergencies/does-not-start.md",
 		"*no peer URL of the cluster has answered*, *member count is unequal* | Check the network")
 )
@@ -104,7 +106,8 @@ func (w *world) mayExit(l *life, err error) bool {
 		w.excused(exitWithoutUndo, l.cramped.Load() && notUndone) ||
 		w.excused(exitOnBadData, manual && l.node.damaged.Load()) ||
 		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed"))) ||
-		w.excused(exitWithoutPeers, manual && says("no peer URL of the cluster has answered"))
+		w.excused(exitWithoutPeers, manual && says("no peer URL of the cluster has answered")) ||
+		w.excused(exitBeforeKnown, manual && says("member count is unequal"))
 }
 
 // mayFailToStop reports whether a server may answer SIGTERM with this error.

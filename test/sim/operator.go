@@ -68,8 +68,8 @@ func unless(err error, texts ...string) error {
 	return err
 }
 
-// attend runs keelson status, and pastes its remedies. It returns nil if the store was well.
-func (w *world) attend() error {
+// attend runs keelson status, and pastes its remedies, or only those of some conditions. It returns nil if the store was well.
+func (w *world) attend(only ...condition.Name) error {
 	out, failed := w.keelson("status", "-w", "json")
 	var status struct {
 		Error      string
@@ -89,6 +89,9 @@ func (w *world) attend() error {
 		}
 	}
 	for _, c := range status.Conditions {
+		if len(only) > 0 && !slices.Contains(only, c.Name) {
+			continue
+		}
 		if e, lingers := lingering[c.Name]; c.Name.Kind().Severity == condition.Advice || w.excused(e, lingers) {
 			continue
 		}
@@ -146,7 +149,7 @@ func (w *world) settle() {
 func (w *world) answerAlert() {
 	for _, n := range w.members() {
 		if s := n.store(); s != nil && len(s.Alarms()) > 0 {
-			_ = w.attend() // the alert fires again
+			_ = w.attend(condition.NoSpace) // the alert fires again
 			return
 		}
 	}
