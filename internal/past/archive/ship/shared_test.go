@@ -174,3 +174,42 @@ func TestDeposedLeaderBeginsNoTimeline(t *testing.T) {
 		next.reports()
 	})
 }
+
+// unreadMerges is a way to a place on which no merged object can be read.
+type unreadMerges struct {
+	*place
+	refused, removed atomic.Int64
+}
+
+func isLog(name string) bool { return strings.Contains(name, "/log-") }
+
+func (r *unreadMerges) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	if words := strings.Split(name, "-"); isLog(name) && words[len(words)-2] != "0" {
+		r.refused.Add(1)
+		return nil, errAway
+	}
+	return r.place.ReadObject(ctx, name, offset, length)
+}
+
+func (r *unreadMerges) RemoveObject(ctx context.Context, name string) error {
+	if isLog(name) {
+		r.removed.Add(1)
+	}
+	return r.place.RemoveObject(ctx, name)
+}
+
+// Rule P5. The place may have stored the merged object badly.
+func TestSourcesStayUntilTheirMergeIsReadBack(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		unread := &unreadMerges{place: w.place}
+		w.opts.Place = unread
+		s := w.start(true)
+		for unread.refused.Load() == 0 {
+			s.churn(1, 5*time.Second)
+		}
+		s.churn(3, 2*time.Minute)
+		if n := unread.removed.Load(); n > 0 {
+			t.Errorf("%d objects were removed", n)
+		}
+	})
+}
