@@ -58,6 +58,10 @@ func (w *world) goBackBehindSnapshot() {
 	w.mark(w.members()...)
 	w.awaitSnapshot()
 	putBack()
+	if w.excused(raiseHidesSnapshot, relaxed(w.plan)) {
+		w.enableAll(w.servers())
+		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
+	}
 	w.amidFaults(func() { w.enableAll(w.servers()) })
 	w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
 	if backedUp(w.plan) {

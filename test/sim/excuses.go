@@ -73,6 +73,8 @@ var (
 		"Only the leader reports the conditions of snapshots. A new one looks at them within ten seconds.")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
 		"**Never put a copy or a restored snapshot there:** the member would have forgotten its votes and writes.")
+	raiseHidesSnapshot = allow("a relaxed server meets no fault while it notices a buried snapshot", "emergencies/data-lost.md",
+		"With `--sync=relaxed`, only the first start on that copy can notice a buried snapshot, because it raises the revision.")
 	keptData = allow("a damaged member waits for the operator", "every-day/members.md",
 		"If they may be the only or the newest copy, it reports `damaged_member` instead.")
 	snapshotBeginsAnew = allow("a restored snapshot needs another destination", "emergencies/data-lost.md",
