@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"errors"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -9,6 +10,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
 )
 
@@ -56,6 +58,31 @@ func TestOnlyVoterReadsWhatItsLearnerHas(t *testing.T) {
 		seen := c.log(2).Known().End
 		if got, err := c.log(1).ReadIndex(t.Context()); err != nil || got.End != seen {
 			t.Errorf("the leader reads up to %v (%v), but its learner has %v", got.End, err, seen)
+		}
+	})
+}
+
+// A learner's higher term deposes the only voter in an append. That commits the entry once it leads again. If ReadIndex left it out,
+// the store would take the write for failed, and do it twice.
+func TestDeposedOnlyVoterResolvesItsAppend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		defer c.useSlowDisk(1).Close()
+		defer c.close(1)
+		c.found(1)
+		c.addLearner(c.put(10))
+		l, before := c.log(1), c.put(10)
+		n := l.node.Load()
+		n.post(func() {
+			time.Sleep(10 * time.Millisecond) // the append is queued meanwhile
+			n.post(func() { n.pass(&raftpb.Message{Type: raftpb.MsgAppResp.Enum(), From: new(uint64(2)), To: &n.id, Term: new(n.term.Load() + 1)}) })
+		})
+		if err := l.Append(t.Context(), before, newBatch(1, 10)); !errors.Is(err, drivers.ErrUncertain) {
+			t.Fatalf("got %v, want an unknown outcome", err)
+		}
+		resolved, err := l.ReadIndex(t.Context())
+		if time.Sleep(time.Second); err != nil || resolved.End != l.Known().End {
+			t.Errorf("the append is resolved with the end %v (%v), but the log comes to end at %v", resolved.End, err, l.Known().End)
 		}
 	})
 }

@@ -186,6 +186,10 @@ func (r *reads) confirmed(n *node, rs raft.ReadState) {
 	if len(r.current) == 0 || !bytes.Equal(rs.RequestCtx, r.id) {
 		return
 	}
+	if onlyVoter(n.conf.Load(), n.id) {
+		// Raft answers the only voter at once, even before it has committed the entries of its earlier terms.
+		rs.Index = max(rs.Index, n.hard.GetCommit())
+	}
 	crowd := len(r.current)
 	r.answered = append(r.answered, answeredRound{rs.Index, r.current})
 	r.current = nil

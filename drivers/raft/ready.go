@@ -87,6 +87,9 @@ func (n *node) softState(s *raft.SoftState) {
 		n.log.copies.resetBegun()
 	}
 	if was == raft.StateLeader && !leading {
+		// The waiters learn their outcome from ReadIndex. Their entries may still be committed, so it must not be local.
+		n.onlyVoterSinceStart = false
+		n.updateLocalReads()
 		n.dropWaiters(errors.New("this member is no longer the leader"))
 	}
 	if s.Lead != n.leader.Load() {
