@@ -75,7 +75,9 @@ func TestDeposedOnlyVoterResolvesItsAppend(t *testing.T) {
 		n := l.node.Load()
 		n.post(func() {
 			time.Sleep(10 * time.Millisecond) // the append is queued meanwhile
-			n.post(func() { n.pass(&raftpb.Message{Type: raftpb.MsgAppResp.Enum(), From: new(uint64(2)), To: &n.id, Term: new(n.term.Load() + 1)}) })
+			n.post(func() {
+				n.pass(&raftpb.Message{Type: raftpb.MsgAppResp.Enum(), From: new(uint64(2)), To: &n.id, Term: new(n.term.Load() + 1)})
+			})
 		})
 		if err := l.Append(t.Context(), before, newBatch(1, 10)); !errors.Is(err, drivers.ErrUncertain) {
 			t.Fatalf("got %v, want an unknown outcome", err)

@@ -34,6 +34,7 @@
 //     Races within a few instructions are left to make test-race.
 //   - A pause stops a server's network, disk, reads of the log and Raft ticks. Its other timers go on.
 //   - Only the code that asks machine.Machine sees a wrong clock. make test-cluster has the real clock, and SIGSTOP.
+//   - Some disasters need their steps in one order, and so meet no other fault. The list of uncombined pairs names them.
 //   - No watch, keep-alive or lock lasts through a disaster. Single writes stand for the clients then.
 //   - The rollback of SQLite's journal is never torn. Reads fail only in the Raft log and in an open database, and never for one sector alone.
 //   - A deadlock on a lock of package sync stops the time for all servers. That fails the run, but no audit can follow.

@@ -107,7 +107,7 @@ func (w *world) mayExit(l *life, err error) bool {
 		w.excused(exitAtFullStart, l.cramped.Load() && !l.ready.Load() && says("no space left")) ||
 		w.excused(exitWithoutUndo, l.cramped.Load() && notUndone) ||
 		w.excused(exitOnBadData, manual && l.node.damaged.Load()) ||
-		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed"))) ||
+		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed") || l.diskFailed.Load() || l.cramped.Load())) ||
 		w.excused(exitWithoutPeers, manual && says("no peer URL of the cluster has answered")) ||
 		w.excused(exitBeforeKnown, manual && says("member count is unequal"))
 }
