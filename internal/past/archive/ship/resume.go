@@ -258,6 +258,7 @@ func (u *uploader) report(reason archive.Reason) {
 func (u *uploader) begin(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) (*cursor, error) {
 	u.update(func(st *state) { st.unchained = true })
 	u.report(reason)
+	led := u.source.InCharge()
 	store, err := u.claimTimeline(ctx, id, store, reason)
 	if err != nil {
 		return nil, err
@@ -268,6 +269,9 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, store *archive
 	}
 	if err := u.reportBuried(ctx, store, own, u.source.Store.Index()); err != nil {
 		return nil, err
+	}
+	if led && !u.source.InCharge() { // the uploads above can hang until a successor has begun its own timeline
+		return nil, errOldListing
 	}
 	// The log may be a mere prefix of a rival's log. The rival would then continue the new timeline too. One entry of its own prevents that.
 	if reason == archive.Diverged {

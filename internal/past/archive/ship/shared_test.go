@@ -213,3 +213,40 @@ func TestSourcesStayUntilTheirMergeIsReadBack(t *testing.T) {
 		}
 	})
 }
+
+// slowClaims is a way to a place on which each claim waits until over is closed.
+type slowClaims struct {
+	*place
+	over chan struct{}
+}
+
+func (r slowClaims) PutObject(ctx context.Context, name string, data []byte) error {
+	if strings.Contains(name, "/claim-") {
+		<-r.over
+	}
+	return r.place.PutObject(ctx, name, data)
+}
+
+// A leader's claim arrives when its successor has begun the backup. A base after it would begin a second timeline, with a gap before it.
+func TestLateClaimGetsNoBase(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		next := w.start(false)
+		slow := slowClaims{w.place, make(chan struct{})}
+		w.opts.Place = slow
+		deposed := w.start(true)
+		deposed.inCharge.Store(false)
+		next.inCharge.Store(true)
+		next.churn(3, time.Second)
+		close(slow.over)
+		next.churn(3, 10*time.Second)
+		bases := 0
+		for _, timeline := range w.place.store(t).Timelines {
+			bases += len(timeline.Bases)
+		}
+		if bases != 1 {
+			t.Errorf("the backup has %d bases, want only the successor's", bases)
+		}
+		deposed.reports()
+		next.reports()
+	})
+}
