@@ -208,6 +208,8 @@ func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.
 func (k *keeper) contest(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
 	k.quiet++
 	switch top := store.Timelines[0]; {
+	case top != t && top.Rank == t.Rank && top.Head() == nil && !t.Contested: // the late claim of an earlier leader
+		return k.claim(ctx, store.ID, t.ID, top.Rank+1, archive.Alone)
 	case top != t:
 		k.quiet = 0
 		k.reportRival(store, top)
