@@ -48,7 +48,7 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 			}
 			var stream *etcdfile.Stream
 			var sent int64
-			spill := func() (*os.File, error) { return m.unnamedFile(size - sent) }
+			spill := func() (*os.File, error) { return m.unnamedFile(size, size-sent) }
 			if w, stream, err = etcdfile.Pipe(etcdfile.Plan{Rows: d.Sizes(), Meta: meta}, spill); err != nil {
 				return nil, err
 			}
@@ -66,15 +66,16 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 	})
 }
 
-// unnamedFile returns a file for so many bytes. It must leave a reserve, because the store may be on the same disk.
-func (m *Maker) unnamedFile(size int64) (*os.File, error) {
+// unnamedFile returns a file for the rest of a snapshot of that size. It must leave the store's reserve, because the store may be on
+// the same disk.
+func (m *Maker) unnamedFile(size, rest int64) (*os.File, error) {
 	dir, err := m.workDir()
 	if err != nil {
 		return nil, err
 	}
 	defer m.remove(dir)
 	left := mounts.SpaceOf(dir)
-	if left.Free -= size; left.InReserve(size) {
+	if left.Free -= rest; left.Free < 0 || left.InReserve(size) {
 		return nil, &os.PathError{Op: "write", Path: m.o.Dir, Err: syscall.ENOSPC}
 	}
 	return os.CreateTemp(dir, "")

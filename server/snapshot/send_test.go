@@ -50,28 +50,30 @@ func sendUnread(t *testing.T, values int, free int64) (stream *etcdfile.Stream, 
 	return stream, err
 }
 
-// The file for a slow reader must leave a reserve on the disk. The snapshot has about 12 MiB, and the pipe holds more than 2 MiB.
-// So the file takes about 10 MiB, and its reserve is a third of that.
+// The file for a slow reader must leave a reserve on the disk. A snapshot of 180 values has about 12 MiB, and the pipe holds more than
+// 2 MiB. So the file takes about 10 MiB. The reserve is a third of the snapshot, and a store below 8 MiB has none.
 func TestSlowReaderLeavesReserve(t *testing.T) {
-	const values = 180
 	for _, c := range []struct {
-		name string
-		free int64
-		want error
+		name   string
+		values int
+		free   int64
+		want   error
 	}{
-		{"the file does not fit", 6 << 20, syscall.ENOSPC},
-		{"the file fits only without the reserve", 11 << 20, syscall.ENOSPC},
-		{"the file and the reserve fit", 15 << 20, nil},
+		{"the file does not fit", 180, 6 << 20, syscall.ENOSPC},
+		{"the file fits only without the reserve", 180, 11 << 20, syscall.ENOSPC},
+		{"the file and the reserve fit", 180, 15 << 20, nil},
+		{"a small file takes the reserve of a larger store", 140, 8 << 20, syscall.ENOSPC},
+		{"the file of a small store does not fit", 100, 1 << 20, syscall.ENOSPC},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				stream, err := sendUnread(t, values, c.free)
+				stream, err := sendUnread(t, c.values, c.free)
 				if !errors.Is(err, c.want) {
 					t.Errorf("Send = %v, want %v", err, c.want)
 				}
 				if err == nil {
-					if got := revisions(t, read(t, stream)); len(got) != values {
-						t.Errorf("got revisions %v, want %d", got, values)
+					if got := revisions(t, read(t, stream)); len(got) != c.values {
+						t.Errorf("got revisions %v, want %d", got, c.values)
 					}
 					return
 				}
