@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -63,6 +64,7 @@ type Group struct {
 	store  *store.Store // set by Start
 	roster *roster.Roster
 	seat   []byte // set by Identify; see identity.go
+	tenure atomic.Uint64
 
 	conditions *condition.List
 	remedy     string
@@ -83,7 +85,7 @@ func New(opts Options) *Group {
 		conditions: opts.Conditions, remedy: opts.Remedy, seen: opts.Seen, diverged: make(chan func(), 1),
 	}
 	o := roster.Options{
-		Log: e.log, Logger: e.logger, BecameKeeper: func() { e.store.Compactor.Compacted() },
+		Log: e.log, Logger: e.logger, BecameKeeper: e.takeCharge,
 		Position: func() int64 { return e.store.Data.Index().End.Position },
 	}
 	db, ok := e.log.(*postgres.Log)
@@ -251,5 +253,11 @@ func (d database) Polled() time.Time {
 	return at
 }
 
+func (e *Group) takeCharge() {
+	e.tenure.Add(1)
+	e.store.Compactor.Compacted()
+}
+
+func (e *Group) Tenure() uint64  { return e.tenure.Load() }
 func (e *Group) InCharge() bool  { return e.roster.Keeper() }
 func (e *Group) HasLeader() bool { return e.link == nil || !e.link.down.Load() }

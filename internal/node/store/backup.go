@@ -36,7 +36,7 @@ func (s *Store) newContinuous() *continuous {
 
 func (c *continuous) attach() {
 	s := c.store
-	source := ship.Source{Store: s.Data, Log: s.log, InCharge: s.Group.InCharge, Corrupt: s.corrupt}
+	source := ship.Source{Store: s.Data, Log: s.log, InCharge: s.Group.InCharge, Tenure: s.tenure, Corrupt: s.corrupt}
 	if r := s.opts.Relaxed; r != nil {
 		source.Store = durableStore{s.Data}
 		source.Delay = r.Interval

@@ -101,6 +101,8 @@ type Equals interface {
 	Database() Database
 	// UpdateMember changes the peer URLs that MemberList shows for this server.
 	UpdateMember(ctx context.Context, peerURLs []string) error
+	// Tenure returns how often this server has taken charge.
+	Tenure() uint64
 	// Lost implements sqllog.Options.Lost.
 	Lost([]mvcc.Alarm) error
 	// Diverged is called once if the log has lost writes. The group takes this server off the list of servers, and calls recorded when
@@ -127,6 +129,14 @@ func (s *Store) term() uint64 {
 	}
 	term, _ := s.raft.Leadership()
 	return term
+}
+
+// tenure implements ship.Source.Tenure.
+func (s *Store) tenure() uint64 {
+	if s.raft == nil {
+		return s.equals.Tenure()
+	}
+	return s.term()
 }
 
 func (s *Store) indexes() (last, applied uint64) {

@@ -32,6 +32,7 @@ func (u *uploader) resume(ctx context.Context, last bool) (*cursor, error) {
 }
 
 func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
+	tenure := u.source.Tenure()
 	mark, err := u.sharedMark(ctx)
 	if err != nil {
 		return nil, err
@@ -42,6 +43,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	}
 	ix := u.source.Store.Index()
 	inCharge := u.source.InCharge()
+	deposed := func() bool { return inCharge && (!u.source.InCharge() || u.source.Tenure() != tenure) }
 	if inCharge {
 		// The index must be newer than the listing. Otherwise another server's upload would look like another history.
 		if ix, err = u.source.Store.Linearizable(ctx); err != nil {
@@ -71,7 +73,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case inCharge && !u.source.InCharge(): // a read can wait for a new leader, which may have begun a timeline
+	case deposed(): // a read can wait for a new leader, which may have begun a timeline
 		return nil, errOldListing
 	case t == nil && !inCharge && (!resigned || reason == archive.Diverged):
 		return nil, errNotOurs
@@ -83,7 +85,13 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 		if err := u.stillCurrent(ctx, store, mark); err != nil {
 			return nil, err
 		}
-		return u.begin(ctx, id, store, reason)
+		if err := u.prepareTimeline(ctx, id, store, reason); err != nil {
+			return nil, err
+		}
+		if deposed() { // those uploads can hang until a successor has begun its own timeline
+			return nil, errOldListing
+		}
+		return u.begin(ctx, id, reason)
 	}
 	c := &cursor{store: id, timeline: t.ID, end: t.Head().End, rev: t.Head().Last.Revision}
 	if inCharge {
@@ -254,25 +262,23 @@ func (u *uploader) report(reason archive.Reason) {
 	u.reported = true
 }
 
-// begin starts a timeline with a base. After a failure it uses the same timeline again.
-func (u *uploader) begin(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) (*cursor, error) {
+// prepareTimeline claims a timeline, and writes its notes. After a failure it uses the same timeline again.
+func (u *uploader) prepareTimeline(ctx context.Context, id archive.StoreID, store *archive.Store, reason archive.Reason) error {
 	u.update(func(st *state) { st.unchained = true })
 	u.report(reason)
-	led := u.source.InCharge()
 	store, err := u.claimTimeline(ctx, id, store, reason)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	own := store.Timeline(u.begun)
 	if err := u.noteSettings(ctx, store, own); err != nil {
-		return nil, err
+		return err
 	}
-	if err := u.reportBuried(ctx, store, own, u.source.Store.Index()); err != nil {
-		return nil, err
-	}
-	if led && !u.source.InCharge() { // the uploads above can hang until a successor has begun its own timeline
-		return nil, errOldListing
-	}
+	return u.reportBuried(ctx, store, own, u.source.Store.Index())
+}
+
+// begin starts the prepared timeline with a base.
+func (u *uploader) begin(ctx context.Context, id archive.StoreID, reason archive.Reason) (*cursor, error) {
 	// The log may be a mere prefix of a rival's log. The rival would then continue the new timeline too. One entry of its own prevents that.
 	if reason == archive.Diverged {
 		if _, err := u.source.Store.Do(ctx, &mvcc.Barrier{}, 0); err != nil {

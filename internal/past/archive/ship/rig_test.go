@@ -210,6 +210,7 @@ type server struct {
 	*Shipper
 	data     *sqllog.Store
 	inCharge atomic.Bool
+	tenure   atomic.Uint64
 	// stop stops the server cleanly.
 	stop func()
 }
@@ -237,7 +238,7 @@ func (w *world) start(inCharge bool) *server {
 	if w.cutOff != nil {
 		source = cutOffStore{source, w.cutOff}
 	}
-	s.Attach(Source{Store: source, Log: log, InCharge: s.inCharge.Load, Corrupt: func(*mvcc.Index) bool { return false }})
+	s.Attach(Source{Store: source, Log: log, InCharge: s.inCharge.Load, Tenure: s.tenure.Load, Corrupt: func(*mvcc.Index) bool { return false }})
 	storeCtx, stopStore := context.WithCancel(context.Background())
 	shipCtx, stopShipper := context.WithCancel(storeCtx)
 	var store, shipper sync.WaitGroup

@@ -229,24 +229,35 @@ func (r slowClaims) PutObject(ctx context.Context, name string, data []byte) err
 
 // A leader's claim arrives when its successor has begun the backup. A base after it would begin a second timeline, with a gap before it.
 func TestLateClaimGetsNoBase(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		next := w.start(false)
-		slow := slowClaims{w.place, make(chan struct{})}
-		w.opts.Place = slow
-		deposed := w.start(true)
-		deposed.inCharge.Store(false)
-		next.inCharge.Store(true)
-		next.churn(3, time.Second)
-		close(slow.over)
-		next.churn(3, 10*time.Second)
-		bases := 0
-		for _, timeline := range w.place.store(t).Timelines {
-			bases += len(timeline.Bases)
-		}
-		if bases != 1 {
-			t.Errorf("the backup has %d bases, want only the successor's", bases)
-		}
-		deposed.reports()
-		next.reports()
-	})
+	for name, reelected := range map[string]bool{"it follows": false, "it leads again": true} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				next := w.start(false)
+				slow := slowClaims{w.place, make(chan struct{})}
+				w.opts.Place = slow
+				deposed := w.start(true)
+				deposed.inCharge.Store(false)
+				next.inCharge.Store(true)
+				next.churn(3, time.Second)
+				if reelected {
+					next.inCharge.Store(false)
+					deposed.tenure.Add(1)
+					deposed.inCharge.Store(true)
+					deposed.churn(2, time.Second)
+				}
+				close(slow.over)
+				next.churn(3, 10*time.Second)
+				bases := 0
+				for _, timeline := range w.place.store(t).Timelines {
+					bases += len(timeline.Bases)
+				}
+				if bases != 1 {
+					t.Errorf("the backup has %d bases, want only the successor's", bases)
+				}
+				w.has(archive.Moment{}, w.rev)
+				deposed.reports()
+				next.reports()
+			})
+		})
+	}
 }

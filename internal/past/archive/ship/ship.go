@@ -58,6 +58,8 @@ type Source struct {
 	Log   drivers.Log
 	// InCharge reports whether this server writes the backup.
 	InCharge func() bool
+	// Tenure returns a number that grows each time this server takes charge. Another server may have been in charge before that.
+	Tenure func() uint64
 	// Corrupt reports whether this server's data must not be trusted.
 	Corrupt func(*mvcc.Index) bool
 	// Delay is how long Store may hide a write from the backup. Hidden must then be set. It returns Store.Index, and the time of
