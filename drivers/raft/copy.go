@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"sync"
@@ -403,7 +404,9 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 	l.dbMu.Lock()
 	defer l.dbMu.Unlock()
 	if l.db != nil {
-		_ = l.db.Close() // a failed save is like a crash: the Raft log and the copy have those batches
+		if err := l.db.Close(); err != nil { // a failed save is like a crash: the Raft log and the copy have those batches
+			l.opts.Logger.Warn("the database was not closed cleanly before a copy replaces it", "error", err)
+		}
 		l.healed += l.db.Integrity().Healed
 		l.db = nil
 	}
@@ -411,7 +414,11 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 		if err := l.rollBackSave(); err != nil {
 			return err
 		}
-		if err := sqlite.Swap(l.opts.Database.Path, l.opts.Database.Path+copySuffix); err != nil {
+		copyPath := l.opts.Database.Path + copySuffix
+		if err := sqlite.Swap(l.opts.Database.Path, copyPath); err != nil {
+			// If only the sync after the rename has failed, the next attempt just opens the copy. That syncs the directory again.
+			_, gone := os.Lstat(copyPath)
+			l.swapped = errors.Is(gone, fs.ErrNotExist)
 			return err
 		}
 		l.swapped = true

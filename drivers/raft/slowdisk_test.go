@@ -119,8 +119,10 @@ func TestCopyIsInstalledAfterFullDisk(t *testing.T) {
 			time.Sleep(time.Second)
 			var steps atomic.Int64
 			d.OnOp(func(op disk.Op) error {
-				needsRoom := op.Kind == disk.Write || op.Kind == disk.Create
-				if needsRoom && strings.Contains(op.Path, "keelson.db") && l.node.Load().counts.installing.Load() && steps.Add(1) >= step {
+				// On btrfs a directory's sync needs room too.
+				needsRoom := (op.Kind == disk.Write || op.Kind == disk.Create) && strings.Contains(op.Path, "keelson.db") ||
+					op.Kind == disk.SyncDir && op.Path == d.Dir()
+				if needsRoom && l.node.Load().counts.installing.Load() && steps.Add(1) >= step {
 					time.AfterFunc(time.Second, func() { d.OnOp(nil) })
 					return syscall.ENOSPC
 				}
