@@ -4,18 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"os"
-	"slices"
-	"strings"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/membership"
@@ -151,65 +145,6 @@ func (c *Cluster) found(ctx context.Context, o raft.Options, create bool) error 
 	}
 	c.logger.Info("founding a cluster", "cluster_id", fmt.Sprintf("%x", founders.ClusterID), "member_id", fmt.Sprintf("%x", self), "members", opts.InitialCluster)
 	return raft.Bootstrap(o, identity, voters, drivers.End{})
-}
-
-// join joins an existing cluster, to which this server must have been added.
-func (c *Cluster) join(ctx context.Context, o raft.Options) error {
-	opts := &c.flags.Founding
-	if err := opts.verify(ctx); err != nil {
-		return err
-	}
-	known := c.joinable
-	if known == nil {
-		var err error
-		if known, err = c.fetchMembers(ctx); err != nil {
-			return fmt.Errorf("cannot fetch cluster info from peer urls: %w", err)
-		}
-	}
-	members := known.Members
-	urls, err := opts.founderURLs()
-	if err != nil {
-		return err
-	}
-	if len(urls) != len(members) {
-		return fmt.Errorf("error validating peerURLs: member count is unequal: --initial-cluster has %s, but the cluster has %d: %s%s", units.Count(len(urls), "member"), len(members), describe(members), sharedName(urls, members))
-	}
-	own := slices.Sorted(slices.Values(urls[opts.Name].Strings()))
-	i := slices.IndexFunc(members, func(m *pb.Member) bool { return slices.Equal(slices.Sorted(slices.Values(m.PeerURLs)), own) })
-	if i < 0 {
-		return fmt.Errorf("error validating peerURLs: the cluster has no member with the peer URLs %s, only %s: add it first (etcdctl member add)", strings.Join(own, ","), describe(members))
-	}
-	if err := checkUnpublished(members[i]); err != nil {
-		return err
-	}
-	c.addresses.seed(members)
-	c.logger.Info("joining a cluster", "cluster_id", fmt.Sprintf("%x", known.Cluster), "member_id", fmt.Sprintf("%x", members[i].ID))
-	return raft.Join(o, raft.Identity{Cluster: known.Cluster, Member: members[i].ID, Origin: known.Origin})
-}
-
-// sharedName returns a hint for the operator if one name in --initial-cluster has the URLs of several members. That happens when a
-// member was added under the name of another member.
-func sharedName(urls map[string]config.URLs, members []*pb.Member) string {
-	for _, name := range slices.Sorted(maps.Keys(urls)) {
-		count := 0
-		for _, m := range members {
-			if slices.ContainsFunc(m.PeerURLs, func(url string) bool { return slices.Contains(urls[name].Strings(), url) }) {
-				count++
-			}
-		}
-		if count > 1 {
-			return fmt.Sprintf(". The name %s is there more than once: give the new member a name of its own", name)
-		}
-	}
-	return ""
-}
-
-func describe(members []*pb.Member) string {
-	var all []string
-	for _, m := range members {
-		all = append(all, fmt.Sprintf("%x=%s", m.ID, strings.Join(m.PeerURLs, ",")))
-	}
-	return strings.Join(all, " ")
 }
 
 // fetchMembers fetches the member list from the other servers in --initial-cluster.

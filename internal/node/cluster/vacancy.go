@@ -11,7 +11,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -133,24 +132,21 @@ func (s *Survey) addRefusal(m *pb.Member, cluster uint64, err error) {
 	case len(vacant) > 0:
 		s.silent = append(s.silent, m.Name+" (it has another --initial-cluster or --initial-cluster-token: give all members the same)")
 	default:
-		text := rpctext.Plain(err.Error())
-		why := text[strings.LastIndexByte(text, '\n')+1:] // the error of the last URL
-		s.silent = append(s.silent, fmt.Sprintf("%s (%s)", m.Name, why))
+		s.silent = append(s.silent, describeSilent(m.Name, err))
 	}
 }
 
 // addRunning records a member that has data. It reports whether that member knows that this server has run before.
 func (s *Survey) addRunning(name string, known *peer.ClusterView, own []string) (ranBefore bool) {
-	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return slices.Equal(slices.Sorted(slices.Values(m.PeerURLs)), own) })
-	switch {
+	switch self := memberAt(own, known.Members); {
 	case len(known.Members) == 0:
 		s.obstacle = fmt.Errorf("the member %s runs, but does not know its cluster's members yet", name)
-	case i < 0:
+	case self == nil:
 		s.obstacle = fmt.Errorf("the member %s runs, and its cluster does not list this server: add it (etcdctl member add), and it joins", name)
-	case checkUnpublished(known.Members[i]) != nil:
+	case checkUnpublished(self) != nil:
 		s.Joinable = nil
 		s.obstacle = fmt.Errorf("the member %s still runs with its data. Remove this member (etcdctl member remove %x) and add it again, and it joins. "+
-			"If the cluster has no quorum, first continue with the surviving member that has the newest data: see docs/emergencies/no-leader.md", name, known.Members[i].ID)
+			"If the cluster has no quorum, first continue with the surviving member that has the newest data: see docs/emergencies/no-leader.md", name, self.ID)
 		return true
 	default:
 		s.Joinable = known
