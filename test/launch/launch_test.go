@@ -3,6 +3,7 @@ package launch
 import (
 	"errors"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -26,6 +27,20 @@ func TestFailedStartLeavesNoProcess(t *testing.T) {
 	s := Prepare(t, Options{Wrapper: []string{"sh", "-c", "exec sleep 600"}, StartTimeout: time.Millisecond})
 	if err := s.Start(t.Context()); err == nil || s.Running() {
 		t.Errorf("got the error %v, and Running is %v", err, s.Running())
+	}
+}
+
+func TestCrashIsNotHiddenByRestart(t *testing.T) {
+	s, err := Start(t.Context(), Options{Dir: t.TempDir()})
+	check(t, err)
+	defer s.Kill()
+	check(t, s.Signal(syscall.SIGABRT))
+	<-s.Exited()
+	check(t, s.Start(t.Context()))
+	for _, err := range []error{s.Kill(), s.Stop()} {
+		if err == nil || !strings.Contains(err.Error(), "SIGABRT") {
+			t.Errorf("got %v, want the crash", err)
+		}
 	}
 }
 

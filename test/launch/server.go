@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -27,6 +28,9 @@ type Server struct {
 	Options
 	// Process is the latest start, or nil before the first.
 	*child.Process
+
+	// ours has all starts of this version of Keelson. Its releases, etcd and kine have known crashes.
+	ours []*child.Process
 }
 
 // New returns a server that does not run yet.
@@ -111,6 +115,10 @@ func (s *Server) Launch() error {
 		return err
 	}
 	s.Process = started
+	target, _ := filepath.EvalSymlinks(binary) // it has just started
+	if name := filepath.Base(target); name == "keelson" || name == "keelson-clock" {
+		s.ours = append(s.ours, started)
+	}
 	return nil
 }
 
@@ -123,18 +131,34 @@ func (s *Server) AwaitReady(ctx context.Context) error {
 }
 
 // Stop sends SIGTERM to a running server, and waits for its exit. After StopTimeout, Stop kills the server and returns an error.
+// It also fails if Keelson has panicked in any start.
 func (s *Server) Stop() error {
 	ctx, cancel := context.WithTimeout(context.Background(), s.StopTimeout)
 	defer cancel()
-	return s.Process.Stop(ctx)
+	return errors.Join(s.Process.Stop(ctx), s.crashed())
 }
 
-// Kill ends a running server at once, as a crash does. It never fails, and has the type of Stop so that a test can choose between them.
+// crashed returns an error if a start has ended in a panic or a fatal error of Go's runtime.
+func (s *Server) crashed() error {
+	const codeOfPanic = 2 // and of wrong usage
+	for _, p := range s.ours {
+		if p.Running() || p.ExitCode() != codeOfPanic {
+			continue
+		}
+		output := p.Output()
+		if at := strings.Index(output, "\ngoroutine "); at >= 0 {
+			return fmt.Errorf("the server %s has crashed:\n%.4000s", s.Name, output[max(0, at-1000):])
+		}
+	}
+	return nil
+}
+
+// Kill ends a running server at once, as a crash does. It fails only if Keelson has panicked in any start.
 func (s *Server) Kill() error {
 	if s.Running() {
 		s.Process.Kill()
 	}
-	return nil
+	return s.crashed()
 }
 
 // Pause suspends the process until Resume.
