@@ -28,9 +28,7 @@ func (l *life) Observe(fact any) {
 	switch fact := fact.(type) {
 	case *raftpb.Message:
 		err = n.word.give(fact)
-		if trap := n.sendTrap.Load(); trap != nil {
-			(*trap)(fact)
-		}
+		n.sendTrap.pass(fact)
 		defer l.pass(seamSend, fact.GetType().String())
 	case raft.Storage:
 		err = n.word.checkKept(fact)

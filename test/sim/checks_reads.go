@@ -28,7 +28,7 @@ func (w *world) checkOvertakenReads() {
 	before := n.term()
 	w.holdingReads.Store(true)
 	err := w.era.Load().Overtake(context.Background(), n.index, func() { w.holdingReads.Store(false) })
-	if err != nil && !w.excused(newLeader, n.term() != before) { // a hand-over may still follow from the last faults
+	if err != nil && !w.excused(newLeader, n.term() > before) { // a hand-over may still follow from the last faults
 		w.failAndAudit(promiseSlowReads, "%v", err)
 	}
 }

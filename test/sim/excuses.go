@@ -33,14 +33,12 @@ var (
 		"On a full btrfs or ZFS, the server may exit instead of waiting for room.")
 	exitOnBadData = allow("an exit on damaged or old files, without --peers", "emergencies/does-not-start.md",
 		"*the log is damaged*, *the Raft log is older than the database* | [Repair the store](damaged.md)")
-	uncleanStop = allow("a stop on a failing or full disk reports that", "set-up/sd-card.md",
-		"If the disk refuses that, the exit code is 1.")
+	uncleanStop = allow("a stop reports the error of its disk", "emergencies/damaged.md",
+		"If the disk fails or is full during a stop, the exit code is 1, and the next start is like one after a crash.")
 	exitWhenRemoved = allow("the exit of a removed member, without --peers", "every-day/members.md",
 		"The member stops, and cannot start on its data again.")
-	exitBeforeKnown = allow("a new member asks one that lags, without --peers", "emergencies/does-not-start.md",
-		"If it is, start again: the member that answered may have lagged")
-	exitWithoutPeers = allow("a new member finds no peer, without --peers", "emergencies/does-not-start.md",
-		"*no peer URL of the cluster has answered*, *member count is unequal* | Check the network")
+	exitWithoutPeers = allow("a new member reaches no peer that knows it, without --peers", "emergencies/does-not-start.md",
+		"A new member must reach one that knows it")
 )
 
 // These concern service.
@@ -49,10 +47,10 @@ var (
 		"Without that, a member that hears nobody deposes each leader.")
 	fullStore = allow("a full store takes no writes", "reference/conditions.md",
 		"The alarm NOSPACE stops all writes")
-	hungStop = allow("a stop hangs amid faults", "emergencies/damaged.md",
+	hungStop = allow("a stop waits for a disk that hangs", "emergencies/damaged.md",
 		"The server reports `storage_failing`, and goes on by itself when the disk answers.")
-	newLeader = allow("a change of the leader fails requests", "set-up/two-machines.md",
-		"Requests that are on their way in a failure may fail.")
+	newLeader = allow("a change of the leader fails requests", "set-up/cluster.md",
+		"A request that is on its way when the leader changes may fail, as with etcd.")
 	lateForDisk = allow("a pair notices a bad disk only at a write", "set-up/two-machines.md",
 		"A disk that hangs or is full shows only at the next write.")
 	damagedReads = allow("reads of damaged values fail", "reference/conditions.md",
@@ -108,13 +106,18 @@ func (w *world) mayExit(l *life, err error) bool {
 		w.excused(exitWithoutUndo, l.cramped.Load() && notUndone) ||
 		w.excused(exitOnBadData, manual && l.node.damaged.Load()) ||
 		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed") || l.diskFailed.Load() || l.cramped.Load())) ||
-		w.excused(exitWithoutPeers, manual && says("no peer URL of the cluster has answered")) ||
-		w.excused(exitBeforeKnown, manual && says("member count is unequal"))
+		w.excused(exitWithoutPeers, manual && !l.ready.Load() && (says("no peer URL of the cluster has answered") || says("may lag, and these cannot be reached")))
 }
 
 // mayFailToStop reports whether a server may answer SIGTERM with this error.
 func (w *world) mayFailToStop(l *life, err error) bool {
-	return errors.Is(err, context.Canceled) && !l.ready.Load() || w.excused(uncleanStop, l.diskFailed.Load() || l.cramped.Load()) || w.mayExit(l, err)
+	return errors.Is(err, context.Canceled) && !l.ready.Load() || w.excused(uncleanStop, l.blamesDisk(err)) || w.mayExit(l, err)
+}
+
+// blamesDisk reports whether an error names a fault that the server's disk has had.
+func (l *life) blamesDisk(err error) bool {
+	says := func(text string) bool { return strings.Contains(err.Error(), text) }
+	return l.diskFailed.Load() && says(syscall.EIO.Error()) || l.cramped.Load() && says("no space left")
 }
 
 // isFull reports whether a write has failed only because the store waits for the operator.

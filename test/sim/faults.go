@@ -3,7 +3,6 @@ package sim
 import (
 	"path/filepath"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
@@ -210,33 +209,20 @@ func (w *world) cutAllPowerNow() func() {
 // withinWrite calls strike once, and mostly within an operation of the node's disk. Appends to the Raft log are so common that it often
 // waits for other work.
 func (w *world) withinWrite(n *node, strike func()) {
-	var left atomic.Int64
-	left.Store(int64(1 + w.dice.intN(pick(w.dice, 3, 12))))
+	steps := 1 + w.dice.intN(pick(w.dice, 3, 12))
 	patience := pick(w.dice, 0, 2*time.Second, 30*time.Second)
-	struck := make(chan struct{})
-	trap := func(op disk.Op) {
-		isAppend := filepath.Ext(op.Path) == ".seg"
-		if isAppend && patience > 2*time.Second || left.Add(-1) != 0 {
-			return
-		}
+	isAppend := func(op disk.Op) bool { return filepath.Ext(op.Path) == ".seg" }
+	counts := func(op disk.Op) bool { return !isAppend(op) || patience <= 2*time.Second }
+	sprung := n.diskTrap.spring(steps, patience, counts, func(op disk.Op) {
 		w.tell("  it strikes %s in a %v of %s", n, op.Kind, filepath.Base(op.Path))
-		if isAppend {
+		if isAppend(op) {
 			w.reach(pathCrashInAppend)
 		} else {
 			w.reach(pathCrashInOtherWrite)
 		}
 		strike()
-		close(struck)
-	}
-	n.trap.Store(&trap)
-	defer n.trap.CompareAndSwap(&trap, nil)
-	select {
-	case <-struck:
-	case <-time.After(patience):
-		if left.Swap(0) <= 0 {
-			<-struck
-			return
-		}
+	})
+	if !sprung {
 		w.tell("  it strikes %s now", n)
 		strike()
 	}

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -18,26 +17,13 @@ var (
 
 // withinSend calls strike once, and mostly when the node has just queued one of its next few messages. That has not left yet.
 func (w *world) withinSend(n *node, most int, strike func()) {
-	var left atomic.Int64
-	left.Store(int64(1 + w.dice.intN(most)))
-	struck := make(chan struct{})
-	trap := func(m *raftpb.Message) {
-		routine := []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp, raftpb.MsgReadIndex, raftpb.MsgReadIndexResp}
-		if !slices.Contains(routine, m.GetType()) && left.Add(-1) == 0 {
-			w.tell("  it strikes %s in a %v", n, m.GetType())
-			strike()
-			close(struck)
-		}
-	}
-	n.sendTrap.Store(&trap)
-	defer n.sendTrap.CompareAndSwap(&trap, nil)
-	select {
-	case <-struck:
-	case <-time.After(3 * time.Second):
-		if left.Swap(0) <= 0 {
-			<-struck
-			return
-		}
+	routine := []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp, raftpb.MsgReadIndex, raftpb.MsgReadIndexResp}
+	counts := func(m *raftpb.Message) bool { return !slices.Contains(routine, m.GetType()) }
+	sprung := n.sendTrap.spring(1+w.dice.intN(most), 3*time.Second, counts, func(m *raftpb.Message) {
+		w.tell("  it strikes %s in a %v", n, m.GetType())
+		strike()
+	})
+	if !sprung {
 		strike()
 	}
 }

@@ -35,12 +35,12 @@ type node struct {
 
 	drives   []*drive
 	word     word
-	starved  atomic.Int64                          // the longest wait for the processor, as a time.Duration
-	trap     atomic.Pointer[func(disk.Op)]         // is called within each operation of the disk
-	sendTrap atomic.Pointer[func(*raftpb.Message)] // is called for each message of Raft
-	damaged  atomic.Bool                           // its files may be damaged or old
-	leaving  atomic.Bool                           // the operator removes its member
-	exits    atomic.Int64                          // how often the server has ended by itself
+	starved  atomic.Int64 // the longest wait for the processor, as a time.Duration
+	diskTrap trap[disk.Op]
+	sendTrap trap[*raftpb.Message]
+	damaged  atomic.Bool  // its files may be damaged or old
+	leaving  atomic.Bool  // the operator removes its member
+	exits    atomic.Int64 // how often the server has ended by itself
 
 	mu       sync.Mutex
 	dir      string // each crash moves the disks to a new directory
@@ -217,15 +217,28 @@ func (n *node) crash(how simdisk.Loss) (release func()) {
 func (n *node) shutDown() (release func()) {
 	if l := n.running(); l != nil {
 		l.stop()
-		select {
-		case <-l.done:
-		case <-time.After(stopTimeout):
-			if !n.w.excused(hungStop, n.w.calmFor() < stopTimeout) {
-				n.w.failAndAudit(promiseProgress, "%s does not stop", n)
-			}
-		}
+		l.awaitStop()
 	}
 	return n.crash(simdisk.Kill)
+}
+
+// awaitStop demands a stop within stopTimeout. Only the time counts in which the process runs, and its disks answer.
+func (l *life) awaitStop() {
+	n := l.node
+	for waited := time.Duration(0); waited < stopTimeout; {
+		select {
+		case <-l.done:
+			return
+		case <-time.After(time.Second):
+		}
+		if l.killed.Load() {
+			return
+		}
+		if !l.pause.isShut() && !n.w.excused(hungStop, slices.ContainsFunc(n.drives, (*drive).hangs)) {
+			waited += time.Second
+		}
+	}
+	n.w.failAndAudit(promiseProgress, "%s does not stop", n)
 }
 
 // disable cuts the power, and keeps the server down until enable is called.

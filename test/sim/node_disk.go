@@ -31,6 +31,8 @@ type drive struct {
 	free int64 // for simdisk.Disk.SetFree
 }
 
+func (d *drive) hangs() bool { return d.stall.isShut() || d.slow.Load() > 0 }
+
 // anyDrive chooses the drive for a fault.
 func (n *node) anyDrive() *drive {
 	d := pick(n.w.dice, n.drives...)
@@ -61,9 +63,7 @@ func (n *node) attach() {
 			}
 			d.stall.Yield()
 			err := l.passChange(op)
-			if trap := n.trap.Load(); trap != nil {
-				(*trap)(op)
-			}
+			n.diskTrap.pass(op)
 			switch {
 			case d.failing.Load() > 0 && chance.chance(30):
 				return l.ioError()
@@ -98,8 +98,10 @@ func (l *life) passChange(op disk.Op) error {
 	}
 	defer l.pause.Yield()
 	switch what := "a " + op.Kind.String() + " of " + kindOfFile(op.Path); {
-	case op.Kind == disk.Sync || op.Kind == disk.SyncDir:
+	case op.Kind == disk.Sync:
 		return l.pass(seamSync, what, syscall.EIO)
+	case op.Kind == disk.SyncDir: // on btrfs it needs room
+		return l.pass(seamSync, what, syscall.EIO, syscall.ENOSPC)
 	case needsRoom[op.Kind]:
 		return l.pass(seamChange, what, syscall.EIO, syscall.ENOSPC)
 	default:

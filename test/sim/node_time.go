@@ -33,6 +33,12 @@ func (g *gate) shut() (open func()) {
 	}
 }
 
+func (g *gate) isShut() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.shuts > 0
+}
+
 func (g *gate) Yield() {
 	g.mu.Lock()
 	opened := g.opened
