@@ -88,3 +88,28 @@ func TestDeposedOnlyVoterResolvesItsAppend(t *testing.T) {
 		}
 	})
 }
+
+// Raft gives the only voter a read index before it has committed the entries of its earlier term. Large ones take several steps to apply.
+func TestReelectedOnlyVoterReadsAllItsEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.found(1)
+		c.addLearner(c.put(10))
+		l, end := c.log(1), c.put(10)
+		n := l.node.Load()
+		n.post(func() {
+			for range 3 {
+				batch := newBatch(1, maxMessage)
+				if err := n.rn.Propose(appendCommand(nil, end, batch)); err != nil {
+					t.Error(err)
+				}
+				end = drivers.End{Position: end.Position + 1, Batch: batch.ID}
+			}
+			n.pass(&raftpb.Message{Type: raftpb.MsgAppResp.Enum(), From: new(uint64(2)), To: &n.id, Term: new(n.term.Load() + 1)})
+		})
+		synctest.Wait()
+		if got, err := l.ReadIndex(t.Context()); err != nil || got.End != end {
+			t.Errorf("the read ends at %v (%v), want %v", got.End, err, end)
+		}
+	})
+}
