@@ -182,7 +182,7 @@ func (w *world) noteCondition(n *node, name condition.Name, text string) {
 	if ofHistory || ofDamage {
 		w.tell("%s reports %s", n, name)
 	}
-	if (ofHistory || ofDamage && !w.mayReportDamage(n, name)) && !w.beyondFaultModel() {
+	if (ofHistory || ofDamage && !w.mayReportDamage(n, name)) && !w.beyondFaultModel() && !w.mayBlameClock(name) {
 		go w.failAndAudit(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
 	}
 }

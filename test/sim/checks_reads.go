@@ -24,19 +24,22 @@ func (w *world) checkOvertakenReads() {
 		w.awaitWhole()
 	}
 	w.awaitWrite(n)
+	before := w.awaitTerm(n)
 	w.tell("a compaction overtakes the reads of %s", n)
-	before := n.term()
 	w.holdingReads.Store(true)
 	err := w.era.Load().Overtake(context.Background(), n.index, func() { w.holdingReads.Store(false) })
-	if err != nil && !w.excused(newLeader, n.term() > before) { // a hand-over may still follow from the last faults
+	if err != nil && !w.excused(newLeader, w.awaitTerm(n) > before) { // a hand-over may still follow from the last faults
 		w.failAndAudit(promiseSlowReads, "%v", err)
 	}
 }
 
-// term returns 0 if the server does not answer.
-func (n *node) term() uint64 {
-	status, _ := call(pb.NewMaintenanceClient(n.conn).Status, new(pb.StatusRequest))
-	return status.GetRaftTerm()
+func (w *world) awaitTerm(n *node) (term uint64) {
+	w.await("the status of "+n.name, func() error {
+		status, err := call(pb.NewMaintenanceClient(n.conn).Status, new(pb.StatusRequest))
+		term = status.GetRaftTerm()
+		return err
+	})
+	return term
 }
 
 // holdRead is called before each read of the log. It delays only the reads for clients. The scrubber waits for requests and for the

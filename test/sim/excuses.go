@@ -31,15 +31,24 @@ var (
 		"A start that must write needs room.")
 	exitWithoutUndo = allow("an exit on a disk that is too full to undo a write", "set-up/install.md",
 		"On a full btrfs or ZFS, the server may exit instead of waiting for room.")
-	exitOnBadData = allow("an exit on damaged or old files, without --peers", "emergencies/does-not-start.md",
-		"*the log is damaged*, *the Raft log is older than the database* | [Repair the store](damaged.md)")
 	uncleanStop = allow("a stop reports the error of its disk", "emergencies/damaged.md",
-		"If the disk fails or is full during a stop, the exit code is 1, and the next start is like one after a crash.")
+		"If a stop cannot write to the disk, the exit code is 1, and the next start is like one after a crash.")
 	exitWhenRemoved = allow("the exit of a removed member, without --peers", "every-day/members.md",
 		"The member stops, and cannot start on its data again.")
 	exitWithoutPeers = allow("a new member reaches no peer that knows it, without --peers", "emergencies/does-not-start.md",
-		"A new member must reach one that knows it")
+		"A new member must reach a member that has heard of the `member add`")
 )
+
+// exitsOnBadData let a server without --peers exit on damaged, old or missing files, with a message for which the manual has a remedy.
+var exitsOnBadData = func() (all []excuse) {
+	for _, message := range []string{
+		"the log is damaged", "the Raft log is older than the database", "was --wal-dir given before?",
+		"the database does not belong to this Raft log", "has already been bootstrapped", "the log has a different history",
+	} {
+		all = append(all, allow(fmt.Sprintf("an exit with %q", message), "emergencies/does-not-start.md", message))
+	}
+	return all
+}()
 
 // These concern service.
 var (
@@ -69,6 +78,8 @@ var (
 		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")
 	lateSnapshotReport = allow("a new leader reports a buried snapshot late", "every-day/backups.md",
 		"Only the leader reports the conditions of snapshots. A new one looks at them within ten seconds.")
+	buriedByClock = allow("unequal clocks bury a snapshot", "emergencies/data-lost.md",
+		"If the servers' clocks differ, one that has just started can take another's new snapshot for a buried one.")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
 		"**Never put a copy or a restored snapshot there:** the member would have forgotten its votes and writes.")
 	raiseHidesSnapshot = allow("a relaxed server meets no fault while it notices a buried snapshot", "emergencies/data-lost.md",
@@ -104,9 +115,9 @@ func (w *world) mayExit(l *life, err error) bool {
 	return w.excused(exitAfterIOError, l.diskFailed.Load() && says(syscall.EIO.Error()) && (!l.ready.Load() || l.raftFailed.Load())) ||
 		w.excused(exitAtFullStart, l.cramped.Load() && !l.ready.Load() && says("no space left")) ||
 		w.excused(exitWithoutUndo, l.cramped.Load() && notUndone) ||
-		w.excused(exitOnBadData, manual && l.node.damaged.Load()) ||
-		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed") || l.diskFailed.Load() || l.cramped.Load())) ||
-		w.excused(exitWithoutPeers, manual && !l.ready.Load() && (says("no peer URL of the cluster has answered") || says("may lag, and these cannot be reached")))
+		manual && l.node.damaged.Load() && slices.ContainsFunc(exitsOnBadData, func(e excuse) bool { return w.excused(e, says(e.sentence)) }) ||
+		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed") || l.blamesDisk(err))) ||
+		w.excused(exitWithoutPeers, manual && !l.ready.Load() && (says("no peer URL of the cluster has answered") || says("cannot be reached, and may have a newer list")))
 }
 
 // mayFailToStop reports whether a server may answer SIGTERM with this error.
@@ -116,7 +127,7 @@ func (w *world) mayFailToStop(l *life, err error) bool {
 
 // blamesDisk reports whether an error names a fault that the server's disk has had.
 func (l *life) blamesDisk(err error) bool {
-	says := func(text string) bool { return strings.Contains(err.Error(), text) }
+	says := func(text string) bool { return strings.Contains(fmt.Sprint(err), text) }
 	return l.diskFailed.Load() && says(syscall.EIO.Error()) || l.cramped.Load() && says("no space left")
 }
 
@@ -140,6 +151,11 @@ func (w *world) mayMeetDamage() bool { return w.excused(damagedReads, w.anyDamag
 // mayReportDamage reports whether a server may have a condition of damageAlarms. All members report the alarm CORRUPT.
 func (w *world) mayReportDamage(n *node, name condition.Name) bool {
 	return n.damaged.Load() || name == condition.Corrupt && w.anyDamaged()
+}
+
+// mayBlameClock reports whether a server may raise this alarm about a sound history.
+func (w *world) mayBlameClock(name condition.Name) bool {
+	return w.excused(buriedByClock, name == condition.BuriedSnapshot && clustered(w.plan) && w.plan.has(clockJump))
 }
 
 func (w *world) anyDamaged() bool {

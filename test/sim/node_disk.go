@@ -31,7 +31,7 @@ type drive struct {
 	free int64 // for simdisk.Disk.SetFree
 }
 
-func (d *drive) hangs() bool { return d.stall.isShut() || d.slow.Load() > 0 }
+func (d *drive) hangs() bool { return d.stall.isShut() }
 
 // anyDrive chooses the drive for a fault.
 func (n *node) anyDrive() *drive {
