@@ -123,6 +123,19 @@ func (l *Log) withDB(ctx context.Context, fn func(context.Context, *sqlite.Log) 
 	return err
 }
 
+// outsideDB lets a function of withDB run a caller's callback without the lock. The callback may be slow, or use this Log again, and
+// would then deadlock with a replacement of the database that waits for the lock. outsideDB returns errReplaced if f is no longer the database.
+func (l *Log) outsideDB(f *sqlite.Log, callback func()) (err error) {
+	l.dbMu.RUnlock()
+	defer func() {
+		if l.dbMu.RLock(); l.db != f {
+			err = errReplaced
+		}
+	}()
+	callback()
+	return nil
+}
+
 // withDBLocked calls fn with the database. Use it only for quick operations, because a fetched copy cannot replace
 // the database until fn returns.
 func (l *Log) withDBLocked(fn func(*sqlite.Log) error) error {
@@ -314,8 +327,8 @@ func (l *Log) scanDB(ctx context.Context, opts drivers.ScanOptions, fn func([]dr
 		err := l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error {
 			return f.Scan(ctx, opts, func(entries []drivers.Entry) error {
 				opts.After = entries[len(entries)-1].Position
-				ended = fn(entries)
-				return ended
+				replaced := l.outsideDB(f, func() { ended = fn(entries) })
+				return cmp.Or(ended, replaced)
 			})
 		})
 		switch {
@@ -409,14 +422,15 @@ func (l *Log) followDB(ctx context.Context, after drivers.End, fn func(*drivers.
 	err := l.withDB(ctx, func(ctx context.Context, f *sqlite.Log) error {
 		upTo, _ := f.LastMark()
 		return f.Follow(ctx, after, func(b *drivers.Batch) error {
-			if ended = fn(b); ended != nil {
+			replaced := l.outsideDB(f, func() { ended = fn(b) })
+			if ended != nil {
 				return ended
 			}
 			at = drivers.End{Position: at.Position + int64(len(b.Entries)), Batch: b.ID}
 			if at.Position >= upTo.Position {
 				return errEnough
 			}
-			return nil
+			return replaced
 		})
 	})
 	switch {
