@@ -1,9 +1,12 @@
 package backup
 
 import (
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/standin"
 )
 
@@ -15,5 +18,23 @@ func TestNewDirIsDurable(t *testing.T) {
 	survives, dir := standin.PowerCut(t), filepath.Join(root, "backups")
 	if _, err := OpenDir(dir); err != nil || !survives(dir) {
 		t.Errorf("the directory was not synced into its parent; error %v", err)
+	}
+}
+
+func TestContentOutlastsPowerCut(t *testing.T) {
+	content := strings.Repeat("many sectors ", 1000)
+	snapshot := Backup{Cluster: 7, Time: at("2000-01-01T00:00:00Z"), Revision: 1, Size: int64(len(content))}
+	for name, put := range map[string]func(*Dir) error{
+		"a/object":      func(dir *Dir) error { return dir.PutObject(t.Context(), "a/object", []byte(content)) },
+		snapshot.Name(): func(dir *Dir) error { return dir.Put(t.Context(), snapshot, strings.NewReader(content)) },
+	} {
+		before := simdisk.New(t.TempDir(), 1)
+		defer before.Close()
+		check(t, put(NewWriteDir(filepath.Join(before.Dir(), "place"))))
+		after := before.Crash(simdisk.PowerCut, t.TempDir())
+		defer after.Close()
+		if got, err := os.ReadFile(filepath.Join(after.Dir(), "place", name)); err != nil || string(got) != content {
+			t.Errorf("%s has other bytes after a power cut: %d of %d, error %v", name, len(got), len(content), err)
+		}
 	}
 }
