@@ -2,6 +2,7 @@ package ship
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -183,8 +184,13 @@ type unreadMerges struct {
 
 func isLog(name string) bool { return strings.Contains(name, "/log-") }
 
+func isMerged(name string) bool {
+	words := strings.Split(name, "-")
+	return isLog(name) && words[len(words)-2] != "0"
+}
+
 func (r *unreadMerges) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
-	if words := strings.Split(name, "-"); isLog(name) && words[len(words)-2] != "0" {
+	if isMerged(name) {
 		r.refused.Add(1)
 		return nil, errAway
 	}
@@ -260,4 +266,37 @@ func TestLateClaimGetsNoBase(t *testing.T) {
 			})
 		})
 	}
+}
+
+// garbling is a way to a place that stores merged objects with one wrong byte, while "on" is set.
+type garbling struct {
+	*place
+	on    atomic.Bool
+	count atomic.Int64
+}
+
+func (g *garbling) PutObject(ctx context.Context, name string, data []byte) error {
+	if g.on.Load() && isMerged(name) {
+		g.count.Add(1)
+		data = slices.Clone(data)
+		data[len(data)/2] ^= 1
+	}
+	return g.place.PutObject(ctx, name, data)
+}
+
+// Rule P5.
+func TestGarbledMergeReplacesNothing(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		bad := &garbling{place: w.place}
+		w.opts.Place = bad
+		s := w.start(true)
+		bad.on.Store(true)
+		for bad.count.Load() == 0 {
+			s.churn(1, 5*time.Second)
+		}
+		s.churn(3, 2*time.Minute)
+		bad.on.Store(false)
+		sleep(time.Minute)
+		w.has(archive.Moment{}, w.rev)
+	})
 }
