@@ -88,6 +88,7 @@ type Era struct {
 	// No compaction has passed mayCompact. One has reached compacted.
 	mayCompact, compacted int64
 	othersCompact         int
+	explained             int64              // the last revision that explainRevisions has seen
 	due                   map[int64][]func() // the checks that wait for a revision of the model
 	unanswered            []*op
 	leases                map[int64]*lease

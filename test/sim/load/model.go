@@ -102,9 +102,11 @@ func (e *Era) checkModelIsWhole() error {
 // mayBeCompacted reports whether a compaction may have passed a revision.
 func (e *Era) mayBeCompacted(rev int64) bool { return rev < e.mayCompact || e.othersCompact > 0 }
 
-// explainRevisions finds a cause for each revision that no answer has claimed.
+// explainRevisions finds a cause for each revision that no answer has claimed. It uses the causes up, so an audit after Finish
+// must not explain a revision again.
 func (e *Era) explainRevisions() {
-	for rev := e.first + 1; rev <= e.Last(); rev++ {
+	for rev := max(e.first, e.explained) + 1; rev <= e.Last(); rev++ {
+		e.explained = rev
 		r := e.at(rev)
 		if r.cause != nil {
 			continue
