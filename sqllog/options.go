@@ -139,8 +139,9 @@ func (o *Options) EnsureDefaults() {
 	o.MaxWaiting = cmp.Or(o.MaxWaiting, 4096)
 	o.Timeout = cmp.Or(o.Timeout, 7*time.Second)
 	o.bufferBytes = cmp.Or(o.bufferBytes, o.Machine.Size(defaultBufferBytes))
-	o.loadAtOnce = cmp.Or(o.loadAtOnce, 1<<18)
-	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, defaultQueueBytes)
+	// The next two hold hundreds of thousands of entries, and a simulated store has hundreds. So they shrink twice.
+	o.loadAtOnce = cmp.Or(o.loadAtOnce, o.Machine.Size(o.Machine.Size(1<<18)))
+	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, o.Machine.Size(o.Machine.Size(defaultQueueBytes)))
 	o.maxHashedBytes = cmp.Or(o.maxHashedBytes, 256<<20)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.ensureHooks()

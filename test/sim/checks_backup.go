@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"filippo.io/age"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
@@ -30,16 +32,25 @@ func (w *world) awaitUpload(revision int64) (id string) {
 	return id
 }
 
-// spans yields all spans of the continuous backup, with their timelines.
-func (w *world) spans(yield func(string, source.Span) bool) {
+// timelines yields all timelines of the continuous backup.
+func (w *world) timelines(yield func(*archive.Timeline) bool) {
 	catalog, err := archive.List(context.Background(), w.bucket.Objects(w.folder()))
 	w.must(err)
 	for _, store := range catalog.Stores {
 		for _, timeline := range store.Timelines {
-			for _, span := range timeline.Spans {
-				if !yield(timeline.ID.String(), source.Span{First: span.First, Last: span.Last}) {
-					return
-				}
+			if !yield(timeline) {
+				return
+			}
+		}
+	}
+}
+
+// spans yields all spans of the continuous backup, with their timelines.
+func (w *world) spans(yield func(string, source.Span) bool) {
+	for timeline := range w.timelines {
+		for _, span := range timeline.Spans {
+			if !yield(timeline.ID.String(), source.Span{First: span.First, Last: span.Last}) {
+				return
 			}
 		}
 	}
@@ -59,7 +70,7 @@ func (w *world) checkMoments() {
 	if !backedUp(w.plan) {
 		return
 	}
-	w.awaitUpload(w.record.Last())
+	timeline := w.awaitUpload(w.record.Last())
 	var early time.Duration
 	if w.excused(earlyRemoval, !w.plan.trueClocks()) {
 		early = w.plan.keepFor * 3 / 4
@@ -73,4 +84,28 @@ func (w *world) checkMoments() {
 	if err != nil {
 		w.fail(promiseMoments, "%v", err)
 	}
+	w.checkKeylessChange(timeline)
+}
+
+// checkKeylessChange demands that a change without a revision reaches the backup, although no write of a key follows.
+func (w *world) checkKeylessChange(timeline string) {
+	n, name := pick(w.dice, w.members()...), fmt.Sprint("unused-", w.marks.Add(1))
+	w.contents(n) // it is up to date afterwards
+	before := n.store().Data.Index().End.Position
+	if w.dice.chance(30) {
+		w.insist("quota set /" + name + "/ --keys 1")
+	} else {
+		w.await("a new role", func() error {
+			_, err := call(pb.NewAuthClient(n.conn).RoleAdd, &pb.AuthRoleAddRequest{Name: name})
+			return unless(err, rpctypes.ErrGRPCRoleAlreadyExist.Error())
+		})
+	}
+	w.await("the upload of "+name, func() error {
+		for t := range w.timelines {
+			if t.ID.String() == timeline && t.Head().End.Position > before {
+				return nil
+			}
+		}
+		return fmt.Errorf("the timeline %s does not pass position %d", timeline, before)
+	})
 }

@@ -62,3 +62,28 @@ func (w *world) interruptStop(n *node) func() {
 	time.Sleep(2 * time.Second)
 	return e.all
 }
+
+// interruptChange cuts a leader's power when it has just told another member that a change of members is committed. It writes nothing
+// to its disk after that message.
+func (w *world) interruptChange(n *node) {
+	defer w.disturb()()
+	var proposed, told uint64 // the indexes of changes; only the Raft loop sends
+	tellsOfChange := func(m *raftpb.Message) bool {
+		for _, e := range m.Entries {
+			if e.GetType() != raftpb.EntryNormal {
+				proposed = e.GetIndex()
+			}
+		}
+		if proposed <= told || m.GetCommit() < proposed {
+			return false
+		}
+		told = proposed
+		return true
+	}
+	var resume func()
+	if n.sendTrap.spring(1+w.dice.intN(2), 10*time.Second, tellsOfChange, func(*raftpb.Message) { resume = n.stallAll() }) {
+		w.tell("%s has told of a change of members", n)
+		time.Sleep(200 * time.Millisecond)
+		w.inject(suddenPowerCut, n, resume)
+	}
+}

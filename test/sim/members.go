@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,6 +13,11 @@ import (
 
 func (w *world) resize() {
 	sizes := slices.DeleteFunc(w.plan.sizes(), func(size int) bool { return size == len(w.members()) })
+	var faults sync.WaitGroup
+	defer faults.Wait()
+	if w.awaitWhole(); w.dice.chance(70) {
+		each(w.members(), func(n *node) { faults.Go(func() { w.interruptChange(n) }) })
+	}
 	w.resizeTo(pick(w.dice, sizes...))
 }
 

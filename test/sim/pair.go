@@ -56,6 +56,9 @@ func (w *world) hasRecord(pact string, number int) bool {
 	return slices.ContainsFunc(w.bucket.Names(), func(name string) bool { return strings.HasSuffix(name, suffix) })
 }
 
+// isOpen reports whether a pact could still be won.
+func (w *world) isOpen(pact string) bool { return w.hasRecord(pact, 1) && !w.hasRecord(pact, 2) }
+
 // image is a snapshot of a member's disks. In a pair it has the pact of its time.
 type image struct{ dir, pact string }
 
@@ -68,7 +71,7 @@ func (w *world) takeImage(n *node) image {
 
 // putBack inserts an image, unless its pact could still be won.
 func (w *world) putBack(old image, insert func(dir string)) {
-	if !w.excused(unclaimedPact, old.pact != "" && w.hasRecord(old.pact, 1) && !w.hasRecord(old.pact, 2)) {
+	if !w.excused(unclaimedPact, old.pact != "" && w.isOpen(old.pact)) {
 		w.tell("  the image is put back")
 		insert(old.dir)
 	}
@@ -126,6 +129,24 @@ func (w *world) checkFailover() {
 		}
 	})
 	w.reach(pathFailover)
+}
+
+// checkPlannedStop demands that the member which stays leaves no open pact. An old copy of the other's disk could win that.
+func (w *world) checkPlannedStop() {
+	if !w.isPair() {
+		return
+	}
+	n, partner := w.pairUp()
+	pact := n.side().Pact.ID
+	w.tell("%s is stopped", n)
+	defer n.shutDown()()
+	w.awaitWrite(partner)
+	w.await("the claim of "+partner.name, func() error {
+		if w.isOpen(pact) {
+			return fmt.Errorf("the pact %s is still open", pact)
+		}
+		return nil
+	})
 }
 
 // failOften strikes again as soon as the pair is whole, or just before.
