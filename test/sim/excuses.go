@@ -31,6 +31,8 @@ var (
 		"A start that must write needs room.")
 	exitWithoutUndo = allow("an exit on a disk that is too full to undo a write", "set-up/install.md",
 		"On a full btrfs or ZFS, the server may exit instead of waiting for room.")
+	exitUnnoted = allow("a superseded member cannot note that", "emergencies/damaged.md",
+		"A `superseded` member exits if it cannot record that condition on its disk.")
 	uncleanStop = allow("a stop reports the error of its disk", "emergencies/damaged.md",
 		"If a stop cannot write to the disk, the exit code is 1, and the next start is like one after a crash.")
 	exitWhenRemoved = allow("the exit of a removed member, without --peers", "every-day/members.md",
@@ -115,6 +117,7 @@ func (w *world) mayExit(l *life, err error) bool {
 	return w.excused(exitAfterIOError, l.diskFailed.Load() && says(syscall.EIO.Error()) && (!l.ready.Load() || l.raftFailed.Load())) ||
 		w.excused(exitAtFullStart, l.cramped.Load() && !l.ready.Load() && says("no space left")) ||
 		w.excused(exitWithoutUndo, l.cramped.Load() && notUndone) ||
+		w.excused(exitUnnoted, says("this member must not serve") && l.blamesDisk(err)) ||
 		manual && l.node.damaged.Load() && slices.ContainsFunc(exitsOnBadData, func(e excuse) bool { return w.excused(e, says(e.sentence)) }) ||
 		w.excused(exitWhenRemoved, manual && l.node.leaving.Load() && (err == nil || says("removed") || l.blamesDisk(err))) ||
 		w.excused(exitWithoutPeers, manual && !l.ready.Load() && (says("no peer URL of the cluster has answered") || says("cannot be reached, and may have a newer list")))

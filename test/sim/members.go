@@ -13,12 +13,24 @@ import (
 
 func (w *world) resize() {
 	sizes := slices.DeleteFunc(w.plan.sizes(), func(size int) bool { return size == len(w.members()) })
+	pick(w.dice, w.resizeTo, w.resizeWithPowerCut)(pick(w.dice, sizes...))
+}
+
+func (w *world) resizeWithPowerCut(size int) {
 	var faults sync.WaitGroup
 	defer faults.Wait()
-	if w.awaitWhole(); w.dice.chance(70) {
-		each(w.members(), func(n *node) { faults.Go(func() { w.interruptChange(n) }) })
+	w.awaitWhole()
+	each(w.members(), func(n *node) { faults.Go(func() { w.interruptChange(n) }) })
+	w.resizeTo(size)
+}
+
+// checkShrinking takes a small cluster down to one member, and back. Only the last removal needs the vote of the member that leaves.
+func (w *world) checkShrinking() {
+	if size := len(w.members()); size == 2 || size == 3 {
+		w.tell("the cluster shrinks to one member")
+		w.resizeWithPowerCut(1)
+		w.resizeTo(size)
 	}
-	w.resizeTo(pick(w.dice, sizes...))
 }
 
 // takeResizeBack asks for the old size while members still join, or have just left.
