@@ -32,8 +32,8 @@ import (
 //	    1/24 of the period. So a long pause in the writes counts as shorter than it was, and entries are then retained for longer.
 //	    A clock that begins each boot in 1970 shows the uptime. On a single server, those uptimes add up.
 //	T4  The queue takes a few bytes per entry, up to maxQueueBytes. A full queue evicts the most recently superseded entries, and keeps
-//	    only their totals. When the evicted entries are due, Prune reads the log to find them again (survey.go). A server also reads the
-//	    log to fill its queue when it restarts or takes over the scrubbing.
+//	    only their totals. It never evicts the oldest. When the evicted entries are due, Prune reads the log to find them again
+//	    (survey.go). A server also reads the log to fill its queue when it restarts or takes over the scrubbing.
 //	T5  Writes have priority over retention. While Options.Pressed returns true, the oldest quarter of the queue is due. Evicted
 //	    entries count as part of the queue. During a NOSPACE alarm one Prune scrubs quarter after quarter until Options.Pressed
 //	    returns false, so "compact, defragment, disarm" frees enough space. The alarm alone makes nothing due.

@@ -89,8 +89,11 @@ func (q *scrubQueue) insert(b block) {
 
 // shrink evicts the most recently superseded entries until the queue fits the byte limit. Afterwards, all entries that were superseded
 // before the position q.evictedFrom are still in memory.
+//
+// The oldest entries stay, even if they exceed the limit. One deletion can supersede any number of entries, and they are evicted
+// together. Without them the scrubber would never get past that position.
 func (q *scrubQueue) shrink(limit int) {
-	for q.bytes > limit && len(q.blocks) > 0 {
+	for q.bytes > limit && !q.onlyOldest() {
 		q.evictedFrom = q.blocks[len(q.blocks)-1].first
 		for _, b := range q.removeBlocks() {
 			if b.last < q.evictedFrom {
@@ -102,6 +105,11 @@ func (q *scrubQueue) shrink(limit int) {
 			}
 		}
 	}
+}
+
+// onlyOldest reports whether all blocks begin at the same position.
+func (q *scrubQueue) onlyOldest() bool {
+	return len(q.blocks) == 0 || q.blocks[0].first == q.blocks[len(q.blocks)-1].first
 }
 
 func (q *scrubQueue) removeBlocks() []block {

@@ -30,7 +30,7 @@ func TestScrubQueue(t *testing.T) {
 			}
 			all = append(all, some...)
 			w.add(some, limit)
-			if w.bytes > limit {
+			if w.bytes > limit && !w.onlyOldest() {
 				t.Fatalf("seed %d: the queue takes %d bytes, more than its limit", seed, w.bytes)
 			}
 			var inMemory Kept
@@ -101,6 +101,20 @@ func TestScrubQueueMergesDelete(t *testing.T) {
 	}
 	if got := w.popDue(9); !slices.Equal(got, []int64{5, 8, 9}) || w.all() != (Kept{}) {
 		t.Errorf("popped %d and left %+v, want [5 8 9] and nothing", got, w.all())
+	}
+}
+
+// One deletion supersedes more entries than the queue may hold. They must become due all the same.
+func TestScrubQueueTakesHugeDeletion(t *testing.T) {
+	const keys = 2*blockEntries + 1
+	freed := []mvcc.Freed{{Position: keys + 2, By: keys + 3}}
+	for i := range int64(keys) {
+		freed = append(freed, mvcc.Freed{Position: 1 + i, By: keys + 1})
+	}
+	var w scrubQueue
+	w.add(freed, 1000)
+	if got := w.popDue(keys + 1); len(got) != keys {
+		t.Errorf("%d entries are due, want %d", len(got), keys)
 	}
 }
 
