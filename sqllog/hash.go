@@ -173,9 +173,11 @@ func (s *Store) hashCompactions(ctx context.Context, ix *mvcc.Index, pause func(
 	for c, due := s.hashes.next(ix.Compact); due; c, due = s.hashes.next(ix.Compact) {
 		sum, err := s.sum(ctx, ix, ix.NewCompactionHasher(c), pause)
 		if err == nil {
-			// The local log may have been replaced with a copy from another member. In that case s.refresh empties the queue of
-			// compactions, so the hash is not stored.
 			err = s.refresh(ctx)
+		}
+		// A copy from another member may have replaced the log since the last survey. That member may have scrubbed what the hash needs.
+		if s.epoch() != s.scrubber.backlog.epoch {
+			s.hashes.dropDue()
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()

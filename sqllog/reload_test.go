@@ -119,6 +119,40 @@ func hookCopied(r *hookedLog, mem *memory.Store) func(*Options) {
 	}
 }
 
+// replaceable is a fake Raft replica whose epoch the test raises.
+type replaceable struct {
+	copied
+	epoch atomic.Uint64
+}
+
+func (r *replaceable) Epoch() uint64 { return r.epoch.Load() }
+
+func (r *replaceable) ScrubIn(ctx context.Context, _ uint64, positions []int64) error {
+	return r.Scrub(ctx, positions)
+}
+
+// A copy arrives while a compaction is hashed. It is scrubbed, but not so far that the server must reload.
+func TestCopyLeavesNoWrongHash(t *testing.T) {
+	mem, r := memory.NewStore(), new(hookedLog)
+	log := &replaceable{copied: copied{r, mem}}
+	s, other := start(t, mem, hook(r), func(o *Options) { o.Log = log }), start(t, mem)
+	for i := range 700 {
+		s.must(put(fmt.Sprint("k", i%5), "x"))
+	}
+	want := s.hashKV(600)
+	s.must(&pb.CompactionRequest{Revision: 600})
+	r.between = func() {
+		if log.epoch.CompareAndSwap(0, 1) {
+			other.must(put("j", "x"))
+			other.prune()
+		}
+	}
+	s.prune()
+	if got, stored := s.hashes.at(600); log.Epoch() != 1 || stored && got.Sum != want.Sum {
+		t.Errorf("the stored hash is %+v in epoch %d, want none or %+v", got, log.Epoch(), want)
+	}
+}
+
 // TestHistoryDuringCompaction: another server compacts while History runs. If events are missing, the index must already show that
 // compaction.
 func TestHistoryDuringCompaction(t *testing.T) {
