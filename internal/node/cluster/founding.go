@@ -209,5 +209,5 @@ func (c *Cluster) hasAddresses() bool {
 	return c.addresses.urls != nil
 }
 
-// pollRetry is how long pollMembers pauses between attempts while this server has no URLs for the other members.
+// pollRetry is the pause between two requests for the member list, while this server cannot go on without it.
 const pollRetry = time.Second

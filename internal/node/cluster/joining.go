@@ -34,8 +34,8 @@ func (c *Cluster) join(ctx context.Context, o raft.Options) error {
 	// A member that lags may still list this server's predecessor. The views do not say which of them is the newer.
 	for warned := false; len(idsAt(own, views)) > 1; warned = true {
 		if !warned {
-			c.logger.Warn("the members have different IDs for this server's peer URLs, so it waits until they agree. Check that they all reach their leader",
-				"ids", fmt.Sprintf("%x", idsAt(own, views)))
+			c.logger.Warn("the members have different IDs for this server's peer URLs, so it waits until they agree. Repair or stop the member that lists the removed ID",
+				"ids", idsAt(own, views))
 		}
 		if !wait.Sleep(ctx, pollRetry) {
 			break
@@ -62,11 +62,17 @@ func (c *Cluster) join(ctx context.Context, o raft.Options) error {
 	return raft.Join(o, raft.Identity{Cluster: known.Cluster, Member: self, Origin: known.Origin})
 }
 
-// viewsToJoin asks all other servers in --initial-cluster for their members, because some may not have heard of this one yet.
-// It also returns those that have not answered, each with the reason.
-func (c *Cluster) viewsToJoin(ctx context.Context, urls map[string]config.URLs) (views []*peer.ClusterView, silent []string) {
+// A namedView is the member list of one server in --initial-cluster.
+type namedView struct {
+	*peer.ClusterView
+	name string
+}
+
+// viewsToJoin asks all other servers in --initial-cluster for the member list, because some may lag. The second result names the servers
+// that have not answered, each with the reason.
+func (c *Cluster) viewsToJoin(ctx context.Context, urls map[string]config.URLs) (views []namedView, silent []string) {
 	if c.joinable != nil {
-		return []*peer.ClusterView{c.joinable}, nil
+		return []namedView{{ClusterView: c.joinable}}, nil
 	}
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(urls)), func(name string) bool { return name == c.flags.Name })
 	answers, errs := make([]*peer.ClusterView, len(names)), make([]error, len(names))
@@ -79,7 +85,7 @@ func (c *Cluster) viewsToJoin(ctx context.Context, urls map[string]config.URLs) 
 		if errs[i] != nil {
 			silent = append(silent, describeSilent(name, errs[i]))
 		} else {
-			views = append(views, answers[i])
+			views = append(views, namedView{answers[i], name})
 		}
 	}
 	return views, silent
@@ -101,18 +107,20 @@ func memberAt(urls []string, members []*pb.Member) *pb.Member {
 	return nil
 }
 
-// idsAt returns the different IDs that the views have for the member with the given peer URLs.
-func idsAt(urls []string, views []*peer.ClusterView) (ids []uint64) {
+// idsAt returns the IDs that the views have for the member with the given peer URLs, each with the names of those views.
+func idsAt(urls []string, views []namedView) map[string][]string {
+	ids := map[string][]string{}
 	for _, view := range views {
-		if m := memberAt(urls, view.Members); m != nil && !slices.Contains(ids, m.ID) {
-			ids = append(ids, m.ID)
+		if m := memberAt(urls, view.Members); m != nil {
+			id := fmt.Sprintf("%x", m.ID)
+			ids[id] = append(ids[id], view.name)
 		}
 	}
 	return ids
 }
 
 // chooseView returns a view that agrees with --initial-cluster. It fails if any view shows that this member has run before.
-func chooseView(views []*peer.ClusterView, initial map[string]config.URLs, own []string) (*peer.ClusterView, error) {
+func chooseView(views []namedView, initial map[string]config.URLs, own []string) (*peer.ClusterView, error) {
 	for _, view := range views {
 		if m := memberAt(own, view.Members); m != nil {
 			if err := checkUnpublished(m); err != nil {
@@ -128,7 +136,7 @@ func chooseView(views []*peer.ClusterView, initial map[string]config.URLs, own [
 		case memberAt(own, members) == nil:
 			mismatch = fmt.Errorf("error validating peerURLs: the cluster has no member with the peer URLs %s, only %s: add it first (etcdctl member add)", strings.Join(own, ","), describe(members))
 		default:
-			return view, nil
+			return view.ClusterView, nil
 		}
 	}
 	return nil, mismatch
