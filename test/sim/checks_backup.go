@@ -70,7 +70,7 @@ func (w *world) checkMoments() {
 	if !backedUp(w.plan) {
 		return
 	}
-	timeline := w.awaitUpload(w.record.Last())
+	w.awaitUpload(w.record.Last())
 	var early time.Duration
 	if w.excused(earlyRemoval, !w.plan.trueClocks()) {
 		early = w.plan.keepFor * 3 / 4
@@ -84,11 +84,11 @@ func (w *world) checkMoments() {
 	if err != nil {
 		w.fail(promiseMoments, "%v", err)
 	}
-	w.checkKeylessChange(timeline)
+	w.checkKeylessChange()
 }
 
 // checkKeylessChange demands that a change without a revision reaches the backup, although no write of a key follows.
-func (w *world) checkKeylessChange(timeline string) {
+func (w *world) checkKeylessChange() {
 	n, name := pick(w.dice, w.members()...), fmt.Sprint("unused-", w.marks.Add(1))
 	w.contents(n) // it is up to date afterwards
 	before := n.store().Data.Index().End.Position
@@ -102,10 +102,10 @@ func (w *world) checkKeylessChange(timeline string) {
 	}
 	w.await("the upload of "+name, func() error {
 		for t := range w.timelines {
-			if t.ID.String() == timeline && t.Head().End.Position > before {
+			if head := t.Head(); head != nil && head.Last.Revision == w.record.Last() && head.End.Position > before {
 				return nil
 			}
 		}
-		return fmt.Errorf("the timeline %s does not pass position %d", timeline, before)
+		return fmt.Errorf("no timeline passes position %d", before)
 	})
 }

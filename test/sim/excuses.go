@@ -59,7 +59,7 @@ var (
 	fullStore = allow("a full store takes no writes", "reference/conditions.md",
 		"The alarm NOSPACE stops all writes")
 	hungStop = allow("a stop waits for a disk that hangs", "emergencies/damaged.md",
-		"The server reports `storage_failing`, and goes on by itself when the disk answers.")
+		"A stop waits for a disk that hangs.")
 	newLeader = allow("a change of the leader fails requests", "set-up/cluster.md",
 		"A request that is on its way when the leader changes may fail, as with etcd.")
 	lateForDisk = allow("a pair notices a bad disk only at a write", "set-up/two-machines.md",
@@ -81,7 +81,7 @@ var (
 	lateSnapshotReport = allow("a new leader reports a buried snapshot late", "every-day/backups.md",
 		"Only the leader reports the conditions of snapshots. A new one looks at them within ten seconds.")
 	buriedByClock = allow("unequal clocks bury a snapshot", "emergencies/data-lost.md",
-		"If the servers' clocks differ, one that has just started can take another's new snapshot for a buried one.")
+		"If the servers' clocks differ, a server that has just started can mistake another server's new snapshot for a buried one.")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
 		"**Never put a copy or a restored snapshot there:** the member would have forgotten its votes and writes.")
 	raiseHidesSnapshot = allow("a relaxed server meets no fault while it notices a buried snapshot", "emergencies/data-lost.md",

@@ -63,8 +63,8 @@ func (w *world) interruptStop(n *node) func() {
 	return e.all
 }
 
-// interruptChange cuts a leader's power when it has just told another member that a change of members is committed. It writes nothing
-// to its disk after that message.
+// interruptChange cuts a leader's power when it has just told another member that a change of members is committed.
+// The leader's disk takes no write after that message.
 func (w *world) interruptChange(n *node) {
 	defer w.disturb()()
 	var proposed, told uint64 // the indexes of changes; only the Raft loop sends
