@@ -99,8 +99,8 @@ type Log interface {
 	ReadIndex(ctx context.Context) (Bounds, error)
 
 	// Scan passes every entry in (After, UpTo] to fn, in order, using bounded memory. Scan holds locks and snapshots only
-	// briefly, so a slow fn blocks neither writers nor the database's housekeeping. Entries that are scrubbed during the scan
-	// may be missing.
+	// briefly, so a slow fn blocks neither writers nor the database's housekeeping. fn may call the Log. Entries that are scrubbed
+	// during the scan may be missing.
 	//
 	// The slice passed to fn is valid only until fn returns, but fn may keep Meta and Value. If fn fails, Scan returns fn's error.
 	Scan(ctx context.Context, opts ScanOptions, fn func([]Entry) error) error

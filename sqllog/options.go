@@ -139,7 +139,7 @@ func (o *Options) EnsureDefaults() {
 	o.MaxWaiting = cmp.Or(o.MaxWaiting, 4096)
 	o.Timeout = cmp.Or(o.Timeout, 7*time.Second)
 	o.bufferBytes = cmp.Or(o.bufferBytes, o.Machine.Size(defaultBufferBytes))
-	// The next two hold hundreds of thousands of entries, and a simulated store has hundreds. So they shrink twice.
+	// A simulated store has only hundreds of entries. So the next two shrink twice, or it would never reach them.
 	o.loadAtOnce = cmp.Or(o.loadAtOnce, o.Machine.Size(o.Machine.Size(1<<18)))
 	o.maxQueueBytes = cmp.Or(o.maxQueueBytes, o.Machine.Size(o.Machine.Size(defaultQueueBytes)))
 	o.maxHashedBytes = cmp.Or(o.maxHashedBytes, 256<<20)

@@ -175,7 +175,7 @@ func (p *patroller) scan(ctx context.Context, after, upTo int64) (reached int64,
 		}
 		p.entries += len(entries)
 		if p.pace.owed += bytes; p.pace.due() {
-			return errEnough // pause between two scans, because a running scan delays the replacement of a member's database
+			return errEnough // the pause comes between two scans
 		}
 		return nil
 	})

@@ -417,8 +417,8 @@ func (l *Log) replace(snap *raftpb.Snapshot) error {
 		copyPath := l.opts.Database.Path + copySuffix
 		if err := sqlite.Swap(l.opts.Database.Path, copyPath); err != nil {
 			// If only the sync after the rename has failed, the next attempt just opens the copy. That syncs the directory again.
-			_, gone := os.Lstat(copyPath)
-			l.swapped = errors.Is(gone, fs.ErrNotExist)
+			_, statErr := os.Lstat(copyPath)
+			l.swapped = errors.Is(statErr, fs.ErrNotExist)
 			return err
 		}
 		l.swapped = true

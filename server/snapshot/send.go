@@ -66,8 +66,8 @@ func (m *Maker) Send(ctx context.Context, start func(*etcdfile.Stream)) error {
 	})
 }
 
-// unnamedFile returns a file for the rest of a snapshot of that size. It must leave the store's reserve, because the store may be on
-// the same disk.
+// unnamedFile returns a file for the unsent rest of a snapshot. The store may be on the same disk. So the file must leave the reserve
+// of a store that is as large as the whole snapshot.
 func (m *Maker) unnamedFile(size, rest int64) (*os.File, error) {
 	dir, err := m.workDir()
 	if err != nil {

@@ -23,7 +23,7 @@
 //  1. A server keeps its addresses, its data directory and its log file across restarts.
 //  2. Each start reads the server's Options again. A test upgrades a stopped server by changing its Binary.
 //  3. A start that fails leaves no process behind, and its error shows the end of the log.
-//  4. Stop and Kill fail if a binary named keelson has panicked, even if the server was restarted since.
+//  4. Stop and Kill fail if keelson or keelson-clock has exited with a panic, even if the server was restarted since.
 //
 // A start must not overlap another call on the same Server.
 package launch

@@ -29,7 +29,7 @@ type Server struct {
 	// Process is the latest start, or nil before the first.
 	*child.Process
 
-	// ours has all starts of this version of Keelson. Its releases, etcd and kine have known crashes.
+	// ours has all starts of this version of Keelson. Other binaries are not checked, because they have known crashes.
 	ours []*child.Process
 }
 

@@ -58,7 +58,7 @@ type Source struct {
 	Log   drivers.Log
 	// InCharge reports whether this server writes the backup.
 	InCharge func() bool
-	// Tenure returns a number that grows each time this server takes charge. Another server may have been in charge before that.
+	// Tenure returns a number that changes if this server loses the charge and gets it back.
 	Tenure func() uint64
 	// Corrupt reports whether this server's data must not be trusted.
 	Corrupt func(*mvcc.Index) bool

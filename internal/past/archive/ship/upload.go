@@ -254,7 +254,6 @@ func (u *uploader) pack(ctx context.Context, m *moment) (*packed, error) {
 		if end.Position >= m.index.End.Position {
 			return nil, fmt.Errorf("the log has replaced position %d: %w", m.index.End.Position, drivers.ErrDiverged)
 		}
-		// A driver may hold a connection or a lock during the callback. So leave it before the slow work.
 		err := u.source.Log.Follow(ctx, end, func(b *drivers.Batch) error {
 			if err := u.packer.Add(b); err != nil {
 				return err
