@@ -74,7 +74,7 @@ var (
 		"Near the quota, or on [a nearly full disk](space.md#when-the-disk-fills), it gives the log up, and leaves a *gap* that cannot be restored.")
 	earlyRemoval = allow("a wrong clock removes a backup early", "every-day/backups.md",
 		"A smaller jump across a restart or a change of the leader looks like a pause, and removal is early by that much.")
-	scheduleByClock = allow("disasters with snapshots need true clocks", "every-day/backups.md",
+	scheduleByClock = allow("a wrong clock delays snapshots", "every-day/backups.md",
 		"The schedule follows the server's clock.")
 	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "set-up/two-machines.md",
 		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")

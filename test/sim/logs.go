@@ -50,6 +50,8 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 		r.life.ready.Store(false)
 	case record.Message == "ready to serve client requests":
 		r.life.ready.Store(true)
+	case strings.HasPrefix(record.Message, "heartbeats and events are answered before"):
+		r.life.relaxed.Store(true)
 	case strings.Contains(record.Message, findsDamage):
 		r.w.noteDamage(r.node)
 	case strings.Contains(record.Message, founds):

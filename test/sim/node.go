@@ -61,6 +61,7 @@ type life struct {
 	diskFailed atomic.Bool // its disk has returned an I/O error
 	cramped    atomic.Bool // its disk has been full
 	ready      atomic.Bool // it has begun to serve
+	relaxed    atomic.Bool // it has stopped syncing each write
 	raftFailed atomic.Bool // its Raft loop has ended
 	process    atomic.Pointer[process.Process]
 	// conditions has the remedy for each condition.Name that the log has reported, and not ended.

@@ -19,7 +19,9 @@ import (
 // These checks follow the storm of relaxed.go. Most bring about one fault of their own.
 
 func (r *relaxedRun) checkStall() {
-	r.awaitRelaxing()
+	if !r.awaitRelaxing() {
+		return
+	}
 	r.await("the lease", func() error { return r.tryLease(1) })
 	r.write(strictPrefix)
 	r.tell("the disk stalls for more than a minute")
@@ -74,7 +76,9 @@ func (r *relaxedRun) checkStartOnFullDisk() {
 }
 
 func (r *relaxedRun) checkStrictStart() {
-	r.awaitRelaxing()
+	if !r.awaitRelaxing() {
+		return
+	}
 	last := r.write(eventPrefix)
 	r.tell("%s crashes, and starts as a strict server", r.n)
 	r.strict.Store(true)
@@ -84,10 +88,20 @@ func (r *relaxedRun) checkStrictStart() {
 	r.n.shutDown()()
 }
 
-// awaitRelaxing waits for a server that has started on a full disk. It tries only every few seconds to relax.
-func (r *relaxedRun) awaitRelaxing() {
+// awaitRelaxing waits for a server that is still strict: it has started on a full disk, or lacks a backup since a restore. The result is
+// false if a wrong clock delays that backup.
+func (r *relaxedRun) awaitRelaxing() bool {
 	r.write(strictPrefix)
-	time.Sleep(15 * time.Second)
+	err := r.eventually(progressBound, func() error {
+		if l := r.n.running(); l == nil || !l.relaxed.Load() {
+			return fmt.Errorf("%s stays strict", r.n)
+		}
+		return nil
+	})
+	if err != nil && !r.excused(scheduleByClock, r.plan.snapshots && !r.plan.trueClocks()) {
+		r.failAndAudit(promiseProgress, "%v", err)
+	}
+	return err == nil
 }
 
 // These are in seconds. No run outlasts the second.
