@@ -69,34 +69,10 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 	@command -v protoc >/dev/null || { echo "protoc is missing: install it (Debian and Ubuntu: apt-get install protobuf-compiler)" >&2; exit 1; }
 	GOBIN=$(BIN) $(GO) install $(PROTOC_GEN_GO)
 	GOBIN=$(BIN) $(GO) install $(PROTOC_GEN_GO_GRPC)
-	PATH=$(BIN):$$PATH protoc -I server/peer/peerpb -I $$($(GO) list -m -f '{{.Dir}}' go.etcd.io/raft/v3)/raftpb \
-		--go_out=server/peer/peerpb --go_opt=paths=source_relative \
-		--go-grpc_out=server/peer/peerpb --go-grpc_opt=paths=source_relative peer.proto
-	PATH=$(BIN):$$PATH protoc -I server/history/historypb \
-		--go_out=server/history/historypb --go_opt=paths=source_relative \
-		--go-grpc_out=server/history/historypb --go-grpc_opt=paths=source_relative history.proto
-	PATH=$(BIN):$$PATH protoc -I internal/usage/usagepb \
-		--go_out=internal/usage/usagepb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/usage/usagepb --go-grpc_opt=paths=source_relative usage.proto
-	PATH=$(BIN):$$PATH protoc -I internal/usage/bugreport/bugreportpb \
-		--go_out=internal/usage/bugreport/bugreportpb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/usage/bugreport/bugreportpb --go-grpc_opt=paths=source_relative bugreport.proto
-	PATH=$(BIN):$$PATH protoc -I internal/past/heal/healpb \
-		--go_out=internal/past/heal/healpb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/past/heal/healpb --go-grpc_opt=paths=source_relative heal.proto
-	PATH=$(BIN):$$PATH protoc -I internal/usage/quota/quotapb \
-		--go_out=internal/usage/quota/quotapb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/usage/quota/quotapb --go-grpc_opt=paths=source_relative quota.proto
-	PATH=$(BIN):$$PATH protoc -I internal/node/host/admin/adminpb \
-		--go_out=internal/node/host/admin/adminpb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/node/host/admin/adminpb --go-grpc_opt=paths=source_relative admin.proto data.proto
-	PATH=$(BIN):$$PATH protoc -I internal/node/cluster/selfmanage/sizepb \
-		--go_out=internal/node/cluster/selfmanage/sizepb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/node/cluster/selfmanage/sizepb --go-grpc_opt=paths=source_relative size.proto
-	PATH=$(BIN):$$PATH protoc -I internal/node/cluster/selfmanage/peerspb \
-		--go_out=internal/node/cluster/selfmanage/peerspb --go_opt=paths=source_relative \
-		--go-grpc_out=internal/node/cluster/selfmanage/peerspb --go-grpc_opt=paths=source_relative peers.proto
-	PATH=$(BIN):$$PATH protoc -I internal/node/equals/equalspb --go_out=internal/node/equals/equalspb --go_opt=paths=source_relative equals.proto
+	for dir in server/peer/peerpb server/history/historypb internal/protocol/*pb; do \
+		PATH=$(BIN):$$PATH protoc -I $$dir -I $$($(GO) list -m -f '{{.Dir}}' go.etcd.io/raft/v3)/raftpb \
+			--go_out=$$dir --go_opt=paths=source_relative --go-grpc_out=$$dir --go-grpc_opt=paths=source_relative $$dir/*.proto || exit; \
+	done
 
 .PHONY: docs
 docs: tools ## Regenerate the pages of flags, commands, conditions and metrics.

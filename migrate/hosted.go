@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // hostedTarget is a store of "keelson host". It gets a snapshot. The host checks the file's sha256, writes new data, and compares them with

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"

@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/membercmd"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )

@@ -14,7 +14,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
+	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 

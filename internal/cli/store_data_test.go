@@ -20,8 +20,8 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/node/host"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/service/etcdclient"
 	"github.com/keelson-io/keelson/server/config"
 	kt "github.com/keelson-io/keelson/test/kinetest"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/origin"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // Client identifies the maker of a call.

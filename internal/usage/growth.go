@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"math"
 
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/kubeobject"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/keyspace"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

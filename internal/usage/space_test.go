@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/testseed"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

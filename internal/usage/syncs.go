@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // syncBounds are the upper bounds of the buckets, in microseconds. A longer sync counts for the last one.

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/health"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 // takeoverMS is the time that a server which comes into charge has to find the backups that another has made.

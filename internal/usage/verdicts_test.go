@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 func checkedWorld(t *testing.T) (*world, *condition.List) {

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
-	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )

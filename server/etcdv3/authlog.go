@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 )
 
 // authChange returns etcd's log message and fields for a change of users, roles or authentication. For other requests it returns "".

@@ -14,8 +14,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/spans"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
-	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // clientVersion returns the API version that the client reports, for metrics.

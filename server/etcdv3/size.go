@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 )
 
 // sizeServer implements keelson.v1.Membership. Its methods must run on the leader.

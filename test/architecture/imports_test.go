@@ -23,7 +23,7 @@ var layers = [][]string{
 	{"sqllog", "watch", "compact"},
 	{
 		"server/", "internal/datastore", "internal/service", "internal/usage", "internal/kine/kinetable",
-		"internal/node/cluster/selfmanage", "internal/node/host/admin/adminpb",
+		"internal/node/cluster/selfmanage", "internal/protocol/adminpb",
 	},
 	{"internal/past", "server/restore"},
 	{"internal/node"},
@@ -71,7 +71,7 @@ var allowed = map[string]string{
 	"internal/past/archive":      "drivers sqllog/mvcc",
 	"internal/past/archive/ship": "backup drivers internal/past/archive sqllog/mvcc",
 
-	"internal/node/host/admin":          "internal/node/host/admin/adminpb internal/node/host/catalog",
+	"internal/node/host/admin":          "internal/protocol/adminpb internal/node/host/catalog",
 	"internal/node/host/catalog":        "drivers",
 	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/node/cluster/discovery":   "server/config server/membership",
@@ -79,20 +79,20 @@ var allowed = map[string]string{
 	"internal/service/etcdclient":       "etcdfile",
 	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
 	"internal/service/locks":            "internal/service/token",
-	"internal/usage/quota":              "internal/usage/quota/quotapb sqllog sqllog/mvcc",
-	"internal/usage/reclaim":            "internal/usage/health internal/usage/top internal/usage/usagepb server/history/historypb",
+	"internal/usage/quota":              "internal/protocol/quotapb sqllog sqllog/mvcc",
+	"internal/usage/reclaim":            "internal/usage/health internal/usage/top internal/protocol/usagepb server/history/historypb",
 	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/datastore/salvage server/config sqllog/mvcc sqllog/verify",
-	"internal/node/cluster/selfmanage":  "internal/node/cluster/selfmanage/peerspb",
+	"internal/node/cluster/selfmanage":  "internal/protocol/peerspb",
 	"internal/past/source/snapshotfile": "etcdfile",
 	"internal/past/restore":             "backup internal/node/cluster/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
 	"internal/service/tracing":          "sqllog/mvcc",
 	"internal/service/token":            "sqllog sqllog/mvcc",
-	"internal/usage/bugreport":          "internal/usage/bugreport/bugreportpb",
-	"internal/usage/bugreport/bundle":   "internal/usage/bugreport internal/usage/bugreport/bugreportpb internal/usage/top internal/usage/usagepb",
-	"internal/usage/health":             "internal/usage/usagepb",
-	"internal/usage":                    "internal/usage/health internal/usage/usagepb sqllog sqllog/mvcc",
+	"internal/usage/bugreport":          "internal/protocol/bugreportpb",
+	"internal/usage/bugreport/bundle":   "internal/usage/bugreport internal/protocol/bugreportpb internal/usage/top internal/protocol/usagepb",
+	"internal/usage/health":             "internal/protocol/usagepb",
+	"internal/usage":                    "internal/usage/health internal/protocol/usagepb sqllog sqllog/mvcc",
 	"server/config":                     "internal/node/cluster/selfmanage server/membership",
-	"server/etcdv3":                     "internal/usage/bugreport/bugreportpb internal/usage/usagepb drivers etcdfile internal/usage/quota internal/usage/quota/quotapb internal/node/cluster/selfmanage internal/node/cluster/selfmanage/sizepb internal/service/token internal/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
+	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/usagepb drivers etcdfile internal/usage/quota internal/protocol/quotapb internal/node/cluster/selfmanage internal/protocol/sizepb internal/service/token internal/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
 	"server/history":                    "server/history/historypb sqllog sqllog/mvcc",
 	"server/httpapi":                    "",
 	"server/listen":                     "",
@@ -104,24 +104,24 @@ var allowed = map[string]string{
 
 	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
 
-	"internal/usage/top": "internal/usage/health internal/node/host/admin/adminpb internal/usage/quota/quotapb internal/usage/usagepb server/history/historypb",
+	"internal/usage/top": "internal/usage/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
 
 	"internal/past/source/snapshotlog": "drivers etcdfile sqllog/mvcc",
 
 	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
-	"internal/node/store": `internal/usage/health compact drivers internal/usage internal/usage/usagepb internal/past/archive/ship internal/service/locks internal/usage/quota internal/node/cluster/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
+	"internal/node/store": `internal/usage/health compact drivers internal/usage internal/protocol/usagepb internal/past/archive/ship internal/service/locks internal/usage/quota internal/node/cluster/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
 		internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
-	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/node/cluster/selfmanage internal/node/cluster/selfmanage/peerspb server/config
+	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/node/cluster/selfmanage internal/protocol/peerspb server/config
 		internal/datastore/loss internal/datastore/salvage internal/node/cluster/witness
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
-	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/node/equals/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
+	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
 		internal/past/heal
-		internal/datastore/loss internal/node/cluster/witness internal/node/cluster/selfmanage internal/node/cluster/selfmanage/peerspb
-		internal/usage/bugreport internal/usage/bugreport/bugreportpb
-		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/usage/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
-	"internal/node/host":     "internal/past/heal/healpb internal/usage/health internal/usage/reclaim internal/usage/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/node/host/admin/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
+		internal/datastore/loss internal/node/cluster/witness internal/node/cluster/selfmanage internal/protocol/peerspb
+		internal/usage/bugreport internal/protocol/bugreportpb
+		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
+	"internal/node/host":     "internal/protocol/healpb internal/usage/health internal/usage/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
@@ -139,7 +139,7 @@ var allowed = map[string]string{
 	"embed/s3":      "internal/node/instance server",
 	"embed/tracing": "internal/node/process internal/service/tracing server/config",
 	"migrate/kine":  "internal/kine/kinetable",
-	"migrate": `internal/node/host/admin/adminpb drivers drivers/raft etcdfile internal/datastore internal/service/etcdclient internal/kine/kinetable/kineconv internal/kine/kinetable
+	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/datastore internal/service/etcdclient internal/kine/kinetable/kineconv internal/kine/kinetable
 		internal/past/source internal/past/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
 
 	// A source knows no flags (server/config). History and rewind do not know its kind (archive, etcdfile).
@@ -147,7 +147,7 @@ var allowed = map[string]string{
 		internal/past/source/snapshotlog sqllog/mvcc`,
 	"internal/past/history": "drivers internal/past/source server/history server/history/historypb sqllog sqllog/mvcc",
 	"internal/past/rewind":  "internal/past/history internal/past/source server/history/historypb sqllog/mvcc",
-	"internal/past/heal":    "drivers internal/past/archive internal/past/heal/healpb internal/past/source sqllog sqllog/mvcc",
+	"internal/past/heal":    "drivers internal/past/archive internal/protocol/healpb internal/past/source sqllog sqllog/mvcc",
 	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/service/etcdclient sqllog/mvcc",
 
 	// The packages of commands do not import each other.
@@ -158,31 +158,31 @@ var allowed = map[string]string{
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
 		internal/datastore/loss internal/past/repair internal/past/source internal/usage/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
-	"internal/cli/display": "internal/past/source internal/usage/quota internal/usage/quota/quotapb",
+	"internal/cli/display": "internal/past/source internal/usage/quota internal/protocol/quotapb",
 	"internal/cli/local":   "",
 	"internal/cli/mangen":  "internal/cli internal/cli/command",
 	"internal/cli/flaggroup": `internal/cli/local
-		internal/usage/top internal/node/cluster/selfmanage/sizepb backup etcdfile internal/cli/command internal/cli/display internal/node/host/admin/adminpb
+		internal/usage/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
 		internal/past/history internal/past/restore internal/past/source internal/service/etcdclient server
 		server/config`,
 	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/service/etcdclient
 		internal/usage/reclaim internal/usage/bugreport/bundle internal/cli/local
-		internal/node/host/admin/adminpb
-		internal/usage/health internal/usage/top internal/usage/usagepb`,
-	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/host/admin/adminpb
+		internal/protocol/adminpb
+		internal/usage/health internal/usage/top internal/protocol/usagepb`,
+	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/past/history internal/past/source internal/service/etcdclient internal/usage/quota
-		internal/usage/quota/quotapb internal/usage/top internal/usage/usagepb server/history/historypb sqllog/mvcc`,
+		internal/protocol/quotapb internal/usage/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
 	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/cluster/selfmanage
-		internal/node/cluster/selfmanage/sizepb internal/service/etcdclient`,
+		internal/protocol/sizepb internal/service/etcdclient`,
 	"internal/cli/pastcmd": `backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
 		internal/node/cluster/selfmanage internal/node/timemachine internal/past/archive internal/past/history
-		internal/past/heal internal/usage/top internal/usage/usagepb
-		internal/node/host/admin/adminpb internal/node/host/catalogbackup
+		internal/past/heal internal/usage/top internal/protocol/usagepb
+		internal/protocol/adminpb internal/node/host/catalogbackup
 		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
 		internal/service/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host
 		internal/node/process server server/config server/restore`,
-	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/host/admin/adminpb
+	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/past/archive internal/past/source internal/usage/quota internal/usage/reclaim internal/usage/top`,
 
 	"cmd": "internal/cli",

@@ -16,7 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"

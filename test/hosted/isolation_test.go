@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/descriptorpb"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/testcert"
 )

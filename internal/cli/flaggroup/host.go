@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/service/etcdclient"
 	"github.com/keelson-io/keelson/server/config"
 )

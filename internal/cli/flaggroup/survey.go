@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/service/etcdclient"
 	"github.com/keelson-io/keelson/internal/usage/top"
 )

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 )
 
 // Quota is "keelson quota".

@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/usage/quota"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/service/etcdclient"
 )
 

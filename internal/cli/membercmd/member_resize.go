@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/service/etcdclient"
 )
 

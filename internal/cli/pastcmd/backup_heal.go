@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/top"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 // BackupHeal is "keelson backup heal".

@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/usage/top"
 )
 

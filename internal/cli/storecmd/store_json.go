@@ -1,6 +1,6 @@
 package storecmd
 
-import "github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+import "github.com/keelson-io/keelson/internal/protocol/adminpb"
 
 // storeJSON is a store in the output of --json. "keelson store list" leaves out the certificates, the flags and the retired locations.
 type storeJSON struct {

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/usage/top"
 )
 

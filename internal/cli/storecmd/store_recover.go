@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // StoreRecover is "keelson store recover".

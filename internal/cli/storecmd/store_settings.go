@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // maxPEMFile bounds a file of certificates before it is read. The host's limit for the certificates themselves is lower.

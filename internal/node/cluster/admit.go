@@ -18,7 +18,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/datastore/salvage"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

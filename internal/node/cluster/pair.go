@@ -12,8 +12,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
 const (

@@ -19,8 +19,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"

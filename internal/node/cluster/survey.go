@@ -14,7 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
 )
 

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"

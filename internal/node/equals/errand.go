@@ -10,7 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
+	"github.com/keelson-io/keelson/internal/protocol/equalspb"
 	"github.com/keelson-io/keelson/sqllog/roster"
 )
 

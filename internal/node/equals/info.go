@@ -5,7 +5,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
+	"github.com/keelson-io/keelson/internal/protocol/equalspb"
 )
 
 // encodeInfo returns a server's description for the roster. Protobuf merges messages that follow each other, and skips unknown

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/equals/equalspb"
+	"github.com/keelson-io/keelson/internal/protocol/equalspb"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 

@@ -16,9 +16,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // This file implements rule H16.

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/past/restore"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // This file looks for the conditions of the host itself.

@@ -14,10 +14,10 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

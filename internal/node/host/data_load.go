@@ -12,9 +12,9 @@ import (
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // A file is larger than its rows. It may have fileFactor times the store's quota, and fileSlack more.

@@ -17,12 +17,12 @@ import (
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // recovery is one call of Recover.

@@ -18,10 +18,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 

@@ -13,12 +13,12 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/base/agekeys"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 var errNoPlace = errors.New("the host keeps no backups: start it with --backup-continuous and --backup-to, or restore a file with --from")

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/node/host/admin"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
-	"github.com/keelson-io/keelson/internal/past/heal/healpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/healpb"
 )
 
 // healService passes an administrator's calls of keelson.v1.Heal on to the store that their metadata name. They can read no value, and

@@ -26,10 +26,10 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/past/heal/healpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/healpb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 )

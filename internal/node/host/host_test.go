@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/testcert"
 )

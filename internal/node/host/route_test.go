@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/testcert"
 )

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/httpapi"
 	"github.com/keelson-io/keelson/server/listen"
 )

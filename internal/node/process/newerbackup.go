@@ -8,8 +8,8 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
 // This file tells a member with --peers whether a backup has newer data than it has. It reads only names, and compares no clocks.

@@ -9,8 +9,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/nameplate"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
 	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
 )

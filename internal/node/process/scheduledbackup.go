@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // scheduleSettings has the flags of the scheduled backups.

@@ -10,9 +10,9 @@ import (
 
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/internal/past/heal"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/internal/usage"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"

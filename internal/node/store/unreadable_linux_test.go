@@ -18,7 +18,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/nodetest"

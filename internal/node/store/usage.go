@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

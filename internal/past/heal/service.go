@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/damage"
-	"github.com/keelson-io/keelson/internal/past/heal/healpb"
+	"github.com/keelson-io/keelson/internal/protocol/healpb"
 )
 
 // Register adds the service keelson.v1.Heal. The server's interceptor must admit only root.

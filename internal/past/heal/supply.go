@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/damage"
-	"github.com/keelson-io/keelson/internal/past/heal/healpb"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/protocol/healpb"
 )
 
 // Result says what has become of a damaged value.

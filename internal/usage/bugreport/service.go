@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
+	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
 )
 
 // CPUTime is the length of the profile of the processor.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 const minute, now = 60_000, 1000 * minute

@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // The thresholds of the conditions. condition.Kinds repeats them for the manual.

@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // Messages converts conditions for an overview.

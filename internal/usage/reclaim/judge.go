@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/top"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 // This file says what a run has left undone, and why.

@@ -15,8 +15,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/top"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 

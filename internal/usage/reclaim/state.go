@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/health"
 	"github.com/keelson-io/keelson/internal/usage/top"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 // A database has room if a large request fits, or this part of a small quota is free. A server's own rule is the same.

@@ -10,7 +10,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 // MinWindow and MaxWindow bound the time over which rates are averaged. A server rounds it up by less than MinWindow.

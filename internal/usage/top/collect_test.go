@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 )
 
 func three() network { return network{"s1": healthy(1, 3), "s2": healthy(2, 3), "s3": healthy(3, 3)} }

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/usage/health"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
 )
 
 // The thresholds of the findings that are no conditions.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/health"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 func TestFindings(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/health"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 

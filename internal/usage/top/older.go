@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/health"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 // WithOlderServers returns options with which Collector.Overviews also finds the servers that lack the Usage service.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/usage/health"
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
 )
 
 // maxAtQuota limits the findings about full prefixes.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // firstSample is the time over which the first report measures its rates.

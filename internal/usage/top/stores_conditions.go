@@ -9,7 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // HostCondition is a condition of a host, or of one of its stores. Scripts read its JSON.

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/test/bench/server"
 	"github.com/keelson-io/keelson/test/hosted"
 	"github.com/keelson-io/keelson/test/testcert"

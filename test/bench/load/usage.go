@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/usage/quota/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 )
 
 const usageTime = 8 * time.Second

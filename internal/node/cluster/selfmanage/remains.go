@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
 // Remains is what a damaged server can still tell of its history.

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
 func TestCoveredBy(t *testing.T) {

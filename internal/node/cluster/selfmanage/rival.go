@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/headroom"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
 // This file decides which of two histories serves. DESIGN.md has the rules H1 to H7.

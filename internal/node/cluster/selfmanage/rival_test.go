@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/base/headroom"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage/peerspb"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
 // led returns a member of cluster 1 whose first voter leads, with the given wanted size and forks.

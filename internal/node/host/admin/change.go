@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // forgotMessage is for the one change that a damaged store allows. Its data stay, because their location is unknown.

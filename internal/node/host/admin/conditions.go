@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // Health is what a host knows about itself.

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // Create implements keelson.v1.Stores. Each call fills a location of its own, and the first to finish wins.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/spelling"
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // Host is the host on which the service runs. Its methods must be safe for concurrent use.

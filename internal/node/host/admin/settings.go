@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // allFields names the settings of a store.

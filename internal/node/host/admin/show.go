@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/node/host/admin/adminpb"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
 // List implements keelson.v1.Stores.

@@ -19,10 +19,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/usage/bugreport"
-	"github.com/keelson-io/keelson/internal/usage/bugreport/bugreportpb"
 	"github.com/keelson-io/keelson/internal/usage/top"
-	"github.com/keelson-io/keelson/internal/usage/usagepb"
 )
 
 const (

@@ -299,7 +299,7 @@ const file_heal_proto_rawDesc = "" +
 	"\x05sound\x18\x01 \x01(\bR\x05sound2\x88\x01\n" +
 	"\x04Heal\x12B\n" +
 	"\aDamaged\x12\x1a.keelson.v1.DamagedRequest\x1a\x1b.keelson.v1.DamagedResponse\x12<\n" +
-	"\x05Offer\x12\x18.keelson.v1.OfferRequest\x1a\x19.keelson.v1.OfferResponseB9Z7github.com/keelson-io/keelson/internal/past/heal/healpbb\x06proto3"
+	"\x05Offer\x12\x18.keelson.v1.OfferRequest\x1a\x19.keelson.v1.OfferResponseB8Z6github.com/keelson-io/keelson/internal/protocol/healpbb\x06proto3"
 
 var (
 	file_heal_proto_rawDescOnce sync.Once

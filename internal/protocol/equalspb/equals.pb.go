@@ -135,7 +135,7 @@ const file_equals_proto_rawDesc = "" +
 	"\fexact_quotas\x18\xbc\x8e\x03 \x01(\bR\vexactQuotas\x12#\n" +
 	"\fscrub_wanted\x18\xbd\x8e\x03 \x01(\x03R\vscrubWanted\x12\x1f\n" +
 	"\n" +
-	"scrub_done\x18\xbe\x8e\x03 \x01(\x03R\tscrubDoneJ\x06\b\x01\x10\xb8\x8e\x03B=Z;github.com/keelson-io/keelson/internal/node/equals/equalspbb\x06proto3"
+	"scrub_done\x18\xbe\x8e\x03 \x01(\x03R\tscrubDoneJ\x06\b\x01\x10\xb8\x8e\x03B:Z8github.com/keelson-io/keelson/internal/protocol/equalspbb\x06proto3"
 
 var (
 	file_equals_proto_rawDescOnce sync.Once

@@ -582,7 +582,7 @@ const file_quota_proto_rawDesc = "" +
 	"\x06Remove\x12\x1e.keelson.v1.QuotaRemoveRequest\x1a\x1f.keelson.v1.QuotaRemoveResponse\x12E\n" +
 	"\bSetExact\x12\x1b.keelson.v1.QuotaSetRequest\x1a\x1c.keelson.v1.QuotaSetResponse\x12N\n" +
 	"\vRemoveExact\x12\x1e.keelson.v1.QuotaRemoveRequest\x1a\x1f.keelson.v1.QuotaRemoveResponse\x12C\n" +
-	"\x04List\x12\x1c.keelson.v1.QuotaListRequest\x1a\x1d.keelson.v1.QuotaListResponseB<Z:github.com/keelson-io/keelson/internal/usage/quota/quotapbb\x06proto3"
+	"\x04List\x12\x1c.keelson.v1.QuotaListRequest\x1a\x1d.keelson.v1.QuotaListResponseB9Z7github.com/keelson-io/keelson/internal/protocol/quotapbb\x06proto3"
 
 var (
 	file_quota_proto_rawDescOnce sync.Once

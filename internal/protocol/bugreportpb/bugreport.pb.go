@@ -132,7 +132,7 @@ const file_bugreport_proto_rawDesc = "" +
 	"\acontent\x18\x02 \x01(\fR\acontent\x12\x18\n" +
 	"\amissing\x18\x03 \x01(\tR\amissing2O\n" +
 	"\tBugReport\x12B\n" +
-	"\x05Files\x12\x1c.keelson.v1.BugReportRequest\x1a\x19.keelson.v1.BugReportFile0\x01BDZBgithub.com/keelson-io/keelson/internal/usage/bugreport/bugreportpbb\x06proto3"
+	"\x05Files\x12\x1c.keelson.v1.BugReportRequest\x1a\x19.keelson.v1.BugReportFile0\x01B=Z;github.com/keelson-io/keelson/internal/protocol/bugreportpbb\x06proto3"
 
 var (
 	file_bugreport_proto_rawDescOnce sync.Once

@@ -664,7 +664,7 @@ const file_data_proto_rawDesc = "" +
 	"\tStoreData\x12I\n" +
 	"\aRestore\x12\x1f.keelson.v1.StoreRestoreRequest\x1a\x1d.keelson.v1.StoreDataResponse\x12E\n" +
 	"\x04Load\x12\x1c.keelson.v1.StoreLoadRequest\x1a\x1d.keelson.v1.StoreDataResponse(\x01\x12N\n" +
-	"\aRecover\x12\x1f.keelson.v1.StoreRecoverRequest\x1a .keelson.v1.StoreRecoverResponse0\x01B@Z>github.com/keelson-io/keelson/internal/node/host/admin/adminpbb\x06proto3"
+	"\aRecover\x12\x1f.keelson.v1.StoreRecoverRequest\x1a .keelson.v1.StoreRecoverResponse0\x01B9Z7github.com/keelson-io/keelson/internal/protocol/adminpbb\x06proto3"
 
 var (
 	file_data_proto_rawDescOnce sync.Once

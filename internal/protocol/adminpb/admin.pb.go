@@ -1510,7 +1510,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06Resume\x12\x18.keelson.v1.StoreRequest\x1a\x1f.keelson.v1.StoreChangeResponse\x12I\n" +
 	"\x06Delete\x12\x1e.keelson.v1.StoreDeleteRequest\x1a\x1f.keelson.v1.StoreChangeResponse\x12C\n" +
 	"\x06Accept\x12\x18.keelson.v1.StoreRequest\x1a\x1f.keelson.v1.StoreAcceptResponse\x12L\n" +
-	"\aReclaim\x12\x1f.keelson.v1.StoreReclaimRequest\x1a .keelson.v1.StoreReclaimResponseB@Z>github.com/keelson-io/keelson/internal/node/host/admin/adminpbb\x06proto3"
+	"\aReclaim\x12\x1f.keelson.v1.StoreReclaimRequest\x1a .keelson.v1.StoreReclaimResponseB9Z7github.com/keelson-io/keelson/internal/protocol/adminpbb\x06proto3"
 
 var (
 	file_admin_proto_rawDescOnce sync.Once

@@ -2379,7 +2379,7 @@ const file_usage_proto_rawDesc = "" +
 	"\x05Usage\x12E\n" +
 	"\bOverview\x12\x1b.keelson.v1.OverviewRequest\x1a\x1c.keelson.v1.OverviewResponse\x12<\n" +
 	"\x05Space\x12\x18.keelson.v1.SpaceRequest\x1a\x19.keelson.v1.SpaceResponse\x12E\n" +
-	"\bActivity\x12\x1b.keelson.v1.ActivityRequest\x1a\x1c.keelson.v1.ActivityResponseB6Z4github.com/keelson-io/keelson/internal/usage/usagepbb\x06proto3"
+	"\bActivity\x12\x1b.keelson.v1.ActivityRequest\x1a\x1c.keelson.v1.ActivityResponseB9Z7github.com/keelson-io/keelson/internal/protocol/usagepbb\x06proto3"
 
 var (
 	file_usage_proto_rawDescOnce sync.Once

@@ -212,7 +212,7 @@ const file_size_proto_rawDesc = "" +
 	"\n" +
 	"Membership\x128\n" +
 	"\x04Size\x12\x17.keelson.v1.SizeRequest\x1a\x17.keelson.v1.ClusterSize\x12<\n" +
-	"\x06Resize\x12\x19.keelson.v1.ResizeRequest\x1a\x17.keelson.v1.ClusterSizeBGZEgithub.com/keelson-io/keelson/internal/node/cluster/selfmanage/sizepbb\x06proto3"
+	"\x06Resize\x12\x19.keelson.v1.ResizeRequest\x1a\x17.keelson.v1.ClusterSizeB8Z6github.com/keelson-io/keelson/internal/protocol/sizepbb\x06proto3"
 
 var (
 	file_size_proto_rawDescOnce sync.Once
