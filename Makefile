@@ -78,7 +78,7 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 docs: tools ## Regenerate the pages of flags, commands, conditions and metrics.
 	$(GO) test -count=1 -run '^TestFlagsPage$$' ./server/config -write
 	$(GO) test -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
-	$(GO) test -count=1 -run '^TestManualHasEachCondition$$' ./internal/base/condition -write
+	$(GO) test -count=1 -run '^TestManualHasEachCondition$$' ./internal/service/condition -write
 	$(GO) test -count=1 -run '^TestMetricsPage$$' ./test/architecture -write
 
 ARCHES ?= amd64 arm64 armv7 riscv64

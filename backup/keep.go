@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 // Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.

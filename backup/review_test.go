@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 const day = 24 * time.Hour

@@ -9,7 +9,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 )
 
 // etcd goes on writing a restored file. So bbolt must find each key, and survive its deletion, whatever shape the tree has.

@@ -13,10 +13,10 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/base/passwordfile"
-	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/credential/passwordfile"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
 

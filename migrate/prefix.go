@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/base/kubeobject"
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // With Options.Prefix the source is replaced by a file that has only:

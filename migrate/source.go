@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source/snapshotfile"
 	"github.com/keelson-io/keelson/server/snapshot"

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

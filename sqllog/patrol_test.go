@@ -16,7 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/base/damage"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 const week = 7 * 24 * time.Hour

@@ -8,8 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/keyspace"
-	"github.com/keelson-io/keelson/internal/base/kubeobject"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

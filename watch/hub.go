@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/damage"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

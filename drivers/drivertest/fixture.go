@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 )
 
 // fixture is a log under test and its expected content.

@@ -18,7 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/keelson-io/keelson/drivers/drivertest"
-	"github.com/keelson-io/keelson/internal/base/sweep"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/pg"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/sweep"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/pg"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // newPool returns an empty pool. It calls config for each new connection. The map holds the URL's parameters, such as

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/sweep"
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 )
 
 // sampleEnd is the last position of sampleLog. Every third position below sampleMark is scrubbed, and so is sampleMark.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/drivertest"
-	"github.com/keelson-io/keelson/internal/base/sweep"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 // running is a log whose Run method is active.

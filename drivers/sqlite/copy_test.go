@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/sweep"
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 

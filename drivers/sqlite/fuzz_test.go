@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/datastore/salvage"
+	"github.com/keelson-io/keelson/internal/storage/salvage"
 )
 
 // specimen is a closed log, with the rows that were written to it.

@@ -12,10 +12,10 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
-	damaged "github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	damaged "github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 var (

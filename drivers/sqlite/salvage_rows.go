@@ -6,7 +6,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/datastore/salvage"
+	"github.com/keelson-io/keelson/internal/storage/salvage"
 )
 
 // This file turns cells into rows, and locates flipped bits by the rows' checksums.

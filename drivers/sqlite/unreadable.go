@@ -11,8 +11,8 @@ import (
 	sqlite3 "github.com/mattn/go-sqlite3"
 
 	"github.com/keelson-io/keelson/drivers"
-	damaged "github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	damaged "github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // SQLite reports a read that fails with EIO as "database disk image is malformed". This file restores the cause. See DAMAGE.md.

@@ -16,10 +16,10 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/service/etcdclient"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

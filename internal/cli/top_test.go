@@ -15,7 +15,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/usage/top"
+	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/nodetest"
 )

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/credential/agekeys"
 )
 
 const (

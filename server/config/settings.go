@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/credential/agekeys"
 )
 
 // Setting is the effective value of a flag.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
 const witnessFlag = "witness"

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/damage"
-	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"

@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/base/fair"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/service/fair"
 )
 
 // ServerOptions say what a Server serves.

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/sweep"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 // model is a naive store that the index is compared with. It keeps every version of every key.

@@ -8,7 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/base/kubeobject"
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // write is a put or a delete of a request. One of its fields is set.

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/keyspace"
-	"github.com/keelson-io/keelson/internal/base/kubeobject"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // Kubernetes must write in order to run and to clean up. So these puts pass a full quota:

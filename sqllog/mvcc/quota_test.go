@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 )
 
 func sized(key string, size int) *pb.PutRequest {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/sweep"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 type heavy int

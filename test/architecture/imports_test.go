@@ -16,18 +16,14 @@ const module = "github.com/keelson-io/keelson/"
 
 // layers lists the project's folders from the bottom up. A package may import its own layer and those below it.
 // The two folders of embed in the lowest layer have only types. They cannot move, because their import paths are released.
-// Two folders of internal/node stand among the services: they have the rules and messages that servers share with their clients.
 var layers = [][]string{
-	{"internal/base", "embed/kine/tls", "embed/kine/drivers"},
-	{"drivers", "etcdfile", "backup", "internal/datastore/salvage"},
+	{"internal/base", "internal/credential", "internal/kube", "internal/protocol", "internal/testing", "embed/kine/tls", "embed/kine/drivers"},
+	{"drivers", "etcdfile", "backup", "internal/storage"},
 	{"sqllog", "watch", "compact"},
-	{
-		"server/", "internal/datastore", "internal/service", "internal/usage", "internal/kine/kinetable",
-		"internal/node/cluster/selfmanage", "internal/protocol/adminpb",
-	},
+	{"server/", "internal/client", "internal/datastore", "internal/rules", "internal/service"},
 	{"internal/past", "server/restore"},
 	{"internal/node"},
-	{"server", "internal/kine/kineserver", "internal/kine/takeover"},
+	{"server", "internal/kine"},
 	{"migrate", "embed"},
 	{"internal/cli"},
 	{"cmd"},
@@ -46,21 +42,32 @@ func layerOf(pkg string) int {
 	return layer
 }
 
-// allowed narrows the layers. It maps each package to the project's packages that it may import, besides those in internal/base.
+// helpers lists the folders that every package in their layer or above may import. They import only each other.
+var helpers = []string{
+	"internal/base", "internal/credential", "internal/kube", "internal/testing",
+	"internal/storage/damage", "internal/storage/headroom", "internal/storage/pgclient",
+	"internal/service/budget", "internal/service/condition", "internal/service/fair", "internal/service/nameplate", "internal/service/origin",
+}
+
+func isHelper(pkg string) bool {
+	return slices.ContainsFunc(helpers, func(folder string) bool { return strings.HasPrefix(pkg+"/", folder+"/") })
+}
+
+// allowed narrows the layers. It maps each package to the project's packages that it may import, besides the helpers.
 // A key also stands for its subpackages. If several keys match a package, the one with the longest path applies.
 var allowed = map[string]string{
-	"internal/base": "",
+	"internal/protocol": "",
 
-	"backup":                     "",
-	"etcdfile":                   "",
-	"drivers":                    "",
-	"drivers/drivertest":         "drivers",
-	"drivers/internal/ledger":    "drivers",
-	"drivers/memory":             "drivers",
-	"drivers/postgres":           "drivers drivers/internal/checksum drivers/internal/ledger",
-	"drivers/raft":               "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/datastore/salvage",
-	"drivers/sqlite":             "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/datastore/salvage",
-	"internal/datastore/salvage": "drivers",
+	"backup":                   "",
+	"etcdfile":                 "",
+	"drivers":                  "",
+	"drivers/drivertest":       "drivers",
+	"drivers/internal/ledger":  "drivers",
+	"drivers/memory":           "drivers",
+	"drivers/postgres":         "drivers drivers/internal/checksum drivers/internal/ledger",
+	"drivers/raft":             "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/storage/salvage",
+	"drivers/sqlite":           "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/storage/salvage",
+	"internal/storage/salvage": "drivers",
 
 	"compact":       "sqllog/mvcc",
 	"sqllog":        "drivers sqllog/mvcc",
@@ -76,23 +83,23 @@ var allowed = map[string]string{
 	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/node/cluster/discovery":   "server/config server/membership",
 	"internal/node/cluster/witness":     "",
-	"internal/service/etcdclient":       "etcdfile",
+	"internal/client/etcdclient":        "etcdfile",
 	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
 	"internal/service/locks":            "internal/service/token",
-	"internal/usage/quota":              "internal/protocol/quotapb sqllog sqllog/mvcc",
-	"internal/usage/reclaim":            "internal/usage/health internal/usage/top internal/protocol/usagepb server/history/historypb",
-	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/datastore/salvage server/config sqllog/mvcc sqllog/verify",
-	"internal/node/cluster/selfmanage":  "internal/protocol/peerspb",
+	"internal/service/quota":            "internal/protocol/quotapb sqllog sqllog/mvcc",
+	"internal/client/reclaim":           "internal/service/health internal/client/top internal/protocol/usagepb server/history/historypb",
+	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
+	"internal/rules/selfmanage":         "internal/protocol/peerspb",
 	"internal/past/source/snapshotfile": "etcdfile",
-	"internal/past/restore":             "backup internal/node/cluster/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
+	"internal/past/restore":             "backup internal/rules/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
 	"internal/service/tracing":          "sqllog/mvcc",
 	"internal/service/token":            "sqllog sqllog/mvcc",
-	"internal/usage/bugreport":          "internal/protocol/bugreportpb",
-	"internal/usage/bugreport/bundle":   "internal/usage/bugreport internal/protocol/bugreportpb internal/usage/top internal/protocol/usagepb",
-	"internal/usage/health":             "internal/protocol/usagepb",
-	"internal/usage":                    "internal/usage/health internal/protocol/usagepb sqllog sqllog/mvcc",
-	"server/config":                     "internal/node/cluster/selfmanage server/membership",
-	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/usagepb drivers etcdfile internal/usage/quota internal/protocol/quotapb internal/node/cluster/selfmanage internal/protocol/sizepb internal/service/token internal/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
+	"internal/service/bugreport":        "internal/protocol/bugreportpb",
+	"internal/client/bundle":            "internal/service/bugreport internal/protocol/bugreportpb internal/client/top internal/protocol/usagepb",
+	"internal/service/health":           "internal/protocol/usagepb",
+	"internal/service/usage":            "internal/service/health internal/protocol/usagepb sqllog sqllog/mvcc",
+	"server/config":                     "internal/rules/selfmanage server/membership",
+	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/usagepb drivers etcdfile internal/service/quota internal/protocol/quotapb internal/rules/selfmanage internal/protocol/sizepb internal/service/token internal/service/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
 	"server/history":                    "server/history/historypb sqllog sqllog/mvcc",
 	"server/httpapi":                    "",
 	"server/listen":                     "",
@@ -104,24 +111,24 @@ var allowed = map[string]string{
 
 	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
 
-	"internal/usage/top": "internal/usage/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
+	"internal/client/top": "internal/service/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
 
 	"internal/past/source/snapshotlog": "drivers etcdfile sqllog/mvcc",
 
 	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
-	"internal/node/store": `internal/usage/health compact drivers internal/usage internal/protocol/usagepb internal/past/archive/ship internal/service/locks internal/usage/quota internal/node/cluster/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
+	"internal/node/store": `internal/service/health compact drivers internal/service/usage internal/protocol/usagepb internal/past/archive/ship internal/service/locks internal/service/quota internal/rules/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
 		internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
-	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/node/cluster/selfmanage internal/protocol/peerspb server/config
-		internal/datastore/loss internal/datastore/salvage internal/node/cluster/witness
+	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
+		internal/datastore/loss internal/storage/salvage internal/node/cluster/witness
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
 		internal/past/heal
-		internal/datastore/loss internal/node/cluster/witness internal/node/cluster/selfmanage internal/protocol/peerspb
-		internal/usage/bugreport internal/protocol/bugreportpb
+		internal/datastore/loss internal/node/cluster/witness internal/rules/selfmanage internal/protocol/peerspb
+		internal/service/bugreport internal/protocol/bugreportpb
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
-	"internal/node/host":     "internal/protocol/healpb internal/usage/health internal/usage/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
+	"internal/node/host":     "internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",
@@ -139,7 +146,7 @@ var allowed = map[string]string{
 	"embed/s3":      "internal/node/instance server",
 	"embed/tracing": "internal/node/process internal/service/tracing server/config",
 	"migrate/kine":  "internal/kine/kinetable",
-	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/datastore internal/service/etcdclient internal/kine/kinetable/kineconv internal/kine/kinetable
+	"migrate": `internal/protocol/adminpb drivers drivers/raft etcdfile internal/datastore internal/client/etcdclient internal/kine/kinetable/kineconv internal/kine/kinetable
 		internal/past/source internal/past/source/snapshotfile migrate/kine server/config server/restore server/snapshot sqllog sqllog/verify`,
 
 	// A source knows no flags (server/config). History and rewind do not know its kind (archive, etcdfile).
@@ -148,7 +155,7 @@ var allowed = map[string]string{
 	"internal/past/history": "drivers internal/past/source server/history server/history/historypb sqllog sqllog/mvcc",
 	"internal/past/rewind":  "internal/past/history internal/past/source server/history/historypb sqllog/mvcc",
 	"internal/past/heal":    "drivers internal/past/archive internal/protocol/healpb internal/past/source sqllog sqllog/mvcc",
-	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/service/etcdclient sqllog/mvcc",
+	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/client/etcdclient sqllog/mvcc",
 
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
@@ -156,34 +163,34 @@ var allowed = map[string]string{
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
-		internal/datastore/loss internal/past/repair internal/past/source internal/usage/quota migrate server
+		internal/datastore/loss internal/past/repair internal/past/source internal/service/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,
-	"internal/cli/display": "internal/past/source internal/usage/quota internal/protocol/quotapb",
+	"internal/cli/display": "internal/past/source internal/service/quota internal/protocol/quotapb",
 	"internal/cli/local":   "",
 	"internal/cli/mangen":  "internal/cli internal/cli/command",
 	"internal/cli/flaggroup": `internal/cli/local
-		internal/usage/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
-		internal/past/history internal/past/restore internal/past/source internal/service/etcdclient server
+		internal/client/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
+		internal/past/history internal/past/restore internal/past/source internal/client/etcdclient server
 		server/config`,
-	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/service/etcdclient
-		internal/usage/reclaim internal/usage/bugreport/bundle internal/cli/local
+	"internal/cli/healthcmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/client/etcdclient
+		internal/client/reclaim internal/client/bundle internal/cli/local
 		internal/protocol/adminpb
-		internal/usage/health internal/usage/top internal/protocol/usagepb`,
+		internal/service/health internal/client/top internal/protocol/usagepb`,
 	"internal/cli/keycmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
-		internal/past/history internal/past/source internal/service/etcdclient internal/usage/quota
-		internal/protocol/quotapb internal/usage/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
-	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/node/cluster/selfmanage
-		internal/protocol/sizepb internal/service/etcdclient`,
+		internal/past/history internal/past/source internal/client/etcdclient internal/service/quota
+		internal/protocol/quotapb internal/client/top internal/protocol/usagepb server/history/historypb sqllog/mvcc`,
+	"internal/cli/membercmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/rules/selfmanage
+		internal/protocol/sizepb internal/client/etcdclient`,
 	"internal/cli/pastcmd": `backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
-		internal/node/cluster/selfmanage internal/node/timemachine internal/past/archive internal/past/history
-		internal/past/heal internal/usage/top internal/protocol/usagepb
+		internal/rules/selfmanage internal/node/timemachine internal/past/archive internal/past/history
+		internal/past/heal internal/client/top internal/protocol/usagepb
 		internal/protocol/adminpb internal/node/host/catalogbackup
 		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
-		internal/service/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
+		internal/client/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host
 		internal/node/process server server/config server/restore`,
 	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
-		internal/past/archive internal/past/source internal/usage/quota internal/usage/reclaim internal/usage/top`,
+		internal/past/archive internal/past/source internal/service/quota internal/client/reclaim internal/client/top`,
 
 	"cmd": "internal/cli",
 }
@@ -194,7 +201,7 @@ func rule(pkg string) ([]string, bool) {
 			return strings.Fields(r), true
 		}
 	}
-	return nil, false
+	return nil, isHelper(pkg)
 }
 
 func TestImports(t *testing.T) {
@@ -238,7 +245,7 @@ func checkFile(t *testing.T, path, pkg string) {
 	for _, spec := range f.Imports {
 		name := strings.Trim(spec.Path.Value, `"`)
 		sql := name == "database/sql" || strings.Contains(name, "sqlite3") || strings.Contains(name, "jackc/pgx") || strings.Contains(name, "go-sql-driver")
-		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kine/kinetable", "internal/base/pgclient", "internal/node/host/catalog"}, pkg) {
+		if sql && !strings.HasPrefix(pkg, "drivers/") && !slices.Contains([]string{"migrate/kine", "internal/kine/kinetable", "internal/storage/pgclient", "internal/node/host/catalog"}, pkg) {
 			t.Errorf("%s imports %s: SQL belongs in the drivers, and kine's in internal/kine/kinetable", path, name)
 		}
 		// Drivers must not import etcd's packages. The exception is the Raft library, which is not part of etcd's API.
@@ -256,7 +263,7 @@ func checkFile(t *testing.T, path, pkg string) {
 		switch {
 		case layerOf(own) > layerOf(pkg):
 			t.Errorf("%s: %s imports %s, which is in a higher layer", path, pkg, own)
-		case !slices.Contains(may, own) && !strings.HasPrefix(own, "internal/base/"):
+		case !slices.Contains(may, own) && !isHelper(own):
 			t.Errorf("%s: %s may not import %s", path, pkg, own)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/usage/top"
+	"github.com/keelson-io/keelson/internal/client/top"
 )
 
 var pictures = flag.String("pictures", "", "a directory that receives each page, and a picture of it")

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 

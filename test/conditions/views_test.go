@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // status is the JSON of "keelson status", as a script knows it.

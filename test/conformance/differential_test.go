@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/conformance/differ"
 	"github.com/keelson-io/keelson/test/conformance/script"
 	"github.com/keelson-io/keelson/test/launch"

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 const clocksAhead = "all clocks run ahead"

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 

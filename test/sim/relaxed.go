@@ -10,8 +10,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 )
 
 // A server with --sync=relaxed may lose writes in any crash, which the clients of package load do not allow. So its storm has clients

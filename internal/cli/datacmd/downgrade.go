@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/takeover"
-	"github.com/keelson-io/keelson/internal/usage/quota"
+	"github.com/keelson-io/keelson/internal/service/quota"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"

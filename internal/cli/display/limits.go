@@ -6,7 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
-	"github.com/keelson-io/keelson/internal/usage/quota"
+	"github.com/keelson-io/keelson/internal/service/quota"
 )
 
 // QuotaName names the keys of a quota in a sentence.

@@ -9,9 +9,9 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/keelson-io/keelson/internal/base/kubeobject"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // Show formats a value for a terminal. JSON objects and objects of Kubernetes become YAML.

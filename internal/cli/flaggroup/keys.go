@@ -4,8 +4,8 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/internal/past/history"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/usage/bugreport/bundle"
-	"github.com/keelson-io/keelson/internal/usage/top"
+	"github.com/keelson-io/keelson/internal/client/bundle"
+	"github.com/keelson-io/keelson/internal/client/top"
 )
 
 // printWithReport is "keelson status --report". The standard output and the exit code are those of the status.

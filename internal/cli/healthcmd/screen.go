@@ -9,11 +9,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
-	"github.com/keelson-io/keelson/internal/usage/health"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/health"
 )
 
 // textWidth is the most columns of a sentence. A command stays on one line, so that it can be pasted.

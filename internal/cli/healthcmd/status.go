@@ -6,7 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/usage/top"
+	"github.com/keelson-io/keelson/internal/client/top"
 )
 
 // Status is "keelson status".

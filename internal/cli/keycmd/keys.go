@@ -16,8 +16,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/past/history"
-	"github.com/keelson-io/keelson/internal/service/etcdclient"
 )
 
 // keysCommand holds the arguments that the commands get, put, del and watch share.

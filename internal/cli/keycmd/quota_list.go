@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
-	"github.com/keelson-io/keelson/internal/usage/quota"
+	"github.com/keelson-io/keelson/internal/service/quota"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

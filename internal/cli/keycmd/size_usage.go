@@ -12,8 +12,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/service/etcdclient"
 )
 
 // ask takes the sizes from the server's index. It returns false if the keys must be read instead: the server lacks the service Usage,

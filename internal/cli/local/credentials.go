@@ -11,9 +11,9 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/base/nameplate"
-	"github.com/keelson-io/keelson/internal/base/passwordfile"
-	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/internal/credential/passwordfile"
+	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/service/nameplate"
 )
 
 // kubeadmClient is the name of the pair that kubeadm puts beside etcd's authority.

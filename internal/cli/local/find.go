@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/base/nameplate"
+	"github.com/keelson-io/keelson/internal/service/nameplate"
 )
 
 // serviceUser runs deploy/systemd/keelson.service.

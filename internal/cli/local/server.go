@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/base/nameplate"
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/nameplate"
 )
 
 // Server is a server or a host on this machine.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
 // MemberAccept is "keelson member accept".

@@ -11,10 +11,10 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/usage/top"
 )
 
 // BackupHeal is "keelson backup heal".

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"github.com/keelson-io/keelson/internal/base/keyspace"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/internal/past/history"
 	"github.com/keelson-io/keelson/internal/past/rewind"
 )

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // takeoverLock is the first key of TryLock's advisory lock. The second key is a hash of the schema name.

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // A "seal" keeps kine from starting and from reading. It renames the column "name", which each of kine's reads of keys needs. It changes

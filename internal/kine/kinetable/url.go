@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // DefaultDatabase is the database that kine uses if none is named.

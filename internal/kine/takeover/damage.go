@@ -8,8 +8,8 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // This file keeps damage in kine's retired file away from the store (T7).

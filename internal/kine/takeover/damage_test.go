@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 

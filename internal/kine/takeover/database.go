@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/base/pgclient"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
 // databasePatience is how long a starting server waits for Postgres to become reachable. kine waits in the same way.

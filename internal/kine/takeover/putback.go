@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // This file tells an operator that a copy of kine's table has restored nothing (T5).

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )

@@ -12,17 +12,17 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
-	"github.com/keelson-io/keelson/internal/datastore/salvage"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/salvage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file has a server with --peers whose data are damaged, or were rolled back. It waits as a Newcomer, by the rules D1 to D5 in
-// internal/node/cluster/selfmanage/DESIGN.md.
+// internal/rules/selfmanage/DESIGN.md.
 
 // damages are the errors that a restart on the same files would meet again.
 var damages = []error{

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/base/damage"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"

@@ -16,14 +16,14 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file has what the leader does with --peers. admit.go answers other servers, and leaderless.go is for a member without a leader.
-// The rules, such as F4, are in internal/node/cluster/selfmanage/DESIGN.md.
+// The rules, such as F4, are in internal/rules/selfmanage/DESIGN.md.
 
 const (
 	// The manager looks at the cluster every busyInterval while something is changing, and else every idleInterval.

@@ -8,13 +8,13 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file lets members find each other through --peers when the peer URLs in the log are out of date. The rules M1 to M4 are in
-// internal/node/cluster/selfmanage/DESIGN.md.
+// internal/rules/selfmanage/DESIGN.md.
 
 func (m *manager) lists(url string) bool {
 	return slices.ContainsFunc(m.peers, func(p selfmanage.Peer) bool { return p.URL == url })

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // isPair reports whether the cluster has two voters, or is meant to.

@@ -13,9 +13,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/sim/simdisk"

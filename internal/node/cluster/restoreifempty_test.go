@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"

@@ -7,14 +7,14 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H6 are in
-// internal/node/cluster/selfmanage/DESIGN.md. parked.go has what follows for the side that gives way.
+// internal/rules/selfmanage/DESIGN.md. parked.go has what follows for the side that gives way.
 
 const (
 	// startSurveyTimeout limits the survey that a starting member makes before it votes.

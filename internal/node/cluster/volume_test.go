@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/node/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // expiry has the two certificates of an entry whose end would shut its clients out. Each may be nil.

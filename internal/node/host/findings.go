@@ -12,11 +12,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // findingsName is the file of the findings in the data directory. It has their JSON, by location. A new format needs a new name.

@@ -9,7 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
 	"github.com/keelson-io/keelson/test/sim/simdisk"

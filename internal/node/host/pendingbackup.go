@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // This file implements rule H15.

@@ -8,9 +8,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/client/reclaim"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/usage/reclaim"
 )
 
 // Reclaim implements keelson.v1.Stores.

@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // This file carries a store's conditions from one load to the next (H18).

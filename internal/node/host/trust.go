@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/internal/credential/pemfile"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 )
 

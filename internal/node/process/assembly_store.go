@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/keelson-io/keelson/compact"
-	"github.com/keelson-io/keelson/internal/base/budget"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/service/budget"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/httpapi"
 	"github.com/keelson-io/keelson/server/listen"

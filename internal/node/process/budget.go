@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/budget"
+	"github.com/keelson-io/keelson/internal/service/budget"
 )
 
 // The default budget is a part of the memory limit. An answer needs up to four times its size: its values are read and then encoded,

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/nameplate"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/service/nameplate"
 )
 
 // This file describes a server to the commands on its machine.

@@ -6,11 +6,11 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logqueue"
-	"github.com/keelson-io/keelson/internal/base/nameplate"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
 )

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 // This file keeps promise X9 of sqllog/RELAXED.md: crashes do not raise the revision out of a restore's reach.

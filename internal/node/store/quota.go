@@ -1,6 +1,6 @@
 package store
 
-import "github.com/keelson-io/keelson/internal/usage/quota"
+import "github.com/keelson-io/keelson/internal/service/quota"
 
 // newQuotaGuard returns this server's state for quotas, and registers its metrics.
 func (s *Store) newQuotaGuard() (*quota.Guard, error) {

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/token"
-	"github.com/keelson-io/keelson/internal/usage"
+	"github.com/keelson-io/keelson/internal/service/usage"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/usage"
+	"github.com/keelson-io/keelson/internal/service/usage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/base/headroom"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 // This file decides which timelines have buried writes (rule A7). A timeline that is not the store's own is settled in one of four ways:

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // This file has the server's own searches (rule H5).

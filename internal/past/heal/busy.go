@@ -3,7 +3,7 @@ package heal
 import (
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/base/damage"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // Busy reports whether the Healer has yet to read its note, or to make its first search for some damage. It does no I/O.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
-	"github.com/keelson-io/keelson/internal/base/damage"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // Check brings the condition up to date. It reads the worst entries again until one is still damaged, because another server or a

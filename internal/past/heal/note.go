@@ -9,9 +9,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // Note keeps one text across restarts (rule H3). Several servers may share it.

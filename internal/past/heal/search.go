@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

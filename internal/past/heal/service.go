@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/protocol/healpb"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // Register adds the service keelson.v1.Heal. The server's interceptor must admit only root.

@@ -8,9 +8,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/damage"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/healpb"
+	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // Result says what has become of a damaged value.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/keyspace"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/base/keyspace"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )

@@ -14,9 +14,9 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/service/etcdclient"
 )
 
 // Options say what to prove.

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/datastore/salvage"
+	"github.com/keelson-io/keelson/internal/storage/salvage"
 )
 
 // plan is the repaired log, before it is written.

@@ -11,8 +11,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/base/testseed"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 )
 
 var damages = flag.Int("damages", 16, "the number of cases in TestRandomDamage")

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/datastore/salvage"
+	"github.com/keelson-io/keelson/internal/storage/salvage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 // SnapshotsToAccept returns the snapshots whose writes are given up with the named one: those that led up to it, and then itself.

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 // NewerSnapshotError means that a snapshot beside a continuous backup has writes that the backup lacks.

@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/crash/lab"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/testseed"
+	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/test/conformance/history"
 	"github.com/keelson-io/keelson/test/crash/linear"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/sweep"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 // script returns steps that use every operation and span several segments.

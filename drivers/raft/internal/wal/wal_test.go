@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/keelson-io/keelson/internal/base/sweep"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 // TestModel runs random actions on a real file system, and sometimes reopens the log. It compares the log with the model.

@@ -4,9 +4,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // Health is what a host knows about itself.

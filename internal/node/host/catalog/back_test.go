@@ -15,7 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/keelson-io/keelson/internal/base/pgclient"
+	"github.com/keelson-io/keelson/internal/storage/pgclient"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/pg"
 )

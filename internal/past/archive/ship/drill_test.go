@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/condition"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
 // The restore of a drill names a timeline. That accepts a loss for the drill's store, and not for production.

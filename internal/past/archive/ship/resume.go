@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/headroom"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
