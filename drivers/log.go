@@ -137,6 +137,12 @@ type Filler interface {
 	Fill(ctx context.Context, positions []int64, slots [][]byte) bool
 }
 
+// ReadCounter is a Log that counts its reads.
+type ReadCounter interface {
+	// Reading returns the number of reads that are running.
+	Reading() int
+}
+
 // Sizer is a Log that knows its size on disk.
 type Sizer interface {
 	// Size returns the database's size on disk, and how much of that is in use. The call is cheap: it does not scan.

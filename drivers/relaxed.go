@@ -24,13 +24,18 @@ type Relaxer interface {
 	// Release syncs the log, and takes that note back. It must not run at the same time as AppendAhead.
 	Release(ctx context.Context) error
 
+	Reservable
+}
+
+// Reservable is a Log that can have the note of Relaxer.Reserve.
+type Reservable interface {
 	// Reserved reports whether the log has the note. A log that has it when it is opened may have lost batches that readers have seen.
 	Reserved() bool
 }
 
 // IsReserved reports whether a log has the note of Relaxer.Reserve.
 func IsReserved(log Log) bool {
-	l, ok := log.(interface{ Reserved() bool })
+	l, ok := log.(Reservable)
 	return ok && l.Reserved()
 }
 

@@ -102,7 +102,7 @@ func (m *migration) dump(ctx context.Context, p Place, path string) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
-	if p == m.From && drivers.IsReserved(log) {
+	if p == m.From && log.Reserved() {
 		if !m.IgnoreWAL {
 			return drivers.ErrReserved
 		}

@@ -38,7 +38,10 @@ func OpenDatabase(ctx context.Context, o config.Options, logger *slog.Logger, re
 }
 
 // MayBeStale reports whether the given log may be out of date. Newer data may be on other members, or in a Raft log in another directory.
-func MayBeStale(log Datastore, ix *mvcc.Index) bool { return datastore.MayBeStale(log, ix) }
+func MayBeStale(log Datastore, ix *mvcc.Index) bool {
+	opened, ok := log.(datastore.Log)
+	return ok && datastore.MayBeStale(opened, ix)
+}
 
 // DatabasePath returns the path of the database and creates the directory for that file.
 // It refuses a data directory that holds etcd's data or an unfinished restore.

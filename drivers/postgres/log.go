@@ -18,6 +18,7 @@ import (
 
 var (
 	_ drivers.Shared       = (*Log)(nil)
+	_ drivers.ReadCounter  = (*Log)(nil)
 	_ drivers.Sizer        = (*Log)(nil)
 	_ drivers.Estimator    = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
@@ -211,3 +212,12 @@ func (l *Log) Close() error {
 	})
 	return nil
 }
+
+// Reserved implements drivers.Reservable. A log in Postgres takes no relaxed writes.
+func (l *Log) Reserved() bool { return false }
+
+// LostRaftLog reports false: Postgres needs no Raft log.
+func (l *Log) LostRaftLog() bool { return false }
+
+// EndUncertain reports false: Postgres needs no Raft log.
+func (l *Log) EndUncertain() bool { return false }

@@ -25,6 +25,7 @@ import (
 var (
 	_ drivers.Replica      = (*Log)(nil)
 	_ drivers.Filler       = (*Log)(nil)
+	_ drivers.ReadCounter  = (*Log)(nil)
 	_ drivers.Sizer        = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
 	_ drivers.Defragmenter = (*Log)(nil)

@@ -21,6 +21,7 @@ import (
 var (
 	_ drivers.Log          = (*Log)(nil)
 	_ drivers.Filler       = (*Log)(nil)
+	_ drivers.ReadCounter  = (*Log)(nil)
 	_ drivers.Sizer        = (*Log)(nil)
 	_ drivers.Checker      = (*Log)(nil)
 	_ drivers.Defragmenter = (*Log)(nil)
@@ -353,3 +354,12 @@ func (l *Log) closeAll() error {
 
 // Bounds returns the committed bounds. Unlike ReadIndex, it does not resolve an uncertain write.
 func (l *Log) Bounds() drivers.Bounds { return l.state.Load().bounds() }
+
+// LostRaftLog reports whether the database was used with a Raft log, which this package does not read.
+func (l *Log) LostRaftLog() bool {
+	_, mark := l.LastMark()
+	return mark != Mark{}
+}
+
+// EndUncertain reports false: only the end of a Raft log can be uncertain.
+func (l *Log) EndUncertain() bool { return false }

@@ -19,7 +19,12 @@ type Log interface {
 	drivers.Log
 	drivers.Sizer
 	drivers.Defragmenter
+	drivers.Reservable
 	io.Closer
+	// LostRaftLog reports whether the database was used with a Raft log that is not open. That log may have newer data.
+	LostRaftLog() bool
+	// EndUncertain reports whether the Raft log may have lost acknowledged writes at its end.
+	EndUncertain() bool
 	// Run does the log's work in the background until ctx ends.
 	Run(ctx context.Context) error
 }
@@ -72,14 +77,8 @@ func OpenDatabase(ctx context.Context, o config.Options, logger *slog.Logger, re
 
 // MayBeStale reports whether the given log may be out of date. Newer data may be on other members, or in a Raft log in another directory.
 func MayBeStale(log Log, ix *mvcc.Index) bool {
-	switch l := log.(type) {
-	case *raft.Log:
-		return len(ix.Members()) > 1 || l.LostRaftLog()
-	case *sqlite.Log:
-		_, mark := l.LastMark()
-		return mark != sqlite.Mark{} || len(ix.Members()) > 1
-	}
-	return false
+	_, shared := log.(drivers.Shared)
+	return log.LostRaftLog() || !shared && len(ix.Members()) > 1
 }
 
 func pathFor(dataDir string, readOnly bool) (string, error) {

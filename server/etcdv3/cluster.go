@@ -50,7 +50,7 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 		if _, err := s.opts.Store.Linearizable(ctx); err != nil {
 			return nil, grpcError(err)
 		}
-		if members, ok := s.opts.Members.(twoStepMembers); ok {
+		if members, ok := s.opts.Members.(TwoStepMembers); ok {
 			if err := members.AwaitMembersInEffect(ctx); err != nil {
 				return nil, grpcError(err)
 			}
@@ -85,7 +85,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 }
 
 func (s *clusterServer) add(ctx context.Context, m *pb.Member) (*pb.MemberAddResponse, error) {
-	if managed, ok := s.opts.Members.(selfManaged); ok {
+	if managed, ok := s.opts.Members.(SelfManaged); ok {
 		if err := managed.RefusesAdd(); err != nil { // the advice of the other checks would mislead
 			return nil, err
 		}

@@ -30,8 +30,8 @@ func clientVersion(ctx context.Context) (string, error) {
 	return vs[0], nil
 }
 
-// selfManaged is what the Members of a server that can run with --peers also implement.
-type selfManaged interface {
+// SelfManaged is what the Members of a server that can run with --peers also implement.
+type SelfManaged interface {
 	// RefusesAdd returns why no member may be added by hand, or nil.
 	RefusesAdd() error
 	// LacksData reports whether this server's copy may be empty or partial. It may then lack the users too.
@@ -39,7 +39,7 @@ type selfManaged interface {
 }
 
 func (s *Server) lacksData() bool {
-	m, ok := s.opts.Members.(selfManaged)
+	m, ok := s.opts.Members.(SelfManaged)
 	return ok && m.LacksData()
 }
 

@@ -206,8 +206,8 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	return errSnapshotUnread
 }
 
-// snapshotSender is a Snapshots that sends a snapshot while it makes it. See snapshot.Maker.Send.
-type snapshotSender interface {
+// SnapshotSender is a Snapshots that sends a snapshot while it makes it. See snapshot.Maker.Send.
+type SnapshotSender interface {
 	Send(ctx context.Context, start func(*etcdfile.Stream)) error
 }
 
@@ -216,7 +216,7 @@ type snapshotSender interface {
 // With Options.FairSlots that is only when the snapshot is whole. So a slow reader holds no shared slot and no shared connection. And a
 // long load on a host's Postgres may have to begin again, which a stream cannot.
 func (s *maintenanceServer) makeSnapshot(ctx context.Context, start func(*etcdfile.Stream)) (err error) {
-	if sender, ok := s.opts.Snapshots.(snapshotSender); ok && s.making == nil {
+	if sender, ok := s.opts.Snapshots.(SnapshotSender); ok && s.making == nil {
 		if err = sender.Send(ctx, start); errors.Is(err, io.ErrClosedPipe) {
 			return nil // the reader knows why it has left
 		}

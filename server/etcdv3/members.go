@@ -30,8 +30,8 @@ type Members interface {
 	MoveLeader(ctx context.Context, id uint64) error
 }
 
-// twoStepMembers is what Members also implement if a change takes effect some time after the log has it.
-type twoStepMembers interface {
+// TwoStepMembers is what Members also implement if a change takes effect some time after the log has it.
+type TwoStepMembers interface {
 	AwaitMembersInEffect(context.Context) error
 }
 

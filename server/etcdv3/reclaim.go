@@ -7,8 +7,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// reclaimer is a Backend whose size includes deleted data until it is asked to free them.
-type reclaimer interface {
+// Reclaimer is a Backend whose size includes deleted data until it is asked to free them.
+type Reclaimer interface {
 	Reclaim(ctx context.Context) error
 }
 
@@ -22,7 +22,7 @@ const (
 // reclaim frees deleted data before they raise the NOSPACE alarm. It reports whether there is room for so many bytes then.
 // The caller holds s.quota.measuring.
 func (s *Server) reclaim(ctx context.Context, need int64) bool {
-	r, ok := s.opts.Backend.(reclaimer)
+	r, ok := s.opts.Backend.(Reclaimer)
 	if !ok || s.opts.Store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
 		return false
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
-	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
@@ -68,12 +67,12 @@ func (c *checkCommand) Run(ctx context.Context, p *command.Program, _ []string) 
 }
 
 // open opens the store read-only. It creates no files if the store does not exist.
-func (c *checkCommand) open(ctx context.Context) (server.Datastore, error) {
+func (c *checkCommand) open(ctx context.Context) (datastore.Log, error) {
 	if c.opts.Datastore == "" {
 		if _, err := os.Stat(filepath.Join(c.opts.DataDir, "member")); err != nil {
 			return nil, datastore.NoStore(c.opts.DataDir, err)
 		}
-		path, err := server.DatabasePath(c.opts.DataDir)
+		path, err := datastore.DatabasePath(c.opts.DataDir)
 		if err != nil {
 			return nil, err
 		}
@@ -82,10 +81,10 @@ func (c *checkCommand) open(ctx context.Context) (server.Datastore, error) {
 		}
 		c.database = path
 	}
-	return server.OpenDatastore(ctx, c.opts, slog.New(slog.DiscardHandler), true)
+	return datastore.Open(ctx, c.opts, slog.New(slog.DiscardHandler), true)
 }
 
-func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers.Log) error {
+func (c *checkCommand) walk(ctx context.Context, p *command.Program, log datastore.Log) error {
 	out := checkOutput{Printer: p.Printer()}
 	out.Bar.Set("checking the database")
 	sum, err := verify.Walk(ctx, log, verify.Options{Report: out.finding, Progress: out.progress})
@@ -99,7 +98,7 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers
 	if err != nil {
 		return errors.Join(err, out.Err)
 	}
-	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
+	if log.LostRaftLog() {
 		out.summary("incomplete", sum)
 		return errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
 	}
@@ -112,7 +111,7 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log drivers
 		}
 	}
 	out.summary("sound", sum)
-	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
+	if log.EndUncertain() {
 		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", sum.Revision)
 	}
 	if sum.Members > 1 && c.opts.Datastore == "" {

@@ -124,10 +124,10 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
-	if l, ok := log.(interface{ LostRaftLog() bool }); ok && l.LostRaftLog() {
+	if log.LostRaftLog() {
 		return 0, errors.New("the Raft log of this store, which may have newer data, is missing: did the server have a --wal-dir?")
 	}
-	if drivers.IsReserved(log) {
+	if log.Reserved() {
 		return 0, drivers.ErrReserved
 	}
 	var first string
@@ -151,7 +151,7 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 	if sum.Findings > 0 {
 		return 0, fmt.Errorf("%s is damaged, and the older version would not notice it. Nothing was changed. keelson check lists the faults, and keelson repair the remedies. The first fault: %s", c.where, first)
 	}
-	if l, ok := log.(interface{ EndUncertain() bool }); ok && l.EndUncertain() {
+	if log.EndUncertain() {
 		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", sum.Revision)
 	}
 	if err := c.warnOfMember(ctx, p, log); err != nil {

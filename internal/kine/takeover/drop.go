@@ -63,16 +63,15 @@ func (s *tableAndStore) openStore(ctx context.Context) (datastore.Log, error) {
 }
 
 // checkSound examines the store as "keelson check" does. The store must also have reached the table's last revision.
-func (s *tableAndStore) checkSound(ctx context.Context, log drivers.Log) error {
+func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) error {
 	var first verify.Finding
 	sum, err := verify.Walk(ctx, log, verify.Options{Report: func(f verify.Finding) { first = cmp.Or(first, f) }})
-	lost, _ := log.(interface{ LostRaftLog() bool })
 	switch {
 	case err != nil:
 		return fmt.Errorf("the store %s is not sound, or cannot be read: %w", s.store.name(), err)
 	case sum.Findings > 0:
 		return fmt.Errorf("the store %s is not sound: %v (keelson check lists all faults)", s.store.name(), first)
-	case lost != nil && lost.LostRaftLog():
+	case log.LostRaftLog():
 		return fmt.Errorf("the store %s is not sound: its Raft log is missing", s.store.name())
 	case sum.Revision < s.status.BlockedAt:
 		return fmt.Errorf("the store %s is older than kine's table: it is at revision %d, and the table at %d", s.store.name(), sum.Revision, s.status.BlockedAt)

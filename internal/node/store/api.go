@@ -8,10 +8,16 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/snapshot"
 	"github.com/keelson-io/keelson/sqllog"
+)
+
+// The API looks for these optional methods. The packages that implement them must not import it.
+var (
+	_ etcdv3.SnapshotSender = (*snapshot.Maker)(nil)
+	_ etcdv3.WatchObserver  = (*metrics.Metrics)(nil)
 )
 
 func (s *Store) apiOptions() etcdv3.Options {
@@ -58,7 +64,7 @@ func (s *Store) apiOptions() etcdv3.Options {
 		api.Corrupted = r.Corrupted
 		api.Cluster.Raft = r.Indexes
 		api.AwaitData = s.awaitData
-		api.Sizer, _ = r.(selfmanage.Sizer)
+		api.Sizer = r
 		return api
 	}
 	api.Cluster.Equal = true

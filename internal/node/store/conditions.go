@@ -182,11 +182,10 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 
 // checkSize finds members that a cluster with --peers lacks, as after a recovery.
 func (s *Store) checkSize() []condition.Condition {
-	managed, ok := s.Group.(interface{ WantedMembers() int })
-	if !ok {
+	if s.raft == nil {
 		return nil
 	}
-	has, wanted := len(s.Group.Members()), managed.WantedMembers()
+	has, wanted := len(s.Group.Members()), s.raft.WantedMembers()
 	if has >= wanted {
 		return nil
 	}

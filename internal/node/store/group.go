@@ -6,6 +6,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -57,7 +58,12 @@ type Replicated interface {
 	Consensus
 	Condition
 	etcdv3.Members
+	etcdv3.TwoStepMembers
+	etcdv3.SelfManaged
 	etcdv3.LeaderFinder
+	selfmanage.Sizer
+	// WantedMembers returns the size that the cluster should have, or 0 if its members are changed by hand.
+	WantedMembers() int
 	// Observe is an sqllog.Observer.
 	Observe(sqllog.Update)
 	// AwaitStop returns when stop is closed, ctx ends, or the group stops the server. An error says why the group has failed.
@@ -114,6 +120,7 @@ type Equals interface {
 type Database interface {
 	etcdv3.Compactor
 	etcdv3.Backend
+	etcdv3.Reclaimer
 	// Lost returns a channel that is closed when this server can no longer follow the log.
 	Lost() <-chan struct{}
 	// Polled implements lessor.Options.Polled.

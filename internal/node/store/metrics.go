@@ -35,7 +35,7 @@ func (s *Store) registerMetrics() error {
 			return metrics.Consensus{Committed: last, Applied: applied, LeaderChanges: 1}
 		}
 	}
-	if r, ok := s.log.(interface{ Reading() int }); ok {
+	if r, ok := s.log.(drivers.ReadCounter); ok {
 		m.Reading = r.Reading
 	}
 	if err := r.Registry.Register(s.opts.Conditions); err != nil {
