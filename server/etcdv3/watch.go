@@ -13,9 +13,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"
@@ -184,7 +184,7 @@ type watchGuard struct {
 }
 
 // errLogInAndWatch has the code Unavailable. With that code etcd's clients open a new stream, log in, and resume their watches.
-var errLogInAndWatch = status.Error(codes.Unavailable, "keelson: authentication was turned on: log in, and watch again")
+var errLogInAndWatch = reason.LogInAgain.Errorf(codes.Unavailable, "keelson: authentication was turned on: log in, and watch again")
 
 // Permit implements watch.Guard. A new password ends a login, and any change of users or roles makes a JWT outdated. Such a change must
 // not end an open watch. So only the first call checks the login. Later calls check the rights of its user.

@@ -31,6 +31,9 @@ func Plain(message string) string {
 	})
 }
 
+// UnknownService reports whether an error quotes gRPC's answer to the call of a service that the server lacks.
+func UnknownService(err error) bool { return strings.Contains(err.Error(), "unknown service ") }
+
 // Logger returns a logger that applies Plain to messages, strings and errors, and passes the lines on to h.
 func Logger(h slog.Handler) *slog.Logger { return slog.New(handler{h}) }
 

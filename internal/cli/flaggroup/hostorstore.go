@@ -1,10 +1,12 @@
 package flaggroup
 
 import (
+	"errors"
 	"slices"
-	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/client/top"
 )
 
 // This file is for the commands that show either one store or a whole host.
@@ -26,10 +28,10 @@ func (c *Client) UsesSocket(socket string) (bool, error) {
 	return true, nil
 }
 
-// MayBeAdministrator reports whether the text of an error comes from a server without a store's services. An administrator's certificate
+// MayBeAdministrator reports whether an error comes from a server without a store's services. An administrator's certificate
 // leads to one.
-func (c *Client) MayBeAdministrator(failure string) bool {
-	return c.CertFile != "" && (strings.Contains(failure, "unknown service ") || strings.Contains(failure, "has no counters"))
+func (c *Client) MayBeAdministrator(err error) bool {
+	return err != nil && c.CertFile != "" && (errors.Is(err, top.ErrUnsupported) || rpctext.UnknownService(err))
 }
 
 // HostFlags returns the flags that another command needs to reach the same host.

@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
@@ -104,9 +104,8 @@ func (c *Client) onlyServer() (*local.Server, error) {
 // insteadOfDefault returns nil if the command should go on with the default endpoint: that serves it, or nothing better is known.
 func (c *Client) insteadOfDefault(d *etcdclient.Dialer) (*local.Server, error) {
 	refusal := c.askDefault(d)
-	code, text := status.Code(refusal), status.Convert(refusal).Message()
-	ofServer := strings.HasPrefix(text, "etcdserver:") || strings.HasPrefix(text, "keelson:")
-	silent := !ofServer && (code == codes.Unavailable || code == codes.DeadlineExceeded)
+	code := status.Code(refusal)
+	silent := !reason.FromServer(refusal) && (code == codes.Unavailable || code == codes.DeadlineExceeded)
 	wantsUser := c.User == "" && errors.Is(rpctypes.Error(refusal), rpctypes.ErrUserEmpty)
 	if !silent && !wantsUser {
 		return nil, nil

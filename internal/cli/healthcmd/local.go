@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/local"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -48,7 +48,7 @@ func explainSilence(client *flaggroup.Client, s *storeStatus) *storeStatus {
 
 // addLocal adds what a server's nameplate says, except for advice.
 func (s *storeStatus) addLocal(server *local.Server, flags []string) {
-	reason := server.Reason
+	why := server.Reason
 	for _, c := range server.Conditions {
 		e := health.Entry{
 			Name: condition.Name(c.Name), Severity: condition.Severity(c.Severity), Since: c.Since,
@@ -59,12 +59,12 @@ func (s *storeStatus) addLocal(server *local.Server, flags []string) {
 		}
 		s.Conditions = slices.DeleteFunc(s.Conditions, func(known conditionLine) bool { return known.Name == e.Name })
 		s.addConditions([]health.Entry{e}, flags)
-		if strings.Contains(reason, c.Text) {
-			reason = "it waits until " + c.Name + " has ended"
+		if c.Name == server.WaitsFor || server.WaitsFor == "" && reason.OlderWaitsFor(why, c.Text) {
+			why = "it waits until " + c.Name + " has ended"
 		}
 	}
 	if server.Waits() {
 		s.Members = append(s.Members, memberStatus{Name: server.Name, Role: "waiting"})
-		s.Notes = append(s.Notes, fmt.Sprintf("%s does not serve yet: %s.", server.Name, reason))
+		s.Notes = append(s.Notes, fmt.Sprintf("%s does not serve yet: %s.", server.Name, why))
 	}
 }

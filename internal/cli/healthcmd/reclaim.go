@@ -55,7 +55,7 @@ func (c *reclaimCommand) Run(ctx context.Context, p *command.Program, _ []string
 		o.Progress = func(step string) { p.Note(step + "…") }
 	}
 	result, err := reclaim.Run(ctx, o)
-	if err != nil && c.client.MayBeAdministrator(err.Error()) {
+	if c.client.MayBeAdministrator(err) {
 		return fmt.Errorf("%w. With an administrator's certificate of a host, use 'keelson store reclaim NAME'", err)
 	}
 	if err != nil {

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -89,7 +89,7 @@ func (c conditionLine) text(severalServers bool) string {
 		head += ", since " + c.Since.Local().Format(time.DateTime+" MST")
 	}
 	lines := append([]string{head}, display.Wrap(health.Sentence(c.Text), textWidth)...)
-	if commandInside.MatchString(c.Remedy) {
+	if reason.CommandInside.MatchString(c.Remedy) {
 		lines = append(lines, c.Remedy)
 	} else {
 		lines = append(lines, display.Wrap(health.Sentence(c.Remedy), textWidth)...)
@@ -99,9 +99,6 @@ func (c conditionLine) text(severalServers bool) string {
 	}
 	return strings.Join(lines, "\n  ") + "\n"
 }
-
-// commandInside matches a remedy that has a whole command in its text. It gets no line break and no full stop.
-var commandInside = regexp.MustCompile(`keelson .*--\S+=|: keelson `)
 
 func (s *storeStatus) verdict() string {
 	if s.Well {

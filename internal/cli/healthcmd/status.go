@@ -58,7 +58,7 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	if err != nil {
 		return err
 	}
-	if c.client.MayBeAdministrator(s.Error) {
+	if c.client.MayBeAdministrator(s.cause) {
 		switch host := c.askHost(ctx, ""); {
 		case host.Error != "":
 		case c.report != "":

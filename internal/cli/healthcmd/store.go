@@ -23,6 +23,7 @@ type storeStatus struct {
 	Backups    []backupStatus  `json:"backups"`
 	Conditions []conditionLine `json:"conditions"`
 	Notes      []string        `json:"notes,omitempty"`
+	cause      error           // of Error
 }
 
 type memberStatus struct {
@@ -57,7 +58,7 @@ func emptyStatus() *storeStatus {
 // unanswered is the status of a store whose servers have all failed with err.
 func unanswered(err error) *storeStatus {
 	s := emptyStatus()
-	s.Error = rpctext.Plain(err.Error())
+	s.Error, s.cause = rpctext.Plain(err.Error()), err
 	if c := health.NoLeader; errors.Is(err, etcdclient.ErrLoginNeedsLeader) {
 		c.Remedy += ". If the store is in Postgres, start that" // only a login would tell
 		s.addConditions([]health.Entry{{Name: c.Name, Severity: c.Name.Kind().Severity, Servers: []string{}, Text: c.Text, Remedy: c.Remedy}}, nil)

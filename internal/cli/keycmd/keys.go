@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"io"
 	"strconv"
-	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
@@ -277,7 +277,7 @@ func (c *watchCommand) Run(ctx context.Context, p *command.Program, args []strin
 	for {
 		// The server ends the stream when authentication is turned on. The next connection logs in.
 		err := c.printChanges(ctx, p, args[0])
-		if err == nil || c.client.User == "" || !strings.HasSuffix(err.Error(), "log in, and watch again") {
+		if c.client.User == "" || reason.Of(err) != reason.LogInAgain {
 			return err
 		}
 	}
@@ -304,7 +304,7 @@ func (c *watchCommand) printChanges(ctx context.Context, p *command.Program, key
 		case ctx.Err() != nil:
 			return nil // an interrupt is the normal end of a watch
 		case err != nil:
-			return etcdclient.PlainError(err)
+			return err
 		case resp.CompactRevision > 0:
 			return fmt.Errorf("revision %d is compacted; changes are available from revision %d on", c.next, resp.CompactRevision)
 		case resp.Canceled:

@@ -108,7 +108,7 @@ func (c *topCommand) Run(ctx context.Context, p *command.Program, args []string)
 	}
 	report, err := collector.Collect(ctx, c.query)
 	// An administrator's certificate leads to a server without etcd's services.
-	if err != nil && c.client.MayBeAdministrator(err.Error()) {
+	if c.client.MayBeAdministrator(err) {
 		if hostErr := c.showStores(ctx, p, ""); !errors.As(hostErr, new(errNoHost)) {
 			return hostErr
 		}

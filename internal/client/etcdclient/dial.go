@@ -18,6 +18,8 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/reason"
 )
 
 // Dialer connects to the servers of its options.
@@ -170,7 +172,7 @@ const probeTimeout = 5 * time.Second
 // handshake.
 func (o *Options) wantsTLS(ctx context.Context, endpoint string, err error) bool {
 	target, secure, _ := o.Target(endpoint)
-	if secure || strings.Contains(err.Error(), "etcdserver:") || strings.Contains(err.Error(), "keelson:") { // the server has answered
+	if secure || reason.FromServer(err) {
 		return false
 	}
 	network, address := "tcp", strings.TrimPrefix(target, "passthrough:///")

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/client/top"
@@ -44,15 +45,10 @@ func (r *run) line(command string, args ...string) string {
 	return top.ShellLine(slices.Concat([]string{"keelson", command}, r.opts.Servers.Flags, args))
 }
 
-// stillFull reports whether a server on Postgres has defragmented, and only complains that this was not enough.
-func stillFull(err error) bool {
-	return strings.Contains(err.Error(), "after the defragmentation the database still has")
-}
-
 func (r *run) fail(step string, err error) {
 	p := Problem{Text: "Could not " + step + ": " + rpctext.Plain(err.Error()), Remedy: "Mend the cause. " + again, Command: r.line("status")}
 	// No step counts for the quota, so etcd's error means the disk.
-	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) || strings.Contains(strings.ToLower(err.Error()), "no space left") {
+	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) || reason.DiskFull(err) {
 		p.Text = "Could not " + step + ": the disk is full"
 		p.Remedy = "This step needs room on the disk: delete other files there, or enlarge it. " + again
 	}

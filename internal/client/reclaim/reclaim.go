@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
@@ -206,7 +207,7 @@ func (r *run) defragment(ctx context.Context) {
 			_, _ = pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: anyKey, CountOnly: true})
 			_, err := pb.NewMaintenanceClient(conn).Defragment(ctx, &pb.DefragmentRequest{})
 			return err
-		}); err != nil && !stillFull(err) {
+		}); err != nil && reason.Of(err) != reason.StillFull {
 			r.fail("defragment "+m.name, err)
 		} else {
 			r.shrunk = append(r.shrunk, m.id())

@@ -14,7 +14,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/history/historypb"
@@ -29,6 +32,7 @@ type fakeStore struct {
 	down, corrupt, diskFull, learner uint64
 	shared, noAlarm, dryRun          bool
 	backupEvery                      time.Duration
+	complaint                        error // of a defragmentation that has worked
 
 	sizes     [4]int64
 	compacted int64
@@ -75,6 +79,7 @@ func (m fakeMember) Invoke(_ context.Context, method string, req, reply any, _ .
 			return rpctypes.ErrGRPCNoSpace
 		}
 		m.steps = append(m.steps, fmt.Sprint("d", m.id))
+		return m.complaint
 	case *pb.AlarmRequest:
 		m.noAlarm = true
 		m.steps = append(m.steps, r.Alarm.String())
@@ -160,6 +165,22 @@ func TestRun(t *testing.T) {
 			steps, text := strings.Join(s.steps, " "), result.String()
 			if steps != c.steps || result.Done != c.done || !strings.Contains(text, c.says) || strings.Contains(text, "gap") != (c.says == "gap") {
 				t.Errorf("%s: got %q, want %q and %q in:\n%s", name, steps, c.steps, c.says, text)
+			}
+		})
+	}
+}
+
+func TestStillFullIsNoFailure(t *testing.T) {
+	for complaint, fails := range map[error]bool{
+		reason.StillFull.Errorf(codes.Unknown, "any words"):                                              false,
+		status.Error(codes.Unknown, "keelson: after the defragmentation the database still has 9 bytes"): false, // an older server
+		status.Error(codes.Unknown, "any words"):                                                         true,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &fakeStore{live: 10, sizes: [4]int64{0, 100, 100, 100}, complaint: complaint}
+			result, err := Run(t.Context(), Options{Servers: top.Options{Endpoints: []string{"1"}, Dial: s.dial, Timeout: time.Minute}})
+			if err != nil || strings.Contains(result.String(), "Could not defragment") != fails {
+				t.Errorf("after %v: got %v, %v", complaint, result, err)
 			}
 		})
 	}

@@ -3,13 +3,13 @@ package top
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/health"
@@ -19,9 +19,6 @@ import (
 
 // releasedKinds has the kinds that scripts know under another name than the condition's.
 var releasedKinds = map[condition.Name]string{condition.BackupLate: "old_backup", condition.BackupFailing: "old_backup"}
-
-// lastCommand matches a remedy that ends with a whole command. One with quotes could not be broken into lines.
-var lastCommand = regexp.MustCompile(`^(.*[Rr]un:) (keelson [^']*)$`)
 
 func (e *evidence) conditions() []health.Entry {
 	var overviews []*usagepb.OverviewResponse
@@ -50,7 +47,7 @@ func (e *evidence) addConditions(entries []health.Entry) {
 func (e *evidence) findingOf(c health.Entry) Finding {
 	f := Finding{Kind: cmp.Or(releasedKinds[c.Name], string(c.Name)), Condition: c.Name, Severity: c.Severity}
 	remedy := health.Sentence(c.Remedy)
-	switch inside := lastCommand.FindStringSubmatch(c.Remedy); {
+	switch inside := reason.LastCommand.FindStringSubmatch(c.Remedy); {
 	case c.Name == condition.FullSoon: // its command is this one
 	case len(c.Command) > 0:
 		f.Command = e.command(c.Command...)

@@ -24,7 +24,8 @@ type Conn interface {
 	Close() error
 }
 
-var errUnsupported = errors.New("the server is etcd or an older Keelson, and has no counters: upgrade it, or use 'keelson size'")
+// ErrUnsupported is the error of a server without the service Usage.
+var ErrUnsupported = errors.New("the server is etcd or an older Keelson, and has no counters: upgrade it, or use 'keelson size'")
 
 // answer is what one endpoint has said, or why it has not.
 type answer struct {
@@ -156,7 +157,7 @@ func (c *Collector) fill(ctx context.Context, a *answer, q Query) (err error) {
 	}
 	switch {
 	case status.Code(err) == codes.Unimplemented:
-		return errUnsupported
+		return ErrUnsupported
 	case status.Code(err) == codes.DeadlineExceeded, err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return status.Errorf(codes.DeadlineExceeded, "no answer within %v: --command-timeout allows more", c.opts.Timeout)
 	case err == nil && !q.overviewOnly && a.activity.GetResponder().GetMemberId() != a.who().GetMemberId():

@@ -3,13 +3,14 @@ package equals
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/sqllog/roster"
@@ -139,6 +140,6 @@ func (r *reclaimer) Defragment(ctx context.Context) error {
 	if size, _, err = r.log.Size(ctx); err != nil || size < full {
 		return err
 	}
-	return fmt.Errorf("keelson: after the defragmentation the database still has %d bytes, and the quota is %d: delete keys and compact, "+
+	return reason.StillFull.Errorf(codes.Unknown, "keelson: after the defragmentation the database still has %d bytes, and the quota is %d: delete keys and compact, "+
 		"or raise --quota-backend-bytes; if that was done, end the old transactions of other programs in Postgres, which keep deleted rows", size, quota)
 }

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -94,7 +95,12 @@ func TestNoSpaceOnPostgres(t *testing.T) {
 	t.Run("live data", func(t *testing.T) {
 		_, c := nt.StartEqual(t, db.URL("postgres"), "--quota-backend-bytes=4000000")
 		fillQuota(t, c, 1000)
-		kt.Fails(t, compactAndDefragment(t, c, c), "delete keys and compact")
+		err := compactAndDefragment(t, c, c)
+		kt.Fails(t, err, "delete keys and compact")
+		kt.Fails(t, err, "after the defragmentation the database still has") // released clients match this
+		if got := nt.SentReason(err); got != reason.StillFull {
+			t.Errorf("the reason is %q", got)
+		}
 		nt.Must[*clientv3.DeleteResponse](t)(c.Delete(kt.Context(t), "k1", clientv3.WithPrefix()))
 		kt.OK(t, compactAndDefragment(t, c, c))
 	})

@@ -190,7 +190,7 @@ func recoveryRemedy(err error) error {
 	advisor := source.Advisor{Reader: source.HostRecovery}
 	switch {
 	case errors.Is(err, catalogbackup.ErrSealed):
-		return fmt.Errorf("%w. %s", err, advisor.Remedy(archive.ErrNoIdentity))
+		return source.WithRemedy(err, advisor.Remedy(archive.ErrNoIdentity))
 	case errors.Is(err, catalogbackup.ErrForked):
 		return fmt.Errorf("%w. --accept-loss takes one of them", err)
 	case errors.Is(err, archive.ErrNoBackup):

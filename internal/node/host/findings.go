@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
@@ -30,11 +31,13 @@ type finding struct {
 }
 
 type storedCondition struct {
-	Name    condition.Name `json:"name"`
-	Text    string         `json:"text"`
-	Remedy  string         `json:"remedy"`
-	Command [][]byte       `json:"command,omitempty"` // a key need not be UTF-8
-	Since   time.Time      `json:"since"`
+	Name     condition.Name     `json:"name"`
+	Text     string             `json:"text"`
+	Remedy   string             `json:"remedy"`
+	Command  [][]byte           `json:"command,omitempty"` // a key need not be UTF-8
+	Since    time.Time          `json:"since"`
+	Reason   reason.Reason      `json:"reason,omitempty"`
+	Template condition.Template `json:"template,omitempty"`
 }
 
 func newFinding(conditions []condition.Condition, compacted int64) finding {
@@ -43,22 +46,19 @@ func newFinding(conditions []condition.Condition, compacted int64) finding {
 		f.Compacted = compacted
 	}
 	for _, c := range conditions {
-		stored := storedCondition{Name: c.Name, Text: c.Text, Remedy: c.Remedy, Since: c.Since}
-		for _, word := range c.Command {
-			stored.Command = append(stored.Command, []byte(word))
-		}
-		f.Conditions = append(f.Conditions, stored)
+		f.Conditions = append(f.Conditions, storedCondition{c.Name, c.Text, c.Remedy, condition.Words[[]byte](c.Command), c.Since, c.Reason, c.Template})
 	}
 	return f
 }
 
 func (f finding) conditions() (all []condition.Condition) {
-	for _, stored := range f.Conditions {
-		c := condition.Condition{Name: stored.Name, Text: stored.Text, Remedy: stored.Remedy, Since: stored.Since}
-		for _, word := range stored.Command {
-			c.Command = append(c.Command, string(word))
+	for _, s := range f.Conditions {
+		if s.Name == condition.DamagedValue && s.Template == "" {
+			s.Reason, s.Template = reason.OfOlderDamage[condition.Template](s.Remedy)
 		}
-		all = append(all, c)
+		all = append(all, condition.Condition{
+			Name: s.Name, Text: s.Text, Remedy: s.Remedy, Command: condition.Words[string](s.Command), Since: s.Since, Reason: s.Reason, Template: s.Template,
+		})
 	}
 	return all
 }

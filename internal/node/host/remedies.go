@@ -3,11 +3,11 @@ package host
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -96,15 +96,12 @@ func hasOnlyCopy(c condition.Condition) bool {
 	return c.Name == condition.StorageFailing && runs(c, "snapshot", "save")
 }
 
-// lacksCurrentValue reports whether the store has found no sound copy of a key's current value.
-func lacksCurrentValue(c condition.Condition) bool { return strings.Contains(c.Remedy, "keelson del") }
-
 func damageForProvider(store string, c condition.Condition) condition.Condition {
-	c.Remedy = strings.NewReplacer("keelson backup heal", "keelson store heal "+store, "keelson reclaim", "keelson store reclaim "+store).Replace(c.Remedy)
+	c.Remedy = c.Template.Fill("keelson store heal "+store, "keelson store reclaim "+store)
 	switch {
 	case runs(c, "backup", "heal"):
 		c.Command = admin.Command("heal", store, c.Command[3:]...)
-	case lacksCurrentValue(c):
+	case c.Reason == reason.NoSoundCopy:
 		c.Remedy = "The host has found no sound copy. If you have a backup or a snapshot, use keelson store heal " + store + " --from BACKUP. " +
 			"Otherwise ask the store's customer to write that key again, or to delete it, which loses its value for good"
 	}
@@ -115,7 +112,7 @@ func damageForProvider(store string, c condition.Condition) condition.Condition 
 func damageForCustomer(c condition.Condition) condition.Condition {
 	const noCopy = "The host has found no sound copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP. "
 	switch {
-	case lacksCurrentValue(c):
+	case c.Reason == reason.NoSoundCopy:
 		c.Remedy = noCopy + "Otherwise write the key again. " +
 			"Deleting the key is the last resort: its value is lost for good"
 	case runs(c, "reclaim"):
@@ -163,9 +160,9 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 			}
 		}
 		for i, m := range o.Conditions {
-			c := condition.Condition{Name: condition.Name(m.Name), Since: time.UnixMilli(m.SinceUnixMs), Text: m.Text, Remedy: m.Remedy}
-			for _, word := range m.Command {
-				c.Command = append(c.Command, string(word))
+			c := condition.Condition{
+				Name: condition.Name(m.Name), Since: time.UnixMilli(m.SinceUnixMs), Text: m.Text, Remedy: m.Remedy,
+				Command: condition.Words[string](m.Command), Reason: reason.Reason(m.Reason),
 			}
 			switch remedy, own := customersRemedies[c.Name]; {
 			case !own:

@@ -10,7 +10,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/ports"
 )
@@ -120,5 +122,20 @@ func TestWatchByCertificateOutlastsAuthEnable(t *testing.T) {
 	nt.Must[*clientv3.AuthUserRevokeRoleResponse](t)(root.UserRevokeRole(ctx, "a", "a"))
 	if r := raw.next(); !r.Canceled {
 		t.Errorf("after the loss of the right, the stream has %v", r)
+	}
+}
+
+// keelson watch logs in again only for this reason.
+func TestAuthEnableEndsStreamWithReason(t *testing.T) {
+	address := nt.ServeNode(t)
+	w := &watched{t, nt.Must[pb.Watch_WatchClient](t)(pb.NewWatchClient(nt.PlainConn(t, address)).Watch(nt.Patient(t)))}
+	w.create("a/k")
+	nt.Users(t, address, "a")
+	_, err := w.stream.Recv()
+	if !strings.HasSuffix(status.Convert(err).Message(), "log in, and watch again") { // released clients match this
+		t.Errorf("the stream has ended with %v", err)
+	}
+	if got := nt.SentReason(err); got != reason.LogInAgain {
+		t.Errorf("the reason is %q", got)
 	}
 }

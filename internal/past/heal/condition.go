@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/damage"
 )
@@ -41,7 +42,7 @@ func (h *Healer) report() {
 	switch {
 	case unplaced:
 		c.Text = "a read has met damage outside of a value, so the server may not start again"
-		c.Remedy = h.Rebuild
+		c.Template = condition.Template(h.Rebuild)
 	case len(entries) == 0:
 		h.Conditions.Clear(c.Name)
 		return
@@ -50,8 +51,9 @@ func (h *Healer) report() {
 		if len(entries) > 1 {
 			c.Text += fmt.Sprintf(" (%d entries are damaged in all)", len(entries))
 		}
-		c.Remedy, c.Command = h.remedy(entries[0])
+		c.Template, c.Command, c.Reason = h.remedy(entries[0])
 	}
+	c.Remedy = c.Template.Fill("keelson backup heal", "keelson reclaim")
 	h.Conditions.Set(c)
 }
 
@@ -68,24 +70,23 @@ func describe(e damage.Entry) string {
 }
 
 // remedy implements rule H6.
-func (h *Healer) remedy(e damage.Entry) (text string, command []string) {
+func (h *Healer) remedy(e damage.Entry) (text condition.Template, command []string, _ reason.Reason) {
 	last := h.outcome()
-	instead, giveUp := h.abandon(e)
 	switch {
 	case e.Harm == damage.Unreadable:
-		return h.Rebuild, nil
+		return condition.Template(h.Rebuild), nil, ""
 	case h.opts.Place != nil && !last.missed[e.Position]:
-		return "Wait: the server is looking for the value in its backup", nil
+		return "Wait: the server is looking for the value in its backup", nil, ""
 	case last.lacksKey():
 		text = "The server has no key for its backup. Take the value from there"
 	case last.err != nil:
 		text = "The server could not take the value from its backup: its log says why. It tries again, or you can"
 	case h.MembersAway():
-		return "Start the members that are away. The server takes the value from one that has it", nil
+		return "Start the members that are away. The server takes the value from one that has it", nil, ""
 	case h.opts.Place == nil && len(h.opts.SourceFlags) > 0:
 		text = "Take the value from the newest snapshot"
 	default:
-		return "The server has found no sound copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP. " + instead, giveUp
+		return h.abandon(e)
 	}
 	command = slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)
 	if h.opts.Encrypted || last.lacksKey() {
@@ -93,21 +94,21 @@ func (h *Healer) remedy(e damage.Entry) (text string, command []string) {
 		command = append(command, "--backup-identity-file=backup.key")
 	}
 	if e.Harm == damage.Old { // only the server knows that revision
-		text += fmt.Sprintf(". If the backup lacks it, keelson reclaim --up-to %d gives it up, with the older versions of all keys", h.supersededAt(e))
+		text += condition.Template(fmt.Sprintf(". If the backup lacks it, {reclaim} --up-to %d gives it up, with the older versions of all keys", h.supersededAt(e)))
 	}
-	return text, command
+	return text, command, ""
 }
 
 // abandon says how to do without a value.
-func (h *Healer) abandon(e damage.Entry) (text string, command []string) {
-	switch {
-	case e.Harm == damage.Old:
-		return "Otherwise wait for the next compaction, or give up the old versions of all keys up to the revision that has replaced this one",
-			[]string{"keelson", "reclaim", fmt.Sprint("--up-to=", h.supersededAt(e))}
+func (h *Healer) abandon(e damage.Entry) (condition.Template, []string, reason.Reason) {
+	const noCopy = "The server has found no sound copy. If you have a backup or a snapshot, use {heal} --from BACKUP. "
+	if e.Harm == damage.Old {
+		return noCopy + "Otherwise wait for the next compaction, or give up the old versions of all keys up to the revision that has replaced this one",
+			[]string{"keelson", "reclaim", fmt.Sprint("--up-to=", h.supersededAt(e))}, ""
 	}
 	// There is no command to paste, because a repair or a backup that the server does not know may still save the value.
-	return "A repair can undo one flipped bit: see docs/emergencies/damaged.md before you stop the server. Otherwise write the key again " +
-		"with keelson put or keelson rewind. The last resort is keelson del, and the value is then lost for good", nil
+	return noCopy + "A repair can undo one flipped bit: see docs/emergencies/damaged.md before you stop the server. Otherwise write the key again " +
+		"with keelson put or keelson rewind. The last resort is keelson del, and the value is then lost for good", nil, reason.NoSoundCopy
 }
 
 // supersededAt returns the revision of the least compaction that removes an old value.

@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog"
@@ -100,4 +101,20 @@ func TestParseNote(t *testing.T) {
 			t.Errorf("%q: got %v, want %v", text, got, want)
 		}
 	}
+}
+
+// A host words the remedy anew, from the reason and the template.
+func TestNoSoundCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, read := runHealer(t, Options{})
+		synctest.Wait()
+		h.MembersAway = func() bool { return false }
+		read()
+		h.Check(t.Context())
+		c := h.Conditions.All()[0]
+		if c.Reason != reason.NoSoundCopy || !strings.Contains(c.Template.Fill("HEAL", ""), "use HEAL --from") ||
+			!strings.Contains(c.Remedy, "use keelson backup heal --from") {
+			t.Errorf("got %#v", c)
+		}
+	})
 }

@@ -3,7 +3,6 @@ package rewind
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -93,7 +92,7 @@ func (p *Plan) findSteps(ctx context.Context) error {
 		return p.planFromSource(ctx)
 	}
 	err := p.planFromHistory(ctx)
-	if s := status.Convert(err); s.Code() == codes.OutOfRange && strings.Contains(s.Message(), "does not go back") {
+	if s := status.Convert(err); s.Code() == codes.OutOfRange { // History has this code only for sqllog.ErrNotKept
 		return fmt.Errorf("%s. A backup may have that moment: add --from", s.Message())
 	}
 	if err == nil && !p.ToApply {

@@ -131,12 +131,20 @@ func (a Advisor) Remedy(err error) string {
 }
 
 // Explain adds the remedy to an error, unless the error has it already.
-func (a Advisor) Explain(err error) error {
-	if remedy := a.Remedy(err); remedy != "" && !strings.Contains(err.Error(), remedy) {
-		return fmt.Errorf("%w. %s", err, remedy)
+func (a Advisor) Explain(err error) error { return WithRemedy(err, a.Remedy(err)) }
+
+// WithRemedy is like Explain, for a given remedy, which may be "".
+func WithRemedy(err error, remedy string) error {
+	if remedy == "" || errors.Is(err, remedyText(remedy)) {
+		return err
 	}
-	return err
+	return fmt.Errorf("%w. %w", err, remedyText(remedy))
 }
+
+// remedyText is a remedy in the chain of an error.
+type remedyText string
+
+func (r remedyText) Error() string { return string(r) }
 
 // Explain adds the remedy for a command.
 func Explain(err error) error { return Advisor{}.Explain(err) }

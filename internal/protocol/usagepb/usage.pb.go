@@ -575,7 +575,9 @@ type Condition struct {
 	Text        string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
 	Remedy      string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	// command has the words of a remedy. The client adds the flags with which it has reached the server.
-	Command       [][]byte `protobuf:"bytes,6,rep,name=command,proto3" json:"command,omitempty"`
+	Command [][]byte `protobuf:"bytes,6,rep,name=command,proto3" json:"command,omitempty"`
+	// reason tells the causes of one condition apart. Most conditions have none. See internal/base/reason.
+	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -650,6 +652,13 @@ func (x *Condition) GetCommand() [][]byte {
 		return x.Command
 	}
 	return nil
+}
+
+func (x *Condition) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
 }
 
 type Disk struct {
@@ -2232,14 +2241,15 @@ const file_usage_proto_rawDesc = "" +
 	"intervalMs\x12\x1f\n" +
 	"\vunsynced_ms\x18\x03 \x01(\x03R\n" +
 	"unsyncedMs\x12!\n" +
-	"\fstrict_until\x18\x04 \x01(\tR\vstrictUntil\"\xa5\x01\n" +
+	"\fstrict_until\x18\x04 \x01(\tR\vstrictUntil\"\xbd\x01\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\"\n" +
 	"\rsince_unix_ms\x18\x03 \x01(\x03R\vsinceUnixMs\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
 	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12\x18\n" +
-	"\acommand\x18\x06 \x03(\fR\acommand\"F\n" +
+	"\acommand\x18\x06 \x03(\fR\acommand\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\"F\n" +
 	"\x04Disk\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x1f\n" +

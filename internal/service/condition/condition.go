@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
@@ -36,6 +37,10 @@ type Condition struct {
 	// Command is the remedy as the words of a client's command, if it is one. A view adds the flags with which it has reached the server.
 	// A command that needs no connection stands in Remedy instead.
 	Command []string
+	// Reason tells the causes of one condition apart, where a program needs that.
+	Reason reason.Reason
+	// Template is Remedy with a gap for each command that differs between a store and a host. Only damaged_value has one.
+	Template Template
 	// Since is set by List.Set.
 	Since time.Time
 }
@@ -49,6 +54,22 @@ func (c Condition) FullRemedy() string {
 		return c.Remedy
 	}
 	return c.Remedy + ". Run: " + Command(c.Command...)
+}
+
+// Template is a remedy with the gaps {heal} and {reclaim}.
+type Template string
+
+// Fill returns the remedy for a reader who has these commands.
+func (t Template) Fill(heal, reclaim string) string {
+	return strings.NewReplacer("{heal}", heal, "{reclaim}", reclaim).Replace(string(t))
+}
+
+// Words converts a command between its forms in memory and in a message. A key need not be UTF-8.
+func Words[To, From string | []byte](from []From) (to []To) {
+	for _, word := range from {
+		to = append(to, To(word))
+	}
+	return to
 }
 
 var bareWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)

@@ -16,14 +16,11 @@ import (
 // Messages converts conditions for an overview.
 func Messages(conditions []condition.Condition) (all []*usagepb.Condition) {
 	for _, c := range conditions {
-		m := &usagepb.Condition{
+		all = append(all, &usagepb.Condition{
 			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), SinceUnixMs: max(c.Since.UnixMilli(), 0),
 			Text: strings.ToValidUTF8(c.Text, "\ufffd"), Remedy: strings.ToValidUTF8(c.Remedy, "\ufffd"),
-		}
-		for _, word := range c.Command {
-			m.Command = append(m.Command, []byte(word))
-		}
-		all = append(all, m)
+			Command: condition.Words[[]byte](c.Command), Reason: string(c.Reason),
+		})
 	}
 	return all
 }
@@ -85,12 +82,9 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 }
 
 func entryOf(m *usagepb.Condition) Entry {
-	e := Entry{Name: condition.Name(m.Name), Severity: condition.Severity(m.Severity), Text: m.Text, Remedy: m.Remedy}
+	e := Entry{Name: condition.Name(m.Name), Severity: condition.Severity(m.Severity), Text: m.Text, Remedy: m.Remedy, Command: condition.Words[string](m.Command)}
 	if m.SinceUnixMs > 0 {
 		e.Since = time.UnixMilli(m.SinceUnixMs).UTC()
-	}
-	for _, word := range m.Command {
-		e.Command = append(e.Command, string(word))
 	}
 	return e
 }

@@ -49,7 +49,9 @@ type Text struct {
 	RootPasswordFile string    `json:"root_password_file,omitempty"`
 
 	// Reason says why the server has no endpoints.
-	Reason     string      `json:"reason,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	// WaitsFor names the condition that Reason quotes, if there is one.
+	WaitsFor   string      `json:"waits_for,omitempty"`
 	Conditions []Condition `json:"conditions,omitempty"`
 }
 

@@ -1,0 +1,45 @@
+package reason
+
+import (
+	"regexp"
+	"strings"
+)
+
+// This file has the decisions by a server's wording. Released servers send these words and nothing else, so they must stay as they are.
+
+// ofOlder returns the reason of an error or of a remedy from a release up to d69cb284.
+func ofOlder(text string) Reason {
+	switch {
+	case strings.HasSuffix(text, "log in, and watch again"):
+		return LogInAgain
+	case strings.Contains(text, "after the defragmentation the database still has"):
+		return StillFull
+	case strings.Contains(text, "The last resort is keelson del"):
+		return NoSoundCopy
+	}
+	return ""
+}
+
+// OfOlderDamage returns the reason and the template for a remedy of damaged_value that a host of d69cb284 has stored.
+func OfOlderDamage[Template ~string](remedy string) (Reason, Template) {
+	return ofOlder(remedy), Template(strings.NewReplacer("keelson backup heal", "{heal}", "keelson reclaim", "{reclaim}").Replace(remedy))
+}
+
+// OlderWaitsFor reports whether a server waits for a condition. It is for a nameplate that does not name that condition.
+func OlderWaitsFor(why, conditionText string) bool { return strings.Contains(why, conditionText) }
+
+// FromServer reports whether a server has sent an error, and not the connection. The prefix is the only sign that etcd gives.
+func FromServer(err error) bool {
+	return err != nil && (strings.Contains(err.Error(), "etcdserver:") || strings.Contains(err.Error(), "keelson:"))
+}
+
+// DiskFull reports whether an error quotes the system's words for a full disk, as those of etcd and Postgres do.
+func DiskFull(err error) bool { return strings.Contains(strings.ToLower(err.Error()), "no space left") }
+
+// A command that needs no connection stands in the text of a remedy, where scripts and released clients look for it.
+var (
+	// CommandInside matches a remedy that has a whole command in its text. It gets no line break and no full stop.
+	CommandInside = regexp.MustCompile(`keelson .*--\S+=|: keelson `)
+	// LastCommand matches a remedy that ends with a whole command. One with quotes could not be broken into lines.
+	LastCommand = regexp.MustCompile(`^(.*[Rr]un:) (keelson [^']*)$`)
+)

@@ -1,0 +1,43 @@
+// Package reason names the causes that a program must tell apart, so that no decision depends on the wording of a message.
+//
+// A reason travels as a detail of a gRPC status, or as a field of a condition. Earlier releases send only words: older.go reads those.
+// The package must not know the rest of the project. It has no state.
+package reason
+
+import (
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Reason is sent and stored, so its value must not change.
+type Reason string
+
+const (
+	// LogInAgain ends a watch stream that began before authentication was turned on.
+	LogInAgain Reason = "LOG_IN_AGAIN"
+	// StillFull says that a defragmentation has worked, but has not freed enough.
+	StillFull Reason = "STILL_FULL"
+	// NoSoundCopy says that the current value of a key is damaged, and that the server knows of no other copy.
+	NoSoundCopy Reason = "NO_SOUND_COPY"
+)
+
+// Errorf returns a gRPC error that carries the reason.
+func (r Reason) Errorf(code codes.Code, format string, args ...any) error {
+	s := status.Newf(code, format, args...)
+	if detailed, err := s.WithDetails(&errdetails.ErrorInfo{Domain: "keelson", Reason: string(r)}); err == nil {
+		s = detailed
+	}
+	return s.Err()
+}
+
+// Of returns the reason of a gRPC error, which may be wrapped, or "".
+func Of(err error) Reason {
+	s := status.Convert(err)
+	for _, detail := range s.Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok {
+			return Reason(info.Reason)
+		}
+	}
+	return ofOlder(s.Message())
+}
