@@ -45,7 +45,7 @@ func (m *migration) fromKine(ctx context.Context, p Place, path string) (err err
 			}
 		}
 		m.notes = append(m.notes, k.Notes(meta)...)
-		return m.witness(ctx, v)
+		return m.audit(ctx, v)
 	})
 }
 
@@ -103,9 +103,9 @@ func (m *migration) copyKine(ctx context.Context, v *kine.View, path string) (k 
 	return k, meta, err
 }
 
-// witness reads the table again, backward, to compute m.seen: an independent checksum that the converted file must match.
-func (m *migration) witness(ctx context.Context, v *kine.View) error {
-	m.seen = kineconv.NewWitness(v.State().Compact)
+// audit reads the table again, backward, to compute m.seen: an independent checksum that the converted file must match.
+func (m *migration) audit(ctx context.Context, v *kine.View) error {
+	m.seen = kineconv.NewAudit(v.State().Compact)
 	var n int64
 	return v.Backward(ctx, func(c *kine.Change) error {
 		if n++; n%1024 == 0 {

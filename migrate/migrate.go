@@ -118,9 +118,9 @@ type migration struct {
 	Options
 	dir   string // for temporary files
 	n     int
-	notes []string          // remarks on the source
-	lost  []string          // data already missing from the source
-	seen  *kineconv.Witness // the independent checksum of a kine source
+	notes []string        // remarks on the source
+	lost  []string        // data already missing from the source
+	seen  *kineconv.Audit // the independent checksum of a kine source
 
 	limit   int64  // the quota of a hosted target, or 0
 	reached string // the URL of the running server that sent the snapshot

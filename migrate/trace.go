@@ -88,7 +88,7 @@ func (t *trace) equals(f *etcdfile.File) error {
 }
 
 // confirm returns ErrDiffers unless the events of f match the checksum in w.
-func confirm(w *kineconv.Witness, f *etcdfile.File) error {
+func confirm(w *kineconv.Audit, f *etcdfile.File) error {
 	var copied kineconv.Sum
 	if err := fileEvents(f, copied.Add); err != nil {
 		return err

@@ -40,7 +40,7 @@ func TestConversionProved(t *testing.T) {
 		changed := append([]kine.Change{}, rows...)
 		fault(&changed[at])
 		target := &kineTarget{migration: &migration{Options: Options{To: Place{Kind: Kine, Dialect: kine.SQLite, Where: fill(t, changed)}, Progress: func(string, int64, int64) {}}}, sum: newKineSum()}
-		seen, all := kineconv.NewWitness(compact), read(t, target.To.Where)
+		seen, all := kineconv.NewAudit(compact), read(t, target.To.Where)
 		for i := range all {
 			target.sum.add(&all[i])
 			seen.Add((*kinetable.Change)(&all[len(all)-1-i]))
@@ -56,8 +56,8 @@ func TestConversionProved(t *testing.T) {
 	}
 }
 
-// TestWitness checks that kineconv.Witness detects any single row that the copy missed.
-func TestWitness(t *testing.T) {
+// TestAudit checks that kineconv.Audit detects any single row that the copy missed.
+func TestAudit(t *testing.T) {
 	rows := []kine.Change{
 		{ID: 1, Name: kine.CompactName, Created: true, PrevRevision: 4}, {ID: 3, Name: "/a", Created: true}, {ID: 4, Name: "/b", Created: true},
 		{ID: 5, Name: "/a", CreateRevision: 3, PrevRevision: 3}, {ID: 6, Name: "/b", Deleted: true, CreateRevision: 4, PrevRevision: 4},
@@ -75,7 +75,7 @@ func TestWitness(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen := kineconv.NewWitness(4)
+		seen := kineconv.NewAudit(4)
 		for i := range rows {
 			seen.Add((*kinetable.Change)(&rows[len(rows)-1-i]))
 		}

@@ -36,7 +36,7 @@ func TestServers(t *testing.T) {
 	for _, how := range []struct {
 		servers int
 		change  []func(*Options)
-	}{{servers: 1, change: []func(*Options){alone}}, {servers: 1}, {servers: 2}, {servers: 3}} {
+	}{{servers: 1, change: []func(*Options){unshared}}, {servers: 1}, {servers: 2}, {servers: 3}} {
 		for seed := range uint64(4) {
 			t.Run(fmt.Sprintf("%d shared %v seed %d", how.servers, how.change == nil, seed), func(t *testing.T) {
 				c := &workload{t: t, mem: memory.NewStore(), acked: map[string]int64{}, created: map[string]int{}, refused: map[string]bool{}}

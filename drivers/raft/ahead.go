@@ -28,7 +28,7 @@ func (l *Log) AppendAhead(ctx context.Context, after drivers.End, batch *drivers
 	switch n := l.node.Load(); {
 	case n == nil || !n.leading.Load():
 		return drivers.ErrNotLeader
-	case !n.alone() || !l.Reserved():
+	case !n.single() || !l.Reserved():
 		return errors.New("append: only the reserved log of a single server can be ahead of its disk")
 	case end != after:
 		return fmt.Errorf("%w: it is at %d", drivers.ErrConflict, end.Position)

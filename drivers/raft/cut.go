@@ -22,7 +22,7 @@ func (l *Log) requestCut(n *node) {
 	}
 	size, err := n.wal.Size()
 	enough := size >= int64(l.opts.Machine.Size(raftLogBytes)) || entry.index-snap.GetMetadata().GetIndex() >= l.opts.SnapshotCount
-	if n.alone() {
+	if n.single() {
 		enough = size >= 2*n.wal.SegmentBytes()
 	}
 	if err == nil && !enough && !n.crowded(size) {
@@ -90,7 +90,7 @@ func (n *node) lastRemovable(markerIndex uint64) uint64 {
 	keep := n.log.opts.CatchUpEntries
 	size, err := n.wal.Size()
 	switch {
-	case n.alone():
+	case n.single():
 		return markerIndex
 	case err != nil, size > tooLarge*raftLogBytes, n.crowded(size):
 		keep = 0

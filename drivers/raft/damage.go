@@ -85,7 +85,7 @@ func (n *node) admits(m *raftpb.Message) bool {
 	case raftpb.MsgVote, raftpb.MsgPreVote, raftpb.MsgTimeoutNow:
 		return n.abstaining == 0
 	case raftpb.MsgApp:
-		if err := cmp.Or(n.checkCommitted(m), n.checkTimeAlone(m)); err != nil {
+		if err := cmp.Or(n.checkCommitted(m), n.checkTakeoverKnown(m)); err != nil {
 			n.lost = err
 			return false
 		}

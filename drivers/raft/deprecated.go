@@ -9,11 +9,11 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 )
 
-// unnamed is the placeholder identity that startAlone gives to a server.
+// unnamed is the placeholder identity that startSingle gives to a server.
 var unnamed = Identity{Member: 1}
 
-// startAlone starts a log for programs that append without calling Start.
-func (l *Log) startAlone(ctx context.Context) error {
+// startSingle starts a log for programs that append without calling Start.
+func (l *Log) startSingle(ctx context.Context) error {
 	l.legacyStart.Lock()
 	defer l.legacyStart.Unlock()
 	id := l.identity.Load()

@@ -224,7 +224,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 
 func (l *Log) append(after drivers.End, batch *drivers.Batch, steps spans.Recorder) error {
 	if l.node.Load() == nil { // Keelson's server always calls Start first, but older programs do not
-		if err := l.startAlone(l.ctx); err != nil {
+		if err := l.startSingle(l.ctx); err != nil {
 			return err
 		}
 	}

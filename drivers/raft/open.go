@@ -193,7 +193,7 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 		}
 	}
 	// Each start begins a file, and each file stays open. A log that is started often and written little would never be cut.
-	if l.opts.Small && n.alone() && n.wal.Segments() > 2 {
+	if l.opts.Small && n.single() && n.wal.Segments() > 2 {
 		n.post(n.cut)
 	}
 	return nil

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 )
 
-// This file has the rules P1, P2 and P4 of PAIR.md. solo.go has how a member goes alone.
+// This file has the rules P1, P2 and P4 of PAIR.md. takeover.go has how a member goes alone.
 
 // pairing is what a member knows as half of a pair. The loop owns all fields but the last two.
 type pairing struct {

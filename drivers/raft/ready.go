@@ -36,7 +36,7 @@ func (n *node) ready(ctx context.Context) error {
 		n.term.Store(t)
 		n.changed.All()
 	}
-	if rd.HardState != nil && !n.alone() {
+	if rd.HardState != nil && !n.single() {
 		n.sharedCommit = rd.HardState.GetCommit()
 		n.updateLocalReads()
 	}
@@ -124,7 +124,7 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 			hs = n.hard
 		}
 		err := n.writeRaftLog(hs, rd.Entries, rd.MustSync)
-		if n.retryable(err) && n.alone() && len(n.log.tail.batchesAhead()) == 0 { // R10
+		if n.retryable(err) && n.single() && len(n.log.tail.batchesAhead()) == 0 { // R10
 			// Record the failure first. Otherwise the refused caller's next append could pass Log.unwritable, and wait for this loop.
 			n.log.setDiskError(&n.log.raftLog, err)
 			n.refuseBatches(rd.Entries, err)
@@ -167,7 +167,7 @@ func (n *node) retryWrite(ctx context.Context, fn func() error) error {
 // other errors, because no other member can take over. It does so only if the failed write certainly changed nothing.
 func (n *node) retryable(err error) bool {
 	certain := err != nil && !errors.Is(err, drivers.ErrUncertain) && !errors.Is(err, wal.ErrBroken) && !errors.Is(err, drivers.ErrClosed)
-	return errors.Is(err, drivers.ErrNoSpace) || certain && n.alone()
+	return errors.Is(err, drivers.ErrNoSpace) || certain && n.single()
 }
 
 var errStoppedUnwritable = errors.New("the server stops while its disk cannot be written")

@@ -1,11 +1,11 @@
 // Package loss records in a shared log that the log has lost acknowledged writes, until an operator accepts that.
 //
-// Only a server that has seen the lost entries can know of them. It is the witness, and it leaves a mark for the others.
+// Only a server that has seen the lost entries can know of them. It is the detector, and it leaves a mark for the others.
 //
-//   - L1. The mark is an entry of the log: a CORRUPT alarm whose member ID holds the highest revision that the witness has seen. So it
+//   - L1. The mark is an entry of the log: a CORRUPT alarm whose member ID holds the highest revision that the detector has seen. So it
 //     needs no table or privilege, every later append has seen it, and servers that do not know it refuse requests too.
-//   - L2. A witness marks only a log that lacks what it has seen, and checks that while no other server can append.
-//   - L3. A loss is settled once the log's revision was raised above the witness's, by Accept or by a restore. So a late witness does not
+//   - L2. A detector marks only a log that lacks what it has seen, and checks that while no other server can append.
+//   - L3. A loss is settled once the log's revision was raised above the detector's, by Accept or by a restore. So a late detector does not
 //     stop the store again.
 //   - L4. Accept raises the revision, compacts there and removes the marks in one batch.
 //   - L5. An empty log is never marked. It may be a dump that is still being read in.

@@ -43,7 +43,7 @@ func (d database) do(requests ...any) Seen {
 }
 
 func (d database) testify(seen Seen) int64 {
-	return must(NewWitness(d.Open(), seen).Testify(d.t.Context()))
+	return must(NewDetector(d.Open(), seen).Testify(d.t.Context()))
 }
 
 var (
@@ -111,7 +111,7 @@ func TestEmptyLogIsNotMarked(t *testing.T) {
 	d := database{memory.NewStore(), t}
 	seen := d.do(put)
 	must(0, d.Rewind(0))
-	if _, err := NewWitness(d.Open(), seen).Testify(t.Context()); !errors.Is(err, errEmpty) || d.Bounds().End != (drivers.End{}) {
+	if _, err := NewDetector(d.Open(), seen).Testify(t.Context()); !errors.Is(err, errEmpty) || d.Bounds().End != (drivers.End{}) {
 		t.Errorf("got %v, and the log ends at %v", err, d.Bounds().End)
 	}
 }
@@ -126,7 +126,7 @@ func TestAwaitRenewsTheMark(t *testing.T) {
 			func() { must(0, d.Rewind(kept.End.Position)) },
 			func() { must(Accept(context.Background(), d.Open(), 0)) },
 		}
-		err := NewWitness(d.Open(), seen).Await(t.Context(), func(revision int64, err error) {
+		err := NewDetector(d.Open(), seen).Await(t.Context(), func(revision int64, err error) {
 			if revision != 3 || Marked(d.index().Alarms()) != 3 {
 				t.Fatalf("with %d steps left: %d, %v", len(steps), revision, err)
 			}

@@ -22,7 +22,7 @@ var ErrSettled = errors.New("the loss of writes is settled, and the server must 
 
 // Error says that a log has a mark. It wraps drivers.ErrDiverged.
 type Error struct {
-	// Revision is the highest revision that a witness has seen.
+	// Revision is the highest revision that a detector has seen.
 	Revision int64
 }
 
@@ -42,7 +42,7 @@ func Check(alarms []mvcc.Alarm) error {
 
 // CheckLog is like Check, for a log that no store has loaded.
 func CheckLog(ctx context.Context, log drivers.Shared) error {
-	w := NewWitness(log, Seen{})
+	w := NewDetector(log, Seen{})
 	if err := w.read(ctx, drivers.End{}); err != nil || w.marked() == 0 {
 		return err
 	}

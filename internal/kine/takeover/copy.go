@@ -156,20 +156,20 @@ func (c *copier) verifyCopy(ctx context.Context, v *kinetable.View, open opener)
 	if err != nil {
 		return err
 	}
-	witness := kineconv.NewWitness(c.state.Compact)
+	audit := kineconv.NewAudit(c.state.Compact)
 	copied := new(kineconv.Sum)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.readBack(ctx, log, copied) })
 	g.Go(func() error {
 		return v.Backward(ctx, c.withProgress("comparing the copy with kine's table", func(row *kinetable.Change) error {
-			witness.Add(row)
+			audit.Add(row)
 			return nil
 		}))
 	})
 	if err := errors.Join(g.Wait(), log.Close()); err != nil {
 		return err
 	}
-	return witness.Confirm(copied)
+	return audit.Confirm(copied)
 }
 
 var errDiffers = errors.New("the copy differs from what was written: examine the disk")

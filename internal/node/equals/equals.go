@@ -162,7 +162,7 @@ func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(cont
 		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
 	}
 	if db, ok := e.log.(*postgres.Log); ok {
-		spawn(func(ctx context.Context) error { return e.witness(ctx, db) })
+		spawn(func(ctx context.Context) error { return e.keepMarked(ctx, db) })
 		spawn(func(ctx context.Context) error {
 			db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
 			<-ctx.Done()

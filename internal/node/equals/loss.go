@@ -45,7 +45,7 @@ func (e *Group) checkLoaded(ctx context.Context, db *postgres.Log) error {
 		return err
 	}
 	if lacks || ix.Rev < e.seen.Revision {
-		switch revision, err := loss.NewWitness(db, e.seen).Testify(ctx); {
+		switch revision, err := loss.NewDetector(db, e.seen).Testify(ctx); {
 		case err != nil:
 			return err
 		case revision > 0:
@@ -55,11 +55,11 @@ func (e *Group) checkLoaded(ctx context.Context, db *postgres.Log) error {
 	return loss.Check(ix.Alarms())
 }
 
-// witness waits until the store has diverged, and then keeps the log marked. It returns loss.ErrSettled when the loss is over.
-func (e *Group) witness(ctx context.Context, db *postgres.Log) error {
+// keepMarked waits until the store has diverged, and then keeps the log marked. It returns loss.ErrSettled when the loss is over.
+func (e *Group) keepMarked(ctx context.Context, db *postgres.Log) error {
 	select {
 	case recorded := <-e.diverged:
-		w := loss.NewWitness(db, loss.SeenIn(e.store.Data.Index()))
+		w := loss.NewDetector(db, loss.SeenIn(e.store.Data.Index()))
 		if err := e.await(ctx, w, sync.OnceFunc(recorded)); errors.Is(err, loss.ErrSettled) {
 			return err
 		}
@@ -81,18 +81,18 @@ func (e *Group) lastWord(ctx context.Context, db *postgres.Log) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, lastWordTime)
 	defer cancel()
-	if _, err := loss.NewWitness(db, seen).Testify(ctx); err != nil {
+	if _, err := loss.NewDetector(db, seen).Testify(ctx); err != nil {
 		e.logger.Error("the loss of writes may not be recorded, so the next start may not know of it", "seen_revision", seen.Revision, "error", err)
 	}
 }
 
 // AwaitSettled is for a server whose start has failed with a *loss.Error. It returns loss.ErrSettled, or the error of ctx.
 func (e *Group) AwaitSettled(ctx context.Context) error {
-	return e.await(ctx, loss.NewWitness(e.log.(*postgres.Log), loss.Seen{}), func() {})
+	return e.await(ctx, loss.NewDetector(e.log.(*postgres.Log), loss.Seen{}), func() {})
 }
 
 // await holds the condition until the loss is settled. It calls marked whenever it has found the mark in place.
-func (e *Group) await(ctx context.Context, w *loss.Witness, marked func()) error {
+func (e *Group) await(ctx context.Context, w *loss.Detector, marked func()) error {
 	var failing reminder.Reminder
 	err := w.Await(ctx, func(revision int64, err error) {
 		if err == nil {

@@ -35,7 +35,7 @@ type plan struct {
 	// newRaftLog is the identity for a new Raft log. It is nil if the store keeps the one that it has, or has none.
 	newRaftLog *raft.Identity
 
-	survey
+	inventory
 	source sourced
 }
 

@@ -24,14 +24,14 @@ func tableOf(plan, value []byte) (rows []kinetable.Change) {
 	return rows
 }
 
-// FuzzConvert converts any rows. The result must be a history that etcd could have written, with the events that the Witness finds.
+// FuzzConvert converts any rows. The result must be a history that etcd could have written, with the events that the Audit finds.
 func FuzzConvert(f *testing.F) {
 	f.Add([]byte("\x08\x00\x00\x00\x00\x02\x02\x3c\x0d\x00\x00\x00\x17\x00\x00\x00\x10\x02\x03\x00\x45\x04\x04\x00\x09\x00\x00\x00"), []byte("3|value"), uint8(4))
 	f.Fuzz(func(t *testing.T, plan, value []byte, at uint8) {
 		rows, compact := tableOf(plan[:min(len(plan), 400)], value), int64(at)
-		witness, current := NewWitness(compact), compact
+		audit, current := NewAudit(compact), compact
 		for i := range slices.Backward(rows) {
-			witness.Add(&rows[i])
+			audit.Add(&rows[i])
 			current = max(current, rows[i].ID)
 		}
 		var copied Sum
@@ -59,7 +59,7 @@ func FuzzConvert(f *testing.F) {
 		if meta, err := k.Finish(current); err != nil || meta.Revision != max(current, 1) {
 			t.Errorf("got %+v and error %v, want revision %d", meta, err, current)
 		}
-		if err := witness.Confirm(&copied); err != nil {
+		if err := audit.Confirm(&copied); err != nil {
 			t.Error(err)
 		}
 	})

@@ -8,7 +8,7 @@ import (
 func TestConfirmCountsOneChange(t *testing.T) {
 	var copied Sum
 	copied.Add(Event{Key: "a"})
-	if err, want := new(Witness).Confirm(&copied), "give 0 and 1 change of keys"; err == nil || !strings.Contains(err.Error(), want) {
+	if err, want := new(Audit).Confirm(&copied), "give 0 and 1 change of keys"; err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want %q", err, want)
 	}
 }

@@ -51,8 +51,8 @@ func Lacks(ctx context.Context, log drivers.Log, end drivers.End) (bool, error) 
 	return false, err
 }
 
-// Witness compares a log with what a server has seen. It is not safe for concurrent use.
-type Witness struct {
+// Detector compares a log with what a server has seen. It is not safe for concurrent use.
+type Detector struct {
 	log  drivers.Shared
 	seen Seen
 
@@ -62,11 +62,11 @@ type Witness struct {
 	marks            map[int64]bool
 }
 
-// NewWitness returns a Witness that has read nothing yet.
-func NewWitness(log drivers.Shared, seen Seen) *Witness { return &Witness{log: log, seen: seen} }
+// NewDetector returns a Detector that has read nothing yet.
+func NewDetector(log drivers.Shared, seen Seen) *Detector { return &Detector{log: log, seen: seen} }
 
 // Testify marks the log if it lacks what was seen. It returns the revision of the loss that is not settled, whoever has noticed it, or 0.
-func (w *Witness) Testify(ctx context.Context) (revision int64, err error) {
+func (w *Detector) Testify(ctx context.Context) (revision int64, err error) {
 	bounds, err := w.log.ReadIndex(ctx)
 	if err != nil {
 		return 0, err
@@ -97,7 +97,7 @@ func (w *Witness) Testify(ctx context.Context) (revision int64, err error) {
 
 // Await testifies again and again, and passes each result to report. So a mark that is lost or removed comes back.
 // It returns ErrSettled when no loss is left, or the error of ctx.
-func (w *Witness) Await(ctx context.Context, report func(revision int64, err error)) error {
+func (w *Detector) Await(ctx context.Context, report func(revision int64, err error)) error {
 	for {
 		revision, err := w.Testify(ctx)
 		if ctx.Err() != nil {
@@ -112,8 +112,8 @@ func (w *Witness) Await(ctx context.Context, report func(revision int64, err err
 	}
 }
 
-// markDue reads the log up to an end, and reports whether it needs this witness's mark (L2, L3).
-func (w *Witness) markDue(ctx context.Context, end drivers.End) (bool, error) {
+// markDue reads the log up to an end, and reports whether it needs this detector's mark (L2, L3).
+func (w *Detector) markDue(ctx context.Context, end drivers.End) (bool, error) {
 	if err := w.read(ctx, end); err != nil {
 		return false, err
 	}
@@ -126,7 +126,7 @@ func (w *Witness) markDue(ctx context.Context, end drivers.End) (bool, error) {
 	return Lacks(ctx, w.log, w.seen.End)
 }
 
-func (w *Witness) marked() (revision int64) {
+func (w *Detector) marked() (revision int64) {
 	for mark := range w.marks {
 		revision = max(revision, mark)
 	}
@@ -134,7 +134,7 @@ func (w *Witness) marked() (revision int64) {
 }
 
 // read brings the summary to an end of the log, or beyond.
-func (w *Witness) read(ctx context.Context, end drivers.End) error {
+func (w *Detector) read(ctx context.Context, end drivers.End) error {
 	if w.marks != nil && w.end == end {
 		return nil
 	}
@@ -161,7 +161,7 @@ func (w *Witness) read(ctx context.Context, end drivers.End) error {
 	return err
 }
 
-func (w *Witness) add(entries []drivers.Entry) error {
+func (w *Detector) add(entries []drivers.Entry) error {
 	for i := range entries {
 		r, err := mvcc.Decode(&entries[i])
 		if err != nil {

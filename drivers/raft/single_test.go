@@ -12,7 +12,7 @@ import (
 )
 
 // A single member must start and restart without waiting for a tick. The tick interval is an hour here, so any such wait hangs the test.
-func TestAloneNeedsNoTick(t *testing.T) {
+func TestSingleNeedsNoTick(t *testing.T) {
 	dir := t.TempDir()
 	o := Options{
 		Database: sqlite.Options{Path: filepath.Join(dir, "db")}, Dir: filepath.Join(dir, "raft"),

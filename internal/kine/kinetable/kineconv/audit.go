@@ -53,26 +53,26 @@ func EventOf(c *kinetable.Change) Event {
 	return e
 }
 
-// Witness computes a checksum of the events in kine's table, to verify a copy. Witness receives all rows, newest first, and works out
-// which rows survive compaction. On purpose, Witness shares no query and no logic with Converter. So if either type misses a row, the
+// Audit computes a checksum of the events in kine's table, to verify a copy. Audit receives all rows, newest first, and works out
+// which rows survive compaction. On purpose, Audit shares no query and no logic with Converter. So if either type misses a row, the
 // checksums differ.
-type Witness struct {
+type Audit struct {
 	compact int64
 	sum     Sum
 	// deletes holds the deletes that are not in the checksum yet. A delete is an event only if the key existed before the delete.
-	// Witness.Add checks this condition when it reaches the key's next older row.
+	// Audit.Add checks this condition when it reaches the key's next older row.
 	deletes map[string]Event
 	// kept holds the keys for which a row at or below the compact revision has been seen. Older rows of these keys count as compacted.
 	kept map[string]struct{}
 }
 
-// NewWitness returns a witness for a table with this compact revision.
-func NewWitness(compact int64) *Witness {
-	return &Witness{compact: compact, deletes: map[string]Event{}, kept: map[string]struct{}{}}
+// NewAudit returns an audit for a table with this compact revision.
+func NewAudit(compact int64) *Audit {
+	return &Audit{compact: compact, deletes: map[string]Event{}, kept: map[string]struct{}{}}
 }
 
 // Add processes a row. The caller must add the rows from newest to oldest.
-func (w *Witness) Add(c *kinetable.Change) {
+func (w *Audit) Add(c *kinetable.Change) {
 	if !c.Key() {
 		return
 	}
@@ -99,7 +99,7 @@ func (w *Witness) Add(c *kinetable.Change) {
 }
 
 // Confirm compares the checksum of the copied events with the checksum of kine's table. It returns an error if they differ.
-func (w *Witness) Confirm(copied *Sum) error {
+func (w *Audit) Confirm(copied *Sum) error {
 	if w.sum.hash != copied.hash || w.sum.n != copied.n {
 		return fmt.Errorf("two ways to read kine's table give %d and %s of keys, or different ones. An index of the table may be damaged: rebuild the indexes, in Postgres with REINDEX TABLE kine. If that does not help, this is a bug in Keelson", w.sum.n, units.Count(copied.n, "change"))
 	}

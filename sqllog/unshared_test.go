@@ -7,8 +7,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 )
 
-// alone makes the store treat its log as not shared.
-func alone(o *Options) { o.Log = struct{ drivers.Log }{o.Log} }
+// unshared makes the store treat its log as not shared.
+func unshared(o *Options) { o.Log = struct{ drivers.Log }{o.Log} }
 
 // starter is a function that starts a test server.
 type starter func(t *testing.T, mem *memory.Store, change ...func(*Options)) *server
@@ -16,10 +16,10 @@ type starter func(t *testing.T, mem *memory.Store, change ...func(*Options)) *se
 // bothWays runs a test on a shared log, and on an unshared log like a SQLite file.
 func bothWays(t *testing.T, run func(*testing.T, starter)) {
 	t.Run("shared", func(t *testing.T) { run(t, start) })
-	t.Run("alone", func(t *testing.T) {
+	t.Run("unshared", func(t *testing.T) {
 		run(t, func(t *testing.T, mem *memory.Store, change ...func(*Options)) *server {
 			t.Helper()
-			s := start(t, mem, append([]func(*Options){alone}, change...)...)
+			s := start(t, mem, append([]func(*Options){unshared}, change...)...)
 			if s.shared != nil {
 				t.Error("the log is shared")
 			}
@@ -28,9 +28,9 @@ func bothWays(t *testing.T, run func(*testing.T, starter)) {
 	})
 }
 
-// TestFollowAlone: Follow returns at once if the log is not shared.
-func TestFollowAlone(t *testing.T) {
-	s := start(t, memory.NewStore(), alone)
+// TestFollowUnshared: Follow returns at once if the log is not shared.
+func TestFollowUnshared(t *testing.T) {
+	s := start(t, memory.NewStore(), unshared)
 	if err := s.Follow(t.Context()); err != nil {
 		t.Error(err)
 	}

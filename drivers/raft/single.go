@@ -15,8 +15,8 @@ import (
 //   - After a failed write to the Raft log, it refuses the batch and keeps running (node.refuseBatches, node.retryable).
 //   - Open replays every persisted entry, even beyond the commit index on disk (recover.go).
 
-// alone reports whether there is no other member, not even a learner.
-func (n *node) alone() bool {
+// single reports whether there is no other member, not even a learner.
+func (n *node) single() bool {
 	conf := n.conf.Load()
 	return onlyVoter(conf, n.id) && len(conf.GetLearners())+len(conf.GetLearnersNext()) == 0
 }
@@ -24,7 +24,7 @@ func (n *node) alone() bool {
 // Alone reports whether this server is the only member of its cluster.
 func (l *Log) Alone() bool {
 	if n := l.node.Load(); n != nil {
-		return n.alone()
+		return n.single()
 	}
 	id := l.identity.Load()
 	return id != nil && onlyVoter(l.known.conf, id.Member) && len(members(l.known.conf)) == 1
@@ -45,7 +45,7 @@ func (n *node) updateLocalReads() {
 // updateTicker stops the ticker while this member is the leader and alone. Otherwise it restarts the ticker.
 // A round of reads may still wait for a member that has just left. Only a tick repeats that round.
 func (n *node) updateTicker(tick *time.Ticker) {
-	idle := n.alone() && n.state == raft.StateLeader && len(n.reads.current) == 0
+	idle := n.single() && n.state == raft.StateLeader && len(n.reads.current) == 0
 	if idle == n.tickless {
 		return
 	}

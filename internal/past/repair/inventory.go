@@ -10,8 +10,8 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// survey is the meaning of the rows that a plan has so far.
-type survey struct {
+// inventory is the meaning of the rows that a plan has so far.
+type inventory struct {
 	// ix is the index of the rows, including those with a bad value.
 	ix *mvcc.Index
 	// newest has each key's newest version, which may be a tombstone.
@@ -54,9 +54,9 @@ func entryOf(r *salvage.Row) *drivers.Entry {
 	return &drivers.Entry{Position: r.Position, Kind: r.Kind, Meta: r.Meta}
 }
 
-// takeStock makes the survey.
+// takeStock makes the inventory.
 func (p *plan) takeStock() error {
-	p.survey = survey{newest: map[string]mvcc.Version{}, puts: map[revision]int64{}}
+	p.inventory = inventory{newest: map[string]mvcc.Version{}, puts: map[revision]int64{}}
 	b, waiting := mvcc.NewIndex().Edit(false), map[string]*badValue{}
 	g := gapFinder{plan: p, missing: p.db.Missing, previous: mvcc.Version{Main: 1}}
 	if p.unlisted > 0 {
@@ -171,7 +171,7 @@ func (g *gapFinder) finish() {
 }
 
 // gapAt returns a gap that may have had a change of this revision, or nil.
-func (s *survey) gapAt(rev int64) *gap {
+func (s *inventory) gapAt(rev int64) *gap {
 	i, _ := slices.BinarySearchFunc(s.gaps, rev, func(g *gap, rev int64) int {
 		if g.to < rev {
 			return -1

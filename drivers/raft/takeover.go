@@ -107,9 +107,9 @@ func (n *node) pairConfChanged() {
 	}
 }
 
-// checkTimeAlone fails if a MsgApp shows that this member was alone later than its Raft log knows (P7). Only this member can have
+// checkTakeoverKnown fails if a MsgApp shows that this member was alone later than its Raft log knows (P7). Only this member can have
 // committed the entry that took its partner's vote. If it applied that entry again, it would go on alone with old data.
-func (n *node) checkTimeAlone(m *raftpb.Message) error {
+func (n *node) checkTakeoverKnown(m *raftpb.Message) error {
 	for _, e := range m.Entries {
 		cc, _ := confChangeOf(e) // node.apply reports the error
 		if cc == nil || e.GetIndex() > m.GetCommit() {
@@ -143,7 +143,7 @@ func (n *node) leadsItself(m *raftpb.Message) bool {
 func (n *node) tendPair(ctx context.Context) error {
 	defer n.publishPair()
 	if n.pair.entitled && n.pair.contact.lost {
-		if err := n.goSolo(ctx); err != nil {
+		if err := n.takeOver(ctx); err != nil {
 			return err
 		}
 	}
@@ -156,8 +156,8 @@ func (n *node) tendPair(ctx context.Context) error {
 	return n.readyAll(ctx)
 }
 
-// goSolo implements P3. Raft has no such step, so it is started anew on the changed Raft log, as after a crash.
-func (n *node) goSolo(ctx context.Context) error {
+// takeOver implements P3. Raft has no such step, so it is started anew on the changed Raft log, as after a crash.
+func (n *node) takeOver(ctx context.Context) error {
 	partner := n.partner()
 	entry, err := n.demotion(partner)
 	if err != nil {
