@@ -15,7 +15,7 @@ func (h *Hosting) MarkLostWrites(ctx context.Context, t Tenant) (revision int64,
 	err = h.withLog(ctx, t, func(log *postgres.Log) error {
 		lacks, err := loss.Lacks(ctx, log, t.Seen.End)
 		if lacks {
-			revision, err = loss.NewWitness(log, t.Seen).Testify(ctx)
+			revision, err = loss.NewDetector(log, t.Seen).Testify(ctx)
 		}
 		return err
 	})
