@@ -34,7 +34,7 @@ type Integrity struct {
 	Healed int64
 }
 
-// Checksummed is a Log that stores checksums (rule D7).
+// Checksummed is a Log that stores checksums (rule DR7).
 type Checksummed interface {
 	// Integrity returns what the log knows at present. It does no I/O.
 	Integrity() Integrity

@@ -9,22 +9,22 @@
 //
 // # Rules for every driver
 //
-// D1. The end of a log is the pair (position, batch ID), never a position alone. The reason is that a standby database may be promoted
+// DR1. The end of a log is the pair (position, batch ID), never a position alone. The reason is that a standby database may be promoted
 // before it has received its primary's last commits. The standby then reuses their positions, but never their batch IDs.
 //
-// D2. A batch is in the log completely or not at all. Its positions are contiguous, and directly follow the previous end.
+// DR2. A batch is in the log completely or not at all. Its positions are contiguous, and directly follow the previous end.
 //
-// D3. Append returns nil only when the batch is durable: it survives kill -9 and power loss.
+// DR3. Append returns nil only when the batch is durable: it survives kill -9 and power loss.
 //
-// D4. An unknown outcome is not a failure. Append returns [ErrUncertain] if the batch may be in the log, now or later. Any
+// DR4. An unknown outcome is not a failure. Append returns [ErrUncertain] if the batch may be in the log, now or later. Any
 // other error, including [ErrConflict], means that the batch is not in the log and never will be.
 //
-// D5. Only Scrub removes entries. It leaves holes, which are positions without an entry. All holes are at or below the scrub mark,
+// DR5. Only Scrub removes entries. It leaves holes, which are positions without an entry. All holes are at or below the scrub mark,
 // [Bounds.Scrubbed]. The last position is never scrubbed, so the end is always known.
 //
-// D6. Readers see whole batches. Scan and Follow stop at a batch's last entry, or at the requested bound.
+// DR6. Readers see whole batches. Scan and Follow stop at a batch's last entry, or at the requested bound.
 //
-// D7. A [Checksummed] log never returns bytes that were not written, and never omits an entry that was not scrubbed. A read that
+// DR7. A [Checksummed] log never returns bytes that were not written, and never omits an entry that was not scrubbed. A read that
 // meets a damaged value returns [DamagedValues]. Any other damage is [ErrCorrupt]. A read without values ignores damaged values, and
 // so do Append and Scrub. Entries up to [Integrity.Unchecked] are exempt.
 //

@@ -90,7 +90,7 @@ type Log interface {
 	//
 	// Errors: ErrConflict, ErrUncertain, ErrUnresolved, ErrNoSpace, ErrReadOnly, ErrCorrupt, ErrClosed, or the context's
 	// error if the append had not begun. A Replica may also return ErrNotLeader. Any other error is a storage error.
-	// After ErrUncertain, the batch may be in the log. All other errors leave the log unchanged (rule D4).
+	// After ErrUncertain, the batch may be in the log. All other errors leave the log unchanged (rule DR4).
 	Append(ctx context.Context, after End, batch *Batch) error
 
 	// ReadIndex returns the log's bounds. They include every append that any server acknowledged before the call. Concurrent callers
@@ -166,8 +166,8 @@ type Defragmenter interface {
 
 // Checker is a Log that can examine its own storage.
 type Checker interface {
-	// Check verifies the database's pages and indexes. It also checks that batches are whole (rule D2), and that no entry is missing
-	// above the scrub mark (rule D5). It reports each problem as one line of text.
+	// Check verifies the database's pages and indexes. It also checks that batches are whole (rule DR2), and that no entry is missing
+	// above the scrub mark (rule DR5). It reports each problem as one line of text.
 	Check(ctx context.Context, report func(finding string)) error
 }
 
@@ -175,7 +175,7 @@ type Checker interface {
 var (
 	// ErrConflict: the log does not end where the caller expected. Nothing was appended.
 	ErrConflict = errors.New("the end of the log has moved")
-	// ErrUncertain: the outcome of an append or a scrub is unknown (rule D4). Further writes fail with ErrUnresolved until
+	// ErrUncertain: the outcome of an append or a scrub is unknown (rule DR4). Further writes fail with ErrUnresolved until
 	// ReadIndex succeeds.
 	ErrUncertain = errors.New("the outcome of the write is unknown")
 	// ErrUnresolved: the write was refused, because the outcome of an earlier write is unknown.

@@ -48,7 +48,7 @@ func startPipe(t *testing.T, planned, rows []Row) (*Stream, <-chan error) {
 	return s, done
 }
 
-// A pipe has the bytes of a file. Only a slow reader needs the disk, and the Writer does not wait for that reader (P3).
+// A pipe has the bytes of a file. Only a slow reader needs the disk, and the Writer does not wait for that reader (PI3).
 func TestPipe(t *testing.T) {
 	for _, c := range []struct {
 		rows  []Row
@@ -73,7 +73,7 @@ func TestPipe(t *testing.T) {
 	}
 }
 
-// P2
+// PI2
 func TestPipeHasNoHashAfterAFailure(t *testing.T) {
 	rows := pipedRows(t)
 	few := rows[:len(rows)-2*pipeBatches]

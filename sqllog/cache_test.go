@@ -32,7 +32,7 @@ func (c *Cache) held(t *testing.T) (used, replaced int) {
 	return used, replaced
 }
 
-// TestStoresShareCache: stores that use the same positions get their own values, and stay under one limit together (C1).
+// TestStoresShareCache: stores that use the same positions get their own values, and stay under one limit together (VC1).
 func TestStoresShareCache(t *testing.T) {
 	const size, keys = 128 << 10, 200
 	cache := NewCache(size)
@@ -69,7 +69,7 @@ func TestStoresShareCache(t *testing.T) {
 	}
 }
 
-// TestCloseGivesShareBack: Close removes the values of one store only, and that store caches nothing afterwards (C3).
+// TestCloseGivesShareBack: Close removes the values of one store only, and that store caches nothing afterwards (VC3).
 func TestCloseGivesShareBack(t *testing.T) {
 	cache := NewCache(1 << 20)
 	shared := func(o *Options) { o.Cache = cache }
@@ -126,7 +126,7 @@ func TestCacheKeepsFewReplacedValues(t *testing.T) {
 	}
 }
 
-// A store that floods the cache takes nothing from one that has little, and gives way to one that comes later (C4).
+// A store that floods the cache takes nothing from one that has little, and gives way to one that comes later (VC4).
 func TestCacheIsFair(t *testing.T) {
 	const size = 1 << 20
 	cache, value := NewCache(size), make([]byte, 1000)

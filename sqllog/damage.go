@@ -17,7 +17,7 @@ import (
 
 // Damage
 //
-// The driver notices damage (rule D7 in package drivers). The store keeps its effect small:
+// The driver notices damage (rule DR7 in package drivers). The store keeps its effect small:
 //
 //	G1  A request fails over a damaged value only if it needs that value. Its error is a *damage.Error that names the key.
 //	G2  Damage that a read meets never changes Store.Failure. A restart mends nothing, and a server with a damaged meta cannot

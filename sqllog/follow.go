@@ -284,7 +284,7 @@ func (s *Store) reload(ctx context.Context) error {
 		return err
 	}
 	if dropped {
-		s.scrubber.dropped.Add(1) // must happen before Prune can see the new index (rule S3 in survey.go)
+		s.scrubber.dropped.Add(1) // must happen before Prune can see the new index (rule SU3 in survey.go)
 	}
 	if s.doubt != nil {
 		s.doubt.unknowable = true

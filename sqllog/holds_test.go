@@ -30,7 +30,7 @@ func (s *server) overwrite(n int) {
 	s.must(&pb.CompactionRequest{Revision: s.Index().Rev})
 }
 
-// TestLowestLimitHolds: a hold with a limit is all it takes to keep entries, and to have them scrubbed later (H1, H5).
+// TestLowestLimitHolds: a hold with a limit is all it takes to keep entries, and to have them scrubbed later (HL1, HL5).
 func TestLowestLimitHolds(t *testing.T) {
 	s := start(t, memory.NewStore())
 	var a, b int64
@@ -61,7 +61,7 @@ func TestLowestLimitHolds(t *testing.T) {
 	}
 }
 
-// TestPressureOverrulesLimits: near the quota the bound passes the limits, and the log names only the holds that lost entries (H3).
+// TestPressureOverrulesLimits: near the quota the bound passes the limits, and the log names only the holds that lost entries (HL3).
 func TestPressureOverrulesLimits(t *testing.T) {
 	var logged strings.Builder
 	pressed := false
@@ -85,7 +85,7 @@ func TestPressureOverrulesLimits(t *testing.T) {
 	}
 }
 
-// TestWaitingForHolds: the scrub waits in order, goes on to the next hold if one gives up, and waits maxHoldWait in total (H4).
+// TestWaitingForHolds: the scrub waits in order, goes on to the next hold if one gives up, and waits maxHoldWait in total (HL4).
 func TestWaitingForHolds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore())

@@ -18,9 +18,9 @@ import (
 // The patrol reads the whole log with its values, so that damage is found while backups still have the data. It bypasses the value
 // cache, and is no hold of the scrubber. A driver that can heal an entry does so when the patrol reads it.
 //
-//	P1  A complete round has read, or listed as damaged, every entry that was in the log from the round's start to its end.
-//	P2  A round begins at a random byte of the store, and wraps around. So a server that never runs long enough for a whole round
-//	    still reads each entry sooner or later, and needs no record on the disk for that.
+//	PA1  A complete round has read, or listed as damaged, every entry that was in the log from the round's start to its end.
+//	PA2  A round begins at a random byte of the store, and wraps around. So a server that never runs long enough for a whole round
+//	     still reads each entry sooner or later, and needs no record on the disk for that.
 
 const (
 	// patrolDelay is the time before the first round. It is also how often a server on a shared log looks whether it is the keeper.

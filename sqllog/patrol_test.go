@@ -80,7 +80,7 @@ func (s *server) wantListed(positions ...int64) {
 
 func elapse(d time.Duration) { time.Sleep(d); synctest.Wait() }
 
-// Rules P1 and G4. The cache has all values, so the patrol must bypass it.
+// Rules PA1 and G4. The cache has all values, so the patrol must bypass it.
 func TestPatrolFindsDamage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log patrolled
@@ -146,7 +146,7 @@ func TestPatrolPace(t *testing.T) {
 	}
 }
 
-// Rule P2. Each run reads at least an eighth of the store, so it misses an entry 400 times with a chance below 1e-23.
+// Rule PA2. Each run reads at least an eighth of the store, so it misses an entry 400 times with a chance below 1e-23.
 func TestPatrolWithRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore(), new(patrolled).option)

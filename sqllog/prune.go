@@ -59,7 +59,7 @@ func (sc *scrubber) prune(ctx context.Context, pause func(context.Context) error
 	sc.freeing = ix.Compact // later compactions are not hashed yet, so they are left to the next Prune
 	if sc.store.opts.Peers != nil && !sc.store.opts.Peers.Keeper() {
 		// Another server scrubs the log, so prune only the index and drop the backlog. Mark the backlog incomplete before pruning (rule
-		// S1 in survey.go). Doing so afterwards would be unsafe: the commit loop may still prune entries after this call is cancelled.
+		// SU1 in survey.go). Doing so afterwards would be unsafe: the commit loop may still prune entries after this call is cancelled.
 		sc.backlog.complete = false
 		err := sc.pruneIndex(ctx, pause, func([]mvcc.Freed) {})
 		if err == nil {
@@ -82,7 +82,7 @@ func (sc *scrubber) pruneDue(ctx context.Context, pause func(context.Context) er
 		if err == nil && removed > 0 && !sc.backlog.complete {
 			continue
 		}
-		// Writes are refused during the alarm, so do not leave the next quarter to the next Prune (rule T5 in retain.go).
+		// Writes are refused during the alarm, so do not leave the next quarter to the next Prune (rule RT5 in retain.go).
 		if err == nil && sc.store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
 			if next, passed := sc.bound(ctx); len(passed) > 0 && next > bound {
 				bound, overruled = next, passed
@@ -108,7 +108,7 @@ func (sc *scrubber) pruneOnce(ctx context.Context, pause func(context.Context) e
 		sc.backlog.complete = false
 	}
 	// Build the backlog, and build it again if the log was reloaded meanwhile. After a reload the backlog may lack older entries that
-	// must be scrubbed first (rule S3 in survey.go).
+	// must be scrubbed first (rule SU3 in survey.go).
 	for once := true; once || sc.backlog.dropped != sc.dropped.Load(); once = false {
 		if err := sc.survey(ctx, pause); err != nil {
 			return 0, err
@@ -204,7 +204,7 @@ func (sc *scrubber) scrub(ctx context.Context, pause func(context.Context) error
 }
 
 // remove deletes entries from the log. If other servers write the log too, a failover can bring back entries that were deleted earlier.
-// So remove fails and deletes nothing if the log's epoch has changed since the backlog was built (rule S2 in survey.go).
+// So remove fails and deletes nothing if the log's epoch has changed since the backlog was built (rule SU2 in survey.go).
 func (sc *scrubber) remove(ctx context.Context, positions []int64) error {
 	if sc.store.followed == nil {
 		return sc.store.log.Scrub(ctx, positions)

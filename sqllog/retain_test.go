@@ -331,7 +331,7 @@ func TestRetainSurveyed(t *testing.T) {
 	})
 }
 
-// TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too (rule T6 in retain.go).
+// TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too (rule RT6 in retain.go).
 func TestRetainCountsNonKeyEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())

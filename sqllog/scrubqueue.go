@@ -15,7 +15,7 @@ const defaultQueueBytes = 32 << 20
 // blockEntries is the maximum number of entries in a block.
 const blockEntries = 64 << 10
 
-// scrubQueue holds freed entries until it is time to delete them from the log. An entry takes a few bytes of memory (T4 in
+// scrubQueue holds freed entries until it is time to delete them from the log. An entry takes a few bytes of memory (RT4 in
 // retain.go). The zero value is empty.
 type scrubQueue struct {
 	blocks   []block // sorted by block.first
@@ -164,7 +164,7 @@ func (q *scrubQueue) all() Kept {
 	return k
 }
 
-// quarter returns a log position. The entries superseded at or below that position make up roughly a quarter of the queue (T5 in
+// quarter returns a log position. The entries superseded at or below that position make up roughly a quarter of the queue (RT5 in
 // retain.go). The result is 0 for an empty queue. If less than a quarter of the queue is in memory, the result is q.evictedFrom, which
 // makes Prune search the log for the evicted entries.
 func (q *scrubQueue) quarter() int64 {
@@ -189,11 +189,11 @@ type Kept struct {
 	Entries int64
 	// Bytes is the size of the keys and values.
 	Bytes int64
-	// Others is the number of entries that do not change a key (T6).
+	// Others is the number of entries that do not change a key (RT6).
 	Others int64
 }
 
-// entryWeight is the assumed overhead of an entry in bytes. scrubQueue.quarter uses it to estimate the size of the entries (T5).
+// entryWeight is the assumed overhead of an entry in bytes. scrubQueue.quarter uses it to estimate the size of the entries (RT5).
 const entryWeight = 96
 
 func (k *Kept) count(f mvcc.Freed) {

@@ -81,7 +81,7 @@ func (s *server) observe(u Update) {
 	}
 }
 
-// checkPublished checks that every revision was published once, whole, and in order (invariant I8 in doc.go).
+// checkPublished checks that every revision was published once, whole, and in order (invariant I15 in doc.go).
 func (s *server) checkPublished() {
 	s.t.Helper()
 	s.mu.Lock()

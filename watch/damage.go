@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
-// A watcher that needs a damaged value gets all its events of earlier revisions, and is then cancelled (W6 in doc.go). The header of
+// A watcher that needs a damaged value gets all its events of earlier revisions, and is then cancelled (WA6 in doc.go). The header of
 // the cancellation has the last revision that the watcher has in full.
 
 // cancelDamaged returns the response that ends w before the given revision.

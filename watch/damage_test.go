@@ -8,7 +8,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A cancellation over a damaged previous value replaces a later one, and no progress response passes the dropped events (W6).
+// A cancellation over a damaged previous value replaces a later one, and no progress response passes the dropped events (WA6).
 func TestDamagedPrevHidesNothing(t *testing.T) {
 	store, h := newScriptedHub(Options{})
 	s := h.NewStream()

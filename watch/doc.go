@@ -12,16 +12,16 @@
 //
 // # Invariants
 //
-//	W1  A watcher's events are queued in order. Queuing always continues at the next revision that the watcher needs.
-//	W2  A synced watcher has all events up to Hub.rev: each event is pending (queued on the watcher's stream)
-//	    or was returned by Stream.Next.
-//	W3  Hub.rev advances to a revision only after all events up to that revision are pending. So a goroutine that
-//	    loads Hub.rev and then drains a stream has all events up to that revision, for every synced watcher.
-//	W4  The events of a revision are queued together.
-//	W5  A catch-up queues no event above Hub.rev. The store's index may be ahead, with a change of rights that
-//	    Hub.Restrict has not seen yet.
-//	W6  A watcher that needs a damaged value gets no event of that revision or a later one, and is cancelled.
-//	    Other watchers go on.
+//	WA1  A watcher's events are queued in order. Queuing always continues at the next revision that the watcher needs.
+//	WA2  A synced watcher has all events up to Hub.rev: each event is pending (queued on the watcher's stream)
+//	     or was returned by Stream.Next.
+//	WA3  Hub.rev advances to a revision only after all events up to that revision are pending. So a goroutine that
+//	     loads Hub.rev and then drains a stream has all events up to that revision, for every synced watcher.
+//	WA4  The events of a revision are queued together.
+//	WA5  A catch-up queues no event above Hub.rev. The store's index may be ahead, with a change of rights that
+//	     Hub.Restrict has not seen yet.
+//	WA6  A watcher that needs a damaged value gets no event of that revision or a later one, and is cancelled.
+//	     Other watchers go on.
 //
 // # Concurrency
 //

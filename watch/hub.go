@@ -27,7 +27,7 @@ import (
 //
 //  1. Match. The commit loop calls Hub.Publish, which finds each event's watchers in an interval tree. Publish does no I/O.
 //  2. Queue. Publish queues the events on the watchers' streams, and adds the events to a ring of recent events.
-//     A queued event is called pending. As the last action of this step, Publish advances Hub.rev (W3).
+//     A queued event is called pending. As the last action of this step, Publish advances Hub.rev (WA3).
 //  3. Send. The client's goroutine drains its stream with Stream.Next. Stream.Encode then fetches the previous values
 //     and encodes the events, without Hub.mu or Stream.mu. All watchers share an event's encoding.
 //
@@ -82,7 +82,7 @@ type Hub struct {
 	limits lookupLimits
 
 	// rev is the revision up to which events have been published. It advances only after those events are queued for all synced watchers
-	// (invariants W2 and W3 in doc.go).
+	// (invariants WA2 and WA3 in doc.go).
 	rev atomic.Int64
 	// A send on this channel tells Run that a lagging watcher may be able to catch up.
 	woken chan struct{}
@@ -362,7 +362,7 @@ func (h *Hub) sync(w *watcher, compact int64) {
 	w.stream.markSynced(w)
 }
 
-// catchUp queues the past events of a group of watchers, up to the revision that is published at the start of the call (W5).
+// catchUp queues the past events of a group of watchers, up to the revision that is published at the start of the call (WA5).
 // A watcher that gets only some of them, and is not cancelled, is picked again when its stream has room.
 func (h *Hub) catchUp(ctx context.Context, group []*watcher) error {
 	upTo := h.rev.Load() // first, so that the index has this revision

@@ -12,14 +12,14 @@ import (
 // Catching up from the index
 //
 // A scan of the log reads the changes of all keys. But the index knows each key's versions. So the hub looks up the events of a narrow
-// range there, and reads only their values. A lookup keeps W1 and W4 (doc.go) by these rules:
+// range there, and reads only their values. A lookup keeps WA1 and WA4 (doc.go) by these rules:
 //
-//	L1  An index has every change from its compact revision on, tombstones included, and never changes. A lookup uses one index, and
-//	    serves only watchers whose next revision is not compacted in that index. So no compaction or reload can hide an event from it.
-//	L2  A part has every event that its watchers want, from their next revisions up to part.upTo. It is queued with all its values,
-//	    or not at all (but see W6). A watcher's next revision advances only when its events of the part are queued, and then to part.upTo+1.
-//	L3  A value is scrubbed only after a compaction above its revision. So if a value is gone, the store has a higher compact revision
-//	    than the lookup's index, and the watchers can be cancelled or served from a newer index. Otherwise their streams fail.
+//	WL1  An index has every change from its compact revision on, tombstones included, and never changes. A lookup uses one index, and
+//	     serves only watchers whose next revision is not compacted in that index. So no compaction or reload can hide an event from it.
+//	WL2  A part has every event that its watchers want, from their next revisions up to part.upTo. It is queued with all its values,
+//	     or not at all (but see WA6). A watcher's next revision advances only when its events of the part are queued, and then to part.upTo+1.
+//	WL3  A value is scrubbed only after a compaction above its revision. So if a value is gone, the store has a higher compact revision
+//	     than the lookup's index, and the watchers can be cancelled or served from a newer index. Otherwise their streams fail.
 //
 // A lookup leaves its watchers lagging. Hub.sync hands them over to the live events, as it does after a scan.
 
@@ -88,7 +88,7 @@ func (h *Hub) lookUp(ctx context.Context, ix *mvcc.Index, upTo int64, group []*w
 			err := h.fetch(ctx, p, events)
 			compact := h.store.Index().Compact
 			if errors.Is(err, drivers.ErrScrubbed) && compact > ix.Compact {
-				return nil // L3: the watchers still lag, so Hub.pick finds them again
+				return nil // WL3: the watchers still lag, so Hub.pick finds them again
 			}
 			if err != nil {
 				return err

@@ -279,7 +279,7 @@ func TestLookupInDamagedLog(t *testing.T) {
 	}
 }
 
-// Readers see a commit before the hub does. If that commit takes a right away, a catch-up must not send the events that follow (W5).
+// Readers see a commit before the hub does. If that commit takes a right away, a catch-up must not send the events that follow (WA5).
 func TestCatchUpAheadOfRestrict(t *testing.T) {
 	for _, path := range []string{"scan", "lookup"} {
 		t.Run(path, func(t *testing.T) {

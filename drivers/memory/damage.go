@@ -10,7 +10,7 @@ import (
 // Damage says which part of an entry is damaged.
 type Damage uint8
 
-// The states of an entry. Reads treat a damaged entry as rule D7 demands.
+// The states of an entry. Reads treat a damaged entry as rule DR7 demands.
 const (
 	Sound Damage = iota
 	BadValue

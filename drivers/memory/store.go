@@ -14,7 +14,7 @@ import (
 // Store holds a log. A Store's methods may be called from any number of goroutines.
 type Store struct {
 	mu sync.Mutex
-	// records is sorted by position. The last record is never scrubbed (rule D5).
+	// records is sorted by position. The last record is never scrubbed (rule DR5).
 	records []record
 	gone    int   // how many scrubbed records Store.free has emptied but not yet removed
 	bytes   int64 // the total size of the records that Store.free has not emptied

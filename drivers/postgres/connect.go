@@ -46,7 +46,7 @@ type connector struct {
 	pool        *pgxpool.Pool
 	epochs      epochs
 	// privateSessions means that no pooler shares the sessions with other clients. It is set while notifications are received.
-	// Their arrival proves that the sessions are private (rule P6).
+	// Their arrival proves that the sessions are private (rule PG6).
 	privateSessions atomic.Bool
 	// serverAccepted is set once new connections need no check for a look-alike of Postgres. A read-only log makes none.
 	serverAccepted atomic.Bool

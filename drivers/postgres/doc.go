@@ -4,47 +4,47 @@
 //
 // # Rules
 //
-// P1. A transaction appends only while it holds the lock on the head row, the only row of the table "head". Once the lock is held,
+// PG1. A transaction appends only while it holds the lock on the head row, the only row of the table "head". Once the lock is held,
 // a separate statement must verify that the log ends where the append expects.
 //
-// P2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Rows of an incomplete batch are
+// PG2. One transaction inserts all rows of a batch. Only the last row has the batch columns set. Rows of an incomplete batch are
 // uncommitted, so other transactions cannot see them.
 //
-// P3. Every write checks the fence, a counter in the head row. When the outcome of a write is unknown, the driver durably increments the
+// PG3. Every write checks the fence, a counter in the head row. When the outcome of a write is unknown, the driver durably increments the
 // fence. If that write reaches the database later, it fails the check. So after the increment, the write is either in the log or never
 // will be.
 //
-// P4. Every write sets synchronous_commit. It also sets client_min_messages, so that the database sends warnings. If the database warns
+// PG4. Every write sets synchronous_commit. It also sets client_min_messages, so that the database sends warnings. If the database warns
 // that a standby did not confirm the commit, the write's outcome is unknown. The driver never cancels a write.
 //
-// P5. A scrub deletes rows, raises the scrub mark and changes the ledger in one transaction. A reader reports damage only if it has read
+// PG5. A scrub deletes rows, raises the scrub mark and changes the ledger in one transaction. A reader reports damage only if it has read
 // the rows, the head row and the ledger from one snapshot. So it never mistakes a scrub for damage.
 //
-// P6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
+// PG6. The driver needs no session state, so it works behind a pooler in transaction mode. Every database call is one transaction that
 // applies its own settings. To detect a pooler, the driver sends a notification to itself. If the notification arrives, the sessions
 // are private: no pooler shares them. Only then does the driver use LISTEN and prepared statements.
 // A statement's name is derived from its SQL text, so one name always means the same statement.
 //
-// P7. In schema 2, every row above the head row's position "unchecked" has checksums, and the head row has a checksum of its own. In
+// PG7. In schema 2, every row above the head row's position "unchecked" has checksums, and the head row has a checksum of its own. In
 // schema 1 any row may lack checksums, and the ledger is not used. In both schemas, a checksum that exists is checked.
 //
-// P8. Older servers write no checksums and keep no ledger. In schema 2 they cannot append or scrub, because the database refuses their
+// PG8. Older servers write no checksums and keep no ledger. In schema 2 they cannot append or scrub, because the database refuses their
 // statements. This does not depend on the list of servers.
 //
 // These rules apply to the logs that share a [Database]. SHARING.md explains them.
 //
-// P9. Such a log has the tables, the channel and the list of servers of any other log. So a plain server can serve it at the same time.
+// PG9. Such a log has the tables, the channel and the list of servers of any other log. So a plain server can serve it at the same time.
 //
-// P10. Every use of a connection has a place in a lane. Each lane has a connection that no other lane can take, and a log has at most two
+// PG10. Every use of a connection has a place in a lane. Each lane has a connection that no other lane can take, and a log has at most two
 // places in a lane. A call that holds a place never waits for another place in that lane.
 //
-// P11. A write waits only briefly for a lock, unless it is in a lane for slow work. The probe that frees locks has its own lane.
+// PG11. A write waits only briefly for a lock, unless it is in a lane for slow work. The probe that frees locks has its own lane.
 //
-// P12. A transaction for several logs leaves out a log whose statement fails or waits for a lock. Only that log gets the error.
+// PG12. A transaction for several logs leaves out a log whose statement fails or waits for a lock. Only that log gets the error.
 //
-// P13. The shared poll and the notifications only tell a log when to read. ReadIndex always asks the database.
+// PG13. The shared poll and the notifications only tell a log when to read. ReadIndex always asks the database.
 //
-// P14. A session has a bounded number of prepared statements, and a Load keeps its snapshot for a bounded time.
+// PG14. A session has a bounded number of prepared statements, and a Load keeps its snapshot for a bounded time.
 //
 // # Concurrency
 //

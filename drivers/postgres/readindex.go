@@ -58,7 +58,7 @@ func (q *headQuery) run(ctx context.Context, c *pgconn.PgConn, before ...stateme
 	statements := before
 	check, slice := -1, -1
 	if q.entries && !q.unreadable {
-		// Read the rows first, and the scrub mark after them. Then any hole among the rows is at or below that mark (rule P5).
+		// Read the rows first, and the scrub mark after them. Then any hole among the rows is at or below that mark (rule PG5).
 		check, slice = len(statements), len(statements)+1
 		statements = append(statements, l.checkStatement(q.known), l.sliceStatement(q.known.Position))
 	}
@@ -226,7 +226,7 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 }
 
 // resolve settles the outcome of all uncertain writes. It durably increments the fence in the head row, so that none of these writes can
-// take effect later (rule P3). If an uncertain write did commit, the increment also makes it durable: a synchronous standby that
+// take effect later (rule PG3). If an uncertain write did commit, the increment also makes it durable: a synchronous standby that
 // confirms the increment has received all earlier commits too.
 func (l *Log) resolve(ctx context.Context, c *pgconn.PgConn) error {
 	defer l.watchLockHolder(ctx, c)()

@@ -18,7 +18,7 @@ import (
 // The server chose these rows based on its view of the log. If the log has since lost or replaced entries, the rows may still be needed.
 // So scrubSQL changes something only if all of these conditions hold:
 //   - The log still contains this server's last cached batch (last position $4, ID $5), or the scrub mark has reached $4.
-//   - The fence is $3 (rule P3), and the timeline is $6.
+//   - The fence is $3 (rule PG3), and the timeline is $6.
 //   - The log ends after $2, and has the position that the new head row says it has reached.
 //   - The head row is still $7, from which $8 and the pages were computed.
 //

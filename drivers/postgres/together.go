@@ -21,7 +21,7 @@ type share struct {
 }
 
 // together runs the shares in one transaction and one round trip, and commits without waiting for the disk. If a share fails, together
-// runs the transaction again without it (rule P12). The returned error concerns all shares.
+// runs the transaction again without it (rule PG12). The returned error concerns all shares.
 func (db *Database) together(ctx context.Context, shares []*share) error {
 	return db.own.exchangeIn(ctx, laneRounds, func(ctx context.Context, c *pgconn.PgConn) error {
 		for {

@@ -43,7 +43,7 @@ ALTER TABLE {schema}.head ADD COLUMN digest bigint NOT NULL DEFAULT 0, ADD COLUM
 	layoutSQL = `SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = '{schema}.head'::regclass AND attname = 'seal')::text,
 	bool_and(pg_has_role(relowner, 'USAGE'))::text FROM pg_class WHERE oid IN ('{schema}.log'::regclass, '{schema}.head'::regclass)`
 
-	// shutOutSQL makes every append, scrub and ReadIndex of an older server fail, because they all name the column "id" (rule P8).
+	// shutOutSQL makes every append, scrub and ReadIndex of an older server fail, because they all name the column "id" (rule PG8).
 	shutOutSQL = "ALTER TABLE {schema}.head RENAME COLUMN id TO id_in_schema_2"
 
 	// shortWaitSQL limits the wait for a table's lock. Appends queue up behind that wait.

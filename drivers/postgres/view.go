@@ -102,7 +102,7 @@ func (l *Log) verify(v *view) error {
 	return nil
 }
 
-// viewQuery reads rows and a view from one snapshot, in one round trip (rule P5).
+// viewQuery reads rows and a view from one snapshot, in one round trip (rule PG5).
 type viewQuery struct {
 	// The view's ledger is valid for the positions above this one. If it is everywhere, the ledger is whole.
 	above int64

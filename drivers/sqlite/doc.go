@@ -13,37 +13,37 @@
 //
 // # Invariants
 //
-// S1. Only one Log in one process has the file open (flock, and SQLite's exclusive lock). So the end of the log is known
+// SQ1. Only one Log in one process has the file open (flock, and SQLite's exclusive lock). So the end of the log is known
 // without a query.
 //
-// S2. SQLite runs in WAL mode, with the write-ahead log (WAL) in memory. Only a save writes the database file; SQLite does
+// SQ2. SQLite runs in WAL mode, with the write-ahead log (WAL) in memory. Only a save writes the database file; SQLite does
 // not.
 //
-// S3. The column "batch" is set only in the last row of each batch. The log ends with such a row.
+// SQ3. The column "batch" is set only in the last row of each batch. The log ends with such a row.
 //
-// S4. A new file appears at the log's path only when it is complete. Its header identifies it as a Keelson log.
+// SQ4. A new file appears at the log's path only when it is complete. Its header identifies it as a Keelson log.
 //
-// S5. Before a save overwrites a page in use, the old content is in the journal. The journal and its directory entry are durable by
+// SQ5. Before a save overwrites a page in use, the old content is in the journal. The journal and its directory entry are durable by
 // then.
 //
-// S6. SQLite may reset the WAL only after a save has succeeded. Until then, each save writes the whole WAL.
+// SQ6. SQLite may reset the WAL only after a save has succeeded. Until then, each save writes the whole WAL.
 //
-// S7. A scrub deletes rows, which leaves holes. The ledger decides which rows the log has. It changes in the scrub's transaction, and
+// SQ7. A scrub deletes rows, which leaves holes. The ledger decides which rows the log has. It changes in the scrub's transaction, and
 // in memory before that commits. So a missing row that the ledger has is damage, and a row that the ledger lacks is ignored.
 //
-// S8. Before a journal is created, the log's directory entry is durable. If the log has replaced an older file, the removal of the
+// SQ8. Before a journal is created, the log's directory entry is durable. If the log has replaced an older file, the removal of the
 // old journal is also durable by then.
 //
-// S9. No read transaction stays open during a callback or a wait. So a save waits only briefly for readers.
+// SQ9. No read transaction stays open during a callback or a wait. So a save waits only briefly for readers.
 //
-// S10. A save writes its stamp (a sequence number) twice: first into the file's trailer, before writing any page, and then into
+// SQ10. A save writes its stamp (a sequence number) twice: first into the file's trailer, before writing any page, and then into
 // the header, after writing all pages.
 //
-// S11. A write or a truncation can destroy each block of 4 KiB that it touches, until it is synced. So a block of the database is
+// SQ11. A write or a truncation can destroy each block of 4 KiB that it touches, until it is synced. So a block of the database is
 // touched only while a durable journal has all pages in use of that block. A block of the journal is never touched again once the
 // database depends on it.
 //
-// S12. Each row above head.unchecked has checksums, and no row leaves this package before they are checked. Checksums are made once.
+// SQ12. Each row above head.unchecked has checksums, and no row leaves this package before they are checked. Checksums are made once.
 // A rewrite, a copy and a healed row keep them, so damage never gets valid checksums.
 //
 // # Concurrency

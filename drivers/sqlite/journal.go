@@ -16,7 +16,7 @@ import (
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
 // of the pages that a save overwrites. After an interrupted save, SQLite restores that content when it opens the database.
 //
-// Each call of journal.add can append a segment. A segment fills whole blocks, so writing it cannot destroy an earlier one (S11):
+// Each call of journal.add can append a segment. A segment fills whole blocks, so writing it cannot destroy an earlier one (SQ11):
 //
 //	| gate | 6 fillers | header | pages … | fillers |
 //	|        one block          |   whole blocks    |

@@ -151,7 +151,7 @@ func (l *Log) open() error {
 	if l.opts.ReadOnly {
 		return l.openReadOnly()
 	}
-	// The file's directory entry must be durable before a journal is created (S8).
+	// The file's directory entry must be durable before a journal is created (SQ8).
 	if err := syncdir.Strict(filepath.Dir(l.opts.Path)); err != nil {
 		return err
 	}

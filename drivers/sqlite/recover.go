@@ -100,7 +100,7 @@ func (l *Log) replay() error {
 }
 
 // removeEmptyJournal removes a journal that has no pages to restore. If its first header were valid, SQLite would still truncate the
-// database, and nothing would protect the last block (S11).
+// database, and nothing would protect the last block (SQ11).
 func removeEmptyJournal(path string) error {
 	if u, err := readUndo(path); err != nil || u.saves > 0 {
 		return err

@@ -194,7 +194,7 @@ func (s *saver) write(p progress, held func() bool) (size uint32, err error) {
 }
 
 // shrink truncates the file to the given number of pages, after a successful save. The new trailer and the truncation touch a block
-// with pages in use, so they need a journal too (S11). The save's own journal would have to keep all pages that are cut off.
+// with pages in use, so they need a journal too (SQ11). The save's own journal would have to keep all pages that are cut off.
 func (s *saver) shrink(size uint32, held func() bool) error {
 	if size >= s.length {
 		return nil
@@ -245,7 +245,7 @@ func (s *saver) overwrite(c change, held func() bool) error {
 	return nil
 }
 
-// protect journals each block that the change, or its roll-back, will touch (S11). numbers lists the pages that will be written.
+// protect journals each block that the change, or its roll-back, will touch (SQ11). numbers lists the pages that will be written.
 func (s *saver) protect(c change, numbers []uint32) error {
 	if s.journal.file == nil {
 		if err := s.beginJournal(c.frames, c.size); err != nil {

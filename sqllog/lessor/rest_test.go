@@ -93,7 +93,7 @@ func TestMoreLeasesThanRestLists(t *testing.T) {
 	})
 }
 
-// The last server to stop decides whether the time counts (R2). It also learns the deadlines from the one that has stopped before.
+// The last server to stop decides whether the time counts (LR2). It also learns the deadlines from the one that has stopped before.
 func TestRestBesideRunningServer(t *testing.T) {
 	for how, want := range map[string]time.Duration{"killed": 960 * time.Second, "rests": 860 * time.Second, "rests at once": 860 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -133,7 +133,7 @@ func TestLateRest(t *testing.T) {
 	})
 }
 
-// A second server wakes before each write of the first, or after that write has failed. No lease is charged twice (R3, R4).
+// A second server wakes before each write of the first, or after that write has failed. No lease is charged twice (LR3, LR4).
 func TestWakingAtOnce(t *testing.T) {
 	for _, crash := range []error{nil, errors.New("killed")} {
 		for step := range 3 { // the expiry, the checkpoint, the end of the rest

@@ -18,13 +18,13 @@
 //	I4  A key's create_revision is the revision of the put that created the key.
 //	    The key's version is 1 at that put, and rises by 1 with each later put.
 //	I6  A read at revision r sees exactly the state at r, for every r from the compact revision to the current one.
-//	I7  Scrubbing (the removal of unneeded entries from the log and the index) is invisible to clients.
 //	I9  The result of an evaluation depends only on its arguments.
 //	I11 The auth revision rises by 1 with each request that changes users or roles, or turns authentication off.
 //	    The first such request has auth revision 2. The entries of each such request carry its auth revision.
 //	    The newest of them is never scrubbed, even if it is a removal. So a scrubbed log still loads with the right auth revision.
 //	I12 A removed member never comes back: the entry of its removal stays. All members belong to one cluster.
 //	    At least one member votes, no two share a peer URL, and at most one is the founder.
+//	I14 Scrubbing (the removal of unneeded entries from the log and the index) is invisible to clients.
 //
 // quota.go has the rules of quotas, Q1 to Q5.
 //

@@ -8,8 +8,7 @@
 // Each finding names one of the rules below, or the rule "storage". That rule stands for the driver's own check of pages, rows and whole
 // batches (invariant I5 in sqllog/DESIGN.md).
 //
-// Rules I1 to I4, I6, I11 and I12 check the invariants with the same numbers in sqllog/DESIGN.md. Rules I7 and I8 are unrelated to the
-// invariants I7 and I8 in that file.
+// The rules check the invariants with the same numbers in sqllog/DESIGN.md.
 //
 //	I1  Positions ascend, without a gap above the highest scrubbed (deleted) position. The last entry is at Bounds.End.
 //	I2  Main revisions rise by 1. They may skip numbers at a KindMarker entry, and at or below the compact revision (scrubs leave gaps).

@@ -6,11 +6,11 @@
 //
 // # Invariants
 //
-// L1. A position is in the ledger exactly if it is above the mark, or in a run of its page.
+// LE1. A position is in the ledger exactly if it is above the mark, or in a run of its page.
 //
-// L2. The runs of a page ascend, do not touch each other, and end at or below the mark.
+// LE2. The runs of a page ascend, do not touch each other, and end at or below the mark.
 //
-// L3. The digest is the sum of a hash of each page. The driver stores it with the mark, so that a lost or outdated page is noticed.
+// LE3. The digest is the sum of a hash of each page. The driver stores it with the mark, so that a lost or outdated page is noticed.
 package ledger
 
 import (
@@ -39,7 +39,7 @@ type run struct{ first, last uint16 }
 // Mark returns the scrub mark.
 func (l *Ledger) Mark() int64 { return l.mark }
 
-// Digest returns the digest (L3). If l was decoded from some pages only, the digest covers those. A change of l then changes the digest
+// Digest returns the digest (LE3). If l was decoded from some pages only, the digest covers those. A change of l then changes the digest
 // by as much as it changes that of the whole ledger.
 func (l *Ledger) Digest() uint64 { return l.digest }
 

@@ -28,7 +28,7 @@ func (s *state) uploadsSoon() bool {
 	})
 }
 
-// awaitBackup reports whether a compaction that leaves so much history is safe for the continuous backup (R6).
+// awaitBackup reports whether a compaction that leaves so much history is safe for the continuous backup (RC6).
 func (r *run) awaitBackup(ctx context.Context, keep time.Duration) bool {
 	moment, deadline := r.now.ago(keep), time.Now().Add(backupPatience)
 	for r.now.risksBackup(moment) {

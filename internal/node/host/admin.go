@@ -51,7 +51,7 @@ func (h *Host) Resumed(name string) {
 
 // Drop implements admin.Host. The store's backups stay.
 func (h *Host) Drop(ctx context.Context, location string) error {
-	_ = h.receipts.withdraw(location) // a leftover does no harm (H5)
+	_ = h.receipts.withdraw(location) // a leftover does no harm (HO5)
 	if h.database != nil {
 		return h.database.Drop(ctx, location)
 	}

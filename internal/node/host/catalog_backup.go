@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-// This file implements rule H16.
+// This file implements rule HO16.
 
 const (
 	// compareInterval is how often an unchanged catalog is compared with its backup.
@@ -106,7 +106,7 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 	return nil
 }
 
-// listBackup lists the backup, and then reads the catalog (K3).
+// listBackup lists the backup, and then reads the catalog (CB3).
 func (s *catalogSaver) listBackup(ctx context.Context) (map[string]catalogbackup.History, *catalog.Listing, error) {
 	histories, err := s.List(ctx)
 	if err != nil {

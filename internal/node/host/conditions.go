@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-// This file implements rule H17.
+// This file implements rule HO17.
 
 // itself stands for the host where the name of a store is expected.
 const itself = ""

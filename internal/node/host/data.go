@@ -23,9 +23,9 @@ import (
 
 // This file has what the calls of keelson.v1.StoreData share. Their rules:
 //
-//   - D1. What can be checked is checked before the store is suspended. What may have changed since is checked again afterwards.
-//   - D2. The old data are only read, and a restore works without them.
-//   - D3. A raised revision is above that of the source, of the old data with their lost writes, and of all timelines in the store's
+//   - HD1. What can be checked is checked before the store is suspended. What may have changed since is checked again afterwards.
+//   - HD2. The old data are only read, and a restore works without them.
+//   - HD3. A raised revision is above that of the source, of the old data with their lost writes, and of all timelines in the store's
 //     own backup.
 
 // maxReplacing is how many stores get new data at a time on one host. The other calls wait, and their stores serve meanwhile.
@@ -95,7 +95,7 @@ func (r *replacement) note(format string, args ...any) {
 	r.resp.Notes = append(r.resp.Notes, strings.ToValidUTF8(fmt.Sprintf(format, args...), "\ufffd"))
 }
 
-// replace suspends the store, and calls fill. The notes of the earlier checks are dropped, because fill repeats those (D1).
+// replace suspends the store, and calls fill. The notes of the earlier checks are dropped, because fill repeats those (HD1).
 func (r *replacement) replace(ctx context.Context, fill func(context.Context, restore.Destination) error) error {
 	select {
 	case r.replacing <- struct{}{}:
@@ -174,7 +174,7 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	return nil
 }
 
-// seenRevision returns the highest revision that the store's clients may have seen (D3). Call checkOld first.
+// seenRevision returns the highest revision that the store's clients may have seen (HD3). Call checkOld first.
 func (r *replacement) seenRevision(ctx context.Context) int64 {
 	reached := max(r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry))
 	switch own, err := r.list(ctx, r.entry.ID); {

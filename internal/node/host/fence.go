@@ -16,7 +16,7 @@ var errOutOfDate = status.Error(codes.Unavailable, "keelson: this host cannot re
 
 var errWithdrawn = status.Error(codes.Unavailable, "keelson: the store was suspended, deleted or restored, so the outcome is unknown: connect again")
 
-// fence implements rule H9 for one loaded store.
+// fence implements rule HO9 for one loaded store.
 type fence struct {
 	*Host
 	name, location string

@@ -23,7 +23,7 @@ import (
 // findingsName is the file of the findings in the data directory. It has their JSON, by location. A new format needs a new name.
 const findingsName = "conditions-v1.json"
 
-// finding is what a store knew about its troubles when it last ran (H18). It is immutable.
+// finding is what a store knew about its troubles when it last ran (HO18). It is immutable.
 type finding struct {
 	Conditions []storedCondition `json:"conditions"`
 	// Compacted is the store's compact revision. It is set only with no_compaction.

@@ -64,7 +64,7 @@ func (h *Host) readCatalog(ctx context.Context) error {
 	return nil
 }
 
-// outOfDate reports whether the other hosts may have stopped waiting for this one (H4).
+// outOfDate reports whether the other hosts may have stopped waiting for this one (HO4).
 func (h *Host) outOfDate() bool {
 	return h.database != nil && time.Since(*h.readAt.Load()) > catalog.HostTTL
 }
@@ -115,7 +115,7 @@ func (h *Host) Apply(ctx context.Context, listing *catalog.Listing) error {
 	return nil
 }
 
-// install implements rule H4. It does not wait for the stores that it stops. An older listing changes nothing.
+// install implements rule HO4. It does not wait for the stores that it stops. An older listing changes nothing.
 func (h *Host) install(listing *catalog.Listing) {
 	h.applying.Lock()
 	defer h.applying.Unlock()

@@ -23,7 +23,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file implements rules H13 and H14.
+// This file implements rules HO13 and HO14.
 
 // servedState is what this host has served from a location that it has unloaded since.
 type servedState struct {

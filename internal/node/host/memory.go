@@ -17,7 +17,7 @@ const (
 	overdraft = 2
 )
 
-// guardMemory implements rule H11, until ctx ends.
+// guardMemory implements rule HO11, until ctx ends.
 func (h *Host) guardMemory(ctx context.Context) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	for wait.Sleep(ctx, memoryCheck) {

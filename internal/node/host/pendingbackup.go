@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-// This file implements rule H15.
+// This file implements rule HO15.
 
 // visitBackoff is the pause between two visits to a store.
 var visitBackoff = wait.Backoff{First: time.Second, Max: 2 * time.Minute}

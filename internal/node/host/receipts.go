@@ -14,7 +14,7 @@ import (
 // receiptsName is the folder of the receipts in the data directory.
 const receiptsName = "backed-up"
 
-// receipts is a folder with an empty file for each location whose continuous backup has all that this host has served (H15).
+// receipts is a folder with an empty file for each location whose continuous backup has all that this host has served (HO15).
 // A lost receipt costs only a check. So a crash, a full disk and a new data directory all err on the safe side.
 type receipts string
 

@@ -16,7 +16,7 @@ import (
 )
 
 // This file words a store's conditions for their two readers. The provider has the host's commands, but no certificate of the store.
-// The customer has the store's commands, and must learn nothing about the host (H19).
+// The customer has the store's commands, and must learn nothing about the host (HO19).
 
 func storeFailed(err error) condition.Condition {
 	return condition.Condition{

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-// This file carries a store's conditions from one load to the next (H18).
+// This file carries a store's conditions from one load to the next (HO18).
 
 const (
 	// signsInterval is the time between two looks at a loaded store's memory. The store checks itself more rarely.

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This file makes compacted history give way to free disk (F1 in package mounts). It is kept for --history-retention or for a backup.
+// This file makes compacted history give way to free disk (FS1 in package mounts). It is kept for --history-retention or for a backup.
 
 // rowBytes is the approximate size of an entry without its key and value.
 const rowBytes = 96

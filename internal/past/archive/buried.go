@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
-// This file decides which timelines have buried writes (rule A7). A timeline that is not the store's own is settled in one of four ways:
+// This file decides which timelines have buried writes (rule AR7). A timeline that is not the store's own is settled in one of four ways:
 //
 //   - The next timeline began after a gap, at the same revision or a higher one, and nothing has raised it. So the store only went on.
 //   - A later timeline began with a restore, and this one has not gone on since that restore read the backup. A restore passes over

@@ -22,7 +22,7 @@ type Catalog struct {
 // Store is the backup of one store.
 type Store struct {
 	ID StoreID
-	// Timelines has the newest first (rule A4).
+	// Timelines has the newest first (rule AR4).
 	Timelines []*Timeline
 
 	place Objects

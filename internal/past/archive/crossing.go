@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
-// This file finds the moment that a time stands for (rule A8). Package walltime has the rules.
+// This file finds the moment that a time stands for (rule AR8). Package walltime has the rules.
 
 func pointOf(b walltime.Batch) Point { return Point{b.Revision, time.UnixMilli(b.Time)} }
 

@@ -117,7 +117,7 @@ type Object struct {
 	Final bool
 	// Keys is the KeysOf the recipients that a base is encrypted to.
 	Keys uint32
-	// Tag is random (rule A1). The parts of one base share it.
+	// Tag is random (rule AR1). The parts of one base share it.
 	Tag  uint32
 	Size int64
 }

@@ -62,7 +62,7 @@ func (b *Base) Size() (n int64) {
 	return n
 }
 
-// Span is a stretch of a timeline in which every moment is whole (rule A2).
+// Span is a stretch of a timeline in which every moment is whole (rule AR2).
 type Span struct {
 	First, Last Point
 	// End is the end of the log at Last.
@@ -93,7 +93,7 @@ func (t *Timeline) Head() *Span {
 	return &t.Spans[len(t.Spans)-1]
 }
 
-// Broken reports whether objects prove that the timeline went on after its last whole moment (rule A5).
+// Broken reports whether objects prove that the timeline went on after its last whole moment (rule AR5).
 func (t *Timeline) Broken() bool {
 	head := t.Head()
 	if head == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
-// This file has the server's own searches (rule H5).
+// This file has the server's own searches (rule HE5).
 
 const (
 	// readPatience is how long reads wait for one search. A member waits as long for its peers.

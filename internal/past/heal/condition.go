@@ -32,7 +32,7 @@ func (h *Healer) Check(ctx context.Context) []condition.Condition {
 	return nil
 }
 
-// report implements rule H2.
+// report implements rule HE2.
 func (h *Healer) report() {
 	h.reporting.Lock()
 	defer h.reporting.Unlock()
@@ -69,7 +69,7 @@ func describe(e damage.Entry) string {
 	return fmt.Sprintf("entry %d of the log cannot be read, so the server may not start again", e.Position)
 }
 
-// remedy implements rule H6.
+// remedy implements rule HE6.
 func (h *Healer) remedy(e damage.Entry) (text condition.Template, command []string, _ reason.Reason) {
 	last := h.outcome()
 	switch {

@@ -56,7 +56,7 @@ func runHealer(t *testing.T, o Options) (_ *Healer, readDamaged func()) {
 	}
 }
 
-// Rules H4 and H5, by the fake clock.
+// Rules HE4 and HE5, by the fake clock.
 func TestBackupThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		place := new(hangingPlace)
@@ -78,7 +78,7 @@ func TestBackupThatHangs(t *testing.T) {
 	})
 }
 
-// Rule H6.
+// Rule HE6.
 func TestNoDeleteWhileMembersAreAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, read := runHealer(t, Options{})

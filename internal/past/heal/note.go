@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
-// Note keeps one text across restarts (rule H3). Several servers may share it.
+// Note keeps one text across restarts (rule HE3). Several servers may share it.
 type Note interface {
 	// Suspects returns "" if there is no text.
 	Suspects(ctx context.Context) (string, error)

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file keeps P5. A lost entry may have turned authentication on, or taken a right away.
+// This file keeps RP5. A lost entry may have turned authentication on, or taken a right away.
 
 // authTraces is what the surviving entries show of authentication. The numbers are the positions of the last such entries.
 type authTraces struct {

@@ -5,20 +5,20 @@
 //
 // # Invariants
 //
-// P1. Without Options.Apply no byte of the store changes.
+// RP1. Without Options.Apply no byte of the store changes.
 //
-// P2. No data are invented. A row is kept only if a checksum, the Raft log or a source of the same store vouches for it. The exception
+// RP2. No data are invented. A row is kept only if a checksum, the Raft log or a source of the same store vouches for it. The exception
 // is a row that an older Keelson wrote without checksums.
 //
-// P3. Every difference between the store as it was written and the repaired store is covered by an Item of the report.
+// RP3. Every difference between the store as it was written and the repaired store is covered by an Item of the report.
 //
-// P4. If the current state may differ, the revision is raised and compacted. So every client that watches must list again.
+// RP4. If the current state may differ, the revision is raised and compacted. So every client that watches must list again.
 //
-// P5. A loss never gives anybody more rights than the surviving entries prove.
+// RP5. A loss never gives anybody more rights than the surviving entries prove.
 //
-// P6. A member of a cluster is repaired only if nothing is lost, and it keeps its Raft log.
+// RP6. A member of a cluster is repaired only if nothing is lost, and it keeps its Raft log.
 //
-// P7. After a kill at any moment the store has its old files, or its new ones, or it refuses to start until the next repair has ended
+// RP7. After a kill at any moment the store has its old files, or its new ones, or it refuses to start until the next repair has ended
 // the exchange. The old files are never deleted.
 //
 // A log in Postgres gets only the repairs that change no more than damaged values (Datastore).

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 )
 
-// This file keeps P7. The database, its journal and the Raft log cannot be replaced in one step. So a note is written first, once the new
+// This file keeps RP7. The database, its journal and the Raft log cannot be replaced in one step. So a note is written first, once the new
 // files are durable and checked. No server starts while the note exists. Each later step can be repeated, and the last one removes the note.
 
 // note is the content of the file datastore.Repairing. It has no paths, because the next repair may see the directories elsewhere.

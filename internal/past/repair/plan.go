@@ -222,7 +222,7 @@ func proves(r *salvage.Row, value []byte) bool {
 	return err == nil && slices.Equal(own, value)
 }
 
-// checkMember refuses what a member of a cluster must not do (P6).
+// checkMember refuses what a member of a cluster must not do (RP6).
 func (p *plan) checkMember() error {
 	known := p.raft.Member != 0
 	if !p.raft.Shared && len(p.ix.Members()) <= 1 && (known || len(p.ix.RemovedMembers()) == 0 || !p.hadRaftLog()) {

@@ -17,7 +17,7 @@ import (
 
 // This file decides what to do about what cannot be recovered.
 
-// raise is added to the revision after a loss (P4). Lost writes may have had any number of revisions.
+// raise is added to the revision after a loss (RP4). Lost writes may have had any number of revisions.
 const raise = headroom.Revisions
 
 // changes maps a key to its new state. nil deletes the key.

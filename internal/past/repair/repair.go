@@ -170,7 +170,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// checkUnchanged is like check for the store's own files. Opening a database rolls its journal back, so it then checks a copy (P1).
+// checkUnchanged is like check for the store's own files. Opening a database rolls its journal back, so it then checks a copy (RP1).
 func (f files) checkUnchanged(ctx context.Context) (checked, error) {
 	switch {
 	case !exists(f.database):

@@ -28,7 +28,7 @@ func (o *Options) openSource(ctx context.Context, compact int64) (*source.State,
 	if err != nil {
 		return nil, err
 	}
-	if err := state.CheckExact(); err != nil { // P5
+	if err := state.CheckExact(); err != nil { // RP5
 		return nil, errors.Join(err, state.Close())
 	}
 	if o.Opened != nil {

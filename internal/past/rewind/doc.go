@@ -5,11 +5,11 @@
 //
 // # Invariants
 //
-// W1. NewPlan writes nothing. It reads every value that Apply needs, so a bad source changes nothing.
+// RW1. NewPlan writes nothing. It reads every value that Apply needs, so a bad source changes nothing.
 //
-// W2. Without Options.Force, Apply writes no key that has changed since the plan was made.
+// RW2. Without Options.Force, Apply writes no key that has changed since the plan was made.
 //
-// W3. A key whose lease has ended is not brought back.
+// RW3. A key whose lease has ended is not brought back.
 //
 // A Plan is for one goroutine.
 package rewind

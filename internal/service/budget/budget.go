@@ -26,7 +26,7 @@ type Budget struct {
 
 	mu      *sync.Mutex // the same for a budget and its parts
 	total   account
-	beside  *Room              // the oversized room that others do not wait for (B2), or nil; total includes it
+	beside  *Room              // the oversized room that others do not wait for (BU2), or nil; total includes it
 	turns   []*share           // the shares with waiting rooms, in the order of their turns
 	shares  map[string]*share  // the shares of relays, by connection
 	relays  map[string]*Client // by token
@@ -68,7 +68,7 @@ func New(o Options) *Budget {
 
 // Stats describes a Budget.
 type Stats struct {
-	// Bytes is the size of the budget. Used may exceed it (B2, B4).
+	// Bytes is the size of the budget. Used may exceed it (BU2, BU4).
 	Bytes, Used int64
 	// Unasked is the part of Used for which no call has waited its turn. It does not include that of the budget's parts.
 	Unasked int64
@@ -116,7 +116,7 @@ func (b *Budget) dequeue(r *Room) {
 	close(r.ready)
 }
 
-// dispatch admits the waiting rooms that fit (B2, B3).
+// dispatch admits the waiting rooms that fit (BU2, BU3).
 func (b *Budget) dispatch() {
 	if b.whole != nil {
 		b = b.whole

@@ -55,7 +55,7 @@ func (c *Client) record(r *Room) {
 	}
 }
 
-// check cuts off a client that has stalled (B5).
+// check cuts off a client that has stalled (BU5).
 func (c *Client) check() {
 	b := c.budget
 	held, stalled := c.overdue()

@@ -9,7 +9,7 @@ const (
 	maxHuge = 2
 )
 
-// Part returns a budget for one of several stores that share b (B6). It needs no closing. The result is nil if b is nil.
+// Part returns a budget for one of several stores that share b (BU6). It needs no closing. The result is nil if b is nil.
 func (b *Budget) Part(logger *slog.Logger) *Budget {
 	if b == nil {
 		return nil
@@ -25,7 +25,7 @@ func (b *Budget) isHuge(r *Room) bool { return b.whole != nil && r.asked > b.who
 // charge returns what a part takes of the whole budget, if its rooms have the given size.
 func (b *Budget) charge(used int64) int64 { return min(used, b.opts.Bytes) }
 
-// dispatchParts admits the waiting rooms of the parts that fit (B6). b.mu must be held.
+// dispatchParts admits the waiting rooms of the parts that fit (BU6). b.mu must be held.
 func (b *Budget) dispatchParts() {
 	b.full = false
 	for i := 0; i < len(b.parts); {

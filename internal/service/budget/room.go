@@ -86,7 +86,7 @@ func (r *Room) admit() {
 	r.settle()
 }
 
-// settle records the room's size in the accounts (B1). Budget.mu must be held.
+// settle records the room's size in the accounts (BU1). Budget.mu must be held.
 func (r *Room) settle() {
 	c := r.client
 	size := r.asked

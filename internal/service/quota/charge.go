@@ -19,7 +19,7 @@ type scopeID struct {
 	each   bool
 	exact  bool
 	lane   lane
-	child  uint64 // a hash, because a child can be as long as a key. 0 for a whole prefix, and for the shared bucket of R4
+	child  uint64 // a hash, because a child can be as long as a key. 0 for a whole prefix, and for the shared bucket of QR4
 }
 
 // Charge holds the bytes that a request puts into each scope that has a write rate. It has each scope once.

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
-// lane is a class of puts that has a scope's rate to itself (R5).
+// lane is a class of puts that has a scope's rate to itself (QR5).
 type lane uint8
 
 const (

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	// burst is how far a scope may be ahead of its rate (R2).
+	// burst is how far a scope may be ahead of its rate (QR2).
 	burst = time.Second
-	// These constants bound the waiting requests (R3). Each counts with its size and callOverhead.
+	// These constants bound the waiting requests (QR3). Each counts with its size and callOverhead.
 	maxWait         = 2 * time.Second
 	maxScopeWaiting = 8 << 20
 	maxWaiting      = 64 << 20
 	callOverhead    = 8 << 10
-	// maxBuckets bounds the tracked scopes (R4).
+	// maxBuckets bounds the tracked scopes (QR4).
 	maxBuckets = 1 << 15
 )
 

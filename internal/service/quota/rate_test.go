@@ -146,7 +146,7 @@ func TestChargeOfTransaction(t *testing.T) {
 	}
 }
 
-// TestLanes checks rule R5. Each put uses up its lane for an hour.
+// TestLanes checks rule QR5. Each put uses up its lane for an hour.
 func TestLanes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimited(mvcc.Quota{Prefix: "/", Each: true, WriteRate: 1})

@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 )
 
-// checkCoverage checks M3.
+// checkCoverage checks MO3.
 func (c *checker) checkCoverage(ctx context.Context) error {
 	ever, err := c.spansEver(ctx)
 	if err != nil {

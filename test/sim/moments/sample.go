@@ -18,7 +18,7 @@ import (
 // samples is how many revisions are chosen at random. The spans share them.
 const samples = 24
 
-// checkSample checks M4 and M5.
+// checkSample checks MO4 and MO5.
 func (c *checker) checkSample(ctx context.Context) error {
 	random := rand.New(rand.NewPCG(c.Seed, 0))
 	for _, span := range c.spans {

@@ -99,7 +99,7 @@ func (s *Service) NoteLoss(ctx context.Context, name, location string, revision 
 	return err
 }
 
-// Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held (A5).
+// Accept implements keelson.v1.Stores. It raises the revision first, so that an interruption leaves the store held (AD5).
 func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.StoreAcceptResponse, error) {
 	all, err := s.catalog.Read(ctx, 0)
 	if err != nil {
@@ -143,7 +143,7 @@ func sameHold(a, b *catalog.WentBack) bool {
 	return a == b || a != nil && b != nil && a.Since.Equal(b.Since)
 }
 
-// accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore (A6).
+// accepted returns an entry without its holds. Whatever waits to be dropped gets a new day, also the data of a lost restore (AD6).
 func accepted(e *catalog.Store, raised int64, now time.Time) *catalog.Store {
 	e = edited(e)
 	if w := e.WentBack; w != nil {

@@ -165,7 +165,7 @@ func filling(e *catalog.Store, location string) bool {
 	return slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location && r.Filling && !r.Due })
 }
 
-// withFilling returns an entry that lists a location as being filled (A1).
+// withFilling returns an entry that lists a location as being filled (AD1).
 func withFilling(e *catalog.Store, location string, now time.Time) *catalog.Store {
 	if !slices.ContainsFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location }) {
 		e = edited(e)
@@ -174,7 +174,7 @@ func withFilling(e *catalog.Store, location string, now time.Time) *catalog.Stor
 	return e
 }
 
-// switched returns an entry that uses a location which has been filled (A2).
+// switched returns an entry that uses a location which has been filled (AD2).
 func switched(e *catalog.Store, location string, state catalog.State, now time.Time) *catalog.Store {
 	e = edited(e)
 	e.Retired = slices.DeleteFunc(e.Retired, func(r catalog.Retired) bool { return r.Location == location })

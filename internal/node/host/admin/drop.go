@@ -38,7 +38,7 @@ func aged(e *catalog.Store, now time.Time) *catalog.Store {
 		e = edited(e) // so that it is written again
 	}
 	if e.WentBack != nil {
-		return e // A6
+		return e // AD6
 	}
 	// What was dated before the clock was set gets its day from now on.
 	if walltime.Undated(e.DeletedAt.UnixMilli(), now.UnixMilli()) {
@@ -92,7 +92,7 @@ func (s *Service) Sweep(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// dropDue drops the due locations of an entry in l (A3). A location that may still be filled stays listed (A4).
+// dropDue drops the due locations of an entry in l (AD3). A location that may still be filled stays listed (AD4).
 func (s *Service) dropDue(ctx context.Context, l *catalog.Listing, name string) error {
 	e := l.Stores[name]
 	if e == nil {

@@ -115,7 +115,7 @@ func (s *Service) log(ctx context.Context, message, name string, args ...any) {
 	s.logger.Info(message, append([]any{"store", name, "administrator", Administrator(ctx)}, args...)...)
 }
 
-// remnant reports whether an entry is all that is left of a purged store (A4).
+// remnant reports whether an entry is all that is left of a purged store (AD4).
 func remnant(e *catalog.Store) bool { return e.State == catalog.Deleted && e.Location == "" }
 
 // find returns the entry of a store.
@@ -162,7 +162,7 @@ func (s *Service) update(ctx context.Context, name string, change edit) (*catalo
 // awaitTime bounds the wait for the hosts. It is below the commands' default timeout, so that the error can name the late hosts.
 const awaitTime = 90 * time.Second
 
-// await returns when all running hosts have taken up a listing (H4).
+// await returns when all running hosts have taken up a listing (HO4).
 func (s *Service) await(ctx context.Context, l *catalog.Listing) error {
 	ctx, cancel := context.WithTimeout(ctx, awaitTime)
 	defer cancel()

@@ -25,7 +25,7 @@ import (
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
-// world is a catalog and a host in memory. It checks the rules A1 to A3 at each step, and fails steps on request.
+// world is a catalog and a host in memory. It checks the rules AD1 to AD3 at each step, and fails steps on request.
 type world struct {
 	*Service
 	t       *testing.T
@@ -62,7 +62,7 @@ func (w *world) do(effect func() error) error {
 	listed := map[string]bool{}
 	for _, e := range w.listing.Stores {
 		if listed[e.Location] = true; e.Location != "" && !slices.Contains([]string{"empty", "new"}, w.data[e.Location]) {
-			w.t.Fatalf("A2: the store %+v has the data %q", e, w.data[e.Location])
+			w.t.Fatalf("AD2: the store %+v has the data %q", e, w.data[e.Location])
 		}
 		for _, r := range e.Retired {
 			listed[r.Location] = true
@@ -70,7 +70,7 @@ func (w *world) do(effect func() error) error {
 	}
 	for location := range w.data {
 		if !listed[location] {
-			w.t.Fatalf("A1: no entry lists %s", location)
+			w.t.Fatalf("AD1: no entry lists %s", location)
 		}
 	}
 	if w.steps++; w.steps >= w.failFrom && w.steps <= w.failTo {
@@ -133,7 +133,7 @@ func (w *world) Make(_ context.Context, s *catalog.Store) error { return w.write
 func (w *world) Drop(_ context.Context, location string) error {
 	for _, e := range w.applied.Stores {
 		if e.Location == location {
-			w.t.Fatalf("A3: %s is dropped while the host uses it", location)
+			w.t.Fatalf("AD3: %s is dropped while the host uses it", location)
 		}
 	}
 	return w.do(func() error { delete(w.data, location); return nil })

@@ -33,7 +33,7 @@ type Store struct {
 	Name string `json:"name"`
 	// ID is the name with a random suffix. It stays for the store's life, and is the store's folder in the place for backups.
 	ID string `json:"id"`
-	// Location names the data: a directory under <data directory>/stores, or a schema. It is new after each restore (H5).
+	// Location names the data: a directory under <data directory>/stores, or a schema. It is new after each restore (HO5).
 	// It is empty while the store is being created or dropped.
 	Location string `json:"location"`
 	State    State  `json:"state"`

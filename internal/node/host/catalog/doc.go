@@ -1,6 +1,6 @@
 // Package catalog lists the stores of "keelson host", and finds the store of a client's certificate.
 //
-// The package must not know a store's data, sockets or flags. internal/node/host/DESIGN.md has the rules H1 to H16.
+// The package must not know a store's data, sockets or flags. internal/node/host/DESIGN.md has the rules HO1 to HO16.
 //
 // Every certificate is public, so a store can register anything as its authority. These rules keep it from the clients of others:
 //

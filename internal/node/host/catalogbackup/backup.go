@@ -72,7 +72,7 @@ func (b *Backup) list(ctx context.Context, prefix string) (map[string]History, e
 	return all, nil
 }
 
-// Save makes an entry the head of its history, if it is not yet. e is nil if the catalog has no entry. Mind rule K3.
+// Save makes an entry the head of its history, if it is not yet. e is nil if the catalog has no entry. Mind rule CB3.
 func (b *Backup) Save(ctx context.Context, h History, e *catalog.Store) error {
 	if !h.LeadsTo(e) {
 		return ErrNewer

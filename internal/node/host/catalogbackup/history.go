@@ -84,7 +84,7 @@ func (h History) Stores(yield func(id string, present bool) bool) {
 // Newest returns the name of the newest object. The history must not be empty.
 func (h History) Newest() string { return h[0].String() }
 
-// LeadsTo reports whether an entry follows all heads (K2). e may be nil.
+// LeadsTo reports whether an entry follows all heads (CB2). e may be nil.
 func (h History) LeadsTo(e *catalog.Store) bool {
 	for _, head := range h.heads() {
 		switch {

@@ -125,7 +125,7 @@ func (w *baseWriter) flush(ctx context.Context) (err error) {
 // errDiffers means that an object was read back with other bytes.
 var errDiffers = errors.New("differs from what was sent")
 
-// putAndCompare uploads an object that will replace others, and reads it back (rule P5).
+// putAndCompare uploads an object that will replace others, and reads it back (rule SH5).
 func (s *Shipper) putAndCompare(ctx context.Context, o *archive.Object, data []byte) error {
 	if err := s.put(ctx, o, data); err != nil {
 		return err

@@ -6,25 +6,25 @@
 //
 // # Invariants
 //
-//	P1  The store never waits for the place. The Shipper reads the log like any reader, and holds back nothing but the scrubber.
-//	P2  A log object is uploaded only if the log continues from the end of a span, by position and batch ID. Otherwise a new timeline
-//	    begins: first its claim, then a complete base, then log objects.
-//	P3  The Shipper remembers nothing between runs, and needs no lock. It sends a failed upload again a few times. After any other doubt
-//	    it lists the place again. Two servers that upload the same history at once only make duplicates.
-//	P4  A server that finds a higher claim with another history writes a higher claim itself, and warns. So two such servers both warn,
-//	    and the one that runs longer has the newest timeline. A server that starts on an older timeline warns too.
-//	P5  An object is removed only if what replaces it was read back. A base goes before the log objects that follow it. The newest
-//	    span always keeps a base and the chain after it. Objects of other stores are never removed.
-//	P6  Nothing is uploaded while clients change nothing. Entries that only keep the server's own books wait for the next change.
-//	P7  On a shared log, another server may upload and scrub at any time. So a scrub past the end of the backup is a gap only if a later
-//	    listing still shows that end, or if this server's own store has given the log up.
-//	P8  A server compares every loose end of its timeline with its log, before it merges or removes anything. If one is of another
-//	    history, it notes the fork and begins a timeline. So does the other clone.
-//	P9  Nothing is removed of a timeline with buried writes. Another server's timeline stays for as long as that server has noted.
-//	    A restore that may have been a drill does not end that protection.
-//	P10 A server without a recipient uploads nothing to a backup that was encrypted, unless the operator has allowed that.
-//	P11 A shorter retention counts in the server's own timeline only after a few listings. A clone with the longer one notes that again
-//	    meanwhile, and the server then removes nothing of the timeline.
-//	P12 A server that is not in charge keeps no log for a backup that stands still while the place can be read. The server in charge
-//	    may have another place. But a server that has seen another one's uploads arrive keeps the log: they have only failed.
+//	SH1  The store never waits for the place. The Shipper reads the log like any reader, and holds back nothing but the scrubber.
+//	SH2  A log object is uploaded only if the log continues from the end of a span, by position and batch ID. Otherwise a new timeline
+//	     begins: first its claim, then a complete base, then log objects.
+//	SH3  The Shipper remembers nothing between runs, and needs no lock. It sends a failed upload again a few times. After any other doubt
+//	     it lists the place again. Two servers that upload the same history at once only make duplicates.
+//	SH4  A server that finds a higher claim with another history writes a higher claim itself, and warns. So two such servers both warn,
+//	     and the one that runs longer has the newest timeline. A server that starts on an older timeline warns too.
+//	SH5  An object is removed only if what replaces it was read back. A base goes before the log objects that follow it. The newest
+//	     span always keeps a base and the chain after it. Objects of other stores are never removed.
+//	SH6  Nothing is uploaded while clients change nothing. Entries that only keep the server's own books wait for the next change.
+//	SH7  On a shared log, another server may upload and scrub at any time. So a scrub past the end of the backup is a gap only if a later
+//	     listing still shows that end, or if this server's own store has given the log up.
+//	SH8  A server compares every loose end of its timeline with its log, before it merges or removes anything. If one is of another
+//	     history, it notes the fork and begins a timeline. So does the other clone.
+//	SH9  Nothing is removed of a timeline with buried writes. Another server's timeline stays for as long as that server has noted.
+//	     A restore that may have been a drill does not end that protection.
+//	SH10 A server without a recipient uploads nothing to a backup that was encrypted, unless the operator has allowed that.
+//	SH11 A shorter retention counts in the server's own timeline only after a few listings. A clone with the longer one notes that again
+//	     meanwhile, and the server then removes nothing of the timeline.
+//	SH12 A server that is not in charge keeps no log for a backup that stands still while the place can be read. The server in charge
+//	     may have another place. But a server that has seen another one's uploads arrive keeps the log: they have only failed.
 package ship

@@ -34,7 +34,7 @@ func (k *keeper) window(store *archive.Store, keepFor time.Duration) window {
 	return window{now - keepFor.Milliseconds(), wall.Add(farAhead).UnixMilli()}
 }
 
-// retentions returns how long each timeline's moments stay (rule P9). It leaves out the timelines of which nothing may be removed.
+// retentions returns how long each timeline's moments stay (rule SH9). It leaves out the timelines of which nothing may be removed.
 func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*archive.Timeline]time.Duration {
 	all := map[*archive.Timeline]time.Duration{}
 	yields := own != nil && k.yields(own)
@@ -57,7 +57,7 @@ func (k *keeper) retentions(store *archive.Store, own *archive.Timeline) map[*ar
 	return all
 }
 
-// yields reports whether the server's own timeline must stay whole, because another server has noted a longer retention there (rule P11).
+// yields reports whether the server's own timeline must stay whole, because another server has noted a longer retention there (rule SH11).
 // That server may have been this one, before an operator changed the flag. If it is a clone that still runs, it notes its retention again.
 func (k *keeper) yields(own *archive.Timeline) bool {
 	most, known := own.MostKept()
@@ -76,7 +76,7 @@ func (k *keeper) yields(own *archive.Timeline) bool {
 // yieldListings is how many of its listings a server has to note its retention again.
 const yieldListings = 3
 
-// expire removes the moments that are older than their retention (rule P5). The server's own timeline may be nil.
+// expire removes the moments that are older than their retention (rule SH5). The server's own timeline may be nil.
 func (k *keeper) expire(ctx context.Context, store *archive.Store, own *archive.Timeline) error {
 	if k.opts.KeepFor == 0 {
 		return nil

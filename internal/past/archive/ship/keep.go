@@ -175,7 +175,7 @@ func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*a
 		k.relist()
 		return nil, nil
 	}
-	if noted, ok := t.Settings(); ok && k.settings().Outlasts(noted.KeepFor) { // a clone has noted a shorter retention (rule P11)
+	if noted, ok := t.Settings(); ok && k.settings().Outlasts(noted.KeepFor) { // a clone has noted a shorter retention (rule SH11)
 		if err := k.noteSettings(ctx, store, t); err != nil {
 			return nil, err
 		}
@@ -186,7 +186,7 @@ func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*a
 	return t, k.reportBuried(ctx, store, t, ix)
 }
 
-// noteFork compares the loose ends of a timeline with the log, and reports whether the timeline has two histories (rule P8).
+// noteFork compares the loose ends of a timeline with the log, and reports whether the timeline has two histories (rule SH8).
 func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.Timeline, ix *mvcc.Index) (bool, error) {
 	if t.IsForked() {
 		return true, nil
@@ -204,7 +204,7 @@ func (k *keeper) noteFork(ctx context.Context, store *archive.Store, t *archive.
 	return false, nil
 }
 
-// contest keeps this server's timeline the newest one (rule P4).
+// contest keeps this server's timeline the newest one (rule SH4).
 func (k *keeper) contest(ctx context.Context, store *archive.Store, t *archive.Timeline) error {
 	k.quiet++
 	switch top := store.Timelines[0]; {

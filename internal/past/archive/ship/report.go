@@ -74,7 +74,7 @@ func (s *Shipper) endReports() {
 	s.opts.Conditions.Clear(condition.BackupUnencrypted)
 }
 
-// keepsEncryption returns an error if uploading would end the encryption by mistake (rule P10). The store and the server's own timeline may
+// keepsEncryption returns an error if uploading would end the encryption by mistake (rule SH10). The store and the server's own timeline may
 // be nil. A store without a backup takes after the other stores of the place: it may be one of them, restored from a snapshot.
 func (s *Shipper) keepsEncryption(catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) error {
 	encrypted := slices.ContainsFunc(catalog.Stores, isEncrypted)

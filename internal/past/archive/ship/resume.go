@@ -21,7 +21,7 @@ var errNotOurs = errors.New("another server keeps the backup")
 // errOldListing means that the place must be listed again.
 var errOldListing = errors.New("another server may have uploaded since the listing")
 
-// resume lists the place, and finds the span that the log continues. If there is none, it begins a timeline (rule P2). The argument
+// resume lists the place, and finds the span that the log continues. If there is none, it begins a timeline (rule SH2). The argument
 // says that the server is stopping.
 func (u *uploader) resume(ctx context.Context, last bool) (*cursor, error) {
 	for {
@@ -113,7 +113,7 @@ func (u *uploader) sharedMark(ctx context.Context) (int64, error) {
 }
 
 // stillCurrent returns errOldListing if the scrub mark has passed the end of a timeline since it had the given value, before the listing.
-// Another server may then have uploaded what it has scrubbed (rule P7).
+// Another server may then have uploaded what it has scrubbed (rule SH7).
 func (u *uploader) stillCurrent(ctx context.Context, store *archive.Store, before int64) error {
 	now, err := u.sharedMark(ctx)
 	if err != nil || store == nil {
@@ -134,7 +134,7 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 	}
 	if top := store.Timelines[0]; top != t {
 		reason := archive.Alone
-		if top.Head() != nil { // its data are of another history (rule P4)
+		if top.Head() != nil { // its data are of another history (rule SH4)
 			reason = archive.Rival
 			u.reportRival(store, top)
 		}
@@ -235,7 +235,7 @@ func (s *Shipper) continues(ctx context.Context, end drivers.End, ix *mvcc.Index
 }
 
 // noticeGap is called after a failure. It reports a gap at once if the store has overruled the limit, and the scrubber has passed the end
-// of the backup since the last failure. Any other scrub proves nothing: another server may have uploaded more than this one knows (rule P7).
+// of the backup since the last failure. Any other scrub proves nothing: another server may have uploaded more than this one knows (rule SH7).
 func (u *uploader) noticeGap(ctx context.Context) {
 	st := u.current()
 	if st.unchained || st.kept.Position == 0 {

@@ -204,7 +204,7 @@ func (r *unreadMerges) RemoveObject(ctx context.Context, name string) error {
 	return r.place.RemoveObject(ctx, name)
 }
 
-// Rule P5. The place may have stored the merged object badly.
+// Rule SH5. The place may have stored the merged object badly.
 func TestSourcesStayUntilTheirMergeIsReadBack(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		unread := &unreadMerges{place: w.place}
@@ -284,7 +284,7 @@ func (g *garbling) PutObject(ctx context.Context, name string, data []byte) erro
 	return g.place.PutObject(ctx, name, data)
 }
 
-// Rule P5.
+// Rule SH5.
 func TestGarbledMergeReplacesNothing(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		bad := &garbling{place: w.place}

@@ -105,7 +105,7 @@ type Shipper struct {
 
 // state is shared by the uploader, the keeper, the scrubber and the metrics.
 type state struct {
-	// cursor is the end of the backup, while this server continues it. It is nil if the place must be listed first (rule P3).
+	// cursor is the end of the backup, while this server continues it. It is nil if the place must be listed first (rule SH3).
 	cursor *cursor
 	// kept is the end of the backup as far as known. The log after it is kept. The zero End keeps everything.
 	kept drivers.End

@@ -48,7 +48,7 @@ func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began ti
 		switch {
 		case st.cursor != nil || err != nil || k.source.InCharge():
 		case apart && !k.shared:
-			st.unchained = true // rule P12
+			st.unchained = true // rule SH12
 		case t != nil:
 			// If this server takes over, its metric counts from here.
 			st.kept, st.unchained, st.safeAt = t.Head().End, false, time.Now()

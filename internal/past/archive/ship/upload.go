@@ -25,7 +25,7 @@ const (
 	resends = 3
 	// damagedBaseWait spaces the attempts at a first base that meets a damaged value. Each of them uploads the store up to that value.
 	damagedBaseWait = 20
-	// maxBookkeeping is how many entries may wait for the next change (rule P6).
+	// maxBookkeeping is how many entries may wait for the next change (rule SH6).
 	maxBookkeeping = 100_000
 )
 
