@@ -94,7 +94,7 @@ test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with 
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
 # -parallel: the tests of clusters wait more than they compute.
-test-versions: build released postgres ## Run each released version and this version in turn on one store, and kill each under load. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
+test-versions: build released postgres ## Run each released version and this version in turn on one store, and kill each under load. Mix both in clusters and pairs. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
 	cd test/crash && for version in $(RELEASED); do \
 		echo "with $$version:"; \
 		$(GO) test -tags released $(TEST_FLAGS) -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
