@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/node/instance"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -85,7 +86,7 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options, host process.H
 	t = takeover.Options{IfThere: true, Logger: c.Logger}
 	store := &o.DataDir
 	file := filepath.Join(c.Dir, "state.db")
-	switch own, taken := exists(filepath.Join(c.Dir, "member", "keelson.db")), exists(file+takeover.Suffix); {
+	switch own, taken := exists(datadir.Database.In(c.Dir)), exists(file+takeover.Suffix); {
 	case c.Dir != "" && own && taken:
 		return t, fmt.Errorf("%s has two stores, in member and in state.db%s: move one of them away", c.Dir, takeover.Suffix)
 	case c.Dir != "" && (exists(file) || taken):

@@ -14,8 +14,8 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/credential/passwordfile"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 	"github.com/keelson-io/keelson/migrate/kine"
 )
@@ -191,7 +191,7 @@ func detect(path string) (Place, error) {
 			return Place{}, err
 		}
 	}
-	if err := datastore.CheckNotHost(path); p.Kind == 0 && err != nil {
+	if err := datadir.CheckNotHost(path); p.Kind == 0 && err != nil {
 		return Place{}, noPlace("%v", err)
 	}
 	if p.Kind == 0 && source.IsBackup(path) {
@@ -204,7 +204,7 @@ func detect(path string) (Place, error) {
 }
 
 var (
-	keelsonFile  = filepath.Join("member", "keelson.db")
+	keelsonFile  = datadir.Database.In("")
 	etcdDatabase = filepath.Join("member", "snap", "db")
 	etcdWAL      = filepath.Join("member", "wal")
 )

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -25,7 +26,7 @@ type Datastore interface {
 var ErrInMemory = datastore.ErrInMemory
 
 // Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
-const Restoring = datastore.Restoring
+const Restoring = datadir.Restoring
 
 // OpenDatastore opens the configured log, without contacting other members. If readOnly is true, the log is not created or changed.
 func OpenDatastore(ctx context.Context, o config.Options, logger *slog.Logger, readOnly bool) (Datastore, error) {
@@ -45,13 +46,13 @@ func MayBeStale(log Datastore, ix *mvcc.Index) bool {
 
 // DatabasePath returns the path of the database and creates the directory for that file.
 // It refuses a data directory that holds etcd's data or an unfinished restore.
-func DatabasePath(dataDir string) (string, error) { return datastore.DatabasePath(dataDir) }
+func DatabasePath(dataDir string) (string, error) { return datadir.DatabasePath(dataDir) }
 
 // RaftDir returns the directory for the Raft log of a new store. Use FindRaftDir for an existing store.
-func RaftDir(o config.Options) string { return datastore.RaftDir(o) }
+func RaftDir(o config.Options) string { return datastore.Dirs(&o).RaftDir() }
 
 // FindRaftDir returns the directory of an existing store's Raft log. Usually that is RaftDir(o).
-func FindRaftDir(o config.Options) (string, error) { return datastore.FindRaftDir(o) }
+func FindRaftDir(o config.Options) (string, error) { return datastore.Dirs(&o).FindRaftDir() }
 
 // Founding returns the cluster that opts describe, and this server's member ID. All founders compute the same IDs.
 func Founding(opts *config.Options) (founders *mvcc.Bootstrap, self uint64, err error) {

@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // ForceNew makes this member the only member of its cluster. Use it when a majority of the members is permanently lost. Every Raft
@@ -106,22 +106,16 @@ func (l *Log) ForceNewFromDatabase(id Identity) error {
 }
 
 // forcing returns the path of the file that marks an unfinished ForceNew or ForceNewFromDatabase. EndForcing deletes the file.
-func (l *Log) forcing() string { return l.opts.Dir + forcingSuffix }
-
-const forcingSuffix = ".forcing"
+func (l *Log) forcing() string { return datadir.Forcing.Beside(l.opts.Dir) }
 
 // IsForcing reports whether a ForceNew of the Raft log in dir was interrupted.
 func IsForcing(dir string) bool {
-	_, err := os.Stat(dir + forcingSuffix)
+	_, err := os.Stat(datadir.Forcing.Beside(dir))
 	return err == nil
 }
 
 func (l *Log) createForcingFile() error {
-	f, err := os.OpenFile(l.forcing(), os.O_CREATE|os.O_WRONLY, 0o600)
-	if err == nil {
-		err = errors.Join(disk.SyncFile(f), f.Close(), syncdir.Strict(filepath.Dir(l.opts.Dir)))
-	}
-	if err != nil {
+	if err := datadir.WriteFile(l.forcing(), nil); err != nil {
 		return fmt.Errorf("note that a new cluster is forced: %w", err)
 	}
 	return nil

@@ -19,18 +19,14 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // Identity says which member of which cluster a Raft log belongs to.
 type Identity = wal.Identity
 
 // HasRaftLog reports whether dir contains a Raft log.
-func HasRaftLog(dir string) (bool, error) {
-	if entries, err := os.ReadDir(dir); err == nil && len(entries) == 0 {
-		return false, nil
-	}
-	return wal.Exists(dir)
-}
+func HasRaftLog(dir string) (bool, error) { return datadir.HasRaftLog(dir) }
 
 // create creates a Raft log. The directory must be missing or empty.
 func create(o Options, id Identity, snap *raftpb.Snapshot) error {

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // Pact is a member's side of a pact; see PAIR.md. Without an ID it is no pact, but may name the last partner.
@@ -38,13 +39,11 @@ type pactFile struct {
 
 const pactVersion = 1
 
-const pactSuffix = ".pact"
-
-func (l *Log) pactPath() string { return l.opts.Dir + pactSuffix }
+func (l *Log) pactPath() string { return datadir.Pact.Beside(l.opts.Dir) }
 
 // HasPact reports whether the member with the Raft log in dir has a pact, held or not.
 func HasPact(dir string) bool {
-	_, err := os.Stat(dir + pactSuffix)
+	_, err := os.Stat(datadir.Pact.Beside(dir))
 	return err == nil
 }
 
@@ -71,19 +70,7 @@ func (l *Log) writePact(member uint64, p Pact) error {
 	if err != nil {
 		return err
 	}
-	path := l.pactPath()
-	f, err := disk.OpenFile(path+".new", os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o600)
-	if err == nil {
-		_, err = f.WriteAt(data, 0)
-		err = errors.Join(err, f.Sync(), f.Close())
-	}
-	if err == nil {
-		err = disk.RenameFile(path+".new", path)
-	}
-	if err == nil {
-		err = syncdir.Strict(filepath.Dir(path))
-	}
-	return pactError(err)
+	return pactError(datadir.WriteFile(l.pactPath(), data))
 }
 
 func (l *Log) removePact() error {

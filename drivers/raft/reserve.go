@@ -5,22 +5,19 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // The database and the Raft log both have the note of drivers.Relaxer, because a store can be rebuilt from either. The database gets it
 // first and loses it last, because older versions look only there.
 
-// reservedName is the Raft log's note: an empty file in its directory.
-const reservedName = "reserved-v1"
-
-// hasReservedFile reports whether the Raft log in dir may have the note.
+// hasReservedFile reports whether the Raft log in dir may have the note, which is an empty file in its directory.
 func hasReservedFile(dir string) bool {
-	_, err := os.Lstat(filepath.Join(dir, reservedName))
+	_, err := os.Lstat(datadir.Reserved.Beside(dir))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
@@ -44,7 +41,7 @@ func (l *Log) Reserve(ctx context.Context) error {
 	if err := l.withDBLocked(func(f *sqlite.Log) error { return f.Reserve(ctx) }); err != nil {
 		return err
 	}
-	f, err := disk.OpenFile(filepath.Join(l.opts.Dir, reservedName), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := disk.OpenFile(datadir.Reserved.Beside(l.opts.Dir), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
@@ -60,7 +57,7 @@ func (l *Log) Release(ctx context.Context) error {
 	if err := l.flush(ctx); err != nil {
 		return err
 	}
-	if err := disk.RemoveFile(filepath.Join(l.opts.Dir, reservedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := disk.RemoveFile(datadir.Reserved.Beside(l.opts.Dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if err := syncdir.Sync(l.opts.Dir); err != nil {

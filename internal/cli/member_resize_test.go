@@ -21,7 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/membercmd"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -187,8 +187,8 @@ func TestRecover(t *testing.T) {
 	for _, refusal := range []error{nil, errors.New("b has newer data")} {
 		ended := make(chan output, 1)
 		go func() { ended <- run(t, environ, "member", "recover", "--timeout=5m") }()
-		await.Until(t, "the order to recover", func() bool { return selfmanage.TakeOrder(dir) == selfmanage.Recover })
-		if err := selfmanage.AnswerOrder(dir, refusal); err != nil {
+		await.Until(t, "the order to recover", func() bool { return datadir.TakeOrder(dir) == datadir.Recover })
+		if err := datadir.AnswerOrder(dir, refusal); err != nil {
 			t.Fatal(err)
 		}
 		got := <-ended

@@ -19,7 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -82,8 +82,8 @@ func TestPreviewOfMembers(t *testing.T) {
 
 // Released servers obey every file with the name "recover" or "accept". The tests of package cluster ask real servers.
 func TestPreviewIsNoOrder(t *testing.T) {
-	for args, want := range map[string]selfmanage.Order{
-		"recover": selfmanage.Recover, "recover --accept-loss": selfmanage.RecoverWithLoss, "accept": selfmanage.Accept,
+	for args, want := range map[string]datadir.Order{
+		"recover": datadir.Recover, "recover --accept-loss": datadir.RecoverWithLoss, "accept": datadir.Accept,
 	} {
 		dir := t.TempDir()
 		kt.OK(t, os.Mkdir(filepath.Join(dir, "member"), 0o700))
@@ -91,20 +91,20 @@ func TestPreviewIsNoOrder(t *testing.T) {
 		wantOutput(t, nil, args+" --timeout 1ms", 1, "older version")
 		done := make(chan output, 1)
 		go func() { done <- run(t, nil, strings.Fields(args+" --timeout 5m")...) }()
-		var taken selfmanage.Order
+		var taken datadir.Order
 		await.Until(t, "the preview", func() bool {
 			files := nt.Must[[]os.DirEntry](t)(os.ReadDir(filepath.Join(dir, "member")))
 			if len(files) == 0 {
 				return false
 			}
 			kt.Equal(t, strings.HasPrefix(files[0].Name(), "preview-v1."), true)
-			taken = selfmanage.TakeOrder(dir)
-			return taken != selfmanage.NoOrder
+			taken = datadir.TakeOrder(dir)
+			return taken != datadir.NoOrder
 		})
 		if order, preview := taken.Previewed(); order != want || !preview {
 			t.Errorf("%s: the server took %v", args, taken)
 		}
-		kt.OK(t, selfmanage.AnswerPreview(dir, "revision 7", nil))
+		kt.OK(t, datadir.AnswerPreview(dir, "revision 7", nil))
 		if got := <-done; got.code != 0 || !hasAll(got.stdout, "revision 7", "Nothing was changed.\n") {
 			t.Errorf("%s: got %+v", args, got)
 		}

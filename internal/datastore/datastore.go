@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -46,7 +47,7 @@ func Open(ctx context.Context, o config.Options, logger *slog.Logger, readOnly b
 	if err != nil {
 		return nil, err
 	}
-	dir, err := FindRaftDir(o) // the Raft log has the writes that the database lacks
+	dir, err := Dirs(&o).FindRaftDir() // the Raft log has the writes that the database lacks
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +84,10 @@ func MayBeStale(log Log, ix *mvcc.Index) bool {
 
 func pathFor(dataDir string, readOnly bool) (string, error) {
 	if readOnly {
-		return findDatabase(dataDir)
+		return datadir.FindDatabase(dataDir)
 	}
-	return DatabasePath(dataDir)
+	return datadir.DatabasePath(dataDir)
 }
+
+// Dirs returns the directories that the options name.
+func Dirs(o *config.Options) datadir.Dirs { return datadir.Dirs{DataDir: o.DataDir, WALDir: o.WALDir} }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -82,14 +83,14 @@ func noteOwner(o config.Options) (restore func() error, _ error) {
 	if o.Datastore != "" || os.Geteuid() != 0 {
 		return func() error { return nil }, nil
 	}
-	info, err := os.Stat(DatabaseIn(o.DataDir))
+	info, err := os.Stat(datadir.Database.In(o.DataDir))
 	if err != nil {
 		return nil, err
 	}
-	raftDir, err := FindRaftDir(o)
+	raftDir, err := Dirs(&o).FindRaftDir()
 	owner := info.Sys().(*syscall.Stat_t)
 	return func() (err error) {
-		for _, dir := range []string{filepath.Dir(DatabaseIn(o.DataDir)), raftDir} {
+		for _, dir := range []string{datadir.MemberDir(o.DataDir), raftDir} {
 			err = errors.Join(err, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 				if errors.Is(err, fs.ErrNotExist) || err == nil && !d.Type().IsRegular() {
 					return nil

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // This file keeps one rule: a setting that protects data takes effect, or the server does not start.
@@ -159,7 +161,7 @@ func (o *Options) dataDir() string { return cmp.Or(o.DataDir, o.Name+".etcd") }
 
 // hasData reports whether a server or a host has used the data directory.
 func (o *Options) hasData() bool {
-	return slices.ContainsFunc([]string{"member", "stores"}, func(name string) bool {
+	return slices.ContainsFunc([]string{datadir.Member, datadir.Stores}, func(name string) bool {
 		_, err := os.Stat(filepath.Join(o.dataDir(), name))
 		return err == nil
 	})

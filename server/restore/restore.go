@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -45,7 +46,7 @@ type Summary struct {
 }
 
 // AdoptedFrom is the name that Adopt gives to etcd's member directory.
-const AdoptedFrom = restore.AdoptedFrom
+const AdoptedFrom = datadir.AdoptedFrom
 
 var (
 	// ErrBusy means that another process is already restoring to the same directory.

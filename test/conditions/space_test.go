@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -56,7 +56,7 @@ func slowDisk(t *testing.T) (*server, cure) {
 func storageFailing(t *testing.T) (*server, cure) {
 	s := serve(t)
 	s.put("saved", 1)
-	for _, path := range []string{datastore.DatabaseIn(s.DataDir), s.DataDir + "/member"} {
+	for _, path := range []string{datadir.Database.In(s.DataDir), s.DataDir + "/member"} {
 		kt.OK(t, os.Rename(path, path+".aside"))
 		s.shows(condition.StorageFailing)
 		kt.OK(t, os.Rename(path+".aside", path))

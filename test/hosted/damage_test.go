@@ -13,7 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/nodetest"
@@ -59,7 +59,7 @@ func (m *mishap) damage(store, client string) {
 			_, err := m.db.Primary.Query(m.t.Context(), "UPDATE "+filepath.Base(data)+".log SET value = 'Sound' WHERE value = 'sound'")
 			return err
 		}
-		path := datastore.DatabaseIn(data)
+		path := datadir.Database.In(data)
 		return os.WriteFile(path, bytes.ReplaceAll(nodetest.Must[[]byte](m.t)(os.ReadFile(path)), []byte("sound"), []byte("Sound")), 0o600)
 	})
 	if out, err := m.shell("keelson get app/web" + client); err == nil {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -15,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
@@ -69,10 +69,10 @@ func (c *checkCommand) Run(ctx context.Context, p *command.Program, _ []string) 
 // open opens the store read-only. It creates no files if the store does not exist.
 func (c *checkCommand) open(ctx context.Context) (datastore.Log, error) {
 	if c.opts.Datastore == "" {
-		if _, err := os.Stat(filepath.Join(c.opts.DataDir, "member")); err != nil {
-			return nil, datastore.NoStore(c.opts.DataDir, err)
+		if _, err := os.Stat(datadir.MemberDir(c.opts.DataDir)); err != nil {
+			return nil, datadir.NoStore(c.opts.DataDir, err)
 		}
-		path, err := datastore.DatabasePath(c.opts.DataDir)
+		path, err := datadir.DatabasePath(c.opts.DataDir)
 		if err != nil {
 			return nil, err
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/takeover"
 	"github.com/keelson-io/keelson/internal/service/quota"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
@@ -113,7 +114,7 @@ func (c *downgradeCommand) locate(f *command.Flags) (err error) {
 		c.where = "the schema " + o.DatastoreName
 		return nil
 	}
-	o.DataDir, c.where, err = datastore.Locate(o.DataDir)
+	o.DataDir, c.where, err = datadir.Locate(o.DataDir)
 	return err
 }
 

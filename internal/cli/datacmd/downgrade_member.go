@@ -14,11 +14,11 @@ func (c *downgradeCommand) warnOfMember(ctx context.Context, p *command.Program,
 	if c.opts.Datastore != "" {
 		return nil
 	}
-	why, err := datastore.WhyWithheld(c.opts.DataDir)
+	dir, err := datastore.Dirs(&c.opts).Inspect()
 	if err != nil {
 		return err
 	}
-	if why != "" {
+	if why := dir.WhyWithheld(); why != "" {
 		fmt.Fprintf(p.Stderr, "warning: %s. An older version may ignore that, and serve old data. First start this version with --peers, and follow its log.\n", why)
 	}
 	partners, err := datastore.AbsentPartners(ctx, log)

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -66,7 +67,7 @@ func (c *Host) Choose() error {
 			return command.UsageError("a host takes these commands only from administrators: give --cert and --key, or use --admin-socket")
 		}
 	case c.Socket == "" || f.Given("data-dir") && !f.Given("admin-socket"):
-		c.Socket = filepath.Join(c.dataDir, "admin.sock")
+		c.Socket = filepath.Join(c.dataDir, datadir.AdminSocket)
 	}
 	return nil
 }

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // MemberAccept is "keelson member accept".
@@ -36,10 +36,10 @@ type memberAcceptCommand struct{ memberOrder }
 
 func (o *memberAcceptCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
 	if o.dryRun {
-		return o.preview(ctx, p, selfmanage.Accept, "This would set its data aside in member.removed, and give up the writes that only it has.")
+		return o.preview(ctx, p, datadir.Accept, "This would set its data aside in member.removed, and give up the writes that only it has.")
 	}
-	switch err := o.give(ctx, selfmanage.Accept); {
-	case errors.Is(err, selfmanage.ErrNoServer):
+	switch err := o.give(ctx, datadir.Accept); {
+	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nRun the command beside the server whose log has the condition superseded or damaged_member, while that server runs", err)
 	case err != nil:
 		return err

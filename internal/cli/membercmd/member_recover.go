@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // MemberRecover is "keelson member recover".
@@ -51,20 +51,20 @@ func (o *memberOrder) Define(f *command.Flags) {
 	f.Output(`"changed"`)
 }
 
-// give returns nil if the server has accepted the order. The error wraps selfmanage.ErrNoServer if nobody has taken it in time.
-func (o *memberOrder) give(ctx context.Context, order selfmanage.Order) error {
+// give returns nil if the server has accepted the order. The error wraps datadir.ErrNoServer if nobody has taken it in time.
+func (o *memberOrder) give(ctx context.Context, order datadir.Order) error {
 	return o.call(ctx, order.Give)
 }
 
 // preview prints the server's view and the effect of the order, or returns the server's refusal.
-func (o *memberOrder) preview(ctx context.Context, p *command.Program, order selfmanage.Order, effect string) error {
+func (o *memberOrder) preview(ctx context.Context, p *command.Program, order datadir.Order, effect string) error {
 	var state string
 	err := o.call(ctx, func(ctx context.Context, dataDir string) (err error) {
 		state, err = order.Preview(ctx, dataDir)
 		return err
 	})
 	switch {
-	case errors.Is(err, selfmanage.ErrNoServer):
+	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nIf one does run there, it is of an older version, which cannot answer --dry-run. Its log says what would be lost", err)
 	case err != nil:
 		return err
@@ -84,9 +84,9 @@ func (o *memberOrder) call(ctx context.Context, ask func(ctx context.Context, da
 	bounded, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
 	switch err := ask(bounded, o.dataDir); {
-	case errors.Is(err, selfmanage.ErrNoServer) && ctx.Err() != nil:
+	case errors.Is(err, datadir.ErrNoServer) && ctx.Err() != nil:
 		return errors.New("interrupted: the order is withdrawn, and nothing has changed")
-	case errors.Is(err, selfmanage.ErrNoServer):
+	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%s: %w, so nothing has changed", printable.Name(o.dataDir), err)
 	case err != nil:
 		return errors.New(printable.Escape(err.Error()))
@@ -105,15 +105,15 @@ func (o *memberRecoverCommand) Define(f *command.Flags) {
 }
 
 func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
-	order := selfmanage.Recover
+	order := datadir.Recover
 	if o.acceptLoss {
-		order = selfmanage.RecoverWithLoss
+		order = datadir.RecoverWithLoss
 	}
 	if o.dryRun {
 		return o.preview(ctx, p, order, "This would make it the only member, and raise the revision by 1,000,000,000. Writes that it lacks would be lost.")
 	}
 	switch err := o.give(ctx, order); {
-	case errors.Is(err, selfmanage.ErrNoServer):
+	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nIf the member is stopped, or runs without --peers, start it once with --force-new-cluster instead.\n"+
 			"A server without data cannot recover: use the member with the newest data, or restore a backup", err)
 	case err != nil:

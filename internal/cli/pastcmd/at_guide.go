@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/node/timemachine"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -74,7 +75,7 @@ func (c *atCommand) clientFlags(url string, login bool) (etcdctl, kube []string,
 	if secure {
 		ca := "CA_FILE"
 		if t.Empty() {
-			ca = filepath.Join(c.server.Dir, "fixtures", "client", "cert.pem") // made by --auto-tls
+			ca = filepath.Join(c.server.Dir, datadir.Fixtures, "client", "cert.pem") // made by --auto-tls
 		}
 		etcdctl, kube = append(etcdctl, "--cacert="+ca), append(kube, "--etcd-cafile="+ca)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // This file keeps damage in kine's retired file away from the store (T7).
@@ -69,12 +70,12 @@ func (o Options) replaceDamaged(ctx context.Context) error {
 		return err
 	}
 	for _, suffix := range []string{"-wal", "-shm", "-journal", ""} { // SQLite would apply an old journal to the new file
-		if err := rename(s.File+suffix, aside+suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := datadir.Rename(s.File+suffix, aside+suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 	s.Logger.Warn("kine's damaged file is moved aside. It has old values, so delete it when you no longer need them", "file", aside)
-	return rename(work, s.File)
+	return datadir.Rename(work, s.File)
 }
 
 // writeEmptyFile creates the replacement for kine's file, with the same owner and mode.

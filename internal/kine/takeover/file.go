@@ -13,11 +13,10 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // Suffix is appended to the path of kine's file to get the path of Keelson's data directory.
@@ -110,7 +109,7 @@ type directory struct {
 
 func (d directory) name() string { return d.path }
 
-func (d directory) database() string { return filepath.Join(d.path, "member", "keelson.db") }
+func (d directory) database() string { return datadir.Database.In(d.path) }
 
 func (d directory) exists(context.Context) (bool, error) {
 	_, err := os.Stat(d.database())
@@ -126,7 +125,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 		return err
 	}
 	defer os.RemoveAll(work)
-	path, err := datastore.DatabasePath(work)
+	path, err := datadir.DatabasePath(work)
 	if err != nil {
 		return err
 	}
@@ -137,7 +136,7 @@ func (d directory) create(ctx context.Context, fill func(opener) error) error {
 		return err
 	}
 	_ = syscall.Rmdir(d.path) // removes only an empty directory
-	return rename(work, d.path)
+	return datadir.Rename(work, d.path)
 }
 
 // lock holds the database open, so that no server starts on it. It also succeeds if the file is damaged: the user must always be able to
@@ -163,7 +162,7 @@ func (d directory) setAside(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return aside, rename(d.path, aside)
+	return aside, datadir.Rename(d.path, aside)
 }
 
 var lockBackoff = wait.Backoff{First: time.Millisecond, Max: 2 * time.Second}
@@ -181,11 +180,4 @@ func openLog(ctx context.Context, o sqlite.Options) (draft, error) {
 			return nil, ctx.Err()
 		}
 	}
-}
-
-func rename(from, to string) error {
-	if err := disk.RenameFile(from, to); err != nil {
-		return err
-	}
-	return syncdir.Strict(filepath.Dir(to))
 }

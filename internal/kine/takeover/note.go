@@ -8,19 +8,17 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // This file compares kine's SQLite file with the note that the store keeps of it. See "A copy that is put back" in doc.go.
 
-// The note's name has the version of its format. The anchor is an empty file, which a copy of the directory cannot reproduce.
-const noteName, anchorName = "kine-note-v1", "kine-anchor"
+// The anchor is an empty file, which a copy of the directory cannot reproduce.
 
 // note is what a store knows of kine's file. The zero value knows nothing.
 type note struct {
@@ -83,7 +81,7 @@ func readState(path string) (fileState, error) {
 // dirFingerprint returns a text that changes when the store's directory is copied or put back.
 // Without a birth time, chown and chmod change it too.
 func dirFingerprint(file string) string {
-	path := notePath(file, anchorName)
+	path := notePath(file, datadir.KineAnchor)
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil {
 		return ""
@@ -95,11 +93,11 @@ func dirFingerprint(file string) string {
 }
 
 // notePath returns a path beside the store's database. So a restore that replaces the folder member begins without a note.
-func notePath(file, name string) string { return filepath.Join(file+Suffix, "member", name) }
+func notePath(file string, note datadir.File) string { return note.In(file + Suffix) }
 
 // readNote returns the zero note if there is none, or if it cannot be read: a note must not keep sound data from being served.
 func readNote(file string) (n note, err error) {
-	data, err := os.ReadFile(notePath(file, noteName))
+	data, err := os.ReadFile(notePath(file, datadir.KineNote))
 	if errors.Is(err, fs.ErrNotExist) {
 		return note{}, nil
 	}
@@ -157,7 +155,7 @@ func (s *tableAndStore) advanceSerial(ctx context.Context, n note) error {
 	if n.File, err = readState(s.File); err != nil {
 		return err
 	}
-	if err := replaceFile(notePath(s.File, anchorName), nil); err != nil {
+	if err := datadir.WriteFile(notePath(s.File, datadir.KineAnchor), nil); err != nil {
 		return err
 	}
 	n.Anchor = dirFingerprint(s.File)
@@ -165,20 +163,5 @@ func (s *tableAndStore) advanceSerial(ctx context.Context, n note) error {
 	if err != nil {
 		return err
 	}
-	return replaceFile(notePath(s.File, noteName), data)
-}
-
-// replaceFile writes a file atomically and durably. The file gets the owner of its directory, because root may run a command.
-func replaceFile(path string, data []byte) error {
-	draft := path + ".new"
-	if err := os.WriteFile(draft, data, 0o600); err != nil {
-		return err
-	}
-	if info, err := os.Stat(filepath.Dir(path)); err == nil {
-		_ = os.Lchown(draft, int(info.Sys().(*syscall.Stat_t).Uid), -1)
-	}
-	if err := syncdir.Strict(draft); err != nil {
-		return err
-	}
-	return rename(draft, path)
+	return datadir.WriteFile(notePath(s.File, datadir.KineNote), data)
 }

@@ -74,7 +74,7 @@ func TestCopyPutBack(t *testing.T) {
 		"cp -r whole/. db" + later:                        {},
 		"rm -r db; mv whole db; cp by-sqlite db/state.db": {},
 		": >db/state.db":                                  {},
-		"echo >db/state.db.keelson/member/" + noteName:    {},
+		"echo >db/state.db.keelson/member/kine-note-v1":   {},
 	} {
 		for _, killed := range []bool{false, true} {
 			t.Run(fmt.Sprint(script, " ", killed), func(t *testing.T) {

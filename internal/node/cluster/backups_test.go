@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -28,8 +28,8 @@ func TestHungBackupHangsNoAdvice(t *testing.T) {
 		s.Empty(1)
 		s.Bucket = hungBucket{backup.NewWriteDir(t.TempDir()), t.Context().Done()}
 		s.StartWith(0, "--backup-schedule=@yearly", "--backup-s3-bucket=backups", "--backup-s3-endpoint="+nt.FreeURL(t))
-		refused(t, s, selfmanage.Recover, 0, "The backup may be newer, but its destination has not answered")
-		order(t, s, selfmanage.RecoverWithLoss, 0)
+		refused(t, s, datadir.Recover, 0, "The backup may be newer, but its destination has not answered")
+		order(t, s, datadir.RecoverWithLoss, 0)
 		s.WantKeys("first", 0)
 	})
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
@@ -189,17 +190,17 @@ func (c *Cluster) Log() *raft.Log { return c.log }
 
 // openLog is one attempt of Open.
 func (c *Cluster) openLog(ctx context.Context) error {
-	path, err := datastore.DatabasePath(c.flags.DataDir)
+	path, err := datadir.DatabasePath(c.flags.DataDir)
 	if err != nil {
 		return err
 	}
 	c.addresses = addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}}
 	c.founders = nil
-	dir, err := c.flags.findRaftDir()
+	dir, err := c.flags.FindRaftDir()
 	if err != nil {
 		return err
 	}
-	if dir != c.flags.raftDir() {
+	if dir != c.flags.RaftDir() {
 		c.warnUnusedWALDir()
 	}
 	if err := c.readSideFiles(ctx, raftOptions(c.flags, path, dir, c.logger)); err != nil {
@@ -231,7 +232,7 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	if c.log, err = raft.Open(ctx, o); err != nil {
 		return err
 	}
-	if err := datastore.Guard(c.flags.DataDir); err != nil {
+	if err := datadir.Guard(c.flags.DataDir); err != nil {
 		c.logger.Warn("the data directory could not be protected from an etcd that starts on it", "error", err)
 	}
 	hasRaftLog, err := raft.HasRaftLog(o.Dir)
@@ -249,7 +250,7 @@ func (c *Cluster) openLog(ctx context.Context) error {
 
 // readSideFiles acts on the files beside the database and the Raft log, before those are opened.
 func (c *Cluster) readSideFiles(ctx context.Context, o raft.Options) error {
-	if err := datastore.RemoveStrayFiles(c.flags.Dirs.asConfig()); err != nil {
+	if err := c.flags.RemoveStrayFiles(); err != nil {
 		return err
 	}
 	if c.manager == nil {
@@ -308,7 +309,7 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		return err
 	}
 	if c.manager != nil {
-		selfmanage.VoidOrders(c.flags.DataDir)
+		datadir.VoidOrders(c.flags.DataDir)
 		c.manager.noteMove(ix)
 	}
 	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {

@@ -12,11 +12,11 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/salvage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -59,16 +59,16 @@ func NewDamaged(ctx context.Context, o Options) (*Newcomer, error) {
 		remains.Doubt = errors.New("the damage has come back since this server joined anew: examine its disk")
 	}
 	o.Logger.Warn("do not empty the data directory: with --peers this server joins anew by itself, once a leader is known to have its writes")
-	selfmanage.VoidOrders(o.Flags.DataDir)
+	datadir.VoidOrders(o.Flags.DataDir)
 	n := &Newcomer{o: o, phase: peerspb.State_DAMAGED, remains: remains, files: files}
 	return n, n.open(ctx)
 }
 
 // listFiles returns a text that changes with the database or the Raft log. A file that cannot be listed counts as missing.
-func listFiles(o Dirs) string {
-	dir, _ := o.findRaftDir()
+func listFiles(o datadir.Dirs) string {
+	dir, _ := o.FindRaftDir()
 	segments, _ := os.ReadDir(dir)
-	paths := []string{datastore.DatabaseIn(o.DataDir)}
+	paths := []string{datadir.Database.In(o.DataDir)}
 	for _, segment := range segments {
 		paths = append(paths, filepath.Join(dir, segment.Name()))
 	}
@@ -82,12 +82,12 @@ func listFiles(o Dirs) string {
 }
 
 // readRemains reads the files as keelson repair does. It changes nothing, and keeps no lock.
-func readRemains(ctx context.Context, o Dirs) (_ *selfmanage.Remains, err error) {
-	dir, err := o.findRaftDir()
+func readRemains(ctx context.Context, o datadir.Dirs) (_ *selfmanage.Remains, err error) {
+	dir, err := o.FindRaftDir()
 	if err != nil {
 		return nil, err
 	}
-	db, err := sqlite.Salvage(ctx, datastore.DatabaseIn(o.DataDir))
+	db, err := sqlite.Salvage(ctx, datadir.Database.In(o.DataDir))
 	if err != nil {
 		return nil, err
 	}
@@ -97,15 +97,15 @@ func readRemains(ctx context.Context, o Dirs) (_ *selfmanage.Remains, err error)
 		return nil, err
 	}
 	notes := new(peerspb.Notes)
-	_ = readNote(filepath.Join(memberDir(o), notesName), notes) // without notes, only a history without forks covers the data
-	end := log.Newest                                           // a copy, so that the batches can be freed
+	_ = readNote(datadir.Notes.In(o.DataDir), notes) // without notes, only a history without forks covers the data
+	end := log.Newest                                // a copy, so that the batches can be freed
 	r := &selfmanage.Remains{
 		Cluster: cmp.Or(clusterOf(db), log.Cluster), Forks: notes.Forks, End: &peerspb.End{Position: end.Position, Batch: end.Batch[:]},
 	}
 	if log.Member != 0 {
 		r.Origin = new(log.Origin)
 	}
-	superseded, err := exists(filepath.Join(memberDir(o), datastore.Superseded))
+	superseded, err := datadir.Exists(datadir.Superseded.In(o.DataDir))
 	switch {
 	case superseded:
 		r.Doubt = errors.New("this server may have writes that the cluster lacks")
@@ -176,16 +176,16 @@ func (n *Newcomer) checkCovered(leader *peerspb.State) error {
 	}
 	n.remains.Doubt = err
 	note := &peerspb.Supersession{Version: notesVersion, Why: leader.Name + " has led another history", Revision: leader.Revision}
-	return errors.Join(err, writeNote(filepath.Join(memberDir(n.o.Flags.Dirs), datastore.Superseded), note))
+	return errors.Join(err, writeNote(datadir.Superseded.In(n.o.Flags.DataDir), note))
 }
 
 // takeOrder answers an order of the operator, and reports whether the data are given up. refusal is nil if a peer has a leader.
 func (n *Newcomer) takeOrder(refusal error) bool {
-	order, preview := selfmanage.TakeOrder(n.o.Flags.DataDir).Previewed()
+	order, preview := datadir.TakeOrder(n.o.Flags.DataDir).Previewed()
 	switch {
-	case order == selfmanage.NoOrder:
+	case order == datadir.NoOrder:
 		return false
-	case order != selfmanage.Accept:
+	case order != datadir.Accept:
 		refusal = errors.New("this server's data are damaged, so it cannot recover: see keelson repair, and the logs of the other servers")
 	case refusal != nil:
 		refusal = fmt.Errorf("this server keeps its data: %w", refusal)
@@ -196,9 +196,9 @@ func (n *Newcomer) takeOrder(refusal error) bool {
 	}
 	if refusal == nil {
 		n.o.Logger.Warn("the operator has accepted the loss of the damaged data")
-		refusal = noteRemoval(n.o.Flags.Dirs)
+		refusal = n.o.Flags.NoteRemoval()
 	}
-	if err := selfmanage.AnswerOrder(n.o.Flags.DataDir, refusal); err != nil {
+	if err := datadir.AnswerOrder(n.o.Flags.DataDir, refusal); err != nil {
 		n.o.Logger.Error("the order cannot be answered", "error", err)
 	}
 	return refusal == nil

@@ -14,9 +14,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/datastore"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -40,7 +39,7 @@ func garbleHeader(t *testing.T, dir string) { garble(t, dir, "keelson.db", "SQLi
 
 // renameKey changes a key in a stopped server's database, and gives the rows valid checksums. The names must have the same length.
 func renameKey(t *testing.T, dir, from, to string) {
-	path := datastore.DatabaseIn(dir)
+	path := datadir.Database.In(dir)
 	db := nt.Must[*sqlite.Log](t)(sqlite.Open(t.Context(), sqlite.Options{Path: path, ReadOnly: true}))
 	bounds := db.Bounds()
 	altered, err := sqlite.NewCopy(path+".altered", sqlite.Options{})
@@ -120,7 +119,7 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 			garble(t, dir, "keelson.db", "first")
 			garble(t, dir, "raft/*", "first")
 		}),
-		"a cut file":  after(func(t *testing.T, dir string) { kt.OK(t, os.Truncate(datastore.DatabaseIn(dir), 5000)) }),
+		"a cut file":  after(func(t *testing.T, dir string) { kt.OK(t, os.Truncate(datadir.Database.In(dir), 5000)) }),
 		"no Raft log": after(func(t *testing.T, dir string) { kt.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft"))) }),
 		"an empty Raft log": func(t *testing.T) {
 			s := restoredCluster(t, drivers.BatchID{1})
@@ -176,7 +175,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			before := contents(t, filepath.Join(s.Dir[2], "member"))
 			s.Start(s.All()...)
 			keeps(t, s, 2, "no peer has a leader")
-			refused(t, s, selfmanage.Accept, 2, "no peer has a leader")
+			refused(t, s, datadir.Accept, 2, "no peer has a leader")
 			s.AwaitLog(0, "n2 has damaged data")
 			if !maps.Equal(before, contents(t, filepath.Join(s.Dir[2], "member"))) {
 				t.Error("the damaged files have changed")
@@ -217,7 +216,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			s.Start(s.All()...)
 			s.Put(2, "newest")
 			s.Stop(s.All()...)
-			newest := nt.Must[[]byte](t)(os.ReadFile(datastore.DatabaseIn(s.Dir[2])))
+			newest := nt.Must[[]byte](t)(os.ReadFile(datadir.Database.In(s.Dir[2])))
 			for _, dir := range s.Dir {
 				copyDir(t, dir+".image", dir)
 			}
@@ -228,7 +227,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			copyDir(t, filepath.Join(s.Dir[2], "member", "raft"), s.Dir[2]+".raft") // without the note of a clean stop
 			s.Stop(2)
 			copyDir(t, s.Dir[2]+".raft", filepath.Join(s.Dir[2], "member", "raft"))
-			kt.OK(t, os.WriteFile(datastore.DatabaseIn(s.Dir[2]), newest, 0o600))
+			kt.OK(t, os.WriteFile(datadir.Database.In(s.Dir[2]), newest, 0o600))
 			s.Start(2)
 			s.AwaitLog(2, drivers.ErrDiverged.Error())
 			keeps(t, s, 2, "goes on with another history")
@@ -239,10 +238,10 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			garbleHeader(t, s.Dir[1])
 			garbleHeader(t, s.Dir[2])
 			s.Start(s.All()...)
-			refused(t, s, selfmanage.RecoverWithLoss, 1, "it cannot recover")
+			refused(t, s, datadir.RecoverWithLoss, 1, "it cannot recover")
 			keeps(t, s, 2, "no peer has a leader")
-			refused(t, s, selfmanage.Recover, 0, "only with --accept-loss")
-			order(t, s, selfmanage.RecoverWithLoss, 0)
+			refused(t, s, datadir.Recover, 0, "only with --accept-loss")
+			order(t, s, datadir.RecoverWithLoss, 0)
 			keeps(t, s, 1, "a recovery lies between")
 			keeps(t, s, 2, "a recovery lies between")
 			acceptLoss(t, s, "first", 1, 2)

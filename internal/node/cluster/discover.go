@@ -7,25 +7,20 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 
-	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/cluster/discovery"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// discoveredName is the file in the member directory that holds the result of discovery, in the format of --initial-cluster. A member
-// needs this file to restart before the first election: the log lists no members yet, and discovery must not be repeated.
-const discoveredName = "discovered"
-
-// discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead.
+// discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead. It needs that
+// to restart before the first election: the log lists no members yet, and discovery must not be repeated.
 func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 	opts := &c.flags
 	if !opts.discovers() || opts.InitialCluster != "" {
 		return nil
 	}
-	path := filepath.Join(opts.DataDir, "member", discoveredName)
+	path := datadir.Discovered.In(opts.DataDir)
 	if hasRaftLog || data {
 		c.logger.Info("discovery is ignored: this member has data")
 	}
@@ -46,7 +41,7 @@ func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 	if err != nil {
 		return err
 	}
-	if err := writeDurably(path, list); err != nil {
+	if err := datadir.WriteFile(path, []byte(list)); err != nil {
 		return fmt.Errorf("write the discovered cluster: %w", err)
 	}
 	opts.InitialCluster = list
@@ -65,17 +60,4 @@ func (c *Cluster) requireName(domain string) {
 		config.ServerName = domain
 		return config
 	}
-}
-
-// writeDurably writes and syncs a file. A crash during the call may leave the file incomplete.
-func writeDurably(path, text string) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(text)
-	if err = errors.Join(err, disk.SyncFile(f), f.Close()); err != nil {
-		return err
-	}
-	return syncdir.Sync(filepath.Dir(path))
 }

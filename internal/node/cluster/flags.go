@@ -7,6 +7,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/discovery"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -14,7 +15,7 @@ import (
 // Flags has the flags that a member reads. config.Options explains each field that has no comment here.
 type Flags struct {
 	Machine machine.Machine
-	Dirs
+	datadir.Dirs
 	Founding
 	RaftTuning
 	CorruptionChecks
@@ -29,9 +30,6 @@ type Flags struct {
 	InitialSize    uint
 	RestoreIfEmpty bool
 }
-
-// Dirs says where a member keeps its files.
-type Dirs struct{ DataDir, WALDir string }
 
 // Founding says who this member is, and with which others it begins.
 type Founding struct {
@@ -61,7 +59,7 @@ type CorruptionChecks struct {
 func FlagsOf(o *config.Options) Flags {
 	return Flags{
 		Machine: o.Machine,
-		Dirs:    Dirs{DataDir: o.DataDir, WALDir: o.WALDir},
+		Dirs:    datastore.Dirs(o),
 		Founding: Founding{
 			Name:                o.Name,
 			AdvertisePeerURLs:   o.AdvertisePeerURLs,
@@ -95,13 +93,8 @@ func FlagsOf(o *config.Options) Flags {
 	}
 }
 
-// The rules for directories and founders are in the packages datastore and config, which the commands use too.
+// The rules for founders are in the packages datastore and config, which the commands use too.
 // The methods below pass the flags on in the form that those packages take.
-
-func (d Dirs) asConfig() config.Options { return config.Options{DataDir: d.DataDir, WALDir: d.WALDir} }
-
-func (d Dirs) raftDir() string              { return datastore.RaftDir(d.asConfig()) }
-func (d Dirs) findRaftDir() (string, error) { return datastore.FindRaftDir(d.asConfig()) }
 
 func (f *Founding) asConfig() *config.Options {
 	return &config.Options{

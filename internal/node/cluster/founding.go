@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/server/peer"
@@ -111,7 +112,7 @@ func (c *Cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	if c.flags.WALDir != "" {
 		c.warnUnusedWALDir()
 	}
-	return c.log.Adopt(ctx, id, Dirs{DataDir: c.flags.DataDir}.raftDir())
+	return c.log.Adopt(ctx, id, datadir.Dirs{DataDir: c.flags.DataDir}.RaftDir())
 }
 
 // warnUnusedWALDir is called at each start of a store that ignores its --wal-dir (see datastore.FindRaftDir).

@@ -5,17 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/peer"
 )
@@ -42,7 +38,7 @@ var errFormer = &Restart{why: "this member was removed from the cluster"}
 // prepare reads the notes of the member directory, before the log is opened. It returns a Restart if the member must not run.
 func (m *manager) prepare(ctx context.Context, o raft.Options) (err error) {
 	m.loadNotes()
-	if m.restoredAlone, err = exists(datastore.NoteIn(m.flags.DataDir, datastore.Alone)); err != nil {
+	if m.restoredAlone, err = datadir.Exists(datadir.Alone.In(m.flags.DataDir)); err != nil {
 		return err
 	}
 	if !m.recovering {
@@ -62,7 +58,7 @@ func (m *manager) prepare(ctx context.Context, o raft.Options) (err error) {
 
 // markRemoved records that this member was removed, and returns errFormer.
 func (m *manager) markRemoved() error {
-	if err := noteRemoval(m.flags.Dirs); err != nil {
+	if err := m.flags.NoteRemoval(); err != nil {
 		return err
 	}
 	return errFormer
@@ -72,9 +68,9 @@ func (m *manager) markRemoved() error {
 func (m *manager) afterClose() error {
 	switch restart, _ := errors.AsType[*Restart](m.ended()); {
 	case restart == errFormer:
-		return noteRemoval(m.flags.Dirs)
+		return m.flags.NoteRemoval()
 	case restart != nil && restart.blank && m.log.Applied() == 0:
-		return discard(m.flags.Dirs)
+		return m.flags.Discard()
 	}
 	return nil
 }
@@ -152,33 +148,19 @@ func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 		"Wait for it, or start it if it has stopped. Only if it is gone for good, restart this server", *url)}
 }
 
-// recoveryNote returns the path of the file that keeps an accepted order to recover across a crash.
-func recoveryNote(o Dirs) string { return filepath.Join(memberDir(o), datastore.Recovering) }
-
-func noteRecovery(o Dirs) error {
-	if err := writeDurably(recoveryNote(o), "This member has accepted keelson member recover. Its next start with --peers goes on with that.\n"); err != nil {
+func noteRecovery(o datadir.Dirs) error {
+	if err := datadir.WriteFile(datadir.Recovering.In(o.DataDir), []byte("This member has accepted keelson member recover. Its next start with --peers goes on with that.\n")); err != nil {
 		return errors.Join(fmt.Errorf("note the order: %w", err), forgetRecovery(o))
 	}
 	return nil
 }
 
-func forgetRecovery(o Dirs) error { return removeNote(o, datastore.Recovering) }
-
-// removeNote removes a file of the member directory for good.
-func removeNote(o Dirs, name string) error {
-	switch err := os.Remove(filepath.Join(memberDir(o), name)); {
-	case errors.Is(err, fs.ErrNotExist):
-		return nil
-	case err != nil:
-		return err
-	}
-	return syncdir.Strict(memberDir(o))
-}
+func forgetRecovery(o datadir.Dirs) error { return datadir.Remove(datadir.Recovering.In(o.DataDir)) }
 
 // resumesRecovery reports whether a start must go on with a recovery that a stop has interrupted. begun is set if the Raft log may have
 // been changed. Any time may have passed, so the others may have a leader again. Going on would then make a second cluster.
 func (m *manager) resumesRecovery(ctx context.Context, begun bool) (bool, error) {
-	if ordered, err := exists(recoveryNote(m.flags.Dirs)); err != nil || !ordered && !begun {
+	if ordered, err := datadir.Exists(datadir.Recovering.In(m.flags.DataDir)); err != nil || !ordered && !begun {
 		return false, err
 	}
 	survey := surveyor{m.dialing, new(peerspb.HelloRequest)}.ask(ctx, m.peers, &peerspb.State{PeerUrls: m.ownURLs})
@@ -195,7 +177,7 @@ func (m *manager) resumesRecovery(ctx context.Context, begun bool) (bool, error)
 }
 
 // handleOrder answers "keelson member recover", and refuses "keelson member accept".
-func (m *manager) handleOrder(ctx context.Context, order selfmanage.Order) {
+func (m *manager) handleOrder(ctx context.Context, order datadir.Order) {
 	order, preview := order.Previewed()
 	survey, own, refusal := m.mayRecover(ctx, order)
 	if preview {
@@ -203,7 +185,7 @@ func (m *manager) handleOrder(ctx context.Context, order selfmanage.Order) {
 		if refusal == nil {
 			state = m.outage(survey).Advice
 		}
-		if err := selfmanage.AnswerPreview(m.flags.DataDir, state, refusal); err != nil {
+		if err := datadir.AnswerPreview(m.flags.DataDir, state, refusal); err != nil {
 			m.logger.Error("the preview cannot be answered", "error", err)
 		}
 		return
@@ -214,7 +196,7 @@ func (m *manager) handleOrder(ctx context.Context, order selfmanage.Order) {
 	if refusal == nil {
 		refusal = noteRecovery(m.flags.Dirs)
 	}
-	if err := selfmanage.AnswerOrder(m.flags.DataDir, refusal); err != nil {
+	if err := datadir.AnswerOrder(m.flags.DataDir, refusal); err != nil {
 		m.logger.Error("the order to recover cannot be answered, and is not carried out", "error", errors.Join(err, forgetRecovery(m.flags.Dirs)))
 		return
 	}
@@ -228,11 +210,11 @@ func (m *manager) handleOrder(ctx context.Context, order selfmanage.Order) {
 var errHasLeader = errors.New("the cluster has a leader, and needs no recovery")
 
 // mayRecover returns an error unless this member may recover. Otherwise it returns the survey that shows so, and its own state in it.
-func (m *manager) mayRecover(ctx context.Context, order selfmanage.Order) (selfmanage.Survey, *peerspb.State, error) {
-	if order == selfmanage.Accept {
+func (m *manager) mayRecover(ctx context.Context, order datadir.Order) (selfmanage.Survey, *peerspb.State, error) {
+	if order == datadir.Accept {
 		return nil, nil, errors.New("this member is not superseded, so there is no loss to accept")
 	}
-	if leader, _, _, _ := m.log.Leader(); leader == 0 && order == selfmanage.Recover {
+	if leader, _, _, _ := m.log.Leader(); leader == 0 && order == datadir.Recover {
 		m.compareNow(ctx) // before the survey, which must be recent
 	}
 	survey, own, err := m.surveyAll(ctx)
@@ -245,7 +227,7 @@ func (m *manager) mayRecover(ctx context.Context, order selfmanage.Order) (selfm
 	switch outage := m.outage(survey); {
 	case outage.Newest != own.Member:
 		return nil, nil, fmt.Errorf("this member must not recover: %s", outage.Advice)
-	case outage.Lossy && order != selfmanage.RecoverWithLoss:
+	case outage.Lossy && order != datadir.RecoverWithLoss:
 		return nil, nil, fmt.Errorf("this member recovers only with --accept-loss: %s", outage.Advice)
 	}
 	return survey, own, nil

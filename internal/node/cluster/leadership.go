@@ -10,8 +10,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -186,8 +186,8 @@ func (c *Cluster) removeOthers(ctx context.Context) error {
 			return err
 		}
 	}
-	for _, name := range []string{datastore.Removed, datastore.Superseded, datastore.Recovering} {
-		if err := removeNote(c.flags.Dirs, name); err != nil {
+	for _, note := range []datadir.File{datadir.Removed, datadir.Superseded, datadir.Recovering} {
+		if err := datadir.Remove(note.In(c.flags.DataDir)); err != nil {
 			return fmt.Errorf("note that the recovery is over: %w", err)
 		}
 	}

@@ -71,7 +71,7 @@ func (c *Cluster) lacksRaft(ix *mvcc.Index) error {
 	case len(members) == 1:
 		err = fmt.Errorf("%w The name in the database is %s. If this server is that one and the log is lost, start it once with --name %[2]s --force-new-cluster", errOtherRaft, members[0].Name)
 	}
-	return fmt.Errorf("%w (looked for in %s)", err, c.flags.raftDir())
+	return fmt.Errorf("%w (looked for in %s)", err, c.flags.RaftDir())
 }
 
 // forceWithoutRaftLog implements --force-new-cluster after the Raft log was lost. Exactly one member must have this server's name;

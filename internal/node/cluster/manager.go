@@ -15,9 +15,9 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -131,7 +131,7 @@ func (m *manager) run(ctx context.Context) error {
 			pause = busyInterval
 		}
 		m.checkFlags()
-		if order := selfmanage.TakeOrder(m.flags.DataDir); order != selfmanage.NoOrder {
+		if order := datadir.TakeOrder(m.flags.DataDir); order != datadir.NoOrder {
 			m.handleOrder(ctx, order)
 		}
 		select {
@@ -293,7 +293,7 @@ func (m *manager) recordFirstSize(ctx context.Context, ix *mvcc.Index) error {
 	if _, err := m.store.Do(ctx, size, 0); err != nil {
 		return err
 	}
-	return removeNote(m.flags.Dirs, datastore.Alone)
+	return datadir.Remove(datadir.Alone.In(m.flags.DataDir))
 }
 
 // view describes the members of ix, as the leader sees them. The caller holds membersLock.

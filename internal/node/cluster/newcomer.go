@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // newcomerBackoff is the pause between two attempts to found or join.
@@ -109,8 +110,8 @@ func (n *Newcomer) Await(ctx context.Context, waits func(reason error)) (*peersp
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case reason == nil && n.phase != peerspb.State_EMPTY:
-			n.o.Logger.Warn("the data of the removed member are set aside; you may delete them", "kept", memberDir(n.o.Flags.Dirs)+asideSuffix)
-			return admission, setAside(n.o.Flags.Dirs)
+			n.o.Logger.Warn("the data of the removed member are set aside; you may delete them", "kept", datadir.MemberDir(n.o.Flags.DataDir)+datadir.AsideSuffix)
+			return admission, n.o.Flags.SetAside()
 		case reason == nil:
 			return admission, nil
 		}

@@ -11,7 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
@@ -57,7 +57,7 @@ func TestNewPeerURLs(t *testing.T) {
 			s.Empty(0, 1)
 			s.Peers = nt.NewMembers(t, 3).Peers
 			s.Start(s.All()...)
-			order(t, s, selfmanage.Recover, 2)
+			order(t, s, datadir.Recover, 2)
 			awaitWhole(s, "first")
 		},
 		// The original may still run at the old URLs, and would take the clone's members for its own.

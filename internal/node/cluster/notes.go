@@ -7,16 +7,14 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -24,7 +22,6 @@ import (
 // They are not in the log, because an older version would scrub them. Each member copies the forks from the others.
 
 const (
-	notesName    = "notes"
 	notesVersion = 1
 	// maxForks and maxLeftBehind limit the notes. The oldest are dropped.
 	maxForks, maxLeftBehind = 32, 256
@@ -57,13 +54,7 @@ func readNote(path string, into versioned) error {
 func writeNote(path string, note versioned) error {
 	data, err := proto.Marshal(note)
 	if err == nil {
-		err = writeDurably(path+".new", string(data))
-	}
-	if err == nil {
-		err = disk.RenameFile(path+".new", path)
-	}
-	if err == nil {
-		err = syncdir.Sync(filepath.Dir(path))
+		err = datadir.WriteFile(path, data)
 	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
@@ -71,7 +62,7 @@ func writeNote(path string, note versioned) error {
 	return nil
 }
 
-func (m *manager) notesPath() string { return filepath.Join(memberDir(m.flags.Dirs), notesName) }
+func (m *manager) notesPath() string { return datadir.Notes.In(m.flags.DataDir) }
 
 func (m *manager) loadNotes() {
 	notes := new(peerspb.Notes)

@@ -6,13 +6,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/await"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
 // order repeats an order until the server accepts it. A preview comes first: a server that obeyed that would refuse the order.
-func order(t *testing.T, s *nt.Site, o selfmanage.Order, i int) {
+func order(t *testing.T, s *nt.Site, o datadir.Order, i int) {
 	t.Helper()
 	s.AwaitOrders(i)
 	await.Success(t, "the preview", func(context.Context) error {
@@ -23,7 +23,7 @@ func order(t *testing.T, s *nt.Site, o selfmanage.Order, i int) {
 }
 
 // refused repeats an order until the server refuses it for the given reason. The server must not accept it.
-func refused(t *testing.T, s *nt.Site, o selfmanage.Order, i int, reason string) {
+func refused(t *testing.T, s *nt.Site, o datadir.Order, i int, reason string) {
 	t.Helper()
 	s.AwaitOrders(i)
 	await.Success(t, "the refusal "+reason, func(context.Context) error {

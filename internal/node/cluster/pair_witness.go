@@ -13,9 +13,9 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
@@ -39,8 +39,8 @@ var claimBackoff = wait.Backoff{First: 200 * time.Millisecond, Max: 2 * time.Sec
 
 // CheckWitness keeps a server without data from starting with a place that proves unfit. A server with data must serve, and reports
 // the place instead. A place that does not answer is no reason to stop either: no pact is made or claimed without a proof.
-func CheckWitness(ctx context.Context, place witness.Place, dirs Dirs) error {
-	raftDir, _ := dirs.findRaftDir() // the start reports the error
+func CheckWitness(ctx context.Context, place witness.Place, dirs datadir.Dirs) error {
+	raftDir, _ := dirs.FindRaftDir() // the start reports the error
 	if raft.HasPact(raftDir) {
 		return nil // a missing directory is now more likely a share that is not mounted
 	}
@@ -51,7 +51,7 @@ func CheckWitness(ctx context.Context, place witness.Place, dirs Dirs) error {
 	if dir, ok := place.(*witness.Dir); ok {
 		_ = dir.Make(brief) // the proof fails then, and the member reports that
 	}
-	if _, err := os.Stat(datastore.DatabaseIn(dirs.DataDir)); err == nil { // a restored store has no Raft log yet
+	if _, err := os.Stat(datadir.Database.In(dirs.DataDir)); err == nil { // a restored store has no Raft log yet
 		return nil
 	}
 	err := witness.Probe(brief, place)

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -31,7 +32,7 @@ import (
 func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
 	note.Version = notesVersion
 	note.Own = own
-	if err := writeNote(filepath.Join(memberDir(m.flags.Dirs), datastore.Superseded), note); err != nil {
+	if err := writeNote(datadir.Superseded.In(m.flags.DataDir), note); err != nil {
 		m.end(fmt.Errorf("%s, so this member must not serve: %w", note.Why, err))
 		return
 	}
@@ -41,7 +42,7 @@ func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
 // checkSuperseded returns a Restart if this member has given way, unless the operator has ordered it to recover.
 func (m *manager) checkSuperseded(ctx context.Context, o raft.Options) error {
 	note := new(peerspb.Supersession)
-	switch err := readNote(filepath.Join(memberDir(m.flags.Dirs), datastore.Superseded), note); {
+	switch err := readNote(datadir.Superseded.In(m.flags.DataDir), note); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
@@ -132,17 +133,17 @@ func (r *Restart) AwaitOperator(ctx context.Context, o Options, waits func(reaso
 		return err
 	}
 	defer closePort()
-	selfmanage.VoidOrders(o.Flags.DataDir)
+	datadir.VoidOrders(o.Flags.DataDir)
 	defer o.Conditions.Clear(p.why.Name)
 	waits(p.why.Error())
 	for {
 		o.Conditions.Set(p.why)
-		switch order, preview := selfmanage.TakeOrder(o.Flags.DataDir).Previewed(); {
+		switch order, preview := datadir.TakeOrder(o.Flags.DataDir).Previewed(); {
 		case preview:
 			answerPreview(o, fmt.Sprintf("this server has revision %d: %s", p.state.GetRevision(), p.why.Text), p.mayObey(ctx, o, order))
-		case order != selfmanage.NoOrder:
+		case order != datadir.NoOrder:
 			refusal := p.handleOrder(ctx, o, order)
-			if err := selfmanage.AnswerOrder(o.Flags.DataDir, refusal); err != nil {
+			if err := datadir.AnswerOrder(o.Flags.DataDir, refusal); err != nil {
 				o.Logger.Error("the order cannot be answered", "error", err)
 			}
 			if refusal == nil {
@@ -158,26 +159,26 @@ func (r *Restart) AwaitOperator(ctx context.Context, o Options, waits func(reaso
 }
 
 // handleOrder leaves the note that the next start acts on, or returns the refusal (H6).
-func (p *parked) handleOrder(ctx context.Context, o Options, order selfmanage.Order) error {
+func (p *parked) handleOrder(ctx context.Context, o Options, order datadir.Order) error {
 	if err := p.mayObey(ctx, o, order); err != nil {
 		return err
 	}
-	if order == selfmanage.Accept {
+	if order == datadir.Accept {
 		o.Logger.Warn("the operator has accepted the loss of this member's writes", "revision", p.state.Revision)
-		return noteRemoval(o.Flags.Dirs)
+		return o.Flags.NoteRemoval()
 	}
 	o.Logger.Warn("the operator has ordered this member to recover the cluster, and gives up the other history")
 	return noteRecovery(o.Flags.Dirs)
 }
 
 func answerPreview(o Options, state string, refusal error) {
-	if err := selfmanage.AnswerPreview(o.Flags.DataDir, state, refusal); err != nil {
+	if err := datadir.AnswerPreview(o.Flags.DataDir, state, refusal); err != nil {
 		o.Logger.Error("the preview cannot be answered", "error", err)
 	}
 }
 
 // mayObey returns the refusal of an order, or nil. It changes nothing.
-func (p *parked) mayObey(ctx context.Context, o Options, order selfmanage.Order) error {
+func (p *parked) mayObey(ctx context.Context, o Options, order datadir.Order) error {
 	if p.why.Name != condition.Superseded {
 		return p.why
 	}
@@ -186,7 +187,7 @@ func (p *parked) mayObey(ctx context.Context, o Options, order selfmanage.Order)
 		all = append(slices.Clone(all), selfmanage.Peer{Name: o.Flags.Name, URL: o.ownURLs()[0]})
 	}
 	survey := surveyor{o.Dialing, new(peerspb.HelloRequest)}.ask(ctx, all, p.state)
-	if order == selfmanage.Accept {
+	if order == datadir.Accept {
 		if led, err := survey.Led(); led == nil {
 			return cmp.Or(err, fmt.Errorf("no peer has a leader, so this server keeps its data: %v. "+
 				"If a server has just started or recovered, try again in a few seconds. "+
@@ -197,7 +198,7 @@ func (p *parked) mayObey(ctx context.Context, o Options, order selfmanage.Order)
 	if err := survey.MayRevive(p.state); err != nil {
 		return err
 	}
-	if order != selfmanage.RecoverWithLoss {
+	if order != datadir.RecoverWithLoss {
 		return errors.New("another history has gone on without this member, and its writes would be lost. To accept that, give --accept-loss")
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -33,7 +34,7 @@ func (m members) restore(t *testing.T, i int, id drivers.BatchID) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, err := datastore.DatabasePath(opts.DataDir)
+	path, err := datadir.DatabasePath(opts.DataDir)
 	if err != nil {
 		t.Fatal(err)
 	}

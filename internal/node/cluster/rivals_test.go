@@ -10,8 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
@@ -32,7 +32,7 @@ func stopped(t *testing.T, size int, flags ...string) *nt.Site {
 func recoverAlone(t *testing.T, s *nt.Site, i int, key string) {
 	t.Helper()
 	s.Start(i)
-	order(t, s, selfmanage.Recover, i)
+	order(t, s, datadir.Recover, i)
 	s.AwaitLog(i, "the revision was raised")
 	s.Put(i, key)
 }
@@ -71,7 +71,7 @@ func awaitSuperseded(t *testing.T, s *nt.Site, servers ...int) {
 func acceptLoss(t *testing.T, s *nt.Site, keys string, servers ...int) {
 	t.Helper()
 	for _, i := range servers {
-		order(t, s, selfmanage.Accept, i)
+		order(t, s, datadir.Accept, i)
 	}
 	awaitWhole(s, keys)
 }
@@ -127,12 +127,12 @@ func TestRecoveryMeetsOldSide(t *testing.T) {
 			s := splitInTwo(t, writeOld)
 			awaitSuperseded(t, s, 1, 2)
 			s.AwaitCondition(condition.RivalCluster, 1, 0)
-			refused(t, s, selfmanage.RecoverWithLoss, 1, "another history serves")
-			refused(t, s, selfmanage.Accept, 0, "not superseded")
+			refused(t, s, datadir.RecoverWithLoss, 1, "another history serves")
+			refused(t, s, datadir.Accept, 0, "not superseded")
 			s.Stop(s.All()...)
 			s.Start(1, 2) // without the server that they gave way to
 			awaitSuperseded(t, s, 1, 2)
-			refused(t, s, selfmanage.Accept, 1, "no peer has a leader")
+			refused(t, s, datadir.Accept, 1, "no peer has a leader")
 			s.Start(0)
 			acceptLoss(t, s, "first new", 1, 2)
 		},
@@ -171,9 +171,9 @@ func testOldSideIsKept(t *testing.T) {
 	awaitSuperseded(t, s, 1, 2)
 	given := s.Put(0, "newer")
 	s.Stop(0)
-	refused(t, s, selfmanage.RecoverWithLoss, 2, "n1 has the newest data")
-	refused(t, s, selfmanage.Recover, 1, "--accept-loss")
-	order(t, s, selfmanage.RecoverWithLoss, 1)
+	refused(t, s, datadir.RecoverWithLoss, 2, "n1 has the newest data")
+	refused(t, s, datadir.Recover, 1, "--accept-loss")
+	order(t, s, datadir.RecoverWithLoss, 1)
 	if rev := s.Put(1, "revived"); rev <= given {
 		t.Errorf("the revision is %d, but the other history has given out %d", rev, given)
 	}
@@ -240,7 +240,7 @@ func TestUnrankedHistories(t *testing.T) {
 			stop()
 			s.Start(s.All()...)
 			awaitSuperseded(t, s, 2)
-			order(t, s, selfmanage.Accept, 2)
+			order(t, s, datadir.Accept, 2)
 			s.Put(0, "restored")
 			awaitWhole(s, "restored")
 		},

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
@@ -143,7 +144,7 @@ func TestSelfManagedLife(t *testing.T) {
 			_, err := p.Store().Data.Do(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}, 0)
 			return err
 		})
-		if err := selfmanage.OrderRecovery(nt.Patient(t), m.Dir[0]); err == nil || errors.Is(err, selfmanage.ErrNoServer) {
+		if err := selfmanage.OrderRecovery(nt.Patient(t), m.Dir[0]); err == nil || errors.Is(err, datadir.ErrNoServer) {
 			t.Errorf("recovering a healthy cluster: got %v, want a refusal", err)
 		}
 

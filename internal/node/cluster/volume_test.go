@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -22,8 +22,8 @@ func TestWrongVolume(t *testing.T) {
 			s.Start(s.All()...)
 			s.AwaitCondition(condition.WrongVolume, 1, 1, 2)
 			s.AwaitLog(1, "this volume is n2's")
-			refused(t, s, selfmanage.RecoverWithLoss, 0, "n1 has the volume of n2; n2 has the volume of n1")
-			refused(t, s, selfmanage.Accept, 1, "this volume is n2's")
+			refused(t, s, datadir.RecoverWithLoss, 0, "n1 has the volume of n2; n2 has the volume of n1")
+			refused(t, s, datadir.Accept, 1, "this volume is n2's")
 			s.Stop(1, 2)
 			slices.Reverse(s.Dir[1:])
 			s.Start(1, 2)

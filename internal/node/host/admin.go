@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 var _ admin.Host = (*Host)(nil)
@@ -61,7 +62,7 @@ func (h *Host) Drop(ctx context.Context, location string) error {
 	stores := h.settings.storesDir
 	dir := filepath.Join(stores, location)
 	// A plain keelson may be serving the directory. It holds a lock on the database's file.
-	switch lock, err := datastore.LockDir(datastore.DatabaseIn(dir), h.logger); {
+	switch lock, err := datastore.LockDir(datadir.Database.In(dir), h.logger); {
 	case err == nil:
 		defer lock.Close()
 	case !errors.Is(err, fs.ErrNotExist):

@@ -12,16 +12,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
-
-// findingsName is the file of the findings in the data directory. It has their JSON, by location. A new format needs a new name.
-const findingsName = "conditions-v1.json"
 
 // finding is what a store knew about its troubles when it last ran (HO18). It is immutable.
 type finding struct {
@@ -72,6 +69,7 @@ func (f finding) like(other finding) bool {
 }
 
 // findings keeps the finding of each location that has one. It is safe for concurrent use, except for save.
+// Its file has their JSON, by location. A new format needs a new name.
 type findings struct {
 	path    string
 	logger  *slog.Logger
@@ -83,7 +81,7 @@ type findings struct {
 }
 
 func openFindings(dataDir string, logger *slog.Logger) *findings {
-	f := &findings{path: filepath.Join(dataDir, findingsName), logger: logger, all: map[string]finding{}}
+	f := &findings{path: filepath.Join(dataDir, datadir.Findings), logger: logger, all: map[string]finding{}}
 	var stored map[string]finding
 	data, err := os.ReadFile(f.path)
 	if err == nil {
@@ -173,15 +171,9 @@ func (f *findings) write(all map[string]finding) error {
 	if err := syncdir.MkdirAll(filepath.Dir(f.path)); err != nil {
 		return err
 	}
-	draft, err := os.OpenFile(f.path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	data, err := json.Marshal(all)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(json.NewEncoder(draft).Encode(all), disk.SyncFile(draft), draft.Close()); err != nil {
-		return err
-	}
-	if err := disk.RenameFile(draft.Name(), f.path); err != nil {
-		return err
-	}
-	return syncdir.Sync(filepath.Dir(f.path))
+	return datadir.WriteFile(f.path, append(data, '\n'))
 }

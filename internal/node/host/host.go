@@ -23,13 +23,13 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/protocol/healpb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 )
@@ -143,7 +143,7 @@ func (h *Host) open(ctx context.Context, o *config.Options) (err error) {
 
 func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
 	if o.Datastore == "" {
-		if _, err := os.Stat(filepath.Dir(datastore.DatabaseIn(o.DataDir))); err == nil {
+		if _, err := os.Stat(datadir.MemberDir(o.DataDir)); err == nil {
 			return fmt.Errorf("%s is the data directory of a single store: give the host another --data-dir, and move that store in with keelson migrate", o.DataDir)
 		}
 		if err := syncdir.MkdirAll(h.settings.storesDir); err != nil {

@@ -14,10 +14,10 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -147,7 +147,7 @@ func (h *Host) Raise(ctx context.Context, s *catalog.Store) (int64, error) {
 		a, err := h.hosting.Accept(ctx, t, seen)
 		return a.Revision, err
 	}
-	if _, err := os.Stat(datastore.DatabaseIn(h.hosting.DataDir(t))); err != nil || seen == 0 {
+	if _, err := os.Stat(datadir.Database.In(h.hosting.DataDir(t))); err != nil || seen == 0 {
 		return 0, err
 	}
 	// A store in a directory has a Raft log, so it must run to take a write.

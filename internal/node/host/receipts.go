@@ -9,10 +9,8 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
-
-// receiptsName is the folder of the receipts in the data directory.
-const receiptsName = "backed-up"
 
 // receipts is a folder with an empty file for each location whose continuous backup has all that this host has served (HO15).
 // A lost receipt costs only a check. So a crash, a full disk and a new data directory all err on the safe side.
@@ -20,7 +18,7 @@ type receipts string
 
 // openReceipts returns the receipts for a place, and removes those for other places. The place "" has none.
 func openReceipts(dataDir, place string) (receipts, error) {
-	root := filepath.Join(dataDir, receiptsName)
+	root := filepath.Join(dataDir, datadir.Receipts)
 	own := fmt.Sprintf("v1-%.8x", sha256.Sum256([]byte(place)))
 	folders, _ := os.ReadDir(root) // it may be missing
 	for _, f := range folders {

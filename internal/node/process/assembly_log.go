@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // logRole has what a role adds to the options of its group. Only one of the methods is called.
@@ -53,7 +54,7 @@ func (a *assembly) openCluster(ctx context.Context, role logRole) error {
 		return err
 	}
 	// Refuse a foreign directory before --peer-auto-tls writes into it.
-	if _, err := datastore.DatabasePath(a.opts.DataDir); err != nil {
+	if _, err := datadir.DatabasePath(a.opts.DataDir); err != nil {
 		return err
 	}
 	o, err := role.memberOptions()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"math"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/budget"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/httpapi"
 	"github.com/keelson-io/keelson/server/listen"
@@ -66,8 +66,8 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	}
 	if hasFiles(f) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))
-		o.Database = restore.Absolute(datastore.DatabaseIn(f.DataDir))
-		o.Paths = []string{o.Database, restore.Absolute(datastore.RaftDir(*f))}
+		o.Database = restore.Absolute(datadir.Database.In(f.DataDir))
+		o.Paths = []string{o.Database, restore.Absolute(datastore.Dirs(f).RaftDir())}
 	}
 	if hasFiles(f) && f.WALDir != "" {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.WALDir))
@@ -155,6 +155,6 @@ func setRelaxed(o *store.Options, f *config.Options) {
 	}
 	o.Relaxed = &sqllog.Relaxed{Interval: cmp.Or(f.SyncInterval, config.DefaultSyncInterval), Prefixes: f.RelaxedPrefixes()}
 	if o.Continuous != nil || f.BackupSchedule != "" {
-		o.BackedUpNote = restore.Absolute(filepath.Join(f.DataDir, "member", "backed-up"))
+		o.BackedUpNote = restore.Absolute(datadir.BackedUp.In(f.DataDir))
 	}
 }

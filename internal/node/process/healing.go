@@ -3,19 +3,15 @@ package process
 import (
 	"errors"
 	"os"
-	"path/filepath"
 
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
-
-// suspectsName is the file beside the database that lists its damaged positions.
-const suspectsName = "suspects"
 
 // healingOptions translates the flags for the healer. The argument is nil without a continuous backup.
 func (a *assembly) healingOptions(continuous *ship.Options) heal.Options {
@@ -31,7 +27,7 @@ func (a *assembly) healingOptions(continuous *ship.Options) heal.Options {
 	if note, ok := a.log.(heal.Note); ok {
 		o.Note = note
 	} else if hasFiles(f) {
-		o.Note = heal.File(filepath.Join(filepath.Dir(datastore.DatabaseIn(f.DataDir)), suspectsName))
+		o.Note = heal.File(datadir.Suspects.In(f.DataDir))
 	}
 	return o
 }

@@ -13,13 +13,13 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/fair"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/listen"
 )
 
@@ -62,7 +62,7 @@ func (h *Hosting) Open(ctx context.Context, t Tenant) (*HostedStore, error) {
 	o.ListenPeerURLs = nil
 	o.ClientTLS.ClientCertAuth = true
 	if hasFiles(&o) && !t.New {
-		if _, err := os.Stat(datastore.DatabaseIn(o.DataDir)); err != nil {
+		if _, err := os.Stat(datadir.Database.In(o.DataDir)); err != nil {
 			return nil, fmt.Errorf("the store's data are missing: %w", err)
 		}
 	}

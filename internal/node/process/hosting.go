@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/fair"
 	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/sqllog"
@@ -111,7 +112,7 @@ func (h *Hosting) Listen(ctx context.Context, complete func(*listen.TLSOptions))
 
 // AdminSocket returns the path of a host's admin socket.
 func AdminSocket(o config.Options) string {
-	return cmp.Or(o.AdminSocket, filepath.Join(o.DataDir, "admin.sock"))
+	return cmp.Or(o.AdminSocket, filepath.Join(o.DataDir, datadir.AdminSocket))
 }
 
 // AdminFlag returns the flag that leads keelson store to a host.
@@ -125,7 +126,7 @@ func (h *Hosting) CertificateCheck() condition.Check {
 }
 
 // StoresDir returns the directory that holds the stores' directories.
-func StoresDir(o config.Options) string { return filepath.Join(o.DataDir, "stores") }
+func StoresDir(o config.Options) string { return filepath.Join(o.DataDir, datadir.Stores) }
 
 // Flags returns the options of one store. A plain server with them serves the same data, and writes the same backup.
 func (h *Hosting) Flags(t Tenant) config.Options {

@@ -11,9 +11,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/listen"
 )
 
@@ -45,7 +45,7 @@ type probeSettings struct {
 // startProbeServer binds the metrics URLs, and serves them until close is called.
 func startProbeServer(ctx context.Context, settings probeSettings, conditions *condition.List) (*probeServer, error) {
 	if settings.autoTLSDir != "" { // refuse a foreign directory before --auto-tls writes into it
-		if err := datastore.CheckForeign(settings.autoTLSDir); err != nil {
+		if err := datadir.CheckForeign(settings.autoTLSDir); err != nil {
 			return nil, err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // This file has the life of a server with --peers. Such a server may be several members, one after the other. Each of them is a Process
@@ -25,7 +26,7 @@ func (p *Process) findCluster(ctx context.Context) (founds bool, _ error) {
 		return false, err
 	}
 	dirs := restore.Destination{Flags: &p.opts, Logger: p.logger, AtStart: true}
-	former, err := cluster.IsFormer(cluster.FlagsOf(&p.opts).Dirs)
+	former, err := datadir.Exists(datadir.Removed.In(p.opts.DataDir))
 	if err != nil {
 		return false, err
 	}

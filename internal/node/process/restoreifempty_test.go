@@ -189,7 +189,7 @@ func TestRestoreWhenThePlaceAppears(t *testing.T) {
 	kt.OK(t, os.Rename(filepath.Dir(place), mount))
 	kt.Equal(t, kt.Get(t, nt.ClientAs(t, "", s.Ready(t).Address()), "k"), "v")
 	kt.OK(t, s.Stop())
-	dir, err := datastore.FindRaftDir(o)
+	dir, err := datastore.Dirs(&o).FindRaftDir()
 	kt.OK(t, err)
 	kt.Equal(t, dir, filepath.Join(wal, "raft"))
 

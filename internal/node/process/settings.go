@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
@@ -51,7 +52,7 @@ func sharedTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
 }
 
 func selfSignedOf(o *config.Options, folder string, urls config.URLs) selfSignedSettings {
-	return selfSignedSettings{dir: filepath.Join(o.DataDir, "fixtures", folder), urls: urls, years: o.SelfSignedCertValidity}
+	return selfSignedSettings{dir: filepath.Join(o.DataDir, datadir.Fixtures, folder), urls: urls, years: o.SelfSignedCertValidity}
 }
 
 func socketSettingsOf(o *config.Options, logger *slog.Logger) socketSettings {
@@ -145,7 +146,7 @@ func tokensOf(o *config.Options, t token.Options) (token.Provider, error) {
 func snapshotDirsOf(o *config.Options, logger *slog.Logger) snapshotDirs {
 	dirs := snapshotDirs{given: o.SnapshotDir, logger: logger}
 	if hasFiles(o) {
-		dirs.member = filepath.Join(o.DataDir, "member")
+		dirs.member = datadir.MemberDir(o.DataDir)
 	}
 	return dirs
 }

@@ -5,10 +5,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 
-	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
@@ -54,15 +52,7 @@ func (n *backedUpNote) check(current, backedUp int64) (err error) {
 }
 
 func (n *backedUpNote) write(revision int64) error {
-	f, err := disk.OpenFile(n.path+".new", os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteAt(fmt.Appendf(nil, backedUpFormat, revision), 0)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := errors.Join(disk.RenameFile(n.path+".new", n.path), syncdir.Sync(filepath.Dir(n.path))); err != nil {
+	if err := datadir.WriteFile(n.path, fmt.Appendf(nil, backedUpFormat, revision)); err != nil {
 		return err
 	}
 	n.missing = false

@@ -16,9 +16,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/nodetest"
@@ -76,7 +76,7 @@ func TestUnreadableDatabase(t *testing.T) {
 			return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
 		}
 
-		restore := failReads(t, datastore.DatabaseIn(m.Dir[0]))
+		restore := failReads(t, datadir.Database.In(m.Dir[0]))
 		defer restore()
 		if err := get(t.Context()); status.Code(err) != codes.Unavailable {
 			t.Errorf("a read returned %v, want Unavailable", err)

@@ -5,13 +5,11 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // Note keeps one text across restarts (rule HE3). Several servers may share it.
@@ -70,20 +68,8 @@ func (f File) Suspects(context.Context) (string, error) {
 
 // SetSuspects implements Note.
 func (f File) SetSuspects(_ context.Context, text string) error {
-	path := string(f)
 	if text == "" {
-		return os.RemoveAll(path)
+		return os.RemoveAll(string(f))
 	}
-	file, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = file.WriteString(text)
-	if err := errors.Join(err, disk.SyncFile(file), file.Close()); err != nil {
-		return err
-	}
-	if err := disk.RenameFile(file.Name(), path); err != nil {
-		return err
-	}
-	return syncdir.Sync(filepath.Dir(path))
+	return datadir.WriteFile(string(f), []byte(text))
 }

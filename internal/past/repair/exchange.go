@@ -12,12 +12,13 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // This file keeps RP7. The database, its journal and the Raft log cannot be replaced in one step. So a note is written first, once the new
 // files are durable and checked. No server starts while the note exists. Each later step can be repeated, and the last one removes the note.
 
-// note is the content of the file datastore.Repairing. It has no paths, because the next repair may see the directories elsewhere.
+// note is the content of the file datadir.Repairing. It has no paths, because the next repair may see the directories elsewhere.
 type note struct {
 	// Folder is the name of the folders for the old files. One lies beside the database, and one beside the Raft log.
 	Folder string `json:"folder"`
@@ -53,10 +54,10 @@ func (f files) begin(n note) error {
 		}
 	}
 	data, _ := json.Marshal(n) // never fails
-	if err := errors.Join(os.WriteFile(f.note+newSuffix, data, 0o600), syncdir.Strict(f.note+newSuffix)); err != nil {
+	if err := datadir.WriteFile(f.note, data); err != nil || f.stepped == nil {
 		return err
 	}
-	return f.move(f.note+newSuffix, f.note)
+	return f.stepped()
 }
 
 // move renames a file durably. It does nothing if the file is missing.
@@ -87,18 +88,13 @@ func (f files) exchange(n note) ([]string, error) {
 			return nil, err
 		}
 	}
-	if fresh := f.raftDir + newSuffix; n.RaftLog && exists(fresh) {
+	if n.RaftLog && exists(f.raftDir+newSuffix) {
 		kept := filepath.Join(folders[len(folders)-1], filepath.Base(f.raftDir))
-		for _, m := range [][2]string{{f.raftDir + ".old", kept + ".old"}, {f.raftDir, kept}, {fresh, f.raftDir}} {
-			if err := f.move(m[0], m[1]); err != nil {
-				return nil, err
-			}
+		if err := f.replace(datadir.BesideRaft, f.raftDir, kept); err != nil {
+			return nil, err
 		}
 	}
-	if err := os.Remove(f.note); err != nil {
-		return nil, err
-	}
-	return folders, syncdir.Strict(filepath.Dir(f.note))
+	return folders, datadir.Remove(f.note)
 }
 
 // exchangeDatabase never leaves the database's name unused, because a server that knows no note would create an empty store there.
@@ -115,12 +111,17 @@ func (f files) exchangeDatabase(kept string) error {
 	if err := syncdir.Strict(filepath.Dir(kept)); err != nil {
 		return err
 	}
-	for _, suffix := range []string{"-journal", "-wal", "-shm"} {
-		if err := f.move(f.database+suffix, kept+suffix); err != nil {
+	return f.replace(datadir.BesideDatabase, f.database, kept)
+}
+
+// replace moves the old files of a place from beside path to beside kept. It then moves the new file to path.
+func (f files) replace(place datadir.Place, path, kept string) error {
+	for _, old := range place.Repaired() {
+		if err := f.move(old.Beside(path), old.Beside(kept)); err != nil {
 			return err
 		}
 	}
-	return f.move(f.database+newSuffix, f.database)
+	return f.move(path+newSuffix, path)
 }
 
 // resume ends the exchange of an interrupted repair.

@@ -18,8 +18,8 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/livecopy"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -129,10 +129,10 @@ func (s *store) clone(t *testing.T) *store {
 	return c
 }
 
-func (s *store) database() string { return datastore.DatabaseIn(s.dir) }
+func (s *store) database() string { return datadir.Database.In(s.dir) }
 
 func (s *store) raftDir() string {
-	return datastore.RaftDir(config.Options{DataDir: s.dir, WALDir: s.walDir})
+	return datadir.Dirs{DataDir: s.dir, WALDir: s.walDir}.RaftDir()
 }
 
 func (s *store) segment() string {

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
@@ -91,9 +91,9 @@ func Run(ctx context.Context, o Options) (Report, error) {
 	if o.Progress == nil {
 		o.Progress = func(string) {}
 	}
-	member := filepath.Dir(datastore.DatabaseIn(o.DataDir))
+	member := datadir.MemberDir(o.DataDir)
 	if _, err := os.Stat(member); err != nil {
-		return Report{}, datastore.NoStore(o.DataDir, err)
+		return Report{}, datadir.NoStore(o.DataDir, err)
 	}
 	for _, dir := range []string{member, o.WALDir} {
 		if !exists(dir) {
@@ -146,13 +146,13 @@ func Run(ctx context.Context, o Options) (Report, error) {
 type files struct {
 	Options
 	database, raftDir string
-	note              string // see datastore.Repairing
+	note              string // see datadir.Repairing
 }
 
 func findFiles(o Options) (f files, err error) {
-	f = files{Options: o, database: datastore.DatabaseIn(o.DataDir)}
+	f = files{Options: o, database: datadir.Database.In(o.DataDir)}
 	member := filepath.Dir(f.database)
-	f.note = filepath.Join(member, datastore.Repairing)
+	f.note = datadir.Repairing.In(o.DataDir)
 	if exists(filepath.Join(member, "snap", "db")) && !exists(f.database) {
 		return f, fmt.Errorf("%s holds the data of an etcd, which this command cannot repair", o.DataDir)
 	}
@@ -161,7 +161,7 @@ func findFiles(o Options) (f files, err error) {
 			return f, err
 		}
 	}
-	f.raftDir, err = datastore.FindRaftDir(config.Options{DataDir: o.DataDir, WALDir: o.WALDir})
+	f.raftDir, err = datadir.Dirs{DataDir: o.DataDir, WALDir: o.WALDir}.FindRaftDir()
 	return f, err
 }
 
@@ -175,7 +175,7 @@ func (f files) checkUnchanged(ctx context.Context) (checked, error) {
 	switch {
 	case !exists(f.database):
 		return checked{}, fmt.Errorf("%s is missing", f.database)
-	case !exists(f.database + "-journal"):
+	case !exists(datadir.Journal.Beside(f.database)):
 		return check(ctx, f.database, f.raftDir)
 	}
 	dir, err := os.MkdirTemp("", "keelson-repair-")

@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,22 +11,15 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-)
-
-const (
-	// adopting is the name of Adopt's work directory in the data directory.
-	adopting = "adopting"
-	// AdoptedFrom is the name that Adopt gives to etcd's member directory.
-	AdoptedFrom = "member.etcd"
 )
 
 // ErrNotAlone means that etcd's data belong to one of several members, so another member may have newer data.
@@ -49,7 +43,7 @@ func Adopt(ctx context.Context, opts *config.Options, logger *slog.Logger) error
 		return nil
 	}
 	a := adoption{opts: opts, logger: logger, work: *opts}
-	a.work.DataDir = filepath.Join(opts.DataDir, adopting)
+	a.work.DataDir = filepath.Join(opts.DataDir, datadir.Adopting)
 	p, err := a.inspect()
 	switch {
 	case errors.Is(err, fs.ErrPermission):
@@ -78,30 +72,21 @@ func (a *adoption) path(elem ...string) string {
 	return filepath.Join(append([]string{a.opts.DataDir}, elem...)...)
 }
 
-// exist reports which paths exist. It fails if a path cannot be checked, so that unreadable data are not mistaken for an empty store.
-func exist(paths ...string) ([]bool, error) {
-	there := make([]bool, len(paths))
-	for i, path := range paths {
-		switch _, err := os.Lstat(path); {
-		case err == nil:
-			there[i] = true
-		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
-			return nil, err
-		}
-	}
-	return there, nil
-}
-
 // parts records which paths exist in the data directory. In field order: Keelson's database, etcd's database,
 // the directory "member", the directory AdoptedFrom, and the converted data in the work directory.
 type parts struct{ own, etcd, member, aside, made bool }
 
 func (a *adoption) inspect() (p parts, err error) {
-	there, err := exist(a.path("member", "keelson.db"), a.path("member", "snap", "db"), a.path("member"), a.path(AdoptedFrom), filepath.Join(a.work.DataDir, "member"))
-	if err != nil {
-		return p, err
+	has := func(path string) bool {
+		there, failed := datadir.Exists(path)
+		err = cmp.Or(err, failed)
+		return there
 	}
-	return parts{there[0], there[1], there[2], there[3], there[4]}, nil
+	p = parts{
+		has(datadir.Database.In(a.opts.DataDir)), has(a.path(datadir.Member, "snap", "db")), has(a.path(datadir.Member)),
+		has(a.path(datadir.AdoptedFrom)), has(datadir.MemberDir(a.work.DataDir)),
+	}
+	return p, err
 }
 
 func (a *adoption) run(ctx context.Context) error {
@@ -118,26 +103,26 @@ func (a *adoption) run(ctx context.Context) error {
 	var from io.Closer // holds the lock on etcd's database until the rename, so that etcd cannot start meanwhile
 	switch {
 	case p.etcd && p.aside:
-		err = fmt.Errorf("%s exists from an earlier conversion: move it away", a.path(AdoptedFrom))
+		err = fmt.Errorf("%s exists from an earlier conversion: move it away", a.path(datadir.AdoptedFrom))
 	case p.etcd:
 		from, err = a.make(ctx)
 	case p.member || !p.made:
 		err = fmt.Errorf("etcd's files are in %s, but the data converted from them are missing. To convert them again, move that directory back to %s. To begin an empty store, move it away",
-			a.path(AdoptedFrom), a.path("member"))
+			a.path(datadir.AdoptedFrom), a.path(datadir.Member))
 	}
 	if err != nil {
 		return errors.Join(err, removeIf(p.etcd, a.work.DataDir))
 	}
 	if p.etcd {
 		defer from.Close()
-		if err := move(a.path("member"), a.path(AdoptedFrom)); err != nil {
+		if err := move(a.path(datadir.Member), a.path(datadir.AdoptedFrom)); err != nil {
 			return err
 		}
 	}
-	if err := move(filepath.Join(a.work.DataDir, "member"), a.path("member")); err != nil {
+	if err := move(filepath.Join(a.work.DataDir, datadir.Member), a.path(datadir.Member)); err != nil {
 		return err
 	}
-	a.logger.Warn("etcd's data are converted; new writes go only to Keelson's files. etcd's files are kept; you may remove them", "kept", a.path(AdoptedFrom))
+	a.logger.Warn("etcd's data are converted; new writes go only to Keelson's files. etcd's files are kept; you may remove them", "kept", a.path(datadir.AdoptedFrom))
 	if err := removeHeld(a.work.DataDir); err != nil {
 		a.logger.Warn("temporary files of the conversion could not be removed; they are no longer needed", "error", err)
 	}
@@ -171,7 +156,7 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err := empty(a.work.DataDir); err != nil {
 		return nil, err
 	}
-	path := a.path("member", "snap", "db")
+	path := a.path(datadir.Member, "snap", "db")
 	if mounts.Differ(path, a.opts.DataDir) {
 		return nil, fmt.Errorf("%s is on another mount than the data directory, so Keelson's data would not be on that volume. Mount the whole directory %s instead, or use keelson migrate", path, a.opts.DataDir)
 	}
@@ -184,9 +169,9 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 			f.Close()
 		}
 	}()
-	wal, err := etcdfile.ReadWAL(a.path("member", "wal"))
+	wal, err := etcdfile.ReadWAL(a.path(datadir.Member, "wal"))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("there is no write-ahead log in %s, so the database may be incomplete: to use it anyway, restore it (keelson restore --skip-hash-check --from %s)", a.path("member", "wal"), path)
+		return nil, fmt.Errorf("there is no write-ahead log in %s, so the database may be incomplete: to use it anyway, restore it (keelson restore --skip-hash-check --from %s)", a.path(datadir.Member, "wal"), path)
 	}
 	if err != nil {
 		return nil, err
@@ -200,7 +185,7 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err := a.checkNoV2Keys(f.Meta()); err != nil {
 		return nil, err
 	}
-	a.logger.Warn("the data directory holds etcd's data; converting them", "revision", f.Meta().Revision, "kept-at", a.path(AdoptedFrom))
+	a.logger.Warn("the data directory holds etcd's data; converting them", "revision", f.Meta().Revision, "kept-at", a.path(datadir.AdoptedFrom))
 	summary, err := writeMember(ctx, f, &a.work, Options{Members: founders, Progress: a.progressLogger("written"), Proved: a.progressLogger("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
 	if err != nil {
 		return nil, err
@@ -215,7 +200,7 @@ func (a *adoption) checkComplete(f *etcdfile.File, wal etcdfile.WAL) error {
 	if wal.Last <= m.Index {
 		return nil
 	}
-	if covered, err := f.Covers(a.path("member", "wal")); covered || err != nil {
+	if covered, err := f.Covers(a.path(datadir.Member, "wal")); covered || err != nil {
 		return err
 	}
 	if m.Term == 0 {
@@ -229,7 +214,7 @@ func (a *adoption) checkNoV2Keys(m *etcdfile.Meta) error {
 	if m.Version != "" {
 		return nil // etcd 3.6 has no such keys
 	}
-	keys, err := etcdfile.V2Keys(a.path("member", "snap"), a.path("member", "wal"), time.Now())
+	keys, err := etcdfile.V2Keys(a.path(datadir.Member, "snap"), a.path(datadir.Member, "wal"), time.Now())
 	if err == nil && len(keys) > 0 {
 		err = fmt.Errorf("%s. Keelson does not serve them. To go on without them, run keelson migrate --from dir:%s --to dir:NEW --yes, and start on NEW", etcdfile.DescribeV2Keys(keys), a.opts.DataDir)
 	}

@@ -5,13 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -46,29 +45,18 @@ func (s Destination) HasData(ctx context.Context) (bool, error) {
 
 // noStore returns ErrHasData if the directories hold a database or a Raft log. Other files do not count.
 func (t *target) noStore() error {
-	there, err := exist(datastore.DatabaseIn(t.data))
-	if err != nil {
-		return fmt.Errorf("read the data directory: %w", err)
+	dirs := datadir.Dirs{DataDir: t.data, WALDir: t.wal}
+	if hasOrphanedWAL(t.data, t.wal) {
+		dirs.WALDir = ""
 	}
-	if there[0] {
+	c, err := dirs.Inspect()
+	if err == nil && !c.Has(datadir.Database) {
+		err = datadir.CheckForeign(t.opts.DataDir)
+	}
+	if err == nil && (c.Has(datadir.Database) || c.Has(datadir.RaftLog)) {
 		return ErrHasData
 	}
-	if err := datastore.CheckForeign(t.opts.DataDir); err != nil {
-		return err
-	}
-	dirs := []string{filepath.Join(t.data, memberName)}
-	if t.wal != "" && !hasOrphanedWAL(t.data, t.wal) {
-		dirs = append(dirs, t.wal)
-	}
-	for _, dir := range dirs {
-		switch has, err := raft.HasRaftLog(filepath.Join(dir, raftName)); {
-		case err != nil:
-			return err
-		case has:
-			return ErrHasData
-		}
-	}
-	return nil
+	return err
 }
 
 func (s Destination) lock(opts *config.Options) (*lockedDirs, error) {
@@ -90,12 +78,12 @@ func (s Destination) lock(opts *config.Options) (*lockedDirs, error) {
 // makeRoom frees the names that the new store needs. A directory "member" without a store is removed if it is empty, and else renamed.
 func (s Destination) makeRoom(d *lockedDirs) error {
 	if d.wal != nil {
-		_ = syscall.Rmdir(d.wal.path(raftName))
+		_ = syscall.Rmdir(d.wal.path(datadir.Raft))
 	}
-	if err := datastore.RemoveStrayFiles(*s.Flags); err != nil {
+	if err := datastore.Dirs(s.Flags).RemoveStrayFiles(); err != nil {
 		return err
 	}
-	old := d.data.path(memberName)
+	old := d.data.path(datadir.Member)
 	if err := syscall.Rmdir(old); err == nil || errors.Is(err, syscall.ENOENT) {
 		return nil
 	}

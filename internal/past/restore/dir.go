@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -76,7 +77,7 @@ type filler func(opener) (drivers.End, error)
 
 func (m member) write(ctx context.Context, fill filler) error {
 	opts, logger := m.opts, m.logger
-	path, err := datastore.DatabasePath(opts.DataDir)
+	path, err := datadir.DatabasePath(opts.DataDir)
 	if err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func writeAndProve(ctx context.Context, open opener, f *etcdfile.File, o Options
 }
 
 func (m member) createRaftLog(end drivers.End) error {
-	dir := datastore.RaftDir(*m.opts)
+	dir := datastore.Dirs(m.opts).RaftDir()
 	if err := makeAll(filepath.Dir(dir)); err != nil {
 		return err
 	}

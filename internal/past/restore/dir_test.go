@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 )
@@ -46,16 +47,16 @@ func TestDir(t *testing.T) {
 		if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
 			t.Fatal(err)
 		}
-		log, err := raft.Open(t.Context(), raft.Options{Database: sqlite.Options{Path: filepath.Join(o.DataDir, "member", "keelson.db")}, Dir: datastore.RaftDir(*o), Logger: discard()})
+		log, err := raft.Open(t.Context(), raft.Options{Database: sqlite.Options{Path: filepath.Join(o.DataDir, "member", "keelson.db")}, Dir: datastore.Dirs(o).RaftDir(), Logger: discard()})
 		if err != nil {
 			t.Fatal(err)
 		}
 		ix := serve(t, log).Index()
-		if hasRaftLog, err := raft.HasRaftLog(datastore.RaftDir(*o)); !hasRaftLog || err != nil || len(ix.Members()) != 3 || ix.Rev != f.Meta().Revision {
+		if hasRaftLog, err := raft.HasRaftLog(datastore.Dirs(o).RaftDir()); !hasRaftLog || err != nil || len(ix.Members()) != 3 || ix.Rev != f.Meta().Revision {
 			t.Errorf("HasRaftLog = %v, %v with %d members at revision %d; want true, 3 members and the file's revision", hasRaftLog, err, len(ix.Members()), ix.Rev)
 		}
 		t.Cleanup(func() { log.Close() })
-		if got := tree(t, base); bytes.Contains(got, []byte(datastore.Restoring)) {
+		if got := tree(t, base); bytes.Contains(got, []byte(datadir.Restoring)) {
 			t.Errorf("leftover files:\n%s", got)
 		}
 		before := tree(t, base)
@@ -91,7 +92,7 @@ func TestDirAlone(t *testing.T) {
 	if _, err := Dir(t.Context(), f, o, Options{Bump: 5}, discard()); err != nil {
 		t.Fatal(err)
 	}
-	if hasRaftLog, err := raft.HasRaftLog(datastore.RaftDir(*o)); hasRaftLog || err != nil {
+	if hasRaftLog, err := raft.HasRaftLog(datastore.Dirs(o).RaftDir()); hasRaftLog || err != nil {
 		t.Errorf("HasRaftLog = %v, %v; want false, nil", hasRaftLog, err)
 	}
 }
@@ -107,7 +108,7 @@ func TestDirRandomizesDefaultClusterID(t *testing.T) {
 		if _, err := Dir(t.Context(), f, &o, Options{}, discard()); err != nil {
 			t.Fatal(err)
 		}
-		path, err := datastore.DatabasePath(o.DataDir)
+		path, err := datadir.DatabasePath(o.DataDir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -151,21 +152,21 @@ func TestDirInterrupted(t *testing.T) {
 	}
 	fail(base + "\n")
 	for _, left := range []string{o.DataDir, o.WALDir} {
-		if err := os.MkdirAll(filepath.Join(left, datastore.Restoring, "member"), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(left, datadir.Restoring, "member"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(left, datastore.Restoring, "member", "keelson.db"), []byte("half"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(left, datadir.Restoring, "member", "keelson.db"), []byte("half"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := datastore.DatabasePath(o.DataDir); err == nil || !strings.Contains(err.Error(), "restore again") {
+	if _, err := datadir.DatabasePath(o.DataDir); err == nil || !strings.Contains(err.Error(), "restore again") {
 		t.Errorf("DatabasePath after a killed restore: got %v, want a refusal", err)
 	}
 	fail(base + "\n" + o.DataDir + "\n" + o.WALDir + "\n")
 	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {
 		t.Error(err)
 	}
-	if _, err := datastore.DatabasePath(o.DataDir); err != nil {
+	if _, err := datadir.DatabasePath(o.DataDir); err != nil {
 		t.Errorf("DatabasePath after a complete restore: %v", err)
 	}
 }
@@ -248,7 +249,7 @@ func TestDirPlaces(t *testing.T) {
 				t.Errorf("%s: %s was replaced (error %v)", name, path, err)
 			}
 		}
-		if got := tree(t, base); bytes.Contains(got, []byte(datastore.Restoring)) {
+		if got := tree(t, base); bytes.Contains(got, []byte(datadir.Restoring)) {
 			t.Errorf("%s: leftover files:\n%s", name, got)
 		}
 	}
@@ -268,8 +269,8 @@ func TestDirRefused(t *testing.T) {
 		{"d", "dangling", "symlink to a missing file"},
 		{"d", "d", "collides"},
 		{"d", "d/member", "collides"},
-		{"d", "d/" + datastore.Restoring, "collides"},
-		{"d", "d/" + datastore.Restoring + lockSuffix, "collides"},
+		{"d", "d/" + datadir.Restoring, "collides"},
+		{"d", "d/" + datadir.Restoring + lockSuffix, "collides"},
 		{"file", "", "not empty or could not be read"},
 		{"full", "", "not empty or could not be read"},
 		{"d", "full", "wal-dir"},
@@ -297,7 +298,7 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	whole := tree(t, base)
-	work, placed := filepath.Join(o.DataDir, datastore.Restoring), filepath.Join(o.WALDir, "raft")
+	work, placed := filepath.Join(o.DataDir, datadir.Restoring), filepath.Join(o.WALDir, "raft")
 	kill := func() {
 		t.Helper()
 		info, err := os.Stat(placed)
@@ -308,14 +309,14 @@ func TestDirKilledWhilePlaced(t *testing.T) {
 			err = os.Rename(filepath.Join(o.DataDir, "member"), filepath.Join(work, "member"))
 		}
 		if err == nil {
-			err = writeSynced(filepath.Join(work, placedWAL), identify(info))
+			err = datadir.WriteFile(filepath.Join(work, placedWAL), []byte(identify(info)))
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	kill()
-	if _, err := datastore.DatabasePath(o.DataDir); err == nil {
+	if _, err := datadir.DatabasePath(o.DataDir); err == nil {
 		t.Error("DatabasePath accepted an unfinished restore")
 	}
 	if _, err := Dir(t.Context(), f, o, Options{}, discard()); err != nil {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -27,7 +27,7 @@ type destDir struct {
 
 func (p *destDir) path(name string) string { return filepath.Join(p.dir, name) }
 
-func (p *destDir) work(name string) string { return filepath.Join(p.dir, datastore.Restoring, name) }
+func (p *destDir) work(name string) string { return filepath.Join(p.dir, datadir.Restoring, name) }
 
 // lockDestDir creates dir if needed, and locks its work directory.
 func lockDestDir(dir string) (*destDir, error) {
@@ -96,7 +96,7 @@ func (t *target) vacant() error {
 	}
 	mine := ""
 	if hasOrphanedWAL(t.data, t.wal) {
-		mine = raftName
+		mine = datadir.Raft
 	}
 	if err := vacant(t.wal, mine); err != nil {
 		return fmt.Errorf("wal-dir %q not empty or could not be read: %w", t.opts.WALDir, err)
@@ -166,7 +166,7 @@ func inside(data, wal string) (name string, err error) {
 		return "", err
 	case name == ".." || strings.HasPrefix(name, "../"):
 		return "", nil
-	case name == "." || name == memberName || name == datastore.Restoring || name == datastore.Restoring+lockSuffix || strings.Contains(name, "/"):
+	case name == "." || name == datadir.Member || name == datadir.Restoring || name == datadir.Restoring+lockSuffix || strings.Contains(name, "/"):
 		return "", fmt.Errorf("wal-dir %q collides with files in the data directory: choose a directory beside it, or directly under it", wal)
 	}
 	return name, nil
@@ -183,7 +183,7 @@ func vacant(dir, other string) error {
 	}
 	for _, e := range entries {
 		switch e.Name() {
-		case datastore.Restoring, datastore.Restoring + lockSuffix, "lost+found", other:
+		case datadir.Restoring, datadir.Restoring + lockSuffix, "lost+found", other:
 		default:
 			return fmt.Errorf("it contains %q", e.Name())
 		}
@@ -191,20 +191,16 @@ func vacant(dir, other string) error {
 	return nil
 }
 
-const (
-	memberName = "member" // in a data directory
-	raftName   = "raft"   // in a --wal-dir
-	// placedWAL is a file in the work directory. It identifies the Raft log that the restore moved into --wal-dir.
-	placedWAL = "placed-wal"
-)
+// placedWAL is a file in the work directory. It identifies the Raft log that the restore moved into --wal-dir.
+const placedWAL = "placed-wal"
 
 // hasOrphanedWAL reports whether an interrupted restore moved its Raft log into the WAL directory, but did not move its data.
 func hasOrphanedWAL(data, wal string) bool {
-	note, err := os.ReadFile(filepath.Join(data, datastore.Restoring, placedWAL))
+	note, err := os.ReadFile(filepath.Join(data, datadir.Restoring, placedWAL))
 	if err != nil {
 		return false
 	}
-	info, err := os.Lstat(filepath.Join(wal, raftName))
+	info, err := os.Lstat(filepath.Join(wal, datadir.Raft))
 	return err == nil && string(note) == identify(info)
 }
 
@@ -231,7 +227,7 @@ func (s *lockedDirs) removeUnfinished() error {
 // rollBackWAL removes the Raft log of an unfinished restore, even if the log was already moved into place.
 func (s *lockedDirs) rollBackWAL() error {
 	if hasOrphanedWAL(s.data.dir, s.wal.dir) {
-		if err := errors.Join(os.RemoveAll(s.wal.work(raftName)), disk.RenameFile(s.wal.path(raftName), s.wal.work(raftName))); err != nil {
+		if err := errors.Join(os.RemoveAll(s.wal.work(datadir.Raft)), disk.RenameFile(s.wal.path(datadir.Raft), s.wal.work(datadir.Raft))); err != nil {
 			return err
 		}
 		// The caller removes placedWAL from another disk. A Raft log that came back after that would count as a store.
@@ -246,16 +242,16 @@ func (s *lockedDirs) rollBackWAL() error {
 // restore.
 func (s *lockedDirs) place() error {
 	if s.wal != nil {
-		if info, err := os.Lstat(s.wal.work(raftName)); err == nil {
-			if err := writeSynced(s.data.work(placedWAL), identify(info)); err != nil {
+		if info, err := os.Lstat(s.wal.work(datadir.Raft)); err == nil {
+			if err := datadir.WriteFile(s.data.work(placedWAL), []byte(identify(info))); err != nil {
 				return err
 			}
-			if err := errors.Join(disk.RenameFile(s.wal.work(raftName), s.wal.path(raftName)), s.sync(s.wal.dir)); err != nil {
+			if err := errors.Join(disk.RenameFile(s.wal.work(datadir.Raft), s.wal.path(datadir.Raft)), s.sync(s.wal.dir)); err != nil {
 				return err
 			}
 		}
 	}
-	if err := disk.RenameFile(s.data.work(memberName), s.data.path(memberName)); err != nil {
+	if err := disk.RenameFile(s.data.work(datadir.Member), s.data.path(datadir.Member)); err != nil {
 		return err
 	}
 	// A server may already be running on the data, so a failed sync must not undo the restore.
@@ -297,20 +293,8 @@ func identify(info fs.FileInfo) string {
 	return fmt.Sprintf("%d %d %d", s.Dev, s.Ino, info.ModTime().UnixNano())
 }
 
-func writeSynced(path, text string) error {
-	file, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = file.WriteString(text)
-	return errors.Join(err, disk.SyncFile(file), file.Close(), syncdir.Strict(filepath.Dir(path)))
-}
-
 // move renames a directory durably. It replaces an empty directory at the destination.
 func move(from, to string) error {
 	_ = os.Remove(to) // only if empty
-	if err := disk.RenameFile(from, to); err != nil {
-		return err
-	}
-	return syncdir.Strict(filepath.Dir(filepath.Clean(to)))
+	return datadir.Rename(from, to)
 }

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
@@ -14,7 +14,7 @@ import (
 // The Raft log of a killed restore must not come back once the note that identifies it is gone.
 func TestRollBackOutlastsPowerCut(t *testing.T) {
 	o := &config.Options{DataDir: t.TempDir(), WALDir: t.TempDir()}
-	orphan, work := filepath.Join(o.WALDir, raftName), filepath.Join(o.DataDir, datastore.Restoring)
+	orphan, work := filepath.Join(o.WALDir, datadir.Raft), filepath.Join(o.DataDir, datadir.Restoring)
 	made := errors.Join(os.Mkdir(orphan, 0o700), os.Mkdir(work, 0o700))
 	info, err := os.Stat(orphan)
 	if err = errors.Join(made, err); err != nil {
@@ -22,13 +22,13 @@ func TestRollBackOutlastsPowerCut(t *testing.T) {
 	}
 	device := simdisk.New(o.WALDir, 1)
 	defer device.Close()
-	if err := errors.Join(writeSynced(filepath.Join(work, placedWAL), identify(info)), Destination{Flags: o}.Clear(t.Context())); err != nil {
+	if err := errors.Join(datadir.WriteFile(filepath.Join(work, placedWAL), []byte(identify(info))), Destination{Flags: o}.Clear(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	for range 20 { // each cut loses other changes
 		after := t.TempDir()
 		device.Image(simdisk.PowerCut, after)
-		if _, err := os.Stat(filepath.Join(after, raftName)); err == nil {
+		if _, err := os.Stat(filepath.Join(after, datadir.Raft)); err == nil {
 			t.Fatal("the Raft log is back")
 		}
 	}

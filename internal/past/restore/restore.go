@@ -12,9 +12,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -226,7 +226,7 @@ func (s Destination) write(ctx context.Context, r *restoration) error {
 		if err := m.write(ctx, fill); err != nil || !r.Alone {
 			return err
 		}
-		return writeSynced(datastore.NoteIn(work.DataDir, datastore.Alone), "This member was restored with --alone, and serves without its peers.\n")
+		return datadir.WriteFile(datadir.Alone.In(work.DataDir), []byte("This member was restored with --alone, and serves without its peers.\n"))
 	})
 }
 

@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
@@ -75,7 +75,7 @@ func TestConfirmAndHasData(t *testing.T) {
 	_, err = s.Restore(t.Context(), b)
 	kt.OK(t, err)
 	wantData(t, s, true)
-	kt.OK(t, os.Remove(datastore.DatabaseIn(s.Flags.DataDir)))
+	kt.OK(t, os.Remove(datadir.Database.In(s.Flags.DataDir)))
 	wantData(t, s, true)
 	_, err = s.Restore(t.Context(), b)
 	kt.Equal(t, errors.Is(err, restore.ErrHasData), true)

@@ -7,12 +7,12 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // Kind is a kind of source.
@@ -72,7 +72,7 @@ func Find(ctx context.Context, o Options) (*Source, error) {
 	case !info.IsDir():
 		return findSnapshot(ctx, o)
 	}
-	if _, err := os.Stat(filepath.Join(o.Name, "member")); err == nil && !IsBackup(o.Name) {
+	if _, err := os.Stat(datadir.MemberDir(o.Name)); err == nil && !IsBackup(o.Name) {
 		return nil, fmt.Errorf("%s is a data directory, and no backup: keelson migrate copies it", o.Name)
 	}
 	return findInPlace(ctx, o)

@@ -16,10 +16,11 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // DirName is the catalog's folder in the data directory of a host. It has a file NAME.store for each store. record.go has its format.
-const DirName = "catalog"
+const DirName = datadir.Catalog
 
 const (
 	entrySuffix = ".store"

@@ -1,4 +1,4 @@
-package selfmanage
+package datadir
 
 import (
 	"context"
@@ -34,13 +34,10 @@ const (
 	orderPoll     = 50 * time.Millisecond
 )
 
-// AsideSuffix is added to the names of the directories that a former member sets aside.
-const AsideSuffix = ".removed"
-
 // ErrNoServer means that no running member took an order.
 var ErrNoServer = errors.New("no member with --peers runs on this data directory")
 
-func orderPath(dataDir, name string) string { return filepath.Join(dataDir, "member", name) }
+func orderPath(dataDir, name string) string { return filepath.Join(dataDir, Member, name) }
 
 // Order is what the operator tells a server.
 type Order int
@@ -80,9 +77,6 @@ func (o Order) file() (name, text string) {
 	return o.prefix() + orderName, ""
 }
 
-// OrderRecovery gives the order Recover.
-func OrderRecovery(ctx context.Context, dataDir string) error { return Recover.Give(ctx, dataDir) }
-
 // Give passes the order to the server that runs on dataDir. It returns nil if the server has accepted, and else the server's reason.
 // It returns ErrNoServer if nobody has taken the order when ctx ends.
 func (o Order) Give(ctx context.Context, dataDir string) error {
@@ -115,7 +109,7 @@ func (o Order) exchange(ctx context.Context, dataDir string) (string, error) {
 	name, text := o.file()
 	order := orderPath(dataDir, name)
 	// A server that obeys Accept may set its directory aside, with the answer, before the command looks again.
-	answers := []string{orderPath(dataDir, o.prefix()+answerName), filepath.Join(dataDir, "member"+AsideSuffix, o.prefix()+answerName)}
+	answers := []string{orderPath(dataDir, o.prefix()+answerName), filepath.Join(dataDir, Member+AsideSuffix, o.prefix()+answerName)}
 	if ctx.Err() != nil {
 		return "", ErrNoServer
 	}

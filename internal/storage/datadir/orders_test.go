@@ -1,4 +1,4 @@
-package selfmanage
+package datadir
 
 import (
 	"context"
@@ -19,7 +19,7 @@ func giveOrder(t *testing.T, dataDir string) <-chan error {
 	go func() {
 		ctx, cancel := context.WithTimeout(t.Context(), orderPatience)
 		defer cancel()
-		ended <- OrderRecovery(ctx, dataDir)
+		ended <- Recover.Give(ctx, dataDir)
 	}()
 	synctest.Wait()
 	return ended
@@ -85,7 +85,7 @@ func TestOrders(t *testing.T) {
 
 func TestOrderWithoutData(t *testing.T) {
 	dir := t.TempDir()
-	if err := OrderRecovery(t.Context(), dir); !errors.Is(err, ErrNoServer) {
+	if err := Recover.Give(t.Context(), dir); !errors.Is(err, ErrNoServer) {
 		t.Errorf("got %v", err)
 	}
 	if made, err := os.ReadDir(dir); err != nil || len(made) > 0 {

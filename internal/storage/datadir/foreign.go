@@ -1,4 +1,4 @@
-package datastore
+package datadir
 
 import (
 	"errors"
@@ -7,30 +7,13 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/server/config"
 )
-
-// databaseName is the name of the database file in <data directory>/member.
-const databaseName = "keelson.db"
-
-// Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
-const Restoring = "restoring"
-
-// Catalog is the name of the directory with the list of stores, in the data directory of "keelson host".
-const Catalog = "catalog"
-
-// Repairing is the name of a file in <data directory>/member. It exists while a repair exchanges the store's files.
-const Repairing = "repairing"
-
-// DatabaseIn returns the path of the database in a data directory. It makes no checks.
-func DatabaseIn(dataDir string) string { return filepath.Join(dataDir, "member", databaseName) }
 
 // DatabasePath returns the path of the database and creates the directory for that file.
 // It refuses a data directory that holds etcd's data or an unfinished restore.
 func DatabasePath(dataDir string) (string, error) {
-	path, err := findDatabase(dataDir)
+	path, err := FindDatabase(dataDir)
 	if err != nil {
 		return "", err
 	}
@@ -50,42 +33,42 @@ func DatabasePath(dataDir string) (string, error) {
 	return path, nil
 }
 
-// findDatabase is like DatabasePath, but creates nothing.
-func findDatabase(dataDir string) (string, error) {
+// FindDatabase is like DatabasePath, but creates nothing.
+func FindDatabase(dataDir string) (string, error) {
 	if err := CheckForeign(dataDir); err != nil {
 		return "", err
 	}
 	if err := checkNotRestoring(dataDir); err != nil {
 		return "", err
 	}
-	return DatabaseIn(dataDir), nil
+	return Database.In(dataDir), nil
 }
 
 // CheckForeign returns an error if the directory holds data that a server must not start on: etcd's, kine's, or those of a repair.
 func CheckForeign(dataDir string) error {
-	dir := filepath.Join(dataDir, "member")
-	if _, err := os.Lstat(filepath.Join(dir, Repairing)); err == nil {
+	dir := MemberDir(dataDir)
+	if _, err := os.Lstat(Repairing.In(dataDir)); err == nil {
 		return fmt.Errorf("a repair of the data directory %s is running or was interrupted: wait for it, or run keelson repair --apply again", dataDir)
 	}
-	if _, err := os.Stat(filepath.Join(dir, databaseName)); err != nil {
+	if _, err := os.Stat(Database.In(dataDir)); err != nil {
 		if err := CheckNotHost(dataDir); err != nil {
 			return err
 		}
-		if taken := filepath.Join(dataDir, "state.db.keelson"); isDir(taken) {
+		if taken := filepath.Join(dataDir, takenOver); isDir(taken) {
 			return fmt.Errorf("%s is kine's directory: Keelson's data directory is %s", dataDir, taken)
 		}
 		// When older kubeadm versions restore a backup of the data directory, they put it one directory level too deep.
-		nested := filepath.Join(dataDir, "etcd", "member")
-		if _, err := os.Stat(filepath.Join(nested, databaseName)); err == nil {
+		nested := filepath.Join(dataDir, "etcd", Member)
+		if _, err := os.Stat(filepath.Join(nested, Database.name)); err == nil {
 			return fmt.Errorf("the data directory has no store, but %s has one: move that directory to %s, or move it away to begin with an empty store", nested, dir)
 		}
 	}
 	for _, foreign := range []string{"snap", "wal"} {
 		if isDir(filepath.Join(dir, foreign)) {
-			if _, err := os.Stat(filepath.Join(dir, databaseName)); err == nil {
-				return fmt.Errorf("the data directory %s holds data of Keelson (%s) and of an etcd (%s), which must have been started on it later: decide which data you need, and move the others away", dataDir, filepath.Join("member", databaseName), filepath.Join("member", foreign))
+			if _, err := os.Stat(Database.In(dataDir)); err == nil {
+				return fmt.Errorf("the data directory %s holds data of Keelson (%s) and of an etcd (%s), which must have been started on it later: decide which data you need, and move the others away", dataDir, Database.In(""), filepath.Join(Member, foreign))
 			}
-			return fmt.Errorf("the data directory %s holds the data of an etcd (%s): choose another --data-dir, or restore a snapshot of it (keelson restore --from FILE)", dataDir, filepath.Join("member", foreign))
+			return fmt.Errorf("the data directory %s holds the data of an etcd (%s): choose another --data-dir, or restore a snapshot of it (keelson restore --from FILE)", dataDir, filepath.Join(Member, foreign))
 		}
 	}
 	return nil
@@ -93,7 +76,7 @@ func CheckForeign(dataDir string) error {
 
 // CheckNotHost returns an error for the data directory of "keelson host".
 func CheckNotHost(dataDir string) error {
-	if isDir(filepath.Join(dataDir, Catalog)) && isDir(filepath.Join(dataDir, "stores")) {
+	if isDir(filepath.Join(dataDir, Catalog)) && isDir(filepath.Join(dataDir, Stores)) {
 		return fmt.Errorf(`%s is the data directory of a host: run keelson host, or suspend one store and give the --data-dir that "keelson store show NAME" prints`, dataDir)
 	}
 	return nil
@@ -109,7 +92,7 @@ func NoStore(dataDir string, cause error) error {
 
 // checkNotRestoring returns an error during an unfinished restore. A restore counts as finished once the database is in place.
 func checkNotRestoring(dataDir string) error {
-	if _, err := os.Stat(filepath.Join(dataDir, "member", databaseName)); err == nil {
+	if _, err := os.Stat(Database.In(dataDir)); err == nil {
 		return nil
 	}
 	work := filepath.Join(dataDir, Restoring)
@@ -129,7 +112,7 @@ this file is where it wants a directory, so it does not start. To go back to etc
 // Guard keeps etcd from starting with an empty store in this directory, for example after a rollback of the container image.
 // At startup, etcd first creates the directory member/snap. This function creates a regular file with that name, so etcd fails.
 func Guard(dataDir string) error {
-	f, err := os.OpenFile(filepath.Join(dataDir, "member", "snap"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(etcdGuard.In(dataDir), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}
@@ -145,27 +128,21 @@ func isDir(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// RaftDir returns the directory for the Raft log of a new store. Use FindRaftDir for an existing store.
-func RaftDir(o config.Options) string {
-	dir := filepath.Join(o.DataDir, "member")
-	if o.WALDir != "" {
-		dir = o.WALDir
-	}
-	return filepath.Join(dir, "raft")
-}
+// takenOver is the data directory that a takeover makes in the directory of kine.
+const takenOver = "state.db.keelson"
 
-// FindRaftDir returns the directory of an existing store's Raft log. Usually that is RaftDir(o). The exception is a store that was
-// created without a Raft log and got one later: its Raft log is in the data directory, even if --wal-dir is set.
-// Such a store ignores --wal-dir because it has never used that directory, which might be on a temporary disk.
-func FindRaftDir(o config.Options) (string, error) {
-	dir := RaftDir(o)
-	there, err := raft.HasRaftLog(dir)
-	if err != nil || there || o.WALDir == "" {
-		return dir, err
+// Locate returns the data directory of the store under dir, and the path of its database. The data directory is dir itself, or the one
+// that a takeover of kine's data has made there.
+func Locate(dir string) (dataDir, path string, err error) {
+	for _, dataDir := range []string{dir, filepath.Join(dir, takenOver)} {
+		path := Database.In(dataDir)
+		_, missing := os.Stat(path)
+		if missing == nil {
+			return dataDir, path, nil
+		}
+		if err == nil {
+			err = NoStore(dir, missing)
+		}
 	}
-	o.WALDir = ""
-	if there, err = raft.HasRaftLog(RaftDir(o)); there {
-		dir = RaftDir(o)
-	}
-	return dir, err
+	return "", "", err
 }

@@ -1,17 +1,13 @@
-package datastore
+package datadir
 
 import (
-	"context"
 	"errors"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"testing/fstest"
-
-	"github.com/keelson-io/keelson/server/config"
 )
 
 // A data directory that is a file must not be reported as an unfinished restore.
@@ -30,7 +26,7 @@ func TestDatabasePathOfFile(t *testing.T) {
 func TestNestedCopy(t *testing.T) {
 	dir := t.TempDir()
 	for _, member := range []string{"etcd/member", "member"} {
-		if err := os.CopyFS(filepath.Join(dir, member), fstest.MapFS{databaseName: {}}); err != nil {
+		if err := os.CopyFS(filepath.Join(dir, member), fstest.MapFS{Database.name: {}}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := DatabasePath(dir); (err == nil) != (member == "member") {
@@ -56,17 +52,5 @@ func TestDatabasePathDetectsMixedData(t *testing.T) {
 	}
 	if _, err := DatabasePath(dir); err == nil || strings.Contains(err.Error(), "of Keelson") {
 		t.Error(err)
-	}
-}
-
-func TestReadOnlyOpenCreatesNothing(t *testing.T) {
-	for _, open := range []func(context.Context, config.Options, *slog.Logger, bool) (Log, error){Open, OpenDatabase} {
-		dir := t.TempDir()
-		if _, err := open(t.Context(), config.Options{DataDir: dir}, slog.New(slog.DiscardHandler), true); err == nil {
-			t.Error("an empty directory was opened")
-		}
-		if made, err := os.ReadDir(dir); err != nil || len(made) > 0 {
-			t.Errorf("the directory has %v, %v", made, err)
-		}
 	}
 }

@@ -1,0 +1,129 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+)
+
+// WriteFile replaces a file durably. After an error or a crash the file is the old or the new one. It gets the owner of its directory,
+// because root may run a command. Two calls for one path must not overlap.
+func WriteFile(path string, data []byte) error {
+	draft := path + ".new"
+	f, err := disk.OpenFile(draft, os.O_CREATE|os.O_RDWR|os.O_TRUNC|syscall.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return err
+	}
+	if dir, err := os.Stat(filepath.Dir(path)); err == nil {
+		_ = syscall.Fchown(int(f.Fd()), int(dir.Sys().(*syscall.Stat_t).Uid), -1) // only root can do that, and only root needs to
+	}
+	_, err = f.WriteAt(data, 0)
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+		err = disk.RenameFile(draft, path)
+	}
+	if err != nil {
+		return err
+	}
+	return syncdir.Sync(filepath.Dir(path))
+}
+
+// Remove removes a file for good, if it exists.
+func Remove(path string) error {
+	switch err := disk.RemoveFile(path); {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	}
+	return syncdir.Strict(filepath.Dir(path))
+}
+
+// Rename renames a file or a directory durably.
+func Rename(from, to string) error {
+	if err := disk.RenameFile(from, to); err != nil {
+		return err
+	}
+	return syncdir.Strict(filepath.Dir(filepath.Clean(to)))
+}
+
+// RemoveStrayFiles removes the side files of a store whose database and Raft log are both gone. Call it before a new store is made.
+func (d Dirs) RemoveStrayFiles() error {
+	c, err := d.Inspect()
+	if err != nil || c.Has(Database) || c.Has(RaftLog) {
+		return err
+	}
+	for _, f := range table {
+		if there, _ := Exists(d.path(f, c.RaftPath)); there && f.fate&stray != 0 {
+			if err := Remove(d.path(f, c.RaftPath)); err != nil {
+				return fmt.Errorf("remove a file of an earlier store: %w", err)
+			}
+		}
+	}
+	return nil
+}
+
+// NoteRemoval marks the data as those of a former member.
+func (d Dirs) NoteRemoval() error {
+	const text = "This member was removed from its cluster. With --peers the server sets these data aside when it joins again.\n"
+	if there, _ := Exists(Removed.In(d.DataDir)); there {
+		return nil
+	}
+	if err := WriteFile(Removed.In(d.DataDir), []byte(text)); err != nil {
+		return fmt.Errorf("note that this member was removed: %w", err)
+	}
+	return nil
+}
+
+// SetAside renames a former member's directories. It replaces those of an earlier removal, so that they cannot fill the disk.
+func (d Dirs) SetAside() error {
+	if _, err := d.moveStore(AsideSuffix); err != nil {
+		return fmt.Errorf("set the old data aside: %w", err)
+	}
+	return nil
+}
+
+// Discard deletes the store of a member that never got an entry. After a crash in between, the server is former or empty.
+func (d Dirs) Discard() error {
+	moved, err := d.moveStore(".discarded")
+	for _, path := range moved {
+		err = errors.Join(err, os.RemoveAll(path))
+	}
+	if err != nil {
+		return fmt.Errorf("discard the empty store: %w", err)
+	}
+	return nil
+}
+
+// moveStore gives a suffix to a member's store, and returns the new paths. The note Removed comes first. It moves together with the member
+// directory, which is the last step. So a crash leaves no half of a store.
+func (d Dirs) moveStore(suffix string) (moved []string, _ error) {
+	if err := d.NoteRemoval(); err != nil {
+		return nil, err
+	}
+	var from []string
+	for _, f := range table {
+		if d.WALDir != "" && f.place == BesideRaft && f.fate != withRaftLog {
+			from = append(from, f.Beside(d.RaftDir()))
+			moved = append(moved, f.Beside(d.RaftDir()+suffix))
+		}
+	}
+	moved = append(moved, MemberDir(d.DataDir)+suffix)
+	for i, path := range append(from, MemberDir(d.DataDir)) {
+		there, err := Exists(path)
+		if there {
+			if err = os.RemoveAll(moved[i]); err == nil {
+				err = Rename(path, moved[i])
+			}
+		}
+		if err != nil {
+			return moved[:i], err
+		}
+	}
+	return moved, nil
+}

@@ -1,0 +1,128 @@
+// Package datadir owns the data directory. It knows where each file lies, and what becomes of it when the data are set aside, repaired
+// or restored. Inspect reads a directory, and WriteFile writes a file into it.
+//
+// The package must not know the flags, or what a file contains.
+package datadir
+
+import "path/filepath"
+
+// These names are directly in a data directory.
+const (
+	// Member has all files of a store, unless --wal-dir takes the Raft log. A restore replaces it as a whole.
+	Member = "member"
+	// Restoring is the name of a restore's work directory, inside the data directory or the --wal-dir.
+	Restoring = "restoring"
+	// Adopting is the work directory while etcd's data are converted, and AdoptedFrom keeps etcd's member directory afterwards.
+	Adopting, AdoptedFrom = "adopting", "member.etcd"
+	// Fixtures has the certificates of --auto-tls and --peer-auto-tls.
+	Fixtures = "fixtures"
+	// These belong to "keelson host": the list of stores, their data directories, and what the host knows of unloaded stores.
+	Catalog, Stores, Receipts, Findings, AdminSocket = "catalog", "stores", "backed-up", "conditions-v1.json", "admin.sock"
+)
+
+// AsideSuffix is added to the names of the directories that a former member sets aside.
+const AsideSuffix = ".removed"
+
+// Raft is the Raft log's directory, in Member or in the --wal-dir.
+const Raft = "raft"
+
+// The files of a store. They belong to its data: they hold under any flags, and are set aside together. A new meaning needs a new name.
+var (
+	Database = file(inMember, "keelson.db", repaired)
+	Journal  = file(BesideDatabase, "-journal", repaired)
+	_        = file(BesideDatabase, "-wal", repaired) // of SQLite schema 2
+	_        = file(BesideDatabase, "-shm", repaired)
+
+	oldRaftLog = file(BesideRaft, ".old", repaired|stray) // valid while RaftLog is missing
+	RaftLog    = file(BesideRaft, "", repaired)
+	Forcing    = file(BesideRaft, ".forcing", stray) // an unfinished --force-new-cluster
+	Pact       = file(BesideRaft, ".pact", stray)    // see drivers/raft/PAIR.md
+	Reserved   = file(BesideRaft, "/reserved-v1", withRaftLog)
+
+	Removed    = file(inMember, "removed", kept)     // marks the data of a former member
+	Superseded = file(inMember, "superseded", kept)  // marks the data of a history that serves no more
+	Recovering = file(inMember, "recovering", stray) // keeps an accepted order to recover across a crash
+	Alone      = file(inMember, "alone-v1", stray)   // marks the result of "keelson restore --alone", until the log has a wanted size
+	Repairing  = file(inMember, "repairing", kept)   // exists while a repair exchanges the store's files
+	Notes      = file(inMember, "notes", kept)       // the forks of the history, and the URLs that were left behind
+	Discovered = file(inMember, "discovered", kept)  // the result of discovery
+	BackedUp   = file(inMember, "backed-up", kept)   // a revision that the backup has reached
+	Suspects   = file(inMember, "suspects", kept)    // the positions of damaged entries
+	KineNote   = file(inMember, "kine-note-v1", kept)
+	KineAnchor = file(inMember, "kine-anchor", kept)
+	etcdGuard  = file(inMember, "snap", kept) // see Guard
+)
+
+// A Place says what the name of a File is added to.
+type Place int
+
+const (
+	inMember Place = iota
+	BesideDatabase
+	BesideRaft
+)
+
+// A fate says what becomes of a file.
+type fate int
+
+const (
+	// kept: the file stays through a repair, and goes only with its member directory.
+	kept fate = 1 << iota
+	// repaired: a repair moves the file into its folder for the damaged files.
+	repaired
+	// stray: the file must never reach the next store in the same directories. It is removed when the database and the Raft log are gone.
+	stray
+	// withRaftLog: the file lies in the Raft log's directory, and shares its fate.
+	withRaftLog
+)
+
+// File is a row of the table above.
+type File struct {
+	place Place
+	name  string
+	fate  fate
+}
+
+var table []File
+
+func file(place Place, name string, fate fate) File {
+	table = append(table, File{place, name, fate})
+	return table[len(table)-1]
+}
+
+// In returns the path of a file of the member directory. It makes no checks.
+func (f File) In(dataDir string) string { return filepath.Join(dataDir, Member, f.name) }
+
+// Beside returns the path of a file whose name is added to the path of the database, or to that of the Raft log.
+func (f File) Beside(path string) string { return path + f.name }
+
+// Repaired returns the files of a place that a repair moves away, in that order.
+func (p Place) Repaired() (files []File) {
+	for _, f := range table {
+		if f.place == p && f.fate&repaired != 0 {
+			files = append(files, f)
+		}
+	}
+	return files
+}
+
+// Dirs says where a member keeps its files. WALDir may be empty.
+type Dirs struct{ DataDir, WALDir string }
+
+// MemberDir returns the path of the member directory.
+func MemberDir(dataDir string) string { return filepath.Join(dataDir, Member) }
+
+// RaftDir returns the directory for the Raft log of a new store. Use FindRaftDir for an existing store.
+func (d Dirs) RaftDir() string {
+	if d.WALDir != "" {
+		return filepath.Join(d.WALDir, Raft)
+	}
+	return filepath.Join(d.DataDir, Member, Raft)
+}
+
+func (d Dirs) path(f File, raftDir string) string {
+	if f.place == BesideRaft {
+		return f.Beside(raftDir)
+	}
+	return f.In(d.DataDir)
+}
