@@ -24,21 +24,34 @@ const (
 // AwaitUnused runs the callback. If the callback fails because another process holds a resource, AwaitUnused retries for up to 30 seconds.
 // It returns at once on any other result, or if ctx ends. The string argument names the resource in messages.
 func AwaitUnused(ctx context.Context, logger *slog.Logger, what string, try func() error) error {
-	start := time.Now()
-	for waiting := false; ; waiting = true {
+	var p Patience
+	for {
 		err := try()
-		switch {
-		case !inUse(err):
-			return err
-		case time.Since(start) >= inUseTimeout:
-			return fmt.Errorf("%s is still in use after %v: %w", what, inUseTimeout, err)
-		case !waiting:
-			logger.Warn("another process uses "+what+": waiting for it to stop", "at-most", inUseTimeout, "error", err)
+		if err == nil {
+			return nil
 		}
-		if !wait.Sleep(ctx, inUseRetry) {
-			return ctx.Err()
+		if err = p.Retry(ctx, logger, what, err); err != nil {
+			return err
 		}
 	}
+}
+
+// Patience is the state of AwaitUnused, for a caller with a loop of its own.
+type Patience struct{ since time.Time }
+
+// Retry takes the error of an attempt. It returns nil, after a pause, if the caller should try again.
+func (p *Patience) Retry(ctx context.Context, logger *slog.Logger, what string, err error) error {
+	switch {
+	case !inUse(err):
+		return err
+	case p.since.IsZero():
+		p.since = time.Now()
+		logger.Warn("another process uses "+what+": waiting for it to stop", "at-most", inUseTimeout, "error", err)
+	case time.Since(p.since) >= inUseTimeout:
+		return fmt.Errorf("%s is still in use after %v: %w", what, inUseTimeout, err)
+	}
+	wait.Sleep(ctx, inUseRetry)
+	return ctx.Err()
 }
 
 func inUse(err error) bool {

@@ -1,14 +1,10 @@
 package cluster
 
 import (
-	"fmt"
 	"slices"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -20,7 +16,7 @@ type addresses struct {
 	// claims holds the URLs that members report for themselves. A claim is kept until the local log has the entry that set these URLs.
 	claims map[uint64]peerLocation
 	// dropped has a key for each removed member. The value is false while that member stays connected.
-	// Cluster.dropPeer sets the value to true when it is time to disconnect the member.
+	// links.dropPeer sets the value to true when it is time to disconnect the member.
 	dropped map[uint64]bool
 	// position is the log position of the newest mvcc.Index that the update method has received.
 	position int64
@@ -120,109 +116,4 @@ func (a *addresses) update(ix *mvcc.Index, configured func(id uint64) bool) (rem
 	}
 	a.urls = urls
 	return removed
-}
-
-// membersChanged updates the peer connections and wakes the loop in Cluster.run.
-func (c *Cluster) membersChanged(ix *mvcc.Index) {
-	c.connect(ix)
-	c.wake()
-}
-
-// connect updates the connections to match the members in the log and in Raft's configuration.
-func (c *Cluster) connect(ix *mvcc.Index) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.net == nil {
-		return
-	}
-	for _, id := range c.addresses.update(ix, c.log.Configured) {
-		c.dropPeerLater(id)
-	}
-	if m := ix.MemberByID(c.id.Member); m != nil {
-		c.net.Located(m.PeerURLs, m.Position())
-	}
-	c.net.SetPeers(c.routes())
-}
-
-// recordPeerURLs is called when another member reports its own peer URLs.
-func (c *Cluster) recordPeerURLs(id uint64, w peerLocation) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	ix := c.store.Index()
-	if !c.addresses.recordClaim(ix, id, w) {
-		return
-	}
-	c.logger.Info("a member has a new peer URL", "member", fmt.Sprintf("%x", id), "peer-urls", w.urls)
-	if c.net != nil && c.addresses.urls != nil {
-		c.net.SetPeers(c.routes())
-	}
-}
-
-// removed reports whether a member is removed both in the store's log and in Raft's configuration.
-// A member that is removed only in the log still votes.
-func (c *Cluster) removed(id uint64) bool {
-	return c.store.Index().Removed(id) && !c.log.Configured(id)
-}
-
-// dropDelay is the minimum time that a removed member stays connected.
-const dropDelay = 5 * time.Second
-
-// dropPeer closes the connections to a removed member. If the member is still in Raft's configuration, dropPeer tries again later.
-func (c *Cluster) dropPeer(id uint64) {
-	configured := c.log.Configured(id)
-	c.mu.Lock()
-	if configured {
-		c.dropPeerLater(id)
-	} else {
-		c.addresses.dropped[id] = true
-	}
-	c.mu.Unlock()
-	if !configured {
-		c.membersChanged(c.store.Index())
-	}
-}
-
-// dropPeerLater schedules dropPeer, unless the cluster is closed. The caller holds c.mu.
-func (c *Cluster) dropPeerLater(id uint64) {
-	if !c.closed {
-		c.dropTimers[id] = time.AfterFunc(dropDelay, func() { c.dropPeer(id) })
-	}
-}
-
-// disconnect closes all peer connections. The log must be closed first.
-func (c *Cluster) disconnect() {
-	c.mu.Lock()
-	c.closed = true
-	for id, timer := range c.dropTimers {
-		timer.Stop()
-		delete(c.dropTimers, id)
-	}
-	net := c.net
-	c.mu.Unlock()
-	if net != nil {
-		net.Close()
-	}
-}
-
-func (c *Cluster) connections() *peer.Network {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.net
-}
-
-// network connects this member to the others.
-func (c *Cluster) network(id raft.Identity) raft.Network {
-	net := peer.NewNetwork(peer.NetworkOptions{
-		Machine: c.dialing.Machine,
-		Count:   c.peerCounter,
-		Cluster: id.Cluster, Self: id.Member, Origin: id.Origin, TLS: c.dialing.TLS, LocalAddr: c.dialing.LocalAddr, Logger: c.logger,
-		Unreachable: c.log.Unreachable, Refused: c.log.Refused, SnapshotLost: c.log.SnapshotLost, Removed: c.removedBy,
-		AwaitsFirstEntry: c.log.AwaitsFirstEntry, LostData: c.reportedDataLoss,
-	})
-	c.mu.Lock()
-	c.net = net
-	c.id = id
-	net.SetPeers(c.routes())
-	c.mu.Unlock()
-	return copier{net, c.counted}
 }

@@ -16,7 +16,6 @@ import (
 	grpcpeer "google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -56,14 +55,14 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 	id := m.Self()
 	ix := m.store.Index()
 	state := &peerspb.State{
-		Phase: peerspb.State_MEMBER, Name: m.flags.Name, PeerUrls: slices.Clone(m.ownURLs),
+		Phase: peerspb.State_MEMBER, Name: m.flags.Name, PeerUrls: m.flags.ownURLs(),
 		Cluster: id.Cluster, Member: id.Member, Leader: s.Leader, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.Last,
 		Corrupt: !m.notCorrupt(id.Member), Revision: ix.Rev, Wanted: uint32(ix.WantedSize().Members),
 		CallerRemoved: caller.GetCluster() == id.Cluster && m.removed(caller.GetMember()),
 		Origin:        &id.Origin, Founding: len(ix.Members()) > 0 && m.isFounding(ix), Forks: m.forks(ix),
 	}
 	if s.Leader == 0 {
-		state.Backup = m.backup.Load()
+		state.Backup = m.backups.backup.Load()
 	}
 	if end := caller.GetEnd(); end != nil && s.Leader == id.Member {
 		state.LacksEnd = m.lacksEnd(ctx, end)
@@ -87,7 +86,7 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 		if x.Id == id.Member {
 			// A URL of the log is no longer this server's if it was left behind, or if --peers gives it to another.
 			state.PeerUrls = append(state.PeerUrls, slices.DeleteFunc(m.currentURLs(x.PeerUrls), func(url string) bool {
-				return m.lists(url) && m.peers.Rank(m.flags.Name) >= 0
+				return m.lists(url) && m.flags.Peers.Rank(m.flags.Name) >= 0
 			})...)
 		}
 		state.Members = append(state.Members, x)
@@ -99,14 +98,6 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 func (m *manager) surveyor() surveyor {
 	id := m.Self()
 	return surveyor{m.dialing, &peerspb.HelloRequest{Cluster: id.Cluster, Member: id.Member, Forks: m.ownForks()}}
-}
-
-// ownForks returns the forks of this member's history. It returns none before the store is loaded.
-func (m *manager) ownForks() []*peerspb.Fork {
-	if m.store == nil {
-		return nil
-	}
-	return m.forks(m.store.Index())
 }
 
 var errNoCertificate = errors.New("authentication is on, so only a server with a verified peer certificate may join: " +
@@ -148,7 +139,7 @@ func (m *manager) admit(ctx context.Context, p selfmanage.Peer, r *peerspb.JoinR
 			return err
 		case old != nil:
 			m.logger.Warn("removing a member that does not answer under its ID", "name", old.Name, "member", fmt.Sprintf("%x", old.ID), "for", p.Name)
-			_, err = m.Change(ctx, &mvcc.RemoveMember{ID: old.ID})
+			_, err = m.member.Change(ctx, &mvcc.RemoveMember{ID: old.ID})
 			old = nil
 		default:
 			admission, err = m.addLearner(ctx, p)
@@ -156,7 +147,7 @@ func (m *manager) admit(ctx context.Context, p selfmanage.Peer, r *peerspb.JoinR
 		return err
 	}
 	for checked, silent := false, uint64(0); ; {
-		if err := m.withMembersLock(ctx, func() error { return next(checked, silent) }); err != nil || admission != nil {
+		if err := m.membersLock.with(ctx, func() error { return next(checked, silent) }); err != nil || admission != nil {
 			return admission, err
 		}
 		if err := m.checkJoining(ctx, p, r.Nonce); err != nil {
@@ -213,12 +204,12 @@ func (m *manager) addLearner(ctx context.Context, p selfmanage.Peer) (*peerspb.A
 	id := rand.Uint64N(math.MaxInt64) + 1 // Raft reserves 0 and the highest IDs
 	self := m.Self()
 	m.logger.Info("adding a learner", "name", p.Name, "member", fmt.Sprintf("%x", id), "peer-url", p.URL)
-	members, err := m.Change(ctx, &mvcc.AddMember{Member: &pb.Member{ID: id, Name: p.Name, PeerURLs: []string{p.URL}, IsLearner: true}, MaxLearners: 1})
+	members, err := m.member.Change(ctx, &mvcc.AddMember{Member: &pb.Member{ID: id, Name: p.Name, PeerURLs: []string{p.URL}, IsLearner: true}, MaxLearners: 1})
 	if err != nil {
 		return nil, err
 	}
 	m.term = 0 // the next view takes a new mark, which is after this change
-	m.checkSoon()
+	m.wakeup.send()
 	admission := &peerspb.Admission{Cluster: self.Cluster, Origin: self.Origin, Member: id}
 	admission.Forks = m.ownForks()
 	admission.LeftBehind = m.notes.Load().LeftBehind
@@ -226,19 +217,6 @@ func (m *manager) addLearner(ctx context.Context, p selfmanage.Peer) (*peerspb.A
 		admission.Members = append(admission.Members, &peerspb.Member{Id: x.ID, Name: x.Name, PeerUrls: x.PeerURLs, Learner: x.IsLearner})
 	}
 	return admission, nil
-}
-
-// joinAsAdmitted creates the Raft log of a server that the leader has admitted.
-func (c *Cluster) joinAsAdmitted(o raft.Options) error {
-	a := c.admission
-	c.addresses.seed(etcdMembers(a.Members))
-	c.logger.Info("joining a cluster", "cluster_id", fmt.Sprintf("%x", a.Cluster), "member_id", fmt.Sprintf("%x", a.Member))
-	if len(a.Forks)+len(a.LeftBehind) > 0 {
-		if err := c.manager.changeNotes(func(n *peerspb.Notes) { n.Forks, n.LeftBehind = a.Forks, a.LeftBehind }); err != nil {
-			return err
-		}
-	}
-	return raft.Join(o, raft.Identity{Cluster: a.Cluster, Member: a.Member, Origin: a.Origin})
 }
 
 func etcdMembers(members []*peerspb.Member) (all []*pb.Member) {

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -39,65 +40,73 @@ type comparison struct {
 	result *peerspb.Backup // set before done is closed
 }
 
+// backupWatch compares a member with the backups. Only manager.run calls its methods.
+type backupWatch struct {
+	*replica
+	compareBackup func(context.Context, DataExtent) *peerspb.Backup // nil without backups
+	backup        atomic.Pointer[peerspb.Backup]                    // the newest comparison; any goroutine may read it
+	comparison    *comparison
+}
+
 // compare begins a comparison, unless one runs or is younger than maxAge. It publishes the result of a finished one.
-func (m *manager) compare(ctx context.Context, maxAge time.Duration) {
-	if m.compareBackup == nil {
+func (w *backupWatch) compare(ctx context.Context, maxAge time.Duration) {
+	if w.compareBackup == nil {
 		return
 	}
-	if c := m.comparison; c != nil {
+	if c := w.comparison; c != nil {
 		if !isClosed(c.done) {
 			return
 		}
-		if m.backup.Store(c.result); time.Since(c.began) < maxAge {
+		if w.backup.Store(c.result); time.Since(c.began) < maxAge {
 			return
 		}
 	}
-	ix := m.store.Index()
+	ix := w.store.Index()
 	c := &comparison{began: time.Now(), done: make(chan struct{})}
-	own := DataExtent{Cluster: m.Self().Cluster, Store: ix.Identity().Store, Revision: ix.Rev, Position: ix.End.Position}
-	own.Unapplied = m.log.Unapplied()
-	m.comparison = c
+	own := DataExtent{Cluster: w.Self().Cluster, Store: ix.Identity().Store, Revision: ix.Rev, Position: ix.End.Position}
+	own.Unapplied = w.log.Unapplied()
+	w.comparison = c
 	go func() {
 		defer close(c.done)
 		ctx, cancel := context.WithTimeout(ctx, backupTimeout)
 		defer cancel()
-		c.result = m.compareBackup(ctx, own)
+		c.result = w.compareBackup(ctx, own)
 	}()
 }
 
 // compareNow publishes a comparison for an order to recover. An earlier result does not count.
-func (m *manager) compareNow(ctx context.Context) {
-	if m.compareBackup == nil {
+func (w *backupWatch) compareNow(ctx context.Context) {
+	if w.compareBackup == nil {
 		return
 	}
-	m.compare(ctx, 0)
+	w.compare(ctx, 0)
 	select {
-	case <-m.comparison.done:
-		m.backup.Store(m.comparison.result)
+	case <-w.comparison.done:
+		w.backup.Store(w.comparison.result)
 	case <-time.After(backupPatience):
-		m.backup.Store(backupUnread)
+		w.backup.Store(backupUnread)
 	case <-ctx.Done():
-		m.backup.Store(backupUnread)
+		w.backup.Store(backupUnread)
 	}
 }
 
 // forgetComparison is called while the member has a leader, and so gets new data.
-func (m *manager) forgetComparison() {
-	if m.comparison = nil; m.compareBackup != nil {
-		m.backup.Store(backupUnread)
-		m.conditions.Clear(condition.NewerBackup)
+func (w *backupWatch) forgetComparison() {
+	if w.comparison = nil; w.compareBackup != nil {
+		w.backup.Store(backupUnread)
+		w.conditions.Clear(condition.NewerBackup)
 	}
 }
 
 // reportBackup keeps the condition newer_backup on the member that the advice names.
-func (m *manager) reportBackup(outage selfmanage.Outage) {
-	if b := outage.Backup; outage.Newest == m.Self().Member && b.GetNewer() != "" {
-		m.conditions.Set(condition.Condition{
+func (w *backupWatch) reportBackup(outage selfmanage.Outage) {
+	if b := outage.Backup; outage.Newest == w.Self().Member && b.GetNewer() != "" {
+		w.conditions.Set(condition.Condition{
 			Name:   condition.NewerBackup,
 			Text:   "the cluster has lost its majority, and the backup is newer than every member that runs: " + b.Newer,
-			Remedy: fmt.Sprintf("%s. To go on with the older data instead, run keelson member recover --accept-loss %s on %s", b.Steps, dataDirFlag(m.flags.DataDir), m.flags.Name),
+			Remedy: fmt.Sprintf("%s. To go on with the older data instead, run keelson member recover --accept-loss %s on %s", b.Steps, dataDirFlag(w.flags.DataDir), w.flags.Name),
 		})
 		return
 	}
-	m.conditions.Clear(condition.NewerBackup)
+	w.conditions.Clear(condition.NewerBackup)
 }

@@ -1,34 +1,30 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
-	"time"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
-	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Options configures a Cluster. The fields from Joinable on are optional.
+// Options configures a Cluster. The fields from Witness on are optional.
 type Options struct {
 	// Flags has the data directory, the initial members and Raft's settings.
 	Flags   Flags
@@ -42,93 +38,54 @@ type Options struct {
 	Listen func() ([]*listen.Listener, error)
 	// Dialing has the settings for connections to the other members.
 	Dialing peer.Dialing
-	// Joinable is a running cluster that a new server joins, whatever --initial-cluster-state says. See Vacancy.
-	Joinable *peer.ClusterView
+	// Loaded is called when the store is loaded, and before Raft starts. It carries out the last steps of package start.
+	Loaded func(context.Context, *Cluster) error
 
-	// Peers is --peers. It turns on the rules of package selfmanage.
-	Peers selfmanage.Peers
-	// Witness is --witness. It turns on the rules of drivers/raft/PAIR.md, and needs Peers.
+	// Witness is --witness. It turns on the rules of drivers/raft/PAIR.md, and needs --peers.
 	Witness witness.Place
 	// ChecksPeers is set if the peer port demands a verified certificate.
 	ChecksPeers bool
-	// Admission is the result of Newcomer.Await, for a server that joins.
-	Admission *peerspb.Admission
-	// Recover is set if the last run ended with Restart.Force.
-	Recover bool
-	// Rejoined is set if this process has already given up damaged data.
-	Rejoined bool
 	// CompareBackup compares a member's data with the backups, for the advice after a lost majority. It may block.
 	CompareBackup func(context.Context, DataExtent) *peerspb.Backup
 	// Small is set for one of many stores in a process. It saves files, memory and wakeups.
 	Small bool
 }
 
-func (o *Options) initialSize() int { return cmp.Or(int(o.Flags.InitialSize), len(o.Peers)) }
-
-// ownURLs returns this server's peer URLs by the flags.
-func (o *Options) ownURLs() []string {
-	if rank := o.Peers.Rank(o.Flags.Name); rank >= 0 {
-		return []string{o.Peers[rank].URL}
-	}
-	return o.Flags.AdvertisePeerURLs.Strings()
-}
-
 // Cluster implements store.Replicated for a server whose log is replicated by Raft. The server may be the only member.
+// It has what all members do: it leads, changes Raft's configuration, serves the peer port, and stops.
 type Cluster struct {
-	flags      Flags
-	logger     *slog.Logger
-	counted    *metrics.Metrics
-	conditions *condition.List
-	rivalry    rivalry
-	clientURLs func() []string
-	listen     func() ([]*listen.Listener, error)
-	dialing    peer.Dialing
-	joinable   *peer.ClusterView
-	admission  *peerspb.Admission
-	manager    *manager // nil without --peers
-	pair       *pair    // nil without --witness
-	wasPaired  bool     // the member has had a pact before this start
-	recovering bool     // "keelson member recover" has set flags.ForceNewCluster
-	small      bool
+	*replica
+	*links
+	kind
+	port    peerPort
+	rivalry *rivalry
+	reports *removalReports
 
-	log *raft.Log
+	clientURLs func() []string
+	whenLoaded func(context.Context, *Cluster) error
+	small      bool
+	// founders is the request that records the initial members. The first leader commits it if the log lists no members.
+	founders *mvcc.Bootstrap
+
 	// Start sets these parts of the store.
-	store  *sqllog.Store
 	lessor *lessor.Lessor
 	tracer store.Tracer // nil without tracing
 	clock  *store.Clock
 
-	mu        sync.Mutex
-	net       *peer.Network // nil before start
-	id        raft.Identity
-	addresses addresses
-	// dropTimers holds the timers that dropPeerLater has started, by member ID. The map is empty once the cluster is closed.
-	dropTimers map[uint64]*time.Timer
-	closed     bool
-	// founders is the request that records the initial members. The first leader commits it if the log lists no members.
-	founders *mvcc.Bootstrap
 	// noLeader is closed after a long time without a leader. detectNoLeader closes and replaces the channel.
-	noLeader chan struct{}
+	noLeader atomic.Pointer[chan struct{}]
 	// corrupted points to a channel that is closed while a CORRUPT alarm applies to this member and other voters exist.
-	// When that condition ends, a new open channel replaces the closed one. Hold mu to close or replace the channel.
+	// When that condition ends, a new open channel replaces the closed one. Hold alarmMu to close or replace the channel.
 	corrupted atomic.Pointer[chan struct{}]
+	alarmMu   sync.Mutex
 
-	open    chan struct{} // closed once the server needs to listen on its peer URLs
-	changed chan struct{} // signals a change of members or alarms; capacity 1
-	// configuring is a lock: it holds one element while a goroutine changes Raft's configuration.
-	configuring chan struct{}
-	gone        chan struct{} // closed when the server stops by itself; the next field holds the reason
-	why         error
-	goOnce      sync.Once
-	leaveOnce   sync.Once // makes removedBy schedule the stop only once
-	// publishing is set once this server has asked to publish its client URLs.
-	publishing atomic.Bool
+	configuring     lock            // held while a goroutine changes Raft's configuration
+	publishing      atomic.Bool     // set once this server has asked to publish its client URLs
+	handoverBackoff handoverBackoff // used only by Cluster.run
 
-	openOnce        sync.Once
-	listeners       []*listen.Listener // on the peer URLs; guarded by mu
-	forceDone       chan struct{}      // closed when --force-new-cluster is done
-	handoverBackoff handoverBackoff    // used only by Cluster.run
-	removalReports  removalReports     // guarded by mu
+	gone   chan struct{} // closed when the server stops by itself; the next field holds the reason
+	why    error
+	goOnce sync.Once
 }
 
 func raftOptions(o Flags, path, dir string, logger *slog.Logger) raft.Options {
@@ -137,8 +94,7 @@ func raftOptions(o Flags, path, dir string, logger *slog.Logger) raft.Options {
 		HeartbeatInterval: o.HeartbeatInterval,
 		ElectionTimeout:   o.ElectionTimeout,
 		PreVote:           o.PreVote, SnapshotCount: o.SnapshotCount, CatchUpEntries: o.SnapshotCatchUpEntries,
-		Timeout: o.RequestTimeout, AcceptMixed: o.ForceNewCluster, NoDirectIO: o.NoDirectIO, ForgetSilentLeader: o.Peers != "",
-		SaveRarely: o.Relaxed,
+		Timeout: o.RequestTimeout, NoDirectIO: o.NoDirectIO, SaveRarely: o.Relaxed,
 	}
 }
 
@@ -160,26 +116,31 @@ func useSmallCaches(o *raft.Options) {
 	db.FreePages = smallFreePages
 }
 
-// Open opens the log in the data directory. If the directory is new, Open first creates or joins a cluster. It waits a while if
-// another process still uses the directory. The caller must call Close.
-func Open(ctx context.Context, o Options) (*Cluster, error) {
+// Open carries out a step that opens the log: start.Found, Join, Open or Recover. The caller must have claimed the directories, and
+// must call Close.
+func Open(ctx context.Context, o Options, step start.Step, dir *datadir.Contents) (*Cluster, error) {
+	r := &replica{
+		flags: o.Flags, logger: o.Logger, counted: o.Metrics, conditions: o.Conditions, dialing: o.Dialing,
+		forcing: newForcing(&o.Flags, step), witnessed: o.Witness != nil, mayPair: len(o.Flags.Peers) > 0 || dir.Has(datadir.Pact),
+	}
 	c := &Cluster{
-		flags: o.Flags, logger: o.Logger, counted: o.Metrics, clientURLs: o.ClientURLs, listen: o.Listen, dialing: o.Dialing, joinable: o.Joinable,
-		small: o.Small, conditions: o.Conditions, rivalry: rivalry{list: o.Conditions},
-		noLeader: make(chan struct{}), open: make(chan struct{}),
-		changed: make(chan struct{}, 1), gone: make(chan struct{}), forceDone: make(chan struct{}), configuring: make(chan struct{}, 1),
-		dropTimers: map[uint64]*time.Timer{}, removalReports: removalReports{heard: map[uint64]bool{}},
+		replica: r, links: newLinks(r), port: peerPort{listen: o.Listen, needed: make(chan struct{})},
+		rivalry: &rivalry{list: o.Conditions}, reports: &removalReports{heard: map[uint64]bool{}},
+		clientURLs: o.ClientURLs, whenLoaded: o.Loaded, small: o.Small, configuring: make(lock, 1), gone: make(chan struct{}),
 	}
+	c.noLeader.Store(new(make(chan struct{})))
 	c.corrupted.Store(new(make(chan struct{})))
-	if len(o.Peers) > 0 {
-		c.manager = newManager(c, o)
-		c.admission = o.Admission
-		c.recovering = o.Recover
+	if dir.RaftPath != c.flags.RaftDir() {
+		c.warnUnusedWALDir()
 	}
-	if o.Witness != nil {
-		c.pair = &pair{manager: c.manager, place: o.Witness, proof: witness.NewProof(o.Witness), lookAgain: make(chan struct{}, 1)}
+	options := c.raftOptions(dir.RaftPath)
+	if err := c.bootstrap(ctx, options, step); err != nil {
+		return nil, err
 	}
-	if err := datastore.AwaitUnused(ctx, c.logger, "the data directory "+c.flags.DataDir, func() error { return c.openLog(ctx) }); err != nil {
+	c.kind = newKind(c, o, dir)
+	c.links.routes = c.kind.routes
+	c.kind.tune(&options)
+	if err := c.openLog(ctx, options); err != nil {
 		return nil, err
 	}
 	return c, nil
@@ -188,32 +149,11 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 // Log returns the replicated log.
 func (c *Cluster) Log() *raft.Log { return c.log }
 
-// openLog is one attempt of Open.
-func (c *Cluster) openLog(ctx context.Context) error {
-	path, err := datadir.DatabasePath(c.flags.DataDir)
-	if err != nil {
-		return err
-	}
-	c.addresses = addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}}
-	c.founders = nil
-	dir, err := c.flags.FindRaftDir()
-	if err != nil {
-		return err
-	}
-	if dir != c.flags.RaftDir() {
-		c.warnUnusedWALDir()
-	}
-	if err := c.readSideFiles(ctx, raftOptions(c.flags, path, dir, c.logger)); err != nil {
-		return err
-	}
-	o := raftOptions(c.flags, path, dir, c.logger)
+func (c *Cluster) raftOptions(dir string) raft.Options {
+	o := raftOptions(c.flags, datadir.Database.In(c.flags.DataDir), dir, c.logger)
+	o.AcceptMixed = c.forcing != nil
+	o.Witnessed = c.witnessed
 	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, true) }
-	if c.manager != nil {
-		o.MayVote = c.manager.asked.Load
-		o.MayFollowStranger = c.manager.compared.Load
-	}
-	o.Witnessed = c.pair != nil
-	c.wasPaired = raft.HasPact(dir)
 	o.Synced = c.counted.Synced
 	o.Saved = c.counted.Committed
 	o.Written = c.counted.Written
@@ -222,9 +162,10 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	if c.small {
 		useSmallCaches(&o)
 	}
-	if err := c.bootstrap(ctx, o); err != nil {
-		return err
-	}
+	return o
+}
+
+func (c *Cluster) openLog(ctx context.Context, o raft.Options) error {
 	mayForce, err := c.checkForcing(ctx, o)
 	if err != nil {
 		return withRemovalAdvice(err)
@@ -235,11 +176,11 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	if err := datadir.Guard(c.flags.DataDir); err != nil {
 		c.logger.Warn("the data directory could not be protected from an etcd that starts on it", "error", err)
 	}
-	hasRaftLog, err := raft.HasRaftLog(o.Dir)
-	if err == nil && c.flags.ForceNewCluster && c.manager != nil {
-		err = c.manager.beginFork(raft.IsForcing(dir))
+	if c.forcing == nil {
+		return nil
 	}
-	if err == nil && hasRaftLog && c.flags.ForceNewCluster {
+	err = c.kind.beginFork(raft.IsForcing(o.Dir))
+	if _, hasRaftLog := c.log.Identity(); err == nil && hasRaftLog {
 		err = withRemovalAdvice(c.log.ForceNew(ctx, mayForce))
 	}
 	if err != nil {
@@ -248,37 +189,10 @@ func (c *Cluster) openLog(ctx context.Context) error {
 	return nil
 }
 
-// readSideFiles acts on the files beside the database and the Raft log, before those are opened.
-func (c *Cluster) readSideFiles(ctx context.Context, o raft.Options) error {
-	if err := c.flags.RemoveStrayFiles(); err != nil {
-		return err
-	}
-	if c.manager == nil {
-		return c.checkNotes()
-	}
-	return c.manager.prepare(ctx, o)
-}
-
-// checkForcing makes the checks of --force-new-cluster on a read-only log, so that a refusal changes no file. It returns the check
-// that is left for ForceNew.
-func (c *Cluster) checkForcing(ctx context.Context, o raft.Options) (left func(raft.Identity) error, err error) {
-	left = c.mayForce(ctx)
-	if !c.flags.ForceNewCluster {
-		return left, nil
-	}
-	o.Database.ReadOnly = true
-	o.Logger = slog.New(slog.DiscardHandler) // the next Open logs the same
-	if c.log, err = raft.Open(ctx, o); err != nil {
-		return left, nil // the next Open creates the database, or reports the error
-	}
-	defer func() { err = errors.Join(err, c.log.Close()) }()
-	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {
-		return left, nil
-	}
-	if err := c.log.ForceNew(ctx, left); !errors.Is(err, drivers.ErrReadOnly) {
-		return nil, err
-	}
-	return func(raft.Identity) error { return nil }, nil
+// Describe returns what package start must know of the loaded store.
+func (c *Cluster) Describe() *start.Store {
+	id, hasRaftLog := c.log.Identity()
+	return &start.Store{Index: c.store.Index(), Cluster: id.Cluster, Member: id.Member, HasRaftLog: hasRaftLog, HadRaftLog: c.log.HadRaftLog()}
 }
 
 // Start implements store.Lifecycle. It starts Raft.
@@ -293,32 +207,17 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	} else if c.log.EndUncertain() {
 		c.logger.Warn("writes after this revision may be missing here. A crash alone loses no acknowledged write, but a failing disk can", "last-certain-revision", ix.Rev)
 	}
-	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {
-		err := c.lacksRaft(ix)
-		switch {
-		case err == nil:
-			err = c.adopt(ctx, ix)
-		case c.flags.ForceNewCluster:
-			err = c.forceWithoutRaftLog(ctx, ix, err)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	if err := c.checkVolume(ix); err != nil {
+	if err := c.whenLoaded(ctx, c); err != nil {
 		return err
 	}
-	if c.manager != nil {
-		datadir.VoidOrders(c.flags.DataDir)
-		c.manager.noteMove(ix)
-	}
+	c.kind.loaded(ix)
 	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {
-		if len(ix.Members()) == 0 && c.addresses.urls == nil && !c.log.Alone() {
+		if len(ix.Members()) == 0 && c.known() == nil && !c.log.Alone() {
 			if err := c.seedAddresses(ctx, id.Cluster); err != nil {
 				c.logger.Warn("the other members do not answer, trying again", "error", err)
 			}
 		}
-		if c.flags.ForceNewCluster && ix.Removed(id.Member) {
+		if c.forcing != nil && ix.Removed(id.Member) {
 			// A removed member must not force a new cluster. The Raft driver checks that too, but only in the Raft log.
 			// That check is not enough, because a removal reaches the store's log first.
 			return nil, fmt.Errorf("member %x: %w", id.Member, raft.ErrRemoved)
@@ -326,63 +225,33 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 		if err := c.checkEmptyRaftLog(ctx, id, ix); err != nil {
 			return nil, err
 		}
-		net := c.network(id)
+		net := c.network(id, c.removedBy, c.reportedDataLoss)
 		c.membersChanged(ix)
 		return net, c.initialCheck(ctx)
 	})
-	if c.manager != nil && errors.Is(err, raft.ErrRemoved) {
-		return c.manager.markRemoved()
+	if errors.Is(err, raft.ErrRemoved) {
+		return c.kind.refuseRemoved(err)
 	}
 	if err != nil {
-		return withRemovalAdvice(err)
+		return err
 	}
 	c.alarmsChanged(ix)
-	if c.pair != nil {
-		if err := c.pair.start(ctx); err != nil {
-			return err
-		}
+	if err := c.kind.started(ctx); err != nil || !c.needsPeerPort(ix) {
+		return err
 	}
-	if !c.needsPeerPort(ix) {
-		return nil
-	}
-	c.openOnce.Do(func() { close(c.open) })
-	return datastore.AwaitUnused(ctx, c.logger, "a peer URL's address", c.bindPeers)
-}
-
-// Self returns the IDs of this member and its cluster.
-func (c *Cluster) Self() raft.Identity {
-	id, _ := c.log.Identity()
-	return id
+	return datastore.AwaitUnused(ctx, c.logger, "a peer URL's address", c.port.bind)
 }
 
 // needsPeerPort reports whether to open the peer port. A server that never had other members keeps the port closed,
 // unless --force-new-cluster or --peers is set.
 func (c *Cluster) needsPeerPort(ix *mvcc.Index) bool {
-	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.flags.ForceNewCluster || c.manager != nil
-}
-
-// withRemovalAdvice adds advice for the operator to raft.ErrRemoved.
-func withRemovalAdvice(err error) error {
-	if errors.Is(err, raft.ErrRemoved) {
-		return fmt.Errorf("%w: its data directory cannot be used again. To add this server again, add a member (etcdctl member add) and start it with an empty data directory", err)
-	}
-	return err
-}
-
-var errRemoved = errors.New("this member was removed from the cluster: its data directory cannot be used again")
-
-func (c *Cluster) leave() {
-	if c.manager != nil {
-		c.end(errFormer)
-		return
-	}
-	c.end(errRemoved)
+	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.forcing != nil || len(c.flags.Peers) > 0
 }
 
 // end stops this server.
 func (c *Cluster) end(why error) {
 	c.goOnce.Do(func() {
-		if !errors.As(why, new(*Restart)) {
+		if !errors.As(why, new(*start.Transition)) {
 			c.logger.Error("stopping", "error", why)
 		}
 		c.why = why

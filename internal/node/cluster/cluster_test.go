@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
@@ -32,7 +33,7 @@ func TestLostData(t *testing.T) {
 		if err == nil {
 			_ = n.Close()
 		}
-		if !errors.Is(err, cluster.ErrNoRaft) {
+		if !errors.Is(err, start.ErrNoRaft) {
 			t.Errorf("without the Raft log: %v", err)
 		}
 		if err := os.RemoveAll(m.Dir[2]); err != nil {
@@ -40,7 +41,7 @@ func TestLostData(t *testing.T) {
 		}
 		for _, state := range []string{config.ClusterStateNew, "existing"} {
 			n, err := m.Open(t, 2, state)
-			if !errors.Is(err, cluster.ErrBootstrapped) {
+			if !errors.Is(err, start.ErrBootstrapped) {
 				t.Errorf("open with state %s: got %v, want errBootstrapped", state, err)
 			}
 			if err == nil {
@@ -66,7 +67,7 @@ func TestLostRaftLog(t *testing.T) {
 				t.Fatal(err)
 			}
 			n, err := m.Open(t, 0, config.ClusterStateNew)
-			if !errors.Is(err, cluster.ErrLostRaft) {
+			if !errors.Is(err, start.ErrLostRaft) {
 				t.Errorf("without the Raft log: %v", err)
 			}
 			if err == nil {
@@ -160,7 +161,7 @@ func TestForceRefusesOtherMembersIdentity(t *testing.T) {
 		}
 		for _, extra := range [][]string{nil, {"--force-new-cluster"}} {
 			n, err := m.Open(t, 0, config.ClusterStateNew, extra...)
-			if !errors.Is(err, cluster.ErrOtherRaft) {
+			if !errors.Is(err, start.ErrOtherRaft) {
 				t.Errorf("open with flags %v: got %v, want errOtherRaft", extra, err)
 			}
 			if err == nil {

@@ -11,8 +11,8 @@ import (
 
 // Corrupt reports whether a CORRUPT alarm applies to this server. Normally an alarm applies only if it names this member or all members.
 // If the cluster has no other voter, every CORRUPT alarm applies.
-func (c *Cluster) Corrupt(ix *mvcc.Index) bool {
-	if self := c.Self().Member; othersVote(ix, self) {
+func (r *replica) Corrupt(ix *mvcc.Index) bool {
+	if self := r.Self().Member; othersVote(ix, self) {
 		return ix.Corrupt(self)
 	}
 	return ix.Alarmed(int32(pb.AlarmType_CORRUPT))
@@ -25,15 +25,15 @@ func othersVote(ix *mvcc.Index, id uint64) bool {
 
 // alarmsChanged updates c.corrupted and wakes the loop in Cluster.run.
 func (c *Cluster) alarmsChanged(ix *mvcc.Index) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.net == nil {
+	c.alarmMu.Lock()
+	defer c.alarmMu.Unlock()
+	if c.connections() == nil {
 		return
 	}
 	now := *c.corrupted.Load()
 	stopped := isClosed(now)
-	self := fmt.Sprintf("%x", c.id.Member)
-	switch stop := ix.Corrupt(c.id.Member) && othersVote(ix, c.id.Member); {
+	self := fmt.Sprintf("%x", c.Self().Member)
+	switch stop := ix.Corrupt(c.Self().Member) && othersVote(ix, c.Self().Member); {
 	case stop && !stopped:
 		c.logger.Error("a CORRUPT alarm is raised for this member. It serves no keys until the alarm is disarmed. If its data differ from those of the others, remove it from the cluster, empty its data directory and add it again", "member", self, "all", ix.Corrupt(0))
 		close(now)
@@ -41,7 +41,5 @@ func (c *Cluster) alarmsChanged(ix *mvcc.Index) {
 		c.logger.Warn("the CORRUPT alarm for this member is disarmed; it serves keys again", "member", self)
 		c.corrupted.Store(new(make(chan struct{})))
 	}
-	c.wake()
+	c.changed.send()
 }
-
-func (c *Cluster) notCorrupt(id uint64) bool { return !c.store.Index().Corrupt(id) }

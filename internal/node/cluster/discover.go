@@ -13,16 +13,14 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead. It needs that
+// Discover sets the initial cluster of a new server by discovery. An existing member reads the saved result instead. It needs that
 // to restart before the first election: the log lists no members yet, and discovery must not be repeated.
-func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
-	opts := &c.flags
-	if !opts.discovers() || opts.InitialCluster != "" {
-		return nil
-	}
+func (o *Options) Discover(ctx context.Context, dir *datadir.Contents) error {
+	opts := &o.Flags
 	path := datadir.Discovered.In(opts.DataDir)
+	hasRaftLog, data := dir.Has(datadir.RaftLog), dir.Has(datadir.Database)
 	if hasRaftLog || data {
-		c.logger.Info("discovery is ignored: this member has data")
+		o.Logger.Info("discovery is ignored: this member has data")
 	}
 	switch {
 	case hasRaftLog:
@@ -37,7 +35,7 @@ func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 	}
 	list, err := discovery.Find(ctx, discovery.Options{
 		Source: opts.Discovery, Name: opts.Name, PeerURLs: opts.AdvertisePeerURLs, Joins: opts.ClusterState == config.ClusterStateExisting,
-	}, c.logger)
+	}, o.Logger)
 	if err != nil {
 		return err
 	}
@@ -46,16 +44,16 @@ func (c *Cluster) discover(ctx context.Context, hasRaftLog, data bool) error {
 	}
 	opts.InitialCluster = list
 	if opts.Discovery.Domain != "" && !opts.HasPeerCA {
-		c.requireName(opts.Discovery.Domain)
+		o.requireName(opts.Discovery.Domain)
 	}
 	return nil
 }
 
 // requireName makes this server verify the other members' certificates against the discovery domain, until it stops. etcd does the same.
 // Their host names prove nothing: a forged SRV record could name any host that has a certificate of a public authority.
-func (c *Cluster) requireName(domain string) {
-	byHost := c.dialing.TLS
-	c.dialing.TLS = func() *tls.Config {
+func (o *Options) requireName(domain string) {
+	byHost := o.Dialing.TLS
+	o.Dialing.TLS = func() *tls.Config {
 		config := byHost().Clone()
 		config.ServerName = domain
 		return config

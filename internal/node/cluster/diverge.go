@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/sqllog"
@@ -30,7 +31,7 @@ const (
 // compareMembers periodically compares the members' logs, and optionally the members' databases, while this server is the leader.
 func (c *Cluster) compareMembers(ctx context.Context) error {
 	select {
-	case <-c.open:
+	case <-c.port.needed:
 	case <-ctx.Done():
 		return nil
 	}
@@ -74,7 +75,7 @@ func (c *Cluster) compareMembers(ctx context.Context) error {
 // askOthers runs the callback in parallel for each other member that is reachable, and waits for all calls.
 // It returns the number of other members, including the unreachable ones.
 func (c *Cluster) askOthers(ask func(id uint64, conn *grpc.ClientConn)) (count int) {
-	self := c.memberID()
+	self := c.Self().Member
 	net := c.connections()
 	var asking sync.WaitGroup
 	for _, m := range c.store.Index().Members() {
@@ -90,12 +91,6 @@ func (c *Cluster) askOthers(ask func(id uint64, conn *grpc.ClientConn)) (count i
 	return count
 }
 
-func (c *Cluster) memberID() uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.id.Member
-}
-
 // compareLogs compares the members' hashes of the applied commands at a recent position. It skips members that are too far behind.
 // The first result reports whether all databases were compared. It is always false here, because compareLogs reads no database.
 func (c *Cluster) compareLogs(ctx context.Context) (complete bool, err error) {
@@ -104,7 +99,7 @@ func (c *Cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 	r := new(peerpb.HashesRequest)
 	for _, h := range c.log.Hashes(logHashes) {
 		r.Positions = append(r.Positions, h.Position)
-		hashes[h.Position] = map[uint64]uint64{c.memberID(): h.Sum}
+		hashes[h.Position] = map[uint64]uint64{c.Self().Member: h.Sum}
 	}
 	asking, cancel := context.WithTimeout(ctx, c.flags.RequestTimeout)
 	defer cancel()
@@ -157,7 +152,7 @@ func (c *Cluster) compareDatabases(ctx context.Context) (complete bool, err erro
 	if err != nil {
 		return false, err
 	}
-	answers := map[uint64]databaseHash{c.memberID(): {sum: own.Sum}}
+	answers := map[uint64]databaseHash{c.Self().Member: {sum: own.Sum}}
 	for id, r := range responses {
 		switch ahead := r.GetHeader().GetRevision() > now.Rev || r.CompactRevision > now.Compact; {
 		case ahead:
@@ -213,17 +208,13 @@ func formatAnswers[A any](answers map[uint64]A) map[string]string {
 	return out
 }
 
-// errOutvoted means that a majority of the voters has one hash, and only this member has another. After any other mismatch, this member
-// may be the sound one.
-var errOutvoted = errors.New("found data inconsistency with peers")
-
 // initialCheck compares an existing database with those of the other members before Raft starts, as etcd does.
 // The check skips members that are unreachable, lag, or have another compact revision.
 func (c *Cluster) initialCheck(ctx context.Context) error {
 	if !c.flags.InitialCorruptCheck || len(c.store.Index().Members()) == 0 {
 		return nil
 	}
-	self := fmt.Sprintf("%x", c.memberID())
+	self := fmt.Sprintf("%x", c.Self().Member)
 	own, err := c.store.LocalHashKV(ctx, 0)
 	if d, ok := errors.AsType[*damage.Error](err); ok && d.Count > 0 {
 		// A damaged value is never served, and only a running member can heal or overwrite it.
@@ -235,7 +226,7 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 	}
 	var mu sync.Mutex
 	differ, same := 0, 0
-	hashes := map[uint64]uint32{c.memberID(): own.Sum}
+	hashes := map[uint64]uint32{c.Self().Member: own.Sum}
 	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
 		resp, err := hashOf(ctx, conn, own.Revision)
 		mu.Lock()
@@ -258,8 +249,8 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 		c.logger.Warn(text, append(describeHash(own), "remote_peer", fmt.Sprintf("%x", id), "remote_revision", resp.GetHeader().GetRevision(),
 			"remote_compact_revision", resp.GetCompactRevision(), "remote_hash", resp.GetHash(), "error", err)...)
 	})
-	if slices.Equal(verdict(hashes, votersOf(c.store.Index())), []uint64{c.memberID()}) {
-		return fmt.Errorf("%s %w", self, errOutvoted)
+	if slices.Equal(verdict(hashes, votersOf(c.store.Index())), []uint64{c.Self().Member}) {
+		return fmt.Errorf("%s %w", self, start.ErrOutvoted)
 	}
 	if differ > 0 {
 		return fmt.Errorf("%s found data inconsistency with peers", self)

@@ -1,12 +1,18 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"path/filepath"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/discovery"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -25,10 +31,9 @@ type Flags struct {
 	// HasPeerCA is set with --peer-trusted-ca-file.
 	HasPeerCA bool
 
-	// Servers with --peers must agree on these flags before they found a cluster.
-	Peers          string
-	InitialSize    uint
-	RestoreIfEmpty bool
+	// Peers turns on the rules of package selfmanage.
+	Peers       selfmanage.Peers
+	InitialSize uint
 }
 
 // Founding says who this member is, and with which others it begins.
@@ -57,6 +62,7 @@ type CorruptionChecks struct {
 
 // FlagsOf picks a member's flags from those of the server.
 func FlagsOf(o *config.Options) Flags {
+	peers, _ := selfmanage.ParsePeers(o.Peers) // none without the flag
 	return Flags{
 		Machine: o.Machine,
 		Dirs:    datastore.Dirs(o),
@@ -87,10 +93,36 @@ func FlagsOf(o *config.Options) Flags {
 		ForceNewCluster:     o.ForceNewCluster,
 		ForceNewClusterBump: o.ForceNewClusterBump,
 		HasPeerCA:           o.PeerTLS.TrustedCAFile != "",
-		Peers:               o.Peers,
+		Peers:               peers,
 		InitialSize:         o.InitialSize,
-		RestoreIfEmpty:      o.RestoreIfEmpty,
 	}
+}
+
+func (f *Flags) initialSize() int { return cmp.Or(int(f.InitialSize), len(f.Peers)) }
+
+// ownURLs returns this server's peer URLs by the flags.
+func (f *Flags) ownURLs() []string {
+	if rank := f.Peers.Rank(f.Name); rank >= 0 {
+		return []string{f.Peers[rank].URL}
+	}
+	return f.AdvertisePeerURLs.Strings()
+}
+
+// Settings returns the flags that decide a start.
+func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
+	others, _ := f.asConfig().Others() // the caller has checked them
+	return start.Settings{
+		Name: f.Name, DataDir: f.DataDir, DataDirFlag: dataDirFlag(f.DataDir), PeerURLs: f.ownURLs(), AdvertisedURLs: f.AdvertisePeerURLs.Strings(),
+		Peers: f.Peers, Terms: fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", f.Peers, f.initialSize(), restoreIfEmpty),
+		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.asConfig().Discovers() && f.InitialCluster == "",
+		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty,
+	}
+}
+
+// dataDirFlag returns the flag that leads an order to this member, for a shell.
+func dataDirFlag(dataDir string) string {
+	dir, _ := filepath.Abs(dataDir)
+	return condition.Command("--data-dir=" + cmp.Or(dir, dataDir))
 }
 
 // The rules for founders are in the packages datastore and config, which the commands use too.
@@ -104,11 +136,8 @@ func (f *Founding) asConfig() *config.Options {
 	}
 }
 
-func (f *Founding) verify(ctx context.Context) error             { return f.asConfig().VerifyBootstrap(ctx) }
-func (f *Founding) others() ([]string, error)                    { return f.asConfig().Others() }
-func (f *Founding) founderURLs() (map[string]config.URLs, error) { return f.asConfig().Founders() }
-func (f *Founding) discovers() bool                              { return f.asConfig().Discovers() }
-func (f *Founding) hasDefaultClusterID() bool                    { return f.asConfig().HasDefaultClusterID() }
+func (f *Founding) verify(ctx context.Context) error { return f.asConfig().VerifyBootstrap(ctx) }
+func (f *Founding) hasDefaultClusterID() bool        { return f.asConfig().HasDefaultClusterID() }
 
 func (f *Founding) founders() (founders *mvcc.Bootstrap, self uint64, err error) {
 	return datastore.Founding(f.asConfig())

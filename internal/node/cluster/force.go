@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -12,8 +14,14 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -21,21 +29,71 @@ var errOthersRunning = errors.New("--force-new-cluster requires that no other me
 
 const probeTimeout = 3 * time.Second
 
-// mayForce returns a function that checks that all other members are down. The check runs before --force-new-cluster changes anything.
-func (c *Cluster) mayForce(ctx context.Context) func(raft.Identity) error {
-	return func(self raft.Identity) error {
+// forcing describes how a member becomes a cluster of its own: by --force-new-cluster, or by a recovery.
+type forcing struct {
+	bump     uint64 // raises the revision
+	recovery bool
+	// revived is the note of a superseded member that recovers, or nil.
+	revived *peerspb.Supersession
+	done    chan struct{} // closed when the other members are removed
+}
+
+// newForcing returns nil for an ordinary start.
+func newForcing(f *Flags, step start.Step) *forcing {
+	forced := &forcing{bump: f.ForceNewClusterBump, recovery: step.Action == start.Recover, done: make(chan struct{})}
+	switch {
+	case forced.recovery:
+		// Clients of a history that is given up have seen its revisions.
+		forced.revived = readSupersession(f.DataDir)
+		ahead := max(forced.revived.GetRevision()-forced.revived.GetOwn().GetRevision(), 0)
+		forced.bump = cmp.Or(forced.bump, uint64(headroom.Revisions+ahead))
+	case !f.ForceNewCluster:
+		return nil
+	}
+	return forced
+}
+
+// checkForcing makes the checks of --force-new-cluster on a read-only log, so that a refusal changes no file. It returns the check
+// that is left for ForceNew: that all other members are down.
+func (c *Cluster) checkForcing(ctx context.Context, o raft.Options) (left func(raft.Identity) error, err error) {
+	left = func(self raft.Identity) error {
 		ix, err := datastore.LoadMembers(ctx, c.log)
 		if err != nil {
 			return err
 		}
 		return c.refuseIfOthersRun(ctx, self, ix)
 	}
+	if c.forcing == nil {
+		return left, nil
+	}
+	o.Database.ReadOnly = true
+	o.Logger = slog.New(slog.DiscardHandler) // the next Open logs the same
+	if c.log, err = raft.Open(ctx, o); err != nil {
+		return left, nil // the next Open creates the database, or reports the error
+	}
+	defer func() { err = errors.Join(err, c.log.Close()) }()
+	if _, hasRaftLog := c.log.Identity(); !hasRaftLog {
+		return left, nil
+	}
+	if err := c.log.ForceNew(ctx, left); !errors.Is(err, drivers.ErrReadOnly) {
+		return nil, err
+	}
+	return func(raft.Identity) error { return nil }, nil
+}
+
+// Force carries out start.Force.
+func (c *Cluster) Force(ctx context.Context, step start.Step) error {
+	self := raft.Identity{Cluster: step.Cluster, Member: step.Member}
+	if err := c.refuseIfOthersRun(ctx, self, c.store.Index()); err != nil {
+		return err
+	}
+	return c.log.ForceNewFromDatabase(self)
 }
 
 // refuseIfOthersRun calls all other current and former members in parallel, and returns an error naming those that answer.
 // Any server with this cluster's ID counts, even a member's replacement, or an empty server that was started with a member's flags.
 func (c *Cluster) refuseIfOthersRun(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
-	if c.recovering {
+	if c.forcing.recovery {
 		return nil // manager.mayRecover has asked the others
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -78,7 +136,7 @@ func memberLabel(id uint64, members []*pb.Member) string {
 func (c *Cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	all := map[uint64][]string{}
 	if len(ix.Members()) == 0 {
-		maps.Copy(all, c.addresses.urls)
+		maps.Copy(all, c.known())
 	}
 	for _, m := range slices.Concat(ix.Members(), ix.RemovedMembers()) {
 		all[m.ID] = m.PeerURLs
@@ -110,8 +168,8 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	if self == nil || len(self.PeerURLs) == 0 {
 		requests = append(requests, &mvcc.UpdateMember{ID: id, PeerURLs: opts.AdvertisePeerURLs.Strings()})
 	}
-	if opts.ForceNewClusterBump > 0 {
-		requests = append(requests, &mvcc.Bump{By: int64(opts.ForceNewClusterBump)})
+	if c.forcing.bump > 0 {
+		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})
 	}
 	return requests
 }
@@ -119,7 +177,7 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 // logForcedRevision tells the operator whether the forced cluster may give out revisions that clients have already seen.
 func (c *Cluster) logForcedRevision() {
 	rev := c.store.Index().Rev
-	if by := c.flags.ForceNewClusterBump; by > 0 {
+	if by := c.forcing.bump; by > 0 {
 		c.logger.Info("the revision was raised, and older revisions are compacted", "revision", rev, "by", by)
 		return
 	}
@@ -127,112 +185,43 @@ func (c *Cluster) logForcedRevision() {
 		"Restart every client that watches, or start again with --force-new-cluster --force-new-cluster-bump-revision=1000000000", "revision", rev)
 }
 
-// removedBy is called when another member reports that this server was removed. The effect depends on the sender:
-//   - A report from the leader stops this server.
-//   - Reports from other members stop this server if it has had no leader for a while. A report from the leader may never arrive,
-//     because the leader disconnects removed members.
-//   - While a leader is connected, reports from other members are ignored. Such reports come from a second cluster,
-//     which was created with --force-new-cluster.
-//
-// Before it stops, the server waits for leaveTime, so that it can receive the Raft entry that removes it. That entry prevents a restart.
-//
-// These rules do not apply to an initial member without Raft entries: it stops at once on any report. Such a member has lost its data,
-// and must not bootstrap the cluster again together with other members that have no data.
-func (c *Cluster) removedBy(id uint64) {
-	leader, _, leading, _ := c.log.Leader()
-	led := leading || leader != 0 && !c.ActiveSince(leader).IsZero()
-	empty := c.log.AwaitsFirstEntry()
-	delay := leaveTime
-	if empty {
-		delay = 0
+// removeOthers implements --force-new-cluster by removing all other members. After one call has succeeded, further calls do nothing.
+// Until then, every restart requires that flag. A restart without the flag would turn the unreachable members back into voters.
+func (c *Cluster) removeOthers(ctx context.Context) error {
+	if isClosed(c.forcing.done) {
+		return nil
 	}
-	c.mu.Lock()
-	shouldAct := empty || !leading && leader == id || c.removalReports.shouldAct(led, time.Now(), c.leaderTimeout())
-	c.removalReports.heard[id] = true
-	doubted := !shouldAct && led && c.removalReports.beginCheck(id)
-	c.mu.Unlock()
-	says := fmt.Sprintf("%x", id)
-	switch {
-	case shouldAct:
-		c.leaveOnce.Do(func() {
-			if c.manager == nil {
-				c.logger.Error("this member was removed from the cluster", "says-member", says)
+	err := c.kind.fork(func() error {
+		for _, request := range c.forcingRequests(c.store.Index()) {
+			if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
+				return err
 			}
-			time.AfterFunc(delay, c.leaveOnReport)
-		})
-	case doubted:
-		go c.checkRemovalReport(id)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
+	for _, note := range []datadir.File{datadir.Removed, datadir.Superseded, datadir.Recovering} {
+		if err := datadir.Remove(note.In(c.flags.DataDir)); err != nil {
+			return fmt.Errorf("note that the recovery is over: %w", err)
+		}
+	}
+	if err := c.log.EndForcing(); err != nil {
+		return fmt.Errorf("note that the new cluster is there: %w", err)
+	}
+	c.logForcedRevision()
+	close(c.forcing.done)
+	return nil
 }
 
-// checkRemovalReport logs an error if the given member belongs to a second cluster. In an ordinary removal, a follower's report may
-// merely arrive before the leader's. A linearizable read tells the cases apart: it sees every removal that this cluster has committed.
-func (c *Cluster) checkRemovalReport(id uint64) {
-	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout)
-	defer cancel()
-	outcome := checked
-	disproved := false
-	if ix, err := c.store.Linearizable(ctx); err != nil {
-		outcome = unchecked // the next report starts another check
-	} else if disproved = !ix.Removed(c.Self().Member); disproved {
-		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", fmt.Sprintf("%x", id))
+// awaitForceDone waits until --force-new-cluster, if set, has removed the other members. Clients must not see the old members.
+func (c *Cluster) awaitForceDone(ctx context.Context) {
+	if c.forcing == nil {
+		return
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.removalReports.checks[id] = outcome
-	if disproved {
-		c.removalReports.disproved = id
+	select {
+	case <-c.forcing.done:
+	case <-ctx.Done():
 	}
-}
-
-// reportCheck says how far checkRemovalReport has come with a sender's reports.
-type reportCheck int
-
-const (
-	unchecked reportCheck = iota
-	checking
-	checked
-)
-
-// removalReports tracks reports from followers that this server was removed.
-type removalReports struct {
-	since time.Time       // time of the first report since the leader was lost; zero while there is a leader
-	last  time.Time       // time of the latest report; a long gap between reports restarts the wait
-	heard map[uint64]bool // the senders
-
-	checks    map[uint64]reportCheck // by sender
-	disproved uint64                 // a sender that belongs to a second cluster, or 0
-}
-
-// beginCheck reports whether the caller should run checkRemovalReport for the sender.
-func (h *removalReports) beginCheck(id uint64) bool {
-	if h.checks[id] != unchecked {
-		return false
-	}
-	if h.checks == nil {
-		h.checks = map[uint64]reportCheck{}
-	}
-	h.checks[id] = checking
-	return true
-}
-
-// shouldAct records a report of this server's removal, and returns true if the server should act on it.
-// That is the case once reports have kept arriving for the whole timeout, and there was no leader during that time.
-func (h *removalReports) shouldAct(led bool, now time.Time, timeout time.Duration) bool {
-	switch {
-	case led:
-		h.since = time.Time{}
-	case h.since.IsZero(), now.Sub(h.last) > timeout:
-		h.since = now
-	}
-	h.last = now
-	return !led && now.Sub(h.since) >= timeout
-}
-
-const minLeaderTimeout = 3 * time.Second
-
-// leaderTimeout returns how long a member waits for a leader: three election timeouts, as in etcd. The result is at least 3 seconds.
-// That leaves time for a removed member to receive several reports of its removal.
-func (c *Cluster) leaderTimeout() time.Duration {
-	return max(leaderlessElections*c.flags.ElectionTimeout, minLeaderTimeout)
 }

@@ -94,7 +94,7 @@ func (m members) replaceIdentity(t *testing.T, member uint64) {
 	}
 	l := open()
 	id, _ := l.Identity()
-	if err := errors.Join(l.Close(), os.RemoveAll(datastore.RaftDir(opts))); err != nil {
+	if err := errors.Join(l.Close(), os.RemoveAll(datastore.Dirs(&opts).RaftDir())); err != nil {
 		t.Fatal(err)
 	}
 	id.Member, l = member, open()

@@ -7,12 +7,10 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/spans"
-	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
@@ -63,37 +61,6 @@ func (c *Cluster) findLeader(ctx context.Context) (uint64, *grpc.ClientConn, err
 			return 0, nil, err
 		}
 	}
-}
-
-// Conn returns the connection to a member, or nil if the member is not connected.
-func (c *Cluster) Conn(id uint64) *grpc.ClientConn {
-	net := c.connections()
-	if id == 0 || net == nil {
-		return nil
-	}
-	if conn, err := net.Conn(id); err == nil && conn.GetState() == connectivity.Ready {
-		return conn
-	}
-	return nil
-}
-
-// awaitConn waits until there is a connection to a member, or ctx ends.
-func (c *Cluster) awaitConn(ctx context.Context, id uint64) *grpc.ClientConn {
-	net := c.connections()
-	for id != 0 && net != nil && ctx.Err() == nil {
-		conn, err := net.Conn(id)
-		if err != nil {
-			// The member's URLs are not in the log yet. Wait and try again.
-			wait.Sleep(ctx, memberRetry)
-			continue
-		}
-		state := conn.GetState()
-		if state == connectivity.Ready {
-			return conn
-		}
-		conn.WaitForStateChange(ctx, state)
-	}
-	return nil
 }
 
 // memberRetry is the pause between attempts to find or call a member.

@@ -5,65 +5,44 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/membership"
-	"github.com/keelson-io/keelson/server/peer"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// A server gets its first Raft log in one of four ways:
-//
-//   - foundAlone: the directory is new, and the flags name no other member.
-//   - found: the directory is new, and the flags name all initial members of a new cluster.
-//   - join, or joinAsAdmitted with --peers: the directory is new, and a running cluster has added this member.
-//   - adopt: the directory has a database that never had a Raft log.
-//
-// bootstrap chooses among the first three. The fourth needs the IDs from the database, and so happens later, in Cluster.Start.
+// This file gives a server its first Raft log, and finds the other members until the log lists them.
 
-// bootstrap creates the Raft log of a new server, by founding or joining a cluster.
-func (c *Cluster) bootstrap(ctx context.Context, o raft.Options) error {
-	opts := &c.flags.Founding
-	hasRaftLog, err := raft.HasRaftLog(o.Dir)
-	if err != nil {
-		return err
-	}
-	_, err = os.Stat(o.Database.Path)
-	hasDatabase := err == nil
-	if err := c.discover(ctx, hasRaftLog, hasDatabase); err != nil {
-		return err
-	}
-	others, err := opts.others()
-	if err != nil {
-		return err
-	}
-	switch alone := len(others) == 0 && opts.ClusterState == config.ClusterStateNew; {
-	case hasDatabase && !hasRaftLog:
-		return nil // Cluster.Start creates the Raft log, or refuses the database
-	case c.admission != nil && !hasRaftLog:
-		return c.joinAsAdmitted(o)
-	case c.joinable != nil && !hasRaftLog:
-		return c.join(ctx, o)
-	case alone && hasRaftLog:
-		return nil
-	case alone:
+// bootstrap carries out the part of a step that comes before the log is opened.
+func (c *Cluster) bootstrap(ctx context.Context, o raft.Options, step start.Step) error {
+	switch {
+	case step.Action == start.Join:
+		return c.join(o, step.Admission)
+	case step.Action == start.Found && step.AsFounder:
+		return c.found(o)
+	case step.Action == start.Found:
 		return c.foundAlone(ctx, o)
-	case hasRaftLog && (opts.ClusterState != config.ClusterStateNew || opts.discovers() && opts.InitialCluster == ""):
-		return nil
-	case opts.ClusterState != config.ClusterStateNew:
-		return c.join(ctx, o)
-	}
-	// Call c.found after a restart too: the server may have stopped before the log listed the initial members.
-	if err := c.found(ctx, o, !hasRaftLog); err != nil && !hasRaftLog {
-		return err
+	case step.AsFounder && c.flags.verify(ctx) == nil:
+		_, _ = c.loadFounders() // a member with a Raft log can also learn them from the others
 	}
 	return nil
+}
+
+// join creates the Raft log of a server that a cluster has added.
+func (c *Cluster) join(o raft.Options, a *peerspb.Admission) error {
+	c.seed(etcdMembers(a.Members))
+	c.logger.Info("joining a cluster", "cluster_id", fmt.Sprintf("%x", a.Cluster), "member_id", fmt.Sprintf("%x", a.Member))
+	if len(a.Forks)+len(a.LeftBehind) > 0 {
+		if err := loadNotebook(c.replica).change(func(n *peerspb.Notes) { n.Forks, n.LeftBehind = a.Forks, a.LeftBehind }); err != nil {
+			return err
+		}
+	}
+	return raft.Join(o, raft.Identity{Cluster: a.Cluster, Member: a.Member, Origin: a.Origin})
 }
 
 // foundAlone makes this server the only member of a new cluster. assumeLeadership later records the member in the log.
@@ -94,11 +73,11 @@ func founder(o Founding) (raft.Identity, error) {
 	return id, nil
 }
 
-// adopt creates the Raft log for a database that never had one. Such a database comes from a restore, or from a single server of an
+// Adopt creates the Raft log for a database that never had one. Such a database comes from a restore, or from a single server of an
 // older Keelson version.
-func (c *Cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
+func (c *Cluster) Adopt(ctx context.Context) error {
 	var id raft.Identity
-	if m := ix.Member(); m != nil {
+	if m := c.store.Index().Member(); m != nil {
 		id = raft.Identity{Cluster: m.ClusterID, Member: m.ID}
 	} else {
 		err := c.flags.verify(ctx)
@@ -115,69 +94,43 @@ func (c *Cluster) adopt(ctx context.Context, ix *mvcc.Index) error {
 	return c.log.Adopt(ctx, id, datadir.Dirs{DataDir: c.flags.DataDir}.RaftDir())
 }
 
-// warnUnusedWALDir is called at each start of a store that ignores its --wal-dir (see datastore.FindRaftDir).
+// warnUnusedWALDir is called at each start of a store that ignores its --wal-dir (see datadir.Dirs.FindRaftDir).
 func (c *Cluster) warnUnusedWALDir() {
 	c.logger.Warn("the Raft log is kept in the data directory, because this store has never used --wal-dir. Remove the flag: with it, an older Keelson does not find the log", "wal-dir", c.flags.WALDir)
 }
 
-// found creates ("founds") a new cluster from the initial members in the flags. It writes the Raft log only if create is set.
-func (c *Cluster) found(ctx context.Context, o raft.Options, create bool) error {
-	opts := &c.flags.Founding
-	if err := opts.verify(ctx); err != nil {
-		return err
+// loadFounders takes the initial members from the flags, and returns this server's ID among them.
+func (c *Cluster) loadFounders() (self uint64, err error) {
+	if c.founders, self, err = c.flags.founders(); err == nil {
+		c.seed(c.founders.Members)
 	}
-	founders, self, err := opts.founders()
-	if err != nil {
-		return err
-	}
-	c.addresses.urls = map[uint64][]string{}
-	c.founders = founders
-	var voters []uint64
-	for _, m := range founders.Members {
-		voters = append(voters, m.ID)
-		c.addresses.urls[m.ID] = m.PeerURLs
-	}
-	if !create {
-		return nil
-	}
-	identity := raft.Identity{Cluster: founders.ClusterID, Member: self}
-	if err := c.checkFounder(ctx, identity, c.addresses.urls); err != nil {
-		return err
-	}
-	c.logger.Info("founding a cluster", "cluster_id", fmt.Sprintf("%x", founders.ClusterID), "member_id", fmt.Sprintf("%x", self), "members", opts.InitialCluster)
-	return raft.Bootstrap(o, identity, voters, drivers.End{})
+	return self, err
 }
 
-// fetchMembers fetches the member list from the other servers in --initial-cluster.
-func (c *Cluster) fetchMembers(ctx context.Context) (*peer.ClusterView, error) {
-	if c.manager != nil {
-		return c.manager.surveyMembers(ctx)
-	}
-	urls, err := c.flags.founderURLs()
+// found creates ("founds") a new cluster from the initial members in the flags.
+func (c *Cluster) found(o raft.Options) error {
+	self, err := c.loadFounders()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	var all []string
-	for name, u := range urls {
-		if name != c.flags.Name {
-			all = append(all, u.Strings()...)
-		}
+	var voters []uint64
+	for _, m := range c.founders.Members {
+		voters = append(voters, m.ID)
 	}
-	return c.dialing.Members(ctx, all)
+	c.logger.Info("founding a cluster", "cluster_id", fmt.Sprintf("%x", c.founders.ClusterID), "member_id", fmt.Sprintf("%x", self), "members", c.flags.InitialCluster)
+	return raft.Bootstrap(o, raft.Identity{Cluster: c.founders.ClusterID, Member: self}, voters, drivers.End{})
 }
 
 // seedAddresses fetches the members' URLs, for use until the log lists them.
 func (c *Cluster) seedAddresses(ctx context.Context, cluster uint64) error {
-	known, err := c.fetchMembers(ctx)
+	known, err := c.kind.fetchMembers(ctx)
 	switch {
 	case err != nil:
 		return err
 	case known.Cluster != cluster || len(known.Members) == 0:
 		return errNoMemberList
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.addresses.seed(known.Members)
+	c.seed(known.Members)
 	return nil
 }
 
@@ -190,7 +143,7 @@ func (c *Cluster) pollMembers(ctx context.Context) error {
 	id := c.Self()
 	for c.founders == nil && len(c.store.Index().Members()) == 0 {
 		pause := leaderCheck
-		if !c.hasAddresses() {
+		if c.known() == nil {
 			pause = pollRetry
 		}
 		if !wait.Sleep(ctx, pause) {
@@ -202,12 +155,6 @@ func (c *Cluster) pollMembers(ctx context.Context) error {
 		c.connect(c.store.Index())
 	}
 	return nil
-}
-
-func (c *Cluster) hasAddresses() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.addresses.urls != nil
 }
 
 // pollRetry is the pause between two requests for the member list, while this server cannot go on without it.

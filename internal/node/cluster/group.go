@@ -7,8 +7,11 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -35,38 +38,29 @@ func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
 }
 
 func (c *Cluster) Launch(ctx context.Context, api etcdv3.Options, spawn func(func(context.Context) error)) {
-	spawn(func(ctx context.Context) error { return c.serve(ctx, api) })
-	spawn(c.run)
-	spawn(c.pollMembers)
-	spawn(c.detectNoLeader)
-	spawn(c.abandonOldLeaders)
-	spawn(c.compareMembers)
-	spawn(c.watchRivals)
-	if c.manager != nil {
-		spawn(c.manager.run)
-		spawn(c.manager.watchPeers)
-		spawn(c.manager.inheritURLs)
-		spawn(c.manager.callFirstPeer)
+	for _, task := range []store.Task{c.run, c.pollMembers, c.detectNoLeader, c.abandonOldLeaders, c.compareMembers, c.watchRivals} {
+		spawn(task)
 	}
-	if c.pair != nil {
-		spawn(c.pair.takeOver)
-		spawn(c.pair.keepWhole)
-		spawn(c.pair.watchWitness)
-		spawn(c.pair.report)
-	} else if len(c.absent(c.store.Index())) > 0 {
+	// The old members of a forced cluster must not be served as if they were still in it.
+	if c.awaitForceDone(ctx); ctx.Err() != nil {
+		return
+	}
+	spawn(func(ctx context.Context) error { return c.serve(ctx, api) })
+	for _, task := range c.kind.tasks() {
+		spawn(task)
+	}
+	if !c.witnessed && len(c.absent(c.store.Index())) > 0 {
 		context.AfterFunc(ctx, c.conditions.Watch(ctx, c.checkOneDisk))
 	}
-	c.awaitForceDone(ctx)
 }
 
 func (c *Cluster) Announce(ctx context.Context, ready func()) error {
 	if err := c.publish(ctx); err != nil || ctx.Err() != nil {
 		return err
 	}
-	if c.manager != nil && !c.manager.awaitServing(ctx) || c.pair != nil && !c.pair.awaitCounted(ctx) {
-		return nil
+	if c.kind.awaitReady(ctx) {
+		ready()
 	}
-	ready()
 	return nil
 }
 
@@ -77,9 +71,7 @@ func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
 	case <-stop:
 		ctx, cancel := context.WithTimeout(ctx, store.StopTime)
 		defer cancel()
-		if c.pair != nil {
-			c.pair.handOver(ctx)
-		}
+		c.kind.handOver(ctx)
 		c.resign(ctx)
 	case <-c.gone:
 	case <-ctx.Done():
@@ -90,14 +82,18 @@ func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
 	return nil
 }
 
-// Close closes the log, and all connections to other members.
+// Close closes the log, and all connections to other members. It leaves the data directory as the reason for the stop requires.
 func (c *Cluster) Close() (err error) {
-	for _, l := range c.listeners {
+	for _, l := range c.port.listeners {
 		err = errors.Join(err, l.Close())
 	}
 	defer c.disconnect()
-	if err = errors.Join(err, c.log.Close()); c.manager != nil {
-		err = errors.Join(err, c.manager.afterClose())
+	err = errors.Join(err, c.log.Close())
+	switch t, ok := errors.AsType[*start.Transition](c.ended()); {
+	case ok && t.To == start.Former:
+		return errors.Join(err, c.flags.NoteRemoval())
+	case ok && t.To == start.Empty && c.log.Applied() == 0: // an entry that has arrived since keeps the store
+		return errors.Join(err, c.flags.Discard())
 	}
 	return err
 }
@@ -113,7 +109,7 @@ func (c *Cluster) LeaderID() uint64 {
 
 func (c *Cluster) InCharge() bool {
 	_, leading, _ := c.leader()
-	return leading && !c.IsLearner() // a founding may be given up, and must leave no backup
+	return leading && c.Serves() // a founding may be given up, and must leave no backup
 }
 
 func (c *Cluster) Observe(u sqllog.Update) {
@@ -125,12 +121,20 @@ func (c *Cluster) Observe(u sqllog.Update) {
 	}
 }
 
-func (c *Cluster) IsLearner() bool {
-	if c.manager != nil && c.manager.refusesClients(c.store.Index()) {
-		return true
+// membersChanged updates the peer connections and wakes the loop in Cluster.run.
+func (c *Cluster) membersChanged(ix *mvcc.Index) {
+	c.connect(ix)
+	c.changed.send()
+}
+
+func (c *Cluster) Size(ctx context.Context) (selfmanage.Size, error) { return c.Resize(ctx, 0) }
+
+// Resize implements selfmanage.Sizer. The size 0 changes nothing.
+func (c *Cluster) Resize(ctx context.Context, members int) (selfmanage.Size, error) {
+	if _, leading := c.Leadership(); !leading {
+		return selfmanage.Size{}, drivers.ErrNotLeader
 	}
-	m := c.store.Index().MemberByID(c.Self().Member)
-	return m != nil && m.IsLearner
+	return c.kind.resize(ctx, members)
 }
 
 func (c *Cluster) Leadership() (term uint64, leading bool) {
@@ -146,8 +150,11 @@ func (c *Cluster) Counts() metrics.Consensus {
 	}
 }
 
-func (c *Cluster) HasLeader() bool            { return c.LeaderID() != 0 }
-func (c *Cluster) Halted() <-chan struct{}    { return c.log.Halted() }
-func (c *Cluster) DiskFailure() error         { return c.log.Failure() }
-func (c *Cluster) ReadFailure() error         { return c.log.ReadFailure() }
-func (c *Cluster) Corrupted() <-chan struct{} { return *c.corrupted.Load() }
+func (c *Cluster) HasLeader() bool             { return c.LeaderID() != 0 }
+func (c *Cluster) Halted() <-chan struct{}     { return c.log.Halted() }
+func (c *Cluster) DiskFailure() error          { return c.log.Failure() }
+func (c *Cluster) ReadFailure() error          { return c.log.ReadFailure() }
+func (c *Cluster) Corrupted() <-chan struct{}  { return *c.corrupted.Load() }
+func (c *Cluster) Serves() bool                { return c.role() == voter }
+func (c *Cluster) LacksData() bool             { return c.role() == unlisted }
+func (c *Cluster) LeaderLost() <-chan struct{} { return *c.noLeader.Load() }

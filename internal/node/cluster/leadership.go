@@ -11,8 +11,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -53,7 +51,7 @@ func (c *Cluster) run(ctx context.Context) error {
 		case <-removed:
 			// Wait before stopping: a removed leader must still tell the others that the removal is committed.
 			leaving = true
-			time.AfterFunc(leaveTime, c.leave)
+			time.AfterFunc(leaveTime, c.kind.leave)
 		case <-c.log.Failed():
 			c.end(c.log.Failure())
 		case <-c.gone:
@@ -61,14 +59,6 @@ func (c *Cluster) run(ctx context.Context) error {
 		if ctx.Err() != nil || isClosed(c.gone) {
 			return nil
 		}
-	}
-}
-
-// wake makes the loop in Cluster.run look at the members and alarms again.
-func (c *Cluster) wake() {
-	select {
-	case c.changed <- struct{}{}:
-	default:
 	}
 }
 
@@ -145,7 +135,7 @@ func (c *Cluster) assumeLeadership(ctx context.Context, term uint64) error {
 			return err
 		}
 	}
-	if c.flags.ForceNewCluster {
+	if c.forcing != nil {
 		if err := c.removeOthers(ctx); err != nil {
 			return err
 		}
@@ -164,64 +154,6 @@ func (c *Cluster) singleFounder() *mvcc.Bootstrap {
 		{ID: id.Member, Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings(), ClientURLs: c.clientURLs()},
 	}}
 }
-
-// removeOthers implements --force-new-cluster by removing all other members. After one call has succeeded, further calls do nothing.
-// Until then, every restart requires that flag. A restart without the flag would turn the unreachable members back into voters.
-func (c *Cluster) removeOthers(ctx context.Context) error {
-	if isClosed(c.forceDone) {
-		return nil
-	}
-	if c.manager != nil {
-		if err := c.manager.nameRemovals(c.store.Index()); err != nil {
-			return err
-		}
-	}
-	for _, request := range c.forcingRequests(c.store.Index()) {
-		if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
-			return err
-		}
-	}
-	if c.manager != nil {
-		if err := c.manager.endFork(c.store.Index()); err != nil {
-			return err
-		}
-	}
-	for _, note := range []datadir.File{datadir.Removed, datadir.Superseded, datadir.Recovering} {
-		if err := datadir.Remove(note.In(c.flags.DataDir)); err != nil {
-			return fmt.Errorf("note that the recovery is over: %w", err)
-		}
-	}
-	if err := c.log.EndForcing(); err != nil {
-		return fmt.Errorf("note that the new cluster is there: %w", err)
-	}
-	c.logForcedRevision()
-	close(c.forceDone)
-	return nil
-}
-
-// awaitForceDone waits until --force-new-cluster, if set, has removed the other members. Clients must not see the old members.
-func (c *Cluster) awaitForceDone(ctx context.Context) {
-	if !c.flags.ForceNewCluster {
-		return
-	}
-	select {
-	case <-c.forceDone:
-	case <-ctx.Done():
-	}
-}
-
-// leader returns the leader to report to clients. The result is 0 if no leader is known, or if this member's disk hangs.
-// The server's own decisions must use c.log.Leader instead, because the detection of a hanging disk depends on timing.
-func (c *Cluster) leader() (leader uint64, leading bool, changed <-chan struct{}) {
-	leader, _, leading, changed = c.log.Leader()
-	if c.stalled() {
-		return 0, false, changed
-	}
-	return leader, leading, changed
-}
-
-// stalled reports whether this member's disk hangs.
-func (c *Cluster) stalled() bool { return isClosed(c.log.Halted()) }
 
 // abandonOldLeaders fails the forwarded requests that still wait for a former leader. This happens one election timeout after the
 // leader change. The delay lets the former leader learn and report the outcome of these requests.
@@ -262,10 +194,7 @@ func (c *Cluster) detectNoLeader(ctx context.Context) error {
 			case <-moved:
 			case <-ctx.Done():
 			case <-time.After(timeout):
-				c.mu.Lock()
-				close(c.noLeader)
-				c.noLeader = make(chan struct{})
-				c.mu.Unlock()
+				close(*c.noLeader.Swap(new(make(chan struct{}))))
 			}
 		}
 		// Wait for the next change. This returns at once if the change has already happened.
@@ -275,12 +204,6 @@ func (c *Cluster) detectNoLeader(ctx context.Context) error {
 			return nil
 		}
 	}
-}
-
-func (c *Cluster) LeaderLost() <-chan struct{} {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.noLeader
 }
 
 // resign checkpoints the leases and transfers the leadership before the server stops.

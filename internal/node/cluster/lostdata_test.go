@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
@@ -66,14 +67,14 @@ func TestLostAfterReplacement(t *testing.T) {
 			if err := os.RemoveAll(m.Dir[i]); err != nil {
 				t.Fatal(err)
 			}
-			m.refused(t, i, cluster.ErrRemovedFounder)
+			m.refused(t, i, start.ErrRemovedFounder)
 
 			id := uint64(70 + i)
 			add := &mvcc.AddMember{Member: &pb.Member{ID: id, PeerURLs: m.Peers[i : i+1]}}
 			listed := func(ix *mvcc.Index) bool { return ix.MemberByID(id) != nil }
 			change(t, add, listed, others...)
 			awaitAll(t, others, listed)
-			m.refused(t, i, cluster.ErrAdded)
+			m.refused(t, i, start.ErrAdded)
 			n, err := m.Open(t, i, "existing")
 			if err != nil {
 				t.Fatal(err)
@@ -81,7 +82,7 @@ func TestLostAfterReplacement(t *testing.T) {
 			nodes[i], stops[i] = n, nt.Run(t, n)
 			await.Until(t, "the added member to publish itself", func() bool {
 				added := nodes[0].Data.Index().MemberByID(id)
-				return added != nil && cluster.CheckUnpublished(added.Member) != nil
+				return added != nil && start.CheckUnpublished(added.Member) != nil
 			})
 		}
 		stops[1]()
@@ -91,8 +92,8 @@ func TestLostAfterReplacement(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		m.refused(t, 1, cluster.ErrBootstrapped)
-		m.refused(t, 2, cluster.ErrBootstrapped)
+		m.refused(t, 1, start.ErrBootstrapped)
+		m.refused(t, 2, start.ErrBootstrapped)
 
 		// A member that lost its data but passed the startup check must stop when a member with data comes back. Member 1 passes the check
 		// because member 0, which has the data, is down. Member 1 alone has no majority.
@@ -105,8 +106,8 @@ func TestLostAfterReplacement(t *testing.T) {
 		m.StartOne(t, 0)
 		await.Until(t, "the removed member to stop", func() bool { return errors.Is(clusterOf(n).Ended(), cluster.ErrRemoved) })
 		stop()
-		m.refused(t, 1, cluster.ErrBootstrapped)
-		m.refused(t, 2, cluster.ErrBootstrapped)
+		m.refused(t, 1, start.ErrBootstrapped)
+		m.refused(t, 2, start.ErrBootstrapped)
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
@@ -38,41 +40,31 @@ const (
 	QuietTime = 10 * time.Second
 )
 
-// manager is the part of a Cluster that only a server with --peers has.
+// manager is the kind of a cluster with --peers.
 type manager struct {
-	*Cluster
-	peers       selfmanage.Peers
-	initialSize int
-	ownURLs     []string
+	*replica
+	*router
+	*notebook
+	links   *links
+	member  member
+	rivalry *rivalry
+	backups *backupWatch
+
 	checksPeers bool // the peer port demands certificates
 	// restoredAlone is set if "keelson restore --alone" has waived the founding (F5).
 	restoredAlone bool
+	isPair        func() bool
 
 	// recoverer is the peer URL of another member that has accepted an order to recover since the last leader, or nil.
 	recoverer atomic.Pointer[string]
-
-	notes atomic.Pointer[peerspb.Notes]
-	// revived is the note of a superseded member that recovers, or nil.
-	revived *peerspb.Supersession
 	// asked is set once the starting member has asked its peers, and may vote (H1).
 	asked atomic.Bool
 	// compared is set once the starting member may follow a leader that it does not know (H1).
 	compared atomic.Bool
-	// foundAt has the URL of --peers at which a member answers, if the log has another. Cluster.mu guards it. It is replaced, never changed.
-	foundAt map[uint64]string
-	// foundMoved is set while another member reaches this one at a URL that the log lacks.
-	foundMoved atomic.Bool
-	// onlyListed is set from a start at which all members have moved, until the notes have all their old URLs (M4).
-	onlyListed atomic.Bool
-	// inherited has the members as they were when this one first caught up with a leader. It is nil until then.
-	inherited atomic.Pointer[[]*mvcc.Member]
 
-	compareBackup func(context.Context, DataExtent) *peerspb.Backup // nil without backups
-	backup        atomic.Pointer[peerspb.Backup]                    // the newest comparison
-
-	wakeup chan struct{} // asks for a check; capacity 1
-	// membersLock holds one element while a goroutine decides and changes the members. It guards the next fields.
-	membersLock chan struct{}
+	wakeup signal // asks for a check
+	// membersLock is held while a goroutine decides and changes the members. It guards the next fields.
+	membersLock lock
 	term        uint64
 	mark        uint64 // a recent commit index
 	markedAt    time.Time
@@ -82,21 +74,56 @@ type manager struct {
 	leaderlessSince, troubleSince, surveyedAt time.Time
 	warnings                                  reminder.Reminder
 	advice                                    reminder.Latest
-	comparison                                *comparison
 }
 
-func newManager(c *Cluster, o Options) *manager {
+func newManager(c *Cluster, o Options, restoredAlone bool) *manager {
+	book := loadNotebook(c.replica)
 	m := &manager{
-		Cluster: c, peers: o.Peers, initialSize: o.initialSize(), ownURLs: o.ownURLs(), checksPeers: o.ChecksPeers,
-		wakeup: make(chan struct{}, 1), membersLock: make(chan struct{}, 1), compareBackup: o.CompareBackup,
+		replica: c.replica, router: &router{replica: c.replica, links: c.links, member: c, book: book}, notebook: book,
+		links: c.links, member: c, rivalry: c.rivalry, backups: &backupWatch{replica: c.replica, compareBackup: o.CompareBackup},
+		checksPeers: o.ChecksPeers, restoredAlone: restoredAlone, isPair: func() bool { return false },
+		wakeup: make(signal, 1), membersLock: make(lock, 1),
 	}
-	m.forgetComparison()
+	m.foundAt.Store(new(map[uint64]string))
+	m.backups.forgetComparison()
 	return m
 }
 
-// refusesClients implements rule F4. It also covers a member that has not got the entry that adds it, and one that was removed.
-func (m *manager) refusesClients(ix *mvcc.Index) bool {
-	return ix.MemberByID(m.Self().Member) == nil || m.isFounding(ix)
+func (m *manager) tune(o *raft.Options) {
+	o.MayVote = m.asked.Load
+	o.MayFollowStranger = m.compared.Load
+	o.ForgetSilentLeader = true
+}
+
+func (m *manager) loaded(ix *mvcc.Index) {
+	datadir.VoidOrders(m.flags.DataDir)
+	m.noteMove(ix)
+}
+
+func (*manager) started(context.Context) error { return nil }
+func (m *manager) tasks() []store.Task {
+	return []store.Task{m.run, m.watchPeers, m.inheritURLs, m.callFirstPeer}
+}
+func (m *manager) register(g *grpc.Server)  { peerspb.RegisterPeersServer(g, admissionService{m: m}) }
+func (*manager) handOver(context.Context)   {}
+func (*manager) findRivals(context.Context) {} // watchPeers does that
+func (m *manager) WantedMembers() int       { return m.store.Index().WantedSize().Members }
+
+// RefusesAdd returns an error, because the leader would remove the new member again.
+func (*manager) RefusesAdd() error { return errManaged }
+
+// role implements rule F4.
+func (m *manager) role() role {
+	ix := m.store.Index()
+	switch self := ix.MemberByID(m.Self().Member); {
+	case self == nil:
+		return unlisted
+	case m.isFounding(ix):
+		return founding
+	case self.IsLearner:
+		return learner
+	}
+	return voter
 }
 
 func (m *manager) isFounding(ix *mvcc.Index) bool {
@@ -109,19 +136,18 @@ func (m *manager) isFounding(ix *mvcc.Index) bool {
 // firstSize returns the wanted size for a log that has none.
 func (m *manager) firstSize(ix *mvcc.Index) *mvcc.WantedSize {
 	members := len(ix.Members())
-	return &mvcc.WantedSize{Members: max(m.initialSize, members), Founding: members == 1 && m.initialSize > 1 && !m.restoredAlone}
+	return &mvcc.WantedSize{Members: max(m.flags.initialSize(), members), Founding: members == 1 && m.flags.initialSize() > 1 && !m.restoredAlone}
 }
 
 // run looks after the cluster until ctx ends or this member stops.
 func (m *manager) run(ctx context.Context) error {
-	m.awaitForceDone(ctx)
-	for ctx.Err() == nil && !isClosed(m.gone) {
+	for ctx.Err() == nil && m.member.ended() == nil {
 		pause := idleInterval
 		leader, _, leading, moved := m.log.Leader()
 		if leader != 0 {
 			m.leaderlessSince = time.Time{}
 			m.recoverer.Store(nil)
-			m.forgetComparison()
+			m.backups.forgetComparison()
 		} else {
 			m.withoutLeader(ctx)
 		}
@@ -131,9 +157,7 @@ func (m *manager) run(ctx context.Context) error {
 			pause = busyInterval
 		}
 		m.checkFlags()
-		if order := datadir.TakeOrder(m.flags.DataDir); order != datadir.NoOrder {
-			m.handleOrder(ctx, order)
-		}
+		m.takeOrder(ctx)
 		select {
 		case <-ctx.Done():
 		case <-moved:
@@ -147,7 +171,7 @@ func (m *manager) run(ctx context.Context) error {
 // callFirstPeer keeps calling the first peer while that is no member. The calls keep it from founding, even if its --peers lacks this
 // member (A2). Raft's own calls do the same for a first peer that is a member.
 func (m *manager) callFirstPeer(ctx context.Context) error {
-	first := m.peers[0].URL
+	first := m.flags.Peers[0].URL
 	for {
 		all := m.store.Index().Members()
 		if len(all) > 0 && !slices.ContainsFunc(all, func(x *mvcc.Member) bool { return slices.Contains(x.PeerURLs, first) }) {
@@ -156,24 +180,6 @@ func (m *manager) callFirstPeer(ctx context.Context) error {
 		if !wait.Sleep(ctx, idleInterval) {
 			return nil
 		}
-	}
-}
-
-func (m *manager) checkSoon() {
-	select {
-	case m.wakeup <- struct{}{}:
-	default:
-	}
-}
-
-// withMembersLock calls fn while no other goroutine changes the members by the rules.
-func (m *manager) withMembersLock(ctx context.Context, fn func() error) error {
-	select {
-	case m.membersLock <- struct{}{}:
-		defer func() { <-m.membersLock }()
-		return fn()
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }
 
@@ -188,7 +194,7 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 	var obstacle error
 	stepping, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	err := m.withMembersLock(stepping, func() (err error) {
+	err := m.membersLock.with(stepping, func() (err error) {
 		if err := m.disarmRemoved(stepping, ix); err != nil {
 			return err
 		}
@@ -213,7 +219,7 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 		m.warnIfLasting(func() string { return "the members cannot be changed: " + err.Error() })
 	case step.Action != 0:
 		m.troubleSince = time.Time{}
-		m.checkSoon()
+		m.wakeup.send()
 	case obstacle != nil:
 		m.warnIfLasting(func() string { return "the cluster cannot shrink: " + obstacle.Error() })
 	case v.Size().Voters+len(m.absent(ix)) < v.Wanted:
@@ -244,10 +250,10 @@ func (m *manager) applyStep(ctx context.Context, s selfmanage.Step) (err error) 
 	switch s.Action {
 	case selfmanage.Promote:
 		m.logger.Info("promoting a learner that has caught up", who...)
-		_, err = m.Change(ctx, &mvcc.PromoteMember{ID: s.Member.ID})
+		_, err = m.member.Change(ctx, &mvcc.PromoteMember{ID: s.Member.ID})
 	case selfmanage.Remove:
 		m.logger.Info("removing a member that is not wanted", who...)
-		_, err = m.Change(ctx, &mvcc.RemoveMember{ID: s.Member.ID})
+		_, err = m.member.Change(ctx, &mvcc.RemoveMember{ID: s.Member.ID})
 	case selfmanage.HandOver:
 		m.logger.Info("this member is not wanted, and hands the leadership over", who...)
 		err = m.log.Transfer(ctx, s.Member.ID)
@@ -275,7 +281,7 @@ func (m *manager) currentView(ctx context.Context) (*selfmanage.View, error) {
 			return nil, err
 		}
 	}
-	if err := m.configure(ctx); err != nil {
+	if err := m.member.configureWith(ctx, 0); err != nil {
 		return nil, err
 	}
 	return m.view(ctx, m.store.Index())
@@ -283,8 +289,8 @@ func (m *manager) currentView(ctx context.Context) (*selfmanage.View, error) {
 
 // recordFirstSize records the first wanted size. A single member also records its peer URL: it may come from a restore, or have run alone.
 func (m *manager) recordFirstSize(ctx context.Context, ix *mvcc.Index) error {
-	if all := ix.Members(); len(all) == 1 && len(m.ownURLs) > 0 && !slices.Equal(all[0].PeerURLs, m.ownURLs) {
-		if _, err := m.Change(ctx, &mvcc.UpdateMember{ID: all[0].ID, PeerURLs: m.ownURLs}); err != nil {
+	if all := ix.Members(); len(all) == 1 && len(m.flags.ownURLs()) > 0 && !slices.Equal(all[0].PeerURLs, m.flags.ownURLs()) {
+		if _, err := m.member.Change(ctx, &mvcc.UpdateMember{ID: all[0].ID, PeerURLs: m.flags.ownURLs()}); err != nil {
 			return err
 		}
 	}
@@ -315,10 +321,10 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	size := ix.WantedSize()
 	absent := m.absent(ix)
 	seen := map[uint64]time.Time{}
-	v := &selfmanage.View{Peers: m.peers, Wanted: size.Members, Founding: size.Founding, Self: s.ID}
+	v := &selfmanage.View{Peers: m.flags.Peers, Wanted: size.Members, Founding: size.Founding, Self: s.ID}
 	for _, x := range ix.Members() {
 		p := s.Progress[x.ID]
-		connected := x.ID == s.ID || p.Active && !m.ActiveSince(x.ID).IsZero()
+		connected := x.ID == s.ID || p.Active && !m.links.ActiveSince(x.ID).IsZero()
 		if seen[x.ID] = m.lastSeen[x.ID]; connected || seen[x.ID].IsZero() {
 			seen[x.ID] = now
 		}
@@ -369,7 +375,7 @@ func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) strin
 	if err != nil || len(missing) == 0 {
 		return text
 	}
-	absent := slices.DeleteFunc(slices.Clone(m.peers), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
+	absent := slices.DeleteFunc(slices.Clone(m.flags.Peers), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
 	return fmt.Sprintf("%s. This is cluster %x; %v. Each waiting server logs why it does not join", text, own.Cluster, m.surveyor().ask(ctx, absent, own))
 }
 
@@ -381,21 +387,21 @@ func (m *manager) checkFlags() {
 			"give all servers --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")
 	}
 	for _, x := range ix.Members() {
-		switch rank := m.peers.Rank(x.Name); {
+		switch rank := m.flags.Peers.Rank(x.Name); {
 		case x.Name == "" || ix.WantedSize().Members == 0:
 		case rank < 0:
 			m.warn(fmt.Sprintf("--peers does not list the member %s. Unless that member is being replaced, add it and restart this server: "+
 				"if this server loses its data, it must ask all members", x.Name))
-		case !slices.Contains(x.PeerURLs, m.peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
+		case !slices.Contains(x.PeerURLs, m.flags.Peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
 			m.warn(fmt.Sprintf("--peers has another URL for the member %s than the cluster, which uses %v. "+
 				"To move a member, give all servers its new URL in --peers, and restart them", x.Name, x.PeerURLs))
 		}
 	}
 }
 
-// awaitServing waits until this member is a voter of a cluster that serves clients. It returns false if ctx ends first.
-func (m *manager) awaitServing(ctx context.Context) bool {
-	for m.IsLearner() {
+// awaitReady waits until this member is a voter of a cluster that serves clients. It returns false if ctx ends first.
+func (m *manager) awaitReady(ctx context.Context) bool {
+	for m.role() != voter {
 		if !wait.Sleep(ctx, memberRetry) {
 			return false
 		}
@@ -403,58 +409,24 @@ func (m *manager) awaitServing(ctx context.Context) bool {
 	return true
 }
 
-var _ selfmanage.Sizer = (*Cluster)(nil)
-
-// Size implements selfmanage.Sizer.
-func (c *Cluster) Size(ctx context.Context) (selfmanage.Size, error) { return c.Resize(ctx, 0) }
-
-// WantedMembers returns the size that this member's log asks for. It is 0 without --peers, when that size has no effect.
-func (c *Cluster) WantedMembers() int {
-	if c.manager == nil {
-		return 0
-	}
-	return c.store.Index().WantedSize().Members
-}
-
-// Resize implements selfmanage.Sizer. The size 0 changes nothing.
-func (c *Cluster) Resize(ctx context.Context, members int) (size selfmanage.Size, _ error) {
-	m := c.manager
-	if _, _, leading, _ := c.log.Leader(); !leading {
-		return size, drivers.ErrNotLeader
-	}
-	if m == nil {
-		return size, selfmanage.ErrUnmanaged
-	}
-	err := m.withMembersLock(ctx, func() error {
+func (m *manager) resize(ctx context.Context, members int) (size selfmanage.Size, _ error) {
+	err := m.membersLock.with(ctx, func() error {
 		v, err := m.currentView(ctx)
 		if err != nil {
 			return err
 		}
 		if members != 0 && members != v.Wanted {
-			if _, err := c.store.Do(ctx, &mvcc.Resize{Members: members}, 0); err != nil {
+			if _, err := m.store.Do(ctx, &mvcc.Resize{Members: members}, 0); err != nil {
 				return err
 			}
-			c.logger.Info("the wanted size has changed", "from", v.Wanted, "to", members)
+			m.logger.Info("the wanted size has changed", "from", v.Wanted, "to", members)
 			v.Wanted = members
-			m.checkSoon()
+			m.wakeup.send()
 		}
 		size = v.Size()
 		return nil
 	})
 	return size, err
-}
-
-// LacksData reports whether a member with --peers has not got the entry that adds it, or was removed. Package etcdv3 asks for it.
-func (c *Cluster) LacksData() bool {
-	return c.manager != nil && c.store.Index().MemberByID(c.Self().Member) == nil
-}
-
-// RefusesAdd returns an error with --peers, because the leader would remove the new member again. Package etcdv3 asks for it.
-func (c *Cluster) RefusesAdd() error {
-	if c.manager != nil {
-		return errManaged
-	}
-	return nil
 }
 
 var errManaged = status.Error(codes.FailedPrecondition, "keelson: the members of this cluster manage themselves: list the new server in --peers, start it, and run keelson member resize")

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -34,15 +33,6 @@ func (c *Cluster) Members() []*pb.Member {
 	return all
 }
 
-// ActiveSince implements etcdv3.Members.
-func (c *Cluster) ActiveSince(id uint64) time.Time {
-	// A removed member stays connected for a while, but must not count as active.
-	if net := c.connections(); net != nil && c.store.Index().MemberByID(id) != nil {
-		return net.ActiveSince(id)
-	}
-	return time.Time{}
-}
-
 // Progress implements etcdv3.Members.
 func (c *Cluster) Progress(id uint64) (etcdv3.Progress, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout)
@@ -67,10 +57,9 @@ func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 		if _, results := mvcc.Evaluate(c.store.Index(), mvcc.Env{}, []any{request}); results[0].Err != nil {
 			return nil, results[0].Err
 		}
-		if err := c.bindPeers(); err != nil {
+		if err := c.port.bind(); err != nil {
 			return nil, fmt.Errorf("open the peer URLs for another member: %w", err)
 		}
-		c.openOnce.Do(func() { close(c.open) })
 	}
 	absent := c.absent(c.store.Index())
 	if r, ok := request.(*mvcc.RemoveMember); ok && r.ID == c.Self().Member && len(absent) > 0 && !slices.Contains(absent, r.ID) {
@@ -117,9 +106,9 @@ func (c *Cluster) membersInEffect() bool {
 	}
 	// A removed member may miss the commit. The others refuse it only after they have applied that.
 	removed := ix.Removed(c.Self().Member)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return removed && len(c.removalReports.heard) > 0
+	c.reports.mu.Lock()
+	defer c.reports.mu.Unlock()
+	return removed && len(c.reports.heard) > 0
 }
 
 // configure makes Raft's configuration match the members in the log. Calls run one at a time, and a call makes no change after the Raft
@@ -132,13 +121,7 @@ func (c *Cluster) configureWith(ctx context.Context, returned uint64) error {
 }
 
 func (c *Cluster) whileConfiguring(ctx context.Context, fn func() error) error {
-	select {
-	case c.configuring <- struct{}{}:
-		defer func() { <-c.configuring }()
-		return fn()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return c.configuring.with(ctx, fn)
 }
 
 func (c *Cluster) configureLocked(ctx context.Context, returned uint64) error {
@@ -169,7 +152,7 @@ func (c *Cluster) wanted(ix *mvcc.Index, returned uint64) []raft.Member {
 	var all []raft.Member
 	for _, m := range ix.Members() {
 		waits := slices.Contains(absent, m.ID) && m.ID != returned
-		if waits && c.pair == nil { // --witness may have been removed while this member was alone
+		if waits && !c.witnessed { // --witness may have been removed while this member was alone
 			waits = m.ID != c.Self().Member && c.ActiveSince(m.ID).IsZero()
 		}
 		all = append(all, raft.Member{ID: m.ID, Learner: m.IsLearner || waits})
@@ -186,7 +169,7 @@ func (c *Cluster) MoveLeader(ctx context.Context, id uint64) error {
 func (c *Cluster) publish(ctx context.Context) error {
 	urls := c.clientURLs()
 	for {
-		self := c.memberID()
+		self := c.Self().Member
 		m := c.store.Index().MemberByID(self)
 		if m != nil && m.Name == c.flags.Name && slices.Equal(m.ClientURLs, urls) {
 			return nil
@@ -218,16 +201,6 @@ func (c *Cluster) publish(ctx context.Context) error {
 
 // errNotLeading is returned to a member that mistakes this server for the leader.
 var errNotLeading = status.Error(codes.Unavailable, "this member is not the leader")
-
-// isClosed reports whether ch is closed. It must be used only for channels that never carry a value.
-func isClosed(ch <-chan struct{}) bool {
-	select {
-	case <-ch:
-		return true
-	default:
-		return false
-	}
-}
 
 // WithoutAuth implements store.Roster.
 func (c *Cluster) WithoutAuth(ctx context.Context) (old []string, err error) {

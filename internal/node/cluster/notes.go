@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
@@ -62,25 +63,30 @@ func writeNote(path string, note versioned) error {
 	return nil
 }
 
-func (m *manager) notesPath() string { return datadir.Notes.In(m.flags.DataDir) }
-
-func (m *manager) loadNotes() {
-	notes := new(peerspb.Notes)
-	if err := readNote(m.notesPath(), notes); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		m.logger.Warn("this member's notes are ignored. It learns the recoveries of its cluster from the other members", "error", err)
-	}
-	m.notes.Store(notes)
+// A notebook has a member's notes. Any goroutine may read them.
+type notebook struct {
+	*replica
+	notes atomic.Pointer[peerspb.Notes]
 }
 
-// changeNotes must not be called concurrently. The change holds until the next start even if it cannot be written.
-func (m *manager) changeNotes(change func(*peerspb.Notes)) error {
-	n := proto.CloneOf(m.notes.Load())
+func loadNotebook(r *replica) *notebook {
+	b, notes := &notebook{replica: r}, new(peerspb.Notes)
+	if err := readNote(datadir.Notes.In(r.flags.DataDir), notes); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		r.logger.Warn("this member's notes are ignored. It learns the recoveries of its cluster from the other members", "error", err)
+	}
+	b.notes.Store(notes)
+	return b
+}
+
+// change must not be called concurrently. The change holds until the next start even if it cannot be written.
+func (b *notebook) change(change func(*peerspb.Notes)) error {
+	n := proto.CloneOf(b.notes.Load())
 	change(n)
 	n.Version = notesVersion
 	n.Forks = lastOf(n.Forks, maxForks)
 	n.LeftBehind = lastOf(n.LeftBehind, maxLeftBehind)
-	m.notes.Store(n)
-	return writeNote(m.notesPath(), n)
+	b.notes.Store(n)
+	return writeNote(datadir.Notes.In(b.flags.DataDir), n)
 }
 
 func lastOf[T any](all []T, most int) []T { return all[max(len(all)-most, 0):] }
@@ -102,18 +108,18 @@ func removalPosition(ix *mvcc.Index, id uint64) int64 {
 }
 
 // forks returns the forks of this member's history. The notes may have others, if older files were put back beside them.
-func (m *manager) forks(ix *mvcc.Index) []*peerspb.Fork {
-	return slices.DeleteFunc(slices.Clone(m.notes.Load().GetForks()), func(f *peerspb.Fork) bool { return !hasFork(ix, f) })
+func (b *notebook) forks(ix *mvcc.Index) []*peerspb.Fork {
+	return slices.DeleteFunc(slices.Clone(b.notes.Load().GetForks()), func(f *peerspb.Fork) bool { return !hasFork(ix, f) })
 }
 
 // learnForks notes the forks of this history that other members know.
-func (m *manager) learnForks(survey selfmanage.Survey) {
-	ix := m.store.Index()
-	known := m.forks(m.store.Index())
+func (b *notebook) learnForks(survey selfmanage.Survey) {
+	ix := b.store.Index()
+	known := b.forks(b.store.Index())
 	all := slices.Clone(known)
 	for _, a := range survey {
 		for _, f := range lastOf(a.State.GetForks(), maxForks) {
-			if a.State.Cluster == m.Self().Cluster && hasFork(ix, f) && !slices.ContainsFunc(all, func(k *peerspb.Fork) bool { return k.Id == f.Id }) {
+			if a.State.Cluster == b.Self().Cluster && hasFork(ix, f) && !slices.ContainsFunc(all, func(k *peerspb.Fork) bool { return k.Id == f.Id }) {
 				all = append(all, f)
 			}
 		}
@@ -122,36 +128,36 @@ func (m *manager) learnForks(survey selfmanage.Survey) {
 	if all = lastOf(all, maxForks); slices.Equal(all, known) {
 		return
 	}
-	if err := m.changeNotes(func(n *peerspb.Notes) { n.Forks = all }); err != nil {
-		m.logger.Warn("the recoveries of this cluster cannot be noted", "error", err)
+	if err := b.change(func(n *peerspb.Notes) { n.Forks = all }); err != nil {
+		b.logger.Warn("the recoveries of this cluster cannot be noted", "error", err)
 	}
 }
 
-// beginFork notes where the Raft log ends, before ForceNew replaces it. resumed is set if an earlier attempt may have replaced it.
-func (m *manager) beginFork(resumed bool) error {
-	if resumed && m.notes.Load().Forking != nil {
+// beginFork notes where the Raft log ends, before ForceNew replaces it.
+func (b *notebook) beginFork(resumed bool) error {
+	if resumed && b.notes.Load().Forking != nil {
 		return nil
 	}
 	var at raft.Split // stays zero if the end is no longer known. The other members then keep their data
 	if !resumed {
-		at = m.log.Split()
+		at = b.log.Split()
 	}
-	return m.changeNotes(func(n *peerspb.Notes) {
+	return b.change(func(n *peerspb.Notes) {
 		n.Forking = &peerspb.Fork{
-			Id: rand.Uint64(), Name: m.flags.Name, Recovery: m.recovering, Overrules: m.revived.GetForks(),
+			Id: rand.Uint64(), Name: b.flags.Name, Recovery: b.forcing.recovery, Overrules: b.forcing.revived.GetForks(),
 			Term: at.Term, Index: at.Index, Commit: at.Commit,
 		}
 	})
 }
 
 // nameRemovals notes whom the fork is about to remove, unless an earlier attempt has done so.
-func (m *manager) nameRemovals(ix *mvcc.Index) error {
-	if f := m.notes.Load().Forking; f == nil || len(f.Removals) > 0 {
+func (b *notebook) nameRemovals(ix *mvcc.Index) error {
+	if f := b.notes.Load().Forking; f == nil || len(f.Removals) > 0 {
 		return nil
 	}
-	return m.changeNotes(func(n *peerspb.Notes) {
+	return b.change(func(n *peerspb.Notes) {
 		for _, x := range ix.Members() {
-			if x.ID != m.Self().Member {
+			if x.ID != b.Self().Member {
 				n.Forking.Removals = append(n.Forking.Removals, &peerspb.Removal{Member: x.ID})
 			}
 		}
@@ -159,8 +165,8 @@ func (m *manager) nameRemovals(ix *mvcc.Index) error {
 }
 
 // endFork notes the fork, once the other members are removed.
-func (m *manager) endFork(ix *mvcc.Index) error {
-	return m.changeNotes(func(n *peerspb.Notes) {
+func (b *notebook) endFork(ix *mvcc.Index) error {
+	return b.change(func(n *peerspb.Notes) {
 		f := n.Forking
 		n.Forking = nil
 		for _, r := range f.GetRemovals() {
@@ -169,11 +175,30 @@ func (m *manager) endFork(ix *mvcc.Index) error {
 		switch {
 		case len(f.GetRemovals()) > 0:
 			n.Forks = append(n.Forks, f)
-		case f.GetRecovery() && m.revived != nil && len(n.Forks) > 0:
+		case f.GetRecovery() && b.forcing.revived != nil && len(n.Forks) > 0:
 			// The member was alone already. So the operator's decision goes to the fork that made it so.
 			last := n.Forks[len(n.Forks)-1]
 			last.Recovery = true
 			last.Overrules = lastOf(append(last.Overrules, f.Overrules...), maxForks)
 		}
 	})
+}
+
+// fork implements kind.
+func (b *notebook) fork(removeOthers func() error) error {
+	if err := b.nameRemovals(b.store.Index()); err != nil {
+		return err
+	}
+	if err := removeOthers(); err != nil {
+		return err
+	}
+	return b.endFork(b.store.Index())
+}
+
+// ownForks returns the forks of this member's history. It returns none before the store is loaded.
+func (b *notebook) ownForks() []*peerspb.Fork {
+	if b.store == nil {
+		return nil
+	}
+	return b.forks(b.store.Index())
 }

@@ -9,29 +9,39 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. This file keeps the pair whole.
 // pair_witness.go asks the witness, pair_calls.go has the calls between the two, and pair_conditions.go tells the operator.
 
-// pair is the part of a Cluster that only a server with --witness has.
+// pair is the kind of a cluster with --witness. It adds to the kind of a managed cluster.
 type pair struct {
-	*manager
-	place   witness.Place
-	proof   *witness.Proof
-	started time.Time
+	kind
+	*replica
+	links   *links
+	member  member
+	managed interface {
+		state(context.Context, *peerspb.HelloRequest) (*peerspb.State, error)
+		surveyor() surveyor
+		giveWay(note *peerspb.Supersession, own *peerspb.State)
+	}
+
+	place witness.Place
+	proof *witness.Proof
+	began time.Time
 
 	// stopping is set once this member has begun a planned stop.
 	stopping   atomic.Bool
 	superseded wait.Once
-	// lookAgain asks watchWitness for a look; capacity 1.
-	lookAgain chan struct{}
+	// lookAgain asks watchWitness for a look.
+	lookAgain signal
 
 	// Only keepWhole uses these fields.
 	nextPact string    // has its first record, and nobody holds it
@@ -68,6 +78,19 @@ type oldPact struct {
 	recovered bool
 }
 
+func (p *pair) tasks() []store.Task {
+	return append(p.kind.tasks(), p.takeOver, p.keepWhole, p.watchWitness, p.report)
+}
+
+func (p *pair) register(g *grpc.Server) {
+	p.kind.register(g)
+	peerspb.RegisterPairServer(g, pairService{p: p})
+}
+
+func (p *pair) awaitReady(ctx context.Context) bool {
+	return p.kind.awaitReady(ctx) && p.awaitCounted(ctx)
+}
+
 func (p *pair) note(change func(*pairFindings)) {
 	p.foundMu.Lock()
 	defer p.foundMu.Unlock()
@@ -84,25 +107,9 @@ func (p *pair) side() raft.PairState {
 	return s
 }
 
-// absent is datastore.Absent for a member that may be of a pair.
-func (c *Cluster) absent(ix *mvcc.Index) []uint64 {
-	if c.manager == nil && !c.wasPaired {
-		return nil
-	}
-	return datastore.Absent(c.log, ix)
-}
-
-func (c *Cluster) nameOf(id uint64) string {
-	if m := c.store.Index().MemberByID(id); m != nil && m.Name != "" {
-		return m.Name
-	}
-	return fmt.Sprintf("%x", id)
-}
-
 // keepWhole promotes a partner that has returned, and makes a pact whenever the two have none that is open.
 func (p *pair) keepWhole(ctx context.Context) error {
-	p.awaitForceDone(ctx)
-	for ctx.Err() == nil && !isClosed(p.gone) {
+	for ctx.Err() == nil && p.member.ended() == nil {
 		s, changed := p.log.Pair().State()
 		_, term, leading, moved := p.log.Leader()
 		pause := idleInterval
@@ -137,7 +144,7 @@ func (p *pair) keepWhole(ctx context.Context) error {
 
 // welcome implements P6, and the partner's half of P7.
 func (p *pair) welcome(ctx context.Context, id uint64) error {
-	if p.Conn(id) == nil {
+	if p.links.Conn(id) == nil {
 		p.goal = 0
 		return nil
 	}
@@ -164,7 +171,7 @@ func (p *pair) welcome(ctx context.Context, id uint64) error {
 		return fmt.Errorf("%s is catching up", p.nameOf(id))
 	}
 	p.goal = 0
-	if err = p.configureWith(ctx, id); err == nil {
+	if err = p.member.configureWith(ctx, id); err == nil {
 		p.logger.Info("the partner has caught up, and votes", "name", p.nameOf(id))
 	}
 	return err
@@ -192,8 +199,8 @@ func (p *pair) supersede(ctx context.Context, why string) {
 
 func (p *pair) supersedeWith(ctx context.Context, note *peerspb.Supersession) {
 	p.superseded.Do(func() {
-		own, _ := p.state(context.WithoutCancel(ctx), nil) // the note also works without it
-		p.giveWay(note, own)
+		own, _ := p.managed.state(context.WithoutCancel(ctx), nil) // the note also works without it
+		p.managed.giveWay(note, own)
 	})
 }
 

@@ -19,7 +19,7 @@ var errNoWitness = errors.New("it runs without --witness")
 
 // callPartner makes one call, and names the partner in its error.
 func callPartner[T any](p *pair, id uint64, call func(peerspb.PairClient) (*T, error)) (answer *T, _ error) {
-	conn, err := p.connections().Conn(id)
+	conn, err := p.links.connections().Conn(id)
 	if err == nil {
 		answer, err = call(peerspb.NewPairClient(conn))
 	}
@@ -50,7 +50,7 @@ func (p *pair) unfitWith(err error) string {
 		return "its disk hangs"
 	case p.Corrupt(p.store.Index()):
 		return "a CORRUPT alarm names it"
-	case p.LacksData():
+	case p.role() == unlisted:
 		return "the cluster does not list it"
 	}
 	return ""
@@ -65,7 +65,7 @@ func (p *pair) handOver(ctx context.Context) {
 		if absent := p.absent(p.store.Index()); s.Solo() && len(absent) > 0 {
 			partner = absent[0]
 		}
-		if p.Conn(partner) == nil || s.Lost {
+		if p.links.Conn(partner) == nil || s.Lost {
 			return
 		}
 		asking, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout)
@@ -78,7 +78,7 @@ func (p *pair) handOver(ctx context.Context) {
 			return
 		}
 		if !s.Solo() {
-			p.resign(ctx)
+			p.member.resign(ctx)
 			_, err = callPartner(p, partner, func(c peerspb.PairClient) (*peerspb.Side, error) { return c.Leave(ctx, new(peerspb.LookRequest)) })
 		}
 		if !wait.Sleep(ctx, p.flags.HeartbeatInterval/10) {
@@ -130,7 +130,7 @@ func (x pairService) Leave(ctx context.Context, _ *peerspb.LookRequest) (*peersp
 		return nil, errors.New(why)
 	}
 	// The lock keeps configure from seeing the change between its look at the voters and its own change.
-	err := p.whileConfiguring(ctx, func() error {
+	err := p.member.whileConfiguring(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout/2)
 		defer cancel()
 		if _, err := p.store.Linearizable(ctx); err != nil { // a new leader drops changes until it has committed an entry

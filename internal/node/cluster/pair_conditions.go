@@ -15,7 +15,7 @@ import (
 // isPair reports whether the cluster has two voters, or is meant to.
 func (p *pair) isPair() bool {
 	ix := p.store.Index()
-	return cmp.Or(ix.WantedSize().Members, p.initialSize) == 2 || len(votersOf(ix)) == 2
+	return cmp.Or(ix.WantedSize().Members, p.flags.initialSize()) == 2 || len(votersOf(ix)) == 2
 }
 
 var pairConditions = []condition.Name{
@@ -63,7 +63,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 			"Mend the share or the bucket. Until then the failure of one member can stop both")
 	}
 	switch waits := p.whyWaiting(s); {
-	case p.IsLearner():
+	case p.role() != voter:
 	case waits != "":
 		add(condition.AwaitsPartner, waits, p.waitingRemedy())
 	case s.Voters == 1:
@@ -83,11 +83,20 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	return all
 }
 
-func (c *Cluster) oneDisk() condition.Condition {
+func (r *replica) oneDisk() condition.Condition {
 	return condition.Condition{
-		Name: condition.OneDisk, Text: "the member " + c.nameOf(c.onlyVoter()) + " goes on alone, so new writes are on one disk only",
+		Name: condition.OneDisk, Text: "the member " + r.nameOf(r.onlyVoter()) + " goes on alone, so new writes are on one disk only",
 		Remedy: "Start the other member, or mend the network",
 	}
+}
+
+func (r *replica) onlyVoter() uint64 {
+	for _, m := range r.log.Members() {
+		if !m.Learner {
+			return m.ID
+		}
+	}
+	return 0
 }
 
 // checkOneDisk is for a member that has taken over, and now runs without --witness. Its partner votes as soon as it is connected.
@@ -100,21 +109,12 @@ func (c *Cluster) checkOneDisk(context.Context) []condition.Condition {
 	return nil
 }
 
-func (c *Cluster) onlyVoter() uint64 {
-	for _, m := range c.log.Members() {
-		if !m.Learner {
-			return m.ID
-		}
-	}
-	return 0
-}
-
 // whyWaiting says why a member that has lost its partner does not serve. Otherwise it returns "".
 func (p *pair) whyWaiting(s raft.PairState) string {
 	partner, why := s.Partner, p.findings().claim
 	switch leader, _, _, _ := p.log.Leader(); {
 	case s.Lost && why != nil:
-	case s.Voters == 1 && !s.Voting && leader == 0 && time.Since(p.started) > p.leaderTimeout():
+	case s.Voters == 1 && !s.Voting && leader == 0 && time.Since(p.began) > p.leaderTimeout():
 		partner = p.onlyVoter()
 		why = errors.New("its partner has gone on alone, so it may have missed writes")
 	default:

@@ -68,11 +68,11 @@ func (p *pair) witness() witness.Witness {
 	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name}
 }
 
-// start runs before the member serves. It implements P7 for a start, and returns a Restart if this member is superseded.
-func (p *pair) start(ctx context.Context) error {
-	p.started = time.Now()
+// started runs before the member serves. It implements P7 for a start, and returns a Transition if this member is superseded.
+func (p *pair) started(ctx context.Context) error {
+	p.began = time.Now()
 	s := p.side()
-	if p.recovering && s.Pact.ID != "" {
+	if p.forcing != nil && p.forcing.recovery && s.Pact.ID != "" {
 		p.endLater(oldPact{id: s.Pact.ID, recovered: true})
 	}
 	if !p.isPair() {
@@ -89,16 +89,16 @@ func (p *pair) start(ctx context.Context) error {
 		}
 	}
 	asking.Wait()
-	return p.ended()
+	return p.member.ended()
 }
 
 // yieldToRestore implements H7. The witness knows nothing of a restore, and H4 might stop the restored member instead of this one.
 func (p *pair) yieldToRestore(ctx context.Context) {
 	ix := p.store.Index()
-	if p.LacksData() || p.flags.ForceNewCluster {
+	if p.role() == unlisted || p.forcing != nil {
 		return
 	}
-	for _, a := range p.surveyor().ask(ctx, p.peers, &peerspb.State{PeerUrls: p.ownURLs}) {
+	for _, a := range p.managed.surveyor().ask(ctx, p.flags.Peers, &peerspb.State{PeerUrls: p.flags.ownURLs()}) {
 		if x := a.State; x.GetLeader() != 0 && !x.Founding && x.Cluster != p.Self().Cluster && headroom.Between(ix.Rev, x.Revision) {
 			why := fmt.Sprintf("the cluster was restored without this member, and %s has the new history", a.Name)
 			p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: x.Revision})
@@ -206,16 +206,13 @@ func (p *pair) findPact(ctx context.Context, pact string) error {
 
 func (p *pair) endLater(pacts ...oldPact) {
 	p.note(func(f *pairFindings) { f.toEnd = lastOf(slices.Concat(f.toEnd, pacts), maxToEnd) })
-	select {
-	case p.lookAgain <- struct{}{}:
-	default:
-	}
+	p.lookAgain.send()
 }
 
 // watchWitness makes sure that the witness would work if it were needed.
 func (p *pair) watchWitness(ctx context.Context) error {
 	var proved time.Time
-	for ctx.Err() == nil && !isClosed(p.gone) {
+	for ctx.Err() == nil && p.member.ended() == nil {
 		s, changed := p.log.Pair().State()
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
 		var err error

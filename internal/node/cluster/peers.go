@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/grpc"
@@ -13,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/spans"
 	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
@@ -22,27 +22,33 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// bindPeers opens the sockets of the peer URLs, once.
-func (c *Cluster) bindPeers() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.listeners != nil {
+// peerPort has the sockets of a member's peer URLs.
+type peerPort struct {
+	listen func() ([]*listen.Listener, error)
+	needed chan struct{} // closed once the sockets are open
+
+	mu        sync.Mutex
+	listeners []*listen.Listener
+}
+
+// bind opens the sockets, once.
+func (p *peerPort) bind() (err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if isClosed(p.needed) {
 		return nil
 	}
-	var err error
-	c.listeners, err = c.listen()
+	if p.listeners, err = p.listen(); err == nil {
+		close(p.needed)
+	}
 	return err
 }
 
-// serve serves the peer URLs once there is another member. With --force-new-cluster, serving starts only after the old members are
-// removed. If serving started earlier, this server would accept calls from the old members as if they were still in the cluster.
+// serve serves the peer URLs once there is another member.
 func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	select {
-	case <-c.open:
+	case <-c.port.needed:
 	case <-ctx.Done():
-		return nil
-	}
-	if c.awaitForceDone(ctx); ctx.Err() != nil {
 		return nil
 	}
 	id := c.Self()
@@ -65,13 +71,8 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	g := server.Register(options...)
 	peer.Register(g, service{c, server}, ctx.Done())
 	peerpb.RegisterHealingServer(g, soundRowsService{log: c.log})
-	if c.manager != nil {
-		peerspb.RegisterPeersServer(g, admissionService{m: c.manager})
-	}
-	if c.pair != nil {
-		peerspb.RegisterPairServer(g, pairService{p: c.pair})
-	}
-	return listen.NewServer(listen.ServerOptions{Listeners: c.listeners, Name: "peer", Log: c.logger, GRPC: g}).Run(ctx)
+	c.kind.register(g)
+	return listen.NewServer(listen.ServerOptions{Listeners: c.port.listeners, Name: "peer", Log: c.logger, GRPC: g}).Run(ctx)
 }
 
 // service handles the calls of other members.
@@ -156,5 +157,3 @@ func (s service) Hashes(_ context.Context, positions []int64) ([]*peerpb.Positio
 	}
 	return out, nil
 }
-
-func (c *Cluster) peerCounter(id uint64) peer.Counter { return c.counted.Peer(id) }

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
@@ -52,7 +53,7 @@ func (m members) restore(t *testing.T, i int, id drivers.BatchID) {
 		voters = append(voters, f.ID)
 	}
 	end := drivers.End{Position: int64(len(batch.Entries)), Batch: id}
-	if err := raft.Bootstrap(raft.Options{Dir: datastore.RaftDir(opts)}, raft.Identity{Cluster: founders.ClusterID, Member: self}, voters, end); err != nil {
+	if err := raft.Bootstrap(raft.Options{Dir: datastore.Dirs(&opts).RaftDir()}, raft.Identity{Cluster: founders.ClusterID, Member: self}, voters, end); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -88,7 +89,7 @@ func TestRestoredAgain(t *testing.T) {
 			if err == nil {
 				_ = n.Close()
 			}
-			if !errors.Is(err, cluster.ErrBootstrapped) {
+			if !errors.Is(err, start.ErrBootstrapped) {
 				t.Errorf("open with state %s: got %v, want errBootstrapped", state, err)
 			}
 		}
@@ -103,7 +104,7 @@ func TestRestoredAgain(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()
 		other, _ := m.StartOne(t, 2)
-		if err := <-ended; !errors.Is(err, cluster.ErrBootstrapped) {
+		if err := <-ended; !errors.Is(err, start.ErrBootstrapped) {
 			t.Errorf("Run: got %v, want errBootstrapped", err)
 		}
 		if other.Group.InCharge() {
@@ -113,7 +114,7 @@ func TestRestoredAgain(t *testing.T) {
 		if err == nil {
 			_ = n.Close()
 		}
-		if !errors.Is(err, cluster.ErrBootstrapped) {
+		if !errors.Is(err, start.ErrBootstrapped) {
 			t.Errorf("started again: %v", err)
 		}
 		last, _ := m.StartOne(t, 1)
@@ -140,7 +141,7 @@ func TestFoundedAgain(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()
 		m.StartOne(t, 1)
-		if err := <-ended; !errors.Is(err, cluster.ErrBootstrapped) {
+		if err := <-ended; !errors.Is(err, start.ErrBootstrapped) {
 			t.Errorf("Run: got %v, want errBootstrapped", err)
 		}
 	})

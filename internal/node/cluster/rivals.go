@@ -14,7 +14,7 @@ import (
 )
 
 // This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H6 are in
-// internal/rules/selfmanage/DESIGN.md. parked.go has what follows for the side that gives way.
+// internal/rules/selfmanage/DESIGN.md. superseded.go has what follows for the side that gives way.
 
 const (
 	// startSurveyTimeout limits the survey that a starting member makes before it votes.
@@ -54,23 +54,22 @@ func (l *findingStreak) note(found bool, enough time.Duration) bool {
 
 // watchPeers asks the servers that are not connected as members who they are. A whole cluster without spares sends nothing.
 func (m *manager) watchPeers(ctx context.Context) error {
-	m.awaitForceDone(ctx)
 	l := rivalWatcher{manager: m}
 	first, cancel := context.WithTimeout(ctx, startSurveyTimeout)
 	l.checkRivals(first)
 	cancel()
-	if isClosed(m.gone) {
+	if m.member.ended() != nil {
 		return nil
 	}
 	m.asked.Store(true)
-	for wait.Sleep(ctx, idleInterval) && !isClosed(m.gone) {
+	for wait.Sleep(ctx, idleInterval) && m.member.ended() == nil {
 		l.checkRivals(ctx)
 	}
 	return nil
 }
 
 func (l *rivalWatcher) checkRivals(ctx context.Context) {
-	if l.LacksData() {
+	if l.role() == unlisted {
 		l.compared.Store(true)
 		return
 	}
@@ -85,7 +84,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 		}
 		l.learned = l.learned || h.Leader != 0 && slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetMember() == h.Leader })
 		l.relocate(h, survey)
-		v = h.Judge(survey, l.peers)
+		v = h.Judge(survey, l.flags.Peers)
 		if lasted := l.yields.note(v.Yield != nil, l.leaderTimeout()); lasted || v.Ranked {
 			l.giveWay(v.Yield, h.State)
 			return
@@ -135,12 +134,9 @@ func (l *rivalWatcher) ask(ctx context.Context) selfmanage.Survey {
 
 // connectedURLs returns the URLs of this member, and of those that accept its calls. The guard of each has checked the IDs.
 func (m *manager) connectedURLs() []string {
-	urls := slices.Clone(m.ownURLs)
-	m.mu.Lock()
-	routes := m.routes()
-	m.mu.Unlock()
-	for id, at := range routes {
-		if id == m.Self().Member || !m.ActiveSince(id).IsZero() {
+	urls := m.flags.ownURLs()
+	for id, at := range m.routes(m.links.known()) {
+		if id == m.Self().Member || !m.links.ActiveSince(id).IsZero() {
 			urls = append(urls, at...)
 		}
 	}
@@ -160,27 +156,26 @@ func (m *manager) leaveUnlessForked(ctx context.Context, survey selfmanage.Surve
 	if err != nil {
 		return
 	}
-	if v := h.Judge(survey, m.peers); m.LacksData() || !v.Forked && v.Yield == nil {
+	if v := h.Judge(survey, m.flags.Peers); m.role() == unlisted || !v.Forked && v.Yield == nil {
 		m.leave()
 	}
 }
 
-// leaveOnReport stops a member that believes the reports of its removal. With --peers it first asks until a peer confirms them.
-func (c *Cluster) leaveOnReport() {
-	m := c.manager
-	if m == nil {
-		c.leave()
-		return
-	}
+func (m *manager) believeRemoval(_ uint64, delay time.Duration) {
+	time.AfterFunc(delay, m.leaveOnReport)
+}
+
+// leaveOnReport stops a member that believes the reports of its removal. It first asks until a peer confirms them.
+func (m *manager) leaveOnReport() {
 	// A report does not say whether a fork lies behind it. A server without --peers cannot be asked, and records none.
 	confirms := func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() || errors.Is(a.Err, errNoPeersFlag) }
 	ctx := context.Background()
-	for first := true; !isClosed(m.gone); first = false {
+	for first := true; m.member.ended() == nil; first = false {
 		survey, _, err := m.surveyAll(ctx)
 		if err != nil {
 			return
 		}
-		if m.LacksData() || slices.ContainsFunc(survey, confirms) {
+		if m.role() == unlisted || slices.ContainsFunc(survey, confirms) {
 			m.leaveUnlessForked(ctx, survey)
 			return
 		}

@@ -20,7 +20,6 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/await"
@@ -144,7 +143,7 @@ func TestSelfManagedLife(t *testing.T) {
 			_, err := p.Store().Data.Do(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}, 0)
 			return err
 		})
-		if err := selfmanage.OrderRecovery(nt.Patient(t), m.Dir[0]); err == nil || errors.Is(err, datadir.ErrNoServer) {
+		if err := datadir.Recover.Give(nt.Patient(t), m.Dir[0]); err == nil || errors.Is(err, datadir.ErrNoServer) {
 			t.Errorf("recovering a healthy cluster: got %v, want a refusal", err)
 		}
 
@@ -187,7 +186,7 @@ func TestSelfManagedLife(t *testing.T) {
 		m.loseDisk(0)
 		m.start(0)
 		m.start(1)
-		await.Until(t, "the recovery", func() bool { return selfmanage.OrderRecovery(nt.Patient(t), m.Dir[2]) == nil })
+		await.Until(t, "the recovery", func() bool { return datadir.Recover.Give(nt.Patient(t), m.Dir[2]) == nil })
 		m.awaitSize(3)
 		for i := range 3 {
 			if ix := m.running[i].Load().Store().Data.Index(); ix.Get("k", ix.Rev) == nil || ix.Rev < 1_000_000_000 {
@@ -211,10 +210,10 @@ func TestOnlyOneSurvivorRecovers(t *testing.T) {
 		first := 0
 		await.Until(t, "the first recovery", func() bool {
 			first = 1 - first
-			return selfmanage.OrderRecovery(nt.Patient(t), m.Dir[first]) == nil
+			return datadir.Recover.Give(nt.Patient(t), m.Dir[first]) == nil
 		})
 		m.stops[first]()
-		if err := selfmanage.OrderRecovery(nt.Patient(t), m.Dir[1-first]); err == nil ||
+		if err := datadir.Recover.Give(nt.Patient(t), m.Dir[1-first]); err == nil ||
 			!strings.Contains(err.Error(), m.Peers[first]+" has accepted") {
 			t.Errorf("a second recovery while the first member restarts: got %v, want a refusal that names the first", err)
 		}

@@ -7,29 +7,27 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/start"
 )
 
 // vacantText is the message of a vacant member. Releases without peerspb.Vacant send and match only this, so it must not change.
 const vacantText = "member %x has no data, and waits to restore cluster %x"
 
-// vacantMember has the IDs that a vacant member has computed from its flags.
-type vacantMember struct{ member, cluster uint64 }
-
-// refusal returns the member's answer to every call.
-func (v vacantMember) refusal() error {
-	s := status.Newf(codes.Unavailable, vacantText, v.member, v.cluster)
-	if detailed, err := s.WithDetails(&peerspb.Vacant{Member: v.member, Cluster: v.cluster}); err == nil {
+// VacantRefusal returns a vacant member's answer to every call.
+func VacantRefusal(v start.Vacant) error {
+	s := status.Newf(codes.Unavailable, vacantText, v.Member, v.Cluster)
+	if detailed, err := s.WithDetails(&peerspb.Vacant{Member: v.Member, Cluster: v.Cluster}); err == nil {
 		s = detailed
 	}
 	return s.Err()
 }
 
 // vacantMembersIn returns the vacant members in an error of peer.Dialing.Members, which joins the errors of several URLs.
-func vacantMembersIn(err error) (all []vacantMember) {
+func vacantMembersIn(err error) (all []start.Vacant) {
 	switch err := err.(type) {
 	case interface{ GRPCStatus() *status.Status }:
 		if v, ok := decodeVacant(err.GRPCStatus()); ok {
-			return []vacantMember{v}
+			return []start.Vacant{v}
 		}
 	case interface{ Unwrap() error }:
 		return vacantMembersIn(err.Unwrap())
@@ -42,12 +40,12 @@ func vacantMembersIn(err error) (all []vacantMember) {
 }
 
 // decodeVacant reads the status detail, or else the message of an earlier release.
-func decodeVacant(s *status.Status) (v vacantMember, ok bool) {
+func decodeVacant(s *status.Status) (v start.Vacant, ok bool) {
 	for _, detail := range s.Details() {
 		if d, ok := detail.(*peerspb.Vacant); ok {
-			return vacantMember{member: d.Member, cluster: d.Cluster}, true
+			return start.Vacant{Member: d.Member, Cluster: d.Cluster}, true
 		}
 	}
-	_, err := fmt.Sscanf(s.Message(), vacantText+"\n", &v.member, &v.cluster) // the newline matches the end
+	_, err := fmt.Sscanf(s.Message(), vacantText+"\n", &v.Member, &v.Cluster) // the newline matches the end
 	return v, err == nil
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // assembly builds a store from the flags, and owns what it opens for that. Each role that has a store embeds one, and calls
-// configure, openLog, storeOptions and openStore, in this order.
+// configure, starter.openLog, storeOptions and openStore, in this order.
 type assembly struct {
 	opts    config.Options
 	host    Host
@@ -35,7 +35,7 @@ type assembly struct {
 	tracer       Tracer            // nil without tracing
 	schedule     *scheduleSettings // nil without a backup schedule
 
-	// openLog sets these fields.
+	// starter.openLog sets these fields.
 	walDir *os.File // the --wal-dir, locked; nil if there is none
 	log    store.Log
 	group  store.Group

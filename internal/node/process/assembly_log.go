@@ -2,35 +2,28 @@ package process
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
-// logRole has what a role adds to the options of its group. Only one of the methods is called.
-type logRole interface {
-	// memberOptions is called just before a member's files are opened.
-	memberOptions() (cluster.Options, error)
-	// equalOptions is called for a log in memory or in Postgres.
-	equalOptions() equals.Options
+// openLog runs the start until the log is open, and sets the assembly's group to the matching implementation.
+func (s *starter) openLog(ctx context.Context, equal equals.Options) error {
+	s.useFlags()
+	if err := s.run(ctx); err != nil || hasFiles(&s.opts) {
+		return err
+	}
+	return s.openSharedLog(ctx, equal)
 }
 
-// openLog opens the configured log as soon as no other process uses it, and sets a.group to the matching implementation.
-func (a *assembly) openLog(ctx context.Context, role logRole) error {
-	switch {
-	case hasFiles(&a.opts):
-		return a.openCluster(ctx, role)
-	case a.opts.InMemory():
+func (a *assembly) openSharedLog(ctx context.Context, equal equals.Options) error {
+	if a.opts.InMemory() {
 		a.logger.Warn("all data are in memory: they are lost when the server stops")
 		log := memory.NewDatastore()
 		a.closer = log
-		a.useSharedLog(log, role.equalOptions())
+		a.useSharedLog(log, equal)
 		return nil
 	}
 	o := a.host.Postgres
@@ -44,44 +37,9 @@ func (a *assembly) openLog(ctx context.Context, role logRole) error {
 			return err
 		}
 		a.closer = log
-		a.useSharedLog(log, role.equalOptions())
+		a.useSharedLog(log, equal)
 		return nil
 	})
-}
-
-func (a *assembly) openCluster(ctx context.Context, role logRole) error {
-	if err := datastore.AwaitUnused(ctx, a.logger, "the --wal-dir "+a.opts.WALDir, a.lockWALDir); err != nil {
-		return err
-	}
-	// Refuse a foreign directory before --peer-auto-tls writes into it.
-	if _, err := datadir.DatabasePath(a.opts.DataDir); err != nil {
-		return err
-	}
-	o, err := role.memberOptions()
-	if err != nil {
-		return err
-	}
-	c, err := cluster.Open(ctx, o)
-	if err != nil {
-		return err
-	}
-	a.log = c.Log()
-	a.group = c
-	a.closer = c
-	return nil
-}
-
-// lockWALDir creates and locks the --wal-dir, if set. The lock prevents servers with different data directories from sharing it.
-func (a *assembly) lockWALDir() error {
-	if a.opts.WALDir == "" {
-		return nil
-	}
-	err := syncdir.MkdirAll(a.opts.WALDir)
-	if err != nil {
-		return fmt.Errorf("make the directory of the Raft log: %w", err)
-	}
-	a.walDir, err = datastore.LockDir(a.opts.WALDir, a.logger)
-	return err
 }
 
 // clusterOptions returns the options that the members of all roles have.

@@ -6,9 +6,9 @@
 //   - Process is a server with data and sockets of its own.
 //   - Past serves a log that it is given, for "keelson at".
 //   - Hosting has what the stores of "keelson host" share, and HostedStore is one of those stores.
-//   - restoreIfEmpty brings back a lost store before the log is opened. Process and Restorer run it.
 //
-// An assembly builds the store for a role, and does not know for which. A standalone adds sockets to it.
+// A starter carries out the steps of package start, until the store is loaded. An assembly builds the store for a role, and does not
+// know for which. A standalone adds sockets to it.
 //
 // Only this wiring sees config.Options. settings.go and restorer.go translate the flags for the parts, such as front, probeServer,
 // scheduledBackups and restoreIfEmpty. No part refers to a role.

@@ -84,7 +84,7 @@ func (s *HostedStore) prepare(ctx context.Context) error {
 	if err := s.configure(s.tenant.ID); err != nil {
 		return err
 	}
-	if err := s.openLog(ctx, s); err != nil {
+	if err := newStarter(s.assembly, new(waitReporter), s.memberOptions).openLog(ctx, s.equalOptions()); err != nil {
 		return err
 	}
 	o, err := s.hostedOptions()

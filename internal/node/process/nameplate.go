@@ -44,7 +44,7 @@ func (p *Process) keepShowing(ctx context.Context) (stop func()) {
 
 func (p *Process) show(text nameplate.Text) error {
 	if len(text.Endpoints) == 0 {
-		text.Reason = p.waiting.lastReason()
+		text.Reason, text.WaitsFor = p.waiting.lastReason()
 	}
 	for _, c := range p.conditions.All() {
 		text.Conditions = append(text.Conditions, nameplate.Condition{

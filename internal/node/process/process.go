@@ -1,18 +1,21 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logqueue"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
-	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/peer"
 )
 
 // Process is a server with one store, and with data and sockets of its own. It may wait for its data, and may have to begin again.
@@ -21,15 +24,10 @@ type Process struct {
 	given    config.Options // the options before the start changed any
 	flushLog func()
 
-	// These fields come from the Process before this one.
-	restart  *cluster.Restart // why the last run has ended, or nil
-	rejoined bool             // this run or an earlier one has given up damaged data
-	plate    *nameplate.Plate
-
-	// The start sets these fields.
-	joinable    *peer.ClusterView  // a running cluster that --restore-if-empty has found, or nil
-	admission   *peerspb.Admission // what the leader has granted a server with --peers, or nil
-	openedFiles bool               // the start has got as far as a member's files
+	// A server with --peers may be several members, one after the other. Each is a Process of its own. The plate comes from the
+	// Process before this one, and so do the probeServer and two of the starter's facts.
+	plate   *nameplate.Plate
+	starter *starter
 }
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
@@ -43,7 +41,9 @@ func newProcess(opts config.Options, host Host) *Process {
 	if opts.Relaxed() { // the log's output may be on the disk that stalls
 		host.Logger, flushLog = logqueue.New(host.Logger)
 	}
-	return &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
+	p := &Process{standalone: newStandalone(opts, host), given: opts, flushLog: flushLog, plate: new(nameplate.Plate)}
+	p.starter = newStarter(p.assembly, p.waiting, p.memberOptions)
+	return p
 }
 
 // start prepares p, and returns it. If p turns out to be a removed member with --peers, the result is its successor.
@@ -73,10 +73,13 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := p.configure(""); err != nil {
 		return err
 	}
-	if err := p.findData(ctx); err != nil {
+	if err := p.starter.useRestoreFlags(); err != nil {
 		return err
 	}
-	if err := p.openLog(ctx, p); err != nil {
+	if err := p.checkWitness(ctx); err != nil {
+		return err
+	}
+	if err := p.starter.openLog(ctx, p.equalOptions()); err != nil {
 		return err
 	}
 	o, err := p.storeOptions(p.unshared())
@@ -98,44 +101,36 @@ func (p *Process) beginWaiting(ctx context.Context) error {
 	return p.waiting.begin(ctx, probeSettingsOf(&p.opts, p.host), p.conditions)
 }
 
-// findData returns when the server may open its log: it has data, has restored them, may begin empty, or was admitted to a cluster.
-func (p *Process) findData(ctx context.Context) error {
-	restorer, err := p.newRestorer()
-	if err != nil {
-		return err
-	}
-	if p.opts.Peers != "" {
-		if founds, err := p.findCluster(ctx); err != nil || !founds {
-			return err
-		}
-	}
-	if restorer == nil {
+func (p *Process) checkWitness(ctx context.Context) error {
+	if p.opts.Witness == "" || p.starter.facts.Ended.To != "" {
 		return nil
 	}
-	err = restorer.run(ctx)
-	p.joinable = restorer.joinable
-	return err
-}
-
-// newRestorer returns nil without --restore-if-empty.
-func (p *Process) newRestorer() (*restoreIfEmpty, error) {
-	if !p.opts.RestoreIfEmpty {
-		return nil, nil
-	}
-	settings, err := restoreSettingsOf(&p.opts, p.host)
+	place, err := witnessOf(&p.opts, p.host)
 	if err != nil {
-		return nil, err
+		return fmt.Errorf("--witness: %w", err)
 	}
-	return newRestoreIfEmpty(settings, p.waiting, p.conditions)
+	return cluster.CheckWitness(ctx, place, datastore.Dirs(&p.opts))
 }
 
+// memberOptions adds what only a server with --peers has to the options of a member.
 func (p *Process) memberOptions() (cluster.Options, error) {
-	o, err := p.peersOptions()
-	if err != nil {
+	o, err := p.clusterOptions()
+	if err != nil || len(o.Flags.Peers) == 0 {
 		return o, err
 	}
-	o.Joinable = p.joinable
-	p.openedFiles = true
+	if o.Witness, err = witnessOf(&p.opts, p.host); err != nil {
+		return o, fmt.Errorf("--witness: %w", err)
+	}
+	if place := backupPlaceOf(&p.opts, p.host); place.isSet() {
+		comparer := backupComparer{
+			place:          place,
+			continuous:     p.opts.BackupContinuous != 0,
+			storeID:        p.opts.BackupStore,
+			restoreIfEmpty: p.opts.RestoreIfEmpty,
+			firstPeer:      o.Flags.Peers[0].Name,
+		}
+		o.CompareBackup = comparer.compare
+	}
 	return o, nil
 }
 
@@ -149,28 +144,24 @@ func (p *Process) awaitSettled(ctx context.Context, failed error) error {
 	if err := p.beginWaiting(ctx); err != nil {
 		return err
 	}
-	p.waiting.report(lost.Error() + ". " + p.lossRemedy())
+	p.waiting.reportFor(condition.WritesLost, lost.Error()+". "+p.lossRemedy())
 	return p.group.(*equals.Group).AwaitSettled(ctx)
 }
 
-// successor returns the unprepared Process that takes the place of p, if p has ended with a cluster.Restart or loss.ErrSettled.
+// successor returns the unprepared Process that takes the place of p, if p has ended with a start.Transition or loss.ErrSettled.
 // It then closes p. For any other error it returns nil and that error.
 func (p *Process) successor(ended error) (*Process, error) {
-	if p.openedFiles {
-		ended = cluster.RestartIfDamaged(cluster.FlagsOf(&p.opts), ended)
-	}
-	restart, ok := errors.AsType[*cluster.Restart](ended)
-	if !ok && !errors.Is(ended, loss.ErrSettled) {
+	t := p.starter.facts.After(ended)
+	if t == nil && !errors.Is(ended, loss.ErrSettled) {
 		return nil, ended
 	}
-	if !ok || !restart.NeedsOperator() { // a parked server logs its condition
+	if t = cmp.Or(t, new(start.Transition)); t.To != start.Misplaced { // that server logs its condition
 		p.logger.Warn("the server begins again", "why", ended.Error())
 	}
 	next := newProcess(p.given, p.host)
 	next.opts.ForceNewCluster = false
-	next.restart = restart
-	next.rejoined = p.rejoined
-	next.waiting = p.waiting.handOver()
+	next.starter.facts = start.Facts{Ended: *t, Rejoined: p.starter.facts.Rejoined}
+	p.waiting.handOver(next.waiting)
 	next.plate, p.plate = p.plate, next.plate // it stays up
 	if err := p.Close(); err != nil {
 		next.logger.Warn("the data were not closed cleanly, so they are as after a crash", "error", err)

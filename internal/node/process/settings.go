@@ -115,17 +115,13 @@ func clusterOptionsOf(o *config.Options, logger *slog.Logger) (cluster.Options, 
 	if err != nil {
 		return cluster.Options{}, err
 	}
-	var peers selfmanage.Peers
-	if o.Peers != "" {
-		if peers, err = selfmanage.ParsePeers(o.Peers); err != nil {
-			return cluster.Options{}, fmt.Errorf("--peers: %w", err)
-		}
+	if _, err := selfmanage.ParsePeers(o.Peers); err != nil && o.Peers != "" {
+		return cluster.Options{}, fmt.Errorf("--peers: %w", err)
 	}
 	sockets := binder{machine: o.Machine, options: o.SocketOptions, logger: logger}
 	return cluster.Options{
 		Flags:       cluster.FlagsOf(o),
 		Logger:      logger,
-		Peers:       peers,
 		ChecksPeers: !o.PeerTLS.Empty() && (o.PeerTLS.ClientCertAuth || o.PeerTLS.TrustedCAFile != ""),
 		Listen:      func() ([]*listen.Listener, error) { return sockets.listen(o.ListenPeerURLs, serverTLS) },
 		Dialing:     peer.Dialing{Machine: o.Machine, TLS: clientTLS, LocalAddr: peerLocalAddr(o.FeatureGates, o.AdvertisePeerURLs, logger)},

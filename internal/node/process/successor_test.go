@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/test/bubble"
 	"github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -29,7 +29,7 @@ func TestBeginsAgainAfterFailedClose(t *testing.T) {
 			}
 			return nil
 		})
-		s.Fail(0, new(cluster.Restart))
+		s.Fail(0, new(start.Transition))
 		s.AwaitLog(0, warning)
 		s.WantKeys("unsaved", 0)
 		s.NeverLogged("the server has exited", 0)

@@ -17,9 +17,14 @@ type waitReporter struct {
 	// that are started after this one. Neither must hold up "systemctl start" or the boot.
 	readyAtOnce bool
 
-	begun  bool                   // the server may wait without a limit
-	probes *probeServer           // nil before begin, and without metrics URLs
-	reason atomic.Pointer[string] // of the last report of this Process
+	begun  bool                       // the server may wait without a limit
+	probes *probeServer               // nil before begin, and without metrics URLs
+	reason atomic.Pointer[waitReason] // of the last report of this Process
+}
+
+type waitReason struct {
+	text   string
+	quotes condition.Name // may be empty
 }
 
 // begin starts to answer probes, if the server has metrics URLs. A later call only replaces the conditions.
@@ -35,9 +40,12 @@ func (w *waitReporter) begin(ctx context.Context, settings probeSettings, condit
 }
 
 // report publishes the reason. It does not log. Any goroutine may call it.
-func (w *waitReporter) report(reason string) {
+func (w *waitReporter) report(reason string) { w.reportFor("", reason) }
+
+// reportFor is report for a reason that quotes a condition.
+func (w *waitReporter) reportFor(name condition.Name, reason string) {
 	reason = strings.NewReplacer("\n", " ", "\r", " ").Replace(strings.TrimSpace(reason)) // both formats have one line for it
-	w.reason.Store(&reason)
+	w.reason.Store(&waitReason{reason, name})
 	if w.probes != nil {
 		w.probes.setReason(reason)
 	}
@@ -51,11 +59,11 @@ func (w *waitReporter) report(reason string) {
 }
 
 // lastReason returns what report has published. Any goroutine may call it.
-func (w *waitReporter) lastReason() string {
+func (w *waitReporter) lastReason() (text, waitsFor string) {
 	if reason := w.reason.Load(); reason != nil {
-		return *reason
+		return reason.text, string(reason.quotes)
 	}
-	return "the server is starting, and its log says how far it is"
+	return "the server is starting, and its log says how far it is", ""
 }
 
 // ready tells systemd that the server serves.
@@ -63,17 +71,16 @@ func (w *waitReporter) ready(logger *slog.Logger) {
 	if !w.tellsSystemd {
 		return
 	}
-	if w.begun {
+	if w.begun || w.reason.Load() != nil {
 		_ = tellSupervisor("STATUS=") // clears what report has said
 	}
 	notifySupervisor(logger)
 }
 
-// handOver returns the reporter of the next Process, which from now on owns the sockets.
-func (w *waitReporter) handOver() *waitReporter {
-	next := waitReporter{tellsSystemd: w.tellsSystemd, readyAtOnce: w.readyAtOnce, begun: w.begun, probes: w.probes}
+// handOver gives the sockets to the reporter of the next Process.
+func (w *waitReporter) handOver(next *waitReporter) {
+	next.begun, next.probes = w.begun, w.probes
 	w.probes = nil
-	return &next
 }
 
 func (w *waitReporter) close() {

@@ -81,7 +81,8 @@ type Consensus interface {
 	// Indexes returns the index of the last Raft entry, and of the last applied one.
 	Indexes() (last, applied uint64)
 	Counts() metrics.Consensus
-	IsLearner() bool
+	// Serves reports whether this member votes in a cluster that takes clients. Clients see any other member as a learner.
+	Serves() bool
 }
 
 // Condition is the state of a member's own data.

@@ -31,7 +31,7 @@ func (s *Store) Alarms() []pb.AlarmType {
 func (s *Store) HasLeader() bool { return s.Group.HasLeader() }
 
 // IsLearner implements httpapi.Health.
-func (s *Store) IsLearner() bool { return s.raft != nil && s.raft.IsLearner() }
+func (s *Store) IsLearner() bool { return s.raft != nil && !s.raft.Serves() }
 
 // LinearizableRead implements httpapi.Health. It also waits until this server's client URLs are published.
 // etcd makes every request wait for that.

@@ -68,13 +68,14 @@ func (d Dirs) RemoveStrayFiles() error {
 	return nil
 }
 
+const removedText = "This member was removed from its cluster. With --peers the server sets these data aside when it joins again.\n"
+
 // NoteRemoval marks the data as those of a former member.
 func (d Dirs) NoteRemoval() error {
-	const text = "This member was removed from its cluster. With --peers the server sets these data aside when it joins again.\n"
 	if there, _ := Exists(Removed.In(d.DataDir)); there {
 		return nil
 	}
-	if err := WriteFile(Removed.In(d.DataDir), []byte(text)); err != nil {
+	if err := WriteFile(Removed.In(d.DataDir), []byte(removedText)); err != nil {
 		return fmt.Errorf("note that this member was removed: %w", err)
 	}
 	return nil

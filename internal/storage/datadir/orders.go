@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -202,4 +203,40 @@ func AnswerPreview(dataDir, state string, refusal error) error {
 		text = refusal.Error()
 	}
 	return writeWhole(orderPath(dataDir, previewPrefix+answerName), text+"\n")
+}
+
+// Obey answers the order that waits, if there is one. judge returns the refusal, or for a preview the state of the data at stake.
+// Obey returns an order that it has accepted. It has then left the note that the next start acts on: Removed or Recovering.
+//
+// An order that cannot be answered is not carried out, because the operator might give it to another server next.
+func (d Dirs) Obey(logger *slog.Logger, judge func(order Order, preview bool) (stake string, refusal error)) Order {
+	order, preview := TakeOrder(d.DataDir).Previewed()
+	if order == NoOrder {
+		return NoOrder
+	}
+	stake, refusal := judge(order, preview)
+	if preview {
+		if err := AnswerPreview(d.DataDir, stake, refusal); err != nil {
+			logger.Error("the preview cannot be answered", "error", err)
+		}
+		return NoOrder
+	}
+	note, text := Recovering.In(d.DataDir), "This member has accepted keelson member recover. Its next start with --peers goes on with that.\n"
+	if order == Accept {
+		note, text = Removed.In(d.DataDir), removedText
+	}
+	if refusal == nil {
+		if err := WriteFile(note, []byte(text)); err != nil {
+			refusal = errors.Join(fmt.Errorf("note the order: %w", err), Remove(note))
+		}
+	}
+	switch err := AnswerOrder(d.DataDir, refusal); {
+	case err != nil && refusal == nil:
+		logger.Error("the order cannot be answered, and is not carried out", "error", errors.Join(err, Remove(note)))
+	case refusal != nil:
+		logger.Warn("the order is refused", "reason", errors.Join(refusal, err).Error())
+	default:
+		return order
+	}
+	return NoOrder
 }

@@ -1,0 +1,82 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has a member with --peers that gives way to another history.
+
+// giveWay stops this member, because another history serves. The next start decides about its data: only then has it stopped writing.
+func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
+	note.Own = own
+	if err := NoteSupersession(m.flags.DataDir, note); err != nil {
+		m.member.end(fmt.Errorf("%s, so this member must not serve: %w", note.Why, err))
+		return
+	}
+	m.member.end(&start.Transition{To: start.Superseded, Why: note.Why})
+}
+
+// NoteSupersession writes the note datadir.Superseded.
+func NoteSupersession(dataDir string, note *peerspb.Supersession) error {
+	note.Version = notesVersion
+	return writeNote(datadir.Superseded.In(dataDir), note)
+}
+
+// readSupersession returns nil if the member has not given way.
+func readSupersession(dataDir string) *peerspb.Supersession {
+	note := new(peerspb.Supersession)
+	switch err := readNote(datadir.Superseded.In(dataDir), note); {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		note.Why = fmt.Sprintf("this member has given way to another history (%v)", err)
+	}
+	return note
+}
+
+// ExamineSuperseded compares a member's Raft log with the point at which the other history has left it. It changes nothing.
+func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) (*start.Kept, error) {
+	o := raftOptions(flags, datadir.Database.In(dir.DataDir), dir.RaftPath, slog.New(slog.DiscardHandler))
+	o.Database.ReadOnly = true
+	o.AcceptMixed = flags.ForceNewCluster
+	log, err := raft.Open(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	note := readSupersession(dir.DataDir)
+	f := note.GetSplit()
+	end := log.Split()
+	id, _ := log.Identity()
+	wrote := f == nil || log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
+	own := cmp.Or(note.GetOwn(), new(peerspb.State))
+	own.Phase = peerspb.State_SUPERSEDED
+	own.Name = flags.Name
+	own.PeerUrls = flags.ownURLs()
+	own.Leader = 0
+	own.Backup = nil
+	own.Cluster = id.Cluster
+	own.Member = id.Member
+	own.LastTerm = end.Term
+	own.LastIndex = end.Index
+	return &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote}, log.Close()
+}
+
+// isClientData reports whether an entry changes keys, users, roles or quotas. The other entries also appear in a cluster without clients.
+func isClientData(e drivers.Entry) bool {
+	return !slices.Contains([]uint8{
+		mvcc.KindBarrier, mvcc.KindMember, mvcc.KindJoined, mvcc.KindCompaction, mvcc.KindAlarm, mvcc.KindLease, mvcc.KindLeaseRevoked,
+	}, e.Kind)
+}

@@ -1,0 +1,479 @@
+package process
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+)
+
+// This file carries out the steps of package start, which has the decisions.
+
+// pollBackoff is the pause between two attempts to found or join.
+var pollBackoff = wait.Backoff{First: 100 * time.Millisecond, Max: 2 * time.Second}
+
+// steadyPause is the pause of a server that waits for the operator, or for the members of --initial-cluster to agree.
+const steadyPause = time.Second
+
+// A starter takes one server from its directories to a loaded store.
+type starter struct {
+	*assembly
+	facts   start.Facts
+	waiting *waitReporter
+	// memberOptions is called when the options are first needed, because it may write certificates into the data directory.
+	memberOptions func() (cluster.Options, error)
+	restorer      *restoreIfEmpty // nil without --restore-if-empty
+
+	member   *cluster.Options // the result of memberOptions, or nil
+	founders *start.Founders  // without answers; nil until it is needed
+	cluster  *cluster.Cluster // nil until the log is open
+	files    string           // cluster.ListFiles from before the damaged data were read
+
+	// The server has waited in this state since that time. The peer port is closed if waiter is nil.
+	state         start.State
+	since         time.Time
+	waiter        *cluster.Waiter
+	majoritySince time.Time // zero while no majority is vacant
+	reported      *condition.Part
+	reasons       reminder.Latest
+	inUse         datastore.Patience
+}
+
+func newStarter(a *assembly, waiting *waitReporter, memberOptions func() (cluster.Options, error)) *starter {
+	return &starter{assembly: a, waiting: waiting, memberOptions: memberOptions, reported: a.conditions.NewPart()}
+}
+
+// run is the loop of a start. It returns when the log is open, or with start.Serve. Cluster.Start runs it again for the loaded store.
+func (s *starter) run(ctx context.Context) error {
+	defer s.leaveState()
+	for ctx.Err() == nil {
+		var err error
+		switch step := start.Next(&s.facts); step.Action {
+		case start.Serve:
+			return nil
+		case start.Exit:
+			return step.Why
+		case start.Found, start.Join, start.Open, start.Recover:
+			if err = s.open(ctx, step); err == nil {
+				return nil
+			}
+		default:
+			err = s.carryOut(ctx, step)
+		}
+		if err != nil && s.facts.Claimed && s.cluster == nil { // the server before this one may still hold the files, and change them
+			err = s.inUse.Retry(ctx, s.logger, "the data directory "+s.opts.DataDir, err)
+			s.facts.Dir, s.facts.Heard = nil, start.Heard{}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
+	f := &s.facts
+	switch step.Action {
+	case start.Inspect:
+		return s.inspect(ctx)
+	case start.Examine:
+		return s.examine(ctx)
+	case start.AskPeers:
+		return s.askPeers(ctx)
+	case start.AskFounders:
+		return s.askFounders(ctx)
+	case start.ListBackup:
+		return s.listBackup(ctx)
+	case start.Discover:
+		return s.discover(ctx)
+	case start.AskToJoin:
+		return s.askToJoin(ctx, step)
+	case start.BeFounder:
+		s.leaveState()
+		s.logger.Info("all peers are empty, so no cluster exists: this server founds one")
+		s.opts.InitialClusterToken = rand.Text() // the IDs follow from the token
+		s.member = nil
+		f.MayFound, f.Ended, f.Dir, f.Heard = true, start.Transition{}, nil, start.Heard{}
+	case start.Restore, start.SkipRestore:
+		return s.restore(ctx, step)
+	case start.Supersede:
+		note := &peerspb.Supersession{Why: step.Leader.Name + " has led another history", Revision: step.Leader.Revision}
+		f.Remains.Doubt = errors.Join(step.Why, cluster.NoteSupersession(f.DataDir, note))
+	case start.GiveUp:
+		s.logger.Info("this member has no writes that the other history lacks")
+		err, f.Dir = f.Dir.NoteRemoval(), nil
+	case start.DropOrder:
+		s.logger.Warn("the order to recover is dropped, because the cluster has a leader again", "says", step.Leader.Name)
+		err, f.Dir, f.Heard = datadir.Remove(datadir.Recovering.In(f.DataDir)), nil, start.Heard{}
+	case start.Claim:
+		s.leaveState()
+		err, f.Dir = s.claim(ctx), nil
+		f.Claimed = err == nil
+	case start.Adopt:
+		err = s.cluster.Adopt(ctx)
+		f.Store = s.cluster.Describe()
+	case start.Force:
+		err = s.cluster.Force(ctx, step)
+		f.Store = s.cluster.Describe()
+	case start.Wait:
+		return s.wait(ctx, step.Why)
+	}
+	return err
+}
+
+func (s *starter) options() (_ *cluster.Options, err error) {
+	if s.member == nil {
+		o, err := s.memberOptions()
+		if err != nil {
+			return nil, err
+		}
+		s.member = &o
+	}
+	return s.member, nil
+}
+
+func (s *starter) destination() restore.Destination {
+	return restore.Destination{Flags: &s.opts, Postgres: s.host.Postgres, Logger: s.logger, AtStart: true}
+}
+
+func (s *starter) inspect(ctx context.Context) (err error) {
+	f := &s.facts
+	if f.Dir = new(datadir.Contents); !f.NoMember {
+		*f.Dir, err = datastore.Dirs(&s.opts).Inspect()
+	}
+	if err != nil || len(f.Peers) == 0 && !f.RestoreIfEmpty {
+		return err
+	}
+	look := func() (err error) {
+		f.HasData, err = s.destination().HasData(ctx)
+		return err
+	}
+	if f.NoFiles {
+		return postgres.Await(ctx, s.logger, look)
+	}
+	return look()
+}
+
+// claim locks the --wal-dir, which keeps servers with different data directories from sharing it. It then makes the member directory.
+func (s *starter) claim(ctx context.Context) error {
+	if dir := s.opts.WALDir; dir != "" {
+		if err := syncdir.MkdirAll(dir); err != nil {
+			return fmt.Errorf("make the directory of the Raft log: %w", err)
+		}
+		err := datastore.AwaitUnused(ctx, s.logger, "the --wal-dir "+dir, func() (err error) {
+			s.walDir, err = datastore.LockDir(dir, s.logger)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if _, err := datadir.DatabasePath(s.opts.DataDir); err != nil {
+		return err
+	}
+	return datastore.Dirs(&s.opts).RemoveStrayFiles()
+}
+
+func (s *starter) open(ctx context.Context, step start.Step) error {
+	o, err := s.options()
+	if err != nil {
+		return err
+	}
+	o.Loaded = func(ctx context.Context, c *cluster.Cluster) error {
+		s.facts.Store = c.Describe()
+		defer func() { s.facts.Store = nil }() // the facts outlive the start, and must not keep its index
+		return s.run(ctx)
+	}
+	if s.cluster, err = cluster.Open(ctx, *o, step, s.facts.Dir); err == nil {
+		s.log, s.group, s.closer = s.cluster.Log(), s.cluster, s.cluster
+	}
+	return err
+}
+
+func (s *starter) discover(ctx context.Context) error {
+	o, err := s.options()
+	if err == nil {
+		err = o.Discover(ctx, s.facts.Dir)
+		s.facts.Others, s.facts.Discovers = o.Flags.Settings(false).Others, false
+	}
+	return err
+}
+
+func (s *starter) examine(ctx context.Context) (err error) {
+	f := &s.facts
+	if f.State() == start.Superseded {
+		f.Kept, err = cluster.ExamineSuperseded(ctx, cluster.FlagsOf(&s.opts), f.Dir)
+		return err
+	}
+	err = datastore.AwaitUnused(ctx, s.logger, "the data directory "+f.DataDir, func() (err error) {
+		s.files = cluster.ListFiles(f.Dir.Dirs)
+		f.Remains, err = cluster.ExamineDamaged(ctx, f.Dir.Dirs)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("examine the damaged data: %w", err)
+	}
+	s.logger.Warn("do not empty the data directory: with --peers this server joins anew by itself, once a leader is known to have its writes")
+	return nil
+}
+
+// enterState is called before the server asks or waits. With --peers, a server that cannot run answers on the peer port from then on.
+func (s *starter) enterState(ctx context.Context) error {
+	f := &s.facts
+	state := f.State()
+	if state == s.state {
+		return nil
+	}
+	s.leaveState()
+	s.state, s.since = state, time.Now()
+	switch state {
+	case start.Member, start.Recovering:
+		return nil
+	case start.Restoring:
+		s.logger.Info("the server has no data: looking for a backup", "place", s.restorer.backups.String())
+		s.waiting.report("the server has no data, and looks for a backup")
+		return nil
+	}
+	if f.Claimed = false; s.walDir != nil { // the operator may now work on the files
+		_ = s.walDir.Close() // nothing was written
+		s.walDir = nil
+	}
+	if f.TakesOrders() {
+		datadir.VoidOrders(f.DataDir)
+	}
+	own, refusal := f.Introduce()
+	err := datastore.AwaitUnused(ctx, s.logger, "a peer URL's address", func() error {
+		return s.openWaiter(ctx, own, status.Error(codes.Unavailable, refusal))
+	})
+	if err == nil && state != start.Superseded && state != start.Misplaced {
+		s.logger.Info("this server is no member: asking the peers for a cluster", "has_old_data", state != start.Empty)
+	}
+	return err
+}
+
+func (s *starter) leaveState() {
+	s.closeWaiter()
+	s.reported.Report()
+	s.state, s.reasons = "", reminder.Latest{}
+}
+
+func (s *starter) openWaiter(ctx context.Context, own *peerspb.State, refusal error) error {
+	o, err := s.options()
+	if err == nil {
+		s.waiter, err = cluster.OpenWaiter(ctx, *o, own, refusal)
+	}
+	return err
+}
+
+func (s *starter) closeWaiter() {
+	if s.waiter != nil {
+		s.waiter.Close()
+		s.waiter = nil
+	}
+}
+
+func (s *starter) askPeers(ctx context.Context) error {
+	f := &s.facts
+	if err := s.enterState(ctx); err != nil {
+		return err
+	}
+	o, err := s.options()
+	if err != nil {
+		return err
+	}
+	if s.waiter == nil { // a Recovering server
+		f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *o, nil, nil))
+		return nil
+	}
+	var end *peerspb.End
+	if s.state == start.Damaged {
+		end = f.Remains.End
+	}
+	f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *o, s.waiter.State(), end))
+	f.Listened, f.Caller = s.waiter.Heard()
+	f.Changed = end != nil && cluster.ListFiles(f.Dir.Dirs) != s.files
+	return nil
+}
+
+func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
+	f := &s.facts
+	s.reported.Report()
+	if f.Admission, err = s.waiter.AskToJoin(ctx, *s.member, step); err != nil || ctx.Err() != nil {
+		return s.wait(ctx, cmp.Or(err, ctx.Err()))
+	}
+	if s.state != start.Empty {
+		s.logger.Warn("the data of the removed member are set aside; you may delete them", "kept", datadir.MemberDir(f.DataDir)+datadir.AsideSuffix)
+		if err := f.Dir.SetAside(); err != nil {
+			return err
+		}
+	}
+	f.Rejoined = f.Rejoined || f.Remains != nil
+	f.Ended, f.Dir, f.Heard = start.Transition{}, nil, start.Heard{}
+	s.waiting.report("the server is joining its cluster")
+	return s.destination().Clear(ctx)
+}
+
+func (s *starter) loadFounders(ctx context.Context) error {
+	o, err := s.options()
+	if err == nil && s.founders == nil {
+		s.founders, err = cluster.Founders(ctx, o.Flags)
+	}
+	return err
+}
+
+func (s *starter) askFounders(ctx context.Context) error {
+	f := &s.facts
+	if err := s.loadFounders(ctx); err != nil {
+		return err
+	}
+	f.Founders = new(*s.founders)
+	f.Founders.Answers = cluster.AskMembers(ctx, s.member.Dialing, s.founders.Others)
+	if s.waiter == nil {
+		return nil
+	}
+	f.Listened, f.Caller = s.waiter.Heard()
+	if !f.Founders.VacantMajority() {
+		s.majoritySince = time.Time{}
+		return nil
+	}
+	s.majoritySince = cmp.Or(s.majoritySince, time.Now())
+	f.Founders.MajorityFor = time.Since(s.majoritySince)
+	return nil
+}
+
+func (s *starter) listBackup(ctx context.Context) (err error) {
+	f := &s.facts
+	if err = s.enterState(ctx); err == nil && f.AsksFounders {
+		err = s.loadFounders(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if f.Backup = s.restorer.look(ctx); !f.Backup.Found {
+		s.closeWaiter()
+	}
+	if !f.Backup.Found || !f.AsksFounders || s.waiter != nil {
+		return nil
+	}
+	open := func() error {
+		return s.openWaiter(ctx, nil, cluster.VacantRefusal(start.Vacant{Member: s.founders.Self.ID, Cluster: s.founders.Cluster}))
+	}
+	if f.Others > 0 {
+		return datastore.AwaitUnused(ctx, s.logger, "a peer URL's address", open)
+	}
+	if err := open(); err != nil { // a single server would not open that port otherwise
+		s.logger.Warn("the peer port cannot be opened, so calls of a running cluster would go unnoticed", "error", err)
+		f.AsksFounders = false
+	}
+	return nil
+}
+
+func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
+	f := &s.facts
+	switch {
+	case step.Action == start.Restore:
+		err = s.restorer.restore(ctx, s.waiting)
+	case step.Admission != nil:
+		s.logger.Info("the cluster runs, and expects this member: it gets its data from the leader, not from the backup")
+		err = s.destination().Clear(ctx)
+	case f.NoFiles:
+		// Another server on this database may see a backup, and be restoring it. In a directory, the traces of a restore refuse the start.
+		err = s.destination().Clear(ctx)
+	}
+	if err != nil {
+		return s.pause(ctx, err)
+	}
+	if f.MayBeEmpty = step.Action == start.SkipRestore && step.Admission == nil; f.MayBeEmpty {
+		s.logger.Info("the destination holds no backup: nothing is restored", "place", f.Backup.Place)
+	}
+	f.Admission, f.Dir, f.Heard = step.Admission, nil, start.Heard{}
+	s.waiting.report("the server is starting")
+	return nil
+}
+
+func (s *starter) wait(ctx context.Context, why error) error {
+	if err := s.enterState(ctx); err != nil {
+		return err
+	}
+	if s.state == start.Restoring {
+		why = postponed{why}
+	}
+	return s.pause(ctx, why)
+}
+
+// pause reports why the server waits, sleeps, and answers the operator. It returns the errors of a restore that waiting cannot cure.
+func (s *starter) pause(ctx context.Context, why error) (err error) {
+	f := &s.facts
+	pause := steadyPause
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case s.state == start.Restoring:
+		f.Dir = nil // a store may appear
+		if pause, err = s.restorer.explain(why, time.Since(s.since), s.reported, s.waiting); err != nil {
+			return err
+		}
+	case s.state == start.Empty, s.state == start.Former, s.state == start.Damaged:
+		pause = pollBackoff.PollPause(time.Since(s.since))
+		fallthrough
+	default:
+		s.explain(why)
+	}
+	f.Heard = start.Heard{}
+	if wait.Sleep(ctx, pause) && f.Dir != nil && f.TakesOrders() {
+		s.takeOrder(ctx)
+	}
+	return nil
+}
+
+// explain publishes a reason to wait. The log omits what passes within seconds.
+func (s *starter) explain(why error) {
+	if c, ok := errors.AsType[condition.Condition](why); ok { // a condition logs itself
+		s.reported.Report(c)
+		s.waiting.reportFor(c.Name, why.Error())
+		return
+	}
+	s.reported.Report()
+	s.waiting.report(why.Error())
+	passing := errors.As(why, new(start.Transient)) && time.Since(s.since) < cluster.QuietTime
+	if !passing && len(s.conditions.All()) == 0 && s.reasons.Due(why.Error()) {
+		s.logger.Warn("this server is no member, and waits", "reason", why.Error())
+	}
+}
+
+func (s *starter) takeOrder(ctx context.Context) {
+	f := &s.facts
+	order := f.Dir.Obey(s.logger, func(order datadir.Order, _ bool) (string, error) {
+		return f.Judge(order, cluster.AskPeers(ctx, *s.member, s.waiter.State(), nil))
+	})
+	switch {
+	case order == datadir.NoOrder:
+		return
+	case s.state == start.Damaged:
+		s.logger.Warn("the operator has accepted the loss of the damaged data")
+	case order == datadir.Accept:
+		s.logger.Warn("the operator has accepted the loss of this member's writes", "revision", f.Kept.Own.Revision)
+	default:
+		s.logger.Warn("the operator has ordered this member to recover the cluster, and gives up the other history")
+	}
+	s.leaveState()
+	s.waiting.report("the server is starting")
+	f.Dir, f.Kept = nil, nil
+}
