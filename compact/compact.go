@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -85,20 +86,14 @@ func New(opts Options) *Compactor {
 
 // Compacted tells the compactor that a compaction has freed entries. Run then deletes them.
 func (c *Compactor) Compacted() {
-	select {
-	case c.work <- struct{}{}:
-	default:
-	}
+	wait.Nudge(c.work)
 }
 
 // Finish scrubs the freed entries now, without pauses. It implements etcd's physical compaction.
 func (c *Compactor) Finish(ctx context.Context) error {
 	c.hurry.Add(1)
 	defer c.hurry.Add(-1)
-	select {
-	case c.hurried <- struct{}{}:
-	default:
-	}
+	wait.Nudge(c.hurried)
 	_, err := c.opts.Store.Prune(ctx, func(ctx context.Context) error { return ctx.Err() })
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/storage/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -287,15 +288,7 @@ func (h *Hub) detach(w *watcher) {
 }
 
 // wake tells Run to look at lagging watchers.
-func (h *Hub) wake() { signal(h.woken) }
-
-// signal wakes the receiver of a channel with capacity 1. It never blocks.
-func signal(wake chan<- struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
-}
+func (h *Hub) wake() { wait.Nudge(h.woken) }
 
 // Run catches up lagging watchers until ctx ends.
 func (h *Hub) Run(ctx context.Context) error {

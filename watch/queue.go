@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"math"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // queued is an item of a stream's queue: either a response, or a watcher with pending events.
@@ -160,7 +162,7 @@ func (s *Stream) drain() ([]Response, error) {
 	clear(s.queue)
 	s.taken.Store(int64(s.bytes) + s.prevBytes)
 	s.queue, s.bytes, s.prevBytes = s.queue[:0], 0, 0
-	signal(s.drained)
+	wait.Nudge(s.drained)
 	if s.starved {
 		s.starved = false
 		s.hub.wake()
@@ -185,4 +187,4 @@ func responseEvents(events []*Event) int {
 }
 
 // signal wakes Next.
-func (s *Stream) signal() { signal(s.ready) }
+func (s *Stream) signal() { wait.Nudge(s.ready) }

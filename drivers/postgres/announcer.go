@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // announcer sends the announcements of a Database's logs together. It keeps their order, so none can undo a later leave.
@@ -85,7 +86,7 @@ func (db *Database) enqueue(a *announcement) error {
 		go db.announceAll()
 	}
 	if q.queue = append(q.queue, a); a.urgent {
-		nudge(q.hurry)
+		wait.Nudge(q.hurry)
 	}
 	return nil
 }
@@ -104,7 +105,7 @@ func (q *announcer) next() []*announcement {
 	taken := slices.Clone(q.queue[:n])
 	q.queue, q.running = slices.Delete(q.queue, 0, n), n > 0
 	if len(q.queue) > 0 {
-		nudge(q.hurry)
+		wait.Nudge(q.hurry)
 	}
 	return taken
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 const (
@@ -245,7 +246,7 @@ func (l *Log) committed(end drivers.End) {
 	case l.db != nil:
 		l.db.notify(l)
 	default:
-		nudge(l.appended)
+		wait.Nudge(l.appended)
 	}
 }
 

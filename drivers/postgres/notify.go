@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
@@ -96,15 +97,7 @@ func sleep(ctx context.Context, d time.Duration) {
 func (b *background) set(listening bool) {
 	b.log.privateSessions.Store(listening)
 	if b.listening.Swap(listening) != listening {
-		nudge(b.nudge)
-	}
-}
-
-// nudge sends on a channel, unless its buffer is full.
-func nudge(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		wait.Nudge(b.nudge)
 	}
 }
 
@@ -188,7 +181,7 @@ func (l *Log) notified(payload string, echo chan<- struct{}) {
 		return
 	}
 	if parts[0] == hex.EncodeToString(l.self[:]) {
-		nudge(echo)
+		wait.Nudge(echo)
 		return
 	}
 	l.setPeers(true)

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
@@ -102,7 +103,7 @@ func (db *Database) relayOnce(ctx context.Context, b *background, c *pgconn.PgCo
 		l.tenancy.missed.Store(true)
 	}
 	if len(added) > 0 {
-		nudge(b.nudge)
+		wait.Nudge(b.nudge)
 	}
 	for {
 		if err := c.WaitForNotification(waiting); waiting.Err() != nil && !c.IsClosed() {

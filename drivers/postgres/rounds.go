@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // endSQL reads a log's end, by its primary key.
@@ -42,7 +43,7 @@ func (db *Database) poll(ctx context.Context, b *background) {
 		}
 		db.polled.Store(new(time.Now()))
 		if len(logs) == togetherLogs && logs[len(logs)-1].age == overdue {
-			nudge(b.nudge)
+			wait.Nudge(b.nudge)
 		}
 	}
 }
@@ -122,7 +123,7 @@ func (l *Log) pollResult(s *share) {
 	} else if l.cache.signal(end); l.cache.knownEnd() == end && !l.outage.lasts() {
 		return
 	}
-	nudge(t.check) // the log has failed, has lost entries, or has just grown: its own ReadIndex finds out which
+	wait.Nudge(t.check) // the log has failed, has lost entries, or has just grown: its own ReadIndex finds out which
 }
 
 // follow takes the place of the listener and the poll of a log with its own connections. It returns when ctx ends.
@@ -139,7 +140,7 @@ func (l *Log) follow(ctx context.Context) {
 		_, err := l.ReadIndex(ctx)
 		if t.pollsAlone.Store(err != nil); err != nil {
 			sleep(ctx, l.opts.PollListening)
-			nudge(t.check)
+			wait.Nudge(t.check)
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // Flushing and saving less often reduces disk I/O, but uses more memory and makes the replay after a crash longer.
@@ -168,8 +169,5 @@ func (l *Log) awaitRoom(ctx context.Context) error {
 
 // requestSave asks the flusher to flush and save at once.
 func (l *Log) requestSave() {
-	select {
-	case l.saveRequests <- struct{}{}:
-	default:
-	}
+	wait.Nudge(l.saveRequests)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except
@@ -404,9 +405,9 @@ func (s *saver) afterCommit() {
 	}
 	size := p.left() * (s.pageSize + frameHeader)
 	s.size.Store(size)
-	signal(s.changed)
+	wait.Nudge(s.changed)
 	if size >= l.opts.CheckpointBytes {
-		signal(s.due)
+		wait.Nudge(s.due)
 	}
 	limit := hardLimit * l.opts.CheckpointBytes
 	if len(l.checking) > 0 {
@@ -415,14 +416,6 @@ func (s *saver) afterCommit() {
 	if size >= max(limit, s.retryAt.Load()) {
 		// Log.Run was not started, or cannot keep up. So save here, which makes the writers wait.
 		_ = s.saveUnless(l.held) // saveUnless logs its errors
-	}
-}
-
-// signal sends on a channel of capacity 1 without blocking.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }
 
@@ -477,7 +470,7 @@ func (s *saver) report(err error) {
 	if err != nil {
 		s.retryAt.Store(s.size.Load() + s.log.opts.CheckpointBytes/retryDivisor)
 		if !was && errors.Is(err, syscall.ENOSPC) {
-			signal(s.log.freed) // the free pages must give way
+			wait.Nudge(s.log.freed) // the free pages must give way
 		}
 	} else {
 		s.retryAt.Store(0)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // Scrub implements drivers.Log. One transaction deletes the rows, takes them from the ledger, and raises the scrub mark.
@@ -59,7 +60,7 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	if stuck {
 		l.deleteEach(positions)
 	}
-	signal(l.freed)
+	wait.Nudge(l.freed)
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	damaged "github.com/keelson-io/keelson/internal/storage/damage"
 )
 
@@ -51,7 +52,7 @@ func (l *Log) beforeRead() error {
 
 func (l *Log) noteUnreadable(u *damaged.ReadError) error {
 	l.unreadable.Store(u)
-	signal(l.readFailed)
+	wait.Nudge(l.readFailed)
 	if u.Whole {
 		return u
 	}

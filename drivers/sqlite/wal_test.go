@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/diskvfs"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/test/await"
 )
 
@@ -199,7 +200,7 @@ func TestSaveWaitsForOlderReads(t *testing.T) {
 func TestSaveEvery(t *testing.T) {
 	l := openLog(t, Options{Lazy: true, SaveEvery: time.Millisecond})
 	saved := make(chan struct{}, 1)
-	l.OnSave(func(time.Duration) { signal(saved) })
+	l.OnSave(func(time.Duration) { wait.Nudge(saved) })
 	r := runLog(l)
 	defer r.Close()
 	want := appendBatches(t, l, 1, 1, 10)

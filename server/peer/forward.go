@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -79,7 +80,7 @@ func (f *forwarder) call(ctx, life context.Context, c *peerpb.Call) (*peerpb.Ans
 		go f.run(life)
 	}
 	f.mu.Unlock()
-	signal(f.wake)
+	wait.Nudge(f.wake)
 	select {
 	case <-w.done:
 		return w.answer, w.err
@@ -256,7 +257,7 @@ func (a *answers) add(one *peerpb.Answer) {
 	a.mu.Lock()
 	a.all = append(a.all, one)
 	a.mu.Unlock()
-	signal(a.wake)
+	wait.Nudge(a.wake)
 }
 
 // flush sends answers in batches until the queue is empty.

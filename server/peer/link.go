@@ -53,7 +53,7 @@ type link struct {
 func (l *link) send(m *raftpb.Message) { l.reports.reportLoss(l.id, l.queue.push(m)) }
 
 // announce makes the link send this member's URLs.
-func (l *link) announce() { signal(l.announcements) }
+func (l *link) announce() { wait.Nudge(l.announcements) }
 
 // run keeps a stream open until ctx ends.
 func (l *link) run(ctx context.Context) {

@@ -5,6 +5,8 @@ import (
 	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 const (
@@ -62,7 +64,7 @@ func (q *queue) push(m *raftpb.Message) loss {
 	q.messages = append(q.messages, s)
 	q.bytes += s.size
 	q.hasSnapshot = q.hasSnapshot || snapshot
-	signal(q.wake)
+	wait.Nudge(q.wake)
 	return loss{}
 }
 
@@ -110,12 +112,4 @@ func (q *queue) accept() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.refuses = false
-}
-
-// signal wakes the receiver of a channel with capacity 1. It never blocks.
-func signal(wake chan<- struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
 }

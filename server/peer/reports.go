@@ -3,6 +3,8 @@ package peer
 import (
 	"context"
 	"sync"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // event is a reason to call one of the callbacks in NetworkOptions. Queued events are reported in the order of the constants below.
@@ -44,7 +46,7 @@ func (r *reports) add(e event, id uint64) {
 		r.queued[e] = map[uint64]bool{}
 	}
 	r.queued[e][id] = true
-	signal(r.wake)
+	wait.Nudge(r.wake)
 }
 
 func (r *reports) reportLoss(id uint64, l loss) {

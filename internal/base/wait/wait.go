@@ -1,5 +1,5 @@
 // Package wait pauses a goroutine in a way that a context can end, and computes pauses that grow.
-// It also has the locks that may be held during a wait.
+// It also has the locks that may be held during a wait, and the operations on a channel that never wait.
 package wait
 
 import (
@@ -14,5 +14,13 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 		return true
 	case <-ctx.Done():
 		return false
+	}
+}
+
+// Nudge wakes the receiver of a channel with capacity 1. It never blocks: if a nudge is pending, the two count as one.
+func Nudge(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }

@@ -56,10 +56,7 @@ func (r *firstRoot) attach() {
 
 func (r *firstRoot) observe(u sqllog.Update) {
 	if u.AuthAt != 0 {
-		select {
-		case r.changed <- struct{}{}:
-		default:
-		}
+		wait.Nudge(r.changed)
 	}
 }
 

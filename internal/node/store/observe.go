@@ -3,6 +3,7 @@ package store
 import (
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -37,10 +38,7 @@ func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 	if u.Compacted {
 		s.Compactor.Compacted()
 	}
-	select {
-	case s.updated <- struct{}{}:
-	default:
-	}
+	wait.Nudge(s.updated)
 }
 
 // count passes an update to the metrics. It must run before the lessor forgets the leases that have ended.

@@ -89,10 +89,7 @@ func New(s Server, o Options) *Healer {
 // Changed implements sqllog.Healer.
 func (h *Healer) Changed() {
 	for _, signal := range []chan struct{}{h.toNote, h.toSearch, h.toLocate} {
-		select {
-		case signal <- struct{}{}:
-		default:
-		}
+		wait.Nudge(signal)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // MaxListed bounds a List. A full list ignores further entries.
@@ -34,10 +36,7 @@ func (l *List) Add(position int64, v Value) bool {
 	}
 	l.entries[position] = v
 	l.found++
-	select {
-	case l.added <- struct{}{}:
-	default:
-	}
+	wait.Nudge(l.added)
 	return true
 }
 
