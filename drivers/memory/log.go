@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // scanSlice is how many entries a scan passes to its callback at once.
@@ -39,12 +40,10 @@ func (l *Log) Close() error {
 }
 
 func (l *Log) usable(ctx context.Context) error {
-	select {
-	case <-l.closed:
+	if wait.Closed(l.closed) {
 		return drivers.ErrClosed
-	default:
-		return ctx.Err()
 	}
+	return ctx.Err()
 }
 
 // Append implements drivers.Log.

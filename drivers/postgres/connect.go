@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
@@ -345,10 +346,8 @@ func (o *outage) end() time.Duration {
 
 // usable returns an error if the log is closed or ctx has ended.
 func (l *Log) usable(ctx context.Context) error {
-	select {
-	case <-l.closed:
+	if wait.Closed(l.closed) {
 		return drivers.ErrClosed
-	default:
-		return ctx.Err()
 	}
+	return ctx.Err()
 }

@@ -265,12 +265,10 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 }
 
 func (l *Log) usable(ctx context.Context) error {
-	select {
-	case <-l.closed:
+	if wait.Closed(l.closed) {
 		return drivers.ErrClosed
-	default:
-		return ctx.Err()
 	}
+	return ctx.Err()
 }
 
 // lockWriter acquires l.token, the sole right to use the write connection.

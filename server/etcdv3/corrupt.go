@@ -7,6 +7,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // aboutKeys reports whether a corrupt server must refuse a method. Such a server refuses the same methods as etcd under a CORRUPT
@@ -24,15 +26,7 @@ const historyService = "/keelson.v1.History/"
 
 // corrupted reports whether a CORRUPT alarm names this server.
 func (s *Server) corrupted() bool {
-	if s.opts.Corrupted == nil {
-		return false
-	}
-	select {
-	case <-s.opts.Corrupted():
-		return true
-	default:
-		return false
-	}
+	return s.opts.Corrupted != nil && wait.Closed(s.opts.Corrupted())
 }
 
 // routeUnlessCorrupt passes a unary call to Server.route. If a CORRUPT alarm forbids the call, it returns an error instead.

@@ -24,3 +24,13 @@ func Nudge(c chan<- struct{}) {
 	default:
 	}
 }
+
+// Closed reports whether c is closed. It never blocks. Nothing must be sent on c, because Closed would take the value.
+func Closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

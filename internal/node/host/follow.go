@@ -81,10 +81,8 @@ func (h *Host) applied() int64 {
 	h.applying.Lock()
 	defer h.applying.Unlock()
 	h.ending = slices.DeleteFunc(h.ending, func(e ending) bool {
-		select {
-		case <-e.done:
+		if wait.Closed(e.done) {
 			return true
-		default:
 		}
 		if time.Now().Before(e.deadline) {
 			return false

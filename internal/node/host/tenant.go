@@ -67,12 +67,7 @@ func tenantOf(s *catalog.Store) process.Tenant {
 }
 
 func (t *tenant) isLoaded() bool {
-	select {
-	case <-t.loaded:
-		return t.server != nil
-	default:
-		return false
-	}
+	return wait.Closed(t.loaded) && t.server != nil
 }
 
 func (t *tenant) await(ctx context.Context, event <-chan struct{}) error {

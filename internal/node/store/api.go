@@ -82,10 +82,8 @@ const dataCheck = 10 * time.Millisecond
 
 // awaitData implements etcdv3.Options.AwaitData. The entry that adds a member follows all older data in the log.
 func (s *Store) awaitData(ctx context.Context) error {
-	select {
-	case <-s.ready:
+	if s.isReady() {
 		return nil
-	default:
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.opts.Limits.Timeout)
 	defer cancel()

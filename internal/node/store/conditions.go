@@ -133,12 +133,7 @@ func (s *Store) hangs() bool {
 	if s.raft == nil {
 		return false
 	}
-	select {
-	case <-s.raft.Halted():
-		return true
-	default:
-		return s.Data.Durability().Syncing > s.Limits.Timeout
-	}
+	return wait.Closed(s.raft.Halted()) || s.Data.Durability().Syncing > s.Limits.Timeout
 }
 
 // checkRoom also records the fullest disk, for the overview. A disk that hangs must not hold that up.

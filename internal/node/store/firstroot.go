@@ -75,15 +75,10 @@ func (s *Store) AwaitAdmission(ctx context.Context) bool {
 
 // pending returns why the clients must wait, or nil. The receiver may be nil.
 func (r *firstRoot) pending() error {
-	if r == nil {
+	if r == nil || wait.Closed(r.admit) {
 		return nil
 	}
-	select {
-	case <-r.admit:
-		return nil
-	default:
-		return *r.why.Load()
-	}
+	return *r.why.Load()
 }
 
 // run creates root if necessary, calls ready, and then warns until ctx ends. The server must have been announced: before that, it may

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -51,12 +52,7 @@ func (s *Store) stopLeases(ctx context.Context, cause error) {
 }
 
 func (s *Store) isReady() bool {
-	select {
-	case <-s.ready:
-		return true
-	default:
-		return false
-	}
+	return wait.Closed(s.ready)
 }
 
 // revisionAt implements compact.Options.RevisionAt.

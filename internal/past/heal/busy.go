@@ -3,15 +3,14 @@ package heal
 import (
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/storage/damage"
 )
 
 // Busy reports whether the Healer has yet to read its note, or to make its first search for some damage. It does no I/O.
 // A store that is stopped meanwhile begins that work anew.
 func (h *Healer) Busy() bool {
-	select {
-	case <-h.recalled:
-	default:
+	if !wait.Closed(h.recalled) {
 		return true
 	}
 	last := h.outcome()
