@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
 
@@ -34,7 +35,7 @@ func Await(ctx context.Context, logger *slog.Logger, try func() error) error {
 		if waiting.Due(err.Error()) {
 			logger.Warn("waiting for the database, which is not available", "at-most", startPatience, "error", err)
 		}
-		if sleep(ctx, startRetry); ctx.Err() != nil {
+		if wait.Sleep(ctx, startRetry); ctx.Err() != nil {
 			return errors.Join(ctx.Err(), err)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/checksum"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 // maintain extends the tables, adds missing checksums, and notes the log's end in the head row, until ctx ends.
 func (l *Log) maintain(ctx context.Context) {
 	var resume time.Time
-	for noted, tried := time.Now(), time.Now(); ctx.Err() == nil; sleep(ctx, l.opts.settle/8) {
+	for noted, tried := time.Now(), time.Now(); ctx.Err() == nil; wait.Sleep(ctx, l.opts.settle/8) {
 		switch {
 		case !l.sql.Load().sums && time.Since(tried) >= l.opts.settle:
 			tried = time.Now()
@@ -117,7 +118,7 @@ func (l *Log) backfill(ctx context.Context) error {
 		began := time.Now()
 		switch err := l.housekeep(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return step.run(ctx, c, l) }); {
 		case errors.Is(err, errLater), code(err) == codeLockNotAvailable:
-			sleep(ctx, l.opts.settle/8) // stay in the loop, which counts the dead rows
+			wait.Sleep(ctx, l.opts.settle/8) // stay in the loop, which counts the dead rows
 			continue
 		case err != nil:
 			return err
@@ -128,7 +129,7 @@ func (l *Log) backfill(ctx context.Context) error {
 			slices.Reverse(step.unreadable)
 			return l.damagedValues(step.unreadable)
 		}
-		sleep(ctx, backfillRest*time.Since(began))
+		wait.Sleep(ctx, backfillRest*time.Since(began))
 		if dead += step.rewritten; dead >= max(vacuumBytes, size/20) {
 			dead = 0
 			// Autovacuum makes up for a failure. The callback's context would expire too early for a long log.

@@ -82,14 +82,7 @@ func (b *background) listen(ctx context.Context) {
 			}
 			logged, pause = true, listenAgain
 		}
-		sleep(ctx, pause)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
+		wait.Sleep(ctx, pause)
 	}
 }
 
@@ -210,7 +203,7 @@ func (b *background) notify(ctx context.Context) {
 		}
 		// Ignore the error. If the notification is lost, the other servers find the append by polling.
 		_ = b.log.sendNotification(ctx)
-		sleep(ctx, notifyEvery)
+		wait.Sleep(ctx, notifyEvery)
 	}
 }
 
@@ -240,7 +233,7 @@ func (b *background) poll(ctx context.Context) {
 			continue
 		}
 		if _, err := l.ReadIndex(ctx); err != nil {
-			sleep(ctx, every) // ignore the error: other calls that need the database report the outage
+			wait.Sleep(ctx, every) // ignore the error: other calls that need the database report the outage
 		}
 	}
 }

@@ -139,7 +139,7 @@ func (l *Log) follow(ctx context.Context) {
 		}
 		_, err := l.ReadIndex(ctx)
 		if t.pollsAlone.Store(err != nil); err != nil {
-			sleep(ctx, l.opts.PollListening)
+			wait.Sleep(ctx, l.opts.PollListening)
 			wait.Nudge(t.check)
 		}
 	}

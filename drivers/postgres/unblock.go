@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 const (
@@ -53,7 +54,7 @@ func (l *Log) watchLockHolder(ctx context.Context, c *pgconn.PgConn) (stop func(
 	return time.AfterFunc(after, func() {
 		defer contain.Catch(l.guard())
 		var s suspect
-		for ; ctx.Err() == nil; sleep(ctx, probeInterval) {
+		for ; ctx.Err() == nil; wait.Sleep(ctx, probeInterval) {
 			l.unblock(ctx, &s)
 		}
 	}).Stop

@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // A log goes from schema 1 to schema 2 in three steps, while it is served. DESIGN.md explains them.
@@ -122,7 +123,7 @@ func (l *Log) Upgrade(ctx context.Context, supports func(drivers.Server) bool) {
 	// After an outage, live servers look dead until they have announced themselves again. So the wait begins anew after each error,
 	// and after a gap between two answers.
 	var agreed, asked, tried time.Time
-	for ; l.usable(ctx) == nil && !l.opts.ReadOnly && l.head.Load().version == 1; sleep(ctx, l.opts.settle/8) {
+	for ; l.usable(ctx) == nil && !l.opts.ReadOnly && l.head.Load().version == 1; wait.Sleep(ctx, l.opts.settle/8) {
 		var settled bool
 		err := l.housekeep(ctx, func(ctx context.Context, c *pgconn.PgConn) (err error) {
 			settled, err = l.allSupport(ctx, c, supports)

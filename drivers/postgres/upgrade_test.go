@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 )
@@ -270,7 +271,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				sleep(ctx, time.Duration(round)*pause) // grows until the switch fits in, however slow the machine is
+				wait.Sleep(ctx, time.Duration(round)*pause) // grows until the switch fits in, however slow the machine is
 			}
 		})
 	}

@@ -72,10 +72,7 @@ func (l *Log) flusher(ctx context.Context, n *node) {
 		case ctx.Err() != nil:
 			return
 		default:
-			select {
-			case <-time.After(flushRetryDelay):
-			case <-ctx.Done():
-			}
+			wait.Sleep(ctx, flushRetryDelay)
 		}
 		if ctx.Err() != nil && l.tail.pending() == 0 {
 			return

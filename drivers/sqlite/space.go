@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // vacuumBytes is roughly how many bytes one call of vacuumSlice moves. An append waits for at most one such call.
@@ -84,8 +85,8 @@ func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 			return nil
 		}
 		if l.held() { // saves are paused, so leave the WAL's limited memory for appends
-			if err := sleep(ctx, time.Second); err != nil {
-				return err
+			if !wait.Sleep(ctx, time.Second) {
+				return ctx.Err()
 			}
 			continue
 		}
@@ -93,22 +94,13 @@ func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 		if err := l.vacuumSlice(ctx); err != nil {
 			return err
 		}
-		if err := sleep(ctx, vacuumRest*time.Since(began)); err != nil {
-			return err
+		if !wait.Sleep(ctx, vacuumRest*time.Since(began)) {
+			return ctx.Err()
 		}
 	}
 }
 
 func (l *Log) space() mounts.Space { return mounts.SpaceOf(filepath.Dir(l.opts.Path)) }
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
 
 // vacuumSlice moves some pages from the end of the file into free pages. It first waits for any running page check (checkPages). During
 // such a check saves are delayed, so the moved pages would fill the WAL. A full WAL would force a save, which would interrupt the check.

@@ -92,7 +92,7 @@ func (l *Log) rereader(ctx context.Context) {
 			if u.Whole {
 				pause = rereadFile
 			}
-			if sleep(ctx, pause) != nil {
+			if !wait.Sleep(ctx, pause) {
 				return
 			}
 			if at, _ := l.wal.FailedRead(); tryRead(l.file, at, l.saver.pageSize) == 0 {

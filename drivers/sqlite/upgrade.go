@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // takeStock fills the head and the ledger during the migration to schema 3. It takes the rows as they are.
@@ -70,7 +71,7 @@ func (l *Log) sealer(ctx context.Context) {
 				}
 			}
 		}
-		if sleep(ctx, pause) != nil {
+		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/spans"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/sqllog"
@@ -262,9 +263,7 @@ func (s *Server) withLeader(ctx context.Context, fn func(Leader) error) error {
 		if err := fn(leader); !errors.Is(err, errNotLeading) {
 			return err
 		}
-		select {
-		case <-time.After(leaderRetry):
-		case <-bounded.Done():
+		if !wait.Sleep(bounded, leaderRetry) {
 			return rpctypes.ErrGRPCLeaderChanged
 		}
 	}

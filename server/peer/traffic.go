@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	grpcpeer "google.golang.org/grpc/peer"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -137,9 +138,7 @@ func probe(ctx context.Context, conn *grpc.ClientConn, of Counter) {
 		if err == nil {
 			of.RoundTrip(time.Since(start))
 		}
-		select {
-		case <-time.After(probeTime):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, probeTime) {
 			return
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	sqlite3 "github.com/mattn/go-sqlite3"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // ErrInUse means that a kine process is still using the table.
@@ -34,9 +36,7 @@ func (d *DB) Unused(ctx context.Context) error {
 	if certain, err := probe(ctx, 0); certain || err != nil {
 		return err
 	}
-	select {
-	case <-time.After(observeFor):
-	case <-ctx.Done():
+	if !wait.Sleep(ctx, observeFor) {
 		return ctx.Err()
 	}
 	if _, err := probe(ctx, observeFor); err != nil {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/service/token"
 )
 
@@ -109,10 +110,7 @@ func (t *ticket) giveUp(ctx context.Context) {
 		if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded {
 			return
 		}
-		select {
-		case <-time.After(deleteRetry):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, deleteRetry)
 	}
 }
 
