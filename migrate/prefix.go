@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
@@ -176,12 +177,7 @@ func (p *part) fromServer(ctx context.Context) (err error) {
 
 // prefixEnd returns the end of a prefix's range.
 func prefixEnd(prefix string) []byte {
-	for end := []byte(prefix); len(end) > 0; end = end[:len(end)-1] {
-		if end[len(end)-1]++; end[len(end)-1] != 0 {
-			return end
-		}
-	}
-	return []byte{0}
+	return []byte(cmp.Or(keyspace.End(prefix), "\x00"))
 }
 
 func (p *part) fromFile(ctx context.Context) (err error) {
