@@ -29,7 +29,6 @@ type Content struct {
 
 	hash     string
 	shared   int64 // changes that have the same revision as the previous change
-	deletes  int64
 	quotas   int
 	versions int64 // changes with a version above 1, which kine cannot represent
 	auth     bool
@@ -92,7 +91,6 @@ func (m *migration) summarize(ctx context.Context, step string, f *etcdfile.File
 			return nil, fmt.Errorf("the row of revision %v: %w", row.Revision, err)
 		}
 		if row.Tombstone {
-			c.deletes++
 			delete(c.live, string(kv.Key))
 			continue
 		}
