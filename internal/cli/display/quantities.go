@@ -2,7 +2,6 @@ package display
 
 import (
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -29,16 +28,10 @@ func CompactedAt(rev int64) string {
 
 // Bytes formats a size as etcdutl does: 10 B, 1.5 kB, 23 MB.
 func Bytes(n int64) string {
-	if n < 10 {
+	if n < 0 {
 		return fmt.Sprintf("%d B", n)
 	}
-	e := math.Floor(math.Log(float64(n)) / math.Log(1000))
-	v := math.Floor(float64(n)/math.Pow(1000, e)*10+0.5) / 10
-	digits := 0
-	if v < 10 {
-		digits = 1
-	}
-	return fmt.Sprintf("%.*f %s", digits, v, [...]string{"B", "kB", "MB", "GB", "TB", "PB", "EB"}[int(e)])
+	return humanize.Bytes(uint64(n))
 }
 
 // RoundSize formats a size for a table of limits.
