@@ -16,6 +16,7 @@ import (
 	grpcpeer "google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -209,7 +210,7 @@ func (m *manager) addLearner(ctx context.Context, p selfmanage.Peer) (*peerspb.A
 		return nil, err
 	}
 	m.term = 0 // the next view takes a new mark, which is after this change
-	m.wakeup.send()
+	wait.Nudge(m.wakeup)
 	admission := &peerspb.Admission{Cluster: self.Cluster, Origin: self.Origin, Member: id}
 	admission.Forks = m.ownForks()
 	admission.LeftBehind = m.notes.Load().LeftBehind

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -54,7 +55,7 @@ func (w *backupWatch) compare(ctx context.Context, maxAge time.Duration) {
 		return
 	}
 	if c := w.comparison; c != nil {
-		if !isClosed(c.done) {
+		if !wait.Closed(c.done) {
 			return
 		}
 		if w.backup.Store(c.result); time.Since(c.began) < maxAge {

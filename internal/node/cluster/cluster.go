@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -261,7 +262,7 @@ func (c *Cluster) end(why error) {
 
 // ended returns the reason passed to end, or nil.
 func (c *Cluster) ended() error {
-	if !isClosed(c.gone) {
+	if !wait.Closed(c.gone) {
 		return nil
 	}
 	return c.why

@@ -6,6 +6,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -31,7 +32,7 @@ func (c *Cluster) alarmsChanged(ix *mvcc.Index) {
 		return
 	}
 	now := *c.corrupted.Load()
-	stopped := isClosed(now)
+	stopped := wait.Closed(now)
 	self := fmt.Sprintf("%x", c.Self().Member)
 	switch stop := ix.Corrupt(c.Self().Member) && othersVote(ix, c.Self().Member); {
 	case stop && !stopped:
@@ -41,5 +42,5 @@ func (c *Cluster) alarmsChanged(ix *mvcc.Index) {
 		c.logger.Warn("the CORRUPT alarm for this member is disarmed; it serves keys again", "member", self)
 		c.corrupted.Store(new(make(chan struct{})))
 	}
-	c.changed.send()
+	wait.Nudge(c.changed)
 }

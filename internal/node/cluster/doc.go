@@ -1,11 +1,11 @@
-// Package cluster makes a server a member of a Raft cluster. It founds or joins the cluster, keeps Raft's configuration and the
-// connections in line with the members in the log, forwards requests to the leader, and serves the peer port.
+// Package cluster makes a server a member of a Raft cluster. It keeps Raft's configuration and the connections in line with the members
+// in the log, forwards requests to the leader, and serves the peer port. Package start decides how a server becomes a member.
 //
 // Read cluster.go first: it opens the log and starts Raft. group.go has what the store calls. The package must not know the clients'
-// sockets. flags.go has all the flags that it reads.
+// sockets. flags.go has all the flags that it reads. waiter.go serves and asks for a server that is no running member.
 //
-// With --peers the members follow the rules of package selfmanage. newcomer.go is a server that is no member yet, and manager.go
-// a member. With --witness, the files pair*.go let one of two members go on alone: see drivers/raft/PAIR.md.
+// A cluster is of one of three kinds (kind.go). static.go has the kind without --peers. With --peers the members follow the rules of
+// package selfmanage: see manager.go. With --witness, the files pair*.go let one of two members go on alone: see drivers/raft/PAIR.md.
 //
 // # Members that differ
 //

@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/start"
@@ -188,7 +189,7 @@ func (c *Cluster) logForcedRevision() {
 // removeOthers implements --force-new-cluster by removing all other members. After one call has succeeded, further calls do nothing.
 // Until then, every restart requires that flag. A restart without the flag would turn the unreachable members back into voters.
 func (c *Cluster) removeOthers(ctx context.Context) error {
-	if isClosed(c.forcing.done) {
+	if wait.Closed(c.forcing.done) {
 		return nil
 	}
 	err := c.kind.fork(func() error {

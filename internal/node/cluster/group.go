@@ -124,7 +124,7 @@ func (c *Cluster) Observe(u sqllog.Update) {
 // membersChanged updates the peer connections and wakes the loop in Cluster.run.
 func (c *Cluster) membersChanged(ix *mvcc.Index) {
 	c.connect(ix)
-	c.changed.send()
+	wait.Nudge(c.changed)
 }
 
 func (c *Cluster) Size(ctx context.Context) (selfmanage.Size, error) { return c.Resize(ctx, 0) }

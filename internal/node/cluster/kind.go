@@ -104,7 +104,7 @@ func newKind(c *Cluster, o Options, dir *datadir.Contents) kind {
 	if o.Witness == nil {
 		return m
 	}
-	p := &pair{kind: m, replica: c.replica, links: c.links, member: c, managed: m, place: o.Witness, proof: witness.NewProof(o.Witness), lookAgain: make(signal, 1)}
+	p := &pair{kind: m, replica: c.replica, links: c.links, member: c, managed: m, place: o.Witness, proof: witness.NewProof(o.Witness), lookAgain: make(chan struct{}, 1)}
 	m.isPair = p.isPair
 	return p
 }

@@ -56,7 +56,7 @@ func (c *Cluster) run(ctx context.Context) error {
 			c.end(c.log.Failure())
 		case <-c.gone:
 		}
-		if ctx.Err() != nil || isClosed(c.gone) {
+		if ctx.Err() != nil || wait.Closed(c.gone) {
 			return nil
 		}
 	}

@@ -23,7 +23,7 @@ type links struct {
 	// routes returns the URLs at which the members are called. It is called with mu held.
 	routes func(known map[uint64][]string) map[uint64][]string
 	// changed signals a change of members or alarms to Cluster.run.
-	changed signal
+	changed chan struct{}
 
 	mu        sync.Mutex
 	net       *peer.Network // nil before start
@@ -35,7 +35,7 @@ type links struct {
 
 func newLinks(r *replica) *links {
 	return &links{
-		replica: r, changed: make(signal, 1), dropTimers: map[uint64]*time.Timer{},
+		replica: r, changed: make(chan struct{}, 1), dropTimers: map[uint64]*time.Timer{},
 		addresses: addresses{dropped: map[uint64]bool{}, claims: map[uint64]peerLocation{}},
 	}
 }
@@ -98,7 +98,7 @@ func (l *links) dropPeer(id uint64) {
 	l.mu.Unlock()
 	if !configured {
 		l.connect(l.store.Index())
-		l.changed.send()
+		wait.Nudge(l.changed)
 	}
 }
 

@@ -62,7 +62,7 @@ type manager struct {
 	// compared is set once the starting member may follow a leader that it does not know (H1).
 	compared atomic.Bool
 
-	wakeup signal // asks for a check
+	wakeup chan struct{} // asks for a check
 	// membersLock is held while a goroutine decides and changes the members. It guards the next fields.
 	membersLock lock
 	term        uint64
@@ -82,7 +82,7 @@ func newManager(c *Cluster, o Options, restoredAlone bool) *manager {
 		replica: c.replica, router: &router{replica: c.replica, links: c.links, member: c, book: book}, notebook: book,
 		links: c.links, member: c, rivalry: c.rivalry, backups: &backupWatch{replica: c.replica, compareBackup: o.CompareBackup},
 		checksPeers: o.ChecksPeers, restoredAlone: restoredAlone, isPair: func() bool { return false },
-		wakeup: make(signal, 1), membersLock: make(lock, 1),
+		wakeup: make(chan struct{}, 1), membersLock: make(lock, 1),
 	}
 	m.foundAt.Store(new(map[uint64]string))
 	m.backups.forgetComparison()
@@ -219,7 +219,7 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 		m.warnIfLasting(func() string { return "the members cannot be changed: " + err.Error() })
 	case step.Action != 0:
 		m.troubleSince = time.Time{}
-		m.wakeup.send()
+		wait.Nudge(m.wakeup)
 	case obstacle != nil:
 		m.warnIfLasting(func() string { return "the cluster cannot shrink: " + obstacle.Error() })
 	case v.Size().Voters+len(m.absent(ix)) < v.Wanted:
@@ -421,7 +421,7 @@ func (m *manager) resize(ctx context.Context, members int) (size selfmanage.Size
 			}
 			m.logger.Info("the wanted size has changed", "from", v.Wanted, "to", members)
 			v.Wanted = members
-			m.wakeup.send()
+			wait.Nudge(m.wakeup)
 		}
 		size = v.Size()
 		return nil

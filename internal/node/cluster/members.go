@@ -111,6 +111,20 @@ func (c *Cluster) membersInEffect() bool {
 	return removed && len(c.reports.heard) > 0
 }
 
+// A lock is a mutex for which a context can end the wait. Its capacity must be 1.
+type lock chan struct{}
+
+// with calls fn while it holds the lock.
+func (l lock) with(ctx context.Context, fn func() error) error {
+	select {
+	case l <- struct{}{}:
+		defer func() { <-l }()
+		return fn()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // configure makes Raft's configuration match the members in the log. Calls run one at a time, and a call makes no change after the Raft
 // term has changed. Without these rules, a call with a stale member list could bring back a removed voter that no longer runs.
 func (c *Cluster) configure(ctx context.Context) error { return c.configureWith(ctx, 0) }
@@ -203,17 +217,28 @@ func (c *Cluster) publish(ctx context.Context) error {
 var errNotLeading = status.Error(codes.Unavailable, "this member is not the leader")
 
 // WithoutAuth implements store.Roster.
-func (c *Cluster) WithoutAuth(ctx context.Context) (old []string, err error) {
-	net := c.connections()
-	self := c.Self()
+func (c *Cluster) WithoutAuth(ctx context.Context) ([]string, error) {
+	return c.membersWithout(ctx, c.connections().AsksForPasswords, "authentication can be enabled only while all members answer, but member %x does not: %s")
+}
+
+// WithoutQuotas implements store.Roster.
+func (c *Cluster) WithoutQuotas(ctx context.Context, like *mvcc.Quota) ([]string, error) {
+	enforces := c.connections().EnforcesQuotas
+	if like.Exact {
+		enforces = c.connections().EnforcesExactQuotas
+	}
+	return c.membersWithout(ctx, enforces, "member %x: %s")
+}
+
+// membersWithout names the other members that lack a feature. The format gets the ID of a member that does not answer, and the cause.
+func (c *Cluster) membersWithout(ctx context.Context, has func(context.Context, uint64) (bool, error), format string) (old []string, _ error) {
 	for _, m := range c.store.Index().Members() {
-		if m.ID == self.Member {
+		if m.ID == c.Self().Member {
 			continue
 		}
-		can, err := net.AsksForPasswords(ctx, m.ID)
-		switch {
+		switch can, err := has(ctx, m.ID); {
 		case err != nil:
-			return nil, fmt.Errorf("authentication can be enabled only while all members answer, but member %x does not: %s", m.ID, status.Convert(err).Message())
+			return nil, fmt.Errorf(format, m.ID, status.Convert(err).Message())
 		case !can:
 			old = append(old, fmt.Sprintf("member %x", m.ID))
 		}

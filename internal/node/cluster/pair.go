@@ -41,7 +41,7 @@ type pair struct {
 	stopping   atomic.Bool
 	superseded wait.Once
 	// lookAgain asks watchWitness for a look.
-	lookAgain signal
+	lookAgain chan struct{}
 
 	// Only keepWhole uses these fields.
 	nextPact string    // has its first record, and nobody holds it

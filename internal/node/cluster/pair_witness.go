@@ -206,7 +206,7 @@ func (p *pair) findPact(ctx context.Context, pact string) error {
 
 func (p *pair) endLater(pacts ...oldPact) {
 	p.note(func(f *pairFindings) { f.toEnd = lastOf(slices.Concat(f.toEnd, pacts), maxToEnd) })
-	p.lookAgain.send()
+	wait.Nudge(p.lookAgain)
 }
 
 // watchWitness makes sure that the witness would work if it were needed.

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/spans"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/listen"
@@ -35,7 +36,7 @@ type peerPort struct {
 func (p *peerPort) bind() (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if isClosed(p.needed) {
+	if wait.Closed(p.needed) {
 		return nil
 	}
 	if p.listeners, err = p.listen(); err == nil {

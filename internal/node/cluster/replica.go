@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/metrics"
@@ -54,7 +55,7 @@ func (r *replica) leader() (leader uint64, leading bool, changed <-chan struct{}
 }
 
 // stalled reports whether this member's disk hangs.
-func (r *replica) stalled() bool { return isClosed(r.log.Halted()) }
+func (r *replica) stalled() bool { return wait.Closed(r.log.Halted()) }
 
 const minLeaderTimeout = 3 * time.Second
 

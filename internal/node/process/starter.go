@@ -102,7 +102,8 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 	case start.ListBackup:
 		return s.listBackup(ctx)
 	case start.Discover:
-		return s.discover(ctx)
+		err = s.member.Discover(ctx, f.Dir)
+		f.Others, f.Discovers = s.member.Flags.Settings(false).Others, false
 	case start.AskToJoin:
 		return s.askToJoin(ctx, step)
 	case start.BeFounder:
@@ -138,15 +139,14 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 	return err
 }
 
-func (s *starter) options() (_ *cluster.Options, err error) {
-	if s.member == nil {
-		o, err := s.memberOptions()
-		if err != nil {
-			return nil, err
-		}
-		s.member = &o
+// loadOptions sets s.member, once.
+func (s *starter) loadOptions() error {
+	if s.member != nil {
+		return nil
 	}
-	return s.member, nil
+	o, err := s.memberOptions()
+	s.member = &o
+	return err
 }
 
 func (s *starter) destination() restore.Destination {
@@ -188,30 +188,17 @@ func (s *starter) claim(ctx context.Context) error {
 	if _, err := datadir.DatabasePath(s.opts.DataDir); err != nil {
 		return err
 	}
-	return datastore.Dirs(&s.opts).RemoveStrayFiles()
+	return cmp.Or(s.loadOptions(), datastore.Dirs(&s.opts).RemoveStrayFiles())
 }
 
-func (s *starter) open(ctx context.Context, step start.Step) error {
-	o, err := s.options()
-	if err != nil {
-		return err
-	}
-	o.Loaded = func(ctx context.Context, c *cluster.Cluster) error {
+func (s *starter) open(ctx context.Context, step start.Step) (err error) {
+	s.member.Loaded = func(ctx context.Context, c *cluster.Cluster) error {
 		s.facts.Store = c.Describe()
 		defer func() { s.facts.Store = nil }() // the facts outlive the start, and must not keep its index
 		return s.run(ctx)
 	}
-	if s.cluster, err = cluster.Open(ctx, *o, step, s.facts.Dir); err == nil {
+	if s.cluster, err = cluster.Open(ctx, *s.member, step, s.facts.Dir); err == nil {
 		s.log, s.group, s.closer = s.cluster.Log(), s.cluster, s.cluster
-	}
-	return err
-}
-
-func (s *starter) discover(ctx context.Context) error {
-	o, err := s.options()
-	if err == nil {
-		err = o.Discover(ctx, s.facts.Dir)
-		s.facts.Others, s.facts.Discovers = o.Flags.Settings(false).Others, false
 	}
 	return err
 }
@@ -258,10 +245,11 @@ func (s *starter) enterState(ctx context.Context) error {
 	if f.TakesOrders() {
 		datadir.VoidOrders(f.DataDir)
 	}
+	if err := s.loadOptions(); err != nil {
+		return err
+	}
 	own, refusal := f.Introduce()
-	err := datastore.AwaitUnused(ctx, s.logger, "a peer URL's address", func() error {
-		return s.openWaiter(ctx, own, status.Error(codes.Unavailable, refusal))
-	})
+	err := s.openWaiter(ctx, own, status.Error(codes.Unavailable, refusal))
 	if err == nil && state != start.Superseded && state != start.Misplaced {
 		s.logger.Info("this server is no member: asking the peers for a cluster", "has_old_data", state != start.Empty)
 	}
@@ -275,11 +263,10 @@ func (s *starter) leaveState() {
 }
 
 func (s *starter) openWaiter(ctx context.Context, own *peerspb.State, refusal error) error {
-	o, err := s.options()
-	if err == nil {
-		s.waiter, err = cluster.OpenWaiter(ctx, *o, own, refusal)
-	}
-	return err
+	return datastore.AwaitUnused(ctx, s.logger, "a peer URL's address", func() (err error) {
+		s.waiter, err = cluster.OpenWaiter(ctx, *s.member, own, refusal)
+		return err
+	})
 }
 
 func (s *starter) closeWaiter() {
@@ -294,19 +281,15 @@ func (s *starter) askPeers(ctx context.Context) error {
 	if err := s.enterState(ctx); err != nil {
 		return err
 	}
-	o, err := s.options()
-	if err != nil {
-		return err
-	}
 	if s.waiter == nil { // a Recovering server
-		f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *o, nil, nil))
+		f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *s.member, nil, nil))
 		return nil
 	}
 	var end *peerspb.End
 	if s.state == start.Damaged {
 		end = f.Remains.End
 	}
-	f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *o, s.waiter.State(), end))
+	f.Surveys = append(f.Surveys, cluster.AskPeers(ctx, *s.member, s.waiter.State(), end))
 	f.Listened, f.Caller = s.waiter.Heard()
 	f.Changed = end != nil && cluster.ListFiles(f.Dir.Dirs) != s.files
 	return nil
@@ -330,10 +313,9 @@ func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
 	return s.destination().Clear(ctx)
 }
 
-func (s *starter) loadFounders(ctx context.Context) error {
-	o, err := s.options()
-	if err == nil && s.founders == nil {
-		s.founders, err = cluster.Founders(ctx, o.Flags)
+func (s *starter) loadFounders(ctx context.Context) (err error) {
+	if err = s.loadOptions(); err == nil && s.founders == nil {
+		s.founders, err = cluster.Founders(ctx, s.member.Flags)
 	}
 	return err
 }
@@ -372,13 +354,11 @@ func (s *starter) listBackup(ctx context.Context) (err error) {
 	if !f.Backup.Found || !f.AsksFounders || s.waiter != nil {
 		return nil
 	}
-	open := func() error {
-		return s.openWaiter(ctx, nil, cluster.VacantRefusal(start.Vacant{Member: s.founders.Self.ID, Cluster: s.founders.Cluster}))
-	}
+	refusal := cluster.VacantRefusal(start.Vacant{Member: s.founders.Self.ID, Cluster: s.founders.Cluster})
 	if f.Others > 0 {
-		return datastore.AwaitUnused(ctx, s.logger, "a peer URL's address", open)
+		return s.openWaiter(ctx, nil, refusal)
 	}
-	if err := open(); err != nil { // a single server would not open that port otherwise
+	if s.waiter, err = cluster.OpenWaiter(ctx, *s.member, nil, refusal); err != nil { // a single server would not open that port otherwise
 		s.logger.Warn("the peer port cannot be opened, so calls of a running cluster would go unnoticed", "error", err)
 		f.AsksFounders = false
 	}

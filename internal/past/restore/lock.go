@@ -31,7 +31,7 @@ func flock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX
 // holdBy implements hold, with a replaceable lock function. That function must return EWOULDBLOCK if the file is already locked.
 func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 	for {
-		if err := makeParent(dir); err != nil {
+		if err := syncdir.MkdirAll(filepath.Dir(dir)); err != nil {
 			return nil, err
 		}
 		held, err := lock(dir+lockSuffix, by)
@@ -50,26 +50,10 @@ func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 
 // makeAll durably creates dir and its missing parents.
 func makeAll(dir string) error {
-	if err := makeParent(dir); err != nil {
+	if err := syncdir.MkdirAll(dir); err != nil {
 		return err
 	}
-	err := os.Mkdir(dir, 0o700)
-	if err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	made := err == nil
-	if err = syncdir.Strict(filepath.Dir(dir)); err != nil && made {
-		_ = os.Remove(dir)
-	}
-	return err
-}
-
-func makeParent(path string) error {
-	above := filepath.Dir(path)
-	if _, err := os.Stat(above); errors.Is(err, fs.ErrNotExist) {
-		return makeAll(above)
-	}
-	return nil
+	return syncdir.Strict(filepath.Dir(dir)) // a killed restore may have made dir
 }
 
 // empty removes the contents of a locked directory.

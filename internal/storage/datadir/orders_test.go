@@ -3,12 +3,15 @@ package datadir
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
 )
 
 const orderPatience = time.Minute
@@ -90,5 +93,36 @@ func TestOrderWithoutData(t *testing.T) {
 	}
 	if made, err := os.ReadDir(dir); err != nil || len(made) > 0 {
 		t.Errorf("the command made %v (error %v)", made, err)
+	}
+}
+
+// An accepted order leaves its note, unless it was only a preview, or the operator cannot learn that it was accepted.
+func TestObey(t *testing.T) {
+	for _, c := range []struct {
+		order        Order
+		refusal      error
+		unanswerable bool
+		want         Order
+		files        string
+	}{
+		{order: Accept, want: Accept, files: "recover.answer removed"},
+		{order: RecoverWithLoss, want: RecoverWithLoss, files: "recover.answer recovering"},
+		{order: Recover, refusal: errors.New("no"), files: "recover.answer"},
+		{order: Accept | previewBit, files: "preview-v1.recover.answer"},
+		{order: Accept, unanswerable: true},
+		{order: Recover, unanswerable: true},
+	} {
+		name, text := c.order.file()
+		d, list := withFiles(t, "d/member/"+name)
+		kt.OK(t, os.WriteFile(orderPath(d.DataDir, name), []byte(text), 0o600))
+		got := d.Obey(slog.New(slog.DiscardHandler), func(Order, bool) (string, error) {
+			if c.unanswerable {
+				kt.OK(t, os.Mkdir(orderPath(d.DataDir, answerName), 0o700))
+			}
+			return "", c.refusal
+		})
+		if files := strings.ReplaceAll(list(), "d/member/", ""); got != c.want || files != c.files {
+			t.Errorf("%+v: got the order %d and the files %q", c, got, files)
+		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // Suffixes of the temporary directories next to the log (W10).
@@ -22,7 +23,7 @@ const (
 // Replace.
 func Exists(dir string) (bool, error) {
 	for _, path := range []string{dir, dir + oldSuffix} {
-		if there, err := pathExists(path); err != nil || there {
+		if there, err := datadir.Exists(path); err != nil || there {
 			return there, err
 		}
 	}
@@ -43,7 +44,7 @@ func Create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	if err := build(o, id, snap); err != nil {
 		return err
 	}
-	if err := moveDir(o.Dir+newSuffix, o.Dir); err != nil {
+	if err := datadir.Rename(o.Dir+newSuffix, o.Dir); err != nil {
 		err = errors.Join(fmt.Errorf("name the new Raft log: %w", classify(err)), undo(o.Dir, o.Dir+newSuffix))
 		removeLeftover(o, o.Dir+newSuffix)
 		return err
@@ -65,10 +66,10 @@ func Replace(o Options, id Identity, snap *raftpb.Snapshot) error {
 	if err := removeAll(before); err != nil {
 		return fmt.Errorf("remove the Raft log before the last: %w", classify(err))
 	}
-	if err := moveDir(o.Dir, before); err != nil {
+	if err := datadir.Rename(o.Dir, before); err != nil {
 		return errors.Join(fmt.Errorf("move the old Raft log away: %w", classify(err)), undo(before, o.Dir))
 	}
-	if err := moveDir(after, o.Dir); err != nil {
+	if err := datadir.Rename(after, o.Dir); err != nil {
 		err = fmt.Errorf("name the new Raft log: %w", classify(err))
 		return errors.Join(err, undo(o.Dir, after), undo(before, o.Dir))
 	}
@@ -83,7 +84,7 @@ func Remove(o Options) error {
 	if err := removeAll(gone); err != nil {
 		return fmt.Errorf("remove a Raft log that was not finished: %w", classify(err))
 	}
-	if err := moveDir(o.Dir, gone); err != nil {
+	if err := datadir.Rename(o.Dir, gone); err != nil {
 		return fmt.Errorf("move the Raft log away: %w", classify(err))
 	}
 	removeLeftover(o, gone)
@@ -119,35 +120,27 @@ func build(o Options, id Identity, snap *raftpb.Snapshot) error {
 	return nil
 }
 
-// moveDir renames a directory, durably.
-func moveDir(from, to string) error {
-	if err := disk.RenameFile(from, to); err != nil {
-		return err
-	}
-	return syncdir.Strict(filepath.Dir(to))
-}
-
 // undo reverts a rename, if the rename happened. If the sync of the parent directory fails, the log is still intact, and the next
 // Open repeats the sync.
 func undo(from, to string) error {
-	renamed, err := pathExists(from)
+	renamed, err := datadir.Exists(from)
 	if err != nil || !renamed {
 		return err
 	}
-	if there, err := pathExists(to); err != nil || there {
+	if there, err := datadir.Exists(to); err != nil || there {
 		return err
 	}
-	return moveDir(from, to)
+	return datadir.Rename(from, to)
 }
 
 // recoverDirs cleans up after an interrupted Replace (W10). It restores the old log if needed, and deletes leftovers.
 func recoverDirs(o Options) error {
-	there, err := pathExists(o.Dir)
+	there, err := datadir.Exists(o.Dir)
 	if err != nil {
 		return err
 	}
 	if !there {
-		if moved, err := pathExists(o.Dir + oldSuffix); err != nil {
+		if moved, err := datadir.Exists(o.Dir + oldSuffix); err != nil {
 			return err
 		} else if !moved {
 			return fmt.Errorf("no Raft log in %s: %w", o.Dir, fs.ErrNotExist)

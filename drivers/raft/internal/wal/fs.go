@@ -3,7 +3,6 @@ package wal
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 type file interface {
@@ -96,14 +96,6 @@ func listDir(dir string) ([]string, error) {
 	return names, err
 }
 
-func pathExists(path string) (bool, error) {
-	_, err := os.Lstat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
 type osFile struct {
 	*disk.File
 	direct *disk.File // the same file, opened for direct I/O; nil if the file system does not support that
@@ -161,7 +153,7 @@ func isNoSpace(err error) bool {
 
 // removeAll deletes a directory and its files. A missing directory is not an error.
 func removeAll(dir string) error {
-	there, err := pathExists(dir)
+	there, err := datadir.Exists(dir)
 	if err != nil || !there {
 		return err
 	}

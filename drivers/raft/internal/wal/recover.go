@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // Open opens the log, repairs the effects of a crash, and syncs the result.
@@ -38,7 +39,7 @@ func Read(o Options) (*WAL, error) {
 	o = o.withDefaults()
 	o.files = opener{readOnly: o.ReadOnly, written: o.Written}
 	if o.ReadOnly {
-		if there, err := pathExists(o.Dir); err == nil && !there {
+		if there, err := datadir.Exists(o.Dir); err == nil && !there {
 			o.Dir += oldSuffix // Replace was interrupted, so the old directory is still the log (W10)
 		}
 	} else if err := recoverDirs(o); err != nil {

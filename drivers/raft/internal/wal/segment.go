@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 const (
@@ -171,7 +172,7 @@ func (im image) write(files opener, temp string, allocate int64) (file, error) {
 // unmake durably deletes a segment whose creation failed.
 func unmake(dir, path, temp string) error {
 	_ = disk.RemoveFile(temp) // if it remains, Open deletes it
-	there, err := pathExists(path)
+	there, err := datadir.Exists(path)
 	if err == nil && there {
 		err = disk.RemoveFile(path)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
 // maxPending limits the unsynced bytes. They stay in memory, because they must be written again if an fsync fails (W4).
@@ -295,7 +296,7 @@ func (w *WAL) dropSpare() {
 func (w *WAL) collect(reusable []uint64) {
 	w.garbage = slices.DeleteFunc(w.garbage, func(number uint64) bool {
 		path := segmentPath(w.o.Dir, number)
-		there, err := pathExists(path)
+		there, err := datadir.Exists(path)
 		switch {
 		case err != nil || !there:
 		case !w.spare && slices.Contains(reusable, number):
