@@ -12,6 +12,7 @@ import (
 // openLog runs the start until the log is open, and sets the assembly's group to the matching implementation.
 func (s *starter) openLog(ctx context.Context, equal equals.Options) error {
 	s.useFlags()
+	defer func() { s.restorer = nil }() // it has the secret keys, and a listing
 	if err := s.run(ctx); err != nil || hasFiles(&s.opts) {
 		return err
 	}

@@ -2,13 +2,17 @@ package process_test
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"log/slog"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
+	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -81,4 +85,30 @@ func TestSuccessorWaits(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The process that holds the files may be a repair, and may be killed while it exchanges them.
+func TestRepairDuringTheWait(t *testing.T) {
+	opts := comingBack(t, t.TempDir(), "--restore-if-empty=false", "--wal-dir="+t.TempDir())
+	holder := opts
+	holder.WALDir = ""
+	old, err := nt.Open(t.Context(), holder, slog.New(slog.DiscardHandler))
+	kt.OK(t, err)
+	waits := &signalWriter{text: "another process uses the data directory", seen: make(chan struct{})}
+	var noting sync.WaitGroup
+	defer noting.Wait()
+	noting.Go(func() {
+		select {
+		case <-waits.seen:
+		case <-time.After(time.Minute):
+		}
+		if err := errors.Join(datadir.WriteFile(datadir.Repairing.In(opts.DataDir), nil), old.Close()); err != nil {
+			t.Error(err)
+		}
+	})
+	n, err := nt.Open(t.Context(), opts, slog.New(slog.NewTextHandler(waits, nil)))
+	if err == nil {
+		kt.OK(t, n.Close())
+	}
+	kt.Fails(t, err, "a repair of the data directory")
 }

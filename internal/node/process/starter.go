@@ -77,9 +77,8 @@ func (s *starter) run(ctx context.Context) error {
 		default:
 			err = s.carryOut(ctx, step)
 		}
-		if err != nil && s.facts.Claimed && s.cluster == nil { // the server before this one may still hold the files, and change them
-			err = s.inUse.Retry(ctx, s.logger, "the data directory "+s.opts.DataDir, err)
-			s.facts.Dir, s.facts.Heard = nil, start.Heard{}
+		if err != nil && s.facts.Claimed && s.cluster == nil {
+			err = s.retryIfInUse(ctx, err)
 		}
 		if err != nil {
 			return err
@@ -87,6 +86,19 @@ func (s *starter) run(ctx context.Context) error {
 	}
 	return ctx.Err()
 }
+
+// retryIfInUse starts over if another process holds the files. That may be the server before this one, or a repair, and may change them.
+func (s *starter) retryIfInUse(ctx context.Context, failed error) error {
+	if err := s.inUse.Retry(ctx, s.logger, "the data directory "+s.opts.DataDir, failed); err != nil {
+		return err
+	}
+	s.facts.Claimed = false
+	s.forget()
+	return nil
+}
+
+// forget is called when the directories may have changed.
+func (s *starter) forget() { s.facts.Dir, s.facts.Heard = nil, start.Heard{} }
 
 func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 	f := &s.facts
@@ -106,27 +118,11 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 		f.Others, f.Discovers = s.member.Flags.Settings(false).Others, false
 	case start.AskToJoin:
 		return s.askToJoin(ctx, step)
-	case start.BeFounder:
-		s.leaveState()
-		s.logger.Info("all peers are empty, so no cluster exists: this server founds one")
-		s.opts.InitialClusterToken = rand.Text() // the IDs follow from the token
-		s.member = nil
-		f.MayFound, f.Ended, f.Dir, f.Heard = true, start.Transition{}, nil, start.Heard{}
 	case start.Restore, start.SkipRestore:
 		return s.restore(ctx, step)
 	case start.Supersede:
 		note := &peerspb.Supersession{Why: step.Leader.Name + " has led another history", Revision: step.Leader.Revision}
 		f.Remains.Doubt = errors.Join(step.Why, cluster.NoteSupersession(f.DataDir, note))
-	case start.GiveUp:
-		s.logger.Info("this member has no writes that the other history lacks")
-		err, f.Dir = f.Dir.NoteRemoval(), nil
-	case start.DropOrder:
-		s.logger.Warn("the order to recover is dropped, because the cluster has a leader again", "says", step.Leader.Name)
-		err, f.Dir, f.Heard = datadir.Remove(datadir.Recovering.In(f.DataDir)), nil, start.Heard{}
-	case start.Claim:
-		s.leaveState()
-		err, f.Dir = s.claim(ctx), nil
-		f.Claimed = err == nil
 	case start.Adopt:
 		err = s.cluster.Adopt(ctx)
 		f.Store = s.cluster.Describe()
@@ -135,6 +131,34 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 		f.Store = s.cluster.Describe()
 	case start.Wait:
 		return s.wait(ctx, step.Why)
+	default:
+		err = s.change(ctx, step)
+		s.forget()
+	}
+	return err
+}
+
+// change carries out the steps after which the server looks at its directories again.
+func (s *starter) change(ctx context.Context, step start.Step) (err error) {
+	switch f := &s.facts; step.Action {
+	case start.BeFounder:
+		s.leaveState()
+		s.logger.Info("all peers are empty, so no cluster exists: this server founds one")
+		s.opts.InitialClusterToken = rand.Text() // the IDs follow from the token
+		s.member = nil
+		f.MayFound, f.Ended = true, start.Transition{}
+	case start.GiveUp:
+		s.logger.Info("this member has no writes that the other history lacks")
+		err = f.Dir.NoteRemoval()
+	case start.DropOrder:
+		s.logger.Warn("the order to recover is dropped, because the cluster has a leader again", "says", step.Leader.Name)
+		err = datadir.Remove(datadir.Recovering.In(f.DataDir))
+	case start.Claim:
+		s.leaveState()
+		err = s.claim(ctx)
+		f.Claimed = err == nil
+	default:
+		panic("the start has no step " + step.Action)
 	}
 	return err
 }
@@ -173,7 +197,7 @@ func (s *starter) inspect(ctx context.Context) (err error) {
 
 // claim locks the --wal-dir, which keeps servers with different data directories from sharing it. It then makes the member directory.
 func (s *starter) claim(ctx context.Context) error {
-	if dir := s.opts.WALDir; dir != "" {
+	if dir := s.opts.WALDir; dir != "" && s.walDir == nil {
 		if err := syncdir.MkdirAll(dir); err != nil {
 			return fmt.Errorf("make the directory of the Raft log: %w", err)
 		}
@@ -308,7 +332,8 @@ func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
 		}
 	}
 	f.Rejoined = f.Rejoined || f.Remains != nil
-	f.Ended, f.Dir, f.Heard = start.Transition{}, nil, start.Heard{}
+	f.Ended = start.Transition{}
+	s.forget()
 	s.waiting.report("the server is joining its cluster")
 	return s.destination().Clear(ctx)
 }
@@ -383,7 +408,8 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 	if f.MayBeEmpty = step.Action == start.SkipRestore && step.Admission == nil; f.MayBeEmpty {
 		s.logger.Info("the destination holds no backup: nothing is restored", "place", f.Backup.Place)
 	}
-	f.Admission, f.Dir, f.Heard = step.Admission, nil, start.Heard{}
+	f.Admission = step.Admission
+	s.forget()
 	s.waiting.report("the server is starting")
 	return nil
 }
@@ -455,5 +481,6 @@ func (s *starter) takeOrder(ctx context.Context) {
 	}
 	s.leaveState()
 	s.waiting.report("the server is starting")
-	f.Dir, f.Kept = nil, nil
+	f.Kept = nil
+	s.forget()
 }

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -79,7 +80,9 @@ type parts struct{ own, etcd, member, aside, made bool }
 func (a *adoption) inspect() (p parts, err error) {
 	has := func(path string) bool {
 		there, failed := datadir.Exists(path)
-		err = cmp.Or(err, failed)
+		if !errors.Is(failed, syscall.ENOTDIR) { // Keelson's member/snap is a file
+			err = cmp.Or(err, failed)
+		}
 		return there
 	}
 	p = parts{

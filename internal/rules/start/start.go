@@ -1,4 +1,5 @@
-// Package start decides what a server does at its start. This file has all decisions: read it from Next downwards.
+// Package start decides what a server does at its start. Read this file from Next downwards. facts.go explains the fields, and
+// founders.go and package selfmanage interpret the answers of other servers.
 //
 // Next is a pure function of Facts, and returns one step. One loop, in internal/node/process/starter.go, carries the step out, adds what
 // it has learned to the facts, and calls Next again. The scripts in testdata show such conversations. ARCHITECTURE.md has a diagram of
@@ -72,7 +73,7 @@ const (
 
 	// Wait reports the reason, answers the peers and the operator (see Judge), and forgets what was Heard.
 	Wait Action = "wait"
-	// Exit ends the start with the reason. After says whether the server then begins again.
+	// Exit ends the start with the reason. The process exits, unless the reason is a Transition or damage: see After.
 	Exit Action = "exit"
 	// Serve ends the start, and Raft begins. The member still stops if its log shows its own removal, if a founder shows that an empty
 	// Raft log was rolled back (LostData), if the initial corruption check fails, or if its partner has another history (P7, H7).
@@ -106,21 +107,21 @@ func (f *Facts) State() State {
 // Next returns the server's next step. It does not change the facts.
 func Next(f *Facts) Step {
 	switch {
-	case f.Store != nil:
-		return f.checkStore()
 	case f.Dir == nil:
 		return do(Inspect)
+	case f.Store != nil: // the last phase: the log is open, and the store is loaded
+		return f.checkStore()
 	}
 	switch state := f.State(); {
 	case state == Empty, state == Former, state == Damaged:
 		return f.findCluster()
 	case state == Restoring:
 		return f.findBackup()
-	case f.NoMember:
+	case f.NoMember: // the log is not in a data directory, or the caller opens it
 		return do(Serve)
 	case state == Misplaced:
-		return wait(f.wrongVolume(f.Ended.Own.VolumeOf))
-	case state == Superseded && f.Kept != nil:
+		return wait(f.parked())
+	case state == Superseded && f.Kept != nil: // Examine has read its data
 		return f.keepOrGiveUp()
 	case !f.Claimed:
 		return do(Claim)
@@ -165,7 +166,7 @@ func (f *Facts) findCluster() Step {
 	case first.HasMember():
 		return wait(Transient{errors.New(first.Outage(0).Advice)})
 	}
-	// F1 and F2. All peers must be empty, and must have the same Terms.
+	// F1 and F2. All peers must answer, must be empty, and must have the same flags. That must hold in a second survey too.
 	switch err := first.Vacant(f.Terms); {
 	case err != nil && f.RestoreIfEmpty && slices.ContainsFunc(first, func(a selfmanage.Answer) bool { return a.State == nil }):
 		return wait(Transient{fmt.Errorf("%w. %s", err, selfmanage.RestoreAlone)})
@@ -271,7 +272,7 @@ func (f *Facts) findBackup() Step {
 	}
 	v := f.Founders.vacancy()
 	switch silent := strings.Join(v.silent, ", "); {
-	case v.joinable != nil:
+	case v.joinable != nil: // V4
 		return f.Founders.join(SkipRestore, []Answer{*v.joinable})
 	case f.Backup.Unusable != nil:
 		return wait(f.Backup.Unusable)
@@ -279,8 +280,8 @@ func (f *Facts) findBackup() Step {
 		return wait(fmt.Errorf("%s holds no backup, but %s can see one: give all members the same destination", f.Backup.Place, strings.Join(v.vacant, ", ")))
 	case !f.Backup.Found:
 		return do(SkipRestore)
-	case !f.AsksFounders:
-	case v.obstacle != nil:
+	case !f.AsksFounders: // nobody else must agree
+	case v.obstacle != nil: // V2: a member answers with data, and does not expect this server
 		return wait(v.obstacle)
 	case f.Caller != "":
 		return wait(fmt.Errorf("a member at %s calls this server, so its cluster still runs. Replace this member (etcdctl member remove, etcdctl member add), "+
@@ -307,12 +308,20 @@ func (f *Facts) keepOrGiveUp() Step {
 	case !f.Kept.Wrote:
 		return do(GiveUp)
 	}
-	return wait(condition.Condition{
+	return wait(f.parked())
+}
+
+// parked returns the condition of a Superseded or Misplaced server.
+func (f *Facts) parked() condition.Condition {
+	if f.State() == Misplaced {
+		return f.wrongVolume(f.Ended.Own.VolumeOf)
+	}
+	return condition.Condition{
 		Name: condition.Superseded,
 		Text: f.Kept.Why + "; this member may have writes that the other history lacks, so it keeps its data and does not serve",
 		Remedy: fmt.Sprintf("To give those writes up and join, run keelson member accept %s on this server. To go on with its data instead, "+
 			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss %[1]s on this server", f.DataDirFlag),
-	})
+	}
 }
 
 // resumeRecovery goes on with a recovery. Unless this process has just accepted the order as a member, any time may have passed, so the
@@ -368,19 +377,20 @@ func (f *Facts) openLog() Step {
 func (f *Facts) checkStore() Step {
 	s, forced := f.Store, f.Force || f.State() == Recovering
 	named := slices.DeleteFunc(slices.Clone(s.Index.Members()), func(m *mvcc.Member) bool { return m.Name != f.Name })
-	switch owner, members := s.Index.MemberByID(s.Member), s.Index.Members(); {
-	case s.HasRaftLog && (owner == nil || forced || !f.isAnother(owner, named)):
-		return do(Serve)
-	case s.HasRaftLog && len(f.Peers) == 0:
+	owner, members := s.Index.MemberByID(s.Member), s.Index.Members()
+	switch misplaced := s.HasRaftLog && owner != nil && !forced && f.isAnother(owner, named); {
+	case misplaced && len(f.Peers) == 0:
 		return exit(f.wrongVolume(owner.Name))
-	case s.HasRaftLog: // it waits, so that the others can say why
+	case misplaced: // it begins again and waits, so that the others can say why
 		own := &peerspb.State{Phase: peerspb.State_MISPLACED, Name: f.Name, PeerUrls: f.PeerURLs, Cluster: s.Cluster, VolumeOf: owner.Name}
 		return exit(&Transition{To: Misplaced, Why: f.wrongVolume(owner.Name).Text, Own: own})
+	case s.HasRaftLog:
+		return do(Serve)
 	case len(members) <= 1 && !s.HadRaftLog: // a restore, or a single server of an older version
 		return do(Adopt)
 	case forced && len(named) == 1: // even an only member needs the name: it may be another server, which has removed this one
 		return Step{Action: Force, Cluster: named[0].ClusterID, Member: named[0].ID}
-	default:
+	default: // the Raft log is lost, or --wal-dir is missing
 		return exit(fmt.Errorf("%w (looked for in %s)", f.lacksRaftLog(members), f.Dir.RaftDir()))
 	}
 }
@@ -415,7 +425,7 @@ func (f *Facts) TakesOrders() bool {
 func (f *Facts) Judge(order datadir.Order, survey selfmanage.Survey) (stake string, refusal error) {
 	switch state := f.State(); {
 	case state == Misplaced:
-		return "", Next(f).Why
+		return "", f.parked()
 	case state == Damaged && order != datadir.Accept:
 		return "", errors.New("this server's data are damaged, so it cannot recover: see keelson repair, and the logs of the other servers")
 	case state == Damaged:
@@ -434,12 +444,7 @@ func (f *Facts) Judge(order datadir.Order, survey selfmanage.Survey) (stake stri
 			refusal = errors.New("another history has gone on without this member, and its writes would be lost. To accept that, give --accept-loss")
 		}
 	}
-	return fmt.Sprintf("this server has revision %d: %s", f.Kept.Own.GetRevision(), f.parkedFor()), refusal
-}
-
-func (f *Facts) parkedFor() string {
-	why, _ := errors.AsType[condition.Condition](Next(f).Why)
-	return why.Text
+	return fmt.Sprintf("this server has revision %d: %s", f.Kept.Own.GetRevision(), f.parked().Text), refusal
 }
 
 // Introduce returns what a waiting server with --peers says on its peer port: its state in a survey, and its refusal of other calls.
@@ -447,9 +452,9 @@ func (f *Facts) Introduce() (own *peerspb.State, refusal string) {
 	phases := map[State]peerspb.State_Phase{Empty: peerspb.State_EMPTY, Former: peerspb.State_FORMER, Damaged: peerspb.State_DAMAGED}
 	switch state := f.State(); state {
 	case Superseded:
-		return f.Kept.Own, f.Name + " does not serve: " + f.parkedFor()
+		return f.Kept.Own, f.Name + " does not serve: " + f.parked().Text
 	case Misplaced:
-		return f.Ended.Own, f.Name + " does not serve: " + f.parkedFor()
+		return f.Ended.Own, f.Name + " does not serve: " + f.parked().Text
 	default:
 		return &peerspb.State{Phase: phases[state], Name: f.Name, PeerUrls: f.PeerURLs, Terms: f.Terms},
 			f.Name + " is no member, and waits to found or join a cluster"

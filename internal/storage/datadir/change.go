@@ -30,7 +30,7 @@ func WriteFile(path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	return syncdir.Sync(filepath.Dir(path))
+	return syncdir.Sync(filepath.Dir(path)) // the drivers refuse a store whose directories cannot be synced
 }
 
 // Remove removes a file for good, if it exists.
@@ -75,7 +75,7 @@ func (d Dirs) NoteRemoval() error {
 	if there, _ := Exists(Removed.In(d.DataDir)); there {
 		return nil
 	}
-	if err := WriteFile(Removed.In(d.DataDir), []byte(removedText)); err != nil {
+	if err := WriteFile(Removed.In(d.DataDir), []byte(removedText)); err != nil && WriteFile(Removed.In(d.DataDir), nil) != nil { // a full disk may take an empty file
 		return fmt.Errorf("note that this member was removed: %w", err)
 	}
 	return nil

@@ -37,7 +37,6 @@ func withFiles(t *testing.T, paths string) (Dirs, func() string) {
 func TestInspect(t *testing.T) {
 	for paths, want := range map[string][]File{
 		"":                    nil,
-		"d":                   nil,
 		"d/member/keelson.db": {Database},
 		"w/raft/1.seg":        {RaftLog},
 		"w/raft.old/1.seg":    {RaftLog},
@@ -49,6 +48,11 @@ func TestInspect(t *testing.T) {
 		if got, err := d.Inspect(); err != nil || !slices.Equal(got.Files, want) {
 			t.Errorf("%s: got %v, %v; want %v", paths, got.Files, err, want)
 		}
+	}
+	for _, file := range []string{"d", "w"} {
+		d, _ := withFiles(t, file)
+		_, err := d.Inspect()
+		kt.Fails(t, err, "not a directory")
 	}
 }
 
@@ -94,5 +98,23 @@ func TestWriteFileIsAtomic(t *testing.T) {
 			}
 			return
 		}
+	}
+}
+
+// Only the note's existence counts. Without it a removed member would exit at each start, until its disk has room.
+func TestRemovalIsNotedOnFullDisk(t *testing.T) {
+	device := simdisk.New(t.TempDir(), 1)
+	t.Cleanup(device.Close)
+	d := Dirs{DataDir: device.Dir()}
+	kt.OK(t, os.Mkdir(MemberDir(d.DataDir), 0o700))
+	device.OnOp(func(op disk.Op) error {
+		if op.Kind == disk.Write && op.Size > 0 {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+	kt.OK(t, d.NoteRemoval())
+	if got, err := d.Inspect(); err != nil || !got.Has(Removed) {
+		t.Errorf("got %v, %v; want the note", got.Files, err)
 	}
 }

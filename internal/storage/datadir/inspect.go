@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"slices"
-	"syscall"
 )
 
 // Contents is what a start must know of a member's directories.
@@ -31,7 +30,7 @@ func (d Dirs) Inspect() (Contents, error) {
 	}
 	var hasRaftLog bool
 	if c.RaftPath, hasRaftLog, err = d.findRaftLog(); err != nil {
-		return c, err
+		return c, fmt.Errorf("look for the Raft log: %w", err)
 	}
 	if hasDatabase {
 		c.Files = append(c.Files, Database)
@@ -71,7 +70,7 @@ func (c Contents) WhyWithheld() string {
 // Exists reports whether a path exists. It fails if the path cannot be checked, so that unreadable data are not mistaken for an empty store.
 func Exists(path string) (bool, error) {
 	_, err := os.Lstat(path)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
 	return err == nil, err
