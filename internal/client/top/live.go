@@ -28,44 +28,81 @@ func (l Live) Run(ctx context.Context, first *Report) error {
 	if err != nil {
 		return err
 	}
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer screen.Fini()
 	for i, r := range []rune(barRunes + "…←") {
 		screen.RegisterRuneFallback(r, string("_.-:=+*#~<"[i]))
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	events, updates, opened := make(chan tcell.Event), make(chan func(*view)), make(chan Name, 1)
-	wg.Go(func() { screen.ChannelEvents(events, ctx.Done()) })
-	wg.Go(func() { l.fetch(ctx, opened, updates) })
-
-	v := newView(first)
-	for {
-		l.draw(screen, v)
-		select {
-		case <-ctx.Done():
-			return nil
-		case update := <-updates:
-			update(v)
-		case event := <-events:
+	v, opened := newView(first), make(chan Name, 1)
+	return screenLoop{
+		screen: screen, noColor: l.NoColor, lines: v.lines,
+		fetch: func(ctx context.Context, send func(func())) { l.fetch(ctx, v, opened, send) },
+		press: func(key tcell.Key, r rune) {
 			before := v.level().prefix
-			switch event := event.(type) {
-			case *tcell.EventError:
-				return fmt.Errorf("read the terminal: %w", event)
-			case *tcell.EventResize:
-				screen.Sync()
-			case *tcell.EventKey:
-				if quit := press(screen, v, event); quit {
-					return nil
-				}
-			}
+			press(screen, v, key, r)
 			if v.level().prefix != before {
 				select {
 				case <-opened: // only the latest counts
 				default:
 				}
 				opened <- v.level().prefix
+			}
+		},
+	}.run(ctx)
+}
+
+// screenLoop shows the live view of a store, or that of a host.
+type screenLoop struct {
+	screen  tcell.Screen
+	noColor bool
+	lines   func(Window) []line
+	// press gets the keys that neither quit nor redraw. r is 0 unless the key is a character.
+	press func(key tcell.Key, r rune)
+	// fetch runs in another goroutine until ctx ends. It may touch the view only in the updates that it sends.
+	fetch func(ctx context.Context, send func(update func()))
+}
+
+// run draws the view after each event, until the user quits or ctx ends. It then closes the screen.
+func (l screenLoop) run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer l.screen.Fini()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	events, updates := make(chan tcell.Event), make(chan func())
+	send := func(update func()) {
+		select {
+		case updates <- update:
+		case <-ctx.Done():
+		}
+	}
+	wg.Go(func() { l.screen.ChannelEvents(events, ctx.Done()) })
+	wg.Go(func() { l.fetch(ctx, send) })
+	for {
+		l.draw()
+		select {
+		case <-ctx.Done():
+			return nil
+		case update := <-updates:
+			update()
+		case event := <-events:
+			switch event := event.(type) {
+			case *tcell.EventError:
+				return fmt.Errorf("read the terminal: %w", event)
+			case *tcell.EventResize:
+				l.screen.Sync()
+			case *tcell.EventKey:
+				var r rune
+				key := event.Key()
+				if key == tcell.KeyRune {
+					r = event.Rune()
+				}
+				switch {
+				case r == 'q', r == 'Q', key == tcell.KeyCtrlC:
+					return nil
+				case key == tcell.KeyCtrlL:
+					l.screen.Sync()
+				default:
+					l.press(key, r)
+				}
 			}
 		}
 	}
@@ -84,13 +121,7 @@ func openScreen() (tcell.Screen, error) {
 }
 
 // fetch sends a new report after each interval, and the space of the prefix that was opened last. It alone uses the collector.
-func (l Live) fetch(ctx context.Context, opened <-chan Name, updates chan<- func(*view)) {
-	send := func(update func(*view)) {
-		select {
-		case updates <- update:
-		case <-ctx.Done():
-		}
-	}
+func (l Live) fetch(ctx context.Context, v *view, opened <-chan Name, send func(update func())) {
 	for open, next := l.Query.Prefix, time.After(l.Interval); ; {
 		select {
 		case <-ctx.Done():
@@ -98,14 +129,14 @@ func (l Live) fetch(ctx context.Context, opened <-chan Name, updates chan<- func
 		case open = <-opened:
 		case <-next:
 			r, err := l.Collector.Collect(ctx, l.Query)
-			send(func(v *view) { v.update(r, err) })
+			send(func() { v.update(r, err) })
 			if next = time.After(l.Interval); err != nil {
 				continue
 			}
 		}
 		if prefix := open; prefix != l.Query.Prefix {
 			s, err := l.Collector.space(ctx, Query{Prefix: prefix, Limit: l.Query.Limit})
-			send(func(v *view) {
+			send(func() {
 				if v.level().prefix == prefix {
 					v.level().update(s, err)
 				}
@@ -114,17 +145,10 @@ func (l Live) fetch(ctx context.Context, opened <-chan Name, updates chan<- func
 	}
 }
 
-func press(screen tcell.Screen, v *view, event *tcell.EventKey) (quit bool) {
+func press(screen tcell.Screen, v *view, key tcell.Key, r rune) {
 	_, height := screen.Size()
 	page := max(1, height-5)
-	var r rune
-	key := event.Key()
-	if key == tcell.KeyRune {
-		r = event.Rune()
-	}
 	switch {
-	case r == 'q', r == 'Q', key == tcell.KeyCtrlC:
-		return true
 	case r >= '1' && r < '1'+tabCount:
 		v.show(int(r - '1'))
 	case key == tcell.KeyTab:
@@ -143,21 +167,13 @@ func press(screen tcell.Screen, v *view, event *tcell.EventKey) (quit bool) {
 		v.move(-page)
 	case key == tcell.KeyPgDn:
 		v.move(page)
-	case key == tcell.KeyCtrlL:
-		screen.Sync()
 	}
-	return false
 }
 
-func (l Live) draw(screen tcell.Screen, v *view) {
-	width, height := screen.Size()
-	l.drawLines(screen, v.lines(Window{width, height}))
-}
-
-func (l Live) drawLines(screen tcell.Screen, lines []line) {
-	width, _ := screen.Size()
-	screen.Clear()
-	for y, line := range lines {
+func (l screenLoop) draw() {
+	width, height := l.screen.Size()
+	l.screen.Clear()
+	for y, line := range l.lines(Window{width, height}) {
 		style, color := tcell.StyleDefault, tcell.ColorDefault
 		switch line.role {
 		case roleHeading:
@@ -171,10 +187,10 @@ func (l Live) drawLines(screen tcell.Screen, lines []line) {
 		case roleSelected:
 			style, color = style.Bold(true), tcell.ColorTeal
 		}
-		if !l.NoColor {
+		if !l.noColor {
 			style = style.Foreground(color)
 		}
-		screen.PutStrStyled(0, y, line.text, style)
+		l.screen.PutStrStyled(0, y, line.text, style)
 	}
-	screen.Show()
+	l.screen.Show()
 }

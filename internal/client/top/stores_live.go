@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/gdamore/tcell/v2"
@@ -26,54 +25,25 @@ func (s *Stores) Run(ctx context.Context, first *StoresReport, interval time.Dur
 	if err != nil {
 		return err
 	}
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer screen.Fini()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	events, updates := make(chan tcell.Event), make(chan storesView)
-	wg.Go(func() { screen.ChannelEvents(events, ctx.Done()) })
-	wg.Go(func() {
-		for wait.Sleep(ctx, interval) {
-			r, err := s.Collect(ctx)
-			select {
-			case updates <- storesView{report: r, err: err}:
-			case <-ctx.Done():
+	v := storesView{report: first}
+	return screenLoop{
+		screen: screen, noColor: true,
+		lines: func(size Window) []line { return v.lines(size.Height, s.Limit) },
+		fetch: func(ctx context.Context, send func(func())) {
+			for wait.Sleep(ctx, interval) {
+				r, err := s.Collect(ctx)
+				send(func() { v.report, v.err = cmp.Or(r, v.report), err })
 			}
-		}
-	})
-	for v := (storesView{report: first}); ; {
-		_, height := screen.Size()
-		Live{NoColor: true}.drawLines(screen, v.lines(height, s.Limit))
-		select {
-		case <-ctx.Done():
-			return nil
-		case next := <-updates:
-			v.report, v.err = cmp.Or(next.report, v.report), next.err
-		case event := <-events:
-			switch event := event.(type) {
-			case *tcell.EventError:
-				return fmt.Errorf("read the terminal: %w", event)
-			case *tcell.EventResize:
-				screen.Sync()
-			case *tcell.EventKey:
-				var r rune
-				if event.Key() == tcell.KeyRune {
-					r = event.Rune()
-				}
-				switch {
-				case r == 'q', r == 'Q', event.Key() == tcell.KeyCtrlC:
-					return nil
-				case r >= '1' && int(r-'1') < len(storeOrders):
-					v.order = int(r - '1')
-				case event.Key() == tcell.KeyCtrlL:
-					screen.Sync()
-				case event.Key() == tcell.KeyTab:
-					v.order = (v.order + 1) % len(storeOrders)
-				}
+		},
+		press: func(key tcell.Key, r rune) {
+			switch {
+			case r >= '1' && int(r-'1') < len(storeOrders):
+				v.order = int(r - '1')
+			case key == tcell.KeyTab:
+				v.order = (v.order + 1) % len(storeOrders)
 			}
-		}
-	}
+		},
+	}.run(ctx)
 }
 
 func (v storesView) lines(height, limit int) []line {
