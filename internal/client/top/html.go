@@ -33,7 +33,7 @@ func WriteHTML(w io.Writer, r *Report) error {
 // page is the data of html.tmpl. It has no value of a type that html/template trusts, so the template escapes all text.
 type page struct {
 	*Report
-	Facts   []pageFact
+	Facts   []fact
 	Used    float64 // the share of the quota, at most 1
 	Tiles   []tile
 	Rows    []spaceRow
@@ -42,13 +42,8 @@ type page struct {
 	colors  []Name
 }
 
-type pageFact struct{ Label, Value string }
-
 func newPage(r *Report) *page {
-	p := &page{Report: r, Charted: charted(r)}
-	for _, f := range head(r) {
-		p.Facts = append(p.Facts, pageFact{f.label, f.value})
-	}
+	p := &page{Report: r, Facts: head(r), Charted: charted(r)}
 	if r.Store.QuotaBytes > 0 {
 		p.Used = min(1, float64(r.Store.Bytes)/float64(r.Store.QuotaBytes))
 	}

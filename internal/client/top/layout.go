@@ -56,7 +56,7 @@ type layout struct {
 
 func (l layout) head(r *Report) (lines []line) {
 	for i, f := range head(r) {
-		text := f.label + ": " + f.value
+		text := f.Label + ": " + f.Value
 		if n := len(lines) - 1; n >= 0 && i != 3 && len(lines[n].text)+3+len(text) <= l.width {
 			lines[n].text += "   " + text
 		} else {

@@ -10,7 +10,7 @@ import (
 )
 
 // fact is one figure of the head. Its texts are safe to print.
-type fact struct{ label, value string }
+type fact struct{ Label, Value string }
 
 // head returns the figures about the whole store.
 func head(r *Report) (facts []fact) {
