@@ -6,7 +6,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
-	"github.com/keelson-io/keelson/internal/client/top"
 )
 
 // Status is "keelson status".
@@ -92,9 +91,7 @@ func (c *statusCommand) collect(ctx context.Context) (*storeStatus, error) {
 	if err != nil {
 		return statusIfWaiting(&c.client, err)
 	}
-	collector := top.NewCollector(o.WithOlderServers())
-	defer collector.Close()
-	overviews, servers, err := collector.Overviews(ctx)
+	overviews, servers, err := o.WithOlderServers().Overviews(ctx)
 	if err != nil {
 		return explainSilence(&c.client, unanswered(err)), ctx.Err()
 	}

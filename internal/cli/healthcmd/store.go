@@ -66,7 +66,7 @@ func unanswered(err error) *storeStatus {
 	return s
 }
 
-// newStatus joins the results of top.Collector.Overviews. The flags are those with which a remedy reaches the store.
+// newStatus joins the results of top.Options.Overviews. The flags are those with which a remedy reaches the store.
 func newStatus(overviews []*usagepb.OverviewResponse, servers []top.Server, flags []string) *storeStatus {
 	s, first, entries := emptyStatus(), overviews[0], health.Join(overviews...)
 	s.Well = health.Well(entries) && len(overviews) == len(servers)

@@ -111,9 +111,7 @@ func (c *healCommand) Run(ctx context.Context, p *command.Program, _ []string) e
 
 // voters returns the servers of the store. It leaves out learners, which refuse the calls, and heal from the others.
 func voters(ctx context.Context, survey top.Options) ([]top.Server, error) {
-	collector := top.NewCollector(survey)
-	defer collector.Close()
-	overviews, servers, err := collector.Overviews(ctx)
+	overviews, servers, err := survey.Overviews(ctx)
 	if err != nil {
 		return nil, err
 	}

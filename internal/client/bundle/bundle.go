@@ -86,10 +86,8 @@ func (p *part) lacks(what, why string) {
 
 // Write writes a report, and returns what it lacks. storeStatus becomes status.json.
 func Write(ctx context.Context, w io.Writer, o top.Options, storeStatus any) ([]Gap, error) {
-	collector := top.NewCollector(o.WithOlderServers())
-	defer collector.Close()
 	all := &part{server: "all servers", gaps: []Gap{}}
-	overviews, servers, err := collector.Overviews(ctx)
+	overviews, servers, err := o.WithOlderServers().Overviews(ctx)
 	if err != nil {
 		all.lacks("everything", err.Error())
 	} else if overviews[0].Responder.GetRestricted() {

@@ -63,9 +63,7 @@ type state struct {
 }
 
 func (r *run) measure(ctx context.Context) (*state, error) {
-	collector := top.NewCollector(r.opts.Servers.WithOlderServers())
-	defer collector.Close()
-	overviews, servers, err := collector.Overviews(ctx)
+	overviews, servers, err := r.opts.Servers.WithOlderServers().Overviews(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +96,7 @@ func (r *run) count(ctx context.Context, m member, prefix []byte) (space *usagep
 	return space, err
 }
 
-// newState takes the results of top.Collector.Overviews.
+// newState takes the results of top.Options.Overviews.
 func newState(overviews []*usagepb.OverviewResponse, servers []top.Server) (*state, error) {
 	switch best := overviews[0]; {
 	case best.Responder.GetRestricted():

@@ -45,7 +45,7 @@ type Query struct {
 	Limit  int           // rows of each list, at least 1
 	Below  int           // levels of Space below the prefix's own rows
 
-	overviewOnly bool // see Collector.Overviews
+	overviewOnly bool // see Options.Overviews
 }
 
 // Collector builds reports. It keeps its connections between them. Only one goroutine may use it at a time.

@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/health"
 )
 
-// WithOlderServers returns options with which Collector.Overviews also finds the servers that lack the Usage service.
+// WithOlderServers returns options with which Overviews also finds the servers that lack the Usage service.
 // Their overviews have only what etcd's API tells: the members, the alarms, the revision and the sizes.
 func (o Options) WithOlderServers() Options {
 	dial := o.Dial

@@ -22,6 +22,8 @@ type scriptedConn struct {
 	answer func(ctx context.Context, reply any) error
 }
 
+func (scriptedConn) Close() error { return nil }
+
 func (c scriptedConn) Invoke(ctx context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
 	return c.answer(ctx, reply)
 }
@@ -49,7 +51,7 @@ func TestErrorsOfOlderServer(t *testing.T) {
 				return status.Error(codes.Unimplemented, "")
 			}
 			return nil
-		}).Overviews(t.Context())
+		}).opts.Overviews(t.Context())
 		if got := health.Join(overviews...); err != nil || len(got) != 1 || got[0].Name != want {
 			t.Errorf("%q: got %v and the error %v", text, got, err)
 		}

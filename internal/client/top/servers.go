@@ -40,7 +40,9 @@ func (a *answer) who() *usagepb.Responder { return a.overview.GetResponder() }
 
 // Overviews returns the overview of each server that answers, the best first. It also returns all servers, with their errors.
 // It fails if none answers.
-func (c *Collector) Overviews(ctx context.Context) (overviews []*usagepb.OverviewResponse, _ []Server, _ error) {
+func (o Options) Overviews(ctx context.Context) (overviews []*usagepb.OverviewResponse, _ []Server, _ error) {
+	c := NewCollector(o)
+	defer c.Close()
 	answers, servers, err := c.survey(ctx, Query{overviewOnly: true})
 	for _, a := range answers {
 		overviews = append(overviews, a.overview)
