@@ -15,7 +15,8 @@ import (
 const maxPast = 64
 
 // Exists reports whether an entry is that of a finished store. s may be nil.
-func (s *Store) Exists() bool { return hasData(s) }
+// It is false for no entry, a store that is being created, and what is left of a purged one. None of them has had a client.
+func (s *Store) Exists() bool { return s != nil && s.Location != "" }
 
 // Settled returns the store's state, apart from a replacement of its data.
 func (s *Store) Settled() State { return cmp.Or(s.Replacing.Former, s.State) }

@@ -51,7 +51,7 @@ func (d *directory) writeDraft(s *Store, body []byte) (path string, err error) {
 	switch {
 	case s.State == Creating:
 		keep = spares // a new store would not fit anyway
-	case !hasData(s):
+	case !s.Exists():
 		keep = 0
 	}
 	path = filepath.Join(d.path, draftName)

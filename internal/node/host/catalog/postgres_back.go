@@ -45,7 +45,7 @@ func (s *snapshot) continues(seen *snapshot) bool {
 	// An earlier release has cut the lineage, or this host was away for long.
 	// A store needs two changes to vanish. An earlier release spends one version when it sees the catalog go back.
 	for name, e := range seen.listing.Stores {
-		if hasData(e) && s.listing.Stores[name] == nil && s.listing.Version == head.version+1 {
+		if e.Exists() && s.listing.Stores[name] == nil && s.listing.Version == head.version+1 {
 			return false
 		}
 	}

@@ -37,24 +37,21 @@ func Alike(a, b *Store) bool {
 		a.ServerCert == b.ServerCert && a.ServerKey == b.ServerKey && slices.Equal(a.ServerNames, b.ServerNames)
 }
 
-// hasData is false for no entry, a store that is being created, and what is left of a purged one. None of them has had a client.
-func hasData(s *Store) bool { return s != nil && s.Location != "" }
-
 // reconcile returns the entry to store if the catalog has gone back from seen to found. Either may be nil.
 // It returns found if nothing is lost that matters, or if nothing can be told.
 func reconcile(seen, found *Store, now time.Time) *Store {
 	switch {
-	case seen != nil && seen.State == Damaged, found != nil && found.State == Damaged, !hasData(seen) && !hasData(found):
+	case seen != nil && seen.State == Damaged, found != nil && found.State == Damaged, !seen.Exists() && !found.Exists():
 		return found
 	case seen != nil && seen.WentBack.undoneBy(found):
 		return found
-	case !hasData(found):
+	case !found.Exists():
 		return putBack(seen, found, now)
 	}
 	next := *found
 	next.Worn = false
 	switch {
-	case !hasData(seen):
+	case !seen.Exists():
 		next.WentBack = &WentBack{Since: now}
 		return &next
 	case !Alike(seen, found):
@@ -77,7 +74,7 @@ func (w *WentBack) undoneBy(found *Store) bool {
 		return false
 	}
 	if w.Seen == nil {
-		return !hasData(found)
+		return !found.Exists()
 	}
 	return found != nil && Alike(w.Seen, found)
 }
