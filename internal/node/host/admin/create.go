@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -61,12 +60,7 @@ func (s *Service) reserve(want *catalog.Store, all *catalog.Listing, now time.Ti
 			next.Retired, next.Reviewed = e.Retired, e.Reviewed
 		}
 		// Check skips what an existing entry already has, and a remnant has no clients.
-		others := &catalog.Listing{Stores: all.Stores}
-		if e != nil {
-			others.Stores = maps.Clone(all.Stores)
-			delete(others.Stores, e.Name)
-		}
-		return withFilling(next, want.ID, now), s.check(new(catalog.Store), next, others, now)
+		return withFilling(next, want.ID, now), s.check(new(catalog.Store), next, all.With(want.Name, nil), now)
 	case e.State == catalog.Deleted, e.State == catalog.Damaged, e.Recovering:
 		return nil, wrongState(e)
 	}

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"maps"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -66,12 +65,11 @@ func (s *Service) CheckRecreate(saved *catalog.Store, all *catalog.Listing) erro
 		return status.Errorf(codes.AlreadyExists, `the host has a store of this name that differs from the backup's. To drop it, run `+
 			`"keelson store delete --purge %s", and recover again. To keep it, run "keelson store accept %[1]s"`, saved.Name)
 	}
-	others, checked := &catalog.Listing{Stores: maps.Clone(all.Stores)}, edited(saved)
-	delete(others.Stores, saved.Name)
+	checked := edited(saved)
 	if checked.ServerKey == "" {
 		checked.ServerNames, checked.ServerCert = nil, ""
 	}
-	if err := catalog.Check(checked, others, s.host.Trust()); err != nil {
+	if err := catalog.Check(checked, all.With(saved.Name, nil), s.host.Trust()); err != nil {
 		return invalid(err)
 	}
 	return nil

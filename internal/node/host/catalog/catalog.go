@@ -127,8 +127,8 @@ func NewID(name string) string {
 	return name + "_" + strings.ToLower(rand.Text()[:10])
 }
 
-// with returns the next listing, in which name has the entry s, or none if s is nil.
-func (l *Listing) with(name string, s *Store) *Listing {
+// With returns the next listing, in which name has the entry s, or none if s is nil.
+func (l *Listing) With(name string, s *Store) *Listing {
 	next := &Listing{Version: l.Version + 1, Stores: maps.Clone(l.Stores)}
 	if next.Stores[name] = s; s == nil {
 		delete(next.Stores, name)

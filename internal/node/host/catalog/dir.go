@@ -134,7 +134,7 @@ func (d *directory) Update(ctx context.Context, name string, change func(*Listin
 		if err := d.write(name, s); err != nil {
 			return nil, fmt.Errorf("writing the catalog: %w", err)
 		}
-		l = l.with(name, s)
+		l = l.With(name, s)
 		d.listing.Store(l)
 	}
 	// Sync also without a change: the caller may be repeating a change whose sync failed.

@@ -63,7 +63,7 @@ func (d *directory) hold(names []string) error {
 			next = seen // nothing that matters differs, and the listing knows the retired locations better
 		}
 		if next != seen {
-			d.listing.Store(l.with(name, next)) // the hold counts even if the disk refuses it
+			d.listing.Store(l.With(name, next)) // the hold counts even if the disk refuses it
 		}
 		if err := errors.Join(d.write(name, next), syncdir.Strict(d.path)); err != nil {
 			return err

@@ -150,7 +150,7 @@ func TestManyAuthoritiesWithOneSubject(t *testing.T) {
 		}
 	}
 	check("s7 s8 none")
-	r = NewRouter(l.with("late", entry("late", late)).with("s7", nil), Trust{}, r)
+	r = NewRouter(l.With("late", entry("late", late)).With("s7", nil), Trust{}, r)
 	check("none s8 late")
 }
 
