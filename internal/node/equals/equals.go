@@ -71,7 +71,8 @@ type Group struct {
 	seen       loss.Seen
 	diverged   chan func() // gets the argument of Diverged
 
-	// The next two fields are nil for a store in memory.
+	// The next three fields are nil for a store in memory.
+	db        *postgres.Log
 	link      *link
 	reclaimer *reclaimer
 }
@@ -88,24 +89,24 @@ func New(opts Options) *Group {
 		Log: e.log, Logger: e.logger, BecameKeeper: e.takeCharge,
 		Position: func() int64 { return e.store.Data.Index().End.Position },
 	}
-	db, ok := e.log.(*postgres.Log)
-	if ok {
-		o.Log, o.Rename = claimant{db, e}, e.rename
+	e.db, _ = e.log.(*postgres.Log)
+	if e.db != nil {
+		o.Log, o.Rename = claimant{e}, e.rename
 	}
-	if e.roster = roster.New(o); ok {
-		e.link = &link{logger: e.logger, probe: e.probe, frozen: db.Locked, gone: make(chan struct{})}
-		e.reclaimer = &reclaimer{log: db, roster: e.roster, errands: &errands{roster: e.roster, asked: make(chan int64, 1)}}
+	if e.roster = roster.New(o); e.db != nil {
+		e.link = &link{logger: e.logger, probe: e.probe, frozen: e.db.Locked, gone: make(chan struct{})}
+		e.reclaimer = &reclaimer{log: e.db, roster: e.roster, errands: &errands{roster: e.roster, asked: make(chan int64, 1)}}
 	}
 	return e
 }
 
 // Start returns a *loss.Error if the database has lost writes.
 func (e *Group) Start(ctx context.Context, s *store.Store) error {
-	if e.store = s; e.reclaimer == nil {
+	if e.store = s; e.db == nil {
 		return nil
 	}
 	e.reclaimer.store = s
-	return e.checkLoaded(ctx, e.log.(*postgres.Log))
+	return e.checkLoaded(ctx)
 }
 
 // Identify adds this server to the roster, the list of servers on the shared log. The first server creates the cluster.
@@ -157,14 +158,12 @@ func (e *Group) UpdateMember(ctx context.Context, peerURLs []string) error {
 }
 
 func (e *Group) Launch(_ context.Context, _ etcdv3.Options, spawn func(func(context.Context) error)) {
-	if e.link != nil {
+	if e.db != nil {
 		spawn(e.link.run)
 		spawn(func(ctx context.Context) error { return e.reclaimer.errands.serve(ctx, e.reclaimer.scrub) })
-	}
-	if db, ok := e.log.(*postgres.Log); ok {
-		spawn(func(ctx context.Context) error { return e.keepMarked(ctx, db) })
+		spawn(e.keepMarked)
 		spawn(func(ctx context.Context) error {
-			db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
+			e.db.Upgrade(ctx, func(s drivers.Server) bool { return traitsOf(s).GetChecksums() })
 			<-ctx.Done()
 			return nil
 		})
@@ -221,22 +220,22 @@ func (e *Group) WithoutQuotas(ctx context.Context, like *mvcc.Quota) (old []stri
 
 // SyncClock asks the database. A store in memory has only this machine's clock.
 func (e *Group) SyncClock(ctx context.Context) {
-	if db, ok := e.log.(*postgres.Log); !ok {
+	if e.db == nil {
 		e.store.Clock.Agree()
-	} else if now, err := db.Now(ctx); err == nil {
+	} else if now, err := e.db.Now(ctx); err == nil {
 		e.store.Clock.Set(now.UnixMilli())
 	}
 }
 
 func (e *Group) Peers() sqllog.Peers {
-	if e.reclaimer == nil {
+	if e.db == nil {
 		return e.roster
 	}
 	return e.reclaimer
 }
 
 func (e *Group) Database() store.Database {
-	if e.link == nil {
+	if e.db == nil {
 		return nil
 	}
 	return database{e.reclaimer, e.link}
@@ -260,4 +259,4 @@ func (e *Group) takeCharge() {
 
 func (e *Group) Tenure() uint64  { return e.tenure.Load() }
 func (e *Group) InCharge() bool  { return e.roster.Keeper() }
-func (e *Group) HasLeader() bool { return e.link == nil || !e.link.down.Load() }
+func (e *Group) HasLeader() bool { return e.db == nil || !e.link.down.Load() }

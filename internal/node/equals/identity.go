@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 )
 
 // The member ID of a server on Postgres comes from its host name and flags, and two containers may have the same ones. So a server takes
@@ -46,21 +45,18 @@ func seat(sockets []net.Addr) []byte {
 }
 
 // claimant implements roster.Log. Its announcements never replace the entry of another running server.
-type claimant struct {
-	log    *postgres.Log
-	equals *Group
-}
+type claimant struct{ equals *Group }
 
 func (c claimant) Announce(ctx context.Context, self drivers.Server) (servers []drivers.Server, err error) {
 	errands := c.equals.reclaimer.errands
 	if self.Info, err = errands.describe(self.Info); err != nil {
 		return nil, err
 	}
-	servers, err = c.log.Claim(ctx, self, drivers.BatchID{})
+	servers, err = c.equals.db.Claim(ctx, self, drivers.BatchID{})
 	errands.notice(servers)
 	for _, s := range servers {
 		if s.ID == self.ID && s.Instance != self.Instance && bytes.Equal(traitsOf(s).GetSeat(), c.equals.seat) {
-			return c.log.Claim(ctx, self, s.Instance)
+			return c.equals.db.Claim(ctx, self, s.Instance)
 		}
 	}
 	return servers, err

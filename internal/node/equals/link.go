@@ -99,7 +99,7 @@ func (l *link) set(up bool) {
 // probe implements link.probe. It asks the log first, because the store would keep a failed read as its state of health.
 // The logs of a host share one poll, which usually has the answer.
 func (e *Group) probe(ctx context.Context) error {
-	end, at := e.reclaimer.log.Polled()
+	end, at := e.db.Polled()
 	var err error
 	if at.IsZero() {
 		var bounds drivers.Bounds

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -21,7 +20,7 @@ const lastLookTime, lastWordTime = time.Second, 5 * time.Second
 
 // Lost implements store.Equals.
 func (e *Group) Lost(alarms []mvcc.Alarm) error {
-	if _, ok := e.log.(*postgres.Log); !ok {
+	if e.db == nil {
 		return nil
 	}
 	return loss.Check(alarms)
@@ -30,7 +29,7 @@ func (e *Group) Lost(alarms []mvcc.Alarm) error {
 // Diverged implements store.Equals.
 func (e *Group) Diverged(recorded func()) {
 	e.roster.Quit() // this server's position no longer means anything to the others
-	if _, ok := e.log.(*postgres.Log); !ok {
+	if e.db == nil {
 		recorded()
 		return
 	}
@@ -38,14 +37,14 @@ func (e *Group) Diverged(recorded func()) {
 }
 
 // checkLoaded returns a *loss.Error if the loaded log has a mark, or lacks Options.Seen.
-func (e *Group) checkLoaded(ctx context.Context, db *postgres.Log) error {
+func (e *Group) checkLoaded(ctx context.Context) error {
 	ix := e.store.Data.Index()
-	lacks, err := loss.Lacks(ctx, db, e.seen.End)
+	lacks, err := loss.Lacks(ctx, e.db, e.seen.End)
 	if err != nil {
 		return err
 	}
 	if lacks || ix.Rev < e.seen.Revision {
-		switch revision, err := loss.NewDetector(db, e.seen).Testify(ctx); {
+		switch revision, err := loss.NewDetector(e.db, e.seen).Testify(ctx); {
 		case err != nil:
 			return err
 		case revision > 0:
@@ -56,39 +55,39 @@ func (e *Group) checkLoaded(ctx context.Context, db *postgres.Log) error {
 }
 
 // keepMarked waits until the store has diverged, and then keeps the log marked. It returns loss.ErrSettled when the loss is over.
-func (e *Group) keepMarked(ctx context.Context, db *postgres.Log) error {
+func (e *Group) keepMarked(ctx context.Context) error {
 	select {
 	case recorded := <-e.diverged:
-		w := loss.NewDetector(db, loss.SeenIn(e.store.Data.Index()))
+		w := loss.NewDetector(e.db, loss.SeenIn(e.store.Data.Index()))
 		if err := e.await(ctx, w, sync.OnceFunc(recorded)); errors.Is(err, loss.ErrSettled) {
 			return err
 		}
 	case <-ctx.Done():
 	}
-	e.lastWord(context.WithoutCancel(ctx), db)
+	e.lastWord(context.WithoutCancel(ctx))
 	return nil
 }
 
 // lastWord testifies for a server that stops, because its knowledge ends with it. It may not have noticed a failover yet.
-func (e *Group) lastWord(ctx context.Context, db *postgres.Log) {
+func (e *Group) lastWord(ctx context.Context) {
 	seen := loss.SeenIn(e.store.Data.Index())
 	if !errors.Is(e.store.Data.Failure(), drivers.ErrDiverged) {
 		brief, cancel := context.WithTimeout(ctx, lastLookTime)
 		defer cancel()
-		if lacks, _ := loss.Lacks(brief, db, seen.End); !lacks {
+		if lacks, _ := loss.Lacks(brief, e.db, seen.End); !lacks {
 			return
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, lastWordTime)
 	defer cancel()
-	if _, err := loss.NewDetector(db, seen).Testify(ctx); err != nil {
+	if _, err := loss.NewDetector(e.db, seen).Testify(ctx); err != nil {
 		e.logger.Error("the loss of writes may not be recorded, so the next start may not know of it", "seen_revision", seen.Revision, "error", err)
 	}
 }
 
 // AwaitSettled is for a server whose start has failed with a *loss.Error. It returns loss.ErrSettled, or the error of ctx.
 func (e *Group) AwaitSettled(ctx context.Context) error {
-	return e.await(ctx, loss.NewDetector(e.log.(*postgres.Log), loss.Seen{}), func() {})
+	return e.await(ctx, loss.NewDetector(e.db, loss.Seen{}), func() {})
 }
 
 // await holds the condition until the loss is settled. It calls marked whenever it has found the mark in place.
