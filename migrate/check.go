@@ -127,12 +127,13 @@ func compare(ctx context.Context, from, to *etcdfile.File, hidden map[int64]bool
 			Missing: []string{}, Different: []string{}, Unknown: []string{}, Hidden: []string{}, Extra: []string{}},
 		keys: map[string]*sourceKey{},
 	}
-	err := changes(ctx, from, func(row *etcdfile.Row, kv *mvccpb.KeyValue) {
+	err := changes(from, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if row.Tombstone {
 			delete(s.keys, string(kv.Key))
 		} else {
 			s.keys[string(kv.Key)] = &sourceKey{revision: row.Main, create: kv.CreateRevision, value: shortHash(kv.Value)}
 		}
+		return ctx.Err()
 	})
 	if err != nil {
 		return s.Comparison, err
@@ -157,7 +158,7 @@ type comparer struct {
 // read looks up each key of the source in the store's history.
 func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 	s.others = map[string]struct{}{}
-	return changes(ctx, to, func(row *etcdfile.Row, kv *mvccpb.KeyValue) {
+	return changes(to, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		c := s.keys[string(kv.Key)]
 		switch {
 		case c != nil:
@@ -169,6 +170,7 @@ func (s *comparer) read(ctx context.Context, to *etcdfile.File) error {
 		case !row.Tombstone && kv.CreateRevision <= s.Revision:
 			s.others[string(kv.Key)] = struct{}{}
 		}
+		return ctx.Err()
 	})
 }
 
@@ -285,21 +287,18 @@ func shortHash(value []byte) [16]byte {
 	return [16]byte(sum[:])
 }
 
-// changes calls fn with each change of a key in f.
-func changes(ctx context.Context, f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue)) error {
+// changes calls fn with each change of a key in f. It stops at the first error.
+func changes(f *etcdfile.File, fn func(*etcdfile.Row, *mvccpb.KeyValue) error) error {
 	for row, err := range f.Rows() {
-		if err == nil {
-			err = ctx.Err()
-		}
 		var kv mvccpb.KeyValue
 		if err == nil {
 			err = proto.Unmarshal(row.KeyValue, &kv)
 		}
+		if err == nil && !row.Marker() {
+			err = fn(&row, &kv)
+		}
 		if err != nil {
 			return err
-		}
-		if !row.Marker() {
-			fn(&row, &kv)
 		}
 	}
 	return nil

@@ -292,20 +292,17 @@ func (t *endpointTarget) prove(ctx context.Context, f *etcdfile.File, c *Content
 		}
 	}()
 	var source, back liveSum
-	for row, err := range f.Rows() {
-		if err != nil {
-			return proof, err
-		}
-		var kv mvccpb.KeyValue
-		if err := proto.Unmarshal(row.KeyValue, &kv); err != nil {
-			return proof, err
-		}
+	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if len(kv.Key) > 0 && c.live[string(kv.Key)] == row.Revision {
 			if _, ok := c.leases[kv.Lease]; !ok {
 				kv.Lease = 0
 			}
-			source.add(&kv)
+			source.add(kv)
 		}
+		return nil
+	})
+	if err != nil {
+		return proof, err
 	}
 	want := maps.Clone(c.leases)
 	maps.Copy(want, t.changedTTLs)
@@ -379,20 +376,17 @@ func eachKey(ctx context.Context, c *etcdclient.Conn, fn func(*mvccpb.KeyValue))
 	}
 }
 
-// xorSum is a hash that does not depend on the order of its inputs.
-type xorSum [sha256.Size]byte
-
-func (s *xorSum) mix(b []byte) {
-	one := sha256.Sum256(b)
-	for i := range s {
-		s[i] ^= one[i]
-	}
+// liveSum is a hash over keys and leases. It does not depend on their order.
+type liveSum struct {
+	xor [sha256.Size]byte
+	n   int64
 }
 
-// liveSum is a hash over keys and leases.
-type liveSum struct {
-	xorSum
-	n int64
+func (s *liveSum) mix(b []byte) {
+	one := sha256.Sum256(b)
+	for i := range s.xor {
+		s.xor[i] ^= one[i]
+	}
 }
 
 func (s *liveSum) add(kv *mvccpb.KeyValue) {
@@ -412,5 +406,5 @@ func (s *liveSum) leases(ttls map[int64]int64) {
 }
 
 func (s *liveSum) digest() Digest {
-	return Digest{Rows: s.n, Keys: s.n, Hash: hex.EncodeToString(s.xorSum[:])}
+	return Digest{Rows: s.n, Keys: s.n, Hash: hex.EncodeToString(s.xor[:])}
 }

@@ -21,6 +21,9 @@ func TestCreateRowIsMissing(t *testing.T) {
 	kt.OK(t, err)
 	defer f.Close()
 	created := map[string]int64{}
-	kt.OK(t, changes(t.Context(), f, func(_ *etcdfile.Row, kv *mvccpb.KeyValue) { created[string(kv.Key)] = kv.CreateRevision }))
+	kt.OK(t, changes(f, func(_ *etcdfile.Row, kv *mvccpb.KeyValue) error {
+		created[string(kv.Key)] = kv.CreateRevision
+		return nil
+	}))
 	kt.Equal(t, created["/a"], 3)
 }

@@ -190,17 +190,14 @@ func (p *part) fromFile(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	for row, err := range f.Rows() {
-		var kv mvccpb.KeyValue
-		if err == nil {
-			err = proto.Unmarshal(row.KeyValue, &kv)
+	err = changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
+		if c.live[string(kv.Key)] != row.Revision {
+			return ctx.Err()
 		}
-		if err == nil && c.live[string(kv.Key)] == row.Revision {
-			err = p.add(&kv)
-		}
-		if err = cmp.Or(err, ctx.Err()); err != nil {
-			return err
-		}
+		return cmp.Or(p.add(kv), ctx.Err())
+	})
+	if err != nil {
+		return err
 	}
 	p.revision = c.Revision
 	for _, l := range f.Meta().Leases {

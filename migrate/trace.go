@@ -7,7 +7,6 @@ import (
 	"hash"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -22,19 +21,12 @@ func fileEvents(f *etcdfile.File, fn func(kineconv.Event)) error {
 	for _, l := range f.Meta().Leases {
 		seconds[l.ID] = l.TTL
 	}
-	for row, err := range f.Rows() {
-		var kv mvccpb.KeyValue
-		if err == nil {
-			err = proto.Unmarshal(row.KeyValue, &kv)
-		}
-		if err != nil {
-			return err
-		}
+	return changes(f, func(row *etcdfile.Row, kv *mvccpb.KeyValue) error {
 		if len(kv.Key) > 0 && (!row.Tombstone || row.Main > f.Meta().Compact) {
 			fn(kineconv.Event{Revision: row.Main, Key: string(kv.Key), Value: kv.Value, Seconds: seconds[kv.Lease], Deleted: row.Tombstone})
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // trace hashes the events of kine's table in row order, for comparison with the source file. It is independent of toKine, so it
