@@ -128,11 +128,7 @@ func (d *DB) Block(ctx context.Context) error {
 }
 
 func createIfMissing(d Dialect) string {
-	create := createSQLite
-	if d == Postgres {
-		create = createPostgres
-	}
-	return strings.Replace(create, "TABLE", "TABLE IF NOT EXISTS", 1)
+	return strings.Replace(filling[d].create, "TABLE", "TABLE IF NOT EXISTS", 1)
 }
 
 // Own changes the phase from Copying to Owned.

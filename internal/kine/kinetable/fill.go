@@ -43,6 +43,16 @@ const (
 	existsMySQL    = `SELECT COUNT(*) > 0 FROM information_schema.TABLES WHERE table_schema = DATABASE() AND table_name = 'kine'`
 )
 
+// filling has the statements that create the table, insert a row, and finish the table after the last row.
+var filling = map[Dialect]struct {
+	create, insert string
+	finish         []string
+}{
+	SQLite:   {createSQLite, insertSQLite, []string{oldValues}},
+	Postgres: {createPostgres, insertPostgres, []string{oldValues, nextPostgres}},
+	MySQL:    {createMySQL, insertMySQL, []string{oldValuesMySQL}},
+}
+
 // indexes returns the statements for all indexes that kine would create. They run before the rows are inserted.
 func indexes(d Dialect) []string {
 	table := "kine"
@@ -166,19 +176,8 @@ func install(work, path string) error {
 }
 
 func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error) error {
-	create := createSQLite
-	insert := insertSQLite
-	old := oldValues
-	switch d.dialect {
-	case Postgres:
-		create = createPostgres
-		insert = insertPostgres
-	case MySQL:
-		create = createMySQL
-		insert = insertMySQL
-		old = oldValuesMySQL
-	}
-	statements := append([]string{create}, indexes(d.dialect)...)
+	s := filling[d.dialect]
+	statements := append([]string{s.create}, indexes(d.dialect)...)
 	if d.dialect == MySQL {
 		// In MySQL, CREATE would end the transaction. So run these statements before the transaction begins.
 		if err := exec(ctx, d.db, append([]string{dropMySQL}, statements...)...); err != nil {
@@ -194,14 +193,10 @@ func (d *DB) fill(ctx context.Context, fill func(add func(*Change) error) error)
 	if err := exec(ctx, tx, statements...); err != nil {
 		return err
 	}
-	if err := insertAll(ctx, tx, insert, fill); err != nil {
+	if err := insertAll(ctx, tx, s.insert, fill); err != nil {
 		return err
 	}
-	end := []string{old}
-	if d.dialect == Postgres {
-		end = append(end, nextPostgres)
-	}
-	if err := exec(ctx, tx, end...); err != nil {
+	if err := exec(ctx, tx, s.finish...); err != nil {
 		return err
 	}
 	return tx.Commit()
