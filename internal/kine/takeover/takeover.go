@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 )
 
@@ -271,9 +272,7 @@ func (s *tableAndStore) await(ctx context.Context, what string, try func() (ok b
 		if first {
 			s.Logger.Info("waiting for " + what)
 		}
-		select {
-		case <-time.After(awaitRetry):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, awaitRetry) {
 			return ctx.Err()
 		}
 	}
