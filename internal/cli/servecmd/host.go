@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"log/slog"
-	"slices"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/node/host"
@@ -48,12 +47,8 @@ func writeHostFlags(w io.Writer) error {
 }
 
 func serveHost(ctx context.Context, p *command.Program, args []string) error {
-	opts, warnings, err := config.Load(config.Input{Args: args, Environ: p.Environ, Host: true})
-	if err != nil {
-		return endEarly(p, warnings, err)
-	}
-	warnings = slices.DeleteFunc(warnings, func(w config.Warning) bool { return w.Flag == "name" }) // hosts are told apart by their URLs
-	return runServer(ctx, p, loaded{opts, warnings}, func(logger *slog.Logger) (service, error) {
+	in := config.Input{Args: args, Environ: p.Environ, Host: true}
+	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) {
 		return host.Open(ctx, opts, process.Host{Logger: logger, OwnsProcess: true, OpenBucket: server.BackupTarget})
 	})
 }

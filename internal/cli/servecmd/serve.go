@@ -36,17 +36,8 @@ var Serve = &command.Command{
 
 // serve runs the server with etcd's command line.
 func serve(ctx context.Context, p *command.Program, args []string) error {
-	opts, warnings, err := config.Load(config.Input{Args: args, Environ: p.Environ, Machine: p.Machine})
-	if err != nil {
-		return endEarly(p, warnings, err)
-	}
-	return runServer(ctx, p, loaded{opts, warnings}, func(logger *slog.Logger) (service, error) { return open(ctx, opts, logger) })
-}
-
-// loaded is the result of config.Load.
-type loaded struct {
-	opts     config.Options
-	warnings []config.Warning
+	in := config.Input{Args: args, Environ: p.Environ, Machine: p.Machine}
+	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) { return open(ctx, opts, logger) })
 }
 
 // endEarly handles an error of config.Load.
@@ -71,17 +62,22 @@ type service interface {
 	Close() error
 }
 
-// runServer sets the log up, opens a server or a host, and runs it.
-func runServer(ctx context.Context, p *command.Program, l loaded, open func(*slog.Logger) (service, error)) error {
-	opts := l.opts
+// runServer loads the options, sets the log up, opens a server or a host, and runs it.
+func runServer(ctx context.Context, p *command.Program, in config.Input, open func(config.Options, *slog.Logger) (service, error)) error {
+	opts, warnings, err := config.Load(in)
+	if err != nil {
+		return endEarly(p, warnings, err)
+	}
 	logger, closeLog, err := newLogger(opts, logSinks{stdout: p.Stdout, stderr: p.Stderr, hasJournal: journal.Enabled, toJournal: journal.Send})
 	if err != nil {
 		return err
 	}
 	defer closeLog()
 	LogGRPC(logger)
-	for _, w := range l.warnings {
-		logger.Warn(w.Text, "flag", w.Flag)
+	for _, w := range warnings {
+		if !in.Host || w.Flag != "name" { // hosts are told apart by their URLs
+			logger.Warn(w.Text, "flag", w.Flag)
+		}
 	}
 	if opts.UnsafeNoFsync && !opts.InMemory() {
 		logger.Warn("option has no effect: every write is durable before it is acknowledged, unless --sync relaxes it", "flag", "unsafe-no-fsync")
@@ -92,7 +88,7 @@ func runServer(ctx context.Context, p *command.Program, l loaded, open func(*slo
 	if !opts.Pprof() {
 		runtime.MemProfileRate = 0 // without pprof, nothing reads the allocation samples
 	}
-	node, err := open(logger)
+	node, err := open(opts, logger)
 	switch {
 	case err != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()):
 		logger.Info("stopped before the server was ready")
