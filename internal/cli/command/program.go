@@ -77,6 +77,14 @@ func (p *Program) Result(v any, text string) error {
 	return err
 }
 
+// Verdict prints v as Result does. It returns ErrReported unless v is a good result.
+func (p *Program) Verdict(v fmt.Stringer, good bool) error {
+	if err := p.Result(v, v.String()); err != nil || good {
+		return err
+	}
+	return ErrReported
+}
+
 // Printer returns a printer for many results.
 func (p *Program) Printer() display.Printer {
 	return display.Printer{JSON: p.WantsJSON(), Stdout: p.Stdout, Bar: p.Progress()}

@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/client/top"
@@ -81,13 +80,6 @@ func checkHost(ctx context.Context, client *flaggroup.Host) (*adminpb.StoreListR
 	ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout()+hostAnswerTime)
 	defer cancel()
 	return adminpb.NewStoresClient(conn).List(ctx, &adminpb.StoreListRequest{Applied: true, CheckMs: client.SurveyTimeout().Milliseconds()})
-}
-
-func (s *hostStatus) print(p *command.Program) error {
-	if err := p.Result(s, s.String()); err != nil || s.Well {
-		return err
-	}
-	return command.ErrReported
 }
 
 // String returns the screen. A condition that many stores have stands once.

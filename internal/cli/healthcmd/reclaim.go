@@ -61,8 +61,5 @@ func (c *reclaimCommand) Run(ctx context.Context, p *command.Program, _ []string
 	if err != nil {
 		return err
 	}
-	if err := p.Result(result, result.String()); err != nil || result.Done {
-		return err
-	}
-	return command.ErrReported
+	return p.Verdict(result, result.Done)
 }

@@ -63,16 +63,13 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string)
 		case c.report != "":
 			return errReportOfHost
 		default:
-			return host.print(p)
+			return p.Verdict(host, host.Well)
 		}
 	}
 	if c.report != "" {
 		return c.printWithReport(ctx, p, s)
 	}
-	if err := p.Result(s, s.String()); err != nil || s.Well {
-		return err
-	}
-	return command.ErrReported
+	return p.Verdict(s, s.Well)
 }
 
 var errReportOfHost = command.UsageError("--report is for a server, or for one store of a host. For the host, send its log and the output of 'keelson status -w json'")
@@ -81,7 +78,8 @@ func (c *statusCommand) runOnHost(ctx context.Context, p *command.Program, socke
 	if p.Flags.Given("report") {
 		return errReportOfHost
 	}
-	return c.askHost(ctx, socket).print(p)
+	host := c.askHost(ctx, socket)
+	return p.Verdict(host, host.Well)
 }
 
 // collect asks the servers. If none answers, that is a status too.

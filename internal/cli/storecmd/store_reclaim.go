@@ -62,8 +62,5 @@ func (c *storeReclaimCommand) Run(ctx context.Context, p *command.Program, args 
 	if err != nil {
 		return err
 	}
-	if err := p.Result(result, result.String()); err != nil || result.Done {
-		return err
-	}
-	return command.ErrReported
+	return p.Verdict(result, result.Done)
 }
