@@ -87,8 +87,7 @@ func (c *checkCommand) open(ctx context.Context) (datastore.Log, error) {
 func (c *checkCommand) walk(ctx context.Context, p *command.Program, log datastore.Log) error {
 	out := checkOutput{Printer: p.Printer()}
 	out.Bar.Set("checking the database")
-	sum, err := verify.Walk(ctx, log, verify.Options{Report: out.finding, Progress: out.progress})
-	out.Bar.Clear()
+	sum, err := walkLog(ctx, log, out.Bar, out.finding)
 	if sum.Findings > 0 || errors.Is(err, drivers.ErrCorrupt) {
 		defer fmt.Fprintln(p.Stderr, c.remedy())
 	}
@@ -126,6 +125,17 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log datasto
 	return out.Err
 }
 
+// walkLog checks a whole log, and shows the progress. It calls report for each finding.
+func walkLog(ctx context.Context, log drivers.Log, bar *display.ProgressLine, report func(verify.Finding)) (verify.Summary, error) {
+	defer bar.Clear()
+	progress := func(done, total int64) {
+		if total != 0 && bar.Due() {
+			bar.Set(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
+		}
+	}
+	return verify.Walk(ctx, log, verify.Options{Report: report, Progress: progress})
+}
+
 // remedy says what to do about findings.
 func (c *checkCommand) remedy() string {
 	if c.opts.Datastore != "" {
@@ -143,12 +153,6 @@ const repairAdvice = "keelson repair shows the remedies, and changes nothing wit
 type checkOutput struct {
 	display.Printer
 	shown int
-}
-
-func (o *checkOutput) progress(done, total int64) {
-	if total != 0 && o.Bar.Due() {
-		o.Bar.Set(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
-	}
 }
 
 func (o *checkOutput) finding(f verify.Finding) {

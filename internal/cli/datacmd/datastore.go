@@ -69,20 +69,18 @@ func (c *datastoreAcceptCommand) Run(ctx context.Context, p *command.Program, _ 
 		settle = c.preview
 	}
 	a, err := settle(ctx)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case p.WantsJSON():
-		return display.WriteJSON(p.Stdout, map[string]any{"changed": a.Revision > 0 && !c.dryRun, "old_revision": a.Kept, "seen_revision": a.Seen, "revision": a.Revision})
-	case a.Revision == 0:
-		_, err = fmt.Fprintf(p.Stdout, "No server has recorded a loss of writes. The store is at revision %d. Nothing was changed.\n", a.Kept)
-	case c.dryRun:
-		_, err = fmt.Fprintf(p.Stdout, "The database has revision %d, and clients have seen %d.\n"+
-			"This would give up the lost writes, and raise the revision to %d. Nothing was changed.\n", a.Kept, a.Seen, a.Revision)
-	default:
-		_, err = fmt.Fprintf(p.Stdout, "Accepted the loss. The database had revision %d, and clients had seen %d.\n%s\n", a.Kept, a.Seen, display.RaisedLine(a.Revision))
 	}
-	return err
+	text := fmt.Sprintf("Accepted the loss. The database had revision %d, and clients had seen %d.\n%s", a.Kept, a.Seen, display.RaisedLine(a.Revision))
+	switch {
+	case a.Revision == 0:
+		text = fmt.Sprintf("No server has recorded a loss of writes. The store is at revision %d. Nothing was changed.", a.Kept)
+	case c.dryRun:
+		text = fmt.Sprintf("The database has revision %d, and clients have seen %d.\n"+
+			"This would give up the lost writes, and raise the revision to %d. Nothing was changed.", a.Kept, a.Seen, a.Revision)
+	}
+	return p.Result(map[string]any{"changed": a.Revision > 0 && !c.dryRun, "old_revision": a.Kept, "seen_revision": a.Seen, "revision": a.Revision}, text)
 }
 
 func (c *datastoreAcceptCommand) accept(ctx context.Context) (loss.Accepted, error) {

@@ -1,6 +1,7 @@
 package datacmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -131,21 +132,8 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 	if log.Reserved() {
 		return 0, drivers.ErrReserved
 	}
-	var first string
-	bar := p.Progress()
-	sum, err := verify.Walk(ctx, log, verify.Options{
-		Report: func(f verify.Finding) {
-			if first == "" {
-				first = f.String()
-			}
-		},
-		Progress: func(done, total int64) {
-			if total != 0 && bar.Due() {
-				bar.Set(fmt.Sprintf("checking the log: %3d %%", 100*done/total))
-			}
-		},
-	})
-	bar.Clear()
+	var first verify.Finding
+	sum, err := walkLog(ctx, log, p.Progress(), func(f verify.Finding) { first = cmp.Or(first, f) })
 	if err != nil {
 		return 0, err
 	}

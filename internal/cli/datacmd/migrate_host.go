@@ -35,10 +35,8 @@ func (c *migrateCommand) checkHosted(f *command.Flags) error {
 			unused = append(unused, "to-cacert", "to-cert", "to-key")
 		}
 	}
-	for _, name := range unused {
-		if f.Given(name) {
-			return fmt.Errorf("--%s %s", name, why)
-		}
+	if name := f.FirstGiven(unused...); name != "" {
+		return fmt.Errorf("--%s %s", name, why)
 	}
 	switch remote := f.Given("to-host"); {
 	case o.To.Kind != migrate.HostedStore:
