@@ -2,7 +2,6 @@ package pastcmd
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -136,13 +135,11 @@ type backupJSON struct {
 
 func printSnapshots(p *command.Program, target backup.Target, all ...backup.Backup) error {
 	if p.WantsJSON() {
-		out := json.NewEncoder(p.Stdout)
+		out := p.Printer()
 		for _, b := range all {
-			if err := out.Encode(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size, b.Mark == backup.Buried}); err != nil {
-				return err
-			}
+			out.Print(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size, b.Mark == backup.Buried})
 		}
-		return nil
+		return out.Err
 	}
 	table := tabwriter.NewWriter(p.Stdout, 0, 0, 2, ' ', 0)
 	for _, b := range all {

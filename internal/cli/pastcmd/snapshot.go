@@ -55,9 +55,6 @@ func (c *statusCommand) Define(f *command.Flags) {
 }
 
 func (c *statusCommand) Run(ctx context.Context, p *command.Program, args []string) error {
-	print := map[string]func(io.Writer, etcdfile.Status) error{
-		command.FormatSimple: statusSimple, command.FormatTable: statusTable, command.FormatJSON: statusJSON, "fields": statusFields,
-	}[p.Flags.Format]
 	db, err := source.OpenFile(ctx, c.place.Access(args[0]))
 	if err != nil {
 		return err
@@ -66,16 +63,19 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, args []stri
 	if err = errors.Join(err, db.Close()); err != nil {
 		return err
 	}
-	return print(p.Stdout, s)
+	switch p.Flags.Format {
+	case command.FormatJSON:
+		return json.NewEncoder(p.Stdout).Encode(s)
+	case command.FormatTable:
+		return statusTable(p.Stdout, s)
+	case "fields":
+		return statusFields(p.Stdout, s)
+	}
+	return p.Result(s, strings.Join(statusColumns(s), ", "))
 }
 
 func statusColumns(s etcdfile.Status) []string {
 	return []string{fmt.Sprintf("%x", s.Hash), fmt.Sprint(s.Revision), fmt.Sprint(s.TotalKey), display.Bytes(s.TotalSize), s.Version}
-}
-
-func statusSimple(w io.Writer, s etcdfile.Status) error {
-	_, err := fmt.Fprintln(w, strings.Join(statusColumns(s), ", "))
-	return err
 }
 
 func statusTable(w io.Writer, s etcdfile.Status) error {
@@ -92,16 +92,6 @@ func statusTable(w io.Writer, s etcdfile.Status) error {
 	_, err := fmt.Fprintf(w, "┌%s┐\n│%s│\n├%s┤\n│%s│\n└%s┘\n", strings.Join(lines, "┬"), strings.Join(names, "│"),
 		strings.Join(lines, "┼"), strings.Join(values, "│"), strings.Join(lines, "┴"))
 	return err
-}
-
-func statusJSON(w io.Writer, s etcdfile.Status) error {
-	return json.NewEncoder(w).Encode(struct {
-		Hash      uint32 `json:"hash"`
-		Revision  int64  `json:"revision"`
-		TotalKey  int    `json:"totalKey"`
-		TotalSize int64  `json:"totalSize"`
-		Version   string `json:"version"`
-	}{s.Hash, s.Revision, s.TotalKey, s.TotalSize, s.Version})
 }
 
 func statusFields(w io.Writer, s etcdfile.Status) error {
