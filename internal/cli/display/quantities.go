@@ -34,9 +34,6 @@ func Bytes(n int64) string {
 	return humanize.Bytes(uint64(n))
 }
 
-// RoundSize formats a size for a table of limits.
-func RoundSize(n int64) string { return humanize.Bytes(uint64(n)) }
-
 // Rows is a unit for a meter.
 func Rows(n int64) string { return units.Count(n, "row") }
 

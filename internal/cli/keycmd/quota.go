@@ -117,7 +117,7 @@ func useAfterSet(q *quotapb.QuotaStatus) string {
 	if q.Limits.Each {
 		who = fmt.Sprintf("it has %s. The fullest, %s,", units.Agree(q.Children, "child", "children"), printable.Name(string(u.Prefix)))
 	}
-	text := fmt.Sprintf("%s holds %s in %s", who, display.RoundSize(u.Bytes), units.Count(u.Keys, "key"))
+	text := fmt.Sprintf("%s holds %s in %s", who, display.Bytes(u.Bytes), units.Count(u.Keys, "key"))
 	if shareOf(q.Limits, u) >= 1 {
 		text += ". That is full: writes that add to it fail from now on"
 	}

@@ -7,7 +7,6 @@ import (
 	"io"
 	"math"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -82,15 +81,14 @@ func writeQuotas(out io.Writer, quotas []*quotapb.QuotaStatus) error {
 		}
 		return text
 	}
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "PREFIX\tFULL\tBYTES\tLIMIT\tKEYS\tLIMIT\tWRITE RATE")
+	w := display.NewTable(out, "PREFIX", "FULL", "BYTES", "LIMIT", "KEYS", "LIMIT", "WRITE RATE")
 	for _, q := range quotas {
 		l := q.Limits
 		row := func(name string, u *quotapb.QuotaUse) {
 			var full, bytes, keys string
 			if u != nil {
 				full = limit(max(l.Bytes, l.Keys), fmt.Sprintf("%.0f %%", math.Floor(100*shareOf(l, u))))
-				bytes, keys = display.RoundSize(u.Bytes), fmt.Sprint(u.Keys)
+				bytes, keys = display.Bytes(u.Bytes), fmt.Sprint(u.Keys)
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, full, bytes, limit(l.Bytes, quota.Size(l.Bytes)),
 				keys, limit(l.Keys, fmt.Sprint(l.Keys)), limit(l.WriteRate, quota.Size(l.WriteRate)+"/s"))

@@ -38,7 +38,7 @@ func (o *memberAcceptCommand) Run(ctx context.Context, p *command.Program, _ []s
 	if o.dryRun {
 		return o.preview(ctx, p, datadir.Accept, "This would set its data aside in member.removed, and give up the writes that only it has.")
 	}
-	switch err := o.give(ctx, datadir.Accept); {
+	switch err := o.call(ctx, datadir.Accept.Give); {
 	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nRun the command beside the server whose log has the condition superseded or damaged_member, while that server runs", err)
 	case err != nil:

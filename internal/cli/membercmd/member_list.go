@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"text/tabwriter"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -76,8 +75,7 @@ func (l *memberLink) role(m *pb.Member) string {
 }
 
 func writeMembers(out io.Writer, l *memberLink, size *selfmanage.Size) error {
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tID\tROLE\tPEER URLS\tCLIENT URLS")
+	w := display.NewTable(out, "NAME", "ID", "ROLE", "PEER URLS", "CLIENT URLS")
 	for _, m := range l.members {
 		fmt.Fprintf(w, "%s\t%x\t%s\t%s\t%s\n", cmp.Or(printable.Name(m.Name), "(not started)"), m.ID, l.role(m),
 			cmp.Or(printable.List(m.PeerURLs, ","), "-"), cmp.Or(printable.List(m.ClientURLs, ","), "-"))

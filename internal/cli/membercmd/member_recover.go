@@ -51,11 +51,6 @@ func (o *memberOrder) Define(f *command.Flags) {
 	f.Output(`"changed"`)
 }
 
-// give returns nil if the server has accepted the order. The error wraps datadir.ErrNoServer if nobody has taken it in time.
-func (o *memberOrder) give(ctx context.Context, order datadir.Order) error {
-	return o.call(ctx, order.Give)
-}
-
 // preview prints the server's view and the effect of the order, or returns the server's refusal.
 func (o *memberOrder) preview(ctx context.Context, p *command.Program, order datadir.Order, effect string) error {
 	var state string
@@ -73,7 +68,7 @@ func (o *memberOrder) preview(ctx context.Context, p *command.Program, order dat
 		fmt.Sprintf("The server says: %s.\n%s Nothing was changed.", printable.Escape(state), effect))
 }
 
-// call checks the flags, and runs ask within --timeout.
+// call checks the flags, and runs ask within --timeout. The error wraps datadir.ErrNoServer if nobody has taken the order in time.
 func (o *memberOrder) call(ctx context.Context, ask func(ctx context.Context, dataDir string) error) error {
 	switch {
 	case o.dataDir == "":
@@ -112,7 +107,7 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 	if o.dryRun {
 		return o.preview(ctx, p, order, "This would make it the only member, and raise the revision by 1,000,000,000. Writes that it lacks would be lost.")
 	}
-	switch err := o.give(ctx, order); {
+	switch err := o.call(ctx, order.Give); {
 	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nIf the member is stopped, or runs without --peers, start it once with --force-new-cluster instead.\n"+
 			"A server without data cannot recover: use the member with the newest data, or restore a backup", err)

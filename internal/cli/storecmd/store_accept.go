@@ -52,20 +52,18 @@ func (c *storeAcceptCommand) Run(ctx context.Context, p *command.Program, args [
 	}
 	return c.Call(ctx, func(ctx context.Context, host adminpb.StoresClient) error {
 		resp, err := host.Accept(ctx, &adminpb.StoreRequest{Name: name})
+		if err != nil {
+			return err
+		}
+		result := map[string]any{
+			"changed": resp.Changed, "store": storeAsJSON(resp.Store), "revision": resp.Revision,
+			"lost_changes": append([]string{}, resp.LostChanges...),
+		}
 		switch {
-		case err != nil:
-			return err
-		case p.WantsJSON():
-			return display.WriteJSON(p.Stdout, map[string]any{
-				"changed": resp.Changed, "store": storeAsJSON(resp.Store), "revision": resp.Revision,
-				"lost_changes": append([]string{}, resp.LostChanges...),
-			})
 		case !resp.Changed:
-			_, err = fmt.Fprintf(p.Stdout, "the store %s has no loss to accept\n", name)
-			return err
+			return p.Result(result, fmt.Sprintf("the store %s has no loss to accept", name))
 		case resp.Store == nil:
-			_, err = fmt.Fprintf(p.Stdout, "gave up the store %s. Its folder stays in the backup\n", name)
-			return err
+			return p.Result(result, fmt.Sprintf("gave up the store %s. Its folder stays in the backup", name))
 		}
 		lines := []string{fmt.Sprintf("the store %s goes on with what it has, and is %s", name, storeState(resp.Store))}
 		for _, change := range resp.LostChanges {
@@ -74,8 +72,7 @@ func (c *storeAcceptCommand) Run(ctx context.Context, p *command.Program, args [
 		if resp.Revision > 0 {
 			lines = append(lines, display.RaisedLine(resp.Revision))
 		}
-		_, err = fmt.Fprintln(p.Stdout, strings.Join(lines, "\n"))
-		return err
+		return p.Result(result, strings.Join(lines, "\n"))
 	})
 }
 

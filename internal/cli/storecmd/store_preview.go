@@ -21,7 +21,7 @@ import (
 // Values of StoreInfo.State.
 const (
 	stateCreating = "creating"
-	stateDamaged  = "damaged"
+	stateDamaged  = "damaged" // the store's settings are unknown
 	stateDeleted  = "deleted"
 )
 

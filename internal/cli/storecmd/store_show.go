@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
@@ -67,25 +66,21 @@ func (c *storeListCommand) Run(ctx context.Context, p *command.Program, _ []stri
 	})
 }
 
-// storeDamaged is the state of a store whose settings are unknown.
-const storeDamaged = "damaged"
-
 func writeStores(out io.Writer, stores []*adminpb.StoreInfo) error {
 	if len(stores) == 0 {
 		_, err := fmt.Fprintln(out, "no stores")
 		return err
 	}
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	// The last column appears only when it is needed, so the usual output stays as scripts know it.
 	last := func(string) string { return "" }
 	if slices.ContainsFunc(stores, func(s *adminpb.StoreInfo) bool { return len(s.Conditions) > 0 }) {
 		last = func(cell string) string { return "\t" + cmp.Or(cell, "-") }
 	}
-	fmt.Fprintln(w, "NAME\tSTATE\tHERE\tSIZE\tQUOTA\tCONNECTIONS\tAUTHORITY\tCLIENT NAMES"+last("CONDITIONS"))
+	w := display.NewTable(out, "NAME", "STATE", "HERE", "SIZE", "QUOTA", "CONNECTIONS", "AUTHORITY", "CLIENT NAMES"+last("CONDITIONS"))
 	for _, s := range stores {
 		here, size, connections, limit, authority := "-", "-", "-", "host's", "host's"
 		if u := s.Use; u.GetLoaded() {
-			here, size, connections = cmp.Or(printable.Name(strings.Join(u.Alarms, ",")), "loaded"), display.RoundSize(u.Bytes), fmt.Sprint(u.Connections)
+			here, size, connections = cmp.Or(printable.Name(strings.Join(u.Alarms, ",")), "loaded"), display.Bytes(u.Bytes), fmt.Sprint(u.Connections)
 		} else if u != nil {
 			here = "failed"
 		}
@@ -95,7 +90,7 @@ func writeStores(out io.Writer, stores []*adminpb.StoreInfo) error {
 		if s.OwnAuthority {
 			authority = "own"
 		}
-		if s.State == storeDamaged {
+		if s.State == stateDamaged {
 			fmt.Fprintf(w, "%s\t%s\t-\t-\t-\t-\t-\t-%s\n", printable.Name(s.Name), s.State, last(conditionNames(s)))
 			continue
 		}
@@ -130,14 +125,10 @@ func (c *storeShowCommand) Define(f *command.Flags) {
 func (c *storeShowCommand) Run(ctx context.Context, p *command.Program, args []string) error {
 	return c.Call(ctx, func(ctx context.Context, host adminpb.StoresClient) error {
 		s, err := host.Show(ctx, &adminpb.StoreRequest{Name: args[0]})
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case p.WantsJSON():
-			return display.WriteJSON(p.Stdout, storeAsJSON(s))
 		}
-		_, err = fmt.Fprint(p.Stdout, storeLines(s)+conditionLines(s, c.HostFlags()))
-		return err
+		return p.Result(storeAsJSON(s), storeLines(s)+conditionLines(s, c.HostFlags()))
 	})
 }
 
@@ -151,7 +142,7 @@ func storeLine(label, value string) string {
 
 func storeLines(s *adminpb.StoreInfo) string {
 	state := storeState(s)
-	if state == storeDamaged {
+	if state == stateDamaged {
 		return storeLine("name", printable.Name(s.Name)) + storeLine("state", state+": "+printable.Name(s.Use.GetLastError()))
 	}
 	if s.KeptUntil > 0 {
@@ -171,9 +162,9 @@ func storeLines(s *adminpb.StoreInfo) string {
 	}
 	u, here := s.Use, "not loaded"
 	if u.GetLoaded() {
-		here = fmt.Sprintf("%s, revision %d, %s, %s", units.Count(u.Connections, "connection"), u.Revision, units.Count(u.Keys, "key"), display.RoundSize(u.Bytes))
+		here = fmt.Sprintf("%s, revision %d, %s, %s", units.Count(u.Connections, "connection"), u.Revision, units.Count(u.Keys, "key"), display.Bytes(u.Bytes))
 		if u.Quota > 0 {
-			here += " of " + display.RoundSize(u.Quota)
+			here += " of " + display.Bytes(u.Quota)
 		}
 	} else if u != nil {
 		here = "failed"
