@@ -2,12 +2,13 @@ package config
 
 import (
 	"encoding/json"
-	"fmt"
 	"net"
 	"net/url"
 	"slices"
 	"sort"
 	"strings"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
 )
 
 // URLs is a sorted list of listen or advertise URLs. The schemes are http, https, unix and unixs.
@@ -15,36 +16,8 @@ type URLs []url.URL
 
 // ParseURLs parses a comma-separated list. Its error messages match etcd's.
 func ParseURLs(list string) (URLs, error) {
-	var urls URLs
-	for text := range strings.SplitSeq(list, ",") {
-		u, err := parseURL(strings.TrimSpace(text))
-		if err != nil {
-			return nil, err
-		}
-		urls = append(urls, *u)
-	}
-	sort.SliceStable(urls, func(i, j int) bool { return urls[i].String() < urls[j].String() })
-	return urls, nil
-}
-
-func parseURL(text string) (*url.URL, error) {
-	u, err := url.Parse(text)
-	if err != nil {
-		return nil, err
-	}
-	switch u.Scheme {
-	case "http", "https":
-		if _, _, err := net.SplitHostPort(u.Host); err != nil {
-			return nil, fmt.Errorf(`URL address does not have the form "host:port": %s`, text)
-		}
-		if u.Path != "" {
-			return nil, fmt.Errorf("URL must not contain a path: %s", text)
-		}
-	case "unix", "unixs":
-	default:
-		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %s", text)
-	}
-	return u, nil
+	urls, err := types.NewURLs(strings.Split(list, ","))
+	return URLs(urls), err
 }
 
 // mustURLs is like ParseURLs but panics on error. It is for the constant default URLs.
@@ -95,21 +68,13 @@ type cluster map[string]URLs
 
 // parseCluster parses name=url[,name=url...]. A member that is named more than once gets all of those URLs.
 func parseCluster(list string) (cluster, error) {
-	texts := map[string][]string{}
-	for entry := range strings.SplitSeq(list, ",") {
-		if entry == "" {
-			continue
-		}
-		name, u, _ := strings.Cut(entry, "=")
-		texts[name] = append(texts[name], u)
+	members, err := types.NewURLsMap(list)
+	if err != nil {
+		return nil, err
 	}
 	c := cluster{}
-	for name, us := range texts {
-		urls, err := ParseURLs(strings.Join(us, ","))
-		if err != nil {
-			return nil, err
-		}
-		c[name] = urls
+	for name, urls := range members {
+		c[name] = URLs(urls)
 	}
 	return c, nil
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
+
 	"github.com/keelson-io/keelson/internal/base/units"
 )
 
@@ -29,7 +31,6 @@ const (
 	fallbackProxy = "proxy"
 
 	tls12 = "TLS1.2"
-	tls13 = "TLS1.3"
 
 	maxElectionTimeout = 50000
 )
@@ -274,36 +275,14 @@ func (o *Options) validateFeatures() error {
 }
 
 // TLSVersion returns the crypto/tls constant for "TLS1.2" or "TLS1.3". For "" it returns 0, which selects Go's default.
-func TLSVersion(name string) (uint16, error) {
-	switch name {
-	case "":
-		return 0, nil
-	case tls12:
-		return tls.VersionTLS12, nil
-	case tls13:
-		return tls.VersionTLS13, nil
-	}
-	return 0, fmt.Errorf("unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", name)
-}
+func TLSVersion(name string) (uint16, error) { return tlsutil.GetTLSVersion(name) }
 
 // CipherSuiteIDs returns the IDs of CipherSuites, in the same order.
 func (o *Options) CipherSuiteIDs() ([]uint16, error) {
-	ids := map[string]uint16{
-		"TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305":   tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-		"TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305": tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+	if len(o.CipherSuites) == 0 {
+		return nil, nil // only nil selects Go's defaults: an empty list would allow no suite
 	}
-	for _, suite := range slices.Concat(tls.InsecureCipherSuites(), tls.CipherSuites()) {
-		ids[suite.Name] = suite.ID
-	}
-	var list []uint16
-	for _, name := range o.CipherSuites {
-		id, ok := ids[name]
-		if !ok {
-			return nil, fmt.Errorf("unexpected TLS cipher suite %q", name)
-		}
-		list = append(list, id)
-	}
-	return list, nil
+	return tlsutil.GetCipherSuites(o.CipherSuites)
 }
 
 func (o *Options) validateTLS() error {
