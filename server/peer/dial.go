@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 )
@@ -90,20 +91,6 @@ func parseURLs(urls []string) ([]resolver.Address, error) {
 	}
 	return list, nil
 }
-
-// staticResolver resolves to a fixed list of addresses.
-type staticResolver struct{ addresses []resolver.Address }
-
-const scheme = "keelson-peer"
-
-func (f staticResolver) Scheme() string { return scheme }
-
-func (f staticResolver) Build(_ resolver.Target, cc resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
-	return f, cc.UpdateState(resolver.State{Addresses: f.addresses})
-}
-
-func (staticResolver) ResolveNow(resolver.ResolveNowOptions) {}
-func (staticResolver) Close()                                {}
 
 // dialer returns a function that connects to an address from parseURL. It resolves names at every attempt.
 func (o dialOptions) dialer() func(context.Context, string) (net.Conn, error) {
@@ -208,9 +195,11 @@ type dialOptions struct {
 
 // dial returns a client that connects on first use.
 func (o dialOptions) dial(addresses []resolver.Address, more ...grpc.DialOption) (*grpc.ClientConn, error) {
+	fixed := manual.NewBuilderWithScheme("keelson-peer")
+	fixed.InitialState(resolver.State{Addresses: addresses})
 	pause := backoff.Config{BaseDelay: firstBackoff, Multiplier: 1.6, Jitter: 0.2, MaxDelay: lastBackoff}
 	all := append([]grpc.DialOption{
-		grpc.WithResolvers(staticResolver{addresses}),
+		grpc.WithResolvers(fixed),
 		grpc.WithContextDialer(o.dialer()),
 		grpc.WithTransportCredentials(schemeCredentials{o}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pause, MinConnectTimeout: greetTimeout}),
@@ -223,5 +212,5 @@ func (o dialOptions) dial(addresses []resolver.Address, more ...grpc.DialOption)
 		grpc.WithReadBufferSize(bufferSize),
 		grpc.WithWriteBufferSize(bufferSize),
 	}, more...)
-	return grpc.NewClient(scheme+":///member", all...)
+	return grpc.NewClient(fixed.Scheme()+":///member", all...)
 }
