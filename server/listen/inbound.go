@@ -339,12 +339,7 @@ func (in *inbound) add(f hpack.HeaderField) {
 
 // isPlain reports whether a header block has only references to HPACK tables. A reference is a byte with its highest bit set.
 func isPlain(block []byte) bool {
-	for _, b := range block {
-		if b < 0x80 {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(block, func(b byte) bool { return b < 0x80 })
 }
 
 // blockOf returns the header block in a HEADERS frame and the CONTINUATION frames after it.

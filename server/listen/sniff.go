@@ -45,18 +45,12 @@ func sniff(c *conn) (traffic, error) {
 // hasPreface reports whether the connection starts with the HTTP/2 preface.
 func hasPreface(c *conn) (bool, error) {
 	preface := []byte(http2.ClientPreface)
-	for {
-		n := min(len(c.replay), len(preface))
-		if !bytes.Equal(c.replay[:n], preface[:n]) {
-			return false, nil
-		}
-		if n == len(preface) {
-			return true, nil
-		}
+	for len(c.replay) < len(preface) && bytes.HasPrefix(preface, c.replay) {
 		if err := c.fill(); err != nil {
 			return false, err
 		}
 	}
+	return bytes.HasPrefix(c.replay, preface), nil
 }
 
 // recorder reads a connection's replay buffer without consuming it. The recorder extends the buffer as needed.
