@@ -3,13 +3,11 @@ package etcdv3
 import (
 	"context"
 	"errors"
-	"net"
-	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/pkg/v3/types"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -89,24 +87,8 @@ const (
 
 // peerURLs returns the URLs trimmed and sorted, and reports whether they are valid.
 func peerURLs(given []string) (urls []string, ok bool) {
-	for _, s := range given {
-		u, err := url.Parse(strings.TrimSpace(s))
-		if err != nil {
-			return nil, false
-		}
-		switch u.Scheme {
-		case "http", "https":
-			if _, _, err := net.SplitHostPort(u.Host); err != nil || u.Path != "" {
-				return nil, false
-			}
-		case "unix", "unixs":
-		default:
-			return nil, false
-		}
-		urls = append(urls, u.String())
-	}
-	slices.Sort(urls)
-	return urls, len(urls) > 0
+	parsed, err := types.NewURLs(given)
+	return parsed.StringSlice(), err == nil
 }
 
 // connected returns the number of voters, and how many of them have been connected for at least healthInterval.
