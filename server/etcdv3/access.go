@@ -108,16 +108,6 @@ func (s *Server) admitting(method string, handler grpc.UnaryHandler) grpc.UnaryH
 	}
 }
 
-func (s *Server) admittingStream(method string, serve serveStream) serveStream {
-	return func(ss grpc.ServerStream) error {
-		ctx, err := s.admit(ss.Context(), method)
-		if err != nil {
-			return err
-		}
-		return serve(endingStream{ss, ctx})
-	}
-}
-
 // admit returns an error if the client may not call method. The returned context carries the user, for the store's own checks.
 func (s *Server) admit(ctx context.Context, method string) (context.Context, error) {
 	rule := accessTo(method)

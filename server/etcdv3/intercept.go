@@ -149,12 +149,15 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 		return err
 	}
 	s.opts.Observe.Started("stream", info.FullMethod, version)
-	admitted := s.admittingStream(info.FullMethod, func(ss grpc.ServerStream) error { return handler(srv, ss) })
 	serve := serveStream(func(ss grpc.ServerStream) error {
 		if err := s.awaitData(ss.Context(), info.FullMethod); err != nil {
 			return err
 		}
-		return admitted(ss)
+		ctx, err := s.admit(ss.Context(), info.FullMethod)
+		if err != nil {
+			return err
+		}
+		return handler(srv, endingStream{ss, ctx})
 	})
 	if s.wantsLeader(ss.Context()) {
 		serve = s.untilLeaderLost(serve)
