@@ -177,9 +177,6 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 
 // checkSize finds members that a cluster with --peers lacks, as after a recovery.
 func (s *Store) checkSize() []condition.Condition {
-	if s.raft == nil {
-		return nil
-	}
 	has, wanted := len(s.Group.Members()), s.raft.WantedMembers()
 	if has >= wanted {
 		return nil

@@ -17,7 +17,7 @@ func (s *Store) usageOptions() usage.Options {
 	h := s.opts.History
 	o := usage.Options{
 		Store: s.Data, Counters: s.usage, Cluster: s.ClusterID(), Member: s.MemberID(), Members: s.Group.Members, Leader: s.Group.LeaderID,
-		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.backupStates,
+		Size: s.log.Size, QuotaBytes: max(s.Limits.QuotaBytes, 0), Retention: h.Retention, Backups: s.Backups,
 		Conditions: s.opts.Conditions, Disk: s.disk.Load, SyncMode: s.syncMode,
 		NearQuota: func(selected func(mvcc.Range) bool) bool { return s.fullPrefixes(selected) != nil },
 	}
@@ -34,7 +34,8 @@ func (s *Store) usageOptions() usage.Options {
 	return o
 }
 
-func (s *Store) backupStates() (scheduled, continuous *usagepb.BackupState) {
+// Backups returns the states of the two backups. One that is off is nil.
+func (s *Store) Backups() (scheduled, continuous *usagepb.BackupState) {
 	if s.ScheduledBackup != nil {
 		scheduled = s.ScheduledBackup()
 		scheduled.InCharge = s.Group.InCharge()
@@ -50,15 +51,12 @@ func (s *Store) backupStates() (scheduled, continuous *usagepb.BackupState) {
 	return scheduled, continuous
 }
 
-// Backups returns the states of the two backups. One that is off is nil.
-func (s *Store) Backups() (scheduled, continuous *usagepb.BackupState) { return s.backupStates() }
-
 // CompactsItself reports whether automatic compaction is on.
 func (s *Store) CompactsItself() bool { return s.usageOptions().CompactEvery > 0 }
 
 // BackupFailing reports whether this server's last attempt at a backup has failed.
 func (s *Store) BackupFailing() bool {
-	scheduled, continuous := s.backupStates()
+	scheduled, continuous := s.Backups()
 	return scheduled.GetFailing() || continuous.GetFailing()
 }
 
