@@ -49,10 +49,6 @@ func (v *View) extra(m Member) bool {
 	return rank >= v.Wanted || rank < 0 && len(v.Peers) >= v.Wanted
 }
 
-func (v *View) where(match func(Member) bool) []Member {
-	return slices.DeleteFunc(slices.Clone(v.Members), func(m Member) bool { return !match(m) })
-}
-
 func votes(m Member) bool { return !m.Learner && !m.Absent }
 
 // mayRemove returns an error unless the connected voters are a majority before and after a member's removal.
@@ -60,8 +56,8 @@ func (v *View) mayRemove(gone Member) error {
 	if !votes(gone) {
 		return nil
 	}
-	voters := v.where(votes)
-	silent := v.where(func(m Member) bool { return votes(m) && !m.Connected })
+	voters := filter(v.Members, votes)
+	silent := filter(v.Members, func(m Member) bool { return votes(m) && !m.Connected })
 	before, after := len(voters)-len(silent), len(voters)-len(silent)
 	if gone.Connected {
 		after--
@@ -140,7 +136,7 @@ func (v *View) Next() (Step, error) {
 			return Step{Promote, m}, nil
 		}
 	}
-	wanted := v.where(func(m Member) bool { return votes(m) && !v.extra(m) })
+	wanted := filter(v.Members, func(m Member) bool { return votes(m) && !v.extra(m) })
 	if v.Founding && len(wanted) >= v.Wanted {
 		return Step{Action: Open}, nil
 	}
@@ -151,7 +147,7 @@ func (v *View) Next() (Step, error) {
 }
 
 func (v *View) shrink(wanted []Member) (Step, error) {
-	extra := v.where(v.extra)
+	extra := filter(v.Members, v.extra)
 	if len(extra) == 0 {
 		return Step{}, nil
 	}
@@ -195,8 +191,8 @@ func (v *View) Missing() (missing []string) {
 
 // Size sums the view up for the operator.
 func (v *View) Size() Size {
-	s := Size{Wanted: v.Wanted, Voters: len(v.where(votes)), Founding: v.Founding, Missing: v.Missing()}
-	for _, m := range v.where(v.extra) {
+	s := Size{Wanted: v.Wanted, Voters: len(filter(v.Members, votes)), Founding: v.Founding, Missing: v.Missing()}
+	for _, m := range filter(v.Members, v.extra) {
 		s.Leaving = append(s.Leaving, m.String())
 	}
 	slices.Sort(s.Leaving)

@@ -121,7 +121,7 @@ func TestFoundingEndsWithAllVoters(t *testing.T) {
 func TestConverges(t *testing.T) {
 	const names = "abcde"
 	hasMajority := func(v *View) bool {
-		return 2*len(v.where(func(m Member) bool { return votes(m) && m.Connected })) > len(v.where(votes))
+		return 2*len(filter(v.Members, func(m Member) bool { return votes(m) && m.Connected })) > len(filter(v.Members, votes))
 	}
 	tried := 0
 	for seed := range uint64(600) {
@@ -135,7 +135,7 @@ func TestConverges(t *testing.T) {
 			continue
 		}
 		tried++
-		remove := func(gone Member) { v.Members = v.where(func(m Member) bool { return m.ID != gone.ID }) }
+		remove := func(gone Member) { v.Members = filter(v.Members, func(m Member) bool { return m.ID != gone.ID }) }
 		for id := range uint64(400) {
 			if rank := rng.IntN(2 * len(names)); rank < len(names) {
 				switch old, err := v.Admit(v.Peers[rank], rank); {
@@ -156,11 +156,11 @@ func TestConverges(t *testing.T) {
 					v.Self = step.Member.ID
 				}
 			}
-			if !hasMajority(v) || len(v.Members)-len(v.where(votes)) > 1 {
+			if !hasMajority(v) || len(v.Members)-len(filter(v.Members, votes)) > 1 {
 				t.Fatalf("seed %d, from %v: no majority, or two learners: %+v", seed, words, v)
 			}
 		}
-		if s := v.Size(); !s.Shrunk() || len(s.Missing) > 0 || len(v.where(func(m Member) bool { return !m.Connected })) > 0 {
+		if s := v.Size(); !s.Shrunk() || len(s.Missing) > 0 || len(filter(v.Members, func(m Member) bool { return !m.Connected })) > 0 {
 			t.Fatalf("seed %d, from %v: stuck at %+v", seed, words, v)
 		}
 	}

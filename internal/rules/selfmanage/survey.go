@@ -51,9 +51,7 @@ func (a Answer) String() string {
 }
 
 // where returns the answers that match.
-func (s Survey) where(match func(Answer) bool) Survey {
-	return slices.DeleteFunc(slices.Clone(s), func(a Answer) bool { return !match(a) })
-}
+func (s Survey) where(match func(Answer) bool) Survey { return filter(s, match) }
 
 func (s Survey) String() string {
 	parts := make([]string, len(s))
