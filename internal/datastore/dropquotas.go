@@ -36,10 +36,16 @@ func Quotas(ctx context.Context, log Log) (quotas []mvcc.Quota, positions []int6
 			return nil, nil, errUndecidedQuota
 		}
 	}
+	ix, positions, err := loadKinds(ctx, log, mvcc.KindQuota)
+	return ix.Quotas(), positions, err
+}
+
+// loadKinds returns an index with only the entries of the given kinds, and their positions. After an error both are incomplete.
+func loadKinds(ctx context.Context, log drivers.Log, kinds ...uint8) (_ *mvcc.Index, positions []int64, _ error) {
 	b := mvcc.NewIndex().Edit(false)
 	err := log.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
 		for i, e := range entries {
-			if !isQuota(e) {
+			if !slices.Contains(kinds, e.Kind) {
 				continue
 			}
 			positions = append(positions, e.Position)
@@ -49,7 +55,7 @@ func Quotas(ctx context.Context, log Log) (quotas []mvcc.Quota, positions []int6
 		}
 		return nil
 	})
-	return b.Index(drivers.End{}).Quotas(), positions, err
+	return b.Index(drivers.End{}), positions, err
 }
 
 // dropQuotas scrubs all entries about quotas. It opens the store for writing only if there are any.

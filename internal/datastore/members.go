@@ -11,22 +11,11 @@ import (
 
 // LoadMembers returns an index with only the members of a log.
 func LoadMembers(ctx context.Context, log drivers.Log) (*mvcc.Index, error) {
-	b := mvcc.NewIndex().Edit(false)
-	err := log.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
-		for i, e := range entries {
-			if e.Kind != mvcc.KindMember && e.Kind != mvcc.KindJoined {
-				continue
-			}
-			if err := b.Load(entries[i : i+1]); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	ix, _, err := loadKinds(ctx, log, mvcc.KindMember, mvcc.KindJoined)
 	if err != nil {
 		return nil, fmt.Errorf("read who the members are: %w", err)
 	}
-	return b.Index(drivers.End{}), nil
+	return ix, nil
 }
 
 // Absent returns the members that vote by the log, but that Raft's only voter does without. Such a member has failed or stopped,
