@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/spans"
@@ -68,84 +70,26 @@ var noWait = func() context.Context {
 // leaderRetry is the pause before a request is retried after errNotLeading.
 const leaderRetry = 5 * time.Millisecond
 
-// forwarded returns an empty response for a method that the leader must answer, and nil for any other method.
-func forwarded(method string) proto.Message {
+// forwarded reports whether the leader must answer a method.
+func forwarded(method string) bool {
 	switch method {
-	case pb.KV_Put_FullMethodName:
-		return new(pb.PutResponse)
-	case pb.KV_DeleteRange_FullMethodName:
-		return new(pb.DeleteRangeResponse)
-	case pb.KV_Txn_FullMethodName:
-		return new(pb.TxnResponse)
-	case pb.KV_Compact_FullMethodName:
-		return new(pb.CompactionResponse)
-	case pb.Lease_LeaseGrant_FullMethodName:
-		return new(pb.LeaseGrantResponse)
-	case pb.Lease_LeaseRevoke_FullMethodName:
-		return new(pb.LeaseRevokeResponse)
-	case pb.Lease_LeaseTimeToLive_FullMethodName:
-		return new(pb.LeaseTimeToLiveResponse)
-	case pb.Lease_LeaseLeases_FullMethodName:
-		return new(pb.LeaseLeasesResponse)
-	case pb.Maintenance_Alarm_FullMethodName:
-		return new(pb.AlarmResponse)
-	case pb.Cluster_MemberAdd_FullMethodName:
-		return new(pb.MemberAddResponse)
-	case pb.Cluster_MemberRemove_FullMethodName:
-		return new(pb.MemberRemoveResponse)
-	case pb.Cluster_MemberUpdate_FullMethodName:
-		return new(pb.MemberUpdateResponse)
-	case pb.Cluster_MemberPromote_FullMethodName:
-		return new(pb.MemberPromoteResponse)
-	case quotapb.Quota_Set_FullMethodName, quotapb.Quota_SetExact_FullMethodName:
-		return new(quotapb.QuotaSetResponse)
-	case quotapb.Quota_Remove_FullMethodName, quotapb.Quota_RemoveExact_FullMethodName:
-		return new(quotapb.QuotaRemoveResponse)
-	case sizepb.Membership_Size_FullMethodName, sizepb.Membership_Resize_FullMethodName:
-		return new(sizepb.ClusterSize)
+	case pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName, pb.KV_Compact_FullMethodName,
+		pb.Lease_LeaseGrant_FullMethodName, pb.Lease_LeaseRevoke_FullMethodName, pb.Maintenance_Alarm_FullMethodName,
+		pb.Cluster_MemberAdd_FullMethodName, pb.Cluster_MemberRemove_FullMethodName, pb.Cluster_MemberUpdate_FullMethodName,
+		pb.Cluster_MemberPromote_FullMethodName, sizepb.Membership_Resize_FullMethodName,
+		quotapb.Quota_Set_FullMethodName, quotapb.Quota_SetExact_FullMethodName,
+		quotapb.Quota_Remove_FullMethodName, quotapb.Quota_RemoveExact_FullMethodName,
+		pb.Auth_AuthEnable_FullMethodName, pb.Auth_AuthDisable_FullMethodName,
+		pb.Auth_UserAdd_FullMethodName, pb.Auth_UserDelete_FullMethodName, pb.Auth_UserChangePassword_FullMethodName,
+		pb.Auth_UserGrantRole_FullMethodName, pb.Auth_UserRevokeRole_FullMethodName,
+		pb.Auth_RoleAdd_FullMethodName, pb.Auth_RoleDelete_FullMethodName,
+		pb.Auth_RoleGrantPermission_FullMethodName, pb.Auth_RoleRevokePermission_FullMethodName:
+		return true
 	}
-	return forwardedAuth(method)
+	return reads(method)
 }
 
-func forwardedAuth(method string) proto.Message {
-	switch method {
-	case pb.Auth_AuthEnable_FullMethodName:
-		return new(pb.AuthEnableResponse)
-	case pb.Auth_AuthDisable_FullMethodName:
-		return new(pb.AuthDisableResponse)
-	case pb.Auth_AuthStatus_FullMethodName:
-		return new(pb.AuthStatusResponse)
-	case pb.Auth_UserAdd_FullMethodName:
-		return new(pb.AuthUserAddResponse)
-	case pb.Auth_UserGet_FullMethodName:
-		return new(pb.AuthUserGetResponse)
-	case pb.Auth_UserList_FullMethodName:
-		return new(pb.AuthUserListResponse)
-	case pb.Auth_UserDelete_FullMethodName:
-		return new(pb.AuthUserDeleteResponse)
-	case pb.Auth_UserChangePassword_FullMethodName:
-		return new(pb.AuthUserChangePasswordResponse)
-	case pb.Auth_UserGrantRole_FullMethodName:
-		return new(pb.AuthUserGrantRoleResponse)
-	case pb.Auth_UserRevokeRole_FullMethodName:
-		return new(pb.AuthUserRevokeRoleResponse)
-	case pb.Auth_RoleAdd_FullMethodName:
-		return new(pb.AuthRoleAddResponse)
-	case pb.Auth_RoleGet_FullMethodName:
-		return new(pb.AuthRoleGetResponse)
-	case pb.Auth_RoleList_FullMethodName:
-		return new(pb.AuthRoleListResponse)
-	case pb.Auth_RoleDelete_FullMethodName:
-		return new(pb.AuthRoleDeleteResponse)
-	case pb.Auth_RoleGrantPermission_FullMethodName:
-		return new(pb.AuthRoleGrantPermissionResponse)
-	case pb.Auth_RoleRevokePermission_FullMethodName:
-		return new(pb.AuthRoleRevokePermissionResponse)
-	}
-	return nil
-}
-
-// reads reports whether a forwarded method changes nothing, and so is safe to repeat.
+// reads reports whether a method is forwarded but changes nothing, and so is safe to repeat.
 func reads(method string) bool {
 	switch method {
 	case pb.Lease_LeaseTimeToLive_FullMethodName, pb.Lease_LeaseLeases_FullMethodName, pb.Auth_AuthStatus_FullMethodName,
@@ -161,8 +105,7 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 	if s.opts.LeaderFinder == nil {
 		return handler(ctx, req)
 	}
-	resp := forwarded(method)
-	if txn, ok := req.(*pb.TxnRequest); resp == nil || ok && mvcc.ReadOnly(txn) {
+	if txn, ok := req.(*pb.TxnRequest); !forwarded(method) || ok && mvcc.ReadOnly(txn) {
 		return handler(ctx, req)
 	}
 	if s.opts.Cluster.Leader() == 0 {
@@ -176,6 +119,7 @@ func (s *Server) route(ctx context.Context, req any, method string, handler grpc
 			got, err = handler(ctx, req)
 			return err
 		}
+		resp := s.methods[method].response.New().Interface()
 		got = resp
 		return s.forward(ctx, leader, method, req, resp)
 	})
@@ -202,7 +146,7 @@ func (s *Server) answerWithoutLeader(ctx context.Context, req any, method string
 // Answer handles a forwarded request like a request of a local client. ctx carries the user who sent the request.
 func (s *Server) Answer(ctx context.Context, method string, request []byte) Answer {
 	m, known := s.methods[method]
-	if !known || forwarded(method) == nil {
+	if !known || !forwarded(method) {
 		return Answer{Err: status.Errorf(codes.Unimplemented, "%s is not forwarded", method)}
 	}
 	decode := func(to any) error { return proto.Unmarshal(request, to.(proto.Message)) }
@@ -223,8 +167,9 @@ func (s *Server) Answer(ctx context.Context, method string, request []byte) Answ
 }
 
 type method struct {
-	service any
-	desc    *grpc.MethodDesc
+	service  any
+	desc     *grpc.MethodDesc
+	response protoreflect.MessageType
 }
 
 // methodsOf returns the unary methods of the given services, keyed by full gRPC method name.
@@ -232,10 +177,24 @@ func methodsOf(services map[*grpc.ServiceDesc]any) map[string]method {
 	all := map[string]method{}
 	for d, service := range services {
 		for i := range d.Methods {
-			all["/"+d.ServiceName+"/"+d.Methods[i].MethodName] = method{service, &d.Methods[i]}
+			m := &d.Methods[i]
+			all["/"+d.ServiceName+"/"+m.MethodName] = method{service, m, responseType(d.ServiceName + "." + m.MethodName)}
 		}
 	}
 	return all
+}
+
+// responseType returns the type of a method's response. The generated code registers every method and message.
+func responseType(method string) protoreflect.MessageType {
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(method))
+	if err != nil {
+		panic(err)
+	}
+	response, err := protoregistry.GlobalTypes.FindMessageByName(d.(protoreflect.MethodDescriptor).Output().FullName())
+	if err != nil {
+		panic(err)
+	}
+	return response
 }
 
 // withLeader calls fn with the leader, or with nil if this server leads. It retries after errNotLeading, for up to Options.Timeout.

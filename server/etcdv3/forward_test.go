@@ -56,7 +56,7 @@ func TestForwardRetriesOnlyIfSafe(t *testing.T) {
 		"stalled":          {method: pb.KV_Put_FullMethodName, leaders: leaders{err: drivers.ErrNoLeader}, want: rpctypes.ErrGRPCNoLeader},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &Server{opts: Options{Store: emptyStore(t), LeaderFinder: &test.leaders, Timeout: time.Hour, Cluster: Cluster{Leader: func() uint64 { return 2 }}}}
+			s := &Server{methods: New(Options{}).methods, opts: Options{Store: emptyStore(t), LeaderFinder: &test.leaders, Timeout: time.Hour, Cluster: Cluster{Leader: func() uint64 { return 2 }}}}
 			_, err := s.route(t.Context(), &pb.PutRequest{}, test.method, func(context.Context, any) (any, error) {
 				t.Error("the request was not forwarded")
 				return nil, nil
