@@ -120,28 +120,28 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	return &pb.AuthenticateResponse{Header: header, Token: token}, nil
 }
 
-func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.AuthUserAddResponse, error) {
-	var err error
+// UserAdd must not change its request, which is tried again if this server loses the leadership meanwhile. Only the hash reaches the store.
+func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (_ *pb.AuthUserAddResponse, err error) {
+	hashed := &pb.AuthUserAddRequest{Name: r.Name, Options: r.Options, HashedPassword: r.HashedPassword}
 	if r.Options.GetNoPassword() {
 		_, err = s.checkSize(r) // the unused password counts towards the size, as in etcd
 	} else {
-		r.HashedPassword, err = s.hash(ctx, r.Name, r.Password)
+		hashed.HashedPassword, err = s.hash(ctx, r.Name, r.Password)
 	}
 	if err != nil {
 		return nil, err
 	}
-	r.Password = ""
-	return committed[*pb.AuthUserAddResponse](ctx, s.Server, r)
+	return committed[*pb.AuthUserAddResponse](ctx, s.Server, hashed)
 }
 
-// UserChangePassword accepts either a password or its hash, as etcd does.
+// UserChangePassword accepts either a password or its hash, as etcd does. Like UserAdd, it must not change its request.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	if r.Password != "" {
-		var err error
-		if r.HashedPassword, err = s.hash(ctx, r.Name, r.Password); err != nil {
+		hash, err := s.hash(ctx, r.Name, r.Password)
+		if err != nil {
 			return nil, err
 		}
-		r.Password = ""
+		r = &pb.AuthUserChangePasswordRequest{Name: r.Name, HashedPassword: hash}
 	}
 	return committed[*pb.AuthUserChangePasswordResponse](ctx, s.Server, r)
 }

@@ -213,3 +213,22 @@ func TestAuthEnable(t *testing.T) {
 		t.Errorf("with authentication off: %v", err)
 	}
 }
+
+// The function route runs a handler again, or forwards its request, if this server has lost the leadership meanwhile.
+// A user must not get the empty password then.
+func TestRepeatedRequestKeepsItsPassword(t *testing.T) {
+	f := newAuthFixture(t, bcrypt.MinCost)
+	s := &authServer{Server: New(Options{Store: f.store, MaxRequestBytes: 1 << 20, BcryptCost: bcrypt.MinCost})}
+	add := &pb.AuthUserAddRequest{Name: "u", Password: "secret"}
+	for range 2 {
+		if _, err := s.UserAdd(t.Context(), add); err != nil {
+			t.Fatal(err)
+		}
+		if err := bcrypt.CompareHashAndPassword(f.stored("u"), []byte("secret")); err != nil {
+			t.Errorf("the user has another password: %v", err)
+		}
+		if _, err := s.UserDelete(t.Context(), &pb.AuthUserDeleteRequest{Name: "u"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
