@@ -318,3 +318,24 @@ func TestHealWaitsLittle(t *testing.T) {
 		expect("the next reader", time.Second, silentTimeout, 1, 1, 7)
 	})
 }
+
+// A flipped bit can hide the last rows of the database, which then refuses to take them again. A member with --peers must know that for
+// damage, and an operator must hear of keelson repair.
+func TestRowsAfterTheEndAreDamage(t *testing.T) {
+	c := newCluster(t)
+	c.found(1)
+	l, end := c.log(1), c.put(10)
+	if err := l.flush(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	err := l.withDBLocked(func(f *sqlite.Log) error {
+		return f.AppendAll(t.Context(), end, []sqlite.Marked{{Batch: newBatch(1, 10)}})
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.put(10)
+	if err := errors.Join(l.flush(t.Context()), l.Close()); !errors.Is(err, drivers.ErrCorrupt) || !strings.Contains(err.Error(), "keelson repair") {
+		t.Errorf("got %v, want damage and its remedy", err)
+	}
+}
