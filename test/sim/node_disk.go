@@ -185,7 +185,7 @@ func (d *drive) memberFiles(dir, pattern string) []string {
 	return paths
 }
 
-// loseSector clears the last sector of the Raft log that has the given bytes. The server must be down.
+// loseSector clears the last sector of the Raft log that has the given bytes, and all after it. The server must be down.
 func (n *node) loseSector(with []byte) {
 	const sector = 512
 	dir := n.image()
@@ -198,7 +198,7 @@ func (n *node) loseSector(with []byte) {
 					return
 				}
 				at := bytes.LastIndex(data, with) / sector * sector
-				clear(data[at:min(at+sector, len(data))])
+				clear(data[at:]) // a later write that survived would prove damage
 				n.w.must(os.WriteFile(path, data, 0o600))
 				n.insert(dir)
 				return
