@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"strings"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,6 +12,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 )
 
@@ -108,28 +108,16 @@ func clipped(text string) string {
 const refusalsPerMinute = 20
 
 // refusalLog limits the warnings that any client can cause. The next line after a pause says how many were left out.
-type refusalLog struct {
-	mu      sync.Mutex
-	since   time.Time // the start of the current minute
-	lines   int
-	leftOut int
-}
+type refusalLog struct{ limit reminder.Limit }
 
 func (l *refusalLog) warn(ctx context.Context, logger *slog.Logger, message string, fields ...any) {
-	l.mu.Lock()
-	if time.Since(l.since) >= time.Minute {
-		l.since, l.lines = time.Now(), 0
-	}
-	if l.lines == refusalsPerMinute {
-		l.leftOut++
-		l.mu.Unlock()
+	leftOut, ok := l.limit.Admit(time.Now(), refusalsPerMinute, time.Minute)
+	if !ok {
 		return
 	}
-	if l.leftOut > 0 {
-		fields = append(fields, "left-out", l.leftOut)
+	if leftOut > 0 {
+		fields = append(fields, "left-out", leftOut)
 	}
-	l.lines, l.leftOut = l.lines+1, 0
-	l.mu.Unlock()
 	logger.WarnContext(ctx, message, append(fields, "remote", remote(ctx))...)
 }
 

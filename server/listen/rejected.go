@@ -7,39 +7,14 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"sync"
 	"time"
 )
 
-// rejections limits the logging of failed TLS handshakes, because anyone who reaches the port can cause such failures.
-// The limit is maxRejections lines per rejectionPeriod. The next line that is logged reports how many lines were suppressed.
-type rejections struct {
-	mu      sync.Mutex
-	since   time.Time // when the period began
-	lines   int       // lines logged in this period
-	missing int
-}
-
+// The server logs at most maxRejections failed TLS handshakes per rejectionPeriod, because anyone who reaches the port can cause them.
 const (
 	maxRejections   = 20
 	rejectionPeriod = 10 * time.Second
 )
-
-// admit reports whether a line may be logged now, and how many lines were suppressed before it.
-func (r *rejections) admit(now time.Time) (missing int, ok bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if now.Sub(r.since) >= rejectionPeriod {
-		r.since, r.lines = now, 0
-	}
-	if r.lines == maxRejections {
-		r.missing++
-		return 0, false
-	}
-	r.lines++
-	missing, r.missing = r.missing, 0
-	return missing, true
-}
 
 // logRejected logs a failed handshake with etcd's message. If the client only disconnected, as port scans do, the level is debug.
 func (s *Server) logRejected(remote net.Addr, state tls.ConnectionState, err error) {
@@ -48,7 +23,7 @@ func (s *Server) logRejected(remote net.Addr, state tls.ConnectionState, err err
 		level = slog.LevelDebug
 	} else {
 		var ok bool
-		if missing, ok = s.rejected.admit(time.Now()); !ok {
+		if missing, ok = s.rejected.Admit(time.Now(), maxRejections, rejectionPeriod); !ok {
 			return
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -91,22 +92,22 @@ func TestRejectedConnections(t *testing.T) {
 }
 
 func TestRejectionsAreBounded(t *testing.T) {
-	var r rejections
+	var r reminder.Limit
 	now := time.Now()
 	lines := 0
 	for range 1000 {
 		now = now.Add(time.Millisecond)
-		if _, ok := r.admit(now); ok {
+		if _, ok := r.Admit(now, maxRejections, rejectionPeriod); ok {
 			lines++
 		}
 	}
 	if lines != maxRejections {
 		t.Errorf("%d lines were admitted, want maxRejections", lines)
 	}
-	if missing, ok := r.admit(now.Add(rejectionPeriod)); !ok || missing != 1000-maxRejections {
+	if missing, ok := r.Admit(now.Add(rejectionPeriod), maxRejections, rejectionPeriod); !ok || missing != 1000-maxRejections {
 		t.Errorf("first line of the next period: admit = %d, %v; want the suppressed count, true", missing, ok)
 	}
-	if missing, ok := r.admit(now.Add(rejectionPeriod)); !ok || missing != 0 {
+	if missing, ok := r.Admit(now.Add(rejectionPeriod), maxRejections, rejectionPeriod); !ok || missing != 0 {
 		t.Errorf("second line of the next period: admit = %d, %v; want 0, true", missing, ok)
 	}
 }

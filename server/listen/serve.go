@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/service/fair"
 )
@@ -69,7 +70,7 @@ type Server struct {
 
 	strangers *strangers // nil without ServerOptions.Route
 
-	rejected rejections
+	rejected reminder.Limit
 }
 
 // reservedFiles is the number of file descriptors reserved for files and peers, as in etcd.

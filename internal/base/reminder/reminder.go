@@ -76,3 +76,26 @@ func (l *Latest) Due(reason string) bool {
 	l.reason, l.at = reason, time.Now()
 	return true
 }
+
+// Limit bounds the log lines that a stranger can cause. The zero value is ready and safe for concurrent use.
+type Limit struct {
+	mu             sync.Mutex
+	since          time.Time // when the period began
+	lines, leftOut int
+}
+
+// Admit reports whether a line may be logged now, and how many lines were left out before it.
+func (l *Limit) Admit(now time.Time, lines int, period time.Duration) (leftOut int, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if now.Sub(l.since) >= period {
+		l.since, l.lines = now, 0
+	}
+	if l.lines == lines {
+		l.leftOut++
+		return 0, false
+	}
+	l.lines++
+	leftOut, l.leftOut = l.leftOut, 0
+	return leftOut, true
+}

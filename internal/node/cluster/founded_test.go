@@ -14,7 +14,7 @@ func TestClusterIDOfSingleServer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m, err := founder(FlagsOf(&opts).Founding)
+		m, err := founder(t.Context(), FlagsOf(&opts).Founding)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -48,10 +48,7 @@ func (c *Cluster) join(o raft.Options, a *peerspb.Admission) error {
 // foundAlone makes this server the only member of a new cluster. assumeLeadership later records the member in the log.
 // Unlike Cluster.found, foundAlone computes the IDs from the advertised peer URLs. --initial-cluster may spell those URLs differently.
 func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
-	if err := c.flags.verify(ctx); err != nil {
-		return err
-	}
-	id, err := founder(c.flags.Founding)
+	id, err := founder(ctx, c.flags.Founding)
 	if err != nil {
 		return err
 	}
@@ -61,7 +58,10 @@ func (c *Cluster) foundAlone(ctx context.Context, o raft.Options) error {
 // founder returns the member ID and the cluster ID for a new cluster of one member. Normally both IDs follow etcd's formula.
 // With default flags the cluster ID is random instead, so that backups of different stores have different IDs.
 // The random ID is stored in the log, and members that are added later use it too. restore.Dir follows the same rule.
-func founder(o Founding) (raft.Identity, error) {
+func founder(ctx context.Context, o Founding) (raft.Identity, error) {
+	if err := o.verify(ctx); err != nil {
+		return raft.Identity{}, err
+	}
 	founders, cluster, err := membership.Found([]membership.Founder{{Name: o.Name, PeerURLs: o.AdvertisePeerURLs.Strings()}}, o.InitialClusterToken)
 	if err != nil {
 		return raft.Identity{}, err
@@ -75,18 +75,12 @@ func founder(o Founding) (raft.Identity, error) {
 
 // Adopt creates the Raft log for a database that never had one. Such a database comes from a restore, or from a single server of an
 // older Keelson version.
-func (c *Cluster) Adopt(ctx context.Context) error {
+func (c *Cluster) Adopt(ctx context.Context) (err error) {
 	var id raft.Identity
 	if m := c.store.Index().Member(); m != nil {
 		id = raft.Identity{Cluster: m.ClusterID, Member: m.ID}
-	} else {
-		err := c.flags.verify(ctx)
-		if err == nil {
-			id, err = founder(c.flags.Founding)
-		}
-		if err != nil {
-			return err
-		}
+	} else if id, err = founder(ctx, c.flags.Founding); err != nil {
+		return err
 	}
 	if c.flags.WALDir != "" {
 		c.warnUnusedWALDir()

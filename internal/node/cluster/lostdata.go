@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -28,7 +27,7 @@ func (c *Cluster) reportedDataLoss(by uint64) {
 
 // checkEmptyRaftLog returns an error if the Raft log has no entry, as after a restore, and this server has lost its data. It asks the
 // other founders (initial members) whether this server has run before or was removed. The check passes if no founder answers.
-func (c *Cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix *mvcc.Index) (err error) {
+func (c *Cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix *mvcc.Index) error {
 	if !c.log.AwaitsFirstEntry() {
 		return nil
 	}
@@ -45,10 +44,5 @@ func (c *Cluster) checkEmptyRaftLog(ctx context.Context, self raft.Identity, ix 
 			others = append(others, &pb.Member{PeerURLs: urls})
 		}
 	}
-	for _, a := range AskMembers(ctx, c.dialing, others) {
-		if a.View != nil {
-			err = cmp.Or(err, start.LostData(self, founders[self.Member], a.View))
-		}
-	}
-	return err
+	return start.LostData(self, founders[self.Member], AskMembers(ctx, c.dialing, others))
 }

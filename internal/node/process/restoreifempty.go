@@ -44,8 +44,8 @@ type postponed struct{ error }
 
 func (e postponed) Unwrap() error { return e.error }
 
-// restoreSettings has the flags of --restore-if-empty.
-type restoreSettings struct {
+// restoreIfEmpty is the state of --restore-if-empty during one start.
+type restoreIfEmpty struct {
 	place        backupPlace
 	storeID      string // --backup-store
 	identityFile string
@@ -54,11 +54,7 @@ type restoreSettings struct {
 
 	// destination is where the data go. Its flags are only passed on to package restore.
 	destination restore.Destination
-}
 
-// restoreIfEmpty is the state of --restore-if-empty during one start.
-type restoreIfEmpty struct {
-	restoreSettings
 	backups    source.Place // the open place
 	identities []age.Identity
 	logger     *slog.Logger
@@ -70,25 +66,18 @@ type restoreIfEmpty struct {
 	grown     bool // the extent has changed since the first listing
 }
 
-// newRestoreIfEmpty refuses what would fail on the day of a loss, even if the server has data now. It does not touch the place.
-func newRestoreIfEmpty(s restoreSettings) (*restoreIfEmpty, error) {
-	backups, err := openForRestore(s.place)
-	if err != nil {
-		return nil, err
+// check refuses what would fail on the day of a loss, even if the server has data now. It does not touch the place.
+func (r *restoreIfEmpty) check() (err error) {
+	if r.backups, err = openForRestore(r.place); err != nil {
+		return err
 	}
-	if s.storeID != "" {
-		if _, err := archive.ParseStoreID(s.storeID); err != nil {
-			return nil, fmt.Errorf("--backup-store: %w", err)
-		}
+	if _, err := archive.ParseStoreID(r.storeID); err != nil && r.storeID != "" {
+		return fmt.Errorf("--backup-store: %w", err)
 	}
-	identities, err := agekeys.Identities(s.identityFile)
-	if err != nil {
-		return nil, err
+	if r.identities, err = agekeys.Identities(r.identityFile); err != nil {
+		return err
 	}
-	if err := agekeys.CheckPair(identities, s.recipients); err != nil {
-		return nil, err
-	}
-	return &restoreIfEmpty{restoreSettings: s, backups: backups, identities: identities, logger: s.destination.Logger}, nil
+	return agekeys.CheckPair(r.identities, r.recipients)
 }
 
 func openForRestore(place backupPlace) (source.Place, error) {

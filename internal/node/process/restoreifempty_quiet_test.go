@@ -16,7 +16,7 @@ func TestGrowingBackupIsNotRestored(t *testing.T) {
 		{-30 * time.Second, 0, 55 * time.Second}, {-400 * 24 * time.Hour, 10 * time.Second, 105 * time.Second}, {time.Hour, time.Hour, restore.MaxQuiet},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			second := &restoreIfEmpty{restoreSettings: restoreSettings{interval: 5 * time.Second}}
+			second := &restoreIfEmpty{interval: 5 * time.Second}
 			line := &archive.Timeline{Reached: archive.Point{Time: time.Now().Add(c.skew)}}
 			if c.noted > 0 {
 				line.Notes = []*archive.Object{{Reason: archive.Writer, Settings: archive.Settings{Interval: c.noted}}}

@@ -39,7 +39,7 @@ func Restorer(opts config.Options, host Host) (func(ctx context.Context, store s
 
 // useRestoreFlags turns on --restore-if-empty, if it is set. The restorer keeps the options: the store's name and the cluster's token
 // may be chosen after the flags were checked.
-func (s *starter) useRestoreFlags() (err error) {
+func (s *starter) useRestoreFlags() error {
 	switch o := &s.opts; {
 	case !o.RestoreIfEmpty:
 		return nil
@@ -48,11 +48,11 @@ func (s *starter) useRestoreFlags() (err error) {
 	case o.Discovers():
 		return errors.New("--restore-if-empty is not possible with discovery: name the members in --initial-cluster")
 	default:
-		s.restorer, err = newRestoreIfEmpty(restoreSettings{
+		s.restorer = &restoreIfEmpty{
 			place: backupPlaceOf(o, s.host), storeID: o.BackupStore, identityFile: o.BackupIdentityFile, recipients: o.BackupRecipients,
-			interval: o.BackupContinuous, destination: s.destination(),
-		})
-		return err
+			interval: o.BackupContinuous, destination: s.destination(), logger: s.logger,
+		}
+		return s.restorer.check()
 	}
 }
 

@@ -225,7 +225,7 @@ func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err err
 		Unattended:  o.RestoreIfEmpty,
 		Machine:     o.Machine,
 	}
-	s.Chosen, _ = archive.ParseStoreID(o.BackupStore) // newRestoreIfEmpty has checked it
+	s.Chosen, _ = archive.ParseStoreID(o.BackupStore) // restoreIfEmpty.check has checked it
 	if s.Recipients, err = agekeys.Recipients(o.BackupRecipients); err != nil {
 		return nil, fmt.Errorf("--backup-recipient: %w", err)
 	}

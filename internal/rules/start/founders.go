@@ -243,23 +243,24 @@ func describe(members []*pb.Member) string {
 	return strings.Join(all, " ")
 }
 
-func (f *Founders) lostData() (err error) {
-	for _, a := range f.Answers {
+// LostData returns an error if any answer shows that a founder with these peer URLs has lost its data.
+func LostData(founder raft.Identity, urls []string, answers []Answer) (err error) {
+	for _, a := range answers {
 		if a.View != nil {
-			err = cmp.Or(err, LostData(raft.Identity{Cluster: f.Cluster, Member: f.Self.ID}, f.Self.PeerURLs, a.View))
+			err = cmp.Or(err, lostData(founder, urls, a.View))
 		}
 	}
 	return err
 }
 
-// LostData is called when this server starts as an initial member without Raft entries. It returns an error if a running cluster
-// shows that this server has run before, was removed, or was added later. LostData compares peer URLs as well as IDs, because the ID of
+// lostData is called when this server starts as an initial member without Raft entries. It returns an error if a running cluster
+// shows that this server has run before, was removed, or was added later. lostData compares peer URLs as well as IDs, because the ID of
 // an added member cannot be computed from that member's flags.
 //
 // A cluster that lists this server's peer URL causes an error even if its cluster ID differs. That cluster may have grown from a single
 // server, and then its ID cannot be computed from this server's flags. But a cluster with a different ID is ignored if the operator
 // clearly wants a new cluster: this server was restored from a snapshot, or has a new --initial-cluster-token (see hasNewToken).
-func LostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
+func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) error {
 	i := slices.IndexFunc(known.Members, func(m *pb.Member) bool { return m.ID == founder.Member })
 	if i >= 0 {
 		return CheckUnpublished(known.Members[i])

@@ -38,7 +38,7 @@ func TestFounderDetectsLostData(t *testing.T) {
 		"restored beside the old one": {cluster: 6, origin: 3, members: []*pb.Member{other, serves}},
 	} {
 		founder := raft.Identity{Cluster: 5, Member: uint64(cmp.Or(c.self, 2)), Origin: c.origin}
-		if err := LostData(founder, []string{url}, &peer.ClusterView{Cluster: c.cluster, Members: c.members}); !errors.Is(err, c.want) {
+		if err := lostData(founder, []string{url}, &peer.ClusterView{Cluster: c.cluster, Members: c.members}); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", what, err, c.want)
 		}
 	}

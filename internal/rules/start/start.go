@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -367,7 +368,8 @@ func (f *Facts) openLog() Step {
 		return f.Founders.join(Join, f.Founders.Answers)
 	}
 	// It founds, unless a running cluster shows that this server has run before, was removed, or was added later.
-	if err := f.Founders.lostData(); err != nil {
+	self := f.Founders.Self
+	if err := LostData(raft.Identity{Cluster: f.Founders.Cluster, Member: self.ID}, self.PeerURLs, f.Founders.Answers); err != nil {
 		return exit(err)
 	}
 	return Step{Action: Found, AsFounder: true}
