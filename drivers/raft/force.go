@@ -4,16 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
@@ -75,12 +72,7 @@ func (l *Log) ForceNew(ctx context.Context, may func(Identity) error) error {
 
 // EndForcing completes ForceNew or ForceNewFromDatabase. Before calling EndForcing, remove the other members from the member list that
 // is stored in the log.
-func (l *Log) EndForcing() error {
-	if err := os.Remove(l.forcing()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return syncdir.Strict(filepath.Dir(l.opts.Dir))
-}
+func (l *Log) EndForcing() error { return datadir.Remove(l.forcing()) }
 
 // HadRaftLog reports whether the database was used with a Raft log. If so, the newest acknowledged writes may be only in that log.
 func (l *Log) HadRaftLog() bool {

@@ -6,12 +6,9 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
@@ -73,12 +70,7 @@ func (l *Log) writePact(member uint64, p Pact) error {
 	return pactError(datadir.WriteFile(l.pactPath(), data))
 }
 
-func (l *Log) removePact() error {
-	if err := disk.RemoveFile(l.pactPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return pactError(err)
-	}
-	return pactError(syncdir.Strict(filepath.Dir(l.pactPath())))
-}
+func (l *Log) removePact() error { return pactError(datadir.Remove(l.pactPath())) }
 
 func pactError(err error) error {
 	switch {

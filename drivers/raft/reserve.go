@@ -57,10 +57,7 @@ func (l *Log) Release(ctx context.Context) error {
 	if err := l.flush(ctx); err != nil {
 		return err
 	}
-	if err := disk.RemoveFile(datadir.Reserved.Beside(l.opts.Dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := syncdir.Sync(l.opts.Dir); err != nil {
+	if err := datadir.Remove(datadir.Reserved.Beside(l.opts.Dir)); err != nil {
 		return err
 	}
 	l.reservedFile.Store(false)

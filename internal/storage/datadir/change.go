@@ -33,12 +33,9 @@ func WriteFile(path string, data []byte) error {
 	return syncdir.Sync(filepath.Dir(path)) // the drivers refuse a store whose directories cannot be synced
 }
 
-// Remove removes a file for good, if it exists.
+// Remove removes a file for good. It also syncs if the file is missing, because the sync of an earlier call may have failed.
 func Remove(path string) error {
-	switch err := disk.RemoveFile(path); {
-	case errors.Is(err, fs.ErrNotExist):
-		return nil
-	case err != nil:
+	if err := disk.RemoveFile(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return syncdir.Strict(filepath.Dir(path))

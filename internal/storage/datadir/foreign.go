@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -35,10 +36,7 @@ func DatabasePath(dataDir string) (string, error) {
 
 // FindDatabase is like DatabasePath, but creates nothing.
 func FindDatabase(dataDir string) (string, error) {
-	if err := CheckForeign(dataDir); err != nil {
-		return "", err
-	}
-	if err := checkNotRestoring(dataDir); err != nil {
+	if err := cmp.Or(CheckForeign(dataDir), checkNotRestoring(dataDir)); err != nil {
 		return "", err
 	}
 	return Database.In(dataDir), nil
