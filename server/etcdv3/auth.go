@@ -84,9 +84,7 @@ var errNoPassword = status.Error(codes.Unknown, "auth: authentication failed, pa
 
 // Authenticate checks a password and returns a token. Refusing an unknown user takes as long as refusing a wrong password.
 func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
-	password := r.Password
-	r.Password = "" // keep the password out of the log of slow requests
-	ix, header, err := s.current(ctx, r)
+	ix, header, err := s.current(ctx, &pb.AuthenticateRequest{Name: r.Name})
 	if err != nil {
 		return nil, err
 	}
@@ -104,7 +102,7 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if compared == nil {
 		return nil, s.refuseLogin(ctx, r.Name, rpctypes.ErrGRPCAuthFailed) // a restored store may lack root
 	}
-	right, err := s.passwords.matches(ctx, r.Name, password, compared.Password)
+	right, err := s.passwords.matches(ctx, r.Name, r.Password, compared.Password)
 	if err != nil {
 		return nil, err
 	}

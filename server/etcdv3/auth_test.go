@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog"
 )
@@ -230,5 +231,19 @@ func TestRepeatedRequestKeepsItsPassword(t *testing.T) {
 		if _, err := s.UserDelete(t.Context(), &pb.AuthUserDeleteRequest{Name: "u"}); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+type deposedCompactor struct{}
+
+func (deposedCompactor) Compacted()                   {}
+func (deposedCompactor) Finish(context.Context) error { return drivers.ErrNoLeader }
+
+// A compaction that is committed must not be repeated: the client would hear that its own revision has been compacted.
+func TestCommittedCompactionIsNotRepeated(t *testing.T) {
+	f := newAuthFixture(t, bcrypt.MinCost)
+	s := &kvServer{Server: New(Options{Store: f.store, MaxRequestBytes: 1 << 20, Compactor: deposedCompactor{}})}
+	if _, err := s.Compact(t.Context(), &pb.CompactionRequest{Revision: 1, Physical: true}); !errors.Is(err, rpctypes.ErrGRPCTimeout) {
+		t.Errorf("got %v, want an unknown outcome", err)
 	}
 }

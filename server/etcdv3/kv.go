@@ -2,11 +2,13 @@ package etcdv3
 
 import (
 	"context"
+	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -102,7 +104,10 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 	}
 	s.opts.Compactor.Compacted()
 	if r.Physical {
-		if err := s.opts.Compactor.Finish(ctx); err != nil {
+		switch err := s.opts.Compactor.Finish(ctx); {
+		case errors.Is(err, drivers.ErrNotLeader), errors.Is(err, drivers.ErrNoLeader):
+			return nil, grpcError(drivers.ErrUncertain) // those two say that nothing was done, and the request would be repeated
+		case err != nil:
 			return nil, grpcError(err)
 		}
 	}
