@@ -139,7 +139,7 @@ func (l *Log) flush(ctx context.Context) error {
 		}
 		err := l.withDBLocked(func(f *sqlite.Log) error { return f.AppendAll(ctx, batches[0].after, withMarks(batches)) })
 		if errors.Is(err, drivers.ErrConflict) { // only this log writes the file, so damage has hidden its last rows
-			err = l.withRemedy(fmt.Errorf("%w: it has rows after position %d, where it seems to end", drivers.ErrCorrupt, batches[0].after.Position))
+			err = l.withRemedy(fmt.Errorf("%w: it does not end at position %d, as it seemed to (%v)", drivers.ErrCorrupt, batches[0].after.Position, err))
 		}
 		if err != nil {
 			return fmt.Errorf("write the database: %w", err)

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/server/config"
@@ -26,9 +27,9 @@ func TestClusterIDOfSingleServer(t *testing.T) {
 	if one == other || one == etcds || other == etcds || member != etcdsMember {
 		t.Errorf("got cluster IDs %x and %x, member ID %x; want random cluster IDs and etcd's member ID", one, other, member)
 	}
-	for _, flag := range []string{"--initial-cluster-token=mine", "--initial-advertise-peer-urls=http://10.0.0.1:2380"} {
-		one, _ := ids(flag)
-		again, _ := ids(flag)
+	for _, flag := range []string{"--initial-cluster-token=mine", "--initial-advertise-peer-urls=http://10.0.0.1:2380 --initial-cluster=default=http://10.0.0.1:2380"} {
+		one, _ := ids(strings.Fields(flag)...)
+		again, _ := ids(strings.Fields(flag)...)
 		if one != again || one == etcds {
 			t.Errorf("%s: got cluster IDs %x and %x, want them equal and different from etcd's default", flag, one, again)
 		}

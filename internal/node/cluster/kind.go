@@ -86,7 +86,7 @@ type member interface {
 	ended() error
 }
 
-// A role is what a running member is in its cluster. Only a voter serves clients. ARCHITECTURE.md shows the roles inside start.Member.
+// A role is what a running member is in its cluster. Only a voter serves all requests. ARCHITECTURE.md shows the roles inside start.Member.
 type role int
 
 const (

@@ -236,7 +236,7 @@ func (s *starter) examine(ctx context.Context) (err error) {
 	err = datastore.AwaitUnused(ctx, s.logger, "the data directory "+f.DataDir, func() (err error) {
 		s.files = cluster.ListFiles(f.Dir.Dirs)
 		f.Remains, err = cluster.ExamineDamaged(ctx, f.Dir.Dirs)
-		return err
+		return cmp.Or(err, datadir.CheckForeign(f.DataDir)) // a repair may have begun meanwhile
 	})
 	if err != nil {
 		return fmt.Errorf("examine the damaged data: %w", err)

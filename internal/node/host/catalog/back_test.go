@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/pg"
@@ -151,7 +152,7 @@ func TestPostgresGoesBack(t *testing.T) {
 
 func TestDirGoesBack(t *testing.T) {
 	dir := t.TempDir()
-	file := func(name string) string { return filepath.Join(dir, DirName, name+entrySuffix) }
+	file := func(name string) string { return filepath.Join(dir, datadir.Catalog, name+entrySuffix) }
 	c := must(OpenDir(dir))
 	for _, name := range []string{"changed", "removed", "rewritten", "torn"} {
 		put(t, c, name, active(name, 2))

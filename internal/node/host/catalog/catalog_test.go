@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/pg"
 )
 
@@ -89,7 +90,7 @@ func TestDir(t *testing.T) {
 	wantError(t, err, "another host")
 	c.Close()
 
-	path := filepath.Join(dir, DirName, "a.store")
+	path := filepath.Join(dir, datadir.Catalog, "a.store")
 	must(0, os.WriteFile(path, fmt.Appendf(nil, recordHeader+"\n{}\n", 2, checksum(2, []byte("{}\n"))), 0o600))
 	_, err = OpenDir(dir)
 	wantError(t, err, "newer keelson")

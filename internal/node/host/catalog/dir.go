@@ -19,9 +19,6 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
-// DirName is the catalog's folder in the data directory of a host. It has a file NAME.store for each store. record.go has its format.
-const DirName = datadir.Catalog
-
 const (
 	entrySuffix = ".store"
 	draftName   = "draft"
@@ -29,7 +26,7 @@ const (
 
 var errClosed = errors.New("the catalog is closed")
 
-// directory is a catalog in files. Only one host can have it open.
+// directory is a catalog in files. Only one host can have it open. It has a file NAME.store for each store. record.go has its format.
 type directory struct {
 	path    string
 	listing atomic.Pointer[Listing]
@@ -45,7 +42,7 @@ type directory struct {
 // OpenDir opens the catalog in a host's data directory, and creates it if it is missing. The error is drivers.ErrLocked
 // if another host has it open.
 func OpenDir(dir string) (Catalog, error) {
-	d := &directory{path: filepath.Join(dir, DirName), sums: map[string][sha256.Size]byte{}}
+	d := &directory{path: filepath.Join(dir, datadir.Catalog), sums: map[string][sha256.Size]byte{}}
 	err := syncdir.MkdirAll(d.path)
 	if err == nil {
 		d.lock, err = os.OpenFile(filepath.Join(d.path, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
