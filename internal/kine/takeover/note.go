@@ -18,8 +18,6 @@ import (
 
 // This file compares kine's SQLite file with the note that the store keeps of it. See "A copy that is put back" in doc.go.
 
-// The anchor is an empty file, which a copy of the directory cannot reproduce.
-
 // note is what a store knows of kine's file. The zero value knows nothing.
 type note struct {
 	// Serial is the number that was last written into the file.

@@ -405,7 +405,8 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 	if err != nil {
 		return s.pause(ctx, err)
 	}
-	if f.MayBeEmpty = step.Action == start.SkipRestore && step.Admission == nil; f.MayBeEmpty {
+	f.MayBeEmpty = step.Action == start.SkipRestore && step.Admission == nil
+	if f.MayBeEmpty {
 		s.logger.Info("the destination holds no backup: nothing is restored", "place", f.Backup.Place)
 	}
 	f.Admission = step.Admission

@@ -49,8 +49,8 @@ var (
 	BackedUp   = file(inMember, "backed-up", kept)   // a revision that the backup has reached
 	Suspects   = file(inMember, "suspects", kept)    // the positions of damaged entries
 	KineNote   = file(inMember, "kine-note-v1", kept)
-	KineAnchor = file(inMember, "kine-anchor", kept)
-	etcdGuard  = file(inMember, "snap", kept) // see Guard
+	KineAnchor = file(inMember, "kine-anchor", kept) // an empty file, which a copy of the directory cannot reproduce
+	etcdGuard  = file(inMember, "snap", kept)        // see Guard
 )
 
 // A Place says what the name of a File is added to.
