@@ -22,6 +22,7 @@ func wholePair(t *testing.T) pair {
 	p.second.Name = "n1"
 	p.start(p.first)
 	p.start(p.second)
+	p.first.ready() // the founding is over
 	p.first.awaitStatus(func(st status) bool {
 		return st.sound() && len(st.Members) == 2 && !strings.Contains(fmt.Sprint(st.Members), "learner")
 	})
