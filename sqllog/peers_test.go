@@ -69,7 +69,6 @@ func (f *fleet) superseded(upTo int64) []int64 {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	b.Settle()
 	freed := mvcc.Positions(b.TakeSuperseded(upTo))
 	slices.Sort(freed)
 	return slices.DeleteFunc(slices.Compact(freed), func(p int64) bool { return !present[p] })

@@ -348,7 +348,6 @@ func (s *simulation) reload() {
 			s.t.Fatal(err)
 		}
 	}
-	b.Settle()
 	s.ix = b.Index(s.ix.End)
 	s.reloaded = true
 	if s.ix.Rev > before {

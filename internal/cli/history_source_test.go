@@ -59,7 +59,6 @@ func (h handmadeBackup) write(t *testing.T, dataDir string) {
 		n := 1 + slices.IndexFunc(rest, func(e drivers.Entry) bool { return e.Written != 0 })
 		b, before := ix.Edit(false), ix
 		check(b.Load(rest[:n]))
-		b.Settle()
 		ix = b.Index(drivers.End{Position: rest[n-1].Position, Batch: drivers.BatchID{1, byte(len(rest)), byte(len(rest) >> 8)}})
 		if len(bases) < len(h.bases) {
 			p := archive.NewPacker(h.recipients)

@@ -150,20 +150,6 @@ func (b *Builder) load(e *drivers.Entry) error {
 	return nil
 }
 
-// Settle must be called after a whole log is loaded. During a load, Builder.attach creates a placeholder for each unknown lease that a key
-// refers to. Settle drops the placeholders that no lease entry has replaced.
-func (b *Builder) Settle() {
-	var gone []int64
-	for l := range b.ix.Leases() {
-		if l.position == 0 {
-			gone = append(gone, l.ID)
-		}
-	}
-	for _, id := range gone {
-		b.ix.leases = b.ix.leases.del(b.own, leaseKey(id))
-	}
-}
-
 func (b *Builder) applyPut(key string, v Version, value []byte) {
 	old := b.change(key, v, value)
 	known := old != nil
@@ -221,7 +207,7 @@ func (b *Builder) applyLease(l Lease) {
 	if l.Remaining == 0 {
 		l.renewal = l.position
 	}
-	if old := b.ix.Lease(l.ID); old != nil {
+	if old := b.ix.leaseOrPlaceholder(l.ID); old != nil {
 		l.keys = old.keys
 		if l.Remaining > 0 {
 			l.renewal = old.renewal
@@ -238,7 +224,7 @@ func (b *Builder) applyLease(l Lease) {
 
 func (b *Builder) applyRevoked(id, pos int64) {
 	b.leases = append(b.leases, id)
-	if l := b.ix.Lease(id); l != nil {
+	if l := b.ix.leaseOrPlaceholder(id); l != nil {
 		if l.position != 0 {
 			b.discard(l.position)
 		}

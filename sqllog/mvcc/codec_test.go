@@ -109,7 +109,6 @@ func FuzzLoad(f *testing.F) {
 		if err := b.Load([]drivers.Entry{e}); err != nil && !errors.Is(err, ErrBadEntry) {
 			t.Errorf("kind %d, %x: got %v, want ErrBadEntry", kind, meta, err)
 		}
-		b.Settle()
 		ix := b.Index(drivers.End{Position: 2})
 		_, _ = ix.Events(&e, 0)
 		_ = ix.NewHasher(10).Add(&e)

@@ -9,3 +9,8 @@ type Beside = Metadata
 //
 // Deprecated: use Metadata.
 func (ix *Index) Beside() *Metadata { return ix.Metadata() }
+
+// Settle does nothing.
+//
+// Deprecated: A loaded index needs no last step.
+func (b *Builder) Settle() {}

@@ -57,6 +57,13 @@ func leaseKey(id int64) string {
 
 // Lease returns the lease with this id, or nil.
 func (ix *Index) Lease(id int64) *Lease {
+	if l := ix.leaseOrPlaceholder(id); l != nil && l.position != 0 {
+		return l
+	}
+	return nil
+}
+
+func (ix *Index) leaseOrPlaceholder(id int64) *Lease {
 	l, _ := ix.leases.get(leaseKey(id))
 	return l
 }
@@ -65,7 +72,7 @@ func (ix *Index) Lease(id int64) *Lease {
 func (ix *Index) Leases() iter.Seq[*Lease] {
 	return func(yield func(*Lease) bool) {
 		for _, l := range ix.leases.items(Everything) {
-			if !yield(l) {
+			if l.position != 0 && !yield(l) {
 				return
 			}
 		}
@@ -74,11 +81,11 @@ func (ix *Index) Leases() iter.Seq[*Lease] {
 
 func (b *Builder) setLease(l *Lease) { b.ix.leases = b.ix.leases.set(b.own, leaseKey(l.ID), l) }
 
-// attach adds a key to a lease. During a load, a key may come before its lease, because the lease's older entries were scrubbed. The
-// key then goes into a placeholder lease with position 0. The lease's entry replaces the placeholder later.
+// attach adds a key to a lease. A scrubbed or restored log may have the key before its lease, or lack the lease of an old version. The
+// key then goes into a placeholder with position 0. No reader sees a placeholder. It ends with its last key, or with an entry of the lease.
 func (b *Builder) attach(id int64, key string) {
 	c := Lease{ID: id}
-	if l := b.ix.Lease(id); l != nil {
+	if l := b.ix.leaseOrPlaceholder(id); l != nil {
 		c = *l
 	}
 	c.keys = c.keys.set(b.own, key, attached{})
@@ -86,9 +93,14 @@ func (b *Builder) attach(id int64, key string) {
 }
 
 func (b *Builder) detach(id int64, key string) {
-	if l := b.ix.Lease(id); l != nil {
-		c := *l
-		c.keys = l.keys.del(b.own, key)
+	l := b.ix.leaseOrPlaceholder(id)
+	if l == nil {
+		return
+	}
+	c := *l
+	if c.keys = l.keys.del(b.own, key); c.position == 0 && c.KeyCount() == 0 {
+		b.ix.leases = b.ix.leases.del(b.own, leaseKey(id))
+	} else {
 		b.setLease(&c)
 	}
 }

@@ -8,10 +8,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 )
 
-// Loader builds the index of a whole log. The result equals that of Builder.Load and Builder.Settle. A Builder walks the tree once for
+// Loader builds the index of a whole log. The result equals that of Builder.Load. A Builder walks the tree once for
 // each entry, and in a large tree each step waits for memory. A Loader sorts many changes, and merges them into a new tree.
-//
-// Only a key that has outlived its lease differs. If that ID was granted again, a Loader attaches the key.
 //
 // A Loader is not safe for concurrent use.
 type Loader struct {
@@ -88,7 +86,6 @@ func (l *Loader) Finish(end drivers.End) *Index {
 			}
 		}
 	}
-	l.b.Settle()
 	return l.b.Index(end)
 }
 

@@ -215,7 +215,6 @@ func (l *testLog) load(t *testing.T) *Index {
 			loader.merge(&loader.pending)
 		}
 	}
-	b.Settle()
 	ix := loader.Finish(l.end)
 	if got, want := dump(ix), dump(b.Index(l.end)); got != want {
 		t.Fatalf("a Loader gives\n%s\nand a Builder\n%s", got, want)

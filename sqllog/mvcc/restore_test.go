@@ -167,3 +167,44 @@ func TestMarkers(t *testing.T) {
 		t.Errorf("got markers %v before the compaction and %v after it, want 3 markers and 2", ix.markers, compacted.markers)
 	}
 }
+
+// A restored log keeps old versions of keys, but not their revoked leases. A member that follows such a log must not know those leases.
+func TestRestoredLogHasNoRevokedLeases(t *testing.T) {
+	var entries []drivers.Entry
+	r := NewRestorer(0, func(e drivers.Entry) error {
+		e.Position = int64(len(entries) + 1)
+		entries = append(entries, e)
+		return nil
+	})
+	for i, put := range []struct {
+		key   string
+		lease int64
+	}{{"moved", 7}, {"moved", 8}, {"outlived", 9}} {
+		if err := r.Put(put.key, &Version{Main: int64(i + 2), Create: 2, Count: 1, Lease: put.lease}, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := r.Finish(&Metadata{Leases: []Lease{{ID: 8, TTL: 60}}, AuthRev: 1}); err != nil {
+		t.Fatal(err)
+	}
+	ix := NewIndex()
+	for i := range entries {
+		b := ix.Edit(true)
+		if err := b.Load(entries[i : i+1]); err != nil {
+			t.Fatal(err)
+		}
+		ix = b.Index(drivers.End{Position: entries[i].Position})
+	}
+	if all := ix.Metadata().Leases; len(all) != 1 || all[0].ID != 8 || all[0].KeyCount() != 1 {
+		t.Errorf("got the leases %+v, want only 8, with one key", all)
+	}
+	if ix.leaseOrPlaceholder(7) != nil {
+		t.Error("a placeholder has outlived its keys")
+	}
+	for _, id := range []int64{7, 9} {
+		_, results := sequence(t, ix, &pb.PutRequest{Key: []byte("k"), Lease: id}, &pb.LeaseGrantRequest{ID: id, TTL: 60})
+		if !errors.Is(results[0].Err, ErrLeaseNotFound) || results[1].Err != nil {
+			t.Errorf("lease %d: a put returned %v and a grant %v, want ErrLeaseNotFound and nil", id, results[0].Err, results[1].Err)
+		}
+	}
+}

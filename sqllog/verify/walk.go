@@ -158,7 +158,6 @@ func (w *walk) load(ctx context.Context) error {
 		}
 		w.progress(0, last)
 	})
-	b.Settle()
 	w.index = b.Index(w.bounds.End)
 	return err
 }

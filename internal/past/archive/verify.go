@@ -331,7 +331,6 @@ func (v *verifier) load(ctx context.Context, b *Base) (state *replay, _ error) {
 	if state == nil {
 		return nil, nil
 	}
-	state.builder.Settle()
 	return state, state.reached(b.Parts[0], b.ToRev)
 }
 

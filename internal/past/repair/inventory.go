@@ -95,7 +95,6 @@ func (p *plan) takeStock() error {
 			p.bad = append(p.bad, waiting[c.Key])
 		}
 	}
-	b.Settle()
 	p.ix = b.Index(drivers.End{Position: p.end})
 	g.finish()
 	return nil

@@ -127,10 +127,8 @@ func (p *prover) load() error {
 	if err != nil {
 		return err
 	}
-	unbumped.Settle()
 	p.unbumped = unbumped.Index(drivers.End{})
 	if p.last = p.unbumped; last != nil {
-		last.Settle()
 		p.last = last.Index(drivers.End{})
 	}
 	m := p.file.Meta()
