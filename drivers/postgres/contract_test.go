@@ -54,6 +54,7 @@ func TestMain(m *testing.M) {
 	code := m.Run()
 	for _, close := range slices.Backward(atEnd) {
 		if err := close(); err != nil {
+			fmt.Println("--- FAIL: the cleanup after all tests:", err)
 			code = 1
 		}
 	}
