@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 
 	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func newKey(t *testing.T) *age.X25519Identity {
@@ -69,7 +71,7 @@ func TestRunnerFindsEncryptedBackup(t *testing.T) {
 		"no header": {func(b []byte) []byte { return make([]byte, len(b)) }, 1},
 		"empty":     {func([]byte) []byte { return nil }, 1},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			f := &fake{}
 			m := &Maker{Target: f, Cluster: 7, Recipients: recipients, Now: fixed("1999-12-31T23:00:00Z")}
 			old, err := m.Make(t.Context(), snapshotOf(strings.Repeat("x", 40*4096+32), 1))

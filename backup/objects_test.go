@@ -10,8 +10,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // objects is what Dir and S3 have in common for a continuous backup.
@@ -90,7 +91,7 @@ func testObjects(t *testing.T, place objects) {
 
 // TestGuarded has calls that ignore their context, as a file system does that hangs.
 func TestGuarded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		running, release := make(calls, maxCalls), make(chan struct{})
 		var began atomic.Int64
 		var all sync.WaitGroup

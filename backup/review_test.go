@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 const day = 24 * time.Hour
@@ -85,7 +86,7 @@ func TestBuriedSnapshotIsKept(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				f := daily(3)
 				before := f.has()
 				s := goBack(t, f)
@@ -114,7 +115,7 @@ func TestBuriedSnapshotIsKept(t *testing.T) {
 }
 
 func TestMarkThatCannotBeWritten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		f := daily(3)
 		f.putObject = failsFor(90 * time.Minute)
 		s := runGuarded(t, f, 99, nil)
@@ -139,7 +140,7 @@ func failsFor(d time.Duration) func(context.Context) error {
 
 // Another server's clock is behind, so its new backup seems older than this server's start.
 func TestNewLeaderFindsNothingBuried(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var leads atomic.Bool
 		f := daily(1)
 		s := runGuarded(t, f, 100, func(o *Options) { o.Leads = leads.Load })
@@ -154,7 +155,7 @@ func TestNewLeaderFindsNothingBuried(t *testing.T) {
 
 // The leader makes a backup between a follower's start and its first listing. The follower's clock is ahead.
 func TestStartingFollowerBuriesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var leads atomic.Bool
 		f := daily(1)
 		f.list = failsFor(time.Second)
@@ -171,7 +172,7 @@ func TestStartingFollowerBuriesNothing(t *testing.T) {
 
 func TestCloneRemovesNothing(t *testing.T) {
 	for _, revision := range []int64{1, 99, 98 + headroom.Revisions} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			f := daily(3)
 			before := f.has()
 			clone := runGuarded(t, f, revision, nil)
@@ -185,7 +186,7 @@ func TestCloneRemovesNothing(t *testing.T) {
 
 // A clone that is behind marks each new backup of production. That must not make the next one due.
 func TestCloneKeepsSchedule(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		f := daily(3)
 		clone := runGuarded(t, f, 99, func(o *Options) { o.Ready = failsFor(day) }) // production would count the clone's backups
 		defer clone.stop()
@@ -200,7 +201,7 @@ func TestCloneKeepsSchedule(t *testing.T) {
 
 func TestWrongClockRemovesNothing(t *testing.T) {
 	for _, jump := range []time.Duration{400 * day, 5 * day, -400 * day} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			f := daily(6)
 			before := f.has()
 			// runFor runs a server whose clock is off.
@@ -224,7 +225,7 @@ func TestWrongClockRemovesNothing(t *testing.T) {
 }
 
 func TestSlowerScheduleStillExpires(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		f := &fake{}
 		for minute := range 60 {
 			f.with(7, fmt.Sprintf("1999-12-31T01:%02d:00Z", minute))
@@ -245,7 +246,7 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 		"an old image":     {Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 500},
 		"a wrong clock":    {Cluster: 7, Time: at("2036-01-01T00:00:00Z"), Revision: 100},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			last.Encrypted = true
 			f := &fake{files: map[string][]byte{last.Name(): nil}}
 			for i, c := range []struct{ keep, refused bool }{{true, true}, {false, false}, {true, false}} {
@@ -262,7 +263,7 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 
 // An old disk image also has the old flags, from before the encryption began.
 func TestOldImageKeepsEncryption(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		f := daily(3)
 		f.files[Backup{Cluster: 7, Time: at("1999-12-31T03:00:00Z"), Revision: 500, Encrypted: true}.Name()] = nil
 		s := runGuarded(t, f, 100, nil)

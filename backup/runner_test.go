@@ -15,9 +15,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
-// bench is a Runner under test, for use inside synctest.Test. The fake clock starts at 2000-01-01T00:00Z.
+// bench is a Runner under test, for use inside simtime.Test. The fake clock starts at 2000-01-01T00:00Z.
 type bench struct {
 	*Runner
 	target  *fake
@@ -81,7 +83,7 @@ func (b *bench) expect(t *testing.T, want ...string) {
 
 // TestRunner checks that an empty target gets a backup at once. After that, schedule and retention apply.
 func TestRunner(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, func(o *Options) { o.Keep = Keep{Count: 2} })
 		synctest.Wait()
 		b.expect(t, "01 00:00")
@@ -101,7 +103,7 @@ func TestRunner(t *testing.T) {
 
 // TestMissedBackup checks that a server makes a backup at startup only if a scheduled backup was missed.
 func TestMissedBackup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T01:00:00Z").with(8, "1999-12-31T23:00:00Z"), nil)
 		synctest.Wait()
 		b.expect(t, "31 01:00", "01 00:00", "31 23:00") // "31 23:00" is the backup of cluster 8
@@ -121,7 +123,7 @@ func TestMissedBackup(t *testing.T) {
 
 // TestSkipsBackupMadeByAnotherServer checks that a server skips a backup that another server has already made.
 func TestSkipsBackupMadeByAnotherServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), nil)
 		after(2*time.Hour - time.Second)
 		b.target.mu.Lock()
@@ -148,7 +150,7 @@ func TestInvalidBackupIsIgnored(t *testing.T) {
 		"of another store": {func(o *Options) { o.Revision = func() int64 { return 0 } }, 1},
 		"of this store":    {func(o *Options) { o.Revision = func() int64 { return 1000 } }, 0},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			b := run(t, (&fake{}).with(7, "1999-12-31T23:00:00Z"), c.set)
 			synctest.Wait()
 			if n := b.asked.Load(); n != c.want {
@@ -162,7 +164,7 @@ func TestInvalidBackupIsIgnored(t *testing.T) {
 // TestVerificationIsRetried checks that the Runner retries the verification of a backup that it cannot read.
 // Until the read succeeds, the Runner must not report that backup as good, and must not make a new one.
 func TestVerificationIsRetried(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var away atomic.Bool
 		away.Store(true)
 		b := run(t, (&fake{open: func(context.Context) error {
@@ -186,7 +188,7 @@ func TestVerificationIsRetried(t *testing.T) {
 
 // TestLeaderChange changes the leader during a backup. The new leader must make the backup.
 func TestLeaderChange(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		target := (&fake{}).with(7, "1999-12-31T02:00:00Z")
 		var fast atomic.Bool
 		target.put = func(ctx context.Context) error {
@@ -224,7 +226,7 @@ func TestLeaderChange(t *testing.T) {
 
 // TestLeaderChangeDuringVerify checks that the stored backup is verified by the new leader, and is not removed by the old leader.
 func TestLeaderChangeDuringVerify(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		target := (&fake{}).with(7, "1999-12-31T02:00:00Z")
 		var next atomic.Bool
 		counted := make(chan struct{})
@@ -264,7 +266,7 @@ func TestLeaderChangeDuringVerify(t *testing.T) {
 
 // TestSweepBeforeSpaceCheck checks that incomplete files are removed before the free space is checked.
 func TestSweepBeforeSpaceCheck(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		path := t.TempDir()
 		left := filepath.Join(path, Backup{Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 1}.Name()+".1"+partSuffix)
 		write(t, left)
@@ -287,7 +289,7 @@ func TestSweepBeforeSpaceCheck(t *testing.T) {
 
 // TestOtherClusters checks that other clusters' backups are kept, and are reported in the metrics and the log.
 func TestOtherClusters(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		target := (&fake{}).with(7, "1999-12-31T23:00:00Z")
 		b := run(t, target, func(o *Options) { o.Keep, o.Logger = Keep{Count: 1}, slog.New(slog.NewTextHandler(&log, nil)) })
@@ -322,7 +324,7 @@ func TestOtherClusters(t *testing.T) {
 
 // TestRetry checks the exponential backoff, and its reset when the next backup is due.
 func TestRetry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var tries []time.Duration
 		var works atomic.Bool
 		start := time.Now()
@@ -350,7 +352,7 @@ func TestRetry(t *testing.T) {
 		}
 		b.stop()
 	})
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		tries := 0
 		fail := func(context.Context) error {
 			tries++
@@ -372,7 +374,7 @@ func TestRetry(t *testing.T) {
 // TestClockJumps checks that a forward jump of the clock triggers a backup.
 // After the clock jumps back, that backup is dated in the future, and must not delay the next backups.
 func TestClockJumps(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := run(t, (&fake{}).with(7, "1999-12-31T02:00:00Z"), func(o *Options) { o.Keep = Keep{Count: 3} })
 		after(time.Minute)
 		const years = 10 * 365 * 24 * time.Hour
@@ -397,7 +399,7 @@ func TestClockJumps(t *testing.T) {
 
 // TestMissingDir checks that backups fail while the target's parent directory is missing, and succeed once it exists.
 func TestMissingDir(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		above := filepath.Join(t.TempDir(), "mounted")
 		dir := NewWriteDir(filepath.Join(above, "backups"))
 		b := run(t, &fake{}, func(o *Options) { o.Target = dir })
@@ -424,7 +426,7 @@ func TestFollowerLogs(t *testing.T) {
 	for name, list := range map[string]func(context.Context) error{
 		"fails": func(context.Context) error { return errors.New("nothing is there") }, "hangs": hangs, "is well": nil,
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			var log bytes.Buffer
 			target := &fake{list: list}
 			b := &bench{target: target}
@@ -453,7 +455,7 @@ func TestFollowerLogs(t *testing.T) {
 
 // TestNotReady checks that no snapshot is taken while Ready fails.
 func TestNotReady(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var full atomic.Bool
 		full.Store(true)
 		b := run(t, &fake{}, func(o *Options) {
@@ -479,7 +481,7 @@ func TestNotReady(t *testing.T) {
 
 // TestFollowerMetrics checks that a former leader stops exporting the metric keelson_backup_last_result.
 func TestFollowerMetrics(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, nil)
 		after(time.Minute)
 		b.follows.Store(true)
@@ -495,7 +497,7 @@ func TestFollowerMetrics(t *testing.T) {
 }
 
 func TestMetrics(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		before := collected(t, NewRunner(Options{Target: &fake{}, Logger: discard(), Leads: func() bool { return true }}))
 		for _, name := range []string{"keelson_backup_last_success_timestamp_seconds", "keelson_backup_last_result"} {
 			if v, ok := before[name]; ok {
@@ -521,7 +523,7 @@ func TestMetrics(t *testing.T) {
 
 func TestFailedListingEndsBeforeTheNextBackup(t *testing.T) {
 	for _, outage := range []time.Duration{time.Second, time.Minute, time.Hour} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			b := run(t, (&fake{list: failsFor(outage)}).with(7, "1999-12-31T02:00:01Z"), nil)
 			defer b.stop()
 			if after(0); !b.Stats().Failed {

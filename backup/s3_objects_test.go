@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/iotest"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // replies is a fake http.RoundTripper. It opens no connections.
@@ -63,7 +63,7 @@ func TestS3ListingIsCompleteOrFails(t *testing.T) {
 		{404, "<Error><Code>NoSuchBucket</Code></Error>", "does not exist"},
 		{500, "<Error><Code>InternalError</Code><Message>try again</Message></Error>", "try again"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := fakeBucket(t, S3Options{}, answers(func(r *http.Request) (int, string) {
 				if !r.URL.Query().Has("continuation-token") {
 					return 200, page("c/1", "second")
@@ -91,7 +91,7 @@ func TestS3ListingCancelledBetweenPages(t *testing.T) {
 }
 
 func TestS3ObjectsHang(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		for _, f := range []replies{
 			func(r *http.Request) (int, io.Reader) { _ = hangs(r.Context()); return 0, nil },
@@ -121,7 +121,7 @@ func slowly(from io.Reader) io.Reader {
 
 // TestS3SlowLink also has a server that ignores the range of a read.
 func TestS3SlowLink(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var stored atomic.Value // the first attempt is given up, and overlaps the second
 		s := fakeBucket(t, S3Options{}, replies(func(r *http.Request) (int, io.Reader) {
 			if r.Method == http.MethodPut {
@@ -153,7 +153,7 @@ func TestS3RemembersRegionAndRole(t *testing.T) {
 	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", role) // minio reads the variables of the process
 	t.Setenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "")
 	t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", "")
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		regions, roles := 0, 0
 		s := fakeBucket(t, S3Options{Getenv: env("AWS_CONTAINER_CREDENTIALS_FULL_URI=" + role)}, answers(func(r *http.Request) (int, string) {
 			switch {

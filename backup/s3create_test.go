@@ -8,9 +8,9 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // decisive returns the error by which a caller of CreateObject or ReadSmallObject decides, or nil.
@@ -37,7 +37,7 @@ func TestS3CreateObject(t *testing.T) {
 		{[]int{501}, errors.ErrUnsupported},
 		{[]int{404}, nil},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			sent, last := 0, len(c.statuses)-1
 			s := fakeBucket(t, S3Options{SSE: "AES256"}, answers(func(r *http.Request) (int, string) {
 				if r.Header.Get("If-None-Match") != "*" || r.Header.Get("X-Amz-Server-Side-Encryption") == "" {

@@ -11,10 +11,11 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/fstest"
-	"testing/synctest"
 	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func profileWith(section, id string) []byte {
@@ -76,7 +77,7 @@ func TestOrderOfCredentials(t *testing.T) {
 
 func TestFailingSourceKeepsValidCredentials(t *testing.T) {
 	home, identity := awsHome(t)
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var down atomic.Bool
 		expect := func(sign func(context.Context) string, want, warning string) {
 			t.Helper()
@@ -104,7 +105,7 @@ func TestFailingSourceKeepsValidCredentials(t *testing.T) {
 }
 
 func TestHangingSourceKeepsValidCredentials(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		answers := make(chan credentials.Value, 1)
 		defer close(answers)
 		answers <- credentials.Value{AccessKeyID: "KEY", SecretAccessKey: "secret"}

@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/test/s3"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // roundTrip is a fake http.RoundTripper. It opens no connections.
@@ -68,7 +68,7 @@ func TestReadersOutlastFaults(t *testing.T) {
 	}
 	for name, fault := range faults {
 		for want, read := range readers {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				start, warned := time.Now(), false
 				s := fakeBucket(t, S3Options{}, roundTrip(func(r *http.Request) (*http.Response, error) {
 					if time.Since(start) < time.Minute {
@@ -87,7 +87,7 @@ func TestReadersOutlastFaults(t *testing.T) {
 
 func TestPatienceEnds(t *testing.T) {
 	for status, waits := range map[int]bool{503: true, 403: false, 404: false} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s, waited := fakeBucket(t, S3Options{}, answers(func(*http.Request) (int, string) { return status, "" })), false
 			_, err := s.ReadObject(WithWarnings(WithPatience(t.Context()), func(error) { waited = true }), "c/1", 0, 1)
 			if err == nil || waited != waits {
@@ -109,7 +109,7 @@ func TestReplacedObjectIsNotMixed(t *testing.T) {
 }
 
 func TestHungUploadIsRepeated(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var requests atomic.Int64
 		s := fakeBucket(t, S3Options{}, replies(func(r *http.Request) (int, io.Reader) {
 			if requests.Add(1) == 1 {
@@ -178,7 +178,7 @@ func TestEndpointIsUsedAsGiven(t *testing.T) {
 func TestLongListingOutlastsHiccups(t *testing.T) {
 	const pages = 200
 	for _, hiccups := range [][]int{{1, 150}, {150, 1}, {150, 120, 199}} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			refused, names := 0, 0
 			s := fakeBucket(t, S3Options{}, answers(func(r *http.Request) (int, string) {
 				time.Sleep(time.Second)

@@ -6,7 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"testing"
-	"testing/synctest"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // flakyPages is a bucket with one name on each page.
@@ -59,7 +60,7 @@ func TestFlakyListingGoesOn(t *testing.T) {
 	}
 	// The first failure comes before, at and after the skip.
 	for run, status := range map[int]int{2: 503, 5: 500, 6: 429, 30: 503} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			b := &flakyPages{names: names, run: run, fail: func() int { return status }}
 			if got := b.scan(t, map[string]string{"c/04": "c/09"}); !slices.Equal(got, slices.Concat(names[:5], names[10:])) {
 				t.Errorf("a failure after every %d pages: got %q", run, got)
@@ -79,7 +80,7 @@ func TestResumedListingMissesNothing(t *testing.T) {
 		"no order":             {before: unsorted, after: unsorted},
 		"no start-after":       {before: sorted, after: sorted, stubborn: true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			b := &flakyPages{names: c.before, run: 3, stubborn: c.stubborn}
 			b.fail = func() int {
 				if b.requests == b.run+tries {

@@ -11,10 +11,11 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
-	"testing/synctest"
 	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestSecretIsReadAsWritten(t *testing.T) {
@@ -125,7 +126,7 @@ func TestProfileAssumesRole(t *testing.T) {
 }
 
 func TestRoleIsRenewedFromTheFile(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		file, m := t.TempDir()+"/credentials", &mockSTS{t: t}
 		check(t, os.WriteFile(file, profileWith("default", "OWN"), 0o600))
 		s, err := m.open(file, "AWS_ACCESS_KEY_ID=VARIABLE", "AWS_SECRET_ACCESS_KEY=s")

@@ -5,8 +5,9 @@ import (
 	"io"
 	"net/http"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // paced is an endless download with so many bytes a second.
@@ -21,7 +22,7 @@ func (rate paced) Read(p []byte) (int, error) {
 func TestTrickleOfSnapshotEnds(t *testing.T) {
 	const seconds = 900
 	for rate, want := range map[paced]error{1: ErrStalled, 1000: ErrStalled, minRate / 2: ErrStalled, minRate: nil} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := fakeBucket(t, S3Options{}, replies(func(*http.Request) (int, io.Reader) {
 				return 200, io.LimitReader(rate, seconds*int64(rate))
 			}))

@@ -8,15 +8,16 @@ import (
 	"io"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // TestHanging checks that a hanging Put is cancelled. If Put ignores the cancellation, no other operation may start until Put returns.
 func TestHanging(t *testing.T) {
 	for name, deaf := range map[string]bool{"hears": false, "deaf": true} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				free := make(chan struct{})
 				var puts atomic.Int64
 				f := &fake{put: func(ctx context.Context) error {
@@ -84,7 +85,7 @@ func TestSlowTransfer(t *testing.T) {
 		bytes     int64 // bytes that the target reads every ten seconds
 		successes uint64
 	}{{100, 0}, {10 * minRate, 1}} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			const size = 64 << 20
 			b := run(t, &fake{}, func(o *Options) {
 				o.Target, o.Stall = trickling{&fake{}, c.bytes}, time.Minute
@@ -107,7 +108,7 @@ func TestSlowTransfer(t *testing.T) {
 
 // TestMakeWatched checks that a hanging target is also detected without a Runner.
 func TestMakeWatched(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		f := &fake{put: hangs}
 		m := &Maker{Target: f, Cluster: 7, Now: time.Now}
 		start := time.Now()
@@ -126,7 +127,7 @@ func TestMakeWatched(t *testing.T) {
 
 // TestStopWhileHanging checks that a hanging target delays the Runner's stop by at most the grace period.
 func TestStopWhileHanging(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		free := make(chan struct{})
 		b := run(t, &fake{list: func(context.Context) error {
 			<-free
@@ -147,7 +148,7 @@ func TestStopWhileHanging(t *testing.T) {
 
 // TestSlowSnapshot checks that taking the snapshot has no time limit.
 func TestSlowSnapshot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := run(t, &fake{}, func(o *Options) {
 			source := o.Source
 			o.Source = func(ctx context.Context) (*Snapshot, error) {

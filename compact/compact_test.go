@@ -16,6 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // fakeStore compacts an index without a log, and simulates Prune.
@@ -112,7 +113,7 @@ func (s *fakeStore) put(t *testing.T) {
 // running runs a compactor while fn runs, in a new synctest bubble.
 func running(t *testing.T, opts Options, fn func(*testing.T, *fakeStore, *Compactor)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		store := newStore()
 		opts.Store, opts.Logger = store, slog.New(slog.NewTextHandler(io.Discard, nil))
 		c := New(opts)
@@ -265,7 +266,7 @@ func TestScrubIsTriedAgain(t *testing.T) {
 
 // TestScrubIsPaced: a scrub pauses between its steps, so that it is busy for at most 25% of the time.
 func TestScrubIsPaced(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := newStore()
 		s.slices, s.work = 10, time.Second
 		c := New(Options{Store: s, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
@@ -280,7 +281,7 @@ func TestScrubIsPaced(t *testing.T) {
 
 // TestFinishHurries: a running scrub stops pausing while Finish waits for it.
 func TestFinishHurries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := newStore()
 		s.slices, s.work = 100, time.Second
 		c := New(Options{Store: s, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
@@ -303,7 +304,7 @@ func TestFinishHurries(t *testing.T) {
 
 // A step that has waited for the database or for another server is followed by a long pause. Finish does not wait for its end.
 func TestFinishEndsPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := newStore()
 		s.slices, s.work = 1, 10*time.Second
 		c := New(Options{Store: s, Logger: slog.New(slog.DiscardHandler)})
@@ -329,7 +330,7 @@ func TestFinishEndsWithContext(t *testing.T) {
 
 // TestRunEndsDuringPause: Run returns at once if its context ends during a pause.
 func TestRunEndsDuringPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := newStore()
 		s.slices, s.work = 1, time.Hour
 		c := New(Options{Store: s, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
@@ -408,7 +409,7 @@ func TestScrubObsoleteEntries(t *testing.T) {
 // With RevisionAt, a store that runs only briefly is compacted too.
 func TestCompactsAtStart(t *testing.T) {
 	for mode, want := range map[Mode]int64{Periodic: 4, Revision: 8} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := newStore()
 			for range 10 {
 				s.put(t)

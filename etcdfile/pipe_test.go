@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // pipedRows returns more rows than the buffers of a pipe hold.
@@ -55,7 +57,7 @@ func TestPipe(t *testing.T) {
 		pause time.Duration
 	}{{nil, 0}, {pipedRows(t), 0}, {pipedRows(t), 2 * minPatience}} {
 		want := snapshot(t, read(t, write(t, c.rows, &Meta{Compact: -1})))
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s, done := startPipe(t, c.rows, c.rows)
 			defer s.Close()
 			slow := c.pause > 0
@@ -91,7 +93,7 @@ func TestPipeHasNoHashAfterAFailure(t *testing.T) {
 
 func TestPipeEndsWithItsReader(t *testing.T) {
 	rows := pipedRows(t)
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s, done := startPipe(t, rows, rows)
 		synctest.Wait()
 		if closed, err := s.Close(), <-done; closed != nil || !errors.Is(err, io.ErrClosedPipe) {

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,6 +18,7 @@ import (
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // liveSource is a source that takes writes. write creates a key, and returns the revision.
@@ -112,7 +112,7 @@ func TestLaterChangesUnderPrefix(t *testing.T) {
 }
 
 func TestSlowWriterIsNoticed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		source := liveKine(t, kt.File(t))
 		source.write("/first")
 		defer time.AfterFunc(2*time.Second, func() { source.write("/lease") }).Stop()

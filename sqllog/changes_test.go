@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // all returns every change ever written, with its value.
@@ -162,7 +162,7 @@ func (k *retainingServer) checkRewound(rev int64) bool {
 func TestChanges(t *testing.T) {
 	for _, keeps := range []time.Duration{0, retained} {
 		for seed := range uint64(4) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 7))
 				mem := memory.NewStore()
 				k := &retainingServer{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = keeps })}
@@ -203,7 +203,7 @@ func (k *retainingServer) written(rev int64) time.Time {
 
 // TestRevisionAt: a time maps to the revision that was current then, even if some batches change no key.
 func TestRevisionAt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		begin := time.Now()
 		if rev, _, err := k.RevisionAt(t.Context(), k.extent(), begin.UnixMilli()); rev != 0 || err != nil {
@@ -234,7 +234,7 @@ func TestRevisionAt(t *testing.T) {
 
 // TestChangesOfManyKeys: the result is correct even if it is too large for one scan window, slice or message.
 func TestChangesOfManyKeys(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		big := strings.Repeat("x", 300<<10)
 		for i := range 60 {
@@ -267,7 +267,7 @@ func TestChangesOfManyKeys(t *testing.T) {
 
 // TestChangesOfARestoredLog: the history of a restored log starts at the snapshot's compact revision.
 func TestChangesOfARestoredLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		for i := range 30 {
 			k.must(put(fmt.Sprint("k", 1+i%3), fmt.Sprint(i)))
@@ -318,7 +318,7 @@ func TestChangesOfARestoredLog(t *testing.T) {
 
 // TestWindowsAreBounded: a scan window with too many changes is shortened. No change is lost, in a forward or a backward scan.
 func TestWindowsAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		const groups, each = 40, 500
 		long := strings.Repeat("x", 200)
@@ -398,7 +398,7 @@ func TestWindowsAdaptToScrubbedGaps(t *testing.T) {
 // TestSlicesAreSmall: each slice of results is small enough for a slow client to receive it within seconds. The store
 // releases each value from memory after delivering it.
 func TestSlicesAreSmall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		const small = 128 << 10
 		k := startRetaining(t, memory.NewStore())
 		for i := range 30 {
@@ -462,7 +462,7 @@ func TestSlicesAreSmall(t *testing.T) {
 }
 
 func TestEndedInTracksOnlyGivenLeases(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		for id := int64(1); id <= 50; id++ {
 			k.must(&pb.LeaseGrantRequest{ID: id, TTL: 60})
@@ -478,7 +478,7 @@ func TestEndedInTracksOnlyGivenLeases(t *testing.T) {
 
 // TestRewoundLeases: LeaseEnded is set for a revoked lease, even if its ID was reused. The flag is not set for a renewed lease.
 func TestRewoundLeases(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		for id := int64(1); id <= 2; id++ {
 			k.must(&pb.LeaseGrantRequest{ID: id, TTL: 60})

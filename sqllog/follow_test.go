@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // follow runs Follow until stop is called.
@@ -30,7 +31,7 @@ func (s *server) follow() (stop func()) {
 
 // TestFollow: the entries of other servers are published as soon as the log signals them, without any request.
 func TestFollow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		var leases atomic.Int64
 		s := start(t, mem, on(Committed, func(u Update) { leases.Add(int64(len(u.Leases))) }))
@@ -56,7 +57,7 @@ func TestFollow(t *testing.T) {
 
 // TestFollowFails: Follow retries after an error, with a pause.
 func TestFollowFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem, r := memory.NewStore(), new(hookedLog)
 		s := start(t, mem, hook(r))
 		defer s.follow()()
@@ -94,7 +95,7 @@ func TestFollowFails(t *testing.T) {
 // An append may succeed although it returns ErrUncertain. Follow must publish the events of that append as soon as the log answers
 // again, without waiting for another request.
 func TestFollowPublishesUncertainAppend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		s := start(t, mem)
 		defer s.follow()()

@@ -15,6 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // limitAt adds a hold whose limit is *position.
@@ -87,7 +88,7 @@ func TestPressureOverrulesLimits(t *testing.T) {
 
 // TestWaitingForHolds: the scrub waits in order, goes on to the next hold if one gives up, and waits maxHoldWait in total (HL4).
 func TestWaitingForHolds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore())
 		var asked []string
 		add := func(name string, wait func(context.Context) error) {
@@ -121,7 +122,7 @@ func TestWaitingForHolds(t *testing.T) {
 
 // TestReaderHoldsScrub: a value stays in the log until a read that began before the compaction has fetched it.
 func TestReaderHoldsScrub(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore(), func(o *Options) { o.CacheBytes = 1 })
 		s.must(put("k", "old"))
 		release := make(chan struct{})

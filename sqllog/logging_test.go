@@ -6,13 +6,14 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // TestFailuresAreLoggedAgain: while storage reads or writes keep failing, the current error is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		s := &Store{opts: Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}}
 		for _, reason := range []string{"away", "refused"} {

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 const week = 7 * 24 * time.Hour
@@ -82,7 +83,7 @@ func elapse(d time.Duration) { time.Sleep(d); synctest.Wait() }
 
 // Rules PA1 and G4. The cache has all values, so the patrol must bypass it.
 func TestPatrolFindsDamage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log patrolled
 		var logged journal
 		s := start(t, memory.NewStore(), log.option, logged.option)
@@ -128,7 +129,7 @@ func TestPatrolFindsDamage(t *testing.T) {
 
 func TestPatrolPace(t *testing.T) {
 	for _, c := range []struct{ interval, least, most time.Duration }{{week, 19 * time.Second, 21 * time.Second}, {10 * time.Second, 7 * time.Second, 10 * time.Second}} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			var log patrolled
 			s := start(t, memory.NewStore(), log.option)
 			s.putMany(80, 256<<10)
@@ -148,7 +149,7 @@ func TestPatrolPace(t *testing.T) {
 
 // Rule PA2. Each run reads at least an eighth of the store, so it misses an entry 400 times with a chance below 1e-23.
 func TestPatrolWithRestarts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore(), new(patrolled).option)
 		s.putMany(8, 1<<20)
 		for position := range int64(8) {
@@ -173,7 +174,7 @@ func (*keeperIf) Reached(context.Context, int64) error { return nil }
 
 // Only the keeper patrols, and it does not take a database that is away for damage.
 func TestPatrolOnSharedLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log patrolled
 		var keeper keeperIf
 		s := startDamaged(t, start, log.option, func(o *Options) { o.Peers = &keeper })
@@ -195,7 +196,7 @@ func TestPatrolOnSharedLog(t *testing.T) {
 }
 
 func TestPatrolOff(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := startDamaged(t, start)
 		s.patrol(0)
 		elapse(2 * week)
@@ -213,7 +214,7 @@ func TestPatrolOff(t *testing.T) {
 // A member has the end of its log in memory. So that end stays readable while its database is closed or away.
 func TestAbsentDatabaseIsNoDamage(t *testing.T) {
 	for _, absent := range []error{drivers.ErrClosed, &damage.ReadError{Cause: errors.New("input/output error"), Whole: true}} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			var log patrolled
 			s := start(t, memory.NewStore(), log.option)
 			s.putMany(5, 10)

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // readAfter postpones a read of the key k, and runs meanwhile during the wait.
@@ -42,7 +43,7 @@ func (l *leaderless) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 }
 
 func TestPostponedReadSurvivesTheLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		log := new(leaderless)
 		s := start(t, memory.NewStore(), func(o *Options) { log.Log, o.Log = o.Log, log })
 		if err := s.readAfter(t.Context(), func() { log.lost = true }); err != nil {
@@ -55,7 +56,7 @@ func TestPostponedReadSurvivesTheLeader(t *testing.T) {
 }
 
 func TestPostponedReadSurvivesItsLogin(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore())
 		s.must(&pb.AuthUserAddRequest{Name: mvcc.RootName})
 		s.must(&pb.AuthUserGrantRoleRequest{User: mvcc.RootName, Role: mvcc.RootName})

@@ -24,6 +24,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // card is a single server on a simulated disk.
@@ -47,7 +48,7 @@ type noPeers struct{ raft.Network }
 func (noPeers) Send([]*raftpb.Message) {}
 
 func onCard(t *testing.T, test func(*testing.T, *card)) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		test(t, startCard(t, t.TempDir(), &Relaxed{Interval: cardEvery, Prefixes: []string{"/named/", "/registry/leases/named/"}}))
 	})
 }

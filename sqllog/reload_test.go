@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // TestReload checks that a server reloads the log if entries were scrubbed before the server read them. Any operation may detect this.
@@ -32,7 +33,7 @@ func TestReload(t *testing.T) {
 		"follow": func(s *server) { stop := s.follow(); synctest.Wait(); stop() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				mem := memory.NewStore()
 				var s *server
 				var reloads []*mvcc.Index

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // retainingServer is a server with Options.Retain set. For the tests' checks, it records every entry that was ever in its log.
@@ -123,7 +123,7 @@ func (k *retainingServer) step(r *rand.Rand) {
 func TestRetain(t *testing.T) {
 	bothWays(t, func(t *testing.T, start starter) {
 		for seed := range sweep.Count(uint64(6)) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 0))
 				mem := memory.NewStore()
 				k := &retainingServer{t: t, mem: mem, server: start(t, mem, func(o *Options) { o.Retain = retained })}
@@ -155,7 +155,7 @@ func TestRetain(t *testing.T) {
 func TestRetainRestarted(t *testing.T) {
 	for _, jumps := range []bool{false, true} {
 		for seed := range sweep.Count(uint64(6)) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, 1))
 				var jump time.Duration
 				k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Now = func() time.Time { return time.Now().Add(jump) } })
@@ -194,7 +194,7 @@ func TestRetainRestarted(t *testing.T) {
 
 // TestRetainIsInvisible: retained entries are not in the index, and clients see their revisions as compacted.
 func TestRetainIsInvisible(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		plain := start(t, memory.NewStore())
 		for _, s := range []*server{k.server, plain} {
@@ -232,7 +232,7 @@ func TestRetainIsInvisible(t *testing.T) {
 
 // TestRetainNearQuota: near the quota, Prune scrubs the oldest quarter of the retained entries. During a NOSPACE alarm it goes on.
 func TestRetainNearQuota(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		pressed := false
 		var entries, bytes int64
 		k := startRetaining(t, memory.NewStore(), func(o *Options) {
@@ -287,7 +287,7 @@ func TestRetainNearQuota(t *testing.T) {
 
 // TestRetainNearQuotaEvicted: near the quota, repeated Prunes scrub all retained entries, even those evicted from the queue.
 func TestRetainNearQuotaEvicted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore(), func(o *Options) { o.Pressed = func(context.Context, func() (int64, int64)) bool { return true } })
 		for i := range 400 {
 			k.must(put("k", fmt.Sprint(i)))
@@ -316,7 +316,7 @@ func TestRetainNearQuotaEvicted(t *testing.T) {
 
 // TestRetainSurveyed: an entry is counted once, even if Prune finds it both in the index and by rereading the log (a survey).
 func TestRetainSurveyed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		for i := range 100 {
 			k.must(put("k", fmt.Sprint(i)))
@@ -333,7 +333,7 @@ func TestRetainSurveyed(t *testing.T) {
 
 // TestRetainCountsNonKeyEntries: entries that do not change a key are retained and counted too (rule RT6 in retain.go).
 func TestRetainCountsNonKeyEntries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		k.must(&pb.LeaseGrantRequest{ID: 1, TTL: 60})
 		k.must(&mvcc.Barrier{})
@@ -367,7 +367,7 @@ func (k *retainingServer) many() {
 // these entries when their retention period ends.
 func TestLoadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			k := startRetaining(t, memory.NewStore())
 			k.many()
 			k.stop()
@@ -401,7 +401,7 @@ func TestLoadWithManyRetainedEntries(t *testing.T) {
 // must hold even if the scrub queue has dropped the old version from memory.
 func TestScrubOrderAfterEviction(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			k := startRetaining(t, memory.NewStore())
 			k.many()
 			k.must(put("victim", "1"))
@@ -447,7 +447,7 @@ func TestScrubOrderAfterEviction(t *testing.T) {
 func TestReloadWithManyRetainedEntries(t *testing.T) {
 	for _, retain := range []time.Duration{0, retained} {
 		for _, during := range []bool{false, true} {
-			synctest.Test(t, func(t *testing.T) { reloadMuchKept(t, retain, during) })
+			simtime.Test(t, func(t *testing.T) { reloadMuchKept(t, retain, during) })
 		}
 	}
 }
@@ -530,7 +530,7 @@ func reloadMuchKept(t *testing.T, retain time.Duration, during bool) {
 // TestRetainKeeperChanges: a server that takes over the scrubbing finds all superseded entries, both those to
 // retain and those to delete now.
 func TestRetainKeeperChanges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		all := []*peers{new(peers), new(peers)}
 		k := startRetaining(t, mem, func(o *Options) { o.Peers = all[0] })
@@ -559,7 +559,7 @@ func TestRetainKeeperChanges(t *testing.T) {
 
 // TestRetainEvicted: entries evicted from the scrub queue are found again when their retention ends.
 func TestRetainEvicted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		k := startRetaining(t, memory.NewStore())
 		for i := range 300 {
 			k.must(put(fmt.Sprint("k", i%7), fmt.Sprint(i)))

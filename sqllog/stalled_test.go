@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 var _ drivers.Replica = (*stallingLog)(nil)
@@ -32,7 +33,7 @@ func (h *stallingLog) resume() { h.stalled.Store(new(make(chan struct{}))) }
 // ErrStalled, which means that the outcome is unknown. In this test those requests are committed when the server resumes. All other
 // requests get ErrNotLeader and are never committed.
 func TestStalledReplica(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var h *stallingLog
 		s := start(t, memory.NewStore(), func(o *Options) {
 			h = &stallingLog{Followed: o.Log.(drivers.Followed)}

@@ -5,18 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // TestStreamDoesNotBlockPrune: a blocked RangeStream does not delay Prune. The compaction ends the stream.
 func TestStreamDoesNotBlockPrune(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore())
 		for i := range 100 {
 			s.must(put(fmt.Sprintf("k%02d", i), "old"))

@@ -5,19 +5,19 @@ import (
 	"fmt"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestSlowAppend(t *testing.T) { bothWays(t, testSlowAppend) }
 
 func testSlowAppend(t *testing.T, start starter) {
 	// With synctest only the blocked append takes time, even on a busy machine.
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := start(t, memory.NewStore(), func(o *Options) { o.Timeout = 20 * time.Millisecond })
 		hold, entered := make(chan struct{}), make(chan struct{})
 		s.log.Inject(memory.OpAppend, memory.Fault{Entered: entered, Hold: hold})

@@ -3,13 +3,13 @@ package sqllog
 import (
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // board is a server whose clock has no battery.
@@ -81,7 +81,7 @@ func TestRevisionAtWithAWrongClock(t *testing.T) {
 		"put barriers MARK put behind boot barriers put set put": "2 to 4",
 	} {
 		t.Run(story, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				b := startBoard(t)
 				defer func() { b.stop() }()
 				b.play(story)
@@ -102,7 +102,7 @@ func TestRevisionAtWithAWrongClock(t *testing.T) {
 func TestRetentionOnABoard(t *testing.T) {
 	for _, boot := range []string{"1970 boot put set", "1970 boot put", "behind boot put set"} {
 		t.Run(boot, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				b := startBoard(t)
 				defer func() { b.stop() }()
 				var revisions []int64

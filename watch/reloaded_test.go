@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // indexed is a fake Store that has only an index.
@@ -45,7 +46,7 @@ func grow(t *testing.T, ix *mvcc.Index, n int) *mvcc.Index {
 // A progress request arrives after the store has reloaded its index, but before the store calls Hub.Reloaded. The response must not wait
 // for another commit.
 func TestProgressAfterReload(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		store := new(indexed)
 		store.Store(grow(t, mvcc.NewIndex(), 5))
 		h := NewHub(Options{Logger: slog.New(slog.DiscardHandler)})
@@ -98,7 +99,7 @@ func TestProgressAfterReload(t *testing.T) {
 // Hub.Break fails three kinds of streams: those that wait in Next, those with queued responses, and those opened later. The streams stay
 // failed after later calls to the hub.
 func TestBreak(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		store := new(indexed)
 		store.Store(grow(t, mvcc.NewIndex(), 5))
 		h := NewHub(Options{Logger: slog.New(slog.DiscardHandler)})

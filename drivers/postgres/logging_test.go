@@ -6,15 +6,16 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // Outages, database warnings and unusable credential files are logged once a minute while they last.
 func TestFailuresAreLoggedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		l := &Log{connector: new(connector), logger: slog.New(slog.NewTextHandler(&log, nil)), opts: Options{URL: "postgres://127.0.0.1/?sslmode=require&sslrootcert=/none"}}
 		l.credentials.last = &pgconn.Config{}

@@ -6,15 +6,16 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // A lasting disk failure or stall is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		logger := slog.New(slog.NewTextHandler(&log, nil))
 		l := &Log{logger: logger}

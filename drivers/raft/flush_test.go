@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // Batches stay in memory (Log.tail) while the database is being replaced.
@@ -45,7 +46,7 @@ func TestTailKeepsBatchesWithoutDatabase(t *testing.T) {
 
 // The database is saved soon after a burst of writes. After a single write, the save waits much longer.
 func TestSaveDelays(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		c.found(1)
 		c.put(10)

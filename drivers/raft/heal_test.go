@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -17,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func (l *link) SoundRows(ctx context.Context, from uint64, positions []int64) ([]sqlite.Row, error) {
@@ -289,7 +289,7 @@ func (s *sources) SoundRows(ctx context.Context, from uint64, positions []int64)
 }
 
 func TestHealWaitsLittle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		net := &sources{rows: (&sqlite.Marked{Batch: newBatch(2, 10)}).Rows(0)}
 		l, n := &Log{tail: newTail(drivers.End{}, 0)}, &node{id: 1, net: net}
 		n.conf.Store(&raftpb.ConfState{Voters: []uint64{1, 2, 3}, Learners: []uint64{4}})

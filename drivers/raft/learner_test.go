@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestLearnerForgetsSilentLeader(t *testing.T) {
@@ -36,7 +37,7 @@ func (o observer) Observe(fact any) { o(fact) }
 
 // The only voter tells a learner of a commit before it applies that itself. A watcher on the learner has then seen the write.
 func TestOnlyVoterReadsWhatItsLearnerHas(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		var slow atomic.Bool
 		c.machine.Observer = observer(func(fact any) {
@@ -65,7 +66,7 @@ func TestOnlyVoterReadsWhatItsLearnerHas(t *testing.T) {
 // A learner's higher term deposes the only voter in an append. That commits the entry once it leads again. If ReadIndex left it out,
 // the store would take the write for failed, and do it twice.
 func TestDeposedOnlyVoterResolvesItsAppend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.useSlowDisk(1).Close()
 		defer c.close(1)
@@ -91,7 +92,7 @@ func TestDeposedOnlyVoterResolvesItsAppend(t *testing.T) {
 
 // Raft gives the only voter a read index before it has committed the entries of its earlier term. Large ones take several steps to apply.
 func TestReelectedOnlyVoterReadsAllItsEntries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		c.found(1)
 		c.addLearner(c.put(10))

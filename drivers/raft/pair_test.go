@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // twins is a pair that holds the pact "first". Member a leads.
@@ -19,7 +20,7 @@ type twins struct {
 }
 
 func onPair(t *testing.T, test func(*testing.T, twins)) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		p := twins{cluster: newCluster(t)}
 		p.witnessed = true
 		p.found(2)
@@ -200,7 +201,7 @@ func TestLoneMemberWithOlderRaftLogIsRefused(t *testing.T) {
 }
 
 func TestPartnerThatGetsOnlyHeartbeatsIsLost(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		p := twins{cluster: newCluster(t)}
 		p.witnessed = true
 		p.fabric.loses = func(m *raftpb.Message) bool { return len(m.Entries) > 0 }
@@ -213,7 +214,7 @@ func TestPartnerThatGetsOnlyHeartbeatsIsLost(t *testing.T) {
 
 // The time is simulated. An ordinary election begins after ten ticks at the earliest.
 func TestRefusedFollowersElectEarly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		c.found(3)
 		c.put(10)

@@ -4,10 +4,10 @@ import (
 	"errors"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // A watcher that catches up asks the log for its end from within a scan. A copy that arrives meanwhile must not wait for that scan.
@@ -22,7 +22,7 @@ func TestCopyIsInstalledWithinCallback(t *testing.T) {
 	}
 	for name, read := range reads {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				c := newCluster(t)
 				c.found(1)
 				c.addLearner(c.put(10))

@@ -7,11 +7,12 @@ import (
 
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // A server that reaches its disk's reserve saves the database and cuts the Raft log, although another program is copying the directory.
 func TestHoldGivesWayToFullDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		d := simdisk.New(t.TempDir(), 1)
 		defer d.Close()

@@ -8,13 +8,13 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // useSlowDisk puts a member on a disk that sleeps in every operation.
@@ -30,7 +30,7 @@ func (c *cluster) useSlowDisk(id uint64) *simdisk.Disk {
 
 // Members append, save, copy and close on slow disks. The test hangs if one of them waits for a lock of package sync meanwhile.
 func TestSlowDiskLetsTimePass(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		for id := uint64(1); id <= 3; id++ {
 			d := c.useSlowDisk(id)
@@ -75,7 +75,7 @@ func TestSlowDiskLetsTimePass(t *testing.T) {
 
 // The simulated disk reads the files for an image. That must not look like a copy by another program, and the image must be complete.
 func TestImageIsNoCopy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		d := c.useSlowDisk(1)
 		defer d.Close()
@@ -98,7 +98,7 @@ func TestImageIsNoCopy(t *testing.T) {
 // The disk is full from each step of the installation on, for a second. The old database has unsaved batches.
 func TestCopyIsInstalledAfterFullDisk(t *testing.T) {
 	for step, reached := int64(1), true; reached; step++ {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			c := newCluster(t)
 			d := c.useSlowDisk(2)
 			defer d.Close()
@@ -140,7 +140,7 @@ func TestCopyIsInstalledAfterFullDisk(t *testing.T) {
 
 // Raft panics if it cannot read an entry. That must end only the member, and not a program that embeds it.
 func TestUnreadableRaftLogFailsTheMember(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		d := c.useSlowDisk(1)
 		defer d.Close()

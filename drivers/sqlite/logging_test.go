@@ -6,13 +6,14 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // While saves fail, the current reason is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		k := &saver{log: &Log{opts: Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}}}
 		for _, reason := range []string{"full", "broken"} {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // openLog opens a log that is checked and closed when the test ends.
@@ -254,7 +255,7 @@ func TestSaveInterruptsCheck(t *testing.T) {
 
 // A small file keeps 16 MiB of free pages for later appends. The log releases those pages when the scrubs have stopped.
 func TestReserveOfFreePages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := openLog(t, Options{Lazy: true})
 		scrubExcept(t, l, appendBatches(t, l, 24, 100, 10_000), 1000)
 		go l.vacuumer(t.Context())
@@ -298,7 +299,7 @@ func TestCheckThatStartsFirstIsNotInterrupted(t *testing.T) {
 		"save":   func(l *Log, ctx context.Context) { _ = l.saver.run(ctx) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				l := openLog(t, Options{Lazy: true, CheckpointBytes: 4 << 10, FreePages: 1})
 				scrubExcept(t, l, appendBatches(t, l, 40, 50, 1000), 1000)
 				if err := l.Save(t.Context()); err != nil {
@@ -326,7 +327,7 @@ func TestCheckThatStartsFirstIsNotInterrupted(t *testing.T) {
 
 // A page check does not start while a writer is at work. That writer may have decided to save.
 func TestCheckWaitsForWriter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := openLog(t, Options{Lazy: true})
 		l.token <- struct{}{}
 		checked := make(chan error, 1)

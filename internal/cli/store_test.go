@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/simtime"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -133,7 +133,7 @@ func TestStoreCommands(t *testing.T) {
 // The host may still be starting. Without any flag it has the default data directory.
 func TestStoreWaitsForSocket(t *testing.T) {
 	t.Chdir(t.TempDir())
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		begun := time.Now()
 		if got := run(t, nil, "store", "list"); !strings.Contains(got.stderr, " default.etcd/admin.sock") || time.Since(begun) != 5*time.Second {
 			t.Errorf("got %+v after %v", got, time.Since(begun))

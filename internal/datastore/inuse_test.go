@@ -9,10 +9,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestAwaitUnused(t *testing.T) {
@@ -31,7 +31,7 @@ func TestAwaitUnused(t *testing.T) {
 		"another error":          {with: other, freeAfter: time.Hour, want: other},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				ctx, stop := context.WithCancel(t.Context())
 				defer stop()
 				if c.stopAfter > 0 {

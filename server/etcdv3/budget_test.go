@@ -24,6 +24,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/service/budget"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // The list has listKeys values of listValue bytes. The budget has room for four lists, and one connection for two.
@@ -66,7 +67,7 @@ type budgeted struct {
 
 func withBudget(t *testing.T, name string, test func(*budgeted)) {
 	t.Run(name, func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			logger := slog.New(slog.DiscardHandler)
 			b := &budgeted{T: t, store: emptyStore(t), listener: bufconn.Listen(32 << 10)}
 			b.budget = budget.New(budget.Options{Bytes: testBudget, Logger: logger})

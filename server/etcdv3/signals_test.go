@@ -4,11 +4,13 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // synctest also fails the test if a goroutine is left.
 func TestSignals(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var s signals
 		var calls atomic.Int64
 		add := func(n int64) func() { return func() { calls.Add(n) } }

@@ -15,11 +15,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // A store with logins of many users has one place in the line for hashing.
 func TestStoresTakeTurnsAtHashing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		o := Options{HashingSlots: make(chan struct{}, 1), FairSlots: true}
 		flood, quiet := New(o), New(o)
 		var order []*Server
@@ -53,7 +54,7 @@ func TestCostlyHashIsNotChecked(t *testing.T) {
 // Slow readers use up only their own store's snapshots.
 func TestSlowSnapshotReadersHoldNoSharedSlot(t *testing.T) {
 	path, _ := database(t)
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		o := Options{Snapshots: neverSending{snapshots{path: path}}, SnapshotSlots: make(chan struct{}, 1), FairSlots: true, Logger: slog.New(slog.DiscardHandler)}
 		slow, other := &maintenanceServer{Server: New(o)}, &maintenanceServer{Server: New(o)}
 		ctx, cancel := context.WithCancel(t.Context())

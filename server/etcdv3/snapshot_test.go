@@ -27,6 +27,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // snapshots is a fake Snapshots. Its Open method streams a file, or returns the error if one is set.
@@ -100,7 +101,7 @@ func TestSnapshotStream(t *testing.T) {
 // A client that stops reading is dropped, but a slow client is served. At most maxSnapshots snapshots are sent at once.
 func TestSnapshotStalls(t *testing.T) {
 	path, _ := database(t)
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		m, logs := snapshotServer(snapshots{path: path})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // reader is a stream whose client needs some time for each message.
@@ -78,7 +79,7 @@ func aFake() *fake { return &fake{extent: sqllog.Extent{Rev: 9, Compact: 6, Comp
 
 // Each open call takes a slot of the limiter. While slots are free, a client that stops reading delays nobody and is never dropped.
 func TestBlockedClientDelaysNobody(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := history(aFake())
 		unread := s.changesTo(t, &reader{takes: -1})
 		time.Sleep(time.Hour)
@@ -101,7 +102,7 @@ func TestBlockedClientDelaysNobody(t *testing.T) {
 
 // When all slots are taken, a client that has stopped reading loses its slot to a waiting call. A slow client keeps its slot.
 func TestBlockedClientLosesSlot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := history(aFake())
 		slow := s.changesTo(t, &reader{takes: sendTimeout - time.Second}) // this call receives three messages
 		unread := s.changesTo(t, &reader{takes: -1})
@@ -132,7 +133,7 @@ func TestBlockedClientLosesSlot(t *testing.T) {
 }
 
 func TestBusyAfterMaxWait(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := history(aFake())
 		var slow []<-chan error
 		for range 2 {

@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
-// bubble wraps a *shared connection for use inside synctest.Test. The test plays both the client and gRPC's transport.
+// bubble wraps a *shared connection for use inside simtime.Test. The test plays both the client and gRPC's transport.
 type bubble struct {
 	*shared
 	client *http2.Framer
@@ -32,7 +34,7 @@ func newBubble(t *testing.T, handler http.HandlerFunc) *bubble {
 // TestNoGoroutineLeak closes the connection from either side while handlers are blocked. A leaked goroutine fails the test.
 func TestNoGoroutineLeak(t *testing.T) {
 	for _, vanishes := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			ended := 0
 			var mu sync.Mutex
 			b := newBubble(t, func(w http.ResponseWriter, r *http.Request) {
@@ -78,7 +80,7 @@ func TestNoGoroutineLeak(t *testing.T) {
 // TestFirstAnswerKeepsToSettings checks that a response obeys the client's SETTINGS, even if the response was ready before
 // the SETTINGS were acknowledged. The SETTINGS reduce the HPACK table size to 0, so the response must announce that size.
 func TestFirstAnswerKeepsToSettings(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("x")) })
 		defer b.end()
 		b.client.WriteSettings(http2.Setting{ID: http2.SettingHeaderTableSize, Val: 0})
@@ -103,7 +105,7 @@ func TestFirstAnswerKeepsToSettings(t *testing.T) {
 // TestNothingIsServedAfterGoAway opens a stream after GOAWAY.
 // The server must refuse that stream, because the client will retry the request elsewhere.
 func TestNothingIsServedAfterGoAway(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { t.Error("served") })
 		defer b.end()
 		b.client.WriteSettings()
@@ -136,7 +138,7 @@ func TestNothingIsServedAfterGoAway(t *testing.T) {
 // TestHTTPDoesNotStarveGRPC checks that gRPC's transport can still write while HTTP handlers send endless responses.
 // The client's flow-control window is so large that the responses never pause.
 func TestHTTPDoesNotStarveGRPC(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) {
 			for {
 				if _, err := w.Write(make([]byte, maxFrame)); err != nil {
@@ -180,7 +182,7 @@ func TestHTTPDoesNotStarveGRPC(t *testing.T) {
 
 // TestUnreadWindowUpdates sends a body in tiny pieces from a client that never reads. The queue of window updates must stay short.
 func TestUnreadWindowUpdates(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		b := newBubble(t, func(w http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body) })
 		defer b.end()
 		b.client.WriteSettings()

@@ -6,8 +6,9 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // TestHalfWrittenFiles truncates each TLS file. The old configuration must stay in use until the file is complete again.
@@ -95,7 +96,7 @@ func TestUnusableFilesAreLoggedAgain(t *testing.T) {
 	if err := os.WriteFile(o.CertFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		for range 120 {
 			files.current()
 			time.Sleep(time.Second)

@@ -2,8 +2,9 @@ package listen
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // silent is a connection that leaves only when it is closed.
@@ -19,7 +20,7 @@ func (c *silent) Close() error {
 }
 
 func TestOldestStrangerGivesWay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s, began := newStrangers(2), time.Now()
 		admit := func(wantAt time.Duration) *silent {
 			t.Helper()

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // lines is a slog.Handler that records each message and its error.
@@ -72,7 +72,7 @@ func (l *lines) await(t *testing.T, n int, text string) (all []string) {
 
 // Each reason for an outage is logged at once and then once a minute, up to maxReasons reasons a minute. The recovery is logged once.
 func TestHealthLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		log := newLines()
 		j := newHealthLog(&NetworkOptions{Logger: slog.New(log), repeat: defaultRepeat}, other, []string{"http://b:2380"})
 		expect := func(when string, want ...string) {

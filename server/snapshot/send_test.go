@@ -6,7 +6,6 @@ import (
 	"io"
 	"syscall"
 	"testing"
-	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // dumpingStore is a dumper with so many values of 64 KiB.
@@ -66,7 +66,7 @@ func TestSlowReaderLeavesReserve(t *testing.T) {
 		{"the file of a small store does not fit", 100, 1 << 20, syscall.ENOSPC},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				stream, err := sendUnread(t, c.values, c.free)
 				if !errors.Is(err, c.want) {
 					t.Errorf("Send = %v, want %v", err, c.want)

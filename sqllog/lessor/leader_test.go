@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // member is a fake Raft member. It is the leader while its term is above 0, and a follower otherwise.
@@ -54,7 +55,7 @@ func (s *member) becomeLeader(term uint64) {
 // TestReelectedLeader: a re-elected leader drops its old deadlines, even if Demote was never called. Another leader may have renewed
 // leases between the two terms.
 func TestReelectedLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := startMember(t)
 		s.becomeLeader(5)
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -79,7 +80,7 @@ func TestReelectedLeader(t *testing.T) {
 // TestRenewalOfADeposedLeader: a former leader refuses renewals, even if Demote was not called yet and Linearizable succeeds.
 func TestRenewalOfADeposedLeader(t *testing.T) {
 	for _, then := range []uint64{0, 7} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := startMember(t)
 			s.becomeLeader(5)
 			s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -114,7 +115,7 @@ func TestRenewalStopsWaitingWhenLeaderIsDeposed(t *testing.T) {
 		"it follows":      {func(s *member, _ chan struct{}) { s.term.Store(0); s.lessor.Demote() }, drivers.ErrNotLeader},
 		"it stands still": {func(_ *member, stalled chan struct{}) { close(stalled) }, drivers.ErrNoLeader},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := startMember(t)
 			stalled := make(chan struct{})
 			s.lessor.opts.Stalled = func() <-chan struct{} { return stalled }
@@ -150,7 +151,7 @@ func TestRenewalStopsWaitingWhenLeaderIsDeposed(t *testing.T) {
 // TestRequestsOfEarlierTerm: expiries and checkpoints of an earlier term have no effect. The client may have renewed the lease since, and
 // a renewal usually leaves no entry in the log.
 func TestRequestsOfEarlierTerm(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := startMember(t)
 		s.becomeLeader(5)
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100}, &pb.LeaseGrantRequest{ID: 2, TTL: 4})
@@ -192,7 +193,7 @@ func TestRequestsOfEarlierTerm(t *testing.T) {
 
 // TestDeposedDuringCheckpoint: the store ignores the checkpoint without an error, so the lease still seems to need one.
 func TestDeposedDuringCheckpoint(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := startMember(t)
 		s.becomeLeader(5)
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 600})

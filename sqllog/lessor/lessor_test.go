@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // fakeStore evaluates each request immediately. It has an index, but no log.
@@ -81,7 +82,7 @@ func (s *fakeStore) run(d time.Duration) bool {
 }
 
 func TestExpiryAndRestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
 		if !s.run(60 * time.Second) {
@@ -99,7 +100,7 @@ func TestExpiryAndRestart(t *testing.T) {
 }
 
 func TestRevokeIsTriedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 		failures := 3
@@ -118,7 +119,7 @@ func TestRevokeIsTriedAgain(t *testing.T) {
 
 // TestGrantedAgainInOneCommit: a lease gets its own deadline, even if it reuses an ID that the same commit revoked.
 func TestGrantedAgainInOneCommit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 		time.Sleep(9 * time.Second)
@@ -134,7 +135,7 @@ func TestGrantedAgainInOneCommit(t *testing.T) {
 
 // TestRenewalDuringCheckpoint: a running checkpoint does not overwrite an acknowledged renewal in the log.
 func TestRenewalDuringCheckpoint(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
 		time.Sleep(50 * time.Second)
@@ -170,7 +171,7 @@ func TestRenewalDuringCheckpoint(t *testing.T) {
 
 // TestGrantedAgainBeforeExpiry: a pending checkpoint or expiry does not affect a new lease with the same ID.
 func TestGrantedAgainBeforeExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 		again := func(any) error {
@@ -194,7 +195,7 @@ func TestGrantedAgainBeforeExpiry(t *testing.T) {
 }
 
 func TestFrozen(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.lessor.opts.Frozen, s.lessor.opts.Keeper = true, func() bool { return true }
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})

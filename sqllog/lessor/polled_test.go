@@ -3,15 +3,16 @@ package lessor
 import (
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // Options.Polled replaces the pings. A gap between two polls is still an outage, even if the next poll succeeds.
 func TestPolledReplacesPings(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		a := new(sharedLog).join(t, true)
 		var down atomic.Bool
 		var last time.Time

@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // expiry is a test setup: the revocation of an expired lease is blocked, and a renewal waits for that revocation.
@@ -69,7 +70,7 @@ func (e *expiry) checkBlocked(t *testing.T) {
 
 // TestRenewalDuringExpiry: the renewal of a lease that is being revoked waits for the outcome of the revocation.
 func TestRenewalDuringExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
 		e.checkBlocked(t)
@@ -88,7 +89,7 @@ func TestRenewalDuringExpiry(t *testing.T) {
 
 // TestRenewalDuringFailedExpiry: a failed revocation does not revive the lease. The revocation may have been committed despite the error.
 func TestRenewalDuringFailedExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
 		for range 3 {
@@ -106,7 +107,7 @@ func TestRenewalDuringFailedExpiry(t *testing.T) {
 
 // TestRenewalGivenUpDuringExpiry: a waiting renewal returns when its context is cancelled.
 func TestRenewalGivenUpDuringExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
 		e.checkBlocked(t)
@@ -124,7 +125,7 @@ func TestRenewalGivenUpDuringExpiry(t *testing.T) {
 
 // TestGrantedAgainDuringExpiry: a waiting renewal does not apply to a new lease with the same ID. The new lease can be renewed.
 func TestGrantedAgainDuringExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		e, stop := expire(t)
 		defer stop()
 		e.checkBlocked(t)
@@ -173,7 +174,7 @@ func checkpointed(t *testing.T) (s *fakeStore, hold chan error, renewed chan err
 // then fails, the lease expires.
 func TestRenewalOutlastsDeadline(t *testing.T) {
 	for _, failure := range []error{nil, errors.New("storage fails")} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s, hold, renewed := checkpointed(t)
 			if !s.run(60 * time.Second) {
 				t.Error("the lease expired during its renewal")
@@ -191,7 +192,7 @@ func TestRenewalOutlastsDeadline(t *testing.T) {
 
 // TestRenewalOfEarlierLease: a pending renewal does not affect a new lease with the same ID.
 func TestRenewalOfEarlierLease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s, hold, renewed := checkpointed(t)
 		s.batch(&pb.LeaseRevokeRequest{ID: 1}, &pb.LeaseGrantRequest{ID: 1, TTL: 80},
 			&mvcc.Checkpoint{Leases: []mvcc.Remaining{{ID: 1, Remaining: 30}}})
@@ -206,7 +207,7 @@ func TestRenewalOfEarlierLease(t *testing.T) {
 // A checkpoint may time out and still reach the log. So a renewal must write the full TTL to override it. In the test, the checkpoint
 // arrives just before the next request. The first renewal overrides the checkpoint, and the second renewal writes nothing.
 func TestRenewalAfterLateCheckpoint(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
 		var late *mvcc.Checkpoint
@@ -255,7 +256,7 @@ func TestRenewalAfterLateCheckpoint(t *testing.T) {
 func TestRenewals(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { tryRenewals(t, rand.New(rand.NewPCG(seed, 0))) })
+			simtime.Test(t, func(t *testing.T) { tryRenewals(t, rand.New(rand.NewPCG(seed, 0))) })
 		})
 	}
 }
@@ -322,7 +323,7 @@ func tryRenewals(t *testing.T, r *rand.Rand) {
 // TestRenewalAtDeadline: a renewal succeeds 1 ns before the deadline.
 // A renewal at the deadline is too late, even if the lease is not revoked yet. It waits for the revocation, and then fails.
 func TestRenewalAtDeadline(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := begin(mvcc.NewIndex())
 		s.batch(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
 		time.Sleep(10*time.Second - 1)

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // databaseClock differs from the servers' clock.
@@ -48,7 +49,7 @@ func (s *sharedServer) has(id int64, want, slack time.Duration) {
 }
 
 func TestLeasesRunOnDuringRest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := granted(t)
 		time.Sleep(3 * time.Second)
 		s.rest()
@@ -65,7 +66,7 @@ func TestLeasesRunOnDuringRest(t *testing.T) {
 }
 
 func TestShortRestsAddUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := granted(t)
 		for range 30 {
 			time.Sleep(100 * time.Millisecond)
@@ -78,7 +79,7 @@ func TestShortRestsAddUp(t *testing.T) {
 }
 
 func TestMoreLeasesThanRestLists(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := granted(t)
 		for id := range int64(maxExact + 5) {
 			s.must(&pb.LeaseGrantRequest{ID: 10 + id, TTL: 50})
@@ -96,7 +97,7 @@ func TestMoreLeasesThanRestLists(t *testing.T) {
 // The last server to stop decides whether the time counts (LR2). It also learns the deadlines from the one that has stopped before.
 func TestRestBesideRunningServer(t *testing.T) {
 	for how, want := range map[string]time.Duration{"killed": 960 * time.Second, "rests": 860 * time.Second, "rests at once": 860 * time.Second} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			a := granted(t)
 			time.Sleep(40 * time.Second)
 			b := a.log.join(t, false).woken().start()
@@ -116,7 +117,7 @@ func TestRestBesideRunningServer(t *testing.T) {
 
 // A Rest that arrives late replaces no newer one, and does not charge a lease that was renewed meanwhile.
 func TestLateRest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		a := granted(t)
 		time.Sleep(8 * time.Second)
 		b := a.log.join(t, false).woken().start()
@@ -137,7 +138,7 @@ func TestLateRest(t *testing.T) {
 func TestWakingAtOnce(t *testing.T) {
 	for _, crash := range []error{nil, errors.New("killed")} {
 		for step := range 3 { // the expiry, the checkpoint, the end of the rest
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				s := granted(t)
 				s.rest()
 				time.Sleep(100 * time.Second)
@@ -164,7 +165,7 @@ func TestWakingAtOnce(t *testing.T) {
 }
 
 func TestClockIsSetDuringRest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := granted(t)
 		s.kill()
 		if err := s.Rest(t.Context(), func() (time.Time, error) { return time.Unix(300, 0), nil }); err != nil {

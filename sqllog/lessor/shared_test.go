@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // sharedLog is a log that several servers append to. A server sees new entries at once, unless it is lagging.
@@ -154,7 +155,7 @@ func (s *sharedServer) lasts(least, most time.Duration) {
 // TestRenewalCountsOnAll: a renewal on one server applies on all servers. The keeper (see Options.Keeper) revokes
 // the lease once, on time.
 func TestRenewalCountsOnAll(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		keeper, b, c := l.join(t, true).start(), l.join(t, false).start(), l.join(t, false).start()
 		keeper.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -182,7 +183,7 @@ func TestRenewalCountsOnAll(t *testing.T) {
 
 // TestGrantedElsewhere: all servers count down a lease, including a server that starts after the grant.
 func TestGrantedElsewhere(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true).start(), l.join(t, false).start()
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 20})
@@ -202,7 +203,7 @@ func TestGrantedElsewhere(t *testing.T) {
 // TestKeeperDead: normally one server, the keeper, revokes expired leases. If the keeper is dead, the other servers revoke each lease a
 // moment after its deadline, and only once.
 func TestKeeperDead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true).start(), l.join(t, false).start()
 		l.join(t, false).start()
@@ -222,7 +223,7 @@ func TestKeeperDead(t *testing.T) {
 // TestRenewalAndExpiry: one server renews a lease while another server expires it. The request that reaches the log second is refused.
 func TestRenewalAndExpiry(t *testing.T) {
 	for _, first := range []string{"renewal", "expiry"} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			l := new(sharedLog)
 			a, b := l.join(t, true), l.join(t, false)
 			a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -264,7 +265,7 @@ func TestRenewalAndExpiry(t *testing.T) {
 // TestRegrantElsewhere: a pending expiry or checkpoint does not affect a new lease with the same ID.
 func TestRegrantElsewhere(t *testing.T) {
 	for _, way := range []string{"expiry", "checkpoint"} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			l := new(sharedLog)
 			a, b := l.join(t, true), l.join(t, false)
 			a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -299,7 +300,7 @@ func TestRegrantElsewhere(t *testing.T) {
 
 // TestRenewalAndCheckpoint: the keeper's checkpoint does not undo a renewal that the keeper has not seen.
 func TestRenewalAndCheckpoint(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true), l.join(t, false)
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 100})
@@ -322,7 +323,7 @@ func TestRenewalAndCheckpoint(t *testing.T) {
 // TestRenewalBeforeCheckpoint: a lagging server may apply a renewal and a later checkpoint in one step. The server must still notice the
 // renewal, and move the lease's deadline.
 func TestRenewalBeforeCheckpoint(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true), l.join(t, false).start()
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 20})
@@ -346,7 +347,7 @@ func TestRenewalBeforeCheckpoint(t *testing.T) {
 
 // TestOnlyKeeperWritesCheckpoints: only the keeper writes checkpoints. After all servers restart, leases continue from the checkpoint.
 func TestOnlyKeeperWritesCheckpoints(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true).start(), l.join(t, false).start()
 		b.intercept(func(request any) error {
@@ -383,7 +384,7 @@ func (s *sharedServer) silent(d time.Duration) {
 func TestOutageExtendsLeases(t *testing.T) {
 	for _, silence := range []time.Duration{5 * time.Second, 30 * time.Second, time.Hour} {
 		for _, begins := range []time.Duration{2 * time.Second, 9*time.Second + 990*time.Millisecond} {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				l := new(sharedLog)
 				a, b := l.join(t, true).start(), l.join(t, false).start()
 				a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -398,7 +399,7 @@ func TestOutageExtendsLeases(t *testing.T) {
 
 // TestHangingPingIsOutage: the lessor pings the log periodically. The time during which a ping hangs counts as an outage.
 func TestHangingPingIsOutage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a := l.join(t, true).start()
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -412,7 +413,7 @@ func TestHangingPingIsOutage(t *testing.T) {
 // TestOutageOfOneServer: a server that cannot reach the log extends only its own deadlines.
 // The other servers expire and renew leases as usual.
 func TestOutageOfOneServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := new(sharedLog)
 		a, b := l.join(t, true).start(), l.join(t, false).start()
 		a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -437,7 +438,7 @@ func TestOutageOfOneServer(t *testing.T) {
 // server, or may have had no chance to renew.
 func TestStoppedProcess(t *testing.T) {
 	for _, renewed := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			l := new(sharedLog)
 			a, b := l.join(t, true), l.join(t, false)
 			a.must(&pb.LeaseGrantRequest{ID: 1, TTL: 10})
@@ -469,7 +470,7 @@ func TestStoppedProcess(t *testing.T) {
 func TestSharedAtRandom(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { trySharing(t, rand.New(rand.NewPCG(seed, 0))) })
+			simtime.Test(t, func(t *testing.T) { trySharing(t, rand.New(rand.NewPCG(seed, 0))) })
 		})
 	}
 }

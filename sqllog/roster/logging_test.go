@@ -7,10 +7,10 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 type unreachableLog struct{}
@@ -21,7 +21,7 @@ func (unreachableLog) Announce(context.Context, drivers.Server) ([]drivers.Serve
 
 // TestFailuresAreLoggedAgain: while announcements fail, a warning is logged once a minute.
 func TestFailuresAreLoggedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		r := New(Options{Log: unreachableLog{}, Logger: slog.New(slog.NewTextHandler(&log, nil)), Position: func() int64 { return 0 }})
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute+announceEvery/2)

@@ -9,12 +9,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // server is a roster on a shared log in memory.
@@ -33,7 +33,7 @@ func (s *server) Announce(ctx context.Context, self drivers.Server) ([]drivers.S
 	return s.log.Announce(ctx, self)
 }
 
-// join starts a server. It must be called inside synctest.Test.
+// join starts a server. It must be called inside simtime.Test.
 func join(t *testing.T, mem *memory.Store, id uint64) *server {
 	t.Helper()
 	s := &server{t: t, log: mem.Open()}
@@ -79,7 +79,7 @@ func want(t *testing.T, servers ...*server) {
 
 // TestKeeper: the server that has run longest is the keeper until it leaves or dies. IDs do not matter.
 func TestKeeper(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a := join(t, mem, 30)
 		want(t, a)
@@ -111,7 +111,7 @@ func TestKeeper(t *testing.T) {
 // TestKeeperCannotAnnounce: a keeper that cannot announce itself steps down before another server takes over. After the old keeper
 // reconnects, there is still only one keeper.
 func TestKeeperCannotAnnounce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
@@ -138,7 +138,7 @@ func TestKeeperCannotAnnounce(t *testing.T) {
 
 // TestKeeperAgain: Options.BecameKeeper is called again after an outage, because shared work may have piled up meanwhile.
 func TestKeeperAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		a := join(t, memory.NewStore(), 1)
 		for range 10 {
 			a.log.Inject(memory.OpAnnounce, memory.Fault{Err: errors.New("no connection")})
@@ -163,7 +163,7 @@ func (s *server) reached(ctx context.Context, position int64) chan error {
 
 // TestReached: Roster.Reached polls until every other live server has applied the position. It ignores servers that died or left.
 func TestReached(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a, b, c, d := join(t, mem, 1), join(t, mem, 2), join(t, mem, 3), join(t, mem, 4)
 		e := join(t, mem, 5)
@@ -207,7 +207,7 @@ func TestReached(t *testing.T) {
 
 // TestReachedWithStaleRoster: Reached does not trust an outdated list of servers.
 func TestReachedWithStaleRoster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a, b := join(t, mem, 1), join(t, mem, 2)
 		b.position.Store(10)
@@ -226,7 +226,7 @@ func TestReachedWithStaleRoster(t *testing.T) {
 
 // TestReachedJoining: Reached also waits for a new server, once that server has announced itself.
 func TestReachedJoining(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a, b := join(t, mem, 1), join(t, mem, 2)
 		time.Sleep(announceEvery + 1)
@@ -247,7 +247,7 @@ func TestReachedJoining(t *testing.T) {
 
 // TestTwoInstances: the roster lists two processes separately even if they share an ID by mistake. When one leaves, the other stays.
 func TestTwoInstances(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
@@ -272,7 +272,7 @@ func TestTwoInstances(t *testing.T) {
 
 // TestRestart: a server that is killed and restarted with the same ID moves to the end of the list, like a new server.
 func TestRestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
@@ -300,7 +300,7 @@ func TestJoinFails(t *testing.T) {
 
 // TestLeavingIsBounded: a database that hangs does not keep a server from stopping.
 func TestLeavingIsBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		a := join(t, memory.NewStore(), 1)
 		a.log.Inject(memory.OpAnnounce, memory.Fault{Hold: make(chan struct{})})
 		begun := time.Now()
@@ -313,7 +313,7 @@ func TestLeavingIsBounded(t *testing.T) {
 
 // TestQuit: after Quit, a server is not the keeper, leaves the roster, and stops announcing itself. Quit may be called twice.
 func TestQuit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		a := join(t, mem, 1)
 		time.Sleep(time.Second)
@@ -345,7 +345,7 @@ func TestQuit(t *testing.T) {
 
 // Member IDs are logged as etcdctl shows them.
 func TestIDsAreLoggedInHex(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		mem := memory.NewStore()
 		join(t, mem, 0xabc)
 		var log bytes.Buffer

@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestPoll(t *testing.T) {
@@ -41,7 +42,7 @@ func TestPoll(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), Limit)
 				defer cancel()
 				start := time.Now()

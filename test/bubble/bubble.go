@@ -17,13 +17,13 @@ import (
 	"net/http"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/test/sim/simnet"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // linger is how long time goes on after a test. The ends of its connections are still on their way.
@@ -35,8 +35,7 @@ var machines sync.Map
 // Test runs a test in a new bubble.
 func Test(t *testing.T, test func(*testing.T)) {
 	t.Helper()
-	avoidDetectorCrash()
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		machines.Store(t, machine.Machine{Network: simnet.New(1).Host("host").Start()})
 		t.Cleanup(func() {
 			time.Sleep(linger)

@@ -12,10 +12,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 var (
@@ -37,7 +37,7 @@ func TestSim(t *testing.T) {
 			t.Fatal(err)
 		}
 		go j.watchForFreeze()
-		synctest.Test(t, func(*testing.T) { simulate(*oneSeed, j) })
+		simtime.Test(t, func(*testing.T) { simulate(*oneSeed, j) })
 	}
 	kept, err := filepath.Abs(*keepIn)
 	if err != nil {

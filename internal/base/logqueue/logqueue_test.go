@@ -7,10 +7,12 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestHangingOutput(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
 		logger, flush := New(slog.New(slog.NewTextHandler(w, nil)))
 		for i := range maxRecords + 4 {

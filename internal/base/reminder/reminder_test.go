@@ -3,13 +3,14 @@ package reminder
 import (
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // TestReminder checks that a failure is logged immediately, and then once a minute. A failure that ends and recurs is logged immediately.
 func TestReminder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var r Reminder
 		// fail reports one failure per second, cycling through reasons.
 		fail := func(seconds int, reasons ...string) (lines int) {
@@ -42,7 +43,7 @@ func TestReminder(t *testing.T) {
 }
 
 func TestLatestEndsWithTheCurrentReason(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var l Latest
 		for i, step := range []struct {
 			after  time.Duration

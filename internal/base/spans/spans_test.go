@@ -3,8 +3,9 @@ package spans
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 type list []Step
@@ -26,7 +27,7 @@ func TestUntracedAllocatesNothing(t *testing.T) {
 }
 
 func TestEachRequestGetsTheStepsOfItsBatch(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		zero := time.Now()
 		at := func(s time.Duration) time.Time { return zero.Add(s * time.Second) }
 		var got [2]list

@@ -6,11 +6,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // holdInTurn starts a goroutine for each lock, which holds it for a second. It checks after how many seconds each got its lock.
 func holdInTurn(t *testing.T, locks []sync.Locker, want []time.Duration) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		start := time.Now()
 		var all sync.WaitGroup
 		for i, l := range locks {

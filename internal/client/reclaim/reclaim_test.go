@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -21,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/history/historypb"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 const mb, lastRevision = 1_000_000, 100
@@ -155,7 +155,7 @@ func TestRun(t *testing.T) {
 		"quick backup":   {fakeStore{old: old{100: 100}, shared: true, backupEvery: 5 * time.Second}, "c95 d1 c99 d1 c100 d1 NOSPACE", "Disarmed", true},
 		"slow backup":    {fakeStore{old: old{50: 100}, backupEvery: time.Hour}, "c95 d2 d3 d1 NOSPACE", "gap", true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := &c.store
 			s.sizes = [4]int64(slices.Repeat([]int64{s.inUse()}, 4))
 			result, err := Run(t.Context(), Options{DryRun: s.dryRun, Servers: top.Options{Endpoints: []string{"2"}, Dial: s.dial, Timeout: time.Second}})
@@ -176,7 +176,7 @@ func TestStillFullIsNoFailure(t *testing.T) {
 		status.Error(codes.Unknown, "keelson: after the defragmentation the database still has 9 bytes"): false, // an older server
 		status.Error(codes.Unknown, "any words"):                                                         true,
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := &fakeStore{live: 10, sizes: [4]int64{0, 100, 100, 100}, complaint: complaint}
 			result, err := Run(t.Context(), Options{Servers: top.Options{Endpoints: []string{"1"}, Dial: s.dial, Timeout: time.Minute}})
 			if err != nil || strings.Contains(result.String(), "Could not defragment") != fails {

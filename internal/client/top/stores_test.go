@@ -4,12 +4,12 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // busyHost counts its calls. The store "again" is loaded anew between the first two.
@@ -34,7 +34,7 @@ func (h *busyHost) List(context.Context, *adminpb.StoreListRequest, ...grpc.Call
 }
 
 func TestStores(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		s := &Stores{Client: new(busyHost), Machine: "m", Timeout: time.Second, Limit: 1}
 		r, err := s.Collect(t.Context())
 		if err != nil {

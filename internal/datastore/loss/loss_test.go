@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func must[T any](value T, err error) T {
@@ -117,7 +117,7 @@ func TestEmptyLogIsNotMarked(t *testing.T) {
 }
 
 func TestAwaitRenewsTheMark(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		d := database{memory.NewStore(), t}
 		kept, seen := d.do(put), d.do(put)
 		must(0, d.Rewind(kept.End.Position))

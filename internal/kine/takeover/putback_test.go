@@ -6,12 +6,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/service/condition"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func takenOver(t *testing.T, d kt.Database) kt.Database {
@@ -114,7 +114,7 @@ func TestCopyPutBackWithChmod(t *testing.T) {
 func TestCopyPutBackWhileServing(t *testing.T) {
 	t.Parallel()
 	d := takenOver(t, kt.File(t))
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		conditions := condition.NewList(slog.New(slog.DiscardHandler))
 		stop := Watch(t.Context(), options(d), conditions)
 		defer stop()

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -20,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/server/config"
 	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestQuotaHoldsForEveryWrite(t *testing.T) {
@@ -69,7 +69,7 @@ func TestWatchesHaveLimit(t *testing.T) {
 }
 
 func TestSilentHostAcknowledgesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		h := &Host{settings: settingsOf(config.Default()), database: new(postgres.Database)}
 		read := func() { h.readAt.Store(new(time.Now())) }
 		pause := func() { time.Sleep(catalog.HostTTL + time.Second) }
@@ -100,7 +100,7 @@ func TestSilentHostAcknowledgesNothing(t *testing.T) {
 }
 
 func TestStoreCannotFillLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		log := rateLimited(slog.New(slog.NewTextHandler(&out, nil))).With("store", "red")
 		for range linesPerPeriod + 7 {

@@ -6,8 +6,9 @@ import (
 	"runtime/debug"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestQuiet(t *testing.T) {
@@ -52,7 +53,7 @@ var garbage []byte
 func TestIdleServerReleasesMemory(t *testing.T) {
 	// Turn off automatic collections. The allocation below would start one, which may count the garbage as live.
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		collections := func() uint32 {
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)

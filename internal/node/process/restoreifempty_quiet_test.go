@@ -2,12 +2,12 @@ package process
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // A backup is restored only after this server has seen it stand still, by the interval of the server that wrote it. No time in it counts.
@@ -15,7 +15,7 @@ func TestGrowingBackupIsNotRestored(t *testing.T) {
 	for _, c := range []struct{ skew, noted, quiet time.Duration }{
 		{-30 * time.Second, 0, 55 * time.Second}, {-400 * 24 * time.Hour, 10 * time.Second, 105 * time.Second}, {time.Hour, time.Hour, restore.MaxQuiet},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			second := &restoreIfEmpty{interval: 5 * time.Second}
 			line := &archive.Timeline{Reached: archive.Point{Time: time.Now().Add(c.skew)}}
 			if c.noted > 0 {

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // hangingPlace counts its listings, and answers none.
@@ -58,7 +59,7 @@ func runHealer(t *testing.T, o Options) (_ *Healer, readDamaged func()) {
 
 // Rules HE4 and HE5, by the fake clock.
 func TestBackupThatHangs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		place := new(hangingPlace)
 		h, read := runHealer(t, Options{Place: place})
 		time.Sleep(time.Hour)
@@ -80,7 +81,7 @@ func TestBackupThatHangs(t *testing.T) {
 
 // Rule HE6.
 func TestNoDeleteWhileMembersAreAway(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		h, read := runHealer(t, Options{})
 		read()
 		h.Check(t.Context())
@@ -105,7 +106,7 @@ func TestParseNote(t *testing.T) {
 
 // A host words the remedy anew, from the reason and the template.
 func TestNoSoundCopy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		h, read := runHealer(t, Options{})
 		synctest.Wait()
 		h.MembersAway = func() bool { return false }

@@ -6,12 +6,12 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/mem"
 
 	"github.com/keelson-io/keelson/internal/testing/testseed"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func newBudget(bytes int64) *Budget {
@@ -119,7 +119,7 @@ func (w slowWriter) Write(p []byte) (int, error) {
 
 func TestRelayIsCutOffOnlyIfItStalls(t *testing.T) {
 	for pause, want := range map[time.Duration]uint64{9 * time.Second: 0, 12 * time.Second: 1} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			b := newBudget(100)
 			relay, _ := b.Relay("remote", func() {})
 			room := relay.Ask(100)

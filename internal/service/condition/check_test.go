@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestWatch(t *testing.T) {
@@ -28,7 +30,7 @@ func TestWatch(t *testing.T) {
 // A check that hangs runs once, and holds up no other. Its late result counts unless it was stopped.
 func TestWatchOfCheckThatHangs(t *testing.T) {
 	for _, stopped := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			l, answer := NewList(slog.New(slog.DiscardHandler)), make(chan struct{})
 			var calls atomic.Int32
 			stop := l.Watch(t.Context(), func(context.Context) []Condition {
@@ -56,7 +58,7 @@ func TestWatchOfCheckThatHangs(t *testing.T) {
 }
 
 func TestHangLastsUntilTheLastCheckEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l, first, second := NewList(slog.New(slog.DiscardHandler)), make(chan []Condition), make(chan []Condition)
 		defer close(second)
 		l.Watch(t.Context(), func(context.Context) []Condition { return <-first })

@@ -6,12 +6,12 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // gauges returns the value of the metric for each name.
@@ -31,7 +31,7 @@ func gauges(t *testing.T, l *List) map[Name]float64 {
 }
 
 func TestList(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		l, began := NewList(slog.New(slog.NewTextHandler(&log, nil))), time.Now()
 		for range 90 {
@@ -84,7 +84,7 @@ type shiftedClock struct{ by time.Duration }
 func (c *shiftedClock) Now() time.Time { return time.Now().Add(c.by) }
 
 func TestSinceAfterABootIn1970(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		clock, began := &shiftedClock{time.Until(time.Unix(20, 0))}, time.Now()
 		l := NewListOn(machine.Machine{Clock: clock}, slog.New(slog.DiscardHandler))
 		l.Set(Condition{Name: BuriedWrites})

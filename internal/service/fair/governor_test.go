@@ -5,8 +5,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // machine runs a Governor whose scheduler is late while the stores together work above a rate.
@@ -20,7 +21,7 @@ type machine struct {
 }
 
 func onMachine(t *testing.T, capacity float64, test func(*machine)) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		m := &machine{t: t, ctx: ctx, capacity: capacity}
 		defer m.running.Wait()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // limited is a server whose store has one quota.
@@ -41,7 +42,7 @@ func (l *limited) put(ctx context.Context, key string, size int) (waited time.Du
 }
 
 func TestRate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := newLimited(mvcc.Quota{Prefix: "/", Each: true, WriteRate: 1000})
 		for i, c := range []struct {
 			key     string
@@ -71,7 +72,7 @@ func TestRate(t *testing.T) {
 }
 
 func TestRateRefundsCanceledPut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := newLimited(mvcc.Quota{WriteRate: 1000})
 		_, _ = l.put(t.Context(), "k", 2000)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second/2)
@@ -87,7 +88,7 @@ func TestRateRefundsCanceledPut(t *testing.T) {
 
 func TestRateBoundsWaitingBytes(t *testing.T) {
 	for children, want := range map[int]int64{1: maxScopeWaiting, 20: maxWaiting / 2} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			l := newLimited(mvcc.Quota{Prefix: "/", Each: true, WriteRate: 10})
 			var wg sync.WaitGroup
 			var waiting atomic.Int64
@@ -114,7 +115,7 @@ func TestRateBoundsWaitingBytes(t *testing.T) {
 }
 
 func TestRateBoundsBuckets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := newLimited(mvcc.Quota{Prefix: "/", Each: true, WriteRate: 1e6})
 		for i := range maxBuckets + 100 {
 			_, _ = l.put(t.Context(), fmt.Sprint("/", i, "/k"), 20)
@@ -148,7 +149,7 @@ func TestChargeOfTransaction(t *testing.T) {
 
 // TestLanes checks rule QR5. Each put uses up its lane for an hour.
 func TestLanes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := newLimited(mvcc.Quota{Prefix: "/", Each: true, WriteRate: 1})
 		for _, c := range []struct {
 			key, value string

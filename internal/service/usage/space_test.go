@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -19,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func (w *world) apply(requests ...any) {
@@ -129,7 +129,7 @@ func TestSpaceAgainstModel(t *testing.T) {
 
 // TestSpaceIsShared checks U5. Calls have shared a walk if they get the same result.
 func TestSpaceIsShared(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		w.fill("/k/%d", cheapWalk)
 		call := spaceCall{query: spaceQuery{limit: 1}, index: w.Index, compact: -1}

@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // world is a service whose counters are fed by the test.
@@ -71,7 +72,7 @@ func object(manager string, at time.Time) string {
 }
 
 func TestCulprits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		for i := range 200 {
 			w.write("/registry/configmaps/shop/a", object("looper", time.Now()), 2)
@@ -107,7 +108,7 @@ func TestCulprits(t *testing.T) {
 
 // TestIdle checks U3.
 func TestIdle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		for range 2 {
 			w.write("k", "v", 1)
@@ -128,7 +129,7 @@ func TestIdle(t *testing.T) {
 
 // TestFlood checks U2, and that a busy prefix and client are found even if they come when the tables are full.
 func TestFlood(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w, long := newWorld(t), strings.Repeat("x", 2*maxName)
 		for i := range 10_000 {
 			w.write(fmt.Sprintf("%d%s/a", i, long), "", 2)
@@ -153,7 +154,7 @@ func TestFlood(t *testing.T) {
 }
 
 func TestHotKeyError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		const changes = 30_000
 		w, exact := newWorld(t), map[string]int64{}
 		keys := rand.NewZipf(rand.New(rand.NewPCG(testseed.For(t), 0)), 1.1, 5, 5000)
@@ -193,7 +194,7 @@ func TestGrowth(t *testing.T) {
 		"new keys":                    {version: 1, size: 1e5, compacts: true, fills: true},
 		"updates that outrun the next compaction": {version: 2, size: 1e7, compacts: true, fills: true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			w := newWorld(t)
 			e := &mvcc.Event{Key: "k", Version: mvcc.Version{Size: int32(c.size), Count: c.version}, Prev: mvcc.Version{Size: int32(c.size)}}
 			for second := 1; second <= 700; second++ {
@@ -217,7 +218,7 @@ func TestGrowth(t *testing.T) {
 }
 
 func TestSyncTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		for took, n := range map[time.Duration]int{900 * time.Microsecond: 97, 40 * time.Millisecond: 2, 48 * time.Hour: 1} {
 			for range n {
@@ -232,7 +233,7 @@ func TestSyncTime(t *testing.T) {
 
 // TestLabels checks that the labels are limited, that a busy prefix gets one, and that no counter goes down.
 func TestLabels(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w, registry, last := newWorld(t), prometheus.NewPedanticRegistry(), map[string]float64{}
 		registry.MustRegister(&Collector{Counters: w.Counters, Index: w.Index})
 		for round := range 5 {
@@ -267,7 +268,7 @@ func TestLabels(t *testing.T) {
 
 // TestNoAllocations checks U1.
 func TestNoAllocations(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		who := Client{"user", origin.Origin{Certificate: "apiserver", Address: netip.IPv6Loopback()}}
 		stream := w.OpenStream(who)

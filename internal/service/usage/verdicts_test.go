@@ -4,11 +4,11 @@ import (
 	"context"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func checkedWorld(t *testing.T) (*world, *condition.List) {
@@ -39,7 +39,7 @@ func TestLateCheckChangesNothing(t *testing.T) {
 }
 
 func TestDatabaseThatHangs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w, list := checkedWorld(t)
 		w.inUse = w.service.opts.QuotaBytes
 		w.service.Check(t.Context())
@@ -57,7 +57,7 @@ func TestDatabaseThatHangs(t *testing.T) {
 }
 
 func TestNewLeaderHasTimeToFindTheBackup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		w, list := checkedWorld(t)
 		for i, step := range []struct {
 			after                   time.Duration

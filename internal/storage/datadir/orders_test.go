@@ -12,6 +12,7 @@ import (
 	"time"
 
 	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 const orderPatience = time.Minute
@@ -68,7 +69,7 @@ func TestOrders(t *testing.T) {
 		}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				dir := t.TempDir()
 				if err := os.Mkdir(filepath.Join(dir, "member"), 0o700); err != nil {
 					t.Fatal(err)

@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/test/bench/server"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func statusOf(member, leader, term uint64) *pb.StatusResponse {
@@ -46,7 +46,7 @@ func TestMembersAgreeOnALeader(t *testing.T) {
 }
 
 func TestGapMeasuresLongestTimeWithoutWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		var g gap
 		succeed := func(after time.Duration) {
 			time.Sleep(after)

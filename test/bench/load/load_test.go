@@ -10,11 +10,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/test/bench/nullserver"
 	"github.com/keelson-io/keelson/test/bench/server"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // TestMain lets the test binary act as the null server and the quiet client, as the benchmark's binary does.
@@ -198,7 +198,7 @@ func TestMeasuresAreNamedOnce(t *testing.T) {
 }
 
 func TestSlowServerGetsARate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		n := &node{procs: make([]*server.Process, 1), shared: make([]conn, 1)}
 		out, err := new(Run).drive(t.Context(), n, plan{clients: 2, warm: time.Second, measure: time.Second}, func(context.Context, *worker) error {
 			time.Sleep(4 * time.Second)

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -16,6 +15,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // fake is a server that answers from the model.
@@ -95,7 +96,7 @@ func record(t *testing.T) *recorded {
 	const seed = 1
 	f := &fake{rng: rand.New(rand.NewPCG(seed, 0)), model: &Model{events: make([][]*mvccpb.Event, 2), states: []State{nil, {}}}, leases: map[int64]bool{}}
 	r := &recorded{t: t, model: f.model}
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		l := &Load{Seed: seed, Clients: 6, Requests: 150, Keys: 5, Pause: time.Millisecond, Recorder: NewRecorder()}
 		l.Run(t.Context(), []grpc.ClientConnInterface{f}, -1, nil)
 		r.ops = l.Recorder.Ops()

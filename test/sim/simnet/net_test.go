@@ -7,8 +7,9 @@ import (
 	"os"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // pair is a connection from host a to host b.
@@ -20,7 +21,7 @@ type pair struct {
 }
 
 func withPair(t *testing.T, test func(pair)) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		n := New(1)
 		p := pair{T: t, net: n, a: n.Host("a").Start(), b: n.Host("b").Start()}
 		l, err := p.b.Listen(t.Context(), nil, "tcp", "0.0.0.0:80")

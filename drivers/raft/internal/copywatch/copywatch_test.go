@@ -7,12 +7,13 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestActive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		var w Watcher
 		open := func(name string) *os.File {
@@ -67,7 +68,7 @@ func TestLostEvents(t *testing.T) {
 	if err := errors.Join(err, parseErr); err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		var w Watcher
 		if err := w.Add(dir, func(string) bool { return false }); err != nil {

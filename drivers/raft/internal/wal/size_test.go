@@ -5,16 +5,17 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // Small segments grow only if they fill quickly. A log without the option reads them.
 func TestSmallSegments(t *testing.T) {
 	for pause, want := range map[time.Duration][]int64{0: {128 << 10, 512 << 10, 1 << 20}, growWithin: {128 << 10}} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			o := Options{Dir: filepath.Join(t.TempDir(), "log"), SegmentBytes: 1 << 20, Small: true}
 			must(Create(o, Identity{1, 1, 0}, nil))
 			w, err := Open(o)

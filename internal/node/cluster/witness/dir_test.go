@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/keelson-io/keelson/test/simtime"
 	"github.com/keelson-io/keelson/test/standin"
 )
 
@@ -131,7 +131,7 @@ func TestDirIsDurableAndShared(t *testing.T) {
 }
 
 func TestHangingCallsAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
 		d, mended := NewDir(t.TempDir()), make(chan struct{})
 		var stuck atomic.Int32
 		for range 2 * maxCalls {

@@ -8,10 +8,10 @@ import (
 	"io/fs"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/holdback"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // The habits of a server.
@@ -71,7 +71,7 @@ func TestProof(t *testing.T) {
 		failsLosers:  {first: io.ErrUnexpectedEOF},
 		emptied:      {first: fs.ErrNotExist},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			s := &server{habit: habit}
 			p := NewProof(NewBucket(s))
 			first := p.Require(t.Context())
@@ -85,7 +85,7 @@ func TestProof(t *testing.T) {
 
 func TestProofNoticesAWorseServer(t *testing.T) {
 	for habit, after := range map[string]time.Duration{overwrites: 0, testsFirst: 2 * raceInterval} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			ctx, s := t.Context(), &server{habit: exact}
 			p := NewProof(NewBucket(s))
 			err := errors.Join(p.Renew(ctx), p.Renew(ctx))

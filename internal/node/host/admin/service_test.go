@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -22,6 +21,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/test/simtime"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -232,7 +232,7 @@ func TestLife(t *testing.T) {
 		{"create", "replace", "replace", codes.Aborted, "active new 2"},
 	} {
 		for _, twice := range []bool{false, true} {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				w := newWorld(t)
 				w.twice = twice
 				w.must(c.before)
@@ -260,7 +260,7 @@ func TestFaults(t *testing.T) {
 		for step, reached := 1, true; reached; step++ {
 			for _, lasts := range []int{0, 1000} {
 				for _, repeat := range []bool{false, true} {
-					synctest.Test(t, func(t *testing.T) {
+					simtime.Test(t, func(t *testing.T) {
 						w := newWorld(t)
 						w.must(c.before)
 						w.steps, w.failFrom, w.failTo = 0, step, step+lasts

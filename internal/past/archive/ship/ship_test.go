@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"filippo.io/age"
@@ -20,10 +19,11 @@ import (
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func inWorld(t *testing.T, test func(*testing.T, *world)) {
-	synctest.Test(t, func(t *testing.T) { test(t, newWorld(t)) })
+	simtime.Test(t, func(t *testing.T) { test(t, newWorld(t)) })
 }
 
 // Servers take turns, restart and scrub, while the bucket fails in every way. One timeline must have every revision.

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 func TestUploadsWaitForNoListing(t *testing.T) {
@@ -19,7 +19,7 @@ func TestUploadsWaitForNoListing(t *testing.T) {
 		"a refusal":     func(p *place) *atomic.Bool { return &p.away },
 		"a lost answer": func(p *place) *atomic.Bool { return &p.deaf },
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		simtime.Test(t, func(t *testing.T) {
 			w := newWorld(t)
 			w.opts.Interval, w.place.listTime = 100*time.Millisecond, 2*time.Second
 			s := w.start(true)
@@ -51,7 +51,7 @@ func TestOwnPlaceKeepsNoHistory(t *testing.T) {
 		"the leader has no backup": func(w *world) *server { return w.start(false) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
 				w := newWorld(t)
 				leader, follower := lead(w), w.start(false)
 				leader.churn(60, time.Second)

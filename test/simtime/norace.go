@@ -1,0 +1,5 @@
+//go:build !race
+
+package simtime
+
+func avoidDetectorCrash() (end func()) { return func() {} }
