@@ -86,6 +86,7 @@ func (r *relaxedRun) underFaults(length time.Duration) {
 	r.storm(length, func() {
 		if r.dice.chance(50) {
 			defer r.disturb()()
+			r.tell("the disks stall until a power cut")
 			end := r.n.stallAll()
 			r.dice.sleep(0, 20*time.Second)
 			r.inject(suddenPowerCut, r.n, end)

@@ -218,7 +218,12 @@ func (w *world) enableAuth() {
 		call(auth.UserAdd, &pb.AuthUserAddRequest{Name: "root", Password: rootPassword})
 		call(auth.UserGrantRole, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"})
 		call(auth.AuthEnable, &pb.AuthEnableRequest{})
-		return w.logIn(n)
+		if err := w.logIn(n); err != nil {
+			return err
+		}
+		// A relaxed server shows a write before it is durable. Only an answer to the write itself proves that.
+		_, err := call(auth.AuthEnable, &pb.AuthEnableRequest{})
+		return err
 	})
 	background(func() { _ = w.logIn(pick(w.dice, w.members()...)) }, 5*time.Second)
 }
