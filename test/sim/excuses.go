@@ -79,8 +79,8 @@ var (
 		"The schedule follows the server's clock.")
 	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "set-up/two-machines.md",
 		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")
-	lateSnapshotReport = allow("a new leader reports a buried snapshot late", "every-day/backups.md",
-		"Only the leader reports the conditions of snapshots. A new one looks at them within ten seconds.")
+	lateBackupReport = allow("a new leader reports buried writes late", "every-day/backups.md",
+		"Only the leader reports the conditions of backups. A new one looks at them within ten seconds.")
 	buriedByClock = allow("unequal clocks bury a snapshot", "emergencies/data-lost.md",
 		"If the servers' clocks differ, a server that has just started can mistake another server's new snapshot for a buried one.")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",

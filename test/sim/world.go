@@ -76,7 +76,7 @@ func simulate(seed uint64, j *journal) {
 		w.inDisaster.Store(true)
 		w.perform("disaster", d)
 		w.settle()
-		if w.excused(lateSnapshotReport, w.plan.snapshots) {
+		if w.excused(lateBackupReport, w.plan.snapshots || backedUp(w.plan)) {
 			time.Sleep(15 * time.Second)
 			w.settle()
 		}
