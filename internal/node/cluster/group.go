@@ -73,8 +73,12 @@ func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
 		defer cancel()
 		c.kind.handOver(ctx)
 		c.resign(ctx)
+	case <-c.log.Failed(): // also before Launch, while the start repeats a write
 	case <-c.gone:
 	case <-ctx.Done():
+	}
+	if wait.Closed(c.log.Failed()) {
+		c.end(c.log.Failure())
 	}
 	if err := c.ended(); !errors.Is(err, errRemoved) { // the removal of this member is no failure, as in etcd
 		return err

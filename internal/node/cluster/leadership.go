@@ -52,8 +52,6 @@ func (c *Cluster) run(ctx context.Context) error {
 			// Wait before stopping: a removed leader must still tell the others that the removal is committed.
 			leaving = true
 			time.AfterFunc(leaveTime, c.kind.leave)
-		case <-c.log.Failed():
-			c.end(c.log.Failure())
 		case <-c.gone:
 		}
 		if ctx.Err() != nil || wait.Closed(c.gone) {

@@ -1,13 +1,19 @@
 package store_test
 
 import (
+	"context"
+	"errors"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
@@ -37,12 +43,16 @@ func startBoard(t *testing.T, dir string, flags ...string) *board {
 }
 
 func (b *board) start() {
+	s := nt.Begin(b.t, b.options())
+	b.Node, b.stop = s.Ready(b.t), s.Stop
+}
+
+func (b *board) options() config.Options {
 	o, _, err := config.Load(config.Input{Machine: bubble.Machine(b.t), Args: append([]string{
 		"--sync=relaxed", "--data-dir=" + b.disk.Dir(), "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
 	}, b.flags...)})
 	kt.OK(b.t, err)
-	s := nt.Begin(b.t, o)
-	b.Node, b.stop = s.Ready(b.t), s.Stop
+	return o
 }
 
 func (b *board) afterPowerCut() *board {
@@ -110,4 +120,51 @@ func TestStartOnFullDiskIsReportedAsStrict(t *testing.T) {
 		time.Sleep(time.Minute)
 		b.wantStrictUntil("")
 	})
+}
+
+// The start after a crash waits for a full disk. If the Raft log fails for good meanwhile, no room helps, and only an exit leads on.
+func TestStartOnFullDiskServesOrExits(t *testing.T) {
+	failed := 0
+	for seed := range uint64(40) {
+		bubble.Test(t, func(t *testing.T) {
+			if log := startOnFlickeringDisk(t, seed); log.Has("the Raft log failed") == nil {
+				failed++
+			}
+		})
+	}
+	if failed == 0 {
+		t.Error("no start has met a Raft log that fails for good")
+	}
+}
+
+// startOnFlickeringDisk starts a board after a power cut. For a while the database is full, and half of the other writes fail.
+func startOnFlickeringDisk(t *testing.T, seed uint64) *kt.Log {
+	b, dir := startBoard(t, t.TempDir()), t.TempDir()
+	nt.Must[any](t)(b.Data.Do(t.Context(), &pb.PutRequest{Key: []byte("only in the Raft log")}, 0))
+	synctest.Wait()
+	b.disk.Image(simdisk.PowerCut, dir)
+	kt.OK(t, b.stop())
+	b.disk = simdisk.New(dir, 1)
+	t.Cleanup(b.disk.Close)
+	var mu sync.Mutex
+	dice, until := rand.New(rand.NewPCG(seed, 1)), time.Now().Add(20*time.Second)
+	b.disk.OnOp(func(op disk.Op) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if op.Kind == disk.Write && time.Now().Before(until) && (strings.Contains(op.Path, "keelson.db") || dice.IntN(2) == 0) {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+	log := new(kt.Log)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	n, err := nt.Open(ctx, b.options(), log.Logger())
+	if err == nil {
+		err = errors.Join(n.Run(ctx), n.Close())
+	}
+	if ctx.Err() != nil && log.Has("ready to serve") != nil {
+		t.Errorf("seed %d: the server has neither served nor exited. Its stop returned %v, and it logged:\n%s", seed, err, log)
+	}
+	return log
 }
