@@ -51,12 +51,13 @@ func (w *world) noteKept(l *loss) {
 func (w *world) recoverFrom(l *loss) {
 	args := []string{"member", "recover"}
 	w.tell("$ keelson member recover on %s", l.survivor)
+	accepted := false // a second recovery would supersede the servers that have joined meanwhile
 	w.await("the recovery", func() error {
-		if _, err := w.tryContents(l.survivor); err == nil {
-			return nil
+		if _, err := w.tryContents(l.survivor); err == nil || accepted {
+			return err
 		}
 		_, err := w.keelson(append(args, "--data-dir="+l.survivor.dataDir())...)
-		if err != nil && unless(err, "--accept-loss") == nil {
+		if accepted = err == nil; !accepted && unless(err, "--accept-loss") == nil {
 			args = append(args[:2], "--accept-loss")
 		}
 		return errors.Join(err, errors.New("the survivor does not serve"))
