@@ -204,6 +204,15 @@ func (ws *watchState) askProgress(p *Player, s *stream) bool {
 	return false
 }
 
+// askInVain sends a progress request that the server must ignore, and waits until the server has read it. Otherwise a later write could
+// overtake the request, and make an answer due. A server reads a stream in order, so its refusal of an empty range is the proof.
+func (ws *watchState) askInVain(s *stream) error {
+	if err := s.client.Send(progressRequest()); err != nil {
+		return err
+	}
+	return ws.create(&watch{stream: s, request: &pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")}})
+}
+
 func progressRequest() *pb.WatchRequest {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
 }

@@ -226,7 +226,7 @@ func (p *Player) progress(ctx context.Context, w *words, _ []string) (string, er
 		return late + "nobody knows: a watch of the stream was compacted\n", nil
 	}
 	if !due {
-		if err := s.client.Send(progressRequest()); err != nil {
+		if err := p.watch.askInVain(s); err != nil {
 			return late + errorText(err), nil
 		}
 		return late + "no answer is due\n", nil
