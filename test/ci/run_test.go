@@ -49,6 +49,9 @@ func TestRunEndsWithMessages(t *testing.T) {
 	if !strings.Contains(end, "the cause") || strings.Count(end, "\n") > 12 {
 		t.Errorf("the output ends with\n%s", end)
 	}
+	if _, summary, _ := strings.Cut(end, "=== Summary"); !strings.Contains(summary, "\ntest-c: --- FAIL: TestC") {
+		t.Errorf("the summary does not repeat the title of the failure:%s", summary)
+	}
 }
 
 func TestFailures(t *testing.T) {
