@@ -189,9 +189,12 @@ func (ws *watchState) barrier(p *Player) string {
 // askProgress sends progress requests until a response has the newest revision. It reports whether such a response came in time.
 func (ws *watchState) askProgress(p *Player, s *stream) bool {
 	ws.mu.Lock()
-	s.progressDue = true
+	s.progress = 0 // an earlier response says nothing about the watches that were created since
 	ws.mu.Unlock()
 	for deadline := time.Now().Add(settleTimeout); time.Now().Before(deadline); {
+		ws.mu.Lock()
+		s.unanswered++
+		ws.mu.Unlock()
 		if err := s.client.Send(progressRequest()); err != nil {
 			return false
 		}
@@ -210,7 +213,16 @@ func (ws *watchState) askInVain(s *stream) error {
 	if err := s.client.Send(progressRequest()); err != nil {
 		return err
 	}
-	return ws.create(&watch{stream: s, request: &pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")}})
+	empty := &watch{stream: s, request: &pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")}}
+	if err := ws.create(empty); err != nil {
+		return err
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if s.err == nil && !empty.created.GetCanceled() {
+		s.breach("no refusal of an empty range after a progress request")
+	}
+	return s.err
 }
 
 func progressRequest() *pb.WatchRequest {
@@ -225,12 +237,12 @@ type stream struct {
 	ended    chan struct{}
 	byID     map[int64]*watch
 	creating []*watch
-	// progress is the highest revision in a progress response for the whole stream.
-	// progressDue is set once watchState.askProgress has asked for progress. A progress response before that is a violation.
-	progress    int64
-	progressDue bool
-	breaches    []string
-	err         error
+	// progress is the highest revision in a progress response for the whole stream, since watchState.askProgress has last begun.
+	// unanswered counts the requests of that method which have no response. Any other progress response is a violation.
+	progress   int64
+	unanswered int
+	breaches   []string
+	err        error
 }
 
 // openStream returns the user's stream with this name, and opens it if needed.
@@ -310,9 +322,10 @@ func (s *stream) handle(resp *pb.WatchResponse) {
 }
 
 func (s *stream) handleProgress(resp *pb.WatchResponse) {
-	if !s.progressDue {
+	if s.unanswered == 0 {
 		s.breach("an answer about progress at revision %d that was not due", resp.Header.GetRevision())
 	}
+	s.unanswered = max(s.unanswered-1, 0)
 	s.progress = max(s.progress, resp.Header.GetRevision())
 	for _, w := range s.byID { // the progress applies only to the watches that exist now
 		w.progress = max(w.progress, resp.Header.GetRevision())
