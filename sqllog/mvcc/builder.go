@@ -228,7 +228,11 @@ func (b *Builder) applyRevoked(id, pos int64) {
 		if l.position != 0 {
 			b.discard(l.position)
 		}
-		b.ix.leases = b.ix.leases.del(b.own, leaseKey(id))
+		if l.KeyCount() > 0 { // a release has not seen these keys in the lease, and has left them. A Loader would attach them too
+			b.setLease(&Lease{ID: id, keys: l.keys})
+		} else {
+			b.ix.leases = b.ix.leases.del(b.own, leaseKey(id))
+		}
 	}
 	b.discard(pos)
 }

@@ -82,7 +82,7 @@ func (ix *Index) Leases() iter.Seq[*Lease] {
 func (b *Builder) setLease(l *Lease) { b.ix.leases = b.ix.leases.set(b.own, leaseKey(l.ID), l) }
 
 // attach adds a key to a lease. A scrubbed or restored log may have the key before its lease, or lack the lease of an old version. The
-// key then goes into a placeholder with position 0. No reader sees a placeholder. It ends with its last key, or with an entry of the lease.
+// key then goes into a placeholder with position 0. No reader sees a placeholder. It ends with its last key, or with a grant of the lease.
 func (b *Builder) attach(id int64, key string) {
 	c := Lease{ID: id}
 	if l := b.ix.leaseOrPlaceholder(id); l != nil {

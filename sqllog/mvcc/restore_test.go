@@ -211,19 +211,21 @@ func TestRestoredLogHasNoRevokedLeases(t *testing.T) {
 
 // A snapshot may have a key whose lease is missing. If that ID is granted again, members must agree on its keys, restarted or not.
 func TestGrantAdoptsKeysOfMissingLease(t *testing.T) {
-	orphan := drivers.Entry{Position: 1, Kind: KindPut, Meta: appendPut(nil, "orphan", &Version{Main: 2, Create: 2, Count: 1, Lease: 9})}
-	b := NewIndex().Edit(false)
-	if err := b.Load([]drivers.Entry{orphan}); err != nil {
-		t.Fatal(err)
-	}
-	b, _ = Evaluate(b.Index(drivers.End{Position: 1}), Env{}, []any{&pb.LeaseGrantRequest{ID: 9, TTL: 60}})
-	loader, end := NewLoader(), drivers.End{Position: 2}
-	if err := loader.Load(append([]drivers.Entry{orphan}, b.Entries()...)); err != nil {
-		t.Fatal(err)
-	}
-	for name, ix := range map[string]*Index{"running": b.Index(end), "restarted": loader.Finish(end)} {
-		if l := ix.Lease(9); l == nil || l.KeyCount() != 1 {
-			t.Errorf("a %s member has the lease %+v, want it with one key", name, l)
+	orphan := drivers.Entry{Kind: KindPut, Meta: appendPut(nil, "orphan", &Version{Main: 2, Create: 2, Count: 1, Lease: 9})}
+	grant := drivers.Entry{Kind: KindLease, Meta: appendInts(nil, 9, 60, 0)}
+	revoked := drivers.Entry{Kind: KindLeaseRevoked, Meta: appendInts(nil, 9)} // by a release, which leaves the key
+	for _, log := range [][]drivers.Entry{{orphan, grant}, {orphan, grant, revoked, grant}} {
+		for i := range log {
+			log[i].Position = int64(i + 1)
+		}
+		b, loader, end := NewIndex().Edit(false), NewLoader(), drivers.End{Position: int64(len(log))}
+		if err := errors.Join(b.Load(log), loader.Load(log)); err != nil {
+			t.Fatal(err)
+		}
+		for name, ix := range map[string]*Index{"running": b.Index(end), "restarted": loader.Finish(end)} {
+			if l := ix.Lease(9); l == nil || l.KeyCount() != 1 {
+				t.Errorf("after %d entries a %s member has the lease %+v, want it with one key", len(log), name, l)
+			}
 		}
 	}
 }
