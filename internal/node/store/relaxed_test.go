@@ -3,7 +3,6 @@ package store_test
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -125,9 +124,9 @@ func TestStartOnFullDiskIsReportedAsStrict(t *testing.T) {
 // The start after a crash waits for a full disk. If the Raft log fails for good meanwhile, no room helps, and only an exit leads on.
 func TestStartOnFullDiskServesOrExits(t *testing.T) {
 	failed := 0
-	for seed := range uint64(40) {
+	for lucky := range 10 {
 		bubble.Test(t, func(t *testing.T) {
-			if log := startOnFlickeringDisk(t, seed); log.Has("the Raft log failed") == nil {
+			if log := startOnFlickeringDisk(t, lucky); log.Has("the Raft log failed") == nil {
 				failed++
 			}
 		})
@@ -137,8 +136,9 @@ func TestStartOnFullDiskServesOrExits(t *testing.T) {
 	}
 }
 
-// startOnFlickeringDisk starts a board after a power cut. For a while the database is full, and half of the other writes fail.
-func startOnFlickeringDisk(t *testing.T, seed uint64) *kt.Log {
+// startOnFlickeringDisk starts a board after a power cut. For a while the database is full. The Raft log gets a few
+// lucky writes once the start has begun to wait, and is then full too.
+func startOnFlickeringDisk(t *testing.T, lucky int) *kt.Log {
 	b, dir := startBoard(t, t.TempDir()), t.TempDir()
 	nt.Must[any](t)(b.Data.Do(t.Context(), &pb.PutRequest{Key: []byte("only in the Raft log")}, 0))
 	synctest.Wait()
@@ -147,12 +147,22 @@ func startOnFlickeringDisk(t *testing.T, seed uint64) *kt.Log {
 	b.disk = simdisk.New(dir, 1)
 	t.Cleanup(b.disk.Close)
 	var mu sync.Mutex
-	dice, until := rand.New(rand.NewPCG(seed, 1)), time.Now().Add(20*time.Second)
+	began, left := time.Now(), lucky
 	b.disk.OnOp(func(op disk.Op) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if op.Kind == disk.Write && time.Now().Before(until) && (strings.Contains(op.Path, "keelson.db") || dice.IntN(2) == 0) {
+		switch since := time.Since(began); {
+		case op.Kind != disk.Write || since > 20*time.Second:
+		case strings.Contains(op.Path, "keelson.db"):
 			return syscall.ENOSPC
+		case since == 0:
+			if strings.HasSuffix(op.Path, "3.seg.tmp") { // the log opens, and then cannot make its next segment
+				return syscall.ENOSPC
+			}
+		case left == 0:
+			return syscall.ENOSPC
+		default:
+			left--
 		}
 		return nil
 	})
@@ -164,7 +174,10 @@ func startOnFlickeringDisk(t *testing.T, seed uint64) *kt.Log {
 		err = errors.Join(n.Run(ctx), n.Close())
 	}
 	if ctx.Err() != nil && log.Has("ready to serve") != nil {
-		t.Errorf("seed %d: the server has neither served nor exited. Its stop returned %v, and it logged:\n%s", seed, err, log)
+		t.Errorf("%d lucky writes: the server has neither served nor exited. Its stop returned %v, and it logged:\n%s", lucky, err, log)
+	}
+	if ctx.Err() == nil && err == nil {
+		t.Errorf("%d lucky writes: the server has exited without an error. It logged:\n%s", lucky, log)
 	}
 	return log
 }
