@@ -197,7 +197,8 @@ func (l *Log) Start(net func(Identity) (Network, error)) error {
 
 // AwaitsFirstEntry reports whether this member is a founding member (see Bootstrap) that still waits for its first Raft entry. The
 // result is always false if the member founded the cluster alone. The method may be called as soon as Start creates the network. Once
-// the result is false, it stays false across restarts.
+// the member has applied an entry, the result stays false across restarts. Until then a member that has joined may count as a founding
+// one at its next start, because the leader may have sent it the first marker.
 func (l *Log) AwaitsFirstEntry() bool { return l.awaitsFirst.Load() && l.Applied() <= 1 }
 
 // awaitsFirstEntry reports whether the Raft log w is still as Bootstrap created it. A stored vote does not count as a change. The

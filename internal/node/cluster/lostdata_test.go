@@ -5,10 +5,14 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/server/config"
@@ -16,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	nt "github.com/keelson-io/keelson/test/nodetest"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
 // change retries a member change on each node, until the first node's index satisfies the given condition.
@@ -120,6 +125,56 @@ func TestLateFirstCallStopsNoNewMember(t *testing.T) {
 			if err := clusterOf(n).Ended(); err != nil {
 				t.Error(err)
 			}
+		}
+	})
+}
+
+// A founder that joins late gets the marker with which its cluster began. Its Raft log then looks like that of a founder who has lost
+// all data. No crash may leave it like that once the others know its client URLs.
+func TestLateFounderSurvivesCrash(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := newMembers(t, 3)
+		first, _ := m.StartOne(t, 0)
+		m.StartOne(t, 1)
+		nt.AwaitReady(t, first)
+		id := m.identity(t, 2).Member
+		published := func() bool { return start.CheckUnpublished(first.Data.Index().MemberByID(id).Member) != nil }
+
+		m.Dir[2] = t.TempDir()
+		device := simdisk.New(m.Dir[2], 1)
+		t.Cleanup(device.Close)
+		var mu sync.Mutex
+		var images []string
+		device.OnOp(func(op disk.Op) error {
+			if op.Kind == disk.Sync && strings.HasSuffix(op.Path, ".copy") {
+				time.Sleep(time.Second) // enough to publish the URLs
+			}
+			if op.Kind == disk.Write && strings.Contains(op.Path, ".seg") && published() {
+				mu.Lock()
+				defer mu.Unlock()
+				images = append(images, t.TempDir())
+				device.Image(simdisk.Kill, images[len(images)-1])
+			}
+			return nil
+		})
+		late := nt.Must[*nt.Node](t)(m.Open(t, 2, config.ClusterStateExisting))
+		stop := nt.Run(t, late)
+		nt.AwaitReady(t, late)
+		await.Until(t, "the client URLs of the late founder", published)
+		nt.Must[*pb.PutResponse](t)(pb.NewKVClient(late.Client(t)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}))
+		stop()
+		device.OnOp(nil)
+
+		if len(images) == 0 {
+			t.Fatal("the Raft log was not written after the member had published its URLs")
+		}
+		for i, image := range images {
+			m.Dir[2] = image
+			n, err := m.Open(t, 2, config.ClusterStateExisting)
+			if err != nil {
+				t.Fatalf("after a kill at write %d: %v", i, err)
+			}
+			_ = n.Close() // it may have found out that the image is old
 		}
 	})
 }

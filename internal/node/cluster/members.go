@@ -193,7 +193,7 @@ func (c *Cluster) publish(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return nil
 		case err != nil: // this member's disk hangs
-		case c.log.AwaitsFirstEntry():
+		case c.log.AwaitsFirstEntry(), conn != nil && c.mayGetFirstMarker():
 			// Do not publish before the first Raft entry arrives. Other members take published URLs as proof that this member has entries.
 		case conn == nil:
 			c.publishing.Store(true)
