@@ -23,9 +23,13 @@ func Start(ctx context.Context, o launch.Options) (*launch.Server, error) {
 	return launch.Start(ctx, o)
 }
 
+// Starting is the line that Run logs. It shows which of upstream's tests use a server.
+const Starting = "starting the server under test"
+
 // Run is launch.Run with the defaults of this package.
 func Run(tb testing.TB, o launch.Options) *launch.Server {
 	tb.Helper()
+	tb.Log(Starting)
 	if o.Dir == "" {
 		o.Dir = tb.TempDir()
 	}

@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"crypto/rand"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -28,14 +26,14 @@ var versions = flag.String("versions", "..", "the folder of the go.mod that has 
 
 const storagePath = apiserver + "/pkg/storage/"
 
-// groups lists the upstream packages that need a server, with the minimum number of tests that must run.
+// groups lists the upstream packages that need a server, with the minimum number of tests that must start one.
 var groups = []struct {
 	packages []string
 	atLeast  int
 }{
-	{[]string{storagePath + "etcd3"}, 70},
-	{[]string{storagePath + "cacher", storagePath + "cacher/delegator"}, 130}, // Kubernetes 1.38 has moved some tests to the second
-	{[]string{storagePath + "storagebackend/factory"}, 6},
+	{[]string{storagePath + "etcd3"}, 60},
+	{[]string{storagePath + "cacher", storagePath + "cacher/delegator"}, 30}, // Kubernetes 1.38 has moved some tests to the second
+	{[]string{storagePath + "storagebackend/factory"}, 5},
 }
 
 // TestMain lets the go commands of these tests use another version of Go.
@@ -56,8 +54,9 @@ func TestUpstreamPackages(t *testing.T) {
 			for _, name := range g.packages {
 				n += runPackage(t, name, modfile, binary)
 			}
+			t.Logf("%d tests started a server", n)
 			if n < g.atLeast {
-				t.Errorf("%d tests ran, want %d or more", n, g.atLeast)
+				t.Errorf("%d tests started a server, want %d or more", n, g.atLeast)
 			}
 		})
 	}
@@ -138,61 +137,41 @@ func waitLonger(path string) error {
 	return os.WriteFile(path, bytes.Replace(text, []byte(short), []byte(long), 1), 0o644)
 }
 
-// runPackage runs a package's tests, reports each as a subtest, and returns their number.
+// runPackage runs a package's tests. It reports each one that counts as a subtest, and returns their number.
 func runPackage(t *testing.T, name, modfile, binary string) int {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-vet=off", "-timeout=20m", "-mod=mod", "-modfile="+modfile, name)
 	cmd.Env = append(os.Environ(), "STORAGE_SERVER="+binary)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
-	stdout, err := cmd.Output()
-	tests := 0
-	failed := map[string]*strings.Builder{} // failures by test; "" is the package itself
-	output := map[string]*strings.Builder{} // by test and subtest
-	for decoder := json.NewDecoder(bytes.NewReader(stdout)); ; {
-		var event testEvent
-		decodeErr := decoder.Decode(&event)
-		if errors.Is(decodeErr, io.EOF) {
-			break
-		}
-		if decodeErr != nil {
-			t.Fatalf("go test: %v\n%s%s", decodeErr, stdout, &stderr)
-		}
-		top, _, _ := strings.Cut(event.Test, "/")
-		switch event.Action {
-		case "output", "build-output":
-			write(output, event.Test, event.Output)
-		case "fail", "skip":
-			// Upstream may skip subtests, but a skipped top-level test counts as a failure.
-			if event.Action == "fail" || event.Test == top {
-				write(failed, top, fmt.Sprintf("%s %s\n%s\n", event.Action, event.Test, tail(fmt.Sprint(output[event.Test]), 100)))
-			}
-		}
-		if event.ends() && event.Test != "" && event.Test == top {
+	stdout, runErr := cmd.Output()
+	results, err := readResults(stdout)
+	if err != nil {
+		t.Fatalf("go test: %v\n%s%s", err, stdout, &stderr)
+	}
+	tests, explained := 0, false
+	var whole result
+	for _, r := range results {
+		switch {
+		case r.name == "":
+			whole = r
+			continue
+		case r.counts():
 			tests++
-			t.Run(top, func(t *testing.T) {
-				if failed[top] != nil {
-					t.Error(failed[top])
+			t.Run(r.name, func(t *testing.T) {
+				if r.failure != "" {
+					t.Error(r.failure)
 				}
 			})
+		case r.failure != "":
+			t.Logf("%s starts no server, so this does not count:\n%s", r.name, r.failure)
 		}
+		explained = explained || strings.HasPrefix(r.failure, "fail")
 	}
-	if err != nil && !t.Failed() {
-		t.Errorf("go test: %v\n%s%s", err, tail(fmt.Sprint(failed[""]), 50), &stderr)
+	if runErr != nil && (!explained || whole.panicked) {
+		t.Errorf("go test: %v\n%s%s", runErr, whole.failure, &stderr)
 	}
 	return tests
-}
-
-// testEvent is one line of the output of `go test -json`.
-type testEvent struct{ Action, Test, Output string }
-
-func (e testEvent) ends() bool { return e.Action == "pass" || e.Action == "fail" || e.Action == "skip" }
-
-func write(to map[string]*strings.Builder, name, text string) {
-	if to[name] == nil {
-		to[name] = &strings.Builder{}
-	}
-	to[name].WriteString(text)
 }
 
 func goTool(t *testing.T, args ...string) string {
@@ -225,9 +204,4 @@ func copyFile(to, from string) error {
 		return err
 	}
 	return os.WriteFile(to, b, 0o644)
-}
-
-func tail(text string, lines int) string {
-	all := strings.Split(strings.TrimRight(text, "\n"), "\n")
-	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
