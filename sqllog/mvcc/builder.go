@@ -228,7 +228,8 @@ func (b *Builder) applyRevoked(id, pos int64) {
 		if l.position != 0 {
 			b.discard(l.position)
 		}
-		if l.KeyCount() > 0 { // a release has not seen these keys in the lease, and has left them. A Loader would attach them too
+		if l.KeyCount() > 0 {
+			// A release could revoke a lease without deleting all of its keys. Those keys keep a placeholder, as they do after a load.
 			b.setLease(&Lease{ID: id, keys: l.keys})
 		} else {
 			b.ix.leases = b.ix.leases.del(b.own, leaseKey(id))

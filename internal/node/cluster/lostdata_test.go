@@ -129,8 +129,8 @@ func TestLateFirstCallStopsNoNewMember(t *testing.T) {
 	})
 }
 
-// A founder that joins late gets the marker with which its cluster began. Its Raft log then looks like that of a founder who has lost
-// all data. No crash may leave it like that once the others know its client URLs.
+// A founder that joins late has no entry in its Raft log at first, just like a founder that has lost its data. The others tell the two
+// apart by whether the member has published its client URLs. So it must not publish them before its first entry is on disk.
 func TestLateFounderSurvivesCrash(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMembers(t, 3)
@@ -147,7 +147,7 @@ func TestLateFounderSurvivesCrash(t *testing.T) {
 		var images []string
 		device.OnOp(func(op disk.Op) error {
 			if op.Kind == disk.Sync && strings.HasSuffix(op.Path, ".copy") {
-				time.Sleep(time.Second) // enough to publish the URLs
+				time.Sleep(time.Second) // a slow disk gives the member time to publish too early
 			}
 			if op.Kind == disk.Write && strings.Contains(op.Path, ".seg") && published() {
 				mu.Lock()
