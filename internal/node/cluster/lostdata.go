@@ -8,23 +8,12 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/rules/start"
-	"github.com/keelson-io/keelson/server/membership"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 func (c *Cluster) hasPublished(id uint64) bool {
 	m := c.store.Index().MemberByID(id)
 	return m != nil && start.CheckUnpublished(m.Member) != nil
-}
-
-// mayGetFirstMarker reports whether this member may be a founder that has joined with an empty Raft log, and has no entry yet. The leader
-// can send it the marker with which the cluster began. After a restart it would then await its first entry, like any other founder.
-func (c *Cluster) mayGetFirstMarker() bool {
-	var ids []membership.ID
-	for id := range c.known() {
-		ids = append(ids, membership.ID(id))
-	}
-	return c.log.Applied() <= 1 && uint64(membership.ClusterID(ids)) == c.Self().Cluster // any change of members moves the marker
 }
 
 // reportedDataLoss is called when another member reports that this server has lost its Raft entries. This server's check at startup

@@ -132,8 +132,14 @@ func TestLateFirstCallStopsNoNewMember(t *testing.T) {
 // A founder that joins late has no entry in its Raft log at first, just like a founder that has lost its data. The others tell the two
 // apart by whether the member has published its client URLs. So it must not publish them before its first entry is on disk.
 func TestLateFounderSurvivesCrash(t *testing.T) {
+	t.Run("among the founders", func(t *testing.T) { crashLateFounder(t, false) })
+	t.Run("while a learner is added", func(t *testing.T) { crashLateFounder(t, true) })
+}
+
+func crashLateFounder(t *testing.T, addLearner bool) {
 	bubble.Test(t, func(t *testing.T) {
-		m := newMembers(t, 3)
+		all := nt.NewMembers(t, 4)
+		m := members{all.First(3)}
 		first, _ := m.StartOne(t, 0)
 		m.StartOne(t, 1)
 		nt.AwaitReady(t, first)
@@ -145,9 +151,14 @@ func TestLateFounderSurvivesCrash(t *testing.T) {
 		t.Cleanup(device.Close)
 		var mu sync.Mutex
 		var images []string
+		copying := make(chan struct{})
+		var slow sync.Once
 		device.OnOp(func(op disk.Op) error {
 			if op.Kind == disk.Sync && strings.HasSuffix(op.Path, ".copy") {
-				time.Sleep(time.Second) // a slow disk gives the member time to publish too early
+				slow.Do(func() {
+					close(copying)
+					time.Sleep(20 * time.Second) // a slow disk gives the member time to publish too early
+				})
 			}
 			if op.Kind == disk.Write && strings.Contains(op.Path, ".seg") && published() {
 				mu.Lock()
@@ -159,6 +170,12 @@ func TestLateFounderSurvivesCrash(t *testing.T) {
 		})
 		late := nt.Must[*nt.Node](t)(m.Open(t, 2, config.ClusterStateExisting))
 		stop := nt.Run(t, late)
+		<-copying
+		if addLearner {
+			time.Sleep(6 * time.Second) // the leader refuses new members until it has been connected to all others for 5 s
+			add := &pb.MemberAddRequest{PeerURLs: all.Peers[3:], IsLearner: true}
+			nt.Must[*pb.MemberAddResponse](t)(pb.NewClusterClient(first.Client(t)).MemberAdd(t.Context(), add))
+		}
 		nt.AwaitReady(t, late)
 		await.Until(t, "the client URLs of the late founder", published)
 		nt.Must[*pb.PutResponse](t)(pb.NewKVClient(late.Client(t)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")}))

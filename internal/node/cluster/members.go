@@ -193,8 +193,9 @@ func (c *Cluster) publish(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return nil
 		case err != nil: // this member's disk hangs
-		case c.log.AwaitsFirstEntry(), conn != nil && c.mayGetFirstMarker():
+		case c.log.AwaitsFirstEntry(), conn != nil && c.log.Applied() <= 1:
 			// Do not publish before the first Raft entry arrives. Other members take published URLs as proof that this member has entries.
+			// A member that joins waits too, because its copy may end at the marker with which the cluster began.
 		case conn == nil:
 			c.publishing.Store(true)
 			if _, err = c.store.Do(ctx, &mvcc.PublishMember{ID: self, Name: c.flags.Name, ClientURLs: urls}, 0); err == nil {
