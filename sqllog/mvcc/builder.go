@@ -229,7 +229,7 @@ func (b *Builder) applyRevoked(id, pos int64) {
 			b.discard(l.position)
 		}
 		if l.KeyCount() > 0 {
-			// A release could revoke a lease without deleting all of its keys. Those keys keep a placeholder, as they do after a load.
+			// An older version could revoke a lease and leave some of its keys. Those keys keep a placeholder, as they do after a load.
 			b.setLease(&Lease{ID: id, keys: l.keys})
 		} else {
 			b.ix.leases = b.ix.leases.del(b.own, leaseKey(id))

@@ -213,7 +213,7 @@ func TestRestoredLogHasNoRevokedLeases(t *testing.T) {
 func TestGrantAdoptsKeysOfMissingLease(t *testing.T) {
 	orphan := drivers.Entry{Kind: KindPut, Meta: appendPut(nil, "orphan", &Version{Main: 2, Create: 2, Count: 1, Lease: 9})}
 	grant := drivers.Entry{Kind: KindLease, Meta: appendInts(nil, 9, 60, 0)}
-	revoked := drivers.Entry{Kind: KindLeaseRevoked, Meta: appendInts(nil, 9)} // by a release, which leaves the key
+	revoked := drivers.Entry{Kind: KindLeaseRevoked, Meta: appendInts(nil, 9)} // by an older version, which leaves the key
 	for _, log := range [][]drivers.Entry{{orphan, grant}, {orphan, grant, revoked, grant}} {
 		for i := range log {
 			log[i].Position = int64(i + 1)
@@ -227,5 +227,14 @@ func TestGrantAdoptsKeysOfMissingLease(t *testing.T) {
 				t.Errorf("after %d entries a %s member has the lease %+v, want it with one key", len(log), name, l)
 			}
 		}
+	}
+
+	orphan.Position = 1
+	b := NewIndex().Edit(false)
+	if err := b.Load([]drivers.Entry{orphan}); err != nil {
+		t.Fatal(err)
+	}
+	if _, results := sequence(t, b.Index(drivers.End{Position: 1}), &pb.LeaseGrantRequest{ID: 9, TTL: 60}); results[0].Err != nil {
+		t.Errorf("a grant of the missing lease returned %v", results[0].Err)
 	}
 }
