@@ -194,8 +194,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupNotShared, Severity: Critical,
-		Meaning: "The leader's uploads do not arrive in this server's destination. If none has arrived since its start, this server keeps no history for the backup",
-		Cure:    "Give all servers [one destination](../every-day/backups.md), or mend the leader's uploads",
+		Meaning: "The leader's uploads do not arrive in this server's destination. If this server can continue a backup there, it keeps history for that backup, which counts for the quota",
+		Cure:    "Give all servers [one destination](../every-day/backups.md), or fix the leader's uploads",
 	},
 	{
 		Name: BuriedSnapshot, Severity: Critical,

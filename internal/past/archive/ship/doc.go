@@ -25,6 +25,6 @@
 //	SH10 A server without a recipient uploads nothing to a backup that was encrypted, unless the operator has allowed that.
 //	SH11 A shorter retention counts in the server's own timeline only after a few listings. A clone with the longer one notes that again
 //	     meanwhile, and the server then removes nothing of the timeline.
-//	SH12 A server that is not in charge keeps no log for a backup that stands still while the place can be read. The server in charge
-//	     may have another place. But a server that has seen another one's uploads arrive keeps the log: they have only failed.
+//	SH12 While the store has room, a server that is not in charge keeps the log after the last end that it has seen, even if the uploads
+//	     have stopped. If it can continue no such end, and the backup stands still, it keeps nothing: the leader may have another place.
 package ship

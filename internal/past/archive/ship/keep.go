@@ -49,9 +49,6 @@ type keeper struct {
 	nextBase    time.Time
 	failedBases int
 	standstill  standstill
-	// seen is what the last listing on standby has shown. shared is set once the backup has grown by another server's uploads.
-	seen   sighting
-	shared bool
 	// soon is set while a server that has just started waits for the leader's first object.
 	soon    bool
 	started time.Time

@@ -41,13 +41,7 @@ func TestUploadsWaitForNoListing(t *testing.T) {
 
 func TestOwnPlaceKeepsNoHistory(t *testing.T) {
 	for name, lead := range map[string]func(*world) *server{
-		"from the start": func(w *world) *server { return w.startElsewhere() },
-		"after a change of leader": func(w *world) *server {
-			first := w.start(true)
-			first.churn(3, time.Second)
-			first.stop()
-			return w.startElsewhere()
-		},
+		"from the start":           func(w *world) *server { return w.startElsewhere() },
 		"the leader has no backup": func(w *world) *server { return w.start(false) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -74,6 +68,31 @@ func TestOwnPlaceKeepsNoHistory(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A former leader cannot tell a place of its own from failing uploads. It keeps the log for its backup only while the store has room.
+func TestFormerLeaderGivesUpHistoryForRoom(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		first := w.start(true)
+		first.churn(3, time.Second)
+		first.stop()
+		end := w.place.store(t).Timelines[0].Head().End.Position
+		leader, follower := w.startElsewhere(), w.start(false)
+		leader.churn(60, time.Second)
+		follower.reports(condition.BackupNotShared)
+		if limit, firm := follower.Limit(); limit != end-1 || firm {
+			t.Errorf("the limit is %d (firm: %t), want %d and not firm", limit, firm, end-1)
+		}
+
+		follower.compact()
+		w.pressed.Store(true)
+		follower.compact()
+		w.pressed.Store(false)
+		leader.churn(60, time.Second)
+		if limit, _ := follower.Limit(); limit != follower.data.Index().End.Position-1 {
+			t.Errorf("after the gap the follower keeps the log after position %d", limit)
+		}
+	})
 }
 
 // startElsewhere starts a server in charge, with a place of its own.
@@ -120,24 +139,52 @@ func TestChangeOfLeaderDuringUpload(t *testing.T) {
 	}
 }
 
-// A follower has seen the leader's uploads arrive. If they stop, it keeps the log, and goes on without a gap when it leads.
+// unmounted is a way to a place that looks empty while lost is set.
+type unmounted struct {
+	*place
+	lost atomic.Bool
+}
+
+func (u *unmounted) ListObjects(ctx context.Context, prefix string, fn func(string, int64)) error {
+	if u.lost.Load() {
+		return nil
+	}
+	return u.place.ListObjects(ctx, prefix, fn)
+}
+
+// If the leader's uploads stop, a follower keeps the log, and goes on without a gap when it leads.
 func TestSharedPlaceKeepsHistory(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		follower, slow := w.start(false), &heldUploads{place: w.place}
-		defer slow.held.Store(false)
-		w.opts.Place = slow
-		leader := w.start(true)
-		leader.churn(30, time.Second)
-		slow.held.Store(true)
-		leader.churn(90, time.Second)
-		follower.reports(condition.BackupNotShared)
-		follower.compact()
-		leader.inCharge.Store(false)
-		follower.inCharge.Store(true)
-		follower.churn(3, time.Second)
-		w.reasons(archive.First)
-		w.hasAll(1)
-	})
+	for _, name := range []string{"running", "restarted", "unmounted"} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				slow, mount := &heldUploads{place: w.place}, &unmounted{place: w.place}
+				defer slow.held.Store(false)
+				w.opts.Place = slow
+				leader := w.start(true)
+				w.opts.Place = mount
+				follower := w.start(false)
+				leader.churn(30, time.Second)
+				slow.held.Store(true)
+				mount.lost.Store(name == "unmounted")
+				if name == "restarted" {
+					follower.stop()
+					follower = w.start(false)
+				}
+				leader.churn(90, time.Second)
+				follower.reports(condition.BackupNotShared)
+				if safeAt, _ := follower.Progress(); time.Since(safeAt) < 30*time.Second {
+					t.Errorf("the follower believes that the backup was complete %v ago", time.Since(safeAt))
+				}
+				follower.compact()
+				mount.lost.Store(false)
+				leader.inCharge.Store(false)
+				follower.inCharge.Store(true)
+				follower.churn(3, time.Second)
+				w.reasons(archive.First)
+				w.hasAll(1)
+			})
+		})
+	}
 }
 
 // The notes of a timeline have its retention. They must stay until the objects that a listing has omitted are gone too.

@@ -25,12 +25,6 @@ type standstill struct {
 	state backupState
 }
 
-// sighting is the state of the backup in one listing.
-type sighting struct {
-	at    time.Time
-	state backupState
-}
-
 type backupState struct {
 	store    archive.StoreID
 	timeline archive.TimelineID
@@ -44,14 +38,18 @@ func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began ti
 	t, reason, err := k.continued(ctx, store, ix)
 	apart := k.uploadsMissing(store, ix, began)
 	k.reportApart(apart)
+	// A place can look empty while its mount is lost. So the end that an earlier listing has shown counts too.
+	kept := k.current().kept
+	release := apart && t == nil && (kept.Position == 0 || k.continues(ctx, kept, ix) != nil)
 	k.update(func(st *state) {
 		switch {
 		case st.cursor != nil || err != nil || k.source.InCharge():
-		case apart && !k.shared:
+		case release:
 			st.unchained = true // rule SH12
 		case t != nil:
-			// If this server takes over, its metric counts from here.
-			st.kept, st.unchained, st.safeAt = t.Head().End, false, time.Now()
+			if st.kept, st.unchained = t.Head().End, false; !apart {
+				st.safeAt = time.Now() // if this server takes over, its metric counts from here
+			}
 		case reason == archive.Diverged && store.Timelines[0].Reached.Revision >= ix.Rev:
 			st.kept, st.unchained, st.safeAt = ix.End, false, time.Now() // this server is behind the backup
 		}
@@ -75,7 +73,6 @@ func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed tim
 	case now.store != 0:
 		lacks, limit = true, claimTime
 	}
-	k.noteGrowth(now, listed)
 	switch {
 	case !lacks:
 		k.standstill = standstill{}
@@ -87,16 +84,6 @@ func (k *keeper) uploadsMissing(store *archive.Store, ix *mvcc.Index, listed tim
 	return missing
 }
 
-// noteGrowth sets k.shared if the backup has grown since the last listing, and this server cannot have done that.
-func (k *keeper) noteGrowth(now backupState, listed time.Time) {
-	led := k.led.Load()
-	if !k.seen.at.IsZero() && now.store == k.seen.state.store && now.revision > k.seen.state.revision &&
-		(led == nil || k.seen.at.Sub(*led) > lately) {
-		k.shared = true
-	}
-	k.seen = sighting{listed, now}
-}
-
 func (k *keeper) reportApart(apart bool) {
 	if !apart {
 		k.opts.Conditions.Clear(condition.BackupNotShared)
@@ -104,7 +91,7 @@ func (k *keeper) reportApart(apart bool) {
 	}
 	k.opts.Conditions.Set(condition.Condition{
 		Name: condition.BackupNotShared,
-		Text: fmt.Sprintf("the leader's uploads do not arrive in %s, so this server could not continue the backup", k.opts.Place),
+		Text: fmt.Sprintf("the leader's uploads do not arrive in %s", k.opts.Place),
 		Remedy: "Start all servers with --backup-continuous, and with one bucket or one shared directory as --backup-to. " +
 			"If they have that, the leader's log says why its uploads fail",
 	})
