@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -14,8 +15,13 @@ import (
 // TestCorpusOnEtcd verifies the corpus against real etcd. With -rewrite it records etcd's answers.
 func TestCorpusOnEtcd(t *testing.T) {
 	if !*rewrite {
-		script.RunCorpus(t, starter("etcd"))
-		runAlone(t, "etcd")
+		corpus, corpusErr := script.Corpus()
+		alone, aloneErr := script.Alone()
+		if err := errors.Join(corpusErr, aloneErr); err != nil {
+			t.Fatal(err)
+		}
+		// etcd has races of its own. For example, it does not fragment events that overtake the creation of their watch.
+		script.RunUpTo(t, 3, starter("etcd"), append(corpus, alone...))
 		return
 	}
 	var files []string

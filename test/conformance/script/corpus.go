@@ -75,19 +75,26 @@ func RunCorpus(t *testing.T, start StartFunc) {
 }
 
 // Run plays scripts as RunCorpus does.
-func Run(t *testing.T, start StartFunc, scripts []Script) {
+func Run(t *testing.T, start StartFunc, scripts []Script) { RunUpTo(t, 1, start, scripts) }
+
+// RunUpTo is like Run, but plays a script again on a new server if an answer differs. It fails only if all plays differ.
+func RunUpTo(t *testing.T, plays int, start StartFunc, scripts []Script) {
 	if len(scripts) == 0 {
 		t.Fatal("the corpus is empty")
 	}
 	for _, s := range scripts {
 		t.Run(strings.TrimSuffix(s.Name, ".txt"), func(t *testing.T) {
-			got, err := Play(t.Context(), start(t, s.Flags), s)
-			if err != nil {
-				t.Fatal(err)
+			for play := 1; play <= plays; play++ {
+				got, err := Play(t.Context(), start(t, s.Flags), s)
+				if err != nil {
+					t.Fatal(err)
+				}
+				if bytes.Equal(got, s.Source) {
+					return
+				}
+				t.Logf("play %d of %d:\n%s", play, plays, Difference(string(s.Source), string(got)))
 			}
-			if !bytes.Equal(got, s.Source) {
-				t.Error(Difference(string(s.Source), string(got)))
-			}
+			t.Fail()
 		})
 	}
 }
