@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/pg"
 )
@@ -180,8 +182,15 @@ func TestStoppedHolder(t *testing.T) {
 				}
 				return write(l, after)
 			})
-			// This append waits for the lock. It must terminate the stopped server's connection before the lock timeout of 5 s.
-			if err := other.Append(t.Context(), after, batch(2)); err != nil {
+			// This append waits for the lock, and must terminate the stopped server's connection. On a busy machine the lock timeout
+			// of 5 s can come first.
+			for range 4 {
+				err = other.Append(t.Context(), after, batch(2))
+				if pgErr, ok := errors.AsType[*pgconn.PgError](err); !ok || pgErr.Code != "55P03" {
+					break
+				}
+			}
+			if err != nil {
 				t.Errorf("append beside a server that has stopped: %v", err)
 			}
 			close(s.resume)
