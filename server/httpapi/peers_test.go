@@ -3,11 +3,14 @@
 package httpapi
 
 import (
-	"context"
+	"encoding/json"
 	"fmt"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/version"
+
 	"github.com/keelson-io/keelson/test/await"
+	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/ports"
 )
@@ -16,14 +19,13 @@ import (
 func start(t *testing.T) map[string]string {
 	metrics := "http://" + ports.Address(t)
 	etcd := launch.Run(t, launch.Options{Binary: "etcd", Name: "m1", Flags: []string{"--enable-pprof", "--listen-metrics-urls=" + metrics}})
-	ctx, cancel := context.WithTimeout(t.Context(), await.Limit)
-	defer cancel()
-	// Once etcd has logged these messages, it knows its cluster and storage versions.
-	for _, text := range []string{`"cluster version is updated"`, `"new-storage-version":"3.7.0"`} {
-		if err := etcd.AwaitLog(ctx, text); err != nil {
-			t.Fatal(err)
-		}
-	}
+	// etcd sets its cluster version some time after its start, and then its storage version. It logs each before a request can see it.
+	await.Until(t, "etcd's storage version", func() bool {
+		resp := send(t, etcd.URL(), question{method: "GET", path: "/version"})
+		var versions version.Versions
+		kt.OK(t, json.NewDecoder(resp.Body).Decode(&versions))
+		return versions.Storage == versions.Cluster && versions.Cluster == version.Cluster(versions.Server)+".0"
+	})
 	return map[string]string{"client": etcd.URL(), "metrics": metrics, "peer": etcd.PeerURL}
 }
 
