@@ -119,7 +119,7 @@ func (c *Cluster) compareLogs(ctx context.Context) (complete bool, err error) {
 		}
 	})
 	at, answers := bestPosition(hashes)
-	return false, c.raiseCorrupt(ctx, term, verdict(answers, votersOf(c.store.Index())), "position", at, "hashes", formatAnswers(answers))
+	return false, c.raiseCorrupt(ctx, term, suspects(answers, c.store.Index()), "position", at, "hashes", formatAnswers(answers))
 }
 
 type databaseHash struct {
@@ -163,7 +163,7 @@ func (c *Cluster) compareDatabases(ctx context.Context) (complete bool, err erro
 	}
 	complete = len(answers) == count+1
 	c.logger.Info("compared the members' databases", "revision", own.Revision, "compact_revision", own.Compact, "members", len(answers))
-	return complete, c.raiseCorrupt(ctx, term, verdict(answers, votersOf(now)), "revision", own.Revision, "compact_revision", own.Compact, "hashes", formatAnswers(answers))
+	return complete, c.raiseCorrupt(ctx, term, suspects(answers, now), "revision", own.Revision, "compact_revision", own.Compact, "hashes", formatAnswers(answers))
 }
 
 func hashOf(ctx context.Context, conn *grpc.ClientConn, revision int64) (*pb.HashKVResponse, error) {

@@ -41,6 +41,19 @@ func verdict[A comparable](answers map[uint64]A, voters []uint64) []uint64 {
 	return []uint64{everyone}
 }
 
+// suspects is verdict for a running cluster. A member that has its CORRUPT alarm is known to differ. So its answer is no reason to stop
+// all members, if those that would outvote it lag or are down.
+func suspects[A comparable](answers map[uint64]A, ix *mvcc.Index) []uint64 {
+	voters := votersOf(ix)
+	wrong := verdict(answers, voters)
+	if !slices.Contains(wrong, everyone) {
+		return wrong
+	}
+	trusted := maps.Clone(answers)
+	maps.DeleteFunc(trusted, func(id uint64, _ A) bool { return hasCorruptAlarm(ix, id) })
+	return verdict(trusted, voters)
+}
+
 func votersOf(ix *mvcc.Index) []uint64 {
 	var ids []uint64
 	for _, m := range ix.Members() {

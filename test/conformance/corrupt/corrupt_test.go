@@ -70,6 +70,30 @@ func TestPeriodicCheck(t *testing.T) {
 	}
 }
 
+// TestKnownDifference checks that a member that has its alarm does not stop the leader while the third member is silent.
+func TestKnownDifference(t *testing.T) {
+	c := newCluster(t, "--corrupt-check-time=1s")
+	c.put(c.members[0], "k", "before", c.members...)
+	_, followers := c.leader(c.members...)
+	altered := followers[0]
+	c.alter(altered, replaceValue("before", "BEFORE"))
+	if err := altered.Start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	sound := c.allExcept(altered)
+	c.awaitAlarms(sound[0], altered.id)
+	leader, _ := c.leader(sound...)
+	if err := c.allExcept(altered, leader)[0].Stop(); err != nil {
+		t.Fatal(err)
+	}
+	// The first line may be of an earlier comparison. The third shows that the leader has acted on the second.
+	comparisons := func() int { return strings.Count(leader.Output(), "compared the members' databases") }
+	before := comparisons()
+	await.Until(t, "comparisons without the third member", func() bool { return comparisons() >= before+3 })
+	c.awaitAlarms(leader, altered.id)
+	c.checkServes(leader)
+}
+
 // TestNoMajority checks that all members stop serving if all three databases differ.
 func TestNoMajority(t *testing.T) {
 	c := newCluster(t, "--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=1s")
