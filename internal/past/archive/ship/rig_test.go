@@ -211,8 +211,23 @@ type server struct {
 	data     *sqllog.Store
 	inCharge atomic.Bool
 	tenure   atomic.Uint64
+	// unreadable fails the Shipper's reads of the log, as a lost link to the database does.
+	unreadable atomic.Bool
 	// stop stops the server cleanly.
 	stop func()
+}
+
+// failingLog is a log that cannot be followed while fails is set.
+type failingLog struct {
+	drivers.Shared
+	fails *atomic.Bool
+}
+
+func (l failingLog) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
+	if l.fails.Load() {
+		return errors.New("the database is away")
+	}
+	return l.Shared.Follow(ctx, after, fn)
 }
 
 func (w *world) start(inCharge bool) *server {
@@ -238,7 +253,10 @@ func (w *world) start(inCharge bool) *server {
 	if w.cutOff != nil {
 		source = cutOffStore{source, w.cutOff}
 	}
-	s.Attach(Source{Store: source, Log: log, InCharge: s.inCharge.Load, Tenure: s.tenure.Load, Corrupt: func(*mvcc.Index) bool { return false }})
+	s.Attach(Source{
+		Store: source, Log: failingLog{log, &s.unreadable},
+		InCharge: s.inCharge.Load, Tenure: s.tenure.Load, Corrupt: func(*mvcc.Index) bool { return false },
+	})
 	storeCtx, stopStore := context.WithCancel(context.Background())
 	shipCtx, stopShipper := context.WithCancel(storeCtx)
 	var store, shipper sync.WaitGroup

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -154,7 +155,7 @@ func (u *unmounted) ListObjects(ctx context.Context, prefix string, fn func(stri
 
 // If the leader's uploads stop, a follower keeps the log, and goes on without a gap when it leads.
 func TestSharedPlaceKeepsHistory(t *testing.T) {
-	for _, name := range []string{"running", "restarted", "unmounted"} {
+	for _, name := range []string{"running", "restarted", "unmounted", "unmounted and unreadable"} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) {
 				slow, mount := &heldUploads{place: w.place}, &unmounted{place: w.place}
@@ -165,18 +166,20 @@ func TestSharedPlaceKeepsHistory(t *testing.T) {
 				follower := w.start(false)
 				leader.churn(30, time.Second)
 				slow.held.Store(true)
-				mount.lost.Store(name == "unmounted")
+				mount.lost.Store(strings.HasPrefix(name, "unmounted"))
+				follower.unreadable.Store(strings.HasSuffix(name, "unreadable"))
 				if name == "restarted" {
 					follower.stop()
 					follower = w.start(false)
 				}
 				leader.churn(90, time.Second)
 				follower.reports(condition.BackupNotShared)
-				if safeAt, _ := follower.Progress(); time.Since(safeAt) < 30*time.Second {
+				if safeAt, _ := follower.Progress(); time.Since(safeAt) < 90*time.Second-roundOf(time.Second) {
 					t.Errorf("the follower believes that the backup was complete %v ago", time.Since(safeAt))
 				}
 				follower.compact()
 				mount.lost.Store(false)
+				follower.unreadable.Store(false)
 				leader.inCharge.Store(false)
 				follower.inCharge.Store(true)
 				follower.churn(3, time.Second)

@@ -2,9 +2,11 @@ package ship
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -40,21 +42,27 @@ func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began ti
 	k.reportApart(apart)
 	// A place can look empty while its mount is lost. So the end that an earlier listing has shown counts too.
 	kept := k.current().kept
-	release := apart && t == nil && (kept.Position == 0 || k.continues(ctx, kept, ix) != nil)
+	release := apart && t == nil && (kept.Position == 0 || outOfReach(k.continues(ctx, kept, ix)))
 	k.update(func(st *state) {
 		switch {
 		case st.cursor != nil || err != nil || k.source.InCharge():
 		case release:
 			st.unchained = true // rule SH12
 		case t != nil:
-			if st.kept, st.unchained = t.Head().End, false; !apart {
+			if st.kept != t.Head().End || k.standstill == (standstill{}) {
 				st.safeAt = time.Now() // if this server takes over, its metric counts from here
 			}
+			st.kept, st.unchained = t.Head().End, false
 		case reason == archive.Diverged && store.Timelines[0].Reached.Revision >= ix.Rev:
 			st.kept, st.unchained, st.safeAt = ix.End, false, time.Now() // this server is behind the backup
 		}
 	})
 	return err
+}
+
+// outOfReach reports whether an error of continues is final. After any other error the next attempt may succeed.
+func outOfReach(err error) bool {
+	return errors.Is(err, drivers.ErrScrubbed) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrDiverged)
 }
 
 // uploadsMissing reports whether the backup has stood still for too long, while it lacked changes. The store may be nil.
