@@ -76,7 +76,8 @@ func sharedServer(t *testing.T) *pg.Server {
 	shared.Lock()
 	defer shared.Unlock()
 	if shared.server == nil {
-		s, err := pg.Start(context.Background(), pg.Options{})
+		// Autovacuum's snapshot would keep deleted rows, and its lock would postpone an upgrade.
+		s, err := pg.Start(context.Background(), pg.Options{Settings: map[string]string{"autovacuum": "off"}})
 		if err != nil {
 			t.Fatal(err)
 		}

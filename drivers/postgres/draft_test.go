@@ -126,9 +126,7 @@ func TestDraftDiscarded(t *testing.T) {
 		t.Fatal(err)
 	}
 	fill(t, killed, 2)
-	if err := killed.claim.pg().Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	disconnect(t, killed, o)
 	killed.end()
 	if got := schemas(t, o); got != "X.restoring|4" {
 		t.Errorf("schemas after a kill: got %s, want X.restoring|4", got)
@@ -247,13 +245,7 @@ func TestDraftIsRecognized(t *testing.T) {
 			}
 			put(t, open(t, o), 9)
 		} else {
-			if err := d.claim.pg().Close(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			held := fmt.Sprintf("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND classid = %d AND objid::bigint = hashtext('%s')::bigint & 4294967295", migrationLock, o.Name)
-			if err := sharedServer(t).Await(t.Context(), held, "0"); err != nil {
-				t.Fatal(err)
-			}
+			disconnect(t, d, o)
 			other := draft(t, o)
 			l, err := other.Open(t.Context(), false)
 			if err != nil {
@@ -350,5 +342,17 @@ func TestPublishAfterLostConnection(t *testing.T) {
 				t.Errorf("the published log ends at %v, want %v", got, at)
 			}
 		}
+	}
+}
+
+// disconnect closes the connection of a draft, as a kill does. It waits until the database has released the draft's lock.
+func disconnect(t *testing.T, d *Draft, o Options) {
+	t.Helper()
+	if err := d.claim.pg().Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	held := fmt.Sprintf("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND classid = %d AND objid::bigint = hashtext('%s')::bigint & 4294967295", migrationLock, o.Name)
+	if err := sharedServer(t).Await(t.Context(), held, "0"); err != nil {
+		t.Fatal(err)
 	}
 }

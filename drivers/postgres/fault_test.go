@@ -321,7 +321,7 @@ func TestUnconfirmed(t *testing.T) {
 	}
 	l := open(t, Options{URL: s.URL("postgres"), Patience: 200 * time.Millisecond, Answer: 20 * time.Second})
 	before := put(t, l, 1)
-	if err := errors.Join(s.Set(t.Context(), "synchronous_standby_names", standby.Name())); err != nil {
+	if err := s.Set(t.Context(), "synchronous_standby_names", standby.Name()); err != nil {
 		t.Fatal(err)
 	}
 	before = put(t, l, 2)
@@ -365,9 +365,9 @@ func TestUnconfirmed(t *testing.T) {
 // commit.
 func TestTimeoutDoesNotCancelStandbyWait(t *testing.T) {
 	s := pg.Run(t, pg.Options{})
-	l := open(t, Options{URL: s.URL("postgres"), Patience: 100 * time.Millisecond, Answer: time.Second})
 	other := open(t, Options{URL: s.URL("postgres")})
-	before := put(t, l, 1)
+	before := put(t, other, 1)
+	l := open(t, Options{URL: s.URL("postgres"), Patience: 100 * time.Millisecond, Answer: 5 * time.Second})
 	if err := s.Set(t.Context(), "synchronous_standby_names", "nobody"); err != nil {
 		t.Fatal(err)
 	}

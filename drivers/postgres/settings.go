@@ -55,7 +55,7 @@ var conditions = map[string]string{
 var (
 	// tuneSQL applies the settings to one transaction. tuneWriteSQL does the same for a write, and adds a lock timeout.
 	tuneSQL      = setSQL("true")
-	tuneWriteSQL = tuneSQL + ", pg_catalog.set_config('lock_timeout', '5s', true)"
+	tuneWriteSQL = tuneSQL + ", pg_catalog.set_config('lock_timeout', '" + writeWait + "', true)"
 	// tuneBriefSQL replaces tuneWriteSQL in the lanes that must not wait for a lock (rule PG11).
 	tuneBriefSQL = tuneSQL + briefWait
 	// tuneSessionSQL applies the settings to a whole session. Use it only if no pooler shares the session.
@@ -63,10 +63,12 @@ var (
 )
 
 const (
+	// writeWait limits a write's wait for a lock.
+	writeWait = "5s"
 	// briefWait is added to a SELECT. It limits the transaction's waits for locks.
 	briefWait = ", pg_catalog.set_config('lock_timeout', '100ms', true)"
 	// patientSQL restores the lock timeout of tuneWriteSQL.
-	patientSQL = "SET LOCAL lock_timeout = '5s'"
+	patientSQL = "SET LOCAL lock_timeout = '" + writeWait + "'"
 )
 
 // noIdleTimeoutSQL turns off the idle timeout, for a transaction that may pause between statements. Run tuneSQL first.

@@ -123,6 +123,17 @@ CREATE ROLE acting LOGIN PASSWORD 'acting' IN ROLE owning; ALTER ROLE acting SET
 	return u.String()
 }
 
+// A writer must end a frozen server's connection before its own wait for the lock is over.
+func TestProbesPrecedeLockTimeout(t *testing.T) {
+	limit, err := time.ParseDuration(writeWait)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if last := stoppedAfter + 2*probeInterval; last >= limit {
+		t.Errorf("the probes need up to %v, but a writer waits only %v", last, limit)
+	}
+}
+
 // A server that freezes in the middle of a message must not block other writers, even while holding the head row's lock. When the
 // server resumes, it must learn that its append failed.
 func TestStoppedHolder(t *testing.T) {

@@ -25,7 +25,6 @@ func oldPlace(t *testing.T) Options {
 	o := place(t)
 	o.settle = 40 * time.Millisecond
 	sql(t, o, "CREATE SCHEMA {s}; "+strings.ReplaceAll(schema1SQL, "{schema}", "{s}"))
-	sql(t, o, "ALTER TABLE {s}.log SET (autovacuum_enabled = off)") // its lock would postpone the upgrade
 	return o
 }
 

@@ -50,8 +50,8 @@ func TestTerminateBackends(t *testing.T) {
 		failed <- err
 	}()
 	check(t, s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%sleep(60)' AND wait_event = 'PgSleep'", "1"))
-	if n, err := s.TerminateBackends(t.Context()); n != 1 || err != nil {
-		t.Errorf("TerminateBackends = %d, %v; want 1, nil", n, err)
+	if n, err := s.TerminateBackends(t.Context()); n < 1 || err != nil { // the backend of the last poll may still exist
+		t.Errorf("TerminateBackends = %d, %v; want at least 1, and no error", n, err)
 	}
 	if err := <-failed; err == nil || !strings.Contains(err.Error(), "terminating connection") {
 		t.Errorf("the sleeping query returned %v, want a terminated connection", err)

@@ -70,5 +70,10 @@ func (s *Server) Set(ctx context.Context, name, value string) error {
 	if _, err := s.Query(ctx, "ALTER SYSTEM SET "+name+" = "+quote(value)+"; SELECT pg_reload_conf()"); err != nil {
 		return err
 	}
-	return s.Await(ctx, loaded+" > "+quote(before), "t")
+	if err := s.Await(ctx, loaded+" > "+quote(before), "t"); err != nil || name != "synchronous_standby_names" {
+		return err
+	}
+	// Commits wait for a standby only after the checkpointer has read this setting. It does so between two checkpoints.
+	_, err = s.Query(ctx, "CHECKPOINT; CHECKPOINT")
+	return err
 }

@@ -6,9 +6,12 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/test/await"
 )
 
 func startProxy(t *testing.T, target Target) *Proxy {
@@ -90,39 +93,45 @@ func TestProxyBlackHole(t *testing.T) {
 	}
 	check(t, p.Heal())
 
-	// A query in flight completes after the fault ends.
+	// The answer to a query in flight arrives after the fault ends.
+	const sleeping = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	answered := make(chan error, 1)
-	go func() {
-		_, err := queryThrough(t.Context(), s, p, "SELECT 'answered', pg_sleep(0.3)")
-		answered <- err
-	}()
-	check(t, s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", "1"))
-	p.BlackHole()
+	sleepThenFail := func(ctx context.Context) {
+		go func() {
+			_, err := queryThrough(ctx, s, p, "SELECT pg_sleep(600)")
+			answered <- err
+		}()
+		check(t, s.Await(t.Context(), "SELECT count(*) "+sleeping, "1"))
+		p.BlackHole()
+	}
+	sleepThenFail(t.Context())
+	query(t, s, "SELECT pg_cancel_backend(pid) "+sleeping)
+	check(t, s.Await(t.Context(), "SELECT count(*) "+sleeping, "0"))
 	select {
 	case err := <-answered:
-		t.Errorf("an answer through a black hole: %v", err)
-	case <-time.After(2 * shortTimeout):
+		t.Fatalf("an answer through a black hole: %v", err)
+	case <-time.After(shortTimeout):
 	}
 	check(t, p.Heal())
-	check(t, <-answered)
+	if err := <-answered; err == nil || !strings.Contains(err.Error(), "canceling statement") {
+		t.Errorf("query after Heal: %v, want the server's answer", err)
+	}
+	openConnections := func() int {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return len(p.conns)
+	}
+	await.Until(t, "the end of that connection", func() bool { return openConnections() == 0 })
 
 	// While BlackHole is in effect, the server must not notice that a client has disconnected.
-	ctx, cancel = context.WithTimeout(t.Context(), 2*shortTimeout)
-	defer cancel()
-	go func() {
-		_, err := queryThrough(ctx, s, p, "SELECT 'lost', pg_sleep(0.1); SELECT 'idle', pg_sleep(60)")
-		answered <- err
-	}()
-	check(t, s.Await(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%idle'', pg_sleep(60)%' AND wait_event = 'PgSleep'", "1"))
-	p.BlackHole()
-	if err := <-answered; !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("query during BlackHole: %v, want DeadlineExceeded", err)
+	ctx, cancel = context.WithCancel(t.Context())
+	sleepThenFail(ctx)
+	cancel()
+	if err := <-answered; !errors.Is(err, context.Canceled) {
+		t.Errorf("query during BlackHole: %v, want Canceled", err)
 	}
 	time.Sleep(shortTimeout / 5)
-	p.mu.Lock()
-	open := len(p.conns)
-	p.mu.Unlock()
-	if open != 1 {
+	if open := openConnections(); open != 1 {
 		t.Errorf("%d connections are open, want 1", open)
 	}
 }
