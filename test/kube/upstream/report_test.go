@@ -17,6 +17,7 @@ import (
 type result struct {
 	name       string
 	usedServer bool
+	skipped    bool
 	failure    string // empty if the test passed
 }
 
@@ -49,6 +50,7 @@ func readResults(stdout []byte) ([]result, error) {
 		if event.Action == "fail" || event.Action == "skip" && event.Test == top {
 			r.failure += fmt.Sprintf("%s %s\n%s\n", event.Action, event.Test, tail(output[event.Test], 100))
 		}
+		r.skipped = event.Action == "skip" && event.Test == top
 		failed = failed || event.Action == "fail"
 		running[top] = r
 		if event.Test == top && (event.Action == "pass" || event.Action == "fail" || event.Action == "skip") {
@@ -78,6 +80,7 @@ func TestReadResults(t *testing.T) {
 		{"fail", "TestFails"},
 		{"skip", "TestSkips/one"},
 		{"pass", "TestSkips"},
+		{"skip", "TestSkipsAll"},
 	}
 	read := func(events ...event) ([]result, error) {
 		var stdout bytes.Buffer
@@ -90,16 +93,17 @@ func TestReadResults(t *testing.T) {
 	}
 
 	results, err := read(append(tests, event{"output", "", "FAIL\n"}, event{"fail"})...)
-	type verdict struct{ usedServer, failed bool }
+	type verdict struct{ usedServer, skipped, failed bool }
 	got := map[string]verdict{}
 	for _, r := range results {
-		got[r.name] = verdict{r.usedServer, r.failure != ""}
+		got[r.name] = verdict{r.usedServer, r.skipped, r.failure != ""}
 	}
 	want := map[string]verdict{
-		"TestPasses": {usedServer: true},
-		"TestFails":  {usedServer: true, failed: true},
-		"TestSleeps": {failed: true},
-		"TestSkips":  {},
+		"TestPasses":   {usedServer: true},
+		"TestFails":    {usedServer: true, failed: true},
+		"TestSleeps":   {failed: true},
+		"TestSkips":    {},
+		"TestSkipsAll": {skipped: true, failed: true},
 	}
 	if err != nil || !maps.Equal(got, want) {
 		t.Errorf("the verdicts are %+v with the error %v, want %+v", got, err, want)

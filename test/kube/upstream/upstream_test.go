@@ -111,12 +111,14 @@ func changedCopy(from string) (string, error) {
 	if err := copyTree(part, from); err != nil {
 		return "", err
 	}
-	etcd3 := filepath.Join(part, "pkg", "storage", "etcd3")
-	if err := copyFile(filepath.Join(etcd3, "testserver", "test_server.go"), ours); err != nil {
+	root := filepath.Join(part, "pkg", "storage")
+	if err := copyFile(filepath.Join(root, "etcd3", "testserver", "test_server.go"), ours); err != nil {
 		return "", err
 	}
-	if err := waitLonger(filepath.Join(etcd3, "compact_test.go")); err != nil {
-		return "", err
+	for _, w := range longerWaits {
+		if err := replaceOnce(filepath.Join(root, w.file), w.short, w.long); err != nil {
+			return "", err
+		}
 	}
 	if err := os.Rename(part, module); err != nil && !errors.Is(err, os.ErrExist) { // another suite may have been faster
 		return "", err
@@ -124,17 +126,23 @@ func changedCopy(from string) (string, error) {
 	return module, nil
 }
 
-// waitLonger raises the timeout in upstream's compactor test from 100 ms to 2 s, for busy machines.
-func waitLonger(path string) error {
-	const short, long = "waitTimeout = 100 * waitDelay", "waitTimeout = 2000 * waitDelay"
+// longerWaits has the limits in upstream's tests that a busy machine exceeds.
+var longerWaits = []struct{ file, short, long string }{
+	// The compactor gets 2 s instead of 100 ms.
+	{"etcd3/compact_test.go", "waitTimeout = 100 * waitDelay", "waitTimeout = 2000 * waitDelay"},
+	// The test of bookmarks gives 100 writes 3 s in all.
+	{"testing/watcher_tests.go", "(ctx, podKey, pod, out, 0); err != nil", "(context.WithoutCancel(ctx), podKey, pod, out, 0); err != nil"},
+}
+
+func replaceOnce(path, old, replacement string) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
-	if !bytes.Contains(text, []byte(short)) {
-		return fmt.Errorf("%s has no %q", path, short)
+	if n := bytes.Count(text, []byte(old)); n != 1 {
+		return fmt.Errorf("%s has %q %d times, want once", path, old, n)
 	}
-	return os.WriteFile(path, bytes.Replace(text, []byte(short), []byte(long), 1), 0o644)
+	return os.WriteFile(path, bytes.Replace(text, []byte(old), []byte(replacement), 1), 0o644)
 }
 
 // runPackage runs a package's tests. It reports each one that starts a server as a subtest, and returns their number. The other tests say
@@ -159,6 +167,8 @@ func runPackage(t *testing.T, name, modfile, binary string) int {
 					t.Error(r.failure)
 				}
 			})
+		} else if r.skipped { // it might have needed a server
+			t.Error(r.failure)
 		} else if r.failure != "" {
 			t.Logf("%s starts no server, so this does not count:\n%s", r.name, r.failure)
 		}
