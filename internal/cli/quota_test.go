@@ -104,7 +104,7 @@ func TestQuotaRights(t *testing.T) {
 
 func TestQuotaInCluster(t *testing.T) {
 	m := nt.NewMembers(t, 3)
-	_, stops := m.Start(t)
+	_, stops := m.Start(t, nt.SteadyLeader)
 	for i, client := range m.Clients {
 		env, prefix := endpointEnviron(client), fmt.Sprint("/", i, "/")
 		mustRun(t, env, "quota set "+prefix+" --keys 1", "put "+prefix+"a 1")

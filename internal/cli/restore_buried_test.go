@@ -176,7 +176,8 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 func TestEmptyServerWaitsForTheFirstToStop(t *testing.T) {
 	t.Parallel()
 	place := filepath.Join(t.TempDir(), "backup")
-	c, stop := serveBackedUp(t, t.TempDir(), place)
+	// The interval sets how long a backup must be quiet. A stall of a busy machine must not look like a stop.
+	c, stop := serveBackedUp(t, t.TempDir(), place, "--backup-continuous=1s")
 	nt.AwaitBackup(t, place, kt.Create(t, c, "k", "v"))
 	second, metrics := beginBackedUp(t, t.TempDir(), place)
 	var last string

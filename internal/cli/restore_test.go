@@ -19,12 +19,12 @@ import (
 )
 
 // serveBackedUp runs a single server with a continuous backup.
-func serveBackedUp(t *testing.T, dir, place string) (*clientv3.Client, func() error) {
+func serveBackedUp(t *testing.T, dir, place string, more ...string) (*clientv3.Client, func() error) {
 	t.Helper()
-	o, _, err := config.Load(config.Input{Args: []string{
+	o, _, err := config.Load(config.Input{Args: append([]string{
 		"--data-dir", dir, "--backup-dir", place, "--backup-continuous=10ms",
 		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1",
-	}})
+	}, more...)})
 	kt.OK(t, err)
 	s := nt.Begin(t, o)
 	return nt.ClientAs(t, "", s.Ready(t).Address()), s.Stop

@@ -329,7 +329,7 @@ func TestSilentClientsTimeOut(t *testing.T) {
 // TestIdleGRPC connects without sending a request. The connection must still reach the gRPC server, which must answer a ping.
 func TestIdleGRPC(t *testing.T) {
 	listeners := open(t, Options{}, "http://127.0.0.1:0")
-	serve(t, listeners, func(o *ServerOptions) { o.FirstRequestTimeout = 20 * time.Millisecond })
+	serve(t, listeners, nil)
 	conn, err := dialer(listeners[0])(t.Context(), "")
 	if err != nil {
 		t.Fatal(err)

@@ -48,9 +48,7 @@ func TestTraffic(t *testing.T) {
 	for await.Value(t, "the message", m.got).GetType() != raftpb.MsgApp {
 	}
 	await.Until(t, "a round trip and the connection for calls", func() bool { return here.trips.Load() > 0 && !n.ActiveSince(other).IsZero() })
-	if here.sent.Load() < size || here.received.Load() == 0 {
-		t.Errorf("%d bytes sent and %d received", here.sent.Load(), here.received.Load())
-	}
+	await.Until(t, "the count of the bytes", func() bool { return here.sent.Load() >= size && here.received.Load() > 0 })
 	failed := here.sendFailed.Load()
 	m.stop()
 	await.Until(t, "the break", func() bool { return n.ActiveSince(other).IsZero() })

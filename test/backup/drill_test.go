@@ -145,7 +145,8 @@ func TestCommand(t *testing.T) {
 // TestCluster checks that only the leader makes backups, and that a new leader takes over this job.
 func TestCluster(t *testing.T) {
 	p := bucket(t)
-	o := launch.Options{Flags: append(p.flags, "--backup-schedule=@every 2s"), Env: p.environ}
+	// A stall of a busy machine must not change the leader.
+	o := launch.Options{Flags: append(p.flags, "--backup-schedule=@every 2s", "--election-timeout=5000"), Env: p.environ}
 	var nodes []node
 	for _, s := range launch.RunCluster(t, 3, o) {
 		nodes = append(nodes, node{s, s.Dial(t)})

@@ -15,7 +15,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 
 	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
@@ -74,9 +73,7 @@ func (s *server) startAs(syntax launch.Syntax, flags ...string) *server {
 	s.Syntax, s.Flags = syntax, flags
 	kt.OK(s.t, s.Launch())
 	s.t.Cleanup(s.Process.Kill) // before the end of anything that these flags name
-	// A request that is not retried must outlast a slow handshake.
-	patient := grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: await.Limit})
-	s.conn = s.Dial(s.t, launch.FailFast, patient)
+	s.conn = s.Dial(s.t, launch.FailFast)
 	return s
 }
 

@@ -20,7 +20,8 @@ func (s *Server) Dial(tb testing.TB, more ...grpc.DialOption) *grpc.ClientConn {
 	quick := backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 200 * time.Millisecond}
 	conn, err := grpc.NewClient(s.Endpoint, append([]grpc.DialOption{
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: quick, MinConnectTimeout: time.Second}),
+		// A request with FailFast is not retried, so its handshake must outlast the stalls of a busy machine.
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: quick, MinConnectTimeout: 20 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32), grpc.WaitForReady(true)),
 	}, more...)...)
 	check(tb, err)

@@ -57,11 +57,14 @@ func (m Members) Options(i int, state string, more ...string) (config.Options, e
 	return opts, err
 }
 
+// SteadyLeader is a flag for tests on real time that send a request only once. With it, a stall of a busy machine causes no election.
+const SteadyLeader = "--election-timeout=3000"
+
 // Start starts all members, and waits until each member knows the client URLs of every member.
-func (m Members) Start(t *testing.T) (nodes []*Node, stops []func()) {
+func (m Members) Start(t *testing.T, more ...string) (nodes []*Node, stops []func()) {
 	t.Helper()
 	for i := range m.Names {
-		n, err := m.Open(t, i, config.ClusterStateNew)
+		n, err := m.Open(t, i, config.ClusterStateNew, more...)
 		if err != nil {
 			t.Fatal(err)
 		}

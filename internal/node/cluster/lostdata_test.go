@@ -157,7 +157,7 @@ func crashLateFounder(t *testing.T, addLearner bool) {
 			if op.Kind == disk.Sync && strings.HasSuffix(op.Path, ".copy") {
 				slow.Do(func() {
 					close(copying)
-					time.Sleep(20 * time.Second) // a slow disk gives the member time to publish too early
+					time.Sleep(20 * time.Second) // the disk is slow, so a member that does not wait for its first entry publishes now
 				})
 			}
 			if op.Kind == disk.Write && strings.Contains(op.Path, ".seg") && published() {

@@ -265,7 +265,7 @@ func checkAuthOnAll(t *testing.T, addresses []string) {
 // Every member requires passwords, and a token stays valid under the next leader.
 func TestAuthInCluster(t *testing.T) {
 	m := nt.NewMembers(t, 3)
-	nodes, stops := m.Start(t)
+	nodes, stops := m.Start(t, nt.SteadyLeader)
 	checkAuthOnAll(t, m.Clients)
 	in := nt.Must[*clientv3.AuthenticateResponse](t)(nt.ClientAs(t, "b", m.Clients[1]).Authenticate(t.Context(), "b", "b"))
 	leader := slices.IndexFunc(nodes, func(n *nt.Node) bool { return n.Group.LeaderID() == n.Store().MemberID() })

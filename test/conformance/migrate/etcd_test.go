@@ -223,11 +223,11 @@ func (s *server) awaitLeaseExpiry() {
 // TestShortLeases checks that copied leases do not expire during a slow migration to a running server. This includes leases that
 // already exist on the target. If the target grants a longer TTL than requested, the migration must report that.
 func TestShortLeases(t *testing.T) {
-	source := bigFile(t, 300, etcdfile.Lease{ID: 77, TTL: 2}, etcdfile.Lease{ID: 78, TTL: 1})
+	source := bigFile(t, 300, etcdfile.Lease{ID: 77, TTL: 5}, etcdfile.Lease{ID: 78, TTL: 1})
 	for _, name := range []string{"etcd", "keelson"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := start(t, name, t.TempDir())
+			s := start(t, name, t.TempDir(), "--election-timeout=3000") // the shortest TTL is then 5 s, which outlasts a busy machine's stalls
 			var planned, lost string
 			steps := map[string]bool{}
 			o := mover.Options{
@@ -248,7 +248,7 @@ func TestShortLeases(t *testing.T) {
 				if err != nil || proof.Source != proof.Target || proof.Target.Keys != 300 || len(steps) != 2 {
 					t.Fatalf("merge %v: proof %+v, error %v, stalled in %v; want 300 equal keys and two stalled steps", o.Merge, proof, err, steps)
 				}
-				if raised := "lease 4e has 2 s instead of 1 s"; !strings.Contains(planned+lost, raised) {
+				if raised := "lease 4e has 5 s instead of 1 s"; !strings.Contains(planned+lost, raised) {
 					t.Errorf("merge %v: the raised TTL is missing from the plan\n%s\nand from the report %q", o.Merge, planned, lost)
 				}
 				clear(steps)

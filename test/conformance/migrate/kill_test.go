@@ -101,8 +101,8 @@ func TestKilledOnServer(t *testing.T) {
 			for i := range 3 {
 				p := child.Run(t, exec.Command(launch.Binary(t, "keelson"), args...))
 				// Kill the migration after it has written some keys. The loop has no pause, so that the kill comes before the last key.
-				for before := target.revision(); target.revision() < before+int64(10*i+1); {
-					if err := p.Err(); err != nil {
+				for goal := target.revision() + int64(10*i+1); target.revision() < goal; {
+					if err := p.Err(); err != nil && target.revision() < goal {
 						t.Fatalf("the migration ended before the kill: %v", err)
 					}
 				}

@@ -29,13 +29,14 @@ func TestClocks(t *testing.T) {
 	}
 	d.form(3)
 	const hour, year = 3600, 365 * 24 * 3600
+	// Each offset differs from the others, because setClock waits for a change, and an election may swap the roles.
 	for _, s := range []struct {
 		name  string
 		which func() (int, error)
 		by    int
 	}{
 		{"the leader's clock is an hour ahead", d.anyLeader, hour},
-		{"a follower's clock is an hour ahead", d.follower, hour},
+		{"a follower's clock is two hours ahead", d.follower, 2 * hour},
 		{"the leader's clock is an hour behind", d.anyLeader, -hour},
 		{"a follower's clock is years behind", d.follower, -30 * year},
 		{"the leader's clock is years ahead", d.anyLeader, 10 * year},
