@@ -242,7 +242,9 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 		case resp.CompactRevision != own.Compact:
 			text = "found different compact revision values from remote peer"
 		default:
-			differ++
+			if !hasCorruptAlarm(c.store.Index(), id) { // a member with the alarm is known to differ
+				differ++
+			}
 			hashes[id] = resp.Hash
 			text = "found different hash values from remote peer"
 		}

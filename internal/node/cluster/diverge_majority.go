@@ -41,8 +41,8 @@ func verdict[A comparable](answers map[uint64]A, voters []uint64) []uint64 {
 	return []uint64{everyone}
 }
 
-// suspects is verdict for a running cluster. A member that has its CORRUPT alarm is known to differ. So its answer is no reason to stop
-// all members, if those that would outvote it lag or are down.
+// suspects returns the members that need a CORRUPT alarm. Unlike verdict, it does not name all members because of one that already has
+// the alarm.
 func suspects[A comparable](answers map[uint64]A, ix *mvcc.Index) []uint64 {
 	voters := votersOf(ix)
 	wrong := verdict(answers, voters)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -70,9 +72,10 @@ func TestPeriodicCheck(t *testing.T) {
 	}
 }
 
-// TestKnownDifference checks that a member that has its alarm does not stop the leader while the third member is silent.
+// TestKnownDifference checks that a member that has its alarm does not stop the leader while the third member is down. It must not keep
+// the third member from starting either.
 func TestKnownDifference(t *testing.T) {
-	c := newCluster(t, "--corrupt-check-time=1s")
+	c := newCluster(t, "--corrupt-check-time=1s", "--election-timeout=3000") // a stall of a busy machine must not change the leader
 	c.put(c.members[0], "k", "before", c.members...)
 	_, followers := c.leader(c.members...)
 	altered := followers[0]
@@ -80,18 +83,28 @@ func TestKnownDifference(t *testing.T) {
 	if err := altered.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	sound := c.allExcept(altered)
-	c.awaitAlarms(sound[0], altered.id)
-	leader, _ := c.leader(sound...)
-	if err := c.allExcept(altered, leader)[0].Stop(); err != nil {
+	healthy := c.allExcept(altered)
+	for _, m := range healthy {
+		c.awaitAlarms(m, altered.id)
+	}
+	leader, _ := c.leader(healthy...)
+	third := c.allExcept(altered, leader)[0]
+	if err := third.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	// The first line may be of an earlier comparison. The third shows that the leader has acted on the second.
-	comparisons := func() int { return strings.Count(leader.Output(), "compared the members' databases") }
+	// The leader logs a comparison before it raises an alarm. So the second line shows that the first comparison is over.
+	ofTwo := regexp.MustCompile(`compared the members' databases.*"members":2`)
+	comparisons := func() int { return len(ofTwo.FindAllString(leader.Output(), -1)) }
 	before := comparisons()
-	await.Until(t, "comparisons without the third member", func() bool { return comparisons() >= before+3 })
+	await.Until(t, "comparisons without the third member", func() bool { return comparisons() >= before+2 })
 	c.awaitAlarms(leader, altered.id)
 	c.checkServes(leader)
+
+	third.Flags = append(slices.Clip(third.Flags), "--feature-gates=InitialCorruptCheck=true")
+	if err := third.Start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	c.put(third, "k2", "after", healthy...)
 }
 
 // TestNoMajority checks that all members stop serving if all three databases differ.
