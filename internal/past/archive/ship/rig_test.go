@@ -211,7 +211,7 @@ type server struct {
 	data     *sqllog.Store
 	inCharge atomic.Bool
 	tenure   atomic.Uint64
-	// unreadable fails the Shipper's reads of the log, as a lost link to the database does.
+	// unreadable fails the Shipper's reads of the log, as damage does until it is healed.
 	unreadable atomic.Bool
 	// stop stops the server cleanly.
 	stop func()
@@ -225,7 +225,7 @@ type failingLog struct {
 
 func (l failingLog) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
 	if l.fails.Load() {
-		return errors.New("the database is away")
+		return drivers.ErrCorrupt
 	}
 	return l.Shared.Follow(ctx, after, fn)
 }

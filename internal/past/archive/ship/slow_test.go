@@ -174,7 +174,7 @@ func TestSharedPlaceKeepsHistory(t *testing.T) {
 				}
 				leader.churn(90, time.Second)
 				follower.reports(condition.BackupNotShared)
-				if safeAt, _ := follower.Progress(); time.Since(safeAt) < 90*time.Second-roundOf(time.Second) {
+				if safeAt := follower.current().safeAt; time.Since(safeAt) < 90*time.Second-roundOf(time.Second) {
 					t.Errorf("the follower believes that the backup was complete %v ago", time.Since(safeAt))
 				}
 				follower.compact()

@@ -60,9 +60,9 @@ func (k *keeper) standBy(ctx context.Context, catalog *archive.Catalog, began ti
 	return err
 }
 
-// outOfReach reports whether an error of continues is final. After any other error the next attempt may succeed.
+// outOfReach reports whether err means that the log can never be followed from an end. Damage does not count, because it may be healed.
 func outOfReach(err error) bool {
-	return errors.Is(err, drivers.ErrScrubbed) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrDiverged)
+	return errors.Is(err, drivers.ErrScrubbed) || errors.Is(err, drivers.ErrDiverged)
 }
 
 // uploadsMissing reports whether the backup has stood still for too long, while it lacked changes. The store may be nil.
