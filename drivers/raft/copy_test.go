@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // joining sets up a cluster with data, and a new member that has fetched a copy of the database but not installed it. It returns the
@@ -351,147 +352,162 @@ func (c *cluster) behind(begun chan struct{}) (leader, behind uint64) {
 
 // After a slow copy the member catches up from the Raft log, without a second copy.
 func TestCatchUpAfterSlowCopy(t *testing.T) {
-	c := newCluster(t)
-	begun, hold, copies := c.held()
-	c.found(3)
-	id, behind := c.behind(begun)
-	c.fill(c.log(id))
-	end := c.fill(c.log(id))
-	close(hold)
-	c.same(id, behind, end)
-	if n := copies.Load(); n != 1 {
-		t.Errorf("got %d copies, want 1", n)
-	}
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		begun, hold, copies := c.held()
+		c.found(3)
+		id, behind := c.behind(begun)
+		c.fill(c.log(id))
+		end := c.fill(c.log(id))
+		close(hold)
+		c.same(id, behind, end)
+		if n := copies.Load(); n != 1 {
+			t.Errorf("got %d copies, want 1", n)
+		}
+	})
 }
 
 // A database copy stays usable even if a new leader is elected during the fetch and offers newer markers.
 func TestCopySurvivesLeaderChange(t *testing.T) {
-	c := newCluster(t)
-	begun, hold, copies := c.held()
-	c.found(3)
-	id, behind := c.behind(begun)
-	next := 6 - id - behind
-	if err := c.log(id).Transfer(t.Context(), next); err != nil {
-		t.Fatal(err)
-	}
-	l := c.log(next)
-	var end drivers.End
-	for range 2 {
-		c.await(l, behind, func(p Progress) bool { return p.Copying })
-		end = c.fill(l)
-		l.SnapshotLost(behind)
-	}
-	close(hold)
-	c.same(next, behind, end)
-	if n := copies.Load(); n != 1 {
-		t.Errorf("got %d copies, want 1", n)
-	}
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		begun, hold, copies := c.held()
+		c.found(3)
+		id, behind := c.behind(begun)
+		next := 6 - id - behind
+		if err := c.log(id).Transfer(t.Context(), next); err != nil {
+			t.Fatal(err)
+		}
+		l := c.log(next)
+		var end drivers.End
+		for range 2 {
+			c.await(l, behind, func(p Progress) bool { return p.Copying })
+			end = c.fill(l)
+			l.SnapshotLost(behind)
+		}
+		close(hold)
+		c.same(next, behind, end)
+		if n := copies.Load(); n != 1 {
+			t.Errorf("got %d copies, want 1", n)
+		}
+	})
 }
 
 // A member needs only one database copy, even if its MsgSnap is reported as lost during the fetch.
 func TestSnapshotLostWhileFetched(t *testing.T) {
-	c := newCluster(t)
-	begun, hold, copies := c.held()
-	c.found(3)
-	id, behind := c.behind(begun)
-	l := c.log(id)
-	var end drivers.End
-	for range 3 {
-		c.await(l, behind, func(p Progress) bool { return p.Copying })
-		end = c.fill(l)
-		l.SnapshotLost(behind)
-	}
-	close(hold)
-	c.same(id, behind, end)
-	if n := copies.Load(); n != 1 {
-		t.Errorf("got %d copies, want 1", n)
-	}
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		begun, hold, copies := c.held()
+		c.found(3)
+		id, behind := c.behind(begun)
+		l := c.log(id)
+		var end drivers.End
+		for range 3 {
+			c.await(l, behind, func(p Progress) bool { return p.Copying })
+			end = c.fill(l)
+			l.SnapshotLost(behind)
+		}
+		close(hold)
+		c.same(id, behind, end)
+		if n := copies.Load(); n != 1 {
+			t.Errorf("got %d copies, want 1", n)
+		}
+	})
 }
 
 // If the acknowledgement of an installed copy is lost, the member repeats the acknowledgement and fetches no second copy.
 func TestLostSnapshotAckIsRepeated(t *testing.T) {
-	c := newCluster(t)
-	begun, hold, copies := c.held()
-	var who, lost atomic.Uint64
-	c.fabric.loses = func(m *raftpb.Message) bool {
-		return m.GetFrom() == who.Load() && m.GetType() == raftpb.MsgAppResp && !m.GetReject() && lost.CompareAndSwap(0, m.GetIndex())
-	}
-	c.found(3)
-	id, behind := c.behind(begun)
-	c.fill(c.log(id))
-	end := c.fill(c.log(id))
-	who.Store(behind)
-	close(hold)
-	c.same(id, behind, end)
-	if n := copies.Load(); n != 1 || lost.Load() == 0 {
-		t.Errorf("got %d copies and a lost acknowledgement of index %d, want 1 copy and an index above 0", n, lost.Load())
-	}
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		begun, hold, copies := c.held()
+		var who, lost atomic.Uint64
+		c.fabric.loses = func(m *raftpb.Message) bool {
+			return m.GetFrom() == who.Load() && m.GetType() == raftpb.MsgAppResp && !m.GetReject() && lost.CompareAndSwap(0, m.GetIndex())
+		}
+		c.found(3)
+		id, behind := c.behind(begun)
+		c.fill(c.log(id))
+		end := c.fill(c.log(id))
+		who.Store(behind)
+		close(hold)
+		c.same(id, behind, end)
+		if n := copies.Load(); n != 1 || lost.Load() == 0 {
+			t.Errorf("got %d copies and a lost acknowledgement of index %d, want 1 copy and an index above 0", n, lost.Load())
+		}
+	})
 }
 
 // A copy that completes while no leader is known is kept. The member installs the copy once a leader is known.
 func TestCopyWithoutLeader(t *testing.T) {
-	c := newCluster(t)
-	begun, hold, copies := c.held()
-	c.found(3)
-	id, behind := c.behind(begun)
-	n := c.log(behind).node.Load()
-	c.fabric.isolate(behind, true)
-	for _, _, _, changed := c.log(behind).Leader(); n.leader.Load() != 0; _, _, _, changed = c.log(behind).Leader() {
-		<-changed
-	}
-	close(hold)
-	for whole := false; !whole; {
-		if err := n.do(t.Context(), func() { whole = n.fetched != nil && n.fetched.header != nil }); err != nil {
-			t.Fatal(err)
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		begun, hold, copies := c.held()
+		c.found(3)
+		id, behind := c.behind(begun)
+		n := c.log(behind).node.Load()
+		c.fabric.isolate(behind, true)
+		for _, _, _, changed := c.log(behind).Leader(); n.leader.Load() != 0; _, _, _, changed = c.log(behind).Leader() {
+			<-changed
 		}
-	}
-	c.fabric.isolate(behind, false)
-	c.same(id, behind, c.put(100))
-	if n := copies.Load(); n != 1 {
-		t.Errorf("got %d copies, want 1", n)
-	}
+		close(hold)
+		await.Until(t, "the whole copy", func() (whole bool) {
+			if err := n.do(t.Context(), func() { whole = n.fetched != nil && n.fetched.header != nil }); err != nil {
+				t.Fatal(err)
+			}
+			return whole
+		})
+		c.fabric.isolate(behind, false)
+		c.same(id, behind, c.put(100))
+		if n := copies.Load(); n != 1 {
+			t.Errorf("got %d copies, want 1", n)
+		}
+	})
 }
 
 // The leader repeats a lost MsgSnap even while another member is fetching a copy.
 func TestConcurrentCopies(t *testing.T) {
-	c := newCluster(t)
-	begun, hold, _ := c.held()
-	defer close(hold)
-	var lost atomic.Bool
-	c.fabric.loses = func(m *raftpb.Message) bool {
-		return m.GetType() == raftpb.MsgSnap && m.GetTo() == 4 && lost.CompareAndSwap(false, true)
-	}
-	c.found(3)
-	id, _ := c.behind(begun)
-	if err := Join(c.options(4), Identity{Cluster: 7, Member: 4}); err != nil {
-		t.Fatal(err)
-	}
-	c.open(4)
-	if err := c.log(id).Configure(t.Context(), []Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4, Learner: true}}); err != nil {
-		t.Fatal(err)
-	}
-	c.same(id, 4, c.put(100))
-	if !lost.Load() {
-		t.Error("nothing was lost")
-	}
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		begun, hold, _ := c.held()
+		defer close(hold)
+		var lost atomic.Bool
+		c.fabric.loses = func(m *raftpb.Message) bool {
+			return m.GetType() == raftpb.MsgSnap && m.GetTo() == 4 && lost.CompareAndSwap(false, true)
+		}
+		c.found(3)
+		id, _ := c.behind(begun)
+		if err := Join(c.options(4), Identity{Cluster: 7, Member: 4}); err != nil {
+			t.Fatal(err)
+		}
+		c.open(4)
+		if err := c.log(id).Configure(t.Context(), []Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4, Learner: true}}); err != nil {
+			t.Fatal(err)
+		}
+		c.same(id, 4, c.put(100))
+		if !lost.Load() {
+			t.Error("nothing was lost")
+		}
+	})
 }
 
 // A copy whose source hangs is aborted, and the member fetches from another source.
 func TestCopyFromAHungSource(t *testing.T) {
-	c := newCluster(t)
-	c.copyTimeout = 500 * time.Millisecond
-	begun, hold, copies := c.held()
-	defer close(hold)
-	c.found(3)
-	id, behind := c.behind(begun)
-	next := 6 - id - behind
-	if err := c.log(id).Transfer(t.Context(), next); err != nil {
-		t.Fatal(err)
-	}
-	c.same(next, behind, c.put(10))
-	if n := copies.Load(); n < 2 {
-		t.Errorf("got %d copies, want at least 2", n)
-	}
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.copyTimeout = 500 * time.Millisecond
+		begun, hold, copies := c.held()
+		defer close(hold)
+		c.found(3)
+		id, behind := c.behind(begun)
+		next := 6 - id - behind
+		if err := c.log(id).Transfer(t.Context(), next); err != nil {
+			t.Fatal(err)
+		}
+		c.same(next, behind, c.put(10))
+		if n := copies.Load(); n < 2 {
+			t.Errorf("got %d copies, want at least 2", n)
+		}
+	})
 }
 
 // A copy is aborted if its receiver hangs. A scrub that waits for this copy does not block other calls of ServeCopy or Load.

@@ -12,36 +12,39 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // Every member counts leader changes, and reports its committed and applied indexes.
 func TestCounts(t *testing.T) {
-	c := newCluster(t)
-	c.found(3)
-	c.put(10)
-	first, l := c.leader(0)
-	end := c.put(10)
-	for id := range uint64(3) {
-		c.same(first, id+1, end)
-		counts, clustered := c.log(id + 1).Counts()
-		if !clustered || counts.LeaderChanges == 0 || counts.Applied == 0 || counts.Committed < counts.Applied || counts.Installing {
-			t.Errorf("member %d: Counts = %+v, want a leader change, 0 < Applied <= Committed, and no install", id+1, counts)
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.found(3)
+		c.put(10)
+		first, l := c.leader(0)
+		end := c.put(10)
+		for id := range uint64(3) {
+			c.same(first, id+1, end)
+			counts, clustered := c.log(id + 1).Counts()
+			if !clustered || counts.LeaderChanges == 0 || counts.Applied == 0 || counts.Committed < counts.Applied || counts.Installing {
+				t.Errorf("member %d: Counts = %+v, want a leader change, 0 < Applied <= Committed, and no install", id+1, counts)
+			}
 		}
-	}
-	s, err := l.Status(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if counts, _ := l.Counts(); counts.Committed != s.Commit || counts.Applied != s.Applied {
-		t.Errorf("Counts = %+v, Status = %+v, want the same indexes", counts, s)
-	}
-	follower := first%3 + 1
-	before, _ := c.log(follower).Counts()
-	c.close(first)
-	c.put(10)
-	if after, _ := c.log(follower).Counts(); after.LeaderChanges <= before.LeaderChanges {
-		t.Errorf("%d leader changes, and after another one %d", before.LeaderChanges, after.LeaderChanges)
-	}
+		s, err := l.Status(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if counts, _ := l.Counts(); counts.Committed != s.Commit || counts.Applied != s.Applied {
+			t.Errorf("Counts = %+v, Status = %+v, want the same indexes", counts, s)
+		}
+		follower := first%3 + 1
+		before, _ := c.log(follower).Counts()
+		c.close(first)
+		c.put(10)
+		if after, _ := c.log(follower).Counts(); after.LeaderChanges <= before.LeaderChanges {
+			t.Errorf("%d leader changes, and after another one %d", before.LeaderChanges, after.LeaderChanges)
+		}
+	})
 }
 
 // A server has no counts before it starts. After Grow it reports a leader change.
@@ -63,27 +66,29 @@ func TestCountsAlone(t *testing.T) {
 
 // A ReadIndex round that gets no answer is repeated, and is counted in SlowReads.
 func TestSlowReads(t *testing.T) {
-	c := newCluster(t)
-	c.found(3)
-	id, l := c.leader(0)
-	c.fabric.isolate(id, true)
-	ctx, cancel := context.WithCancel(t.Context())
-	answered := make(chan error, 1)
-	go func() {
-		_, err := l.ReadIndex(ctx)
-		answered <- err
-	}()
-	await.Until(t, "a slow read", func() bool {
-		if len(answered) > 0 {
-			t.Fatalf("answered by a majority of one: %v", <-answered)
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.found(3)
+		id, l := c.leader(0)
+		c.fabric.isolate(id, true)
+		ctx, cancel := context.WithCancel(t.Context())
+		answered := make(chan error, 1)
+		go func() {
+			_, err := l.ReadIndex(ctx)
+			answered <- err
+		}()
+		await.Until(t, "a slow read", func() bool {
+			if len(answered) > 0 {
+				t.Fatalf("answered by a majority of one: %v", <-answered)
+			}
+			counts, _ := l.Counts()
+			return counts.SlowReads > 0
+		})
+		cancel()
+		if err := <-answered; !errors.Is(err, context.Canceled) {
+			t.Error(err)
 		}
-		counts, _ := l.Counts()
-		return counts.SlowReads > 0
 	})
-	cancel()
-	if err := <-answered; !errors.Is(err, context.Canceled) {
-		t.Error(err)
-	}
 }
 
 // When the leader's tick is late, LateHeartbeats increases by the number of other members.

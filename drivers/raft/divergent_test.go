@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // Two of three members lose their data, and bootstrap the cluster again while the third is down. The third member now has the only
@@ -72,34 +73,36 @@ func refound(t *testing.T, c *cluster) {
 
 // As above, but the third member wins the next election. Now an emptied member notices, and forcing that one would lose everything.
 func TestEmptiedMemberIsNotToldToGoOnAlone(t *testing.T) {
-	// Raft takes the two logs for one only if they have the same term where the shorter one ends. Most first elections give that.
-	var c *cluster
-	write := func(puts int, id uint64) *Log {
-		var end drivers.End
-		for range puts {
-			end = c.put(10)
+	simtime.Test(t, func(t *testing.T) {
+		// Raft takes the two logs for one only if they have the same term where the shorter one ends. Most first elections give that.
+		var c *cluster
+		write := func(puts int, id uint64) *Log {
+			var end drivers.End
+			for range puts {
+				end = c.put(10)
+			}
+			c.same(1, id, end)
+			return c.log(id)
 		}
-		c.same(1, id, end)
-		return c.log(id)
-	}
-	inFirstTerm := func(l *Log) bool { return l.node.Load().term.Load() == firstEntry.term+1 }
-	for fits := false; !fits; {
-		c = newCluster(t)
-		c.found(3)
-		survivor := write(10, 3)
-		refound(t, c)
-		emptied := write(2, 1)
-		c.close(1)
-		c.close(2)
-		fits = inFirstTerm(survivor) && inFirstTerm(emptied)
-	}
-	emptied := c.open(1)
-	c.open(3)
-	await.Until(t, "the emptied member to stop", func() bool { return emptied.Failure() != nil })
-	err := emptied.Failure()
-	if !errors.Is(err, drivers.ErrDiverged) || strings.Contains(err.Error(), "--force-new-cluster") || !strings.Contains(err.Error(), "kept its disk") {
-		t.Errorf("got %v, want the advice to continue with the member that kept its disk", err)
-	}
+		inFirstTerm := func(l *Log) bool { return l.node.Load().term.Load() == firstEntry.term+1 }
+		for fits := false; !fits; {
+			c = newCluster(t)
+			c.found(3)
+			survivor := write(10, 3)
+			refound(t, c)
+			emptied := write(2, 1)
+			c.close(1)
+			c.close(2)
+			fits = inFirstTerm(survivor) && inFirstTerm(emptied)
+		}
+		emptied := c.open(1)
+		c.open(3)
+		await.Until(t, "the emptied member to stop", func() bool { return emptied.Failure() != nil })
+		err := emptied.Failure()
+		if !errors.Is(err, drivers.ErrDiverged) || strings.Contains(err.Error(), "--force-new-cluster") || !strings.Contains(err.Error(), "kept its disk") {
+			t.Errorf("got %v, want the advice to continue with the member that kept its disk", err)
+		}
+	})
 }
 
 // The leader has an entry of another term where the member's log ends. The member stops, and its reads look like a lack of a leader.

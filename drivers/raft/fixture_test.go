@@ -112,6 +112,8 @@ type cluster struct {
 	machine     machine.Machine
 }
 
+// newCluster returns a cluster without members. Its election timeout is short. So a test that relies on a steady leader must run in
+// simtime.Test, where a busy machine causes no election.
 func newCluster(t *testing.T) *cluster {
 	t.TempDir() // call this before t.Cleanup, so that the directories are removed only after the members are closed
 	c := &cluster{t: t, fabric: &fabric{logs: map[uint64]*Log{}, cut: map[[2]uint64]bool{}}, dirs: map[uint64]string{}, stop: map[uint64]func(){}}

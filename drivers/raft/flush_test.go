@@ -100,49 +100,52 @@ func TestMarkerStaysWhileDatabaseIsAhead(t *testing.T) {
 
 // The leader retains entries for a slow, active member, even just after Raft has cleared RecentActive.
 func TestEntriesRetainedForActiveMember(t *testing.T) {
-	c := newCluster(t)
-	var behind atomic.Uint64
-	c.fabric.loses = func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgApp && m.GetTo() == behind.Load() }
-	c.found(3)
-	c.put(10)
-	id, l := c.leader(0)
-	behind.Store(id%3 + 1)
-	for range 30 {
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		var behind atomic.Uint64
+		c.fabric.loses = func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgApp && m.GetTo() == behind.Load() }
+		c.found(3)
 		c.put(10)
-	}
-	n := l.node.Load()
-	progress := func() (match uint64, active bool) {
-		active = true
-		n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-			if id == behind.Load() {
-				match = pr.Match
-			}
-			active = active && pr.RecentActive
-		})
-		return match, active
-	}
-	for tried := false; !tried; {
-		if err := n.do(t.Context(), func() {
-			if _, tried = progress(); !tried {
-				return
-			}
-			for {
-				n.tick()
-				match, active := progress()
-				if active {
-					continue
-				}
-				// The slow member's match index may still be 0. Entries up to first-1 are already gone, so allow that index too.
-				first, _ := n.wal.FirstIndex()
-				if from, want := n.lastRemovable(n.applied.Load()), max(match, first-1); from > want {
-					t.Errorf("lastRemovable = %d, want at most %d", from, want)
-				}
-				return
-			}
-		}); err != nil {
-			t.Fatal(err)
+		id, l := c.leader(0)
+		behind.Store(id%3 + 1)
+		for range 30 {
+			c.put(10)
 		}
-	}
+		n := l.node.Load()
+		progress := func() (match uint64, active bool) {
+			active = true
+			n.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+				if id == behind.Load() {
+					match = pr.Match
+				}
+				active = active && pr.RecentActive
+			})
+			return match, active
+		}
+		await.Until(t, "all members to be active", func() (tried bool) {
+			if err := n.do(t.Context(), func() {
+				if _, tried = progress(); !tried {
+					return
+				}
+				for {
+					n.tick()
+					match, active := progress()
+					if active {
+						continue
+					}
+					// The slow member's match index may still be 0. Entries up to first-1 are already gone, so allow that index too.
+					first, _ := n.wal.FirstIndex()
+					if from, want := n.lastRemovable(n.applied.Load()), max(match, first-1); from > want {
+						t.Errorf("lastRemovable = %d, want at most %d", from, want)
+					}
+					return
+				}
+			}); err != nil {
+				t.Fatal(err)
+			}
+			return tried
+		})
+	})
 }
 
 // A single server can be shut down while its disk is full. Append refuses a batch that does not fit in the Raft log. If the batch reaches

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // After a failed Grow the server still works, and Grow can be retried.
@@ -63,29 +64,31 @@ func TestLeaderWhileStarting(t *testing.T) {
 
 // Nobody may learn of a removal before the last member's disk has its commit.
 func TestLeaderSyncsRemovalFirst(t *testing.T) {
-	c := newCluster(t)
-	c.found(2)
-	c.same(1, 2, c.put(10))
-	var syncedFirst atomic.Bool
-	for id := uint64(1); id <= 2; id++ {
-		own, other := c.log(id), c.log(3-id)
-		n := own.node.Load()
-		slowSave := func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
-			if n.state == raft.StateLeader && len(entries) == 0 && sync {
-				time.Sleep(50 * time.Millisecond)
-				syncedFirst.Store(own.Configured(3-id) && other.Configured(3-id))
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.found(2)
+		c.same(1, 2, c.put(10))
+		var syncedFirst atomic.Bool
+		for id := uint64(1); id <= 2; id++ {
+			own, other := c.log(id), c.log(3-id)
+			n := own.node.Load()
+			slowSave := func(hs *raftpb.HardState, entries []*raftpb.Entry, sync bool) error {
+				if n.state == raft.StateLeader && len(entries) == 0 && sync {
+					time.Sleep(50 * time.Millisecond)
+					syncedFirst.Store(own.Configured(3-id) && other.Configured(3-id))
+				}
+				return n.wal.Save(hs, entries, sync)
 			}
-			return n.wal.Save(hs, entries, sync)
+			if err := n.do(t.Context(), func() { n.writeRaftLog = slowSave }); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if err := n.do(t.Context(), func() { n.writeRaftLog = slowSave }); err != nil {
-			t.Fatal(err)
+		await.Until(t, "the removal", func() bool {
+			id, l := c.leader(0)
+			return l.Configure(t.Context(), []Member{{ID: id}}) == nil
+		})
+		if !syncedFirst.Load() {
+			t.Error("a member has applied the removal before the leader has synced its commit")
 		}
-	}
-	await.Until(t, "the removal", func() bool {
-		id, l := c.leader(0)
-		return l.Configure(t.Context(), []Member{{ID: id}}) == nil
 	})
-	if !syncedFirst.Load() {
-		t.Error("a member has applied the removal before the leader has synced its commit")
-	}
 }

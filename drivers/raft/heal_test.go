@@ -162,18 +162,20 @@ func TestSkippedCommandHealsNothing(t *testing.T) {
 
 // Two of five members run, and one of them is damaged. So there is neither a leader nor a majority.
 func TestHealWithoutMajority(t *testing.T) {
-	c := newCluster(t)
-	c.found(5)
-	position := c.putPrecious()
-	end := c.put(10)
-	c.forget(1, end)
-	c.same(1, 2, end)
-	for _, id := range []uint64{1, 3, 4, 5} {
-		c.close(id)
-	}
-	c.spoil(1)
-	c.open(1)
-	c.expectHealed(1, position)
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.found(5)
+		position := c.putPrecious()
+		end := c.put(10)
+		c.forget(1, end)
+		c.same(1, 2, end)
+		for _, id := range []uint64{1, 3, 4, 5} {
+			c.close(id)
+		}
+		c.spoil(1)
+		c.open(1)
+		c.expectHealed(1, position)
+	})
 }
 
 // A value is damaged on the only voter. A learner joins all the same, and its copy of the value counts as damaged.

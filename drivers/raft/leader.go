@@ -38,8 +38,7 @@ func (l *Log) AwaitLeader(ctx context.Context) error {
 }
 
 // Transfer moves the leadership to the given voter, and waits until that voter leads. If ctx ends or an election timeout passes first,
-// Transfer returns drivers.ErrNoQuorum. If the request is still queued for the Raft loop at that time, Transfer returns a context error
-// instead. To have the voter chosen automatically, use Resign or RotateLeadership.
+// Transfer returns drivers.ErrNoQuorum. To have the voter chosen automatically, use Resign or RotateLeadership.
 func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	n := l.node.Load()
 	if n == nil {
@@ -47,7 +46,7 @@ func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.opts.ElectionTimeout+l.opts.HeartbeatInterval)
 	defer cancel()
-	if err := n.do(ctx, func() { n.rn.TransferLeader(to) }); err != nil {
+	if err := n.do(ctx, func() { n.rn.TransferLeader(to) }); err != nil && ctx.Err() == nil {
 		return err
 	}
 	for {
