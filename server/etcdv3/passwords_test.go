@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -16,54 +17,48 @@ import (
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // Even if one user has many logins queued, another user waits for only one password check.
 func TestPasswordQueueIsFair(t *testing.T) {
-	p := newPasswords()
-	p.turns = make(chan struct{}, 1)
-	first, release := make(chan struct{}), make(chan struct{})
-	var order []string
-	var mu sync.Mutex
-	var all sync.WaitGroup
-	log := func(user string) {
-		all.Go(func() {
-			if err := p.turn(t.Context(), user, func() { mu.Lock(); order = append(order, user); mu.Unlock() }); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	all.Go(func() { _ = p.turn(t.Context(), "a", func() { close(first); <-release }) })
-	<-first
-	for range 50 {
-		log("a")
-	}
-	waiting := func(user string) int {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if q := p.users[user]; q != nil {
-			return q.waiting
+	simtime.Test(t, func(t *testing.T) {
+		p := newPasswords()
+		p.turns = make(chan struct{}, 1)
+		first, release := make(chan struct{}), make(chan struct{})
+		var order []string
+		var mu sync.Mutex
+		var all sync.WaitGroup
+		log := func(user string) {
+			all.Go(func() {
+				if err := p.turn(t.Context(), user, func() { mu.Lock(); order = append(order, user); mu.Unlock() }); err != nil {
+					t.Error(err)
+				}
+			})
 		}
-		return 0
-	}
-	await.Until(t, "the logins of a", func() bool { return waiting("a") >= 51 })
-	log("b")
-	await.Until(t, "the login of b", func() bool { return waiting("b") >= 1 })
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := p.turn(ctx, "a", func() { t.Error("a canceled login ran") }); status.Code(err) != codes.Canceled && !errors.Is(err, context.Canceled) {
-		t.Errorf("a client that has gone: %v", err)
-	}
-	close(release)
-	all.Wait()
-	at := 0
-	for order[at] != "b" {
-		at++
-	}
-	if at > 2 || len(order) != 51 || len(p.users) != 0 {
-		t.Errorf("b came after %d of a, of %d, and %d users are left", at, len(order), len(p.users))
-	}
+		all.Go(func() { _ = p.turn(t.Context(), "a", func() { close(first); <-release }) })
+		<-first
+		for range 50 {
+			log("a")
+		}
+		synctest.Wait()
+		log("b")
+		synctest.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := p.turn(ctx, "a", func() { t.Error("a canceled login ran") }); status.Code(err) != codes.Canceled && !errors.Is(err, context.Canceled) {
+			t.Errorf("a client that has gone: %v", err)
+		}
+		close(release)
+		all.Wait()
+		at := 0
+		for order[at] != "b" {
+			at++
+		}
+		if at > 2 || len(order) != 51 || len(p.users) != 0 {
+			t.Errorf("b came after %d of a, of %d, and %d users are left", at, len(order), len(p.users))
+		}
+	})
 }
 
 // The cached password stops matching when the password changes.

@@ -155,7 +155,7 @@ func TestHeartbeatsPass(t *testing.T) {
 
 // TestReconnect restarts the member on its address several times.
 func TestReconnect(t *testing.T) {
-	m := start(t, memberOptions{})
+	m := start(t, memberOptions{url: closedPort(t)})
 	n, r := network(t, nil, m.url)
 	reach(t, n, m, 1)
 	for range 3 {
@@ -275,7 +275,7 @@ func TestSetPeers(t *testing.T) {
 
 // A member announces its URLs when a stream opens and when they change. Invalid URLs are ignored.
 func TestLocated(t *testing.T) {
-	m := start(t, memberOptions{})
+	m := start(t, memberOptions{url: closedPort(t)})
 	n, _ := network(t, nil, m.url)
 	reach(t, n, m, 1)
 	n.Located([]string{"nowhere"}, 3)

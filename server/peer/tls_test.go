@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
+	"github.com/keelson-io/keelson/test/ports"
 	"github.com/keelson-io/keelson/test/testcert"
 )
 
@@ -95,7 +96,7 @@ func TestTLS(t *testing.T) {
 // After the certificate authority is replaced, new connections use the new certificates.
 func TestRotation(t *testing.T) {
 	a := authority(t, "server", "client")
-	m := start(t, memberOptions{url: "https://127.0.0.1:0", tls: serverTLS(t, tlsOptions(a, "server"))})
+	m := start(t, memberOptions{url: "https://" + ports.Address(t), tls: serverTLS(t, tlsOptions(a, "server"))})
 	n, r := network(t, clientTLS(t, tlsOptions(a, "client"), false), m.url)
 	reach(t, n, m, 1)
 	fresh := authority(t, "server", "client")

@@ -130,7 +130,7 @@ func changedCopy(from string) (string, error) {
 var longerWaits = []struct{ file, short, long string }{
 	// The compactor gets 2 s instead of 100 ms.
 	{"etcd3/compact_test.go", "waitTimeout = 100 * waitDelay", "waitTimeout = 2000 * waitDelay"},
-	// The test of bookmarks gives 100 writes 3 s in all.
+	// The test of bookmarks gives 100 writes 3 s in all. They get no deadline.
 	{"testing/watcher_tests.go", "(ctx, podKey, pod, out, 0); err != nil", "(context.WithoutCancel(ctx), podKey, pod, out, 0); err != nil"},
 }
 
@@ -146,7 +146,7 @@ func replaceOnce(path, old, replacement string) error {
 }
 
 // runPackage runs a package's tests. It reports each one that starts a server as a subtest, and returns their number. The other tests say
-// nothing about the server. Some of them rely on sleeps of a few milliseconds, and so fail on a busy machine.
+// nothing about the server. Some of them rely on sleeps of a few milliseconds, and so fail on a busy machine. A skipped test always fails.
 func runPackage(t *testing.T, name, modfile, binary string) int {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-json", "-count=1", "-vet=off", "-timeout=20m", "-mod=mod", "-modfile="+modfile, name)
