@@ -396,7 +396,16 @@ func TestTransfer(t *testing.T) {
 func TestTransferWhileLoopIsBusy(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
+		c.fabric.snoop = func(m *raftpb.Message) {
+			if m.GetType() == raftpb.MsgTimeoutNow {
+				t.Error("the transfer began after it had failed")
+			}
+		}
+		var steady atomic.Bool // no other member may win an election while the leader is busy
+		c.fabric.loses = func(m *raftpb.Message) bool { return steady.Load() && m.GetType() == raftpb.MsgPreVote }
 		c.found(3)
+		c.put(10)
+		steady.Store(true)
 		id, l := c.leader(0)
 		busy := make(chan struct{})
 		go func() {
@@ -409,6 +418,7 @@ func TestTransferWhileLoopIsBusy(t *testing.T) {
 		if err := l.Transfer(t.Context(), id%3+1); !errors.Is(err, drivers.ErrNoQuorum) {
 			t.Errorf("got %v, want ErrNoQuorum", err)
 		}
+		time.Sleep(time.Second)
 	})
 }
 

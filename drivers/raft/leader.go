@@ -46,7 +46,12 @@ func (l *Log) Transfer(ctx context.Context, to uint64) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.opts.ElectionTimeout+l.opts.HeartbeatInterval)
 	defer cancel()
-	if err := n.do(ctx, func() { n.rn.TransferLeader(to) }); err != nil && ctx.Err() == nil {
+	begin := func() {
+		if ctx.Err() == nil { // otherwise the caller may have chosen another voter
+			n.rn.TransferLeader(to)
+		}
+	}
+	if err := n.do(ctx, begin); err != nil && ctx.Err() == nil {
 		return err
 	}
 	for {
