@@ -14,7 +14,7 @@
 //
 // A member that differs from a majority of the voters gets the CORRUPT alarm. If no majority agrees, the alarm names member 0, which
 // means all members. With the gate InitialCorruptCheck, a member refuses to start if its database differs from another member's.
-// A difference from a member that already has the alarm causes neither of these.
+// A member that already has the alarm causes no alarm for all members. It blocks another member's start only as part of a majority.
 //
 // In etcd, any CORRUPT alarm makes all members refuse writes. In Keelson, only the members named in the alarm refuse writes.
 // Those members also refuse reads and watches, and give up leadership.

@@ -26,5 +26,6 @@
 //	SH11 A shorter retention counts in the server's own timeline only after a few listings. A clone with the longer one notes that again
 //	     meanwhile, and the server then removes nothing of the timeline.
 //	SH12 While the store has room, a server that is not in charge keeps the log after the last end that it has seen, even if the uploads
-//	     have stopped. If it can continue no such end, and the backup stands still, it keeps nothing: the leader may have another place.
+//	     have stopped. If every such end is scrubbed or has diverged, and the backup stands still, it keeps nothing: the leader may have
+//	     another place. Damage does not release the log, because it may be healed.
 package ship

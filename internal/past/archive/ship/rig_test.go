@@ -211,8 +211,8 @@ type server struct {
 	data     *sqllog.Store
 	inCharge atomic.Bool
 	tenure   atomic.Uint64
-	// unreadable fails the Shipper's reads of the log, as damage does until it is healed.
-	unreadable atomic.Bool
+	// unreadable, if set, is the error of the Shipper's reads of the log.
+	unreadable atomic.Pointer[error]
 	// stop stops the server cleanly.
 	stop func()
 }
@@ -220,12 +220,12 @@ type server struct {
 // failingLog is a log that cannot be followed while fails is set.
 type failingLog struct {
 	drivers.Shared
-	fails *atomic.Bool
+	fails *atomic.Pointer[error]
 }
 
 func (l failingLog) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
-	if l.fails.Load() {
-		return drivers.ErrCorrupt
+	if err := l.fails.Load(); err != nil {
+		return *err
 	}
 	return l.Shared.Follow(ctx, after, fn)
 }

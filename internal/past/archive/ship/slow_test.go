@@ -4,11 +4,13 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"io"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/test/simtime"
@@ -155,7 +157,8 @@ func (u *unmounted) ListObjects(ctx context.Context, prefix string, fn func(stri
 
 // If the leader's uploads stop, a follower keeps the log, and goes on without a gap when it leads.
 func TestSharedPlaceKeepsHistory(t *testing.T) {
-	for _, name := range []string{"running", "restarted", "unmounted", "unmounted and unreadable"} {
+	failures := map[string]error{"unmounted and damaged": drivers.ErrCorrupt, "unmounted and cut off": io.ErrUnexpectedEOF}
+	for _, name := range []string{"running", "restarted", "unmounted", "unmounted and damaged", "unmounted and cut off"} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) {
 				slow, mount := &heldUploads{place: w.place}, &unmounted{place: w.place}
@@ -167,7 +170,9 @@ func TestSharedPlaceKeepsHistory(t *testing.T) {
 				leader.churn(30, time.Second)
 				slow.held.Store(true)
 				mount.lost.Store(strings.HasPrefix(name, "unmounted"))
-				follower.unreadable.Store(strings.HasSuffix(name, "unreadable"))
+				if err := failures[name]; err != nil {
+					follower.unreadable.Store(&err)
+				}
 				if name == "restarted" {
 					follower.stop()
 					follower = w.start(false)
@@ -179,7 +184,7 @@ func TestSharedPlaceKeepsHistory(t *testing.T) {
 				}
 				follower.compact()
 				mount.lost.Store(false)
-				follower.unreadable.Store(false)
+				follower.unreadable.Store(nil)
 				leader.inCharge.Store(false)
 				follower.inCharge.Store(true)
 				follower.churn(3, time.Second)
