@@ -25,7 +25,7 @@ type Log struct {
 	mu     sync.Mutex // guards the fields below
 	faults map[Op][]Fault
 	// The field "uncertain" is set when a write returns ErrUncertain, and is cleared by the next ReadIndex.
-	// The function "late" runs the append that Fault.Late has delayed.
+	// The function "late" runs the append that Fault.Late has delayed. It does so once, and concurrent callers wait for that.
 	uncertain bool
 	late      func()
 	// "own" is the end of this log's last acknowledged append. "turn" is the right to append that this log got from Hold, or nil.
@@ -101,12 +101,12 @@ func (l *Log) setLate(after drivers.End, batch *drivers.Batch) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.late = func() {
+	l.late = sync.OnceFunc(func() {
 		l.store.mu.Lock()
 		defer l.store.mu.Unlock()
 		// Ignore the error. A conflict is a valid outcome: another writer appended first.
 		_ = l.store.appendLocked(after, &kept)
-	}
+	})
 }
 
 // ReadIndex implements drivers.Log.
@@ -117,7 +117,6 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	}
 	l.mu.Lock()
 	late := l.late
-	l.late = nil
 	l.mu.Unlock()
 	if late != nil {
 		late()
