@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
 )
@@ -96,7 +97,7 @@ func checkStamps(db *os.File, u undo) error {
 	if u.saves > 0 {
 		// Accept a missing trailer here. A power loss can leave the file at its new length, but without the new trailer. It can
 		// also destroy the block of the trailer, or that of the header.
-		consistent = (!isSQLite(header[:]) || u.explains(first)) && (!hasLast || u.explains(last)) && info.Size() >= u.bytes
+		consistent = (!isSQLite(header[:]) || u.explains(first)) && (!hasLast || u.explains(last) || u.endsInZeros(last)) && info.Size() >= u.bytes
 	}
 	if !consistent {
 		return errMixed
@@ -124,6 +125,12 @@ func (u undo) explains(stamp uint32) bool {
 		}
 	}
 	return u.covers(stamp)
+}
+
+// endsInZeros reports whether a trailer has only the first bytes of its stamp, because its write at a new end of the file has failed.
+// A header with such a low stamp would belong to an earlier save. A trailer cannot, because a copy reads it after the header.
+func (u undo) endsInZeros(stamp uint32) bool {
+	return slices.Contains([]uint32{u.stamp &^ 0xff, u.stamp &^ 0xffff, u.stamp &^ 0xffffff, 0}, stamp)
 }
 
 // fits reports whether the interrupted save, or its roll-back, can have left a file of this size. Such a file has whole sectors, and

@@ -134,6 +134,14 @@ func TestHalfWrittenStampIsAccepted(t *testing.T) {
 				t.Errorf("stamp %#x after %#x: %v", torn, old, err)
 			}
 		}
+		for _, unwritten := range []uint32{0xff, 0xffff, 0xffffff, 0xffffffff} {
+			if torn := (old + saves) &^ unwritten; check(old, old, torn) != nil {
+				t.Errorf("the trailer %#x at a new end is refused after %#x", torn, old)
+			}
+			if earlier := old &^ unwritten; check(old, earlier, old) == nil {
+				t.Errorf("the header %#x of an earlier save passes after %#x", earlier, old)
+			}
+		}
 		for _, later := range []uint32{old + saves + 1, old + 0x200} {
 			if check(old, old, later) == nil {
 				t.Errorf("stamp %#x of a later save passes after %#x", later, old)
