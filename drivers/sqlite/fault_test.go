@@ -302,6 +302,30 @@ func TestOneFault(t *testing.T) {
 	}
 }
 
+// A removal of the journal can take effect, and report an error all the same. Later saves must still succeed, each with a journal.
+func TestJournalIsRemovedDespiteError(t *testing.T) {
+	w := newWork(t, testseed.For(t), Options{})
+	removals := 0
+	w.disk.OnOp(func(op disk.Op) error {
+		if op.Kind != disk.Remove || !isJournal(op) {
+			return nil
+		}
+		if removals++; removals == 1 {
+			return simdisk.Late(syscall.EIO)
+		}
+		return nil
+	})
+	for removals < 4 && !t.Failed() {
+		w.step()
+		w.losePower()
+		if w.log.SaveFailed() {
+			t.Fatal("a save has failed")
+		}
+	}
+	w.checkImages()
+	w.finish()
+}
+
 // newWork opens a log on a simulated disk. It takes Lazy and PageSize from opts.
 func newWork(t *testing.T, seed uint64, opts Options) *work {
 	t.Helper()

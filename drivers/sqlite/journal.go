@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -185,7 +186,10 @@ var errUndecided = errors.New("it is unknown whether what was saved will last")
 // remove deletes the journal, which commits the save.
 func (j *journal) remove() error {
 	if err := disk.RemoveFile(j.path); err != nil {
-		return err
+		// A failed removal may have taken effect. The next save must not rely on a journal that has no name.
+		if _, now := os.Lstat(j.path); !errors.Is(now, fs.ErrNotExist) {
+			return err
+		}
 	}
 	_ = j.file.Close() // the content is no longer needed
 	j.file = nil

@@ -128,7 +128,7 @@ func (u undo) explains(stamp uint32) bool {
 }
 
 // endsInZeros reports whether a trailer has only the first bytes of its stamp, because its write at a new end of the file has failed.
-// A header with such a low stamp would belong to an earlier save. A trailer cannot, because a copy reads it after the header.
+// A header with such a low stamp would belong to an earlier save. A trailer cannot, if a copy reads it after the header.
 func (u undo) endsInZeros(stamp uint32) bool {
 	return slices.Contains([]uint32{u.stamp &^ 0xff, u.stamp &^ 0xffff, u.stamp &^ 0xffffff, 0}, stamp)
 }
