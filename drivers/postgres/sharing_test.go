@@ -326,11 +326,13 @@ func TestHostBesidePlainServer(t *testing.T) {
 	o, ctx := place(t), kt.Context(t)
 	o.PollListening, o.PollAlone = time.Hour, time.Hour
 	plain := open(t, o)
+	// The host greets a new peer only once. So the plain server must listen, and must have found itself alone, before the host starts.
+	await.Until(t, "the plain server's notifications", plain.privateSessions.Load)
+	kt.OK(t, announce(ctx, plain, 1))
 	o.URL = proxy.URL("postgres")
 	db := host(t, o)
 	hosted := open(t, Options{Database: db, Name: o.Name, MustExist: true})
-	await.Until(t, "notifications", func() bool { return plain.privateSessions.Load() && db.privateSessions.Load() })
-	kt.OK(t, announce(ctx, plain, 1))
+	await.Until(t, "the host's notifications", db.privateSessions.Load)
 	kt.OK(t, announce(ctx, hosted, 2))
 	await.Until(t, "the host's greeting", plain.hasPeers.Load)
 
