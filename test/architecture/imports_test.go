@@ -45,7 +45,7 @@ func layerOf(pkg string) int {
 // helpers lists the folders that every package in their layer or above may import. They import only each other.
 var helpers = []string{
 	"internal/base", "internal/credential", "internal/kube", "internal/testing",
-	"internal/storage/damage", "internal/storage/datadir", "internal/storage/headroom", "internal/storage/pgclient",
+	"internal/storage/damage", "internal/storage/datadir", "internal/storage/headroom", "internal/storage/lineage", "internal/storage/pgclient",
 	"internal/service/budget", "internal/service/condition", "internal/service/fair", "internal/service/nameplate", "internal/service/origin",
 }
 

@@ -1,0 +1,229 @@
+package lineage
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Tally counts the writes of clients along one history. Neither field ever falls.
+type Tally struct {
+	// Revision is that of the last change of keys by a client, or 0.
+	Revision int64
+	// Settings is the number of changes of users, roles, authentication and quotas. Those make no revision.
+	Settings int64
+}
+
+func (t Tally) covers(other Tally) bool {
+	return t.Revision >= other.Revision && t.Settings >= other.Settings
+}
+
+// Generation is one stretch of writes.
+type Generation struct {
+	ID uint64
+	// Number is 1 for the first generation, and one more for each later one.
+	Number int64
+	// After is the store's revision when the generation began.
+	After int64
+	// Until is the tally at which this history has left the generation. It is zero in the last one.
+	Until Tally
+}
+
+// Lineage says where a store comes from, and how far it has got. A nil *Lineage is unknown. The zero value is a store without writes.
+type Lineage struct {
+	// Generations has the oldest first.
+	Generations []Generation
+	Tally       Tally
+	// Adopted is set if the store had writes before its first generation (LI5).
+	Adopted bool
+	// Restored is the revision with which the last restore began, or 0.
+	Restored int64
+	// Waived has the writes of other histories that an operator has given up (LI6).
+	Waived []Waiver
+}
+
+// Waiver gives up the writes of a generation, up to a tally. With the generation 0 it gives up those of all, up to a revision.
+type Waiver struct {
+	Generation uint64
+	Until      Tally
+}
+
+const (
+	maxGenerations = 256
+	maxWaivers     = 64
+)
+
+// Adopt returns the lineage of a store whose past is unknown. Copies of one state should choose the same ID, and other states must not.
+func Adopt(id uint64, revision int64) *Lineage {
+	return &Lineage{Generations: []Generation{{ID: id, Number: 1, After: revision}}, Tally: Tally{Revision: revision}, Adopted: true}
+}
+
+// Current returns the last generation. It is zero if there is none.
+func (l *Lineage) Current() Generation {
+	if l == nil || len(l.Generations) == 0 {
+		return Generation{}
+	}
+	return l.Generations[len(l.Generations)-1]
+}
+
+// Closed reports whether nobody has begun the last generation. Every writer must then begin one.
+func (l *Lineage) Closed() bool {
+	return len(l.Generations) == 0 || l.Adopted && len(l.Generations) == 1
+}
+
+// until returns how far this history went in the i-th generation.
+func (l *Lineage) until(i int) Tally {
+	if i == len(l.Generations)-1 {
+		return l.Tally
+	}
+	return l.Generations[i].Until
+}
+
+// find returns the index of the generation with a number.
+func (l *Lineage) find(number int64) (int, bool) {
+	return slices.BinarySearchFunc(l.Generations, number, func(g Generation, n int64) int { return cmp.Compare(g.Number, n) })
+}
+
+// At returns the lineage with another tally. A last generation that has no write yet is left out.
+func (l *Lineage) At(t Tally) *Lineage {
+	at := *l
+	at.Tally = t
+	switch n := len(l.Generations); {
+	case n == 1 && !l.Adopted && t == Tally{}:
+		at.Generations = nil
+	case n > 1 && l.Generations[n-2].Until == t:
+		at.Generations = slices.Clone(l.Generations[:n-1])
+		at.Generations[n-2].Until = Tally{}
+	}
+	return &at
+}
+
+// Begin returns the lineage with a new generation, for a store that is at the given revision.
+func (l *Lineage) Begin(id uint64, revision int64) *Lineage {
+	next := *l
+	next.Generations = append(slices.Clone(l.Generations), Generation{ID: id, Number: l.Current().Number + 1, After: revision})
+	if n := len(l.Generations); n > 0 {
+		next.Generations[n-1].Until = l.Tally
+	}
+	if len(next.Generations) > maxGenerations {
+		i := next.leastUseful()
+		next.Generations = slices.Delete(next.Generations, i, i+1)
+	}
+	return &next
+}
+
+// leastUseful implements LI4. The short generations of a crash loop then push out only each other. It spares the last two, because At
+// needs them.
+func (l *Lineage) leastUseful() (least int) {
+	var later, lowest float64
+	for i := len(l.Generations) - 2; i > 0; i-- {
+		g := l.Generations[i]
+		size := float64(max(g.Until.Revision-g.After, 1))
+		if later > 0 && (least == 0 || size/later <= lowest) {
+			least, lowest = i, size/later
+		}
+		later += size
+	}
+	return least
+}
+
+// Back returns the lineage of a store that has lost a write after this revision. The caller must begin a generation for what it keeps.
+func (l *Lineage) Back(revision int64) *Lineage {
+	back := *l
+	for n := len(l.Generations); n > 1 && l.Generations[n-1].After >= revision; n-- {
+		back.Generations, back.Tally = l.Generations[:n-1], l.Generations[n-2].Until
+	}
+	back.Tally.Revision = min(back.Tally.Revision, revision)
+	if back.Generations = slices.Clone(back.Generations); len(back.Generations) > 0 {
+		back.Generations[len(back.Generations)-1].Until = Tally{}
+	}
+	return &back
+}
+
+// Restore returns the lineage of a store that is restored from this one, and begins at the given revision.
+func (l *Lineage) Restore(revision int64) *Lineage {
+	restored := *l
+	restored.Restored = revision
+	return &restored
+}
+
+// Waive returns the lineage of a store whose operator has given up the writes that lead to the points. Their order does not matter.
+func (l *Lineage) Waive(points ...Point) *Lineage {
+	var more []Waiver
+	for _, p := range points {
+		if v := l.Judge(p); v != Has && v != Waived && p.Known {
+			more = append(more, Waiver{p.Generation, p.Tally})
+		}
+	}
+	return l.waive(more)
+}
+
+// WaiveUpTo is like Waive, for a caller that knows only how far the other histories have got.
+func (l *Lineage) WaiveUpTo(revision int64) *Lineage {
+	return l.waive([]Waiver{{Until: Tally{Revision: revision}}})
+}
+
+// waive keeps one waiver for each generation. If they are too many, the lowest become one for all generations.
+func (l *Lineage) waive(more []Waiver) *Lineage {
+	until := map[uint64]Tally{}
+	for _, w := range slices.Concat(l.Waived, more) {
+		old := until[w.Generation]
+		until[w.Generation] = Tally{max(old.Revision, w.Until.Revision), max(old.Settings, w.Until.Settings)}
+	}
+	next := *l
+	next.Waived = nil
+	for generation, t := range until {
+		next.Waived = append(next.Waived, Waiver{generation, t})
+	}
+	slices.SortFunc(next.Waived, func(a, b Waiver) int {
+		return cmp.Or(cmp.Compare(a.Until.Revision, b.Until.Revision), cmp.Compare(a.Generation, b.Generation))
+	})
+	if surplus := len(next.Waived) - maxWaivers; surplus > 0 {
+		highest := next.Waived[surplus].Until.Revision
+		next.Waived = next.Waived[surplus+1:]
+		return next.WaiveUpTo(highest)
+	}
+	return &next
+}
+
+// Point is the place of one state in its lineage. The zero Point is unknown.
+type Point struct {
+	Known, Adopted bool
+	// Root is the ID of the first generation. Generation and Number are those of the last. All are 0 if the state has no writes.
+	Root, Generation uint64
+	Number           int64
+	Tally            Tally
+	Restored         int64
+}
+
+// Point returns the present point.
+func (l *Lineage) Point() Point {
+	switch {
+	case l == nil:
+		return Point{}
+	case len(l.Generations) == 0:
+		return Point{Known: true, Restored: l.Restored}
+	}
+	return l.pointOf(len(l.Generations) - 1)
+}
+
+// Points returns the last point of this history in each generation.
+func (l *Lineage) Points() (all []Point) {
+	if l == nil {
+		return nil
+	}
+	for i := range l.Generations {
+		all = append(all, l.pointOf(i))
+	}
+	return all
+}
+
+func (l *Lineage) pointOf(i int) Point {
+	g := l.Generations[i]
+	return Point{Known: true, Adopted: l.Adopted, Root: l.Generations[0].ID, Generation: g.ID, Number: g.Number, Tally: l.until(i), Restored: l.Restored}
+}
+
+// Order sorts points with one root. Along one history it is the order in which they came about.
+func Order(a, b Point) int {
+	return cmp.Or(cmp.Compare(a.Restored, b.Restored), cmp.Compare(a.Number, b.Number),
+		cmp.Compare(a.Tally.Revision, b.Tally.Revision), cmp.Compare(a.Tally.Settings, b.Tally.Settings))
+}
