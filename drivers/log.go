@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// BatchID identifies a batch, even across servers and across logs that have diverged. The ID is random.
+// BatchID identifies a batch, even across servers and across logs that have diverged. At least 63 of its bits are random.
 type BatchID [16]byte
 
 // End is the position of a log's last entry, and the ID of that entry's batch. An empty log has the zero End.

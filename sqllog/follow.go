@@ -296,10 +296,13 @@ func (s *Store) reload(ctx context.Context) error {
 	return nil
 }
 
-// checkContinues marks the store as diverged if the newly loaded index (ix) is behind the index served before the load (old).
+// checkContinues marks the store as diverged if the newly loaded index (ix) lacks anything of the index served before the load (old).
 func (s *Store) checkContinues(old, ix *mvcc.Index) error {
 	if ix.Rev < old.Rev || ix.Compact < old.Compact || behind(ix.End, old.End) {
 		return s.markDiverged(fmt.Errorf("the log ends at %d with revision %d, but this server has seen %d and %d: %w", ix.End.Position, ix.Rev, old.End.Position, old.Rev, drivers.ErrDiverged))
+	}
+	if now, served := ix.Lineage(), old.Lineage(); now.Judge(served.Point()).Lost() {
+		return s.markDiverged(fmt.Errorf("the log lacks %s, which this server has served: %w", now.LossTo(served), drivers.ErrDiverged))
 	}
 	return s.checkLost(ix.Alarms())
 }

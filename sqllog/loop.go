@@ -322,9 +322,10 @@ type decision struct {
 	callers  []*mvcc.Caller // nil if no request has a caller
 	turn     drivers.Turn   // the lock on a shared log; nil if it is not held
 	term     uint64         // the term of the last evaluation
-	built    *mvcc.Builder  // the changes of that evaluation
-	stale    int            // the number of attempts that needed a value that was already scrubbed
-	applying time.Duration  // the time spent evaluating and publishing
+	tenure   tenure
+	built    *mvcc.Builder // the changes of that evaluation
+	stale    int           // the number of attempts that needed a value that was already scrubbed
+	applying time.Duration // the time spent evaluating and publishing
 
 	certificates []string
 }
@@ -425,6 +426,7 @@ func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error)
 			return got, err
 		},
 	}
+	env.NewGeneration, env.BeginGeneration = s.keepLineage(d)
 	ix := s.index.Load()
 	start := time.Now()
 	evaluation := spans.Start(ctx)
@@ -460,6 +462,7 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 	if _, err := rand.Read(batch.ID[:]); err != nil {
 		return err
 	}
+	b.Stamp(&batch.ID)
 	start := time.Now()
 	commit := spans.Start(ctx)
 	var err error
@@ -474,6 +477,9 @@ func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *
 			s.doubt = &doubt{after: ix.End, id: batch.ID}
 		}
 		return err
+	}
+	if b.BeganGeneration() {
+		s.begunIn = d.tenure
 	}
 	appended := time.Now()
 	defer spans.Start(ctx).End(spans.Publish)

@@ -56,6 +56,8 @@ type Options struct {
 	Peers Peers
 	// NoCompactionHashes keeps compactions from reading every value for a hash. HashKV then computes its hashes on request.
 	NoCompactionHashes bool
+	// Lineage keeps the record by which copies of the store are compared. It adds a few entries to the log. See mvcc.Index.Lineage.
+	Lineage bool
 	// Relaxed lets some writes be answered before they are durable, from Store.Relax to Store.End. See RELAXED.md. Optional.
 	Relaxed *Relaxed
 	// Now is the clock for batch times. Default time.Now.

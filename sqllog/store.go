@@ -61,7 +61,8 @@ type Store struct {
 	timedOut                    atomic.Pointer[batchTimeout]
 	// diverged is set when the log has lost or replaced entries that this server has served. It is never cleared.
 	diverged atomic.Pointer[error]
-	// Only the commit loop uses these three fields.
+	// Only the commit loop uses these fields.
+	begunIn   tenure // in which this server has last begun a generation
 	doubt     *doubt // the last append, while its outcome is unknown
 	contended int    // how many of the next batches must lock the log before they append (see takeTurn)
 	singles   int    // the number of consecutive batches with one request

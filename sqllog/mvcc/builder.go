@@ -24,6 +24,7 @@ type Builder struct {
 	authAt  int64   // see AuthChangedAt
 
 	compactions []Compaction
+	keeper      lineageKeeper
 }
 
 // Edit returns a builder that starts from ix. If the argument is true, the builder records the events and compactions that it applies.
@@ -140,6 +141,9 @@ func (b *Builder) load(e *drivers.Entry) error {
 		}
 		if rest, ok := decodeRest(e.Meta); ok {
 			b.applyRest(rest, e.Position)
+			break
+		}
+		if b.applyDescent(e.Meta, e.Position) {
 			break
 		}
 		if len(e.Meta) == 1 && e.Meta[0] == restoredMeta {

@@ -61,6 +61,10 @@ type Env struct {
 	Later bool
 	// Ended returns an error once the client has stopped waiting for a read. Optional.
 	Ended func() error
+	// NewGeneration, if set, makes the entries keep the store's lineage. It returns a new random number other than 0. The caller must
+	// then use Builder.Stamp. BeginGeneration makes the first write of a client begin a generation.
+	NewGeneration   func() uint64
+	BeginGeneration bool
 }
 
 func (env *Env) caller(request int) *Caller {
@@ -95,7 +99,7 @@ type Result struct {
 //   - From etcdserverpb: PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
 //     AlarmRequest, and the changes of users and roles. A lease's id must already be chosen, and passwords must already be hashed.
 //   - Internal requests: *Checkpoint, *Expire, *Renew, *Barrier, *Bump, *Identity, *Quota, *EnableAuth, *DisableAuth,
-//     *FirstRoot, *WantedSize, *Resize, *Rest and the membership requests.
+//     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive and the membership requests.
 //
 // Requests must have passed the checks of package etcdv3, and must not be modified afterwards.
 func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
@@ -104,12 +108,14 @@ func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
 again:
 	b := ix.Edit(true)
 	b.entries = make([]drivers.Entry, 0, len(requests)) // most requests write one entry
+	b.keepLineage(&env)
 	for i, r := range requests {
 		if err := failed[i]; err != nil {
 			results[i] = Result{Err: err}
 			continue
 		}
 		ev, before := evaluator{b: b, env: env, begin: b.ix.Rev, caller: env.caller(i), request: i}, len(b.entries)
+		hadAuth := b.ix.AuthEnabled()
 		resp, err := ev.evaluate(r)
 		if err != nil && len(b.entries) > before {
 			// The request failed after making changes, for example on an unreadable value. Restart the batch without this request.
@@ -118,6 +124,12 @@ again:
 			}
 			failed[i] = err
 			goto again
+		}
+		if b.ix.Rev == ev.begin {
+			b.countSettings(b.entries[before:], hadAuth)
+		}
+		if len(b.entries) > before {
+			b.logAdoption()
 		}
 		results[i] = Result{Response: resp, Fills: ev.fills, Reads: ev.reads, Err: err, Entries: len(b.entries) - before}
 	}
@@ -200,6 +212,9 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 		return nil, nil
 	case *Rest:
 		ev.rest(r)
+		return nil, nil
+	case *Waive:
+		ev.b.waive(r)
 		return nil, nil
 	case *Quota:
 		return ev.setQuota(r)
@@ -321,6 +336,7 @@ func (ev *evaluator) put(r *pb.PutRequest) (*pb.PutResponse, error) {
 	if prev != nil {
 		v.Create, v.Count = prev.Create, prev.Count+1
 	}
+	ev.b.beforeClientWrite()
 	kind, meta := ev.signPut(appendPut(make([]byte, 0, len(key)+24), key, &v))
 	v.Position = ev.b.emit(kind, meta, value)
 	ev.b.applyPut(key, v, value)
@@ -346,6 +362,13 @@ func (ev *evaluator) deleteRange(r *pb.DeleteRangeRequest) *pb.DeleteRangeRespon
 
 // deleteKeys deletes live keys, given in ascending order.
 func (ev *evaluator) deleteKeys(keys []string, cause Cause) {
+	switch {
+	case len(keys) == 0:
+	case cause.Reason == LeaseExpired:
+		ev.b.beforeOwnRevision(ev.main())
+	default:
+		ev.b.beforeClientWrite()
+	}
 	for len(keys) > 0 {
 		meta, n := appendDelete(nil, ev.main(), ev.sub, keys)
 		kind, meta := withUser(ev.user(), KindDelete, appendOrigin(meta, cause, ev.certificateName()))

@@ -56,6 +56,8 @@ type Index struct {
 	// restPos is the position of the entry that holds rest.
 	rest    *Rest
 	restPos int64
+	// descent has the lineage.
+	descent descent
 
 	// compactPos is the position of the entry that set Index.Compact.
 	compactPos int64

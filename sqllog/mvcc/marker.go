@@ -23,6 +23,7 @@ func (ev *evaluator) bump(r *Bump) error {
 		return fmt.Errorf("revision %d cannot be raised by %d", b.ix.Rev, r.By)
 	}
 	rev := b.ix.Rev + r.By
+	b.beforeOwnRevision(rev)
 	b.applyMarker(rev, b.emit(KindMarker, appendInts(nil, rev), nil))
 	b.applyCompaction(rev, b.emit(KindCompaction, appendInts(nil, rev), nil))
 	return nil

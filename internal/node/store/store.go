@@ -113,6 +113,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		s.root = s.newFirstRoot()
 		data.Observers = append(data.Observers, s.root.observe)
 	}
+	data.Lineage = true
 	s.Lessor = lessor.New(leases)
 	var err error
 	if s.Data, err = sqllog.Open(ctx, data); err != nil {
