@@ -17,6 +17,9 @@ const (
 // quotaBucket is Keelson's own. etcd ignores it. A file without quotas does not have it.
 const quotaBucket = "keelsonQuotas"
 
+// lineageBucket is Keelson's own too. It has one key.
+const lineageBucket, lineageKey = "keelsonLineage", "v1"
+
 // Keys in the bucket meta.
 const (
 	scheduledKey = "scheduledCompactRev"

@@ -31,6 +31,10 @@ func (s *state) decode(bucket string, e element) error {
 		return unmarshal(e.key, a)
 	case quotaBucket:
 		s.meta.Quotas = append(s.meta.Quotas, bytes.Clone(e.value))
+	case lineageBucket:
+		if string(e.key) == lineageKey {
+			s.meta.Lineage = bytes.Clone(e.value)
+		}
 	case clusterBucket:
 		if string(e.key) == clusterVersionKey {
 			s.meta.ClusterVersion = string(e.value)

@@ -41,6 +41,8 @@ type Meta struct {
 
 	// Quotas holds Keelson's quotas by prefix, in an encoding that this package does not know. The file keeps their order.
 	Quotas [][]byte
+	// Lineage says which store the file comes from, in another such encoding. It is nil if the file does not say.
+	Lineage []byte
 }
 
 // Member is a member of the cluster, as etcd writes it in JSON.

@@ -22,7 +22,7 @@ func (w *Writer) putMeta(m *Meta) error {
 			return err
 		}
 	}
-	for _, put := range []func(*Meta) error{w.putMembers, w.putAlarms, w.putAuth, w.putQuotas} {
+	for _, put := range []func(*Meta) error{w.putMembers, w.putAlarms, w.putAuth, w.putQuotas, w.putLineage} {
 		if err := put(m); err != nil {
 			return err
 		}
@@ -92,6 +92,13 @@ func (w *Writer) putQuotas(m *Meta) error {
 		}
 	}
 	return nil
+}
+
+func (w *Writer) putLineage(m *Meta) error {
+	if len(m.Lineage) == 0 {
+		return nil
+	}
+	return w.put(lineageBucket, []byte(lineageKey), m.Lineage)
 }
 
 // putMessage marshals m and writes it. The callback turns the marshalled bytes into the key and the value.

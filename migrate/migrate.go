@@ -175,6 +175,9 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	read := time.Now()
 	m.findV2Keys(ctx, f.Meta())
 	m.dropQuotas(f.Meta())
+	if m.Prefix != "" || !m.toKeelson() {
+		f.Meta().Lineage = nil // the copy is not the same store
+	}
 	c, err := m.summarize(ctx, "reading the source", f, 0)
 	if err != nil {
 		return proof, fmt.Errorf("read %v: %w", o.From, err)
@@ -205,10 +208,14 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 // dropQuotas removes the quotas from the source's metadata, unless the target is a new store of Keelson. A snapshot is the way to etcd,
 // which would carry the quotas along without enforcing them.
 func (m *migration) dropQuotas(meta *etcdfile.Meta) {
-	if n := len(meta.Quotas); n > 0 && m.To.Kind != KeelsonDir && m.To.Kind != Datastore && m.To.Kind != HostedStore {
+	if n := len(meta.Quotas); n > 0 && !m.toKeelson() {
 		m.lost = append(m.lost, units.Count(n, "quota")+" by prefix: only a data directory or a database of Keelson keeps quotas")
 		meta.Quotas = nil
 	}
+}
+
+func (m *migration) toKeelson() bool {
+	return m.To.Kind == KeelsonDir || m.To.Kind == Datastore || m.To.Kind == HostedStore
 }
 
 // approvePlan reports the plan. It returns ErrLoss if the plan has losses that the caller has not accepted.

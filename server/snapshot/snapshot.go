@@ -84,14 +84,23 @@ var ErrAltered = errors.New("snapshot: the file differs from what was written")
 // Take is like Open, but also reads the file back to verify it, and returns its last revision. The snapshot's sha256 is not enough:
 // that hash is computed from the file on disk, and so would match a damaged file too.
 func (m *Maker) Take(ctx context.Context) (_ *etcdfile.Stream, revision int64, _ error) {
-	f, err := m.makeUnlinked(ctx)
+	stream, state, err := m.TakeState(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
-	if err := f.check(ctx); err != nil {
-		return nil, 0, errors.Join(err, f.stream.Close())
+	return stream, state.Rev, nil
+}
+
+// TakeState is like Take, but returns the index of the snapshot.
+func (m *Maker) TakeState(ctx context.Context) (*etcdfile.Stream, *mvcc.Index, error) {
+	f, err := m.makeUnlinked(ctx)
+	if err != nil {
+		return nil, nil, err
 	}
-	return f.stream, f.revision, nil
+	if err := f.check(ctx); err != nil {
+		return nil, nil, errors.Join(err, f.stream.Close())
+	}
+	return f.stream, f.state, nil
 }
 
 func (m *Maker) makeUnlinked(ctx context.Context) (f file, err error) {
@@ -145,9 +154,9 @@ func (m *Maker) inTurn(ctx context.Context, fn func() (size int64, err error)) e
 }
 
 type file struct {
-	stream   *etcdfile.Stream
-	revision int64
-	sum      rowSum // the checksum of the rows written
+	stream *etcdfile.Stream
+	state  *mvcc.Index
+	sum    rowSum // the checksum of the rows written
 }
 
 // check reads the file back and compares it with the rows written.
@@ -160,8 +169,8 @@ func (f *file) check(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("snapshot: %w", err)
-	case sum.n != f.sum.n || sum.Sum64() != f.sum.Sum64() || meta.Revision != f.revision:
-		return fmt.Errorf("%w: %s up to revision %d instead of %d up to %d, or different ones", ErrAltered, units.Count(sum.n, "row"), meta.Revision, f.sum.n, f.revision)
+	case sum.n != f.sum.n || sum.Sum64() != f.sum.Sum64() || meta.Revision != f.state.Rev:
+		return fmt.Errorf("%w: %s up to revision %d instead of %d up to %d, or different ones", ErrAltered, units.Count(sum.n, "row"), meta.Revision, f.sum.n, f.state.Rev)
 	}
 	return nil
 }
@@ -236,7 +245,7 @@ func (m *Maker) make(ctx context.Context, path string) (f file, _ error) {
 		return f, err
 	}
 	f.stream, err = etcdfile.OpenStream(path)
-	f.revision = state.Rev
+	f.state = state
 	return f, err
 }
 
@@ -246,7 +255,8 @@ func (m *Maker) meta(state *mvcc.Index) (*etcdfile.Meta, error) {
 	meta := &etcdfile.Meta{
 		Compact: state.Compact, Revision: state.Rev, Term: term, Index: index,
 		Version: etcdfile.StorageVersion, ClusterVersion: etcdfile.StorageVersion,
-		Auth: etcdfile.Auth{Enabled: state.AuthEnabled(), Revision: uint64(state.AuthRev)},
+		Auth:    etcdfile.Auth{Enabled: state.AuthEnabled(), Revision: uint64(state.AuthRev)},
+		Lineage: state.Lineage().Seal(state.Rev, uint64(state.AuthRev)),
 	}
 	members := mvcc.Messages(state.Members())
 	if m.o.Members != nil {

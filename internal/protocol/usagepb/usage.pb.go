@@ -288,9 +288,11 @@ type OverviewResponse struct {
 	// disk is the fullest disk that holds the server's data. It is unset if the server has none.
 	Disk *Disk `protobuf:"bytes,21,opt,name=disk,proto3" json:"disk,omitempty"`
 	// live_bytes and old_bytes are the sizes of the live keys and of their old versions. They are set only if those may be too many.
-	LiveBytes     int64     `protobuf:"varint,22,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
-	OldBytes      int64     `protobuf:"varint,23,opt,name=old_bytes,json=oldBytes,proto3" json:"old_bytes,omitempty"`
-	SyncMode      *SyncMode `protobuf:"bytes,24,opt,name=sync_mode,json=syncMode,proto3" json:"sync_mode,omitempty"`
+	LiveBytes int64     `protobuf:"varint,22,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
+	OldBytes  int64     `protobuf:"varint,23,opt,name=old_bytes,json=oldBytes,proto3" json:"old_bytes,omitempty"`
+	SyncMode  *SyncMode `protobuf:"bytes,24,opt,name=sync_mode,json=syncMode,proto3" json:"sync_mode,omitempty"`
+	// lineage is the binary form of package lineage. It is empty if the lineage is unknown.
+	Lineage       []byte `protobuf:"bytes,25,opt,name=lineage,proto3" json:"lineage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -489,6 +491,13 @@ func (x *OverviewResponse) GetOldBytes() int64 {
 func (x *OverviewResponse) GetSyncMode() *SyncMode {
 	if x != nil {
 		return x.SyncMode
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetLineage() []byte {
+	if x != nil {
+		return x.Lineage
 	}
 	return nil
 }
@@ -2202,7 +2211,7 @@ const file_usage_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18\x06 \x01(\bR\n" +
 	"restricted\"\x11\n" +
-	"\x0fOverviewRequest\"\x8e\b\n" +
+	"\x0fOverviewRequest\"\xa8\b\n" +
 	"\x10OverviewResponse\x123\n" +
 	"\tresponder\x18\x01 \x01(\v2\x15.keelson.v1.ResponderR\tresponder\x12,\n" +
 	"\aservers\x18\x02 \x03(\v2\x12.keelson.v1.ServerR\aservers\x12/\n" +
@@ -2234,7 +2243,8 @@ const file_usage_proto_rawDesc = "" +
 	"\n" +
 	"live_bytes\x18\x16 \x01(\x03R\tliveBytes\x12\x1b\n" +
 	"\told_bytes\x18\x17 \x01(\x03R\boldBytes\x121\n" +
-	"\tsync_mode\x18\x18 \x01(\v2\x14.keelson.v1.SyncModeR\bsyncMode\"\x8c\x01\n" +
+	"\tsync_mode\x18\x18 \x01(\v2\x14.keelson.v1.SyncModeR\bsyncMode\x12\x18\n" +
+	"\alineage\x18\x19 \x01(\fR\alineage\"\x8c\x01\n" +
 	"\bSyncMode\x12\x1b\n" +
 	"\tmay_relax\x18\x01 \x01(\bR\bmayRelax\x12\x1f\n" +
 	"\vinterval_ms\x18\x02 \x01(\x03R\n" +

@@ -95,6 +95,7 @@ func (s *Service) measure(ctx context.Context) *usagepb.OverviewResponse {
 	}
 	resp.SharedDatabase, resp.Revision, resp.Keys, resp.QuotaBytes = o.SharedDatabase, ix.Rev, ix.Keys(), o.QuotaBytes
 	resp.Sync, resp.Retained = o.Counters.syncs.report(windowOf(now, keptMS)), s.retained()
+	resp.Lineage = ix.Lineage().Encode()
 	resp.ScheduledBackup, resp.ContinuousBackup = o.Backups()
 
 	t := o.Counters.writes.trend(now, o.Counters.startedAt())
