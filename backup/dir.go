@@ -136,6 +136,11 @@ func (d *Dir) List(ctx context.Context) ([]Backup, error) {
 }
 
 func (d *Dir) list() ([]Backup, error) {
+	found, err := d.listNames(context.Background())
+	return found.backups(), err
+}
+
+func (d *Dir) listNames(context.Context) (listing, error) {
 	if err := d.ready(); err != nil {
 		return nil, err
 	}
@@ -157,7 +162,7 @@ func (d *Dir) list() ([]Backup, error) {
 		}
 		found[e.Name()] = info.Size()
 	}
-	return found.backups(), nil
+	return found, nil
 }
 
 // Remove implements Target.

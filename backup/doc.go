@@ -2,7 +2,7 @@
 // A backup is an etcd database file, as returned by Maintenance.Snapshot, or an age file with one inside.
 // [Dir] and [S3] also hold the objects of a continuous backup, which they see as named bytes.
 //
-// The package sees a snapshot as bytes with a size and a revision. It must not know about the store's log, etcd's API or members.
+// The package sees a snapshot as bytes with a size, a revision and a lineage. It must not know about the store's log, etcd's API or members.
 // The caller provides the snapshots and decides which server is the leader. Only the leader makes backups.
 //
 // # Invariants
@@ -14,8 +14,9 @@
 //  4. The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
 //     Only one attempt runs at a time.
 //  5. The next backup's due time is computed from the backups in the target. So leader changes and restarts do not affect the schedule.
-//  6. A backup whose revision the store is seen to lack gets the [Mark] Buried. No backup of that cluster is removed until an operator
-//     has accepted the loss. Backups from before a raise of the revision are not removed without an operator either.
+//  6. A backup with writes that the store lacks gets the [Mark] Buried. No backup of that cluster is removed until an operator
+//     has accepted the loss. Backups from before a restore are not removed without an operator either. The lineage decides both,
+//     and is stored before its backup. The revisions decide only for a backup or a store that has none.
 //  7. With Options.KeepEncrypted, no plain backup follows an encrypted one.
 //
 // # Encryption

@@ -1,11 +1,12 @@
 package backup
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.
@@ -20,9 +21,9 @@ type Keep struct {
 type verdict struct {
 	// surplus has the corrupt backups, and the old ones that the policy does not retain.
 	surplus []Backup
-	// ahead counts those with a higher revision than the new backup, or a time in the future. They may be newer, or of another store.
+	// ahead counts those with writes that the new backup lacks, or a time in the future. They may be newer, or of another store.
 	ahead int
-	// former has those from before a raise of the revision. The new backup may be that of a restore drill, and these may be production's.
+	// former has those from before a restore. The new backup may be that of a restore drill, and these may be production's.
 	former []Backup
 }
 
@@ -33,16 +34,31 @@ func (v verdict) aheadError() error {
 	return fmt.Errorf("%w (backups: %d)", ErrFutureBackups, v.ahead)
 }
 
-// judge applies the policy after a new backup was made. own lists the cluster's backups.
-func (m *Maker) judge(made Backup, own []Backup) (v verdict) {
-	k := m.Keep
+// judge applies the policy after a new backup with the given lineage was made. It returns a *BuriedError if nothing may be removed.
+func (m *Maker) judge(ctx context.Context, made Backup, l *lineage.Lineage, listed []Backup) (v verdict, _ error) {
+	own := ofCluster(m.Cluster, listed)
+	store := State{m.Cluster, made.Revision, l}
+	store.forgive(own)
+	if b, ok := furthestBuried(own); ok {
+		return v, &BuriedError{Backup: b}
+	}
+	k, recalled := m.Keep, store.recall(ctx, m.Target, own)
 	line := []Backup{made}
 	for _, old := range withMark(own, "") {
+		var ahead, former bool
+		switch found := l.Judge(old.Point); {
+		case found == lineage.Unknown:
+			ahead, former = lineage.GuessLacks(made.Revision, old.Revision), lineage.GuessRaised(old.Revision, line[len(line)-1].Revision)
+		case found.Lost():
+			ahead = true
+		default:
+			former = found != lineage.Has && !recalled[old.Name()] || old.Point.Restored != l.Restored
+		}
 		switch {
 		case old.Name() == made.Name():
-		case old.Revision > made.Revision, old.Time.After(made.Time.Add(maxClockSkew)):
+		case ahead, old.Time.After(made.Time.Add(maxClockSkew)):
 			v.ahead++
-		case headroom.Between(old.Revision, line[len(line)-1].Revision):
+		case former:
 			v.former = append(v.former, old)
 		case slices.Contains(m.Altered, old.Name()):
 			v.surplus = append(v.surplus, old)
@@ -56,7 +72,7 @@ func (m *Maker) judge(made Backup, own []Backup) (v verdict) {
 			v.surplus = append(v.surplus, line[i])
 		}
 	}
-	return v
+	return v, nil
 }
 
 // pausesInPeriod is how many long gaps between backups add up to Keep.For, at most.

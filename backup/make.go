@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Snapshot is the content of a new backup.
@@ -16,6 +18,8 @@ type Snapshot struct {
 	io.ReadCloser
 	// Size is the length in bytes. Revision is the last revision in the snapshot.
 	Size, Revision int64
+	// Lineage is that of the snapshot's store. Optional.
+	Lineage *lineage.Lineage
 }
 
 // Made is the result of a successful backup.
@@ -25,7 +29,7 @@ type Made struct {
 	Removed []Backup
 	// Locked lists the old backups that a lock in the bucket still protects. Their removal is retried after the next backup.
 	Locked []Backup
-	// Former lists the backups from before a restore or a recovery, with the highest revision first. They stay until they are Accepted.
+	// Former lists the backups from before a restore, with the highest revision first. They stay until they are Accepted.
 	Former []Backup
 	// Left is the error, if any, from removing incomplete or old backups. The new backup is still valid.
 	Left error
@@ -61,6 +65,10 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 			return nil, err
 		}
 	}
+	var err error
+	if made.Point, err = putLineage(ctx, m.Target, made.Backup, s.Lineage); err != nil {
+		return nil, cause(ctx, err)
+	}
 	sum, err := m.store(ctx, made.Backup, content)
 	if err == nil {
 		err = m.verify(ctx, made.Backup, sum)
@@ -68,7 +76,7 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	if err != nil {
 		return nil, errors.Join(err, m.discard(ctx, made.Backup, err))
 	}
-	made.Left = m.retain(ctx, made)
+	made.Left = m.retain(ctx, made, s.Lineage)
 	return made, nil
 }
 
@@ -81,7 +89,7 @@ func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanTime)
 	defer cancel()
-	return m.Target.Remove(ctx, b.Name())
+	return remove(ctx, m.Target, b)
 }
 
 // cleanTime is the timeout for removing a bad backup.
@@ -123,24 +131,24 @@ func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
 // Preview returns what Make would do with a snapshot of this revision, if the target has the listed backups. It does not use the target,
 // so it knows of no locks.
 func (m *Maker) Preview(listed []Backup, revision int64) *Made {
-	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: revision, Encrypted: len(m.Recipients) > 0}}
+	return m.PreviewOf(context.Background(), listed, &Snapshot{Revision: revision})
+}
+
+// PreviewOf is like Preview. It uses only the snapshot's revision and lineage, and may read the lineages of other backups.
+func (m *Maker) PreviewOf(ctx context.Context, listed []Backup, s *Snapshot) *Made {
+	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: s.Revision, Encrypted: len(m.Recipients) > 0}}
 	if m.Keep == (Keep{}) {
 		return made
 	}
-	own := ofCluster(m.Cluster, listed)
-	if b, ok := furthestBuried(own); ok {
-		made.Left = &BuriedError{b}
-		return made
-	}
-	v := m.judge(made.Backup, own)
+	v, err := m.judge(ctx, made.Backup, s.Lineage, listed)
 	made.Removed = v.surplus
 	made.Former = v.former
-	made.Left = v.aheadError()
+	made.Left = cmp.Or(err, v.aheadError())
 	return made
 }
 
 // retain applies the retention policy after a new backup.
-func (m *Maker) retain(ctx context.Context, made *Made) error {
+func (m *Maker) retain(ctx context.Context, made *Made, l *lineage.Lineage) error {
 	if m.Keep == (Keep{}) {
 		return nil
 	}
@@ -148,11 +156,13 @@ func (m *Maker) retain(ctx context.Context, made *Made) error {
 	if err != nil {
 		return fmt.Errorf("find old backups to remove: %w", cause(ctx, err))
 	}
-	own := ofCluster(m.Cluster, all)
-	if b, ok := furthestBuried(own); ok {
-		return &BuriedError{b}
+	v, err := m.judge(ctx, made.Backup, l, all)
+	if err != nil {
+		return err
 	}
-	v := m.judge(made.Backup, own)
+	if l != nil {
+		defer removeStrays(ctx, m.Target, made.Backup)
+	}
 	made.Former = v.former
 	var first error
 	failed := 0

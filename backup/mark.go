@@ -11,7 +11,7 @@ import (
 type Mark string
 
 const (
-	// Buried means that the store was seen to lack the backup's revision. The mark keeps that known after the store has passed the revision.
+	// Buried means that the store was seen to lack the backup's writes. The mark tells that to readers that have no store to compare.
 	Buried Mark = ".buried-v1"
 	// Accepted means that an operator has given up the backup's writes. It overrules Buried.
 	Accepted Mark = ".accepted-v1"
@@ -22,12 +22,13 @@ var marks = []Mark{Buried, Accepted}
 
 // backups returns the backups of a listing, with their marks.
 func (l listing) backups() (all []Backup) {
+	points := l.points()
 	l.each(func(name string, size int64) {
 		b, ok := Parse(name)
 		if !ok {
 			return
 		}
-		b.Size = size
+		b.Size, b.Point = size, points[b.stem()]
 		for _, mark := range marks {
 			if _, ok := l[name+string(mark)]; ok {
 				b.Mark = mark
@@ -38,35 +39,34 @@ func (l listing) backups() (all []Backup) {
 	return all
 }
 
+type objectPutter interface {
+	PutObject(ctx context.Context, name string, data []byte) error
+}
+
 // PutMark marks a backup. The target needs the method PutObject, as [Dir] and [S3] have it.
 func PutMark(ctx context.Context, t Target, b Backup, mark Mark) error {
-	objects, ok := t.(interface {
-		PutObject(ctx context.Context, name string, data []byte) error
-	})
+	objects, ok := t.(objectPutter)
 	if !ok {
 		return fmt.Errorf("backup: %s cannot hold marks", t)
 	}
 	return objects.PutObject(ctx, b.Name()+string(mark), nil)
 }
 
-// remove removes a backup, and then its marks.
+// remove removes a backup, and then its marks and its lineage. Those mean nothing without it.
 func remove(ctx context.Context, t Target, b Backup) error {
-	if err := t.Remove(ctx, b.Name()); err != nil || b.Mark == "" {
+	if err := t.Remove(ctx, b.Name()); err != nil {
 		return err
 	}
+	if b.Point.Known {
+		_ = t.Remove(ctx, b.pointName())
+	}
+	if b.Mark == "" {
+		return nil
+	}
 	for _, mark := range marks {
-		_ = t.Remove(ctx, b.Name()+string(mark)) // a mark without its backup means nothing
+		_ = t.Remove(ctx, b.Name()+string(mark))
 	}
 	return nil
-}
-
-// furthestBuried returns the buried backup with the highest revision.
-func furthestBuried(own []Backup) (Backup, bool) {
-	buried := withMark(own, Buried)
-	if len(buried) == 0 {
-		return Backup{}, false
-	}
-	return buried[0], true
 }
 
 // withMark returns the backups that have this mark, with the highest revision first.
@@ -75,15 +75,3 @@ func withMark(all []Backup, mark Mark) []Backup {
 	slices.SortFunc(found, func(a, b Backup) int { return byRevision(b, a) })
 	return found
 }
-
-// BuriedError means that no backup was removed, because one has writes that the store lacks. It wraps ErrFutureBackups.
-type BuriedError struct {
-	// Backup is the buried backup with the highest revision.
-	Backup Backup
-}
-
-func (e *BuriedError) Error() string {
-	return fmt.Sprintf("the store went back behind the snapshot %s, or a clone of it uses this destination, so no snapshot is removed", e.Backup.Name())
-}
-
-func (e *BuriedError) Unwrap() error { return ErrFutureBackups }

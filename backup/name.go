@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Backup describes one backup in a target.
@@ -23,6 +25,8 @@ type Backup struct {
 	Encrypted bool
 	// Mark is set by a listing, and is usually empty. It is not part of the name.
 	Mark Mark
+	// Point is the backup's place in the lineage of its store. It is set by a listing too, and may be unknown.
+	Point lineage.Point
 }
 
 // layout is the time format in names. It makes the names of one cluster sort by time.

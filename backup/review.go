@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// This file compares a Runner's store with the backups that it finds (invariants 6 and 7).
+// This file has what a Runner makes of the backups that it finds (invariants 6 and 7).
 
 // ErrUnencrypted means that a backup without encryption would follow an encrypted one.
 var ErrUnencrypted = errors.New("the snapshots in this destination are encrypted, but there is no --backup-recipient")
@@ -39,7 +39,8 @@ func LastEncrypted(all []Backup, cluster uint64) bool {
 	return len(all) > 0 && slices.MaxFunc(all, func(a, b Backup) int { return a.Time.Compare(b.Time) }).Encrypted
 }
 
-// start is the store's revision when the Runner began. Clients may take the store past a buried backup before the target can be listed.
+// start is the store's revision when the Runner began. It is needed only for backups without a lineage: clients may take the
+// store past such a backup before the target can be listed.
 type start struct {
 	at       time.Time // with a monotonic reading
 	revision int64
@@ -68,35 +69,29 @@ func (r *Runner) committed(ctx context.Context) (int64, error) {
 	return r.o.Committed(ctx)
 }
 
-// markBuried marks the listed backups whose revision the store lacks, in the target and in the list. A mark that cannot be stored is
-// remembered, and stops no backup.
-func (r *Runner) markBuried(ctx context.Context, all []Backup) error {
+// markBuried reviews a listing, and returns the loss that it shows. A mark that cannot be stored is remembered, and stops no backup.
+func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, error) {
+	s := State{Cluster: r.o.Cluster}
 	if r.o.Committed == nil {
-		return nil
+		return s.FindBuried(ctx, r.o.Target, all), nil
 	}
-	revision, err := r.committed(ctx) // after the listing, or another server's new backup would seem to be ahead
-	if err != nil {
-		return fmt.Errorf("compare them with the store: %w", err)
+	var err error
+	if s.Revision, err = r.committed(ctx); err != nil { // after the listing, or another server's new backup would seem to be ahead
+		return nil, fmt.Errorf("compare them with the store: %w", err)
 	}
-	var failed error
-	for i, b := range all {
-		if b.Cluster != r.o.Cluster || b.Mark != "" {
-			continue
-		}
-		if b.Revision > revision || r.lackedAtStart(b) || r.buried[b.Name()] {
-			all[i].Mark = Buried
-			r.buried[b.Name()] = true
-			if failed == nil {
-				failed = PutMark(ctx, r.o.Target, b, Buried)
-			}
-		}
+	if r.o.Lineage != nil {
+		s.Lineage = r.o.Lineage()
+	}
+	failed := s.review(ctx, r.o.Target, all, func(b Backup) bool { return r.lackedAtStart(b) || r.buried[b.Name()] })
+	for _, b := range withMark(all, Buried) {
+		r.buried[b.Name()] = true
 	}
 	r.start = nil
 	r.unmarked = failed != nil
 	if failed != nil && ctx.Err() == nil {
 		r.o.Logger.Warn("a buried snapshot cannot be marked, so a restart may forget it", "error", failed)
 	}
-	return nil
+	return s.FindBuried(ctx, r.o.Target, all), nil
 }
 
 // lackedAtStart reports whether a backup is older than this Runner, and was ahead of the store then.
@@ -105,13 +100,11 @@ func (r *Runner) lackedAtStart(b Backup) bool {
 }
 
 // review sets the findings from a listing.
-func (r *Runner) review(all []Backup) {
-	f := Findings{Unencrypted: r.o.KeepEncrypted && len(r.o.Recipients) == 0 && LastEncrypted(all, r.o.Cluster)}
-	if b, ok := furthestBuried(ofCluster(r.o.Cluster, all)); ok {
-		f.Buried = &BuriedError{b}
-		f.Unmarked = r.unmarked
-	}
-	r.report(f)
+func (r *Runner) review(all []Backup, buried *BuriedError) {
+	r.report(Findings{
+		Buried: buried, Unmarked: buried != nil && r.unmarked,
+		Unencrypted: r.o.KeepEncrypted && len(r.o.Recipients) == 0 && LastEncrypted(all, r.o.Cluster),
+	})
 }
 
 func (r *Runner) report(f Findings) {

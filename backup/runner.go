@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Options configures a Runner. The fields from Source to Logger are required, and the rest are optional.
@@ -34,8 +35,10 @@ type Options struct {
 	Ready func(context.Context) error
 	// Revision, if set, returns the store's current revision. An unverified backup with a higher revision does not affect the schedule.
 	Revision func() int64
-	// Committed, if set, returns a revision that covers every acknowledged write. Backups above it are marked as Buried.
+	// Committed, if set, returns a revision that covers every acknowledged write. The backups with writes that the store
+	// lacks are then marked as Buried. Lineage, if set, is called after Committed, and returns the store's lineage or nil.
 	Committed func(context.Context) (int64, error)
+	Lineage   func() *lineage.Lineage
 	// Loaded, if set, is a revision that covers every write acknowledged before LoadedAt, which is a result of time.Now.
 	// Without it Run asks Committed, and a client's write may come first.
 	Loaded   int64
@@ -133,7 +136,7 @@ func (r *Runner) probe(ctx context.Context) {
 	err := r.callWhile(ctx, func() bool { return !r.o.Leads() }, func(ctx context.Context) error {
 		all, err := r.o.Target.List(ctx)
 		if err == nil {
-			_ = r.markBuried(ctx, all) // fails only without a leader, and the next leader compares again
+			_, _ = r.markBuried(ctx, all) // fails only without a leader, and the next leader compares again
 		}
 		return err
 	})
@@ -272,16 +275,18 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 // refresh lists the target's backups and verifies the latest one.
 func (r *Runner) refresh(ctx context.Context) error {
 	var all []Backup
+	var buried *BuriedError
 	err := r.callAsLeader(ctx, func(ctx context.Context) (err error) {
 		if all, err = r.o.Target.List(ctx); err != nil {
 			return err
 		}
-		return r.markBuried(ctx, all)
+		buried, err = r.markBuried(ctx, all)
+		return err
 	})
 	if err != nil {
 		return err
 	}
-	r.review(all)
+	r.review(all, buried)
 	r.have = ofCluster(r.o.Cluster, all)
 	r.update(func(s *Stats) { s.others(r.o.Cluster, all) })
 	if err := r.verifyLatest(ctx); err != nil {
@@ -309,7 +314,7 @@ func (r *Runner) make(ctx context.Context) error {
 		return ErrUnencrypted
 	}
 	keep := r.o.Keep
-	if r.findings.Buried != nil {
+	if buried := r.findings.Buried; buried != nil && buried.Backup.Cluster == r.o.Cluster {
 		keep = Keep{} // the target may lack the mark
 	}
 	start := time.Now()

@@ -15,6 +15,11 @@ import (
 
 // List implements Target.
 func (s *S3) List(ctx context.Context) ([]Backup, error) {
+	found, err := s.listNames(ctx)
+	return found.backups(), err
+}
+
+func (s *S3) listNames(ctx context.Context) (listing, error) {
 	var found listing
 	err := s.withPrefix(namePrefix, func(prefix string) (err error) {
 		found, err = s.list(ctx, minio.ListObjectsOptions{Prefix: prefix})
@@ -26,7 +31,7 @@ func (s *S3) List(ctx context.Context) ([]Backup, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s, err)
 	}
-	return found.backups(), nil
+	return found, nil
 }
 
 // ErrForbidden means that the bucket's policy does not allow S3.List. It may still allow the listing of a continuous backup.
