@@ -9,25 +9,58 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
-// This file decides which timelines have buried writes (rule AR7). A timeline that is not the store's own is settled in one of four ways:
-//
-//   - The next timeline began after a gap, at the same revision or a higher one, and nothing has raised it. So the store only went on.
-//   - A later timeline began with a restore, and this one has not gone on since that restore read the backup. A restore passes over
-//     writes only if an operator says so. That counts for the restored store and its successors, but not for a store that began earlier and
-//     goes on: the restore was then a drill.
-//   - It began with a restore, and has no write of its own.
-//   - A note has its end: an operator has accepted the loss, or the store has that end in its log.
+// This file decides which timelines have buried writes (rule AR7).
 
-// Buried returns the timelines with writes that the given one lacks, and whose loss nobody has accepted. The argument may be nil.
+// Buried returns the timelines with writes that the given one lacks, and whose loss nobody has accepted. It leaves out a timeline if
+// another has all its writes. The argument may be nil.
 func (s *Store) Buried(own *Timeline) []*Timeline {
+	return slices.DeleteFunc(slices.Clone(s.Timelines), func(t *Timeline) bool { return t == own || s.settled(t, own) })
+}
+
+func (s *Store) settled(t, own *Timeline) bool {
+	if t.Head() == nil && t.Trunk == nil || t.Noted(Accepted) { // the first has nothing to restore
+		return true
+	}
+	var v lineage.Verdict
+	if own != nil {
+		v = own.Lineage.Judge(t.Lineage.Point())
+	}
+	return v.Settled() || s.contained(t) || !v.Lost() && s.guessSettled(t, own)
+}
+
+// contained reports whether another timeline stands for t. Of two with the same writes, that is the newer one.
+func (s *Store) contained(t *Timeline) bool {
+	newer := true
+	for _, other := range s.Timelines {
+		if other == t {
+			newer = false
+		} else if r := lineage.Compare(t.Lineage, other.Lineage); other.Head() != nil && (r == lineage.Behind || r == lineage.Same && newer) {
+			return true
+		}
+	}
+	return false
+}
+
+// guessSettled is for a timeline that the lineage cannot judge. The names then settle it in one of four ways:
+//
+//   - The store has its end in its log.
+//   - It began with a restore, and has no write of its own.
+//   - The next timeline began after a gap, and the store only went on.
+//   - A later timeline began with a restore that knew all of it. That counts for the restored store and its successors, but not for
+//     a store that began earlier and goes on: the restore was then a drill.
+func (s *Store) guessSettled(t, own *Timeline) bool {
 	began := int64(math.MaxInt64)
 	if own != nil {
 		began = s.beforeGaps(own).ID.Number
 	}
-	return slices.DeleteFunc(slices.Clone(s.Timelines), func(t *Timeline) bool { return t == own || s.settled(t, began) })
+	replaces := func(n *Timeline) bool {
+		return n.Reason == Restored && t.Rank < n.ID.Number && n.ID.Number <= began && lineage.GuessWaived(t.Reached.Revision, n.Began.Revision)
+	}
+	return t.Noted(Contained) || t.Reason == Restored && t.Reached.Revision == t.Began.Revision ||
+		slices.ContainsFunc(s.Timelines, func(n *Timeline) bool { return n.Follows(t) || replaces(n) })
 }
 
 // beforeGaps returns the oldest timeline whose history t goes on with. That may be t.
@@ -40,32 +73,13 @@ func (s *Store) beforeGaps(t *Timeline) *Timeline {
 	return t
 }
 
-// settled reports whether t has no buried writes, for a store whose history began with the given claim.
-func (s *Store) settled(t *Timeline, began int64) bool {
-	switch {
-	case t.Head() == nil && t.Trunk == nil: // nothing can be restored
-		return true
-	case t.Noted(Accepted), t.Noted(Contained), t.Reason == Restored && t.Reached.Revision == t.Began.Revision:
-		return true
-	}
-	return slices.ContainsFunc(s.Timelines, func(n *Timeline) bool { return n.Follows(t) || n.ID.Number <= began && n.replaces(t) })
-}
-
-// Follows reports whether t goes on with the history of an older timeline, after a gap. A recovery or an accepted loss raises the
-// revision, which then proves nothing.
+// Follows reports whether t goes on with the history of an older timeline, after a gap.
 func (t *Timeline) Follows(older *Timeline) bool {
-	from, to := older.Reached.Revision, t.Began.Revision
-	return t.Reason == Gap && t.ID.Number == older.Rank+1 && from <= to && !headroom.Between(from, to)
-}
-
-// replaces reports whether t began with a restore that knew all of an older timeline. The revision of the restore shows how far the backup
-// reached then. An operator may have chosen a revision without that headroom.
-func (t *Timeline) replaces(older *Timeline) bool {
-	known := t.Began.Revision - headroom.Revisions
-	if known < 1 {
-		known = t.Began.Revision
+	if t.Reason != Gap || t.ID.Number != older.Rank+1 {
+		return false
 	}
-	return t.Reason == Restored && t.ID.Number > older.Rank && older.Reached.Revision <= known
+	v := t.Lineage.Judge(older.Lineage.Point())
+	return v == lineage.Has || !v.Lost() && v != lineage.Waived && lineage.GuessFollows(older.Reached.Revision, t.Began.Revision)
 }
 
 // BuriedError means that the newest timeline lacks writes that others have. The caller must choose a timeline.
@@ -75,15 +89,23 @@ type BuriedError struct {
 }
 
 func (e *BuriedError) Error() string {
-	return fmt.Sprintf("the store went back in time: its newest timeline %s reaches %s, but lacks the writes of %s", e.Newest.ID, e.Newest.Reached, Describe(e.Buried))
+	return fmt.Sprintf("the store went back in time: its newest timeline %s reaches %s, but lacks the writes of %s",
+		e.Newest.ID, e.Newest.Reached, DescribeLacked(e.Newest.Lineage, e.Buried))
 }
 
 // Describe names timelines, and says how far they reach.
-func Describe(timelines []*Timeline) string {
+func Describe(timelines []*Timeline) string { return DescribeLacked(nil, timelines) }
+
+// DescribeLacked is like Describe. If it can, it also says which of their writes a store lacks.
+func DescribeLacked(store *lineage.Lineage, timelines []*Timeline) string {
 	const most = 5
 	var all []string
 	for _, t := range timelines[:min(len(timelines), most)] {
-		all = append(all, fmt.Sprintf("timeline %s, which reaches %s", t.ID, t.Reached))
+		text := fmt.Sprintf("timeline %s, which reaches %s", t.ID, t.Reached)
+		if loss := store.LossTo(t.Lineage); loss != (lineage.Loss{}) {
+			text += " and alone has " + loss.String()
+		}
+		all = append(all, text)
 	}
 	if more := len(timelines) - most; more > 0 {
 		all = append(all, fmt.Sprintf("%d more", more))

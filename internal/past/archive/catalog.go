@@ -3,13 +3,15 @@ package archive
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-// Catalog is what the names in a place say.
+// Catalog is what the names and the notes in a place say.
 type Catalog struct {
 	// Stores is sorted by ID.
 	Stores []*Store
@@ -35,11 +37,29 @@ type Store struct {
 func List(ctx context.Context, place Objects) (*Catalog, error) { return list(ctx, place, root) }
 
 func list(ctx context.Context, place Objects, prefix string) (*Catalog, error) {
-	n, err := listNames(ctx, place, prefix, nil)
-	if err != nil {
-		return nil, err
+	c, _, err := listWith(ctx, place, nil, func() (*names, error) { return listNames(ctx, place, prefix, nil) })
+	return c, err
+}
+
+// listWith makes a catalog from a listing, and from the notes that have lineages. It returns those for the next call.
+// If a server keeps replacing a note, the timeline's lineage stays unknown.
+func listWith(ctx context.Context, place Objects, known descents, listNames func() (*names, error)) (*Catalog, descents, error) {
+	for attempt := 1; ; attempt++ {
+		n, err := listNames()
+		if err != nil {
+			return nil, nil, err
+		}
+		c, err := n.catalog(place)
+		if err != nil {
+			return nil, nil, err
+		}
+		switch known, err = c.readDescents(ctx, known); {
+		case err != nil && !errors.Is(err, fs.ErrNotExist):
+			return nil, nil, err
+		case err == nil || attempt == listings:
+			return c, known, nil
+		}
 	}
-	return n.catalog(place)
 }
 
 func (n *names) catalog(place Objects) (*Catalog, error) {

@@ -1,7 +1,7 @@
 // Package archive is the format of a continuous backup, and reads it. Package ship writes it. DESIGN.md describes the objects.
 //
 // A place, which is a directory or a bucket, holds stores. A store has timelines. A timeline has bases, which are the live state at one
-// end of the log, and log objects, which lead from one end of the log to a later one. [List] builds a [Catalog] from the names alone.
+// end of the log, and log objects, which lead from one end of the log to a later one. [List] builds a [Catalog] from the names and notes.
 // [Store.Open] turns one moment into a [View].
 //
 // # Invariants
@@ -15,9 +15,10 @@
 //	AR5  A reader never takes an older moment for the newest without saying so. If objects prove that a timeline went on after its last
 //	     whole moment, the reader fails and names that moment.
 //	AR6  Names and tables are not encrypted. So listing, merging and removing need no key.
-//	AR7  The writes of a timeline are buried until a newer timeline has them, or an operator has accepted their loss. The names alone
-//	     decide that, so every server and every reader agree, also after a restart. See buried.go.
+//	AR7  The writes of a timeline are buried until the store has them, or an operator has accepted their loss. The place alone
+//	     decides that, so every server and every reader agree, also after a restart. See buried.go.
 //	AR8  A time stands for a moment only if the server's clock leaves no doubt. Otherwise the reader fails, and names the candidates.
+//	AR9  A timeline knows its lineage from plain notes, or not at all. See lineage.go.
 //
 // # Concurrency
 //

@@ -37,7 +37,10 @@ type scanner interface {
 }
 
 // Lister lists one place again and again. The zero value is ready, and safe for concurrent use.
-type Lister struct{ last atomic.Pointer[memory] }
+type Lister struct {
+	last     atomic.Pointer[memory]
+	descents atomic.Pointer[descents]
+}
 
 // memory is what a listing leaves to the next one. It never changes.
 type memory struct {
@@ -59,13 +62,18 @@ type folderID struct {
 
 // List is like the function List. Timeline.Omitted lacks the names that it has skipped.
 func (l *Lister) List(ctx context.Context, place Objects) (*Catalog, error) {
-	last := l.last.Load()
-	n, err := listNames(ctx, place, root, last)
-	if err != nil {
-		return nil, err
+	c, used, err := listWith(ctx, place, *cmp.Or(l.descents.Load(), new(descents)), func() (*names, error) {
+		last := l.last.Load()
+		n, err := listNames(ctx, place, root, last)
+		if err == nil {
+			l.last.CompareAndSwap(last, n.memory())
+		}
+		return n, err
+	})
+	if err == nil {
+		l.descents.Store(&used)
 	}
-	l.last.CompareAndSwap(last, n.memory())
-	return n.catalog(place)
+	return c, err
 }
 
 // Changed must be called for each object that the caller has tried to write, or has found missing.

@@ -52,7 +52,7 @@ const (
 	KindBase Kind = "base"
 	// KindLog holds the batches between two ends of the log.
 	KindLog Kind = "log"
-	// KindNote holds nothing but its name. It has a fact about a timeline, and does not make that timeline newer. See note.go.
+	// KindNote has a fact about a timeline, mostly in its name. It does not make that timeline newer. See note.go.
 	KindNote Kind = "note"
 )
 

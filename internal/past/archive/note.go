@@ -20,6 +20,10 @@ const (
 	Accepted Reason = "accepted"
 	// Contained: the server of another timeline has this end in its own log.
 	Contained Reason = "contained"
+	// Descent: the note's content is the store's lineage at this end of the log. Its number is 0. See lineage.go.
+	Descent Reason = "lineage"
+	// Cloned: two processes have written in one generation, so the timeline's lineage proves nothing.
+	Cloned Reason = "cloned"
 )
 
 // Settings are those of a timeline's server that other servers must respect.

@@ -88,7 +88,9 @@ var idle = drivers.Entry{Kind: mvcc.KindBarrier, Meta: []byte{0}}
 func portable(e *drivers.Entry) error {
 	switch e.Kind {
 	case mvcc.KindMember, mvcc.KindJoined, mvcc.KindBarrier:
-		*e = idle
+		if !mvcc.HoldsLineage(e) {
+			*e = idle
+		}
 	case mvcc.KindAuth:
 		r, err := mvcc.Decode(e)
 		if err != nil {

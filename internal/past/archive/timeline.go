@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Timeline is one history of a store.
@@ -30,6 +31,8 @@ type Timeline struct {
 	Logs   []*Object
 	// Notes is sorted by number.
 	Notes []*Object
+	// Lineage is that of the store at the End. It is nil if that is unknown.
+	Lineage *lineage.Lineage
 	// Trunk is set for a branch. It is the timeline whose folder has the branch's objects.
 	Trunk *Timeline
 

@@ -80,6 +80,9 @@ func (w *baseWriter) write(ctx context.Context, ix *mvcc.Index, paced bool) erro
 	if err := r.Finish(ix.Metadata()); err != nil {
 		return err
 	}
+	if err := r.Descend(ix.Lineage(), ix.Rev); err != nil {
+		return err
+	}
 	if err := w.pack(); err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ func TestBuriedWritesStay(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inBothWorlds(t, func(t *testing.T, w *world) {
 				w.opts.KeepFor, w.opts.Interval = time.Hour, 10*time.Second
 				s := w.start(true)
 				s.churn(3, time.Minute)
@@ -76,7 +76,7 @@ func TestBuriedWritesStay(t *testing.T) {
 
 // A gap in the new history says nothing about the writes that were buried before.
 func TestGapDoesNotSettleBuriedWrites(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inBothWorlds(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		old := w.clone()
 		s.churn(3, time.Second)
@@ -101,7 +101,7 @@ func TestGapDoesNotSettleBuriedWrites(t *testing.T) {
 func TestWritesAfterARestoreAreBuried(t *testing.T) {
 	for _, when := range []string{"never", "before the new server starts", "after the new server has started"} {
 		t.Run(when, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inBothWorlds(t, func(t *testing.T, w *world) {
 				old := w.start(true)
 				old.churn(3, time.Second)
 				restored := w.restored("")
@@ -131,7 +131,7 @@ func TestWritesAfterARestoreAreBuried(t *testing.T) {
 func TestCopyRemovesNothingOfProduction(t *testing.T) {
 	for _, production := range []string{"runs", "is stopped", "keeps everything", "is of an older version"} {
 		t.Run(production, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inBothWorlds(t, func(t *testing.T, w *world) {
 				if w.opts.KeepFor, w.opts.Interval = 7*24*time.Hour, 10*time.Second; production == "keeps everything" {
 					w.opts.KeepFor = 0
 				}
@@ -169,7 +169,7 @@ func TestCopyRemovesNothingOfProduction(t *testing.T) {
 
 // A drill that has written nothing leaves nothing to decide.
 func TestIdleDrillEndsByItself(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inBothWorlds(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		s.churn(3, time.Second)
 		drill := w.restored("").start(true)
@@ -185,7 +185,7 @@ func TestIdleDrillEndsByItself(t *testing.T) {
 
 // The history before a restore expires, by the retention that its own server had.
 func TestReplacedTimelineExpires(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inBothWorlds(t, func(t *testing.T, w *world) {
 		w.opts.KeepFor, w.opts.Interval = 4*time.Hour, 10*time.Second
 		s := w.start(true)
 		s.churn(3, time.Minute)
@@ -203,7 +203,7 @@ func TestReplacedTimelineExpires(t *testing.T) {
 
 // Two servers of one store begin a timeline at once. The abandoned one has nothing that the other lacks.
 func TestTwinTimelinesBuryNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inBothWorlds(t, func(t *testing.T, w *world) {
 		w.place.putTime = time.Second
 		a, b := w.start(true), w.start(true)
 		a.churn(60, time.Second)
@@ -224,7 +224,7 @@ func TestClonesInOneTimeline(t *testing.T) {
 		stops string
 	}{{8, 2, "b"}, {2, 8, "b"}, {3, 3, "b"}, {8, 2, "both"}, {3, 3, "both"}, {8, 2, "none"}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inBothWorlds(t, func(t *testing.T, w *world) {
 				w.opts.KeepFor, w.opts.Interval = time.Hour, 10*time.Second
 				a := w.start(true)
 				a.churn(2, time.Minute+time.Second)
@@ -287,7 +287,7 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inBothWorlds(t, func(t *testing.T, w *world) {
 				w.opts.Recipients = []age.Recipient{got(age.GenerateX25519Identity()).Recipient()}
 				s := w.start(true)
 				s.churn(3, time.Second)
@@ -319,7 +319,7 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 
 // A recovery raises the revision far above the backup's. That is no proof that the store has the backup's writes.
 func TestRaisedRevisionHidesNoBuriedWrites(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inBothWorlds(t, func(t *testing.T, w *world) {
 		s := w.start(true)
 		s.churn(3, time.Second)
 		old := w.clone()
@@ -335,7 +335,7 @@ func TestRaisedRevisionHidesNoBuriedWrites(t *testing.T) {
 		}
 		w.place.away.Store(false)
 		sleep(2 * time.Minute)
-		w.reasons(archive.First, archive.Gap)
+		w.reasons(archive.First, map[bool]archive.Reason{false: archive.Diverged, true: archive.Gap}[w.earlier])
 		s.reports(condition.BuriedWrites)
 	})
 }

@@ -28,4 +28,5 @@
 //	SH12 While the store has room, a server that is not in charge keeps the log after the last end that it has seen, even if the uploads
 //	     have stopped. If every such end is scrubbed or has diverged, and the backup stands still, it keeps nothing: the leader may have
 //	     another place. Damage does not release the log, because it may be healed.
+//	SH13 A note with the lineage precedes each object whose end the last such note does not explain.
 package ship

@@ -1,6 +1,7 @@
 package ship
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -12,7 +13,7 @@ import (
 func TestDrillLeavesBuriedWrites(t *testing.T) {
 	for _, production := range []string{"runs", "is stopped", "has a gap afterwards"} {
 		t.Run(production, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inBothWorlds(t, func(t *testing.T, w *world) {
 				w.opts.KeepFor, w.opts.Interval = time.Hour, 10*time.Second
 				s := w.start(true)
 				s.churn(3, time.Minute)
@@ -54,7 +55,7 @@ func TestDrillLeavesBuriedWrites(t *testing.T) {
 
 // A restore that stays in use gives the buried writes up. They expire with the timeline that it has replaced.
 func TestRestoreEndsBuriedWrites(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inBothWorlds(t, func(t *testing.T, w *world) {
 		w.opts.KeepFor, w.opts.Interval = time.Hour, 10*time.Second
 		s := w.start(true)
 		old := w.clone()
@@ -74,7 +75,7 @@ func TestRestoreEndsBuriedWrites(t *testing.T) {
 func TestCloneRemovesNothingOfProduction(t *testing.T) {
 	for _, name := range []string{"nobody writes", "both write", "production keeps everything", "production lists rarely"} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inBothWorlds(t, func(t *testing.T, w *world) {
 				w.opts.KeepFor, w.opts.Interval = 7*day, 10*time.Second
 				switch name {
 				case "production keeps everything":
@@ -108,7 +109,7 @@ func TestCloneRemovesNothingOfProduction(t *testing.T) {
 // Nobody objects to a shorter retention, so it counts after a few listings. That holds also if the place has no room for its note.
 func TestShorterRetentionCounts(t *testing.T) {
 	for _, full := range []bool{false, true} {
-		inWorld(t, func(t *testing.T, w *world) {
+		inBothWorlds(t, func(t *testing.T, w *world) {
 			w.opts.Interval = 10 * time.Second
 			s := w.start(true)
 			s.churn(4, 25*time.Hour)
@@ -119,8 +120,9 @@ func TestShorterRetentionCounts(t *testing.T) {
 			w.opts.KeepFor = time.Hour
 			w.start(true).churn(2, 10*time.Minute)
 			line := w.place.store(t).Timelines[0]
-			if first := line.Spans[0].First.Revision; first < 3 || !full && len(line.Notes) != 1 {
-				t.Errorf("with a full place (%v), the backup begins at revision %d, and has %d notes", full, first, len(line.Notes))
+			notes := slices.DeleteFunc(line.Notes, func(o *archive.Object) bool { return o.Reason != archive.Writer })
+			if first := line.Spans[0].First.Revision; first < 3 || !full && len(notes) != 1 {
+				t.Errorf("with a full place (%v), the backup begins at revision %d, and has %d notes", full, first, len(notes))
 			}
 			w.has(archive.Moment{}, w.rev)
 		})

@@ -91,7 +91,7 @@ func (k *keeper) read(ctx context.Context, o *archive.Object) ([]*archive.Piece,
 	return pieces, err
 }
 
-// tidy removes what no reader needs: the sources of merged objects, unfinished bases, and outdated claims and settings.
+// tidy removes what no reader needs: the sources of merged objects, unfinished bases, and outdated claims and notes.
 func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	head, r := t.Head(), remover{Shipper: k.Shipper}
 	inChain := map[string]bool{}
@@ -130,6 +130,9 @@ func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	}
 	for i := 1; i < len(t.Claims)-2; i++ {
 		r.remove(ctx, t.Claims[i])
+	}
+	for _, o := range outdatedDescents(t) {
+		r.remove(ctx, o)
 	}
 	if k.yields(t) {
 		return r.err

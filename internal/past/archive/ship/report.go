@@ -13,10 +13,15 @@ import (
 // This file has the conditions of the continuous backup. Only the server in charge reports them. Their causes are in the place, so the
 // next server in charge finds them again.
 
-// reportBuried reports the timelines with writes that the store lacks. It first settles those whose end the log has.
+// reportBuried reports the timelines with writes that the store lacks. The index must be newer than the listing. Its lineage replaces
+// that of the server's own timeline, which may lag.
 func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *archive.Timeline, ix *mvcc.Index) error {
+	if err := s.noteClones(ctx, store, ix); err != nil {
+		return err
+	}
+	own.Lineage = ix.Lineage()
 	for _, t := range store.Buried(own) {
-		if s.continues(ctx, t.End(), ix) == nil {
+		if !t.Noted(archive.Contained) && s.continues(ctx, t.End(), ix) == nil {
 			if err := s.note(ctx, t, store.NewNote(t, archive.Contained)); err != nil {
 				return err
 			}
@@ -27,13 +32,16 @@ func (s *Shipper) reportBuried(ctx context.Context, store *archive.Store, own *a
 		s.opts.Conditions.Clear(condition.BuriedWrites)
 		return nil
 	}
-	flags := append(slices.Clone(s.opts.PlaceFlags), "--backup-store="+store.ID.String(), "--timeline="+buried[0].ID.String())
-	s.opts.Conditions.Set(condition.Condition{
-		Name: condition.BuriedWrites,
-		Text: "the backup has writes that this store lacks, in " + archive.Describe(buried),
-		Remedy: fmt.Sprintf("To get them back, give --timeline=%s to keelson restore, or on a host to keelson store restore. To give them up, run: %s",
-			buried[0].ID, condition.Command(append([]string{"keelson", "backup", "accept"}, flags...)...)),
-	})
+	first := buried[0]
+	text := own.Lineage.LossTo(first.Lineage).In("timeline "+first.ID.String()+" of the backup") + ". It reaches " + first.Reached.String()
+	if len(buried) > 1 {
+		text += ". More writes are buried in " + archive.DescribeLacked(own.Lineage, buried[1:])
+	}
+	c := condition.Condition{Name: condition.BuriedWrites, Text: text}
+	if s.opts.Remedy != nil {
+		c.Remedy = s.opts.Remedy(store.ID, first.ID)
+	}
+	s.opts.Conditions.Set(c)
 	return nil
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -94,6 +94,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 		return u.begin(ctx, id, reason)
 	}
 	c := &cursor{store: id, timeline: t.ID, end: t.Head().End, rev: t.Head().Last.Revision}
+	c.noted = archive.Noted{Lineage: t.Lineage, Revision: c.rev}
 	if inCharge {
 		if err := u.takeCharge(ctx, store, t, ix); err != nil {
 			return nil, err
@@ -134,7 +135,7 @@ func (u *uploader) takeCharge(ctx context.Context, store *archive.Store, t *arch
 	}
 	if top := store.Timelines[0]; top != t {
 		reason := archive.Alone
-		if top.Head() != nil { // its data are of another history (rule SH4)
+		if top.Head() != nil && ix.Lineage().Judge(top.Lineage.Point()) != lineage.Has { // it has other writes (rule SH4)
 			reason = archive.Rival
 			u.reportRival(store, top)
 		}
@@ -165,8 +166,9 @@ func (s *Shipper) settings() archive.Settings {
 }
 
 // identify gives the store an identity. An older version may have scrubbed it, so a store whose backup the log continues goes first.
+// A restored snapshot has none either. It continues the store that the flags name, or the one that it comes from.
 func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *mvcc.Index) (*mvcc.Index, error) {
-	id := cmp.Or(uint64(u.opts.NewStore), rand.Uint64()|1)
+	id := cmp.Or(uint64(cmp.Or(u.opts.NewStore, u.opts.Chosen, relativeIn(catalog, ix.Lineage()))), rand.Uint64()|1)
 	for _, store := range catalog.Stores {
 		t, _, err := u.continued(ctx, store, ix)
 		if err != nil {
@@ -176,11 +178,7 @@ func (u *uploader) identify(ctx context.Context, catalog *archive.Catalog, ix *m
 			id = uint64(store.ID)
 		}
 	}
-	identity := &mvcc.Identity{Store: id}
-	// A host restores a snapshot into the same backup. Only a restore raises the revision that far.
-	if store := catalog.Store(archive.StoreID(id)); store != nil && ix.Compact >= store.Revision()+headroom.Revisions {
-		identity.Restored = ix.Compact
-	}
+	identity := &mvcc.Identity{Store: id, Restored: ix.Lineage().Point().Restored}
 	if _, err := u.source.Store.Do(ctx, identity, 0); err != nil {
 		return nil, err
 	}
@@ -205,8 +203,7 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 		case ix.Identity().Restored > t.Reached.Revision:
 			why = archive.Restored
 		case errors.Is(err, drivers.ErrScrubbed), errors.Is(err, drivers.ErrCorrupt):
-			// The log cannot be compared. A store that has only gone on is not below the timeline, and has no rival.
-			if ix.Rev >= t.Reached.Revision && !t.Contested && !t.IsForked() {
+			if wentOn(ix, t) && !t.Contested && !t.IsForked() { // the log cannot be compared
 				why = archive.Gap
 			}
 		case !errors.Is(err, drivers.ErrDiverged):
@@ -217,6 +214,17 @@ func (s *Shipper) continued(ctx context.Context, store *archive.Store, ix *mvcc.
 		}
 	}
 	return nil, reason, nil
+}
+
+// wentOn reports whether the store has all writes of a timeline.
+func wentOn(ix *mvcc.Index, t *archive.Timeline) bool {
+	switch ix.Lineage().Judge(t.Lineage.Point()) {
+	case lineage.Has:
+		return true
+	case lineage.Unknown, lineage.Forgotten:
+		return !lineage.GuessLacks(ix.Rev, t.Reached.Revision)
+	}
+	return false
 }
 
 // continues returns nil if the log up to the index has this end, and can be read from there. The errors are those of Log.Follow.
@@ -291,6 +299,9 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, reason archive
 	defer u.update(func(st *state) { st.firstBase = pin{} })
 	m := u.now()
 	m.cursor = cursor{store: id, timeline: u.begun, end: m.index.End, rev: m.index.Rev, data: fingerprintOf(m.index)}
+	if err := u.noteDescent(ctx, m); err != nil {
+		return nil, err
+	}
 	if err := u.writeBase(ctx, m, false); err != nil {
 		return nil, err
 	}

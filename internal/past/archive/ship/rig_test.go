@@ -24,6 +24,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -171,6 +172,9 @@ type world struct {
 	// cutOff, if set, holds the linearizable reads of each new Shipper until it is closed.
 	cutOff chan struct{}
 
+	// earlier makes the servers write as a release without a lineage.
+	earlier bool
+
 	t     *testing.T
 	log   *memory.Store
 	place *place
@@ -188,9 +192,20 @@ func newWorld(t *testing.T) *world {
 	return &world{t: t, log: memory.NewStore(), place: p, opts: Options{Place: p, Interval: time.Second}, states: map[int64]map[string]string{1: {}}, rev: 1}
 }
 
+// inBothWorlds runs a test with a lineage, and again as the earlier releases would write the store.
+func inBothWorlds(t *testing.T, test func(*testing.T, *world)) {
+	t.Run("with a lineage", func(t *testing.T) { inWorld(t, test) })
+	t.Run("without", func(t *testing.T) {
+		inWorld(t, func(t *testing.T, w *world) {
+			w.earlier = true
+			test(t, w)
+		})
+	})
+}
+
 // clone returns a world with a copy of the log, which must not be scrubbed, and the same place.
 func (w *world) clone() *world {
-	c := &world{t: w.t, log: memory.NewStore(), place: w.place, opts: w.opts, states: maps.Clone(w.states), rev: w.rev}
+	c := &world{t: w.t, earlier: w.earlier, log: memory.NewStore(), place: w.place, opts: w.opts, states: maps.Clone(w.states), rev: w.rev}
 	end := w.log.Bounds().End
 	err := w.log.Open().Follow(w.t.Context(), drivers.End{}, func(b *drivers.Batch) error {
 		if got(c.log.AppendForeign(b)) == end {
@@ -240,7 +255,7 @@ func (w *world) start(inCharge bool) *server {
 	s.wall = func() time.Time { return time.Now().Add(time.Duration(w.skew.Load())) }
 	log := w.log.Open()
 	s.data = got(sqllog.Open(w.t.Context(), sqllog.Options{
-		Log: log, Logger: logger, Backup: s.Limit, Now: s.wall,
+		Log: log, Logger: logger, Backup: s.Limit, Now: s.wall, Lineage: !w.earlier,
 		Pressed: func(context.Context, func() (int64, int64)) bool {
 			if !w.pressed.Load() {
 				return false
@@ -421,7 +436,14 @@ func (w *world) restored(timeline string) *world {
 	})
 	must(v.Live(w.t.Context(), ix, r.Put))
 	must(errors.Join(r.Add(&mvcc.Row{Main: rev}), r.Finish(ix.Metadata()), r.Identify(mvcc.Identity{Store: uint64(store.ID), Restored: rev})))
-	c := &world{t: w.t, log: memory.NewStore(), place: w.place, opts: w.opts, states: map[int64]map[string]string{rev: w.states[v.At.Revision]}, rev: rev}
+	if l := ix.LoggedLineage(); l != nil && !w.earlier {
+		for _, t := range store.Timelines {
+			l = l.Waive(t.Lineage.Points()...)
+		}
+		must(r.Descend(l.Restore(rev), rev))
+		lineage.Stamp((*[16]byte)(&batch.ID), l.Current().ID)
+	}
+	c := &world{t: w.t, earlier: w.earlier, log: memory.NewStore(), place: w.place, opts: w.opts, states: map[int64]map[string]string{rev: w.states[v.At.Revision]}, rev: rev}
 	got(c.log.AppendForeign(batch))
 	return c
 }

@@ -32,13 +32,13 @@ type Options struct {
 	Recipients []age.Recipient
 	// Unencrypted allows uploads without Recipients to a backup that was encrypted.
 	Unencrypted bool
-	// Conditions gets the states that need an operator. PlaceFlags name the place in their remedies. Both are optional.
+	// Conditions gets the states that need an operator. Remedy says what to do about a timeline with buried writes. Both are optional.
 	Conditions *condition.List
-	PlaceFlags []string
+	Remedy     func(archive.StoreID, archive.TimelineID) string
 	// Unattended says that a server will restore the place without an operator. Chosen is the store that it was given, or 0.
 	Unattended bool
 	Chosen     archive.StoreID
-	// NewStore is the ID for a store that has none yet. If it is 0, a random one is taken.
+	// NewStore is the ID for a store that has none yet. Optional: see uploader.identify.
 	NewStore archive.StoreID
 	// Machine has the wall clock. Only tests set it.
 	Machine machine.Machine
@@ -138,6 +138,8 @@ type cursor struct {
 	rev      int64
 	// data is known only if this server uploaded the end.
 	data fingerprint
+	// noted is what the notes of the timeline say.
+	noted archive.Noted
 }
 
 // moment is a state of the store at the end of a log object.

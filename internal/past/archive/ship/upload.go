@@ -56,6 +56,7 @@ type packed struct {
 	*archive.Object
 	data   []byte
 	logged int
+	noted  archive.Noted // see cursor
 }
 
 // run uploads until stop is closed, and then once more.
@@ -222,18 +223,23 @@ func (u *uploader) renewed(ix *mvcc.Index, end drivers.End) bool {
 var errFull = errors.New("the piece is full")
 
 // upload sends one object, and moves m's cursor towards m's index.
-func (u *uploader) upload(ctx context.Context, m *moment) (err error) {
+func (u *uploader) upload(ctx context.Context, m *moment) error {
 	if u.unsent == nil {
-		if u.unsent, err = u.pack(ctx, m); err != nil {
+		o, err := u.pack(ctx, m)
+		if err == nil && o.To == m.index.End {
+			err = u.noteDescent(ctx, m)
+		}
+		if err != nil {
 			return err
 		}
+		o.noted, u.unsent = m.noted, o
 	}
 	o := u.unsent
 	if err := u.put(ctx, o.Object, o.data); err != nil {
 		return err
 	}
 	u.unsent = nil
-	m.end, m.rev, m.data = o.To, o.ToRev, fingerprint{}
+	m.end, m.rev, m.data, m.noted = o.To, o.ToRev, fingerprint{}, o.noted
 	u.update(func(st *state) {
 		if st.kept, st.logged = o.To, st.logged+int64(o.logged); st.cursor != nil {
 			st.cursor = new(m.cursor)
@@ -283,7 +289,7 @@ func (u *uploader) pack(ctx context.Context, m *moment) (*packed, error) {
 		pieces, size = append(pieces, p), size+p.Size()
 	}
 	o := archive.NewLog(m.store, m.timeline, 0, pieces)
-	return &packed{o, archive.Encode(o, pieces), logged}, nil
+	return &packed{Object: o, data: archive.Encode(o, pieces), logged: logged}, nil
 }
 
 // fingerprint changes with everything that clients can change. It ignores members, and the remaining time of leases.
