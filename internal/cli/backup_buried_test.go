@@ -35,7 +35,7 @@ func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
 	kt.Equal(t, run(t, nil, "backup", "accept", "--backup-dir", place, "--snapshot", "other.db").code, 1)
 	mustRun(t, nil, remedy)
 	mustRun(t, nil, line)
-	kt.Equal(t, len(nt.Must[[]os.DirEntry](t)(os.ReadDir(place))), 1)
+	kt.Equal(t, len(nt.Must[[]os.DirEntry](t)(os.ReadDir(place))), 2) // a snapshot and its lineage
 }
 
 func TestBackupCommandKeepsEncryption(t *testing.T) {

@@ -154,7 +154,7 @@ func TestPreviewOfBackup(t *testing.T) {
 		t.Error("the preview has made the directory")
 	}
 	mustRun(t, env, args, "put a 1", args, "put a 2")
-	old := nt.Must[[]string](t)(fs.Glob(os.DirFS(dir), "*"))
+	old := nt.Must[[]string](t)(fs.Glob(os.DirFS(dir), "*.db"))
 	before := hashFiles(t, dir)
 	wantPreview(t, env, args+" --backup-keep 1", "remove 2 older backups")
 	wantPreview(t, env, args+" --backup-keep-for 24h", "remove 0 older backups")

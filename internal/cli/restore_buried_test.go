@@ -192,7 +192,6 @@ func TestEmptyServerWaitsForTheFirstToStop(t *testing.T) {
 	awaitCondition(t, metrics, "backup_in_use", 0)
 }
 
-// A restored snapshot is a new store in the place of the old one.
 func TestEmptyServerReportsWhatItCannotChoose(t *testing.T) {
 	t.Parallel()
 	two, snapshots := backupOfThreeKeys(t), t.TempDir()
@@ -205,6 +204,7 @@ func TestEmptyServerReportsWhatItCannotChoose(t *testing.T) {
 	}
 }
 
+// The snapshot is of another store than the continuous backup, and stays so.
 func TestNewerSnapshotIsRestoredAsTheLogSays(t *testing.T) {
 	t.Parallel()
 	place := backupOfThreeKeys(t)

@@ -16,6 +16,9 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/server"
 )
 
@@ -96,7 +99,7 @@ func (c *backupCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	_ = os.RemoveAll(dir) // the open file stays readable, and a kill now leaves no plain copy
 	bar.Set("storing the backup")
 	m := c.maker(target, cluster)
-	buried := c.markBuried(ctx, target, before, s.Revision)
+	buried := c.markBuried(ctx, target, before, backup.State{Cluster: cluster, Revision: s.Revision, Lineage: s.Lineage})
 	if buried != nil {
 		m.Keep = backup.Keep{} // the place may lack the mark
 	}
@@ -131,8 +134,10 @@ func (c *backupCommand) preview(ctx context.Context, p *command.Program, place b
 	if err != nil {
 		return err
 	}
-	made := c.maker(place, cluster).Preview(before, revision)
-	if err := c.reportKept(p.Stderr, made, c.markBuried(ctx, place, before, revision)); err != nil {
+	overview, _ := usagepb.NewUsageClient(conn).Overview(ctx, new(usagepb.OverviewRequest)) // etcd has no lineage
+	state := backup.State{Cluster: cluster, Revision: revision, Lineage: lineage.Decode(overview.GetLineage())}
+	made := c.maker(place, cluster).PreviewOf(ctx, before, &backup.Snapshot{Revision: revision, Lineage: state.Lineage})
+	if err := c.reportKept(p.Stderr, made, c.markBuried(ctx, place, before, state)); err != nil {
 		return err
 	}
 	text := ""
@@ -160,23 +165,20 @@ func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, targ
 	return slices.DeleteFunc(all, func(b backup.Backup) bool { return b.Cluster != cluster }), nil
 }
 
-// markBuried marks the earlier snapshots above the store's revision. It returns an error with the remedy if any snapshot is buried.
-func (c *backupCommand) markBuried(ctx context.Context, target backup.Target, before []backup.Backup, revision int64) (err error) {
-	var furthest backup.Backup
-	for _, b := range before {
-		if b.Mark == "" && b.Revision > revision && !c.lostQuorum { // a member without a majority may merely lag
-			if b.Mark = backup.Buried; err == nil && !c.dryRun {
-				err = backup.PutMark(ctx, target, b, b.Mark)
-			}
-		}
-		if b.Mark == backup.Buried && b.Revision >= furthest.Revision {
-			furthest = b
-		}
+// markBuried marks the earlier snapshots with writes that the store lacks. It returns an error with the remedy if any snapshot is buried.
+func (c *backupCommand) markBuried(ctx context.Context, target backup.Target, before []backup.Backup, store backup.State) (err error) {
+	switch {
+	case c.lostQuorum: // a member without a majority may merely lag
+	case c.dryRun:
+		err = store.Review(ctx, nil, before)
+	default:
+		err = store.Review(ctx, target, before)
 	}
-	if furthest.Mark == "" {
+	buried := store.FindBuried(ctx, target, before)
+	if buried == nil {
 		return nil
 	}
-	return errors.Join(fmt.Errorf("%w. %s", &backup.BuriedError{Backup: furthest}, restore.BuriedRemedy(&c.place.Server, furthest)), err)
+	return errors.Join(fmt.Errorf("%w. %s", buried, restore.Remedies{Flags: &c.place.Server}.Snapshot(buried.Backup)), err)
 }
 
 // reportKept says why old backups have stayed. A buried one fails the command only if the command was to remove some.
@@ -208,7 +210,7 @@ func checkedSnapshot(path string) (*backup.Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	revision := whole.Meta().Revision
+	meta := whole.Meta()
 	if err := whole.Close(); err != nil {
 		return nil, err
 	}
@@ -220,5 +222,5 @@ func checkedSnapshot(path string) (*backup.Snapshot, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return &backup.Snapshot{ReadCloser: f, Size: info.Size(), Revision: revision}, nil
+	return &backup.Snapshot{ReadCloser: f, Size: info.Size(), Revision: meta.Revision, Lineage: source.LineageOf(meta)}, nil
 }

@@ -26,6 +26,7 @@ func (p *plan) append(entries []drivers.Entry) {
 	}
 	b := sqlite.Marked{Batch: &drivers.Batch{Time: p.machine.Now(), Entries: entries}}
 	_, _ = rand.Read(b.Batch.ID[:]) // never fails
+	p.stamp(&b.Batch.ID, entries)
 	if p.newRaftLog != nil {
 		b.Mark, b.Batch.Server = p.raft.Next, p.newRaftLog.Member
 	}

@@ -48,10 +48,13 @@ func (p *plan) remedy() (entries []drivers.Entry, _ error) {
 		return nil, err
 	}
 	r := mvcc.NewRestorer(0, emit)
-	if err := p.write(r, c); err != nil {
-		return nil, err
+	rev, err := p.write(r, c)
+	if err == nil {
+		err = r.Finish(auth)
 	}
-	err = r.Finish(auth)
+	if err == nil {
+		err = r.Descend(p.lineageAfter(c, rev), rev)
+	}
 	return entries, err
 }
 
@@ -201,8 +204,8 @@ func (p *plan) expireOrphans(c changes) {
 	}
 }
 
-// write makes the changes above every revision that a client can have seen, and compacts there.
-func (p *plan) write(r *mvcc.Restorer, c changes) error {
+// write makes the changes above every revision that a client can have seen, and compacts there. It returns the new revision.
+func (p *plan) write(r *mvcc.Restorer, c changes) (int64, error) {
 	rev := p.ix.Rev
 	if p.source.meta != nil {
 		rev = max(rev, p.source.meta.Revision)
@@ -223,10 +226,10 @@ func (p *plan) write(r *mvcc.Restorer, c changes) error {
 			err = r.Add(&mvcc.Row{Main: rev, Tombstone: c[key] == nil, KeyValue: data})
 		}
 		if err != nil {
-			return err
+			return 0, err
 		}
 		rev++
 	}
 	p.say(Changed, "the revision is raised from %d to %d and marked as compacted, so that all clients list again. Older revisions can no longer be read", p.ix.Rev, rev)
-	return r.Bump(rev)
+	return rev, r.Bump(rev)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/source"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // SnapshotsToAccept returns the snapshots whose writes are given up with the named one: those that led up to it, and then itself.
@@ -24,7 +24,11 @@ func SnapshotsToAccept(ctx context.Context, target backup.Target, name string) (
 		return nil, fmt.Errorf("%s has no snapshot %q: keelson backup list shows the names", target, name)
 	}
 	last := all[i]
-	earlier := slices.DeleteFunc(all, func(b backup.Backup) bool { return b == last || last.Mark == backup.Accepted || !leadsTo(b, last) })
+	l, err := backup.ReadLineage(ctx, target, last)
+	if err != nil {
+		return nil, err
+	}
+	earlier := slices.DeleteFunc(all, func(b backup.Backup) bool { return b == last || last.Mark == backup.Accepted || !leadsTo(b, last, l) })
 	return append(earlier, last), nil
 }
 
@@ -41,12 +45,15 @@ func AcceptSnapshots(ctx context.Context, target backup.Target, snapshots []back
 	return nil
 }
 
-// leadsTo reports whether b is an earlier snapshot of the same stretch of history as last.
-func leadsTo(b, last backup.Backup) bool {
-	if b.Cluster != last.Cluster || b.Mark != last.Mark || b.Revision > last.Revision || headroom.Between(b.Revision, last.Revision) {
+// leadsTo reports whether b is an earlier snapshot of the same stretch of history as last, which has the given lineage.
+func leadsTo(b, last backup.Backup, l *lineage.Lineage) bool {
+	switch v := l.Judge(b.Point); {
+	case b.Cluster != last.Cluster || b.Mark != last.Mark:
 		return false
+	case v != lineage.Unknown && v != lineage.Forgotten:
+		return v == lineage.Has && (last.Mark == backup.Buried || b.Point.Restored == last.Point.Restored && b.Revision <= last.Revision)
 	}
-	return last.Mark == backup.Buried || !b.Time.After(last.Time)
+	return lineage.GuessFollows(b.Revision, last.Revision) && (last.Mark == backup.Buried || !b.Time.After(last.Time))
 }
 
 // TimelineToAccept returns the timeline that --timeline names.

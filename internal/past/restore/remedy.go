@@ -2,12 +2,14 @@ package restore
 
 import (
 	"cmp"
+	"fmt"
 	"path"
 	"path/filepath"
 	"slices"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -19,26 +21,38 @@ func AcceptCommand(o *config.Options, flags ...string) string {
 
 // SnapshotCommand returns the line for a shell that makes this server's data from a snapshot in its place.
 func SnapshotCommand(o *config.Options, b backup.Backup) string {
-	file := filepath.Join(Absolute(o.BackupDir), b.Name())
-	var flags []string
+	return condition.Command(slices.Concat([]string{"keelson", "restore"}, snapshotFlags(o, b), serverFlags(o))...)
+}
+
+func snapshotFlags(o *config.Options, b backup.Backup) []string {
+	flags := []string{"--from=" + filepath.Join(Absolute(o.BackupDir), b.Name())}
 	if o.BackupDir == "" {
-		file = backup.Scheme + path.Join(o.BackupS3Bucket, o.BackupS3Prefix, b.Name())
-		flags = accessFlags(*o)
+		flags = append([]string{"--from=" + backup.Scheme + path.Join(o.BackupS3Bucket, o.BackupS3Prefix, b.Name())}, accessFlags(*o)...)
 	}
-	if b.Encrypted && o.BackupIdentityFile != "" {
-		flags = append(flags, "--backup-identity-file="+Absolute(o.BackupIdentityFile))
+	if b.Encrypted {
+		flags = append(flags, identityFlags(o)...)
 	}
-	flags = append(flags, DataFlags(o)...)
-	switch {
+	return flags
+}
+
+func identityFlags(o *config.Options) []string {
+	if o.BackupIdentityFile == "" {
+		return nil
+	}
+	return []string{"--backup-identity-file=" + Absolute(o.BackupIdentityFile)}
+}
+
+// serverFlags returns the flags with which a restore makes this server's data.
+func serverFlags(o *config.Options) []string {
+	switch flags := DataFlags(o); {
 	case o.Datastore != "":
+		return flags
 	case o.Peers != "":
-		flags = append(flags, "--name="+o.Name, "--peers="+o.Peers)
+		return append(flags, "--name="+o.Name, "--peers="+o.Peers)
 	default:
-		flags = append(flags, "--name="+o.Name, "--initial-cluster="+o.InitialCluster, "--initial-cluster-token="+o.InitialClusterToken,
+		return append(flags, "--name="+o.Name, "--initial-cluster="+o.InitialCluster, "--initial-cluster-token="+o.InitialClusterToken,
 			"--initial-advertise-peer-urls="+o.AdvertisePeerURLs.String())
 	}
-	words := []string{"keelson", "restore", "--from=" + file}
-	return condition.Command(append(words, flags...)...)
 }
 
 // SourceFlags returns the flags with which a command reads the server's backups of either kind.
@@ -71,9 +85,40 @@ func DataFlags(o *config.Options) []string {
 	return flags
 }
 
-// BuriedRemedy says what to do about a buried snapshot.
-func BuriedRemedy(o *config.Options, b backup.Backup) string {
-	return "Restore that snapshot if you want its writes. Afterwards, or to give them up, run: " + AcceptCommand(o, "--snapshot="+b.Name())
+// Remedies has the two commands for writes that only a backup has: one keeps them, and one gives them up.
+type Remedies struct {
+	// Flags name the backup's place. Server is set if they also name the data of the server. Hosted is the name of a host's store.
+	Flags  *config.Options
+	Server bool
+	Hosted string
+}
+
+// Snapshot returns the remedy for a buried snapshot.
+func (r Remedies) Snapshot(b backup.Backup) string {
+	return r.text(snapshotFlags(r.Flags, b), "--snapshot="+b.Name())
+}
+
+// Timeline returns the remedy for a timeline with buried writes.
+func (r Remedies) Timeline(store archive.StoreID, timeline archive.TimelineID) string {
+	choice := []string{"--backup-store=" + store.String(), "--timeline=" + timeline.String()}
+	if r.Hosted != "" {
+		return r.text(choice, choice...)
+	}
+	return r.text(slices.Concat(SourceFlags(r.Flags), identityFlags(r.Flags), choice), choice...)
+}
+
+// text puts no punctuation behind a command. Only the last one follows "run: ", which is where readers of a remedy look for a command.
+func (r Remedies) text(source []string, choice ...string) string {
+	const restoreAll = "stop all servers, move their data away, run %s%s and start the servers"
+	command := append([]string{"keelson", "restore"}, source...)
+	keep := fmt.Sprintf(restoreAll, condition.Command(command...), " with each server's flags,")
+	switch {
+	case r.Hosted != "":
+		keep = fmt.Sprintf("run %s as an administrator", condition.Command(append([]string{"keelson", "store", "restore", r.Hosted}, source...)...))
+	case r.Server:
+		keep = fmt.Sprintf(restoreAll, condition.Command(append(command, serverFlags(r.Flags)...)...), "")
+	}
+	return fmt.Sprintf("To go on with those writes instead of the store's later ones, %s. To give them up, run: %s", keep, AcceptCommand(r.Flags, choice...))
 }
 
 // PlaceFlags returns the flags that lead a command to the server's place for backups.

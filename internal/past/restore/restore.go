@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"math"
+	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -16,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -168,6 +170,34 @@ func (r *restoration) chooseRevision() error {
 		}
 	}
 	return nil
+}
+
+// waiver returns the function that gives up the writes which this restore has seen, and passes over (rule LI6). It may return nil.
+func (r *restoration) waiver(state *source.State) func(*lineage.Lineage) *lineage.Lineage {
+	switch {
+	case r.Revision == 0:
+		return nil
+	case r.SeveralMembers:
+		// The place may change between the members, so they share only the new revision. It lies above all that they have seen.
+		seen := r.Revision - headroom.Revisions
+		if seen < state.At.Revision {
+			seen = r.Revision - 1
+		}
+		return func(l *lineage.Lineage) *lineage.Lineage { return l.WaiveUpTo(seen) }
+	}
+	// A host may put other data in the place of a store. It knows only the revision of what they replace.
+	replaces := state.File != nil || r.Store != 0
+	return func(l *lineage.Lineage) *lineage.Lineage {
+		var points []lineage.Point
+		for _, h := range r.From.Histories {
+			points = append(points, h.Points...)
+		}
+		l = l.Waive(slices.DeleteFunc(points, func(p lineage.Point) bool { return state.File == nil && !l.Related(p) })...)
+		if r.Seen > 0 && (replaces || !r.WantsNewest()) {
+			l = l.WaiveUpTo(r.Seen)
+		}
+		return l
+	}
 }
 
 // open opens the moment. The other members get it by its revision, which also covers later changes of leases and users. So a member of

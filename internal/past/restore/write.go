@@ -9,7 +9,9 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/past/source/snapshotlog"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -28,6 +30,9 @@ type Options struct {
 	Proved func(rows int64)
 	// Machine has the wall clock. Only tests set it.
 	Machine machine.Machine
+
+	// waive, if set, adds the writes that the restore gives up.
+	waive func(*lineage.Lineage) *lineage.Lineage
 }
 
 // A batch ends when it reaches one of these limits.
@@ -63,6 +68,11 @@ func Write(ctx context.Context, log drivers.Log, f *etcdfile.File, o Options) (d
 	if err := r.Finish(rest); err != nil {
 		return drivers.End{}, err
 	}
+	if l := source.LineageOf(m); l != nil || o.Bump > 0 {
+		if err := w.descend(r, l, m.Revision, m.Revision+o.Bump); err != nil {
+			return drivers.End{}, err
+		}
+	}
 	if err := w.members(); err != nil {
 		return drivers.End{}, err
 	}
@@ -88,10 +98,15 @@ type writer struct {
 	batch []drivers.Entry
 	bytes int
 	rows  int64
+	// stamper has seen the barriers.
+	stamper mvcc.LineageReader
 }
 
 // add adds e to the batch, without copying its bytes.
 func (w *writer) add(e drivers.Entry) error {
+	if mvcc.HoldsLineage(&e) {
+		_ = w.stamper.Add(&e) // a barrier never fails
+	}
 	w.batch = append(w.batch, e)
 	w.bytes += len(e.Meta) + len(e.Value)
 	if len(w.batch) < batchEntries && w.bytes < batchBytes {
@@ -135,7 +150,24 @@ func (w *writer) id() (id drivers.BatchID) {
 		h.Write(e.Value)
 	}
 	copy(id[:], h.Sum(nil))
+	w.stamper.Stamp(&id)
 	return id
+}
+
+// descend appends the lineage of a store that is restored from one revision to another (rule LI6). A state without a lineage is
+// adopted, unless other members restore it too: one of an earlier release must get the same log, so the first leader adopts it then.
+func (w *writer) descend(r *mvcc.Restorer, l *lineage.Lineage, from, to int64) error {
+	if l == nil && w.o.Members != nil && len(w.o.Members.Members) > 1 {
+		return nil
+	}
+	if l == nil {
+		id := w.id()
+		l = lineage.Adopt(max(binary.BigEndian.Uint64(id[:]), 1), from)
+	}
+	if l = l.Restore(to); w.o.waive != nil {
+		l = w.o.waive(l)
+	}
+	return r.Descend(l, to)
 }
 
 // members appends the entries for the initial members of the new cluster.

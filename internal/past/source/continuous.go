@@ -61,7 +61,7 @@ func (c *continuous) describe(s *Source) {
 }
 
 func historyOf(t *archive.Timeline) History {
-	return History{Name: "timeline " + t.ID.String(), Began: t.Began.Revision, Reached: t.Reached.Revision}
+	return History{Name: "timeline " + t.ID.String(), Began: t.Began.Revision, Reached: t.Reached.Revision, Points: t.Lineage.Points()}
 }
 
 func (c *continuous) open(ctx context.Context, at Moment, since int64) (*State, error) {

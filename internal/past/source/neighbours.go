@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // The other backups in a source's place show whether the store was restored since. A new revision must lie above theirs too.
@@ -37,7 +39,7 @@ func historiesIn(ctx context.Context, listed *archive.Catalog) (found []History,
 func snapshotHistories(ctx context.Context, place backup.Target) (found []History, _ error) {
 	snapshots, err := Snapshots(ctx, place)
 	for _, b := range snapshots {
-		found = append(found, History{Name: "the snapshot " + b.Name(), Began: b.Revision, Reached: b.Revision})
+		found = append(found, History{Name: "the snapshot " + b.Name(), Began: b.Revision, Reached: b.Revision, Points: []lineage.Point{b.Point}})
 	}
 	return found, err
 }
@@ -63,6 +65,19 @@ func (s *Source) lookBeside(ctx context.Context, o Options) {
 	o.Name = cmp.Or(folder, ".")
 	found, err := listHistories(ctx, o)
 	s.addNeighbours(o.Name, found, err)
+}
+
+// notePassedOver tells the user of the neighbour that has gone furthest beyond a snapshot with the given lineage.
+func (s *Source) notePassedOver(l *lineage.Lineage) {
+	var furthest History
+	for _, h := range s.neighbours {
+		if h.Reached >= furthest.Reached && slices.ContainsFunc(h.Points, func(p lineage.Point) bool { return l.Judge(p) == lineage.Lacks }) {
+			furthest = h
+		}
+	}
+	if furthest.Name != "" {
+		s.Notes = append(s.Notes, fmt.Sprintf("A restore of this snapshot gives up writes of %s, which reaches revision %d.", furthest.Name, furthest.Reached))
+	}
 }
 
 // isScheduled reports whether a file has the name of a scheduled snapshot. It may have been packed since.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // NewerSnapshotError means that a snapshot beside a continuous backup has writes that the backup lacks.
@@ -21,7 +21,7 @@ type NewerSnapshotError struct {
 }
 
 func (e *NewerSnapshotError) Error() string {
-	if e.Snapshot.Mark == backup.Buried {
+	if e.Snapshot.Mark == backup.Buried || e.Snapshot.Revision <= e.Timeline.Head().Last.Revision {
 		return fmt.Sprintf("the store went back in time: its timeline %s reaches %s, but lacks the writes of the snapshot %s%s",
 			e.Timeline.ID, e.Timeline.Head().Last, e.Place, e.Snapshot.Name())
 	}
@@ -48,7 +48,7 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 	}
 	var newer *NewerSnapshotError
 	for _, b := range all {
-		if lacks(c.listed, t, b) && (newer == nil || b.Revision >= newer.Snapshot.Revision) {
+		if c.lacks(t, b) && (newer == nil || b.Revision >= newer.Snapshot.Revision) {
 			newer = &NewerSnapshotError{target.String(), b, t}
 		}
 	}
@@ -58,16 +58,21 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 	return nil
 }
 
-// lacks reports whether a timeline lacks writes of a snapshot that nobody has given up. It compares no times, because clocks may be wrong.
-func lacks(c *archive.Catalog, t *archive.Timeline, b backup.Backup) bool {
+// lacks reports whether a timeline lacks writes of a snapshot that nobody has given up.
+func (c *continuous) lacks(t *archive.Timeline, b backup.Backup) bool {
+	// The store's other timelines are settled, or there would be a BuriedError. A foreign snapshot may be of a store that has
+	// replaced this one, which only the revisions suggest.
+	has := func(other *archive.Timeline) bool { return other.Lineage.Judge(b.Point) == lineage.Has }
 	reached := t.Head().Last.Revision
-	switch b.Mark {
-	case backup.Accepted:
+	switch v := t.Lineage.Judge(b.Point); {
+	case b.Mark == backup.Accepted, v.Settled(), slices.ContainsFunc(c.store.Timelines, has):
 		return false
-	case backup.Buried:
-		return !headroom.Between(b.Revision, reached) // a restore since then was an operator's choice
+	case v == lineage.Lacks:
+		return true
+	case b.Mark == backup.Buried:
+		return !lineage.GuessRaised(b.Revision, reached) // a restore since then was an operator's choice
 	}
-	return b.Revision > reached && !hasRevision(c, b.Revision) // a snapshot within a span belongs to that timeline, or to that store
+	return lineage.GuessLacks(reached, b.Revision) && !hasRevision(c.listed, b.Revision) // else it is of that timeline, or of that store
 }
 
 func hasRevision(c *archive.Catalog, revision int64) bool {

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/past/source/snapshotfile"
 	"github.com/keelson-io/keelson/internal/past/source/snapshotlog"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // snapshot is the kind of a file in etcd's format.
@@ -38,6 +39,11 @@ func FromFile(file *etcdfile.File, name string) *Source {
 	}
 }
 
+// LineageOf returns the lineage of a snapshot, or nil.
+func LineageOf(m *etcdfile.Meta) *lineage.Lineage {
+	return lineage.Unseal(m.Lineage, m.Revision, m.Auth.Revision)
+}
+
 func findSnapshot(ctx context.Context, o Options) (*Source, error) {
 	o.Kind = Snapshot
 	if err := o.Check(); err != nil {
@@ -50,6 +56,7 @@ func findSnapshot(ctx context.Context, o Options) (*Source, error) {
 	s := FromFile(file, o.Name)
 	if o.Neighbours {
 		s.lookBeside(ctx, o)
+		s.notePassedOver(LineageOf(file.Meta()))
 	}
 	return s, nil
 }
@@ -64,12 +71,22 @@ func newestSnapshot(ctx context.Context, place Place, all []backup.Backup, o Opt
 		return nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
 	}
 	last := all[len(all)-1]
+	if !slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Point.Root == 0 || b.Point.Root != last.Point.Root }) {
+		slices.SortStableFunc(all, func(a, b backup.Backup) int { return lineage.Order(a.Point, b.Point) }) // a clock may have been wrong
+		last = all[len(all)-1]
+	}
+	l, err := backup.ReadLineage(ctx, place, last)
+	if err != nil {
+		return nil, fmt.Errorf("compare the snapshots: %w", err)
+	}
 	for _, b := range all {
-		switch {
+		switch v := l.Judge(b.Point); {
 		case b == last:
-		case b.Cluster != last.Cluster:
+		case b.Cluster != last.Cluster && (!l.Related(b.Point) || b.Point.Restored == last.Point.Restored): // a restore may change the ID
 			return nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
-		case b.Revision > last.Revision, b.Mark == backup.Buried && last.Mark != backup.Buried:
+		case b.Point.Restored != last.Point.Restored && b.Time.After(last.Time) && l.Related(b.Point):
+			return nil, fmt.Errorf("%w: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, last.Name(), b.Name())
+		case v.Lost(), !v.Settled() && (lineage.GuessLacks(last.Revision, b.Revision) || b.Mark == backup.Buried && last.Mark != backup.Buried):
 			return nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Options say which source is meant, and how to read it.
@@ -85,6 +86,8 @@ type History struct {
 	// Name is for messages, as in "timeline 2-af31".
 	Name           string
 	Began, Reached int64
+	// Points has the last known point of the history in each of its generations, the oldest first.
+	Points []lineage.Point
 }
 
 // Span is a stretch of history in which each change follows from the one before.

@@ -1,0 +1,89 @@
+package cli
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+func TestChosenTimelineSettlesTheOneItReplaces(t *testing.T) {
+	t.Parallel()
+	place, old := wentBack(t)
+	c, stop := serveBackedUp(t, old, place)
+	kt.Create(t, c, "given up", "v")
+	nt.AwaitBackup(t, place, kt.Create(t, c, "given up too", "v"))
+	kt.OK(t, stop())
+
+	dir := filepath.Join(t.TempDir(), "data")
+	if got := restoreWith(t, place, "--timeline=1", "--data-dir", dir); got.code != 0 {
+		t.Fatalf("the restore: %+v", got)
+	}
+	s, c := beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms")
+	nt.AwaitBackup(t, place, kt.Create(t, c, "last", "v"))
+	kt.Equal(t, kt.Get(t, c, "buried")+kt.Get(t, c, "given up"), "v")
+	kt.OK(t, s.Stop())
+	if log := s.Log.String(); strings.Contains(log, "condition=buried") || strings.Contains(log, "condition=backup_rival") {
+		t.Errorf("the restored server raises an alarm:\n%s", log)
+	}
+	if got := run(t, nil, "backup", "list", "--from", place, "--json"); got.code != 0 || strings.Contains(got.stdout, `"buried":true`) {
+		t.Errorf("the list shows a loss: %+v", got)
+	}
+	kt.Equal(t, restoredKey(t, place, "last"), "v")
+}
+
+// A drill restores production's snapshot, and uploads one of its own to the same place.
+func TestRestoreDoesNotTakeADrillsSnapshot(t *testing.T) {
+	t.Parallel()
+	t.Run("with production's cluster ID", func(t *testing.T) { testDrillsSnapshot(t, "--initial-cluster-token=production") })
+	t.Run("with another", func(t *testing.T) { testDrillsSnapshot(t, "--initial-cluster-token=drill") })
+}
+
+func testDrillsSnapshot(t *testing.T, token string) {
+	t.Parallel()
+	for name, c := range map[string]struct{ writes, snapshot, drillIsLast bool }{
+		"production has stopped":                  {},
+		"production has made a snapshot since":    {snapshot: true},
+		"production has written since":            {writes: true, snapshot: true},
+		"production wrote before the last upload": {writes: true, snapshot: true, drillIsLast: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			place, dir := t.TempDir(), filepath.Join(t.TempDir(), "drill")
+			_, production := beginWith(t, t.TempDir(), "--initial-cluster-token=production")
+			kt.Create(t, production, "both", "v")
+			kt.Equal(t, backUp(t, production, place).code, 0)
+			mustRun(t, nil, "restore --from "+place+" --data-dir "+dir+" "+token)
+			_, drill := beginWith(t, dir, token)
+			kt.Create(t, drill, "drill", "v")
+			if !c.drillIsLast {
+				kt.Equal(t, backUp(t, drill, place).code, 0)
+			}
+			if c.writes {
+				kt.Create(t, production, "production", "v")
+			}
+			// These two may fail with a report of the other store's writes, but they store their snapshots.
+			if c.snapshot {
+				backUp(t, production, place)
+			}
+			if c.drillIsLast {
+				backUp(t, drill, place)
+			}
+
+			all := snapshotsIn(t, place)
+			got := run(t, nil, "restore", "--from", place, "--data-dir", filepath.Join(t.TempDir(), "data"))
+			switch {
+			case !c.snapshot:
+				if got.code != 0 || !strings.Contains(got.stdout+got.stderr, "Its newest snapshot is "+all[1].Name()) {
+					t.Errorf("got %+v, want a restore of %s", got, all[1].Name())
+				}
+			case len(all) != 3:
+				t.Errorf("the place has %+v, want three snapshots", all)
+			case got.code != 1 || !strings.Contains(got.stderr, all[1].Name()) || !strings.Contains(got.stderr, all[2].Name()):
+				t.Errorf("got %+v, want a refusal that names %s and %s", got, all[1].Name(), all[2].Name())
+			}
+		})
+	}
+}
