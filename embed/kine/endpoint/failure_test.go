@@ -81,8 +81,9 @@ func TestOnFailureAfterLostWrites(t *testing.T) {
 	defer cancel()
 	failures := make(chan error, 2)
 	c := Config{Endpoint: db.URL("postgres"), OnFailure: func(err error) { failures <- err }}
-	listenAndStop(ctx, t, c, func(*clientv3.Client) {
+	listenAndStop(ctx, t, c, func(client *clientv3.Client) {
 		defer cancel()
+		kt.Create(t, client, "in a batch of one row", "v")
 		_, err := db.Query(ctx, "DELETE FROM keelson.log WHERE position = (SELECT max(position) FROM keelson.log)")
 		kt.OK(t, err)
 		select {

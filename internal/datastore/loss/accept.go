@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -71,7 +72,7 @@ func accept(ctx context.Context, log drivers.Log, seen int64) (Accepted, error) 
 		}
 	}
 	requests = append(requests, &mvcc.Bump{By: a.Revision - ix.Rev})
-	env := mvcc.Env{Corrupt: func(*mvcc.Index) bool { return false }}
+	env := mvcc.Env{Corrupt: func(*mvcc.Index) bool { return false }, NewGeneration: lineage.NewID}
 	for range requests {
 		env.Callers = append(env.Callers, mvcc.ServerItself)
 	}
@@ -81,5 +82,5 @@ func accept(ctx context.Context, log drivers.Log, seen int64) (Accepted, error) 
 			return Accepted{}, r.Err
 		}
 	}
-	return a, appendEntries(ctx, log, ix.End, b.Entries())
+	return a, log.Append(ctx, ix.End, newBatch(b.Entries(), b.Stamp))
 }

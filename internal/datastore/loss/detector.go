@@ -1,6 +1,7 @@
 package loss
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -20,10 +22,21 @@ const pollInterval = 500 * time.Millisecond
 type Seen struct {
 	End      drivers.End
 	Revision int64
+	Point    lineage.Point
 }
 
 // SeenIn returns the state of an index.
-func SeenIn(ix *mvcc.Index) Seen { return Seen{ix.End, ix.Rev} }
+func SeenIn(ix *mvcc.Index) Seen { return Seen{ix.End, ix.Rev, ix.Lineage().Point()} }
+
+// MayBeLost reports whether a Detector is worth its cost. It takes a few small reads.
+func (s Seen) MayBeLost(ctx context.Context, log drivers.Log) (bool, error) {
+	if lacks, err := Lacks(ctx, log, s.End); lacks || err != nil || s.Point.Number == 0 {
+		return lacks, err
+	}
+	// A scrub hides another history from Lacks. Clients cannot have written that one in the same generation.
+	bounds, err := log.ReadIndex(ctx)
+	return err == nil && bounds.Scrubbed >= s.End.Position && lineage.GenerationOf(bounds.End.Batch) != s.Point.Generation, err
+}
 
 var (
 	errEnough = errors.New("enough was read")
@@ -60,6 +73,7 @@ type Detector struct {
 	end              drivers.End
 	revision, raised int64
 	marks            map[int64]bool
+	descent          mvcc.LineageReader
 }
 
 // NewDetector returns a Detector that has read nothing yet.
@@ -89,7 +103,8 @@ func (w *Detector) Testify(ctx context.Context) (revision int64, err error) {
 		return w.marked(), err
 	}
 	b, _ := mvcc.Evaluate(mvcc.NewIndex(), mvcc.Env{}, []any{markRequest(pb.AlarmRequest_ACTIVATE, w.seen.Revision)})
-	if err := appendEntries(ctx, w.log, w.end, b.Entries()); err != nil {
+	stamp := func(id *drivers.BatchID) { lineage.Stamp((*[16]byte)(id), lineage.GenerationOf(w.end.Batch)) } // the lineage stays as it is
+	if err := w.log.Append(ctx, w.end, newBatch(b.Entries(), stamp)); err != nil {
 		return 0, err
 	}
 	return max(w.marked(), w.seen.Revision), nil
@@ -120,7 +135,7 @@ func (w *Detector) markDue(ctx context.Context, end drivers.End) (bool, error) {
 	switch seen := w.seen.Revision; {
 	case w.raised > seen, w.marked() >= min(seen, maxRevision):
 		return false, nil
-	case w.revision < seen:
+	case w.revision < seen, w.descent.Lineage(w.end).Judge(w.seen.Point).Lost():
 		return true, nil
 	}
 	return Lacks(ctx, w.log, w.seen.End)
@@ -153,7 +168,7 @@ func (w *Detector) read(ctx context.Context, end drivers.End) error {
 		}
 	}
 	// The log is read for the first time, or was scrubbed or replaced.
-	w.revision, w.raised, w.marks = 1, 0, map[int64]bool{}
+	w.revision, w.raised, w.marks, w.descent = 1, 0, map[int64]bool{}, mvcc.LineageReader{}
 	bounds, err := w.log.Load(ctx, false, w.add)
 	if w.end = bounds.End; err != nil {
 		w.marks = nil
@@ -164,7 +179,7 @@ func (w *Detector) read(ctx context.Context, end drivers.End) error {
 func (w *Detector) add(entries []drivers.Entry) error {
 	for i := range entries {
 		r, err := mvcc.Decode(&entries[i])
-		if err != nil {
+		if err = cmp.Or(err, w.descent.Add(&entries[i])); err != nil {
 			return err
 		}
 		w.revision, w.raised = max(w.revision, r.Marker, r.Compact), max(w.raised, r.Marker)
@@ -182,8 +197,9 @@ func (w *Detector) add(entries []drivers.Entry) error {
 	return nil
 }
 
-func appendEntries(ctx context.Context, log drivers.Log, after drivers.End, entries []drivers.Entry) error {
-	batch := drivers.Batch{Time: time.Now(), Entries: entries}
+func newBatch(entries []drivers.Entry, stamp func(*drivers.BatchID)) *drivers.Batch {
+	batch := &drivers.Batch{Time: time.Now(), Entries: entries}
 	_, _ = rand.Read(batch.ID[:]) // it never fails
-	return log.Append(ctx, after, &batch)
+	stamp(&batch.ID)
+	return batch
 }

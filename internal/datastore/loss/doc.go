@@ -4,7 +4,8 @@
 //
 //   - L1. The mark is an entry of the log: a CORRUPT alarm whose member ID holds the highest revision that the detector has seen. So it
 //     needs no table or privilege, every later append has seen it, and servers that do not know it refuse requests too.
-//   - L2. A detector marks only a log that lacks what it has seen, and checks that while no other server can append.
+//   - L2. A detector marks only a log that lacks what it has seen, and checks that while no other server can append. The batch shows
+//     that until it is scrubbed, and the lineage from then on.
 //   - L3. A loss is settled once the log's revision was raised above the detector's, by Accept or by a restore. So a late detector does not
 //     stop the store again.
 //   - L4. Accept raises the revision, compacts there and removes the marks in one batch.

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/simtime"
@@ -36,8 +37,8 @@ func (d database) index() *mvcc.Index {
 func (d database) do(requests ...any) Seen {
 	for _, r := range requests {
 		ix := d.index()
-		b, results := mvcc.Evaluate(ix, mvcc.Env{}, []any{r})
-		must(0, errors.Join(results[0].Err, appendEntries(d.t.Context(), d.Open(), ix.End, b.Entries())))
+		b, results := mvcc.Evaluate(ix, mvcc.Env{NewGeneration: lineage.NewID, BeginGeneration: true}, []any{r})
+		must(0, errors.Join(results[0].Err, d.Open().Append(d.t.Context(), ix.End, newBatch(b.Entries(), b.Stamp))))
 	}
 	return SeenIn(d.index())
 }

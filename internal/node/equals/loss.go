@@ -43,7 +43,7 @@ func (e *Group) checkLoaded(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if lacks || ix.Rev < e.seen.Revision {
+	if lacks || ix.Rev < e.seen.Revision || ix.Lineage().Judge(e.seen.Point).Lost() {
 		switch revision, err := loss.NewDetector(e.db, e.seen).Testify(ctx); {
 		case err != nil:
 			return err
@@ -74,7 +74,7 @@ func (e *Group) lastWord(ctx context.Context) {
 	if !errors.Is(e.store.Data.Failure(), drivers.ErrDiverged) {
 		brief, cancel := context.WithTimeout(ctx, lastLookTime)
 		defer cancel()
-		if lacks, _ := loss.Lacks(brief, e.db, seen.End); !lacks {
+		if lacks, _ := seen.MayBeLost(brief, e.db); !lacks {
 			return
 		}
 	}
