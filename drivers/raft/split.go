@@ -44,8 +44,18 @@ func (l *Log) WroteAfter(s Split, match func(drivers.Entry) bool) bool {
 	if term, err := l.wal.Term(s.Index); err == nil && term == s.Term {
 		shared = s.Index
 	}
-	found := false
-	err := eachCommand(l.wal, shared+1, own.Index, func(c command) bool {
+	return l.hasEntry(shared, own.Index, match)
+}
+
+// HasUnapplied reports whether the Raft log may have an entry that matches, and that is not known to be committed. Call it before Start.
+func (l *Log) HasUnapplied(match func(drivers.Entry) bool) bool {
+	own := l.Split()
+	return l.wal == nil || l.hasEntry(own.Commit, own.Index, match)
+}
+
+// hasEntry reports whether a command after one index, and up to another, may have an entry that matches.
+func (l *Log) hasEntry(after, last uint64, match func(drivers.Entry) bool) (found bool) {
+	err := eachCommand(l.wal, after+1, last, func(c command) bool {
 		found = slices.ContainsFunc(c.batch.Entries, match)
 		return !found
 	})

@@ -60,7 +60,7 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 		Cluster: id.Cluster, Member: id.Member, Leader: s.Leader, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.Last,
 		Corrupt: !m.notCorrupt(id.Member), Revision: ix.Rev, Wanted: uint32(ix.WantedSize().Members),
 		CallerRemoved: caller.GetCluster() == id.Cluster && m.removed(caller.GetMember()),
-		Origin:        &id.Origin, Founding: len(ix.Members()) > 0 && m.isFounding(ix), Forks: m.forks(ix),
+		Origin:        &id.Origin, Founding: len(ix.Members()) > 0 && m.isFounding(ix), Forks: m.forks(ix), Lineage: ix.Lineage().Encode(),
 	}
 	if s.Leader == 0 {
 		state.Backup = m.backups.backup.Load()
@@ -68,6 +68,7 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 	if end := caller.GetEnd(); end != nil && s.Leader == id.Member {
 		state.LacksEnd = m.lacksEnd(ctx, end)
 		state.Forks = m.ownForks() // a fork may have ended meanwhile
+		state.Lineage = m.store.Index().Lineage().Encode()
 	}
 	if caller.GetCluster() == id.Cluster && ix.MemberByID(id.Member) != nil {
 		state.CallerUrl = m.callerURL(caller.Member)

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // This file compares a member that has no leader with the backups. The place may hang, so a goroutine of its own reads it.
@@ -28,6 +29,7 @@ type DataExtent struct {
 	// Store is the ID in the continuous backup, or 0 if the member has none.
 	Cluster, Store     uint64
 	Revision, Position int64
+	Lineage            *lineage.Lineage
 	// Unapplied has the ends of the later batches that a recovery would keep.
 	Unapplied []drivers.End
 }
@@ -65,7 +67,7 @@ func (w *backupWatch) compare(ctx context.Context, maxAge time.Duration) {
 	ix := w.store.Index()
 	c := &comparison{began: time.Now(), done: make(chan struct{})}
 	own := DataExtent{Cluster: w.Self().Cluster, Store: ix.Identity().Store, Revision: ix.Rev, Position: ix.End.Position}
-	own.Unapplied = w.log.Unapplied()
+	own.Lineage, own.Unapplied = ix.Lineage(), w.log.Unapplied()
 	w.comparison = c
 	go func() {
 		defer close(c.done)

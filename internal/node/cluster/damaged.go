@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -16,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/internal/storage/salvage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -61,6 +63,9 @@ func ExamineDamaged(ctx context.Context, o datadir.Dirs) (_ *selfmanage.Remains,
 	r := &selfmanage.Remains{
 		Cluster: cmp.Or(clusterOf(db), log.Cluster), Forks: notes.Forks, End: &peerspb.End{Position: end.Position, Batch: end.Batch[:]},
 	}
+	if r.Point = salvagedLineage(db, log).Point(); len(db.Missing) > 0 || db.Unlisted > 0 {
+		r.Point.Tally = lineage.Tally{} // a lost barrier makes an expiry look like a write, so only the generation is certain
+	}
 	if log.Member != 0 {
 		r.Origin = new(log.Origin)
 	}
@@ -76,6 +81,22 @@ func ExamineDamaged(ctx context.Context, o datadir.Dirs) (_ *selfmanage.Remains,
 			"Were the other members rolled back, or are these files from different copies?")
 	}
 	return r, nil
+}
+
+// salvagedLineage returns the lineage at the newest committed batch, or nil.
+func salvagedLineage(db *salvage.Database, log *salvage.RaftLog) *lineage.Lineage {
+	var r mvcc.LineageReader
+	for _, row := range db.Rows {
+		_ = r.Add(&drivers.Entry{Position: row.Position, Kind: row.Kind, Meta: row.Meta}) // it counts as lost
+	}
+	for _, b := range slices.Concat(log.Batches, log.Later) {
+		for i, e := range b.Batch.Entries {
+			if e.Position = b.After + int64(i) + 1; e.Position > db.Last.Position && e.Position <= log.Newest.Position {
+				_ = r.Add(&e)
+			}
+		}
+	}
+	return r.Lineage(log.Newest)
 }
 
 // hasDiverged reports whether the Raft log has batches that do not continue this member's data, although no entry is missing.
@@ -105,6 +126,9 @@ func (m *manager) lacksEnd(ctx context.Context, end *peerspb.End) *bool {
 		return nil
 	}
 	lacks, err := loss.Lacks(ctx, m.log, drivers.End{Position: end.Position, Batch: drivers.BatchID(end.Batch)})
+	if err == nil {
+		_, err = m.store.Linearizable(ctx) // the caller compares the lineages too
+	}
 	if err != nil {
 		return nil
 	}

@@ -12,8 +12,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -229,6 +231,7 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 	hashes := map[uint64]uint32{c.Self().Member: own.Sum}
 	c.askOthers(func(id uint64, conn *grpc.ClientConn) {
 		resp, err := hashOf(ctx, conn, own.Revision)
+		expected := err == nil && resp.Hash != own.Sum && (hasCorruptAlarm(c.store.Index(), id) || c.hasForked(ctx, conn))
 		mu.Lock()
 		defer mu.Unlock()
 		text := ""
@@ -242,7 +245,7 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 		case resp.CompactRevision != own.Compact:
 			text = "found different compact revision values from remote peer"
 		default:
-			if !hasCorruptAlarm(c.store.Index(), id) { // a member with the alarm is known to differ
+			if !expected {
 				differ++
 			}
 			hashes[id] = resp.Hash
@@ -259,6 +262,14 @@ func (c *Cluster) initialCheck(ctx context.Context) error {
 	}
 	c.logger.Info("initial corruption checking passed; no corruption", append(describeHash(own), "member", self, "peers", same)...)
 	return nil
+}
+
+// hasForked reports whether a member with --peers has another history. That is no corruption, and the rules H1 to H9 decide who serves.
+func (c *Cluster) hasForked(ctx context.Context, conn *grpc.ClientConn) bool {
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
+	state, err := peerspb.NewPeersClient(conn).Hello(ctx, new(peerspb.HelloRequest))
+	return err == nil && lineage.Compare(c.store.Index().Lineage(), lineage.Decode(state.Lineage)) == lineage.Forked
 }
 
 func describeHash(h sqllog.Hash) []any {

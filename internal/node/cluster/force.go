@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -168,6 +169,9 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	}
 	if self == nil || len(self.PeerURLs) == 0 {
 		requests = append(requests, &mvcc.UpdateMember{ID: id, PeerURLs: opts.AdvertisePeerURLs.Strings()})
+	}
+	if other := lineage.Decode(c.forcing.revived.GetLineage()); other != nil {
+		requests = append(requests, &mvcc.Waive{Other: other})
 	}
 	if c.forcing.bump > 0 {
 		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})

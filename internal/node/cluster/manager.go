@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -61,6 +62,9 @@ type manager struct {
 	asked atomic.Bool
 	// compared is set once the starting member may follow a leader that it does not know (H1).
 	compared atomic.Bool
+	// givingWay guards the note of a supersession, and ranked, which is its field of that name.
+	givingWay sync.Mutex
+	ranked    bool
 
 	wakeup chan struct{} // asks for a check
 	// membersLock is held while a goroutine decides and changes the members. It guards the next fields.
@@ -100,7 +104,6 @@ func (m *manager) loaded(ix *mvcc.Index) {
 	m.noteMove(ix)
 }
 
-func (*manager) started(context.Context) error { return nil }
 func (m *manager) tasks() []store.Task {
 	return []store.Task{m.run, m.watchPeers, m.inheritURLs, m.callFirstPeer}
 }

@@ -16,10 +16,12 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. This file keeps the pair whole.
-// pair_witness.go asks the witness, pair_calls.go has the calls between the two, and pair_conditions.go tells the operator.
+// pair_witness.go asks the witness, pair_old.go notices that both are old, pair_calls.go has the calls between the two, and
+// pair_conditions.go tells the operator.
 
 // pair is the kind of a cluster with --witness. It adds to the kind of a managed cluster.
 type pair struct {
@@ -29,13 +31,14 @@ type pair struct {
 	member  member
 	managed interface {
 		state(context.Context, *peerspb.HelloRequest) (*peerspb.State, error)
-		surveyor() surveyor
+		ownForks() []*peerspb.Fork
 		giveWay(note *peerspb.Supersession, own *peerspb.State)
 	}
 
 	place witness.Place
 	proof *witness.Proof
 	began time.Time
+	first firstPact
 
 	// stopping is set once this member has begun a planned stop.
 	stopping   atomic.Bool
@@ -79,7 +82,7 @@ type oldPact struct {
 }
 
 func (p *pair) tasks() []store.Task {
-	return append(p.kind.tasks(), p.takeOver, p.keepWhole, p.watchWitness, p.report)
+	return append(p.kind.tasks(), p.takeOver, p.keepWhole, p.watchWitness, p.watchFirstPact, p.report)
 }
 
 func (p *pair) register(g *grpc.Server) {
@@ -185,12 +188,18 @@ func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) boo
 		return false
 	case s.Pact.Partner == id && other.GetHeld() && other.GetIndex() > s.Pact.Index:
 		p.supersede(ctx, fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", p.nameOf(id)))
-	case other.GetSolo() && other.GetIndex() >= s.Pact.Index:
-		p.supersede(ctx, fmt.Sprintf("%s has gone on alone too, perhaps because an old copy of a disk or of the witness was put back", p.nameOf(id)))
+	case other.GetSolo() && (other.Index > s.Pact.Index || other.Index == s.Pact.Index && !p.isAheadOf(other)):
+		why := fmt.Sprintf("%s has gone on alone too, perhaps because an old copy of a disk or of the witness was put back", p.nameOf(id))
+		p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Lineage: other.Lineage})
 	default:
 		return false
 	}
 	return true
+}
+
+// isAheadOf reports whether this member has all writes of its partner, and more.
+func (p *pair) isAheadOf(other *peerspb.Side) bool {
+	return lineage.Compare(p.store.Index().Lineage(), lineage.Decode(other.Lineage)) == lineage.Ahead
 }
 
 func (p *pair) supersede(ctx context.Context, why string) {
@@ -232,6 +241,14 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	}
 	if other.Unfit != "" {
 		return fmt.Errorf("%s is not fit: %s", p.nameOf(s.Partner), other.Unfit)
+	}
+	if err := p.checkFirstPact(ctx); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(p.findings().toEnd, func(x oldPact) bool { return x.recovered }) {
+		if err := p.endPacts(ctx); err != nil { // a restart finds that pact only until the new one replaces it
+			return err
+		}
 	}
 	if err := p.beginPact(ctx); err != nil {
 		return err

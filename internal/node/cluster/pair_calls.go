@@ -97,9 +97,11 @@ type pairService struct {
 // Look implements peerspb.PairServer.
 func (x pairService) Look(context.Context, *peerspb.LookRequest) (*peerspb.Side, error) {
 	s := x.p.side()
-	return &peerspb.Side{
-		Pact: s.Pact.ID, Index: s.Pact.Index, Held: s.Pact.Held(), Token: s.Pact.Token, Solo: s.Solo(), Unfit: x.p.unfit(),
-	}, nil
+	side := &peerspb.Side{Pact: s.Pact.ID, Index: s.Pact.Index, Held: s.Pact.Held(), Token: s.Pact.Token, Solo: s.Solo(), Unfit: x.p.unfit()}
+	if side.Solo {
+		side.Lineage = x.p.store.Index().Lineage().Encode()
+	}
+	return side, nil
 }
 
 func roundOf(ctx context.Context, r *peerspb.PactRequest) raft.Round {
@@ -108,6 +110,9 @@ func roundOf(ctx context.Context, r *peerspb.PactRequest) raft.Round {
 
 // Release implements peerspb.PairServer.
 func (x pairService) Release(ctx context.Context, r *peerspb.PactRequest) (*peerspb.Ticket, error) {
+	if err := x.p.checkFirstPact(ctx); err != nil {
+		return nil, err
+	}
 	if err := x.p.findPact(ctx, r.Pact); err != nil {
 		return nil, err
 	}

@@ -124,6 +124,10 @@ func (p *pair) whyWaiting(s raft.PairState) string {
 }
 
 func (p *pair) waitingRemedy() string {
-	return "Start the other member, or mend the network or the witness, and nothing is lost. Only if that member's data are gone for good, " +
-		"run keelson member recover --accept-loss " + dataDirFlag(p.flags.DataDir) + " on this server"
+	recovery := "run keelson member recover --accept-loss " + dataDirFlag(p.flags.DataDir) + " on this server"
+	if errors.Is(p.findings().claim, errOldData) {
+		return "Put this member's newest data back, or start the other member, which may have the later writes. To give those writes up, " + recovery
+	}
+	return "Start the other member on its newest data, or mend the network or the witness, and nothing is lost. " +
+		"Only if those data are gone for good, " + recovery
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
 )
 
 const (
@@ -65,45 +64,42 @@ func CheckWitness(ctx context.Context, place witness.Place, dirs datadir.Dirs) e
 }
 
 func (p *pair) witness() witness.Witness {
-	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name}
+	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name, At: p.store.Index().Lineage().Point()}
 }
 
-// started runs before the member serves. It implements P7 for a start, and returns a Transition if this member is superseded.
+// started runs before the member serves. It implements P7 and P9 for a start, and returns a Transition if this member is superseded.
 func (p *pair) started(ctx context.Context) error {
 	p.began = time.Now()
 	s := p.side()
-	if p.forcing != nil && p.forcing.recovery && s.Pact.ID != "" {
+	if s.Pact.ID != "" && (p.forcing != nil && p.forcing.recovery || p.recoveredWithout(s.Pact.Partner)) {
 		p.endLater(oldPact{id: s.Pact.ID, recovered: true})
 	}
 	if !p.isPair() {
-		return nil
+		return p.kind.started(ctx)
 	}
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
+	if p.forcing == nil && !s.Solo() {
+		p.first.id = s.Pact.ID
+	}
 	var asking sync.WaitGroup
-	asking.Go(func() { p.yieldToRestore(ctx) })
+	asking.Go(func() { _ = p.kind.started(ctx) }) // the member has ended if it fails
+	brief, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	_ = p.checkFirstPact(brief) // watchFirstPact tries again
 	if s.Solo() && s.Pact.Partner != 0 {
-		asking.Go(func() { _ = p.checkPact(ctx, s) }) // watchWitness tries again
-		if other, err := p.look(ctx, s.Pact.Partner); err == nil && p.wentAlone(s) {
-			p.yieldsTo(ctx, s.Pact.Partner, other)
+		asking.Go(func() { _ = p.checkPact(brief, s) }) // watchWitness tries again
+		if other, err := p.look(brief, s.Pact.Partner); err == nil && p.wentAlone(s) {
+			p.yieldsTo(brief, s.Pact.Partner, other)
 		}
 	}
 	asking.Wait()
 	return p.member.ended()
 }
 
-// yieldToRestore implements H7. The witness knows nothing of a restore, and H4 might stop the restored member instead of this one.
-func (p *pair) yieldToRestore(ctx context.Context) {
-	ix := p.store.Index()
-	if p.role() == unlisted || p.forcing != nil {
-		return
-	}
-	for _, a := range p.managed.surveyor().ask(ctx, p.flags.Peers, &peerspb.State{PeerUrls: p.flags.ownURLs()}) {
-		if x := a.State; x.GetLeader() != 0 && !x.Founding && x.Cluster != p.Self().Cluster && headroom.Between(ix.Rev, x.Revision) {
-			why := fmt.Sprintf("the cluster was restored without this member, and %s has the new history", a.Name)
-			p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: x.Revision})
-		}
-	}
+// recoveredWithout reports whether a recovery of this history has removed a member.
+func (p *pair) recoveredWithout(id uint64) bool {
+	return slices.ContainsFunc(p.managed.ownForks(), func(f *peerspb.Fork) bool {
+		return f.Recovery && slices.ContainsFunc(f.Removals, func(r *peerspb.Removal) bool { return r.Member == id })
+	})
 }
 
 // wentAlone reports whether this member is the only voter, and the partner of its pact is still a member.
@@ -135,6 +131,8 @@ func (p *pair) takeOver(ctx context.Context) error {
 	}
 	return nil
 }
+
+var errOldData = errors.New("the witness says that its data are old: a copy of its disk was put back, or the cluster was recovered without it")
 
 // claim returns the reason why this member does not go on alone.
 func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) error {
@@ -169,7 +167,7 @@ func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) er
 	case !standing.Known || !standing.Claimed:
 		return fmt.Errorf("the witness %s lacks the pair's record: it was emptied or replaced, or its share is not mounted", p.place)
 	case standing.Ended || standing.Spent() || standing.Claimant == p.flags.Name:
-		p.lostBecause = errors.New("the witness says that its data are old: a copy of its disk was put back, or the cluster was recovered without it")
+		p.lostBecause = errOldData
 	default:
 		p.lostBecause = fmt.Errorf("the witness says that %s has gone on alone, so this member may have missed writes", p.nameOf(s.Partner))
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H6 are in
+// This file has how a member with --peers looks for other histories of its cluster. The rules H1 to H9 are in
 // internal/rules/selfmanage/DESIGN.md. superseded.go has what follows for the side that gives way.
 
 const (
@@ -52,6 +52,26 @@ func (l *findingStreak) note(found bool, enough time.Duration) bool {
 	return l.surveys >= doubtSurveys && time.Since(l.since) >= enough
 }
 
+// started gives way to a history that the rules rank higher, before this member serves or hears from a leader. It returns a Transition then.
+func (m *manager) started(ctx context.Context) error {
+	if m.role() == unlisted || m.forcing != nil || len(m.flags.Peers) < 2 {
+		return nil
+	}
+	asking, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	survey, _, err := m.surveyAll(asking)
+	if err != nil {
+		return nil // watchPeers asks again
+	}
+	if h, err := m.history(ctx, survey); err == nil {
+		h.StartingPair = m.isPair()
+		if v := h.Judge(survey, m.flags.Peers); v.Ranked {
+			m.giveWay(v.Yield, h.State)
+		}
+	}
+	return m.member.ended()
+}
+
 // watchPeers asks the servers that are not connected as members who they are. A whole cluster without spares sends nothing.
 func (m *manager) watchPeers(ctx context.Context) error {
 	l := rivalWatcher{manager: m}
@@ -78,7 +98,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	var v selfmanage.Verdict
 	if len(survey) > 0 {
 		l.learnForks(survey)
-		h, err := l.history(context.WithoutCancel(ctx)) // the answers count although a silent peer has used up the time
+		h, err := l.history(context.WithoutCancel(ctx), survey) // the answers count although a silent peer has used up the time
 		if err != nil {
 			return
 		}
@@ -143,16 +163,27 @@ func (m *manager) connectedURLs() []string {
 	return urls
 }
 
-func (m *manager) history(ctx context.Context) (selfmanage.History, error) {
+// history describes this member, for judging a survey that has ended.
+func (m *manager) history(ctx context.Context, survey selfmanage.Survey) (selfmanage.History, error) {
 	own, err := m.state(ctx, nil)
+	lacks := func(a selfmanage.Answer) bool { return selfmanage.Lacks(own, a.State) }
+	current := false
+	if err == nil && selfmanage.IsOnlyVoter(own) && slices.ContainsFunc(survey, lacks) {
+		brief, cancel := context.WithTimeout(ctx, startTimeout)
+		defer cancel()
+		if _, failed := m.store.Linearizable(brief); failed == nil {
+			own, err = m.state(ctx, nil)
+			current = true
+		}
+	}
 	ix := m.store.Index()
-	return selfmanage.History{State: own, Has: func(f *peerspb.Fork) bool { return hasFork(ix, f) }, Removed: ix.Removed}, err
+	return selfmanage.History{State: own, Has: func(f *peerspb.Fork) bool { return hasFork(ix, f) }, Removed: ix.Removed, Current: current}, err
 }
 
 // leaveUnlessForked is called when others say that this member was removed. After a fork the member may have the only copy of some
 // writes, and watchPeers decides.
 func (m *manager) leaveUnlessForked(ctx context.Context, survey selfmanage.Survey) {
-	h, err := m.history(ctx)
+	h, err := m.history(ctx, survey)
 	if err != nil {
 		return
 	}

@@ -345,8 +345,8 @@ func TestOldDiskImages(t *testing.T) {
 			s.Stop(0)
 			copyDir(t, s.Dir[0]+".image", s.Dir[0])
 			s.StartWith(0, "--initial-size=1")
-			awaitSuperseded(t, s, 0)
-			acceptLoss(t, s, "first", 0)
+			s.AwaitLog(0, "no writes that the other history lacks")
+			awaitWhole(s, "first")
 			s.NeverLogged("begins again", 1, 2)
 		},
 		"of the member that has recovered": func(t *testing.T) {
@@ -359,8 +359,8 @@ func TestOldDiskImages(t *testing.T) {
 			s.Stop(0)
 			copyDir(t, s.Dir[0]+".image", s.Dir[0])
 			s.Start(0)
-			awaitSuperseded(t, s, 0)
-			acceptLoss(t, s, "first new", 0)
+			s.AwaitLog(0, "no writes that the other history lacks")
+			awaitWhole(s, "first new")
 		},
 	})
 }

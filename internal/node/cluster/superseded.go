@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -21,7 +22,12 @@ import (
 
 // giveWay stops this member, because another history serves. The next start decides about its data: only then has it stopped writing.
 func (m *manager) giveWay(note *peerspb.Supersession, own *peerspb.State) {
-	note.Own = own
+	m.givingWay.Lock()
+	defer m.givingWay.Unlock()
+	if m.ranked { // that note says the most
+		return
+	}
+	note.Own, m.ranked = own, note.Ranked
 	if err := NoteSupersession(m.flags.DataDir, note); err != nil {
 		m.member.end(fmt.Errorf("%s, so this member must not serve: %w", note.Why, err))
 		return
@@ -47,7 +53,7 @@ func readSupersession(dataDir string) *peerspb.Supersession {
 	return note
 }
 
-// ExamineSuperseded compares a member's Raft log with the point at which the other history has left it. It changes nothing.
+// ExamineSuperseded compares a member's data with the other history (H6). It changes nothing.
 func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) (*start.Kept, error) {
 	o := raftOptions(flags, datadir.Database.In(dir.DataDir), dir.RaftPath, slog.New(slog.DiscardHandler))
 	o.Database.ReadOnly = true
@@ -61,6 +67,11 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 	end := log.Split()
 	id, _ := log.Identity()
 	wrote := f == nil || log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
+	ours, theirs := finalLineage(ctx, log), lineage.Decode(note.GetLineage())
+	// Two members with the same writes may have given way to each other. One of them must keep its data then.
+	if r := lineage.Compare(ours, theirs); r == lineage.Behind || r == lineage.Same && note.GetRanked() {
+		wrote = wrote && log.HasUnapplied(isClientData)
+	}
 	own := cmp.Or(note.GetOwn(), new(peerspb.State))
 	own.Phase = peerspb.State_SUPERSEDED
 	own.Name = flags.Name
@@ -71,7 +82,22 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 	own.Member = id.Member
 	own.LastTerm = end.Term
 	own.LastIndex = end.Index
-	return &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote}, log.Close()
+	return &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote, Loss: theirs.LossTo(ours), Lacked: ours.LossTo(theirs)}, log.Close()
+}
+
+// finalLineage returns the lineage of a log that has stopped, or nil.
+func finalLineage(ctx context.Context, log *raft.Log) *lineage.Lineage {
+	var r mvcc.LineageReader
+	bounds, err := log.Load(ctx, false, func(entries []drivers.Entry) (err error) {
+		for i := 0; i < len(entries) && err == nil; i++ {
+			err = r.Add(&entries[i])
+		}
+		return err
+	})
+	if err != nil {
+		return nil
+	}
+	return r.Lineage(bounds.End)
 }
 
 // isClientData reports whether an entry changes keys, users, roles or quotas. The other entries also appear in a cluster without clients.

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/server/config"
@@ -28,6 +29,8 @@ type assembly struct {
 	conditions *condition.List
 	// hosted is set for a store of a host, which checks the disk and the certificates once for all stores.
 	hosted bool
+	// remedies are those for writes that only a backup has.
+	remedies restore.Remedies
 
 	// configure sets these fields.
 	tokens       token.Provider
@@ -49,11 +52,13 @@ type assembly struct {
 }
 
 func newAssembly(opts config.Options, host Host) *assembly {
-	return &assembly{
+	a := &assembly{
 		opts: opts, host: host, logger: host.Logger, conditions: condition.NewListOn(opts.Machine, host.Logger),
 		metrics: prometheus.NewRegistry(),
 		counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive}),
 	}
+	a.remedies = restore.Remedies{Flags: &a.opts, Server: true}
+	return a
 }
 
 // configure makes the parts that need no data, so that a wrong flag is refused before any wait. tenantID is empty outside a host.

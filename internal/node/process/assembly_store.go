@@ -62,7 +62,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	setRelaxed(&o, f)
 	o.Healing = a.healingOptions(o.Continuous)
 	if o.Continuous != nil {
-		o.Continuous.Conditions = a.conditions
+		o.Continuous.Conditions, o.Continuous.Remedy = a.conditions, a.remedies.Timeline
 	}
 	if hasFiles(f) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))
@@ -127,7 +127,7 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 	}
 	if a.schedule != nil {
 		a.front.backups = &scheduledBackups{
-			scheduleSettings: *a.schedule, store: a.store, log: a.log, conditions: a.conditions, logger: a.logger,
+			scheduleSettings: *a.schedule, store: a.store, log: a.log, conditions: a.conditions, remedies: a.remedies, logger: a.logger,
 			loadedAt: began, loaded: a.store.Data.Index().Rev, hasFiles: hasFiles(&a.opts),
 		}
 	}

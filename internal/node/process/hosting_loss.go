@@ -13,7 +13,7 @@ import (
 // MarkLostWrites marks the store's log if it lacks t.Seen, and then returns the revision of the loss. Otherwise it returns 0.
 func (h *Hosting) MarkLostWrites(ctx context.Context, t Tenant) (revision int64, err error) {
 	err = h.withLog(ctx, t, func(log *postgres.Log) error {
-		lacks, err := loss.Lacks(ctx, log, t.Seen.End)
+		lacks, err := t.Seen.MayBeLost(ctx, log)
 		if lacks {
 			revision, err = loss.NewDetector(log, t.Seen).Testify(ctx)
 		}

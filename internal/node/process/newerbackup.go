@@ -10,9 +10,10 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
-// This file tells a member with --peers whether a backup has newer data than it has. It reads only names, and compares no clocks.
+// This file tells a member with --peers whether a backup has newer data than it has. It needs no key, and compares no clocks.
 
 // backupComparer has the flags for that comparison, and for the advice that follows from it.
 type backupComparer struct {
@@ -50,7 +51,7 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 	restore := fmt.Sprintf(" with the --name, --data-dir and --peers of %s. Then start all servers", c.firstPeer)
 	found := new(peerspb.Backup)
 	newest := own.Revision
-	if t := furthest(s); t != nil && isNewer(t.Head(), own) {
+	if t := furthestNewer(s, own); t != nil {
 		newest = t.Head().Last.Revision
 		found.Newer = fmt.Sprintf("the continuous backup in %s has revision %d", target, newest)
 		if newest == own.Revision {
@@ -63,9 +64,7 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 			found.Steps = stop + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
 		}
 	}
-	snapshots = slices.DeleteFunc(snapshots, func(b backup.Backup) bool {
-		return b.Cluster != own.Cluster || b.Revision <= newest || b.Mark == backup.Accepted
-	})
+	snapshots = slices.DeleteFunc(snapshots, func(b backup.Backup) bool { return !isNewerSnapshot(b, s, own, newest) })
 	if len(snapshots) > 0 {
 		b := slices.MaxFunc(snapshots, func(a, b backup.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
 		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
@@ -94,24 +93,49 @@ func (c backupComparer) ownStore(ctx context.Context, target backup.Target, own 
 	return s, nil
 }
 
-// isNewer reports whether a span of the backup ends after the member's log.
-func isNewer(head *archive.Span, own cluster.DataExtent) bool {
-	later := cmp.Or(cmp.Compare(head.Last.Revision, own.Revision), cmp.Compare(head.End.Position, own.Position)) > 0
-	return later && !slices.Contains(own.Unapplied, head.End)
+// isNewer reports whether a timeline has writes that the member lacks.
+func isNewer(s *archive.Store, t *archive.Timeline, own cluster.DataExtent) bool {
+	head := t.Head()
+	if head == nil || t.Noted(archive.Accepted) || slices.Contains(own.Unapplied, head.End) {
+		return false
+	}
+	if v := own.Lineage.Judge(t.Lineage.Point()); v.Settled() || v.Lost() {
+		return v.Lost() && !slices.ContainsFunc(s.Timelines, func(other *archive.Timeline) bool {
+			return other.Noted(archive.Accepted) && other.Lineage.Judge(t.Lineage.Point()) == lineage.Has
+		})
+	}
+	// A restore without writes, such as a drill, does not count if another timeline has gone on.
+	onlyCopy := t.Reason == archive.Restored && t.Reached.Revision == t.Began.Revision && len(s.Buried(t)) > 0
+	return !onlyCopy && (lineage.GuessLacks(own.Revision, head.Last.Revision) || head.Last.Revision == own.Revision && head.End.Position > own.Position)
 }
 
-// furthest returns the timeline whose last whole moment has the highest revision, or nil. In a tie it is the newest timeline.
-// A timeline whose loss was accepted does not count. Neither does a restore without writes, such as a drill, if another has gone on.
-func furthest(s *archive.Store) (best *archive.Timeline) {
+// isNewerSnapshot reports whether a snapshot has writes that the member lacks, and that no timeline stands for. newest is the highest
+// revision of the member and the newer timelines. The store may be nil.
+func isNewerSnapshot(b backup.Backup, s *archive.Store, own cluster.DataExtent, newest int64) bool {
+	v := own.Lineage.Judge(b.Point)
+	switch {
+	case b.Mark == backup.Accepted, v.Settled():
+		return false
+	case b.Cluster != own.Cluster && (v != lineage.Lacks || b.Point.Restored > own.Lineage.Restored): // another store, or a drill
+		return false
+	case !v.Lost():
+		return lineage.GuessLacks(newest, b.Revision)
+	case s == nil:
+		return true
+	}
+	return !slices.ContainsFunc(s.Timelines, func(t *archive.Timeline) bool {
+		v := t.Lineage.Judge(b.Point)
+		return v == lineage.Has || !v.Lost() && isNewer(s, t, own) && !lineage.GuessLacks(t.Head().Last.Revision, b.Revision)
+	})
+}
+
+// furthestNewer returns the newer timeline whose last whole moment has the highest revision, or nil. In a tie it is the newest one.
+func furthestNewer(s *archive.Store, own cluster.DataExtent) (best *archive.Timeline) {
 	if s == nil {
 		return nil
 	}
 	for _, t := range s.Timelines {
-		onlyCopy := t.Reason == archive.Restored && t.Reached.Revision == t.Began.Revision && len(s.Buried(t)) > 0
-		if t.Head() == nil || t.Noted(archive.Accepted) || onlyCopy {
-			continue
-		}
-		if best == nil || t.Head().Last.Revision > best.Head().Last.Revision {
+		if isNewer(s, t, own) && (best == nil || t.Head().Last.Revision > best.Head().Last.Revision) {
 			best = t
 		}
 	}
@@ -124,5 +148,5 @@ func lackedBy(s *archive.Store, t *archive.Timeline) string {
 	if len(others) == 0 {
 		return ""
 	}
-	return fmt.Sprintf(" (in timeline %s, which lacks the writes of %s: compare them with keelson backup list)", t.ID, archive.Describe(others))
+	return fmt.Sprintf(" (in timeline %s, which lacks the writes of %s: compare them with keelson backup list)", t.ID, archive.DescribeLacked(t.Lineage, others))
 }

@@ -47,7 +47,7 @@ func TestWhichTimelineIsNewer(t *testing.T) {
 		s := &archive.Store{Timelines: c.all}
 		var got int64
 		var text string
-		if best := furthest(s); best != nil && isNewer(best.Head(), cluster.DataExtent{Revision: 20, Position: 20}) {
+		if best := furthestNewer(s, cluster.DataExtent{Revision: 20, Position: 20}); best != nil {
 			got, text = best.ID.Number, lackedBy(s, best)
 		}
 		if got != c.want {

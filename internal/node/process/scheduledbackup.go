@@ -14,8 +14,10 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // scheduleSettings has the flags of the scheduled backups.
@@ -28,9 +30,8 @@ type scheduleSettings struct {
 	recipients   []string
 	unencrypted  bool
 	// forced is set with --force-new-cluster.
-	forced       bool
-	buriedRemedy func(backup.Backup) string
-	machine      machine.Machine
+	forced  bool
+	machine machine.Machine
 }
 
 // scheduledBackups makes the scheduled backups of a store.
@@ -43,6 +44,7 @@ type scheduledBackups struct {
 	hasFiles   bool          // the log is a member's own
 	slots      chan struct{} // store.Shared.Snapshots; nil if there is no limit
 	conditions *condition.List
+	remedies   restore.Remedies
 	logger     *slog.Logger
 }
 
@@ -69,11 +71,11 @@ func (b *scheduledBackups) newRunner() *backup.Runner {
 				return nil, err
 			}
 			defer release()
-			stream, revision, err := snapshots.Take(ctx)
+			stream, state, err := snapshots.TakeState(ctx)
 			if err != nil {
 				return nil, err
 			}
-			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: revision}, nil
+			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: state.Rev, Lineage: state.Lineage()}, nil
 		},
 		Target: b.target, Schedule: b.schedule, Cluster: b.store.ClusterID(), Leads: b.store.Group.InCharge, Logger: b.logger,
 		Ready:    func(ctx context.Context) error { return b.checkRoom(ctx, places) },
@@ -81,7 +83,8 @@ func (b *scheduledBackups) newRunner() *backup.Runner {
 		Now:      b.machine.Now,
 		Revision: func() int64 { return b.store.Data.Index().Rev }, Vouch: verifyBackupHash, Recipients: b.recipients,
 		Loaded: b.loadedRevision(), LoadedAt: b.loadedAt,
-		Committed: b.committedRevision, KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,
+		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
+		KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,
 	})
 }
 
@@ -110,7 +113,7 @@ func (b *scheduledBackups) reportSnapshots(f backup.Findings) {
 		if f.Unmarked {
 			text += ". Its mark cannot be written to the backup's destination, so a restart may forget this"
 		}
-		b.conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Remedy: b.buriedRemedy(f.Buried.Backup)})
+		b.conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Remedy: b.remedies.Snapshot(f.Buried.Backup)})
 	} else {
 		b.conditions.Clear(condition.BuriedSnapshot)
 	}

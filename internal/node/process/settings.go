@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
-	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/internal/service/token"
@@ -200,7 +199,6 @@ func scheduleSettingsOf(o *config.Options, host Host) (s *scheduleSettings, err 
 		keep:         backup.Keep{Count: o.BackupKeep, For: o.BackupKeepFor},
 		recipients:   o.BackupRecipients,
 		unencrypted:  o.BackupUnencrypted,
-		buriedRemedy: func(b backup.Backup) string { return restore.BuriedRemedy(o, b) },
 		forced:       o.ForceNewCluster,
 	}
 	if s.schedule, err = backup.ParseSchedule(o.BackupSchedule); err != nil {
@@ -221,7 +219,6 @@ func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err err
 		Interval:    o.BackupContinuous,
 		KeepFor:     o.BackupKeepFor,
 		Unencrypted: o.BackupUnencrypted,
-		PlaceFlags:  restore.PlaceFlags(o),
 		Unattended:  o.RestoreIfEmpty,
 		Machine:     o.Machine,
 	}

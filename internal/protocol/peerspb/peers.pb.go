@@ -267,7 +267,9 @@ type State struct {
 	Backup   *Backup `protobuf:"bytes,23,opt,name=backup,proto3" json:"backup,omitempty"`
 	VolumeOf string  `protobuf:"bytes,24,opt,name=volume_of,json=volumeOf,proto3" json:"volume_of,omitempty"`
 	// lacks_end says whether the log lacks the caller's end. Only a leader that a majority has just confirmed sets it.
-	LacksEnd      *bool `protobuf:"varint,25,opt,name=lacks_end,json=lacksEnd,proto3,oneof" json:"lacks_end,omitempty"`
+	LacksEnd *bool `protobuf:"varint,25,opt,name=lacks_end,json=lacksEnd,proto3,oneof" json:"lacks_end,omitempty"`
+	// lineage is the binary form of package lineage. It is empty if the lineage is unknown.
+	Lineage       []byte `protobuf:"bytes,26,opt,name=lineage,proto3" json:"lineage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -475,6 +477,13 @@ func (x *State) GetLacksEnd() bool {
 		return *x.LacksEnd
 	}
 	return false
+}
+
+func (x *State) GetLineage() []byte {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
 }
 
 // Fork records that one member went on alone, and removed the others without their consent.
@@ -785,8 +794,11 @@ type Supersession struct {
 	// split is the fork that removed the member, if it is known. The member then joins by itself, unless it has later writes.
 	Split *Fork `protobuf:"bytes,4,opt,name=split,proto3" json:"split,omitempty"`
 	// forks has the IDs of the other history's forks, and revision is its revision.
-	Forks         []uint64 `protobuf:"fixed64,5,rep,packed,name=forks,proto3" json:"forks,omitempty"`
-	Revision      int64    `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	Forks    []uint64 `protobuf:"fixed64,5,rep,packed,name=forks,proto3" json:"forks,omitempty"`
+	Revision int64    `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	// lineage is that of the other history. ranked is set if that history stays, whatever this member has.
+	Lineage       []byte `protobuf:"bytes,7,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	Ranked        bool   `protobuf:"varint,8,opt,name=ranked,proto3" json:"ranked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -861,6 +873,20 @@ func (x *Supersession) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *Supersession) GetLineage() []byte {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
+}
+
+func (x *Supersession) GetRanked() bool {
+	if x != nil {
+		return x.Ranked
+	}
+	return false
 }
 
 type Member struct {
@@ -1196,7 +1222,9 @@ type Side struct {
 	// solo says that the member is the only voter.
 	Solo bool `protobuf:"varint,5,opt,name=solo,proto3" json:"solo,omitempty"`
 	// unfit says why the member must not be counted on, or is empty.
-	Unfit         string `protobuf:"bytes,6,opt,name=unfit,proto3" json:"unfit,omitempty"`
+	Unfit string `protobuf:"bytes,6,opt,name=unfit,proto3" json:"unfit,omitempty"`
+	// lineage is as in State. Only an only voter sets it.
+	Lineage       []byte `protobuf:"bytes,7,opt,name=lineage,proto3" json:"lineage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1271,6 +1299,13 @@ func (x *Side) GetUnfit() string {
 		return x.Unfit
 	}
 	return ""
+}
+
+func (x *Side) GetLineage() []byte {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
 }
 
 type PactRequest struct {
@@ -1401,7 +1436,7 @@ const file_peers_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\v2\x15.keelson.peers.v1.EndR\x03end\"7\n" +
 	"\x03End\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x03R\bposition\x12\x14\n" +
-	"\x05batch\x18\x02 \x01(\fR\x05batch\"\x81\a\n" +
+	"\x05batch\x18\x02 \x01(\fR\x05batch\"\x9b\a\n" +
 	"\x05State\x123\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1d.keelson.peers.v1.State.PhaseR\x05phase\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -1430,7 +1465,8 @@ const file_peers_proto_rawDesc = "" +
 	"caller_url\x18\x16 \x01(\tR\tcallerUrl\x120\n" +
 	"\x06backup\x18\x17 \x01(\v2\x18.keelson.peers.v1.BackupR\x06backup\x12\x1b\n" +
 	"\tvolume_of\x18\x18 \x01(\tR\bvolumeOf\x12 \n" +
-	"\tlacks_end\x18\x19 \x01(\bH\x01R\blacksEnd\x88\x01\x01\"c\n" +
+	"\tlacks_end\x18\x19 \x01(\bH\x01R\blacksEnd\x88\x01\x01\x12\x18\n" +
+	"\alineage\x18\x1a \x01(\fR\alineage\"c\n" +
 	"\x05Phase\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\t\n" +
 	"\x05EMPTY\x10\x01\x12\n" +
@@ -1466,14 +1502,16 @@ const file_peers_proto_rawDesc = "" +
 	"\x05forks\x18\x02 \x03(\v2\x16.keelson.peers.v1.ForkR\x05forks\x120\n" +
 	"\aforking\x18\x03 \x01(\v2\x16.keelson.peers.v1.ForkR\aforking\x12\x1f\n" +
 	"\vleft_behind\x18\x04 \x03(\tR\n" +
-	"leftBehind\"\xc5\x01\n" +
+	"leftBehind\"\xf7\x01\n" +
 	"\fSupersession\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x10\n" +
 	"\x03why\x18\x02 \x01(\tR\x03why\x12)\n" +
 	"\x03own\x18\x03 \x01(\v2\x17.keelson.peers.v1.StateR\x03own\x12,\n" +
 	"\x05split\x18\x04 \x01(\v2\x16.keelson.peers.v1.ForkR\x05split\x12\x14\n" +
 	"\x05forks\x18\x05 \x03(\x06R\x05forks\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\x03R\brevision\"c\n" +
+	"\brevision\x18\x06 \x01(\x03R\brevision\x12\x18\n" +
+	"\alineage\x18\a \x01(\fR\alineage\x12\x16\n" +
+	"\x06ranked\x18\b \x01(\bR\x06ranked\"c\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -1496,14 +1534,15 @@ const file_peers_proto_rawDesc = "" +
 	"\x06Vacant\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\x04R\x06member\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\x04R\acluster\"\r\n" +
-	"\vLookRequest\"\x84\x01\n" +
+	"\vLookRequest\"\x9e\x01\n" +
 	"\x04Side\x12\x12\n" +
 	"\x04pact\x18\x01 \x01(\tR\x04pact\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04held\x18\x03 \x01(\bR\x04held\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\tR\x05token\x12\x12\n" +
 	"\x04solo\x18\x05 \x01(\bR\x04solo\x12\x14\n" +
-	"\x05unfit\x18\x06 \x01(\tR\x05unfit\"c\n" +
+	"\x05unfit\x18\x06 \x01(\tR\x05unfit\x12\x18\n" +
+	"\alineage\x18\a \x01(\fR\alineage\"c\n" +
 	"\vPactRequest\x12\x12\n" +
 	"\x04pact\x18\x01 \x01(\tR\x04pact\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x14\n" +

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Remains is what a damaged server can still tell of its history.
@@ -16,6 +17,8 @@ type Remains struct {
 	Forks   []*peerspb.Fork
 	// End is the newest batch that is known to be committed. It is never nil. Its position is 0 if no batch can be read.
 	End *peerspb.End
+	// Point is that of the End, or unknown.
+	Point lineage.Point
 	// Doubt is set if the files themselves show that no comparison can be trusted.
 	Doubt error
 }
@@ -39,7 +42,7 @@ func (r Remains) CoveredBy(leader *peerspb.State) error {
 		return fmt.Errorf("%s leads another cluster than the one of these data", leader.Name)
 	case !slices.EqualFunc(r.Forks, leader.Forks, sameFork):
 		return errors.New("a recovery lies between these data and the cluster, which may lack their last writes")
-	case leader.GetLacksEnd():
+	case leader.GetLacksEnd(), lineageOf(leader).Judge(r.Point).Lost(): // the leader may have scrubbed that batch
 		return ErrAhead
 	}
 	return nil

@@ -6,10 +6,10 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
-// This file decides which of two histories serves. DESIGN.md has the rules H1 to H7.
+// This file decides which of two histories serves. DESIGN.md has the rules H1 to H9.
 
 // History is what a member knows of its own history. The member must have the entry that adds it.
 type History struct {
@@ -18,6 +18,10 @@ type History struct {
 	Has func(*peerspb.Fork) bool
 	// Removed reports whether the member's log has removed a member.
 	Removed func(id uint64) bool
+	// Current is set if the member has shown since the survey that it has all writes of its history. Only H8 needs that.
+	Current bool
+	// StartingPair is set for a member of a pair that does not serve yet (H7).
+	StartingPair bool
 }
 
 // Verdict says what a member does about the other histories in a survey.
@@ -28,7 +32,7 @@ type Verdict struct {
 	Forked bool
 	// Yield is set if this member must stop serving. It lacks the version and the member's own state.
 	Yield *peerspb.Supersession
-	// Ranked is set if a recovery is the reason to yield. Any other reason must last for a while, because a survey is not one moment.
+	// Ranked is set if a recovery or the lineage is the reason to yield. Any other reason must last for a while, because a survey is not one moment.
 	Ranked bool
 }
 
@@ -38,15 +42,20 @@ type relation struct {
 	foreign bool // they did not even begin as one
 	// theirs and ours are the forks that only one of the two has.
 	theirs, ours []*peerspb.Fork
-	// wins and loses are set if a recovery ranks the two.
+	// wins and loses are set if a recovery or the lineage ranks the two. why is the reason of the lineage, with a %s for the other.
 	wins, loses bool
+	why         string
 	// unrecorded is set if this member loses to a recovery of an older version.
 	unrecorded bool
 }
 
 func (h History) relate(x *peerspb.State) (r relation) {
 	if x.Cluster != h.Cluster || x.Origin != nil && x.GetOrigin() != h.GetOrigin() {
-		return relation{apart: true, foreign: true}
+		r = relation{apart: true, foreign: true}
+		if r.loses = h.StartingPair && x.Cluster != h.Cluster && x.Leader != 0 && !x.Founding && restoredWithout(x, h.State); r.loses {
+			r.why = "the cluster was restored without this member, and %s has the new history"
+		}
+		return r
 	}
 	r.theirs = filter(x.Forks, func(f *peerspb.Fork) bool { return len(f.Removals) > 0 && !h.Has(f) })
 	r.ours = filter(h.Forks, func(f *peerspb.Fork) bool { return slices.Contains(x.Lacks, f.Id) || removes(f, x.Member) })
@@ -59,10 +68,55 @@ func (h History) relate(x *peerspb.State) (r relation) {
 	}
 	// An older version records no fork. Its recovery shows in the revision (H3).
 	r.apart = x.CallerRemoved || h.Removed(x.Member) || haveUnknownLeaders(h.State, x)
-	r.wins = h.Removed(x.Member) && lists(x, h.Member) && headroom.Between(x.Revision, h.Revision)
-	r.loses = x.CallerRemoved && lists(h.State, x.Member) && headroom.Between(h.Revision, x.Revision)
-	r.unrecorded = r.loses
+	r.wins = h.Removed(x.Member) && lists(x, h.Member) && lineage.GuessRaised(x.Revision, h.Revision)
+	r.loses = x.CallerRemoved && lists(h.State, x.Member) && lineage.GuessRaised(h.Revision, x.Revision)
+	if r.unrecorded = r.loses; r.wins || r.loses {
+		return r
+	}
+	switch {
+	case h.Current && !h.Removed(x.Member) && isOldCopy(h.State, x, x.CallerRemoved):
+		r.apart, r.loses, r.why = true, true, "this member runs on an old copy of its disk, and %s has later writes"
+	case !x.CallerRemoved && isOldCopy(x, h.State, h.Removed(x.Member)):
+		r.wins = true
+	case wouldFollow(h.State, x) && lineage.Compare(lineageOf(h.State), lineageOf(x)) == lineage.Forked: // H9
+		r.apart, r.loses, r.why = true, true, "the other members have gone back, and %s leads another history"
+	}
 	return r
+}
+
+// wouldFollow reports whether b is a's leader, or is about to be. A server that leads only itself is not, if a has a majority without it.
+func wouldFollow(a, b *peerspb.State) bool {
+	voters := len(filter(a.Members, func(m *peerspb.Member) bool { return !m.Learner }))
+	return b.Leader == b.Member && a.Leader != a.Member && !IsOnlyVoter(a) && (a.Leader == b.Member || a.Leader == 0 && (voters <= 2 || !IsOnlyVoter(b)))
+}
+
+func lineageOf(s *peerspb.State) *lineage.Lineage { return lineage.Decode(s.GetLineage()) }
+
+// Lacks reports whether a member lacks writes of a relative, which nobody has given up.
+func Lacks(member, other *peerspb.State) bool {
+	return lineageOf(member).Judge(lineageOf(other).Point()).Lost()
+}
+
+// isOldCopy implements H8. a must not have removed b, and removed says that b has removed a.
+// Two members that have both gone on alone are left to the rules of a pair.
+func isOldCopy(a, b *peerspb.State, removed bool) bool {
+	if !IsOnlyVoter(a) || a.Member == b.Member || !Lacks(a, b) || IsOnlyVoter(b) && lists(a, b.Member) && lists(b, a.Member) {
+		return false
+	}
+	return lineage.Compare(lineageOf(a), lineageOf(b)) == lineage.Behind || (lists(b, a.Member) || removed) && !lists(a, b.Member)
+}
+
+// IsOnlyVoter reports whether a member commits by itself.
+func IsOnlyVoter(s *peerspb.State) bool {
+	return isVoter(s, s.Member) && !slices.ContainsFunc(s.Members, func(m *peerspb.Member) bool { return !m.Learner && m.Id != s.Member })
+}
+
+// restoredWithout reports whether a's history has a restore that is later than all of b's. It never holds both ways.
+func restoredWithout(a, b *peerspb.State) bool {
+	if x, y := lineageOf(a), lineageOf(b); x.Related(y.Point()) {
+		return x.Restored > y.Restored
+	}
+	return lineage.GuessRaised(b.Revision, a.Revision)
 }
 
 // haveUnknownLeaders reports whether two members have different leaders, and one does not know the other's. The disk image of a member
@@ -105,7 +159,7 @@ func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 			continue
 		}
 		r := h.relate(a.State)
-		if h.Leader == 0 && a.State.CallerRemoved && len(r.ours) == 0 && r.split(h.Member) == nil && !r.unrecorded {
+		if h.Leader == 0 && a.State.CallerRemoved && len(r.ours) == 0 && r.split(h.Member) == nil && !r.unrecorded && r.why == "" {
 			continue // an ordinary removal, whatever has happened since
 		}
 		v.Forked = v.Forked || len(r.theirs)+len(r.ours) > 0
@@ -117,7 +171,7 @@ func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 		switch {
 		case v.Ranked:
 		case r.loses:
-			v.Yield = r.yield(h, a, fmt.Sprintf("the cluster was recovered without this member, and %s has the new history", a.Name))
+			v.Yield = r.yield(h, a, fmt.Sprintf(cmp.Or(r.why, "the cluster was recovered without this member, and %s has the new history"), a.Name))
 			v.Ranked = true
 		case serves && !r.wins && v.Yield == nil && h.givesWay(r, a.State, s, peers):
 			v.Yield = r.yield(h, a, fmt.Sprintf("%s serves another history (cluster %x, revision %d), and this member's side has no majority of --peers",
@@ -143,7 +197,7 @@ func (r relation) split(member uint64) *peerspb.Fork {
 }
 
 func (r relation) yield(h History, to Answer, why string) *peerspb.Supersession {
-	y := &peerspb.Supersession{Why: why, Split: r.split(h.Member), Revision: to.State.Revision}
+	y := &peerspb.Supersession{Why: why, Split: r.split(h.Member), Revision: to.State.Revision, Lineage: to.State.Lineage, Ranked: r.loses}
 	for _, f := range r.theirs {
 		y.Forks = append(y.Forks, f.Id)
 	}
@@ -171,7 +225,7 @@ func (h History) givesWay(r relation, rival *peerspb.State, s Survey, peers Peer
 
 // isRestoredPair reports whether this member of a pair was restored without a rival of another cluster. It never holds for both.
 func (h History) isRestoredPair(rival *peerspb.State) bool {
-	return h.Wanted == 2 && rival.Wanted == 2 && !h.Founding && headroom.Between(rival.Revision, h.Revision)
+	return h.Wanted == 2 && rival.Wanted == 2 && !h.Founding && restoredWithout(h.State, rival)
 }
 
 type side int

@@ -6,6 +6,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -88,8 +89,10 @@ type Backup struct {
 type Kept struct {
 	Own *peerspb.State
 	Why string
-	// Wrote is set unless the Raft log proves that the other history has all writes.
+	// Wrote is set unless the Raft log or the lineage proves that the other history has all writes.
 	Wrote bool
+	// Loss is what only this member has, and Lacked what only the other history has. Each is zero if it is not certain.
+	Loss, Lacked lineage.Loss
 }
 
 // Store describes a loaded store.

@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -317,9 +318,16 @@ func (f *Facts) parked() condition.Condition {
 	if f.State() == Misplaced {
 		return f.wrongVolume(f.Ended.Own.VolumeOf)
 	}
+	text := f.Kept.Why + "; this member may have writes that the other history lacks"
+	if f.Kept.Loss != (lineage.Loss{}) {
+		text = fmt.Sprintf("%s; this member has %s, which the other history lacks", f.Kept.Why, f.Kept.Loss)
+	}
+	if text += ", so it keeps its data and does not serve"; f.Kept.Lacked != (lineage.Loss{}) {
+		text += ". " + f.Kept.Lacked.In("The other history")
+	}
 	return condition.Condition{
 		Name: condition.Superseded,
-		Text: f.Kept.Why + "; this member may have writes that the other history lacks, so it keeps its data and does not serve",
+		Text: text,
 		Remedy: fmt.Sprintf("To give those writes up and join, run keelson member accept %s on this server. To go on with its data instead, "+
 			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss %[1]s on this server", f.DataDirFlag),
 	}

@@ -200,7 +200,7 @@ var Kinds = []Kind{
 	{
 		Name: BuriedSnapshot, Severity: Critical,
 		Meaning: "A snapshot has writes that the store lacks. No snapshot is removed",
-		Cure:    "[Restore it if you want it, and run `keelson backup accept`](../emergencies/data-lost.md#buried-writes)",
+		Cure:    "[Restore it, or run `keelson backup accept`](../emergencies/data-lost.md#buried-writes)",
 	},
 	{
 		Name: SnapshotsUnencrypted, Severity: Critical,

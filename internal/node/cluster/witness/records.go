@@ -9,6 +9,8 @@ import (
 	"io/fs"
 	"regexp"
 	"sync"
+
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 const folder = "witness-v1/"
@@ -25,14 +27,16 @@ type record struct {
 	Says  string `json:"says"`
 	By    string `json:"by"`
 	Token string `json:"token,omitempty"`
+	At    string `json:"at,omitempty"`
 }
 
 // Witness is one member's access to the records of its cluster.
 type Witness struct {
 	Place   Place
 	Cluster uint64
-	// Name is the member's name.
+	// Name is the member's name. At is the point of its store, which each record names.
 	Name string
+	At   lineage.Point
 }
 
 // Standing is what the records say of a pact.
@@ -42,6 +46,8 @@ type Standing struct {
 	// Claimant and Token are those of the claim, if there is one.
 	Claimed         bool
 	Claimant, Token string
+	// At is where the claimant's store was. It says nothing of the writes that followed.
+	At lineage.Point
 	// Ended is set if a later pact or a recovery has replaced this one.
 	Ended bool
 }
@@ -76,6 +82,9 @@ func (w Witness) path(pact string, number int) string {
 
 func (w Witness) create(ctx context.Context, pact string, number int, r record) error {
 	r.By = fmt.Sprintf("%.256s", w.Name)
+	if w.At.Known {
+		r.At = w.At.String()
+	}
 	data, err := json.Marshal(r)
 	if err = errors.Join(err, CheckPact(pact)); err != nil {
 		return err
@@ -146,6 +155,7 @@ func (w Witness) Look(ctx context.Context, pact string) (Standing, error) {
 	// Some proxies answer every request with a page of their own. That must not end a pact, or stand for one.
 	return Standing{
 		Known: isRecord(data[begun]), Ended: isRecord(data[ended]), Claimed: errs[claimed] == nil, Claimant: claim.By, Token: claim.Token,
+		At: lineage.ParsePoint(claim.At),
 	}, nil
 }
 

@@ -1,0 +1,209 @@
+package cluster_test
+
+import (
+	"context"
+	"os"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/test/bubble"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+// lostLoneWrites returns a stopped pair whose first member has written "alone" by itself, and has then got an earlier copy of its disk.
+// The disk with that key is beside it, as ".newest". The result is the key's revision.
+func lostLoneWrites(t *testing.T) (*nt.Site, int64) {
+	s, _ := newPair(t)
+	s.Stop(0, 1) // neither can take over, so both keep the pact
+	copyDir(t, s.Dir[0], s.Dir[0]+".image")
+	s.Start(0)
+	revision := s.Put(0, "alone")
+	s.Stop(0)
+	copyDir(t, s.Dir[0], s.Dir[0]+".newest")
+	copyDir(t, s.Dir[0]+".image", s.Dir[0])
+	return s, revision
+}
+
+// grownPair returns a stopped pair with the keys "first" and "paired". Its first member has a copy from its time as a single server.
+func grownPair(t *testing.T) *nt.Site {
+	s := nt.NewSite(t, 2, "--witness="+t.TempDir(), "--initial-size=1")
+	_, stop := s.First(1).StartOne(t, 0)
+	s.Put(0, "first")
+	stop()
+	copyDir(t, s.Dir[0], s.Dir[0]+".image")
+	s.Start(0, 1)
+	s.Call(0, "the resize", func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := sizepb.NewMembershipClient(conn).Resize(ctx, &sizepb.ResizeRequest{Members: 2})
+		return err
+	})
+	s.AwaitCluster(0, 1)
+	awaitWholePair(s)
+	s.Put(0, "paired")
+	s.Stop(0)
+	s.Stop(1)
+	copyDir(t, s.Dir[0]+".image", s.Dir[0])
+	return s
+}
+
+func TestOldCopyOfAPair(t *testing.T) {
+	bubble.Each(t, map[string]func(*testing.T){
+		"only the witness knows of the lone writes": func(t *testing.T) {
+			s, seen := lostLoneWrites(t)
+			s.Start(0)
+			s.AwaitCondition(condition.AwaitsPartner, 1, 0)
+			s.NeverLogged("nothing is lost", 0)
+			s.Start(1)
+			awaitSuperseded(t, s, 1)
+			s.AwaitLog(1, "n0 went on alone after revision 2")
+			s.NeverLogged("ready to serve", 0, 1)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			if revision := s.Put(0, "recovered"); revision <= seen {
+				t.Errorf("revision %d follows %d", revision, seen)
+			}
+			acceptLoss(t, s, "first recovered", 1)
+		},
+		"both start at once, and the newest disk returns": func(t *testing.T) {
+			s, _ := lostLoneWrites(t)
+			s.Start(0, 1)
+			time.Sleep(time.Minute)
+			s.NeverLogged("ready to serve", 0, 1)
+			s.Empty(0, 1)
+			copyDir(t, s.Dir[0]+".newest", s.Dir[0])
+			s.Start(0, 1)
+			awaitWhole(s, "alone first")
+		},
+		"the witness answers late": func(t *testing.T) {
+			s, _ := lostLoneWrites(t)
+			witness := s.Flags[0][len("--witness="):]
+			kt.OK(t, os.Rename(witness, witness+".away"))
+			s.Start(0, 1)
+			s.WantKeys("first", 0, 1)
+			kt.OK(t, os.Rename(witness+".away", witness))
+			time.Sleep(time.Minute)
+			if s.Logs[0].Has("condition=superseded") != nil && s.Logs[1].Has("condition=superseded") != nil {
+				t.Error("the pair goes on without a word")
+			}
+		},
+		"the witness answers after a planned stop": func(t *testing.T) {
+			s, _ := lostLoneWrites(t)
+			witness := s.Flags[0][len("--witness="):]
+			kt.OK(t, os.Rename(witness, witness+".away"))
+			s.Start(0, 1)
+			s.WantKeys("first", 0, 1)
+			s.Stop(1)
+			s.Start(1)
+			s.WantKeys("first", 0, 1)
+			kt.OK(t, os.Rename(witness+".away", witness))
+			s.AwaitCondition(condition.Superseded, 1, 0)
+		},
+		"the partner has given up the pact": func(t *testing.T) {
+			s, _ := lostLoneWrites(t)
+			s.StartWith(1, "--witness=") // as after a torn write
+			s.AwaitLog(1, "this server is a member")
+			s.Stop(1)
+			s.Start(1)
+			s.AwaitLog(1, "this server is a member")
+			s.Start(0)
+			awaitSuperseded(t, s, 0)
+			s.NeverLogged("ready to serve", 0, 1)
+		},
+		"a single server's copy returns after it was replaced": func(t *testing.T) {
+			s := grownPair(t)
+			s.Start(1, 0)
+			awaitWhole(s, "first paired")
+			awaitWholePair(s)
+			s.Stop(0)
+			s.Stop(1)
+			copyDir(t, s.Dir[0]+".image", s.Dir[0])
+			s.Start(0)
+			s.Put(0, "stray")
+			s.Start(1)
+			awaitSuperseded(t, s, 0)
+			s.WantKeys("first paired", 1)
+		},
+		"a single server's copy starts beside its partner": func(t *testing.T) {
+			s := grownPair(t)
+			s.Start(1)
+			s.WantKeys("first paired", 1)
+			s.Start(0)
+			awaitWhole(s, "first paired")
+			s.NeverLogged("begins again", 1)
+			s.NeverLogged("condition=superseded", 0)
+		},
+		"a single server's copy has written before its partner starts": func(t *testing.T) {
+			s := grownPair(t)
+			s.Start(0)
+			s.Put(0, "stray")
+			s.Start(1)
+			awaitSuperseded(t, s, 0)
+			s.AwaitLog(0, "this member has revision 3, which the other history lacks")
+			acceptLoss(t, s, "first paired", 0)
+			s.NeverLogged("begins again", 1)
+		},
+		"the operator prefers that copy": func(t *testing.T) {
+			s := grownPair(t)
+			s.Start(0)
+			s.Put(0, "stray")
+			s.Start(1)
+			awaitSuperseded(t, s, 0)
+			s.Stop(1)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			s.WantKeys("first stray", 0)
+			s.Start(1)
+			awaitSuperseded(t, s, 1)
+			s.WantKeys("first stray", 0)
+		},
+		"a recovery reaches the witness after a restart": func(t *testing.T) {
+			s, witness := newPair(t)
+			s.Stop(1)
+			s.Put(0, "alone")
+			s.Stop(0)
+			kt.OK(t, os.Rename(witness, witness+".away"))
+			s.Start(1)
+			order(t, s, datadir.RecoverWithLoss, 1)
+			s.Put(1, "recovered")
+			s.Stop(1)
+			s.Start(1)
+			s.AwaitCondition(condition.WitnessFailing, 1, 1)
+			kt.OK(t, os.Rename(witness+".away", witness))
+			s.AwaitCondition(condition.WitnessFailing, 0, 1)
+			s.Stop(1) // so the two have no link
+			s.Start(0)
+			awaitSuperseded(t, s, 0)
+			s.NeverLogged("ready to serve", 0)
+		},
+	})
+}
+
+func TestInitialCheckBesideAnotherHistory(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := nt.NewSite(t, 3, "--feature-gates=InitialCorruptCheck=true").Found()
+		s.Put(0, "first")
+		s.Stop(0, 1, 2)
+		for _, dir := range s.Dir[:2] {
+			copyDir(t, dir, dir+".image")
+		}
+		s.Start(0, 1, 2)
+		s.Put(2, "lost")
+		s.Stop(0, 1, 2)
+		for _, dir := range s.Dir[:2] {
+			copyDir(t, dir+".image", dir)
+		}
+		s.Start(0, 1)
+		s.Put(0, "stray")
+		s.WantKeys("first stray", 0, 1)
+		s.Stop(0, 1)
+
+		s.Start(2)
+		s.AwaitLog(2, "initial corruption checking passed")
+		s.Start(0)
+		s.AwaitLog(0, "found different hash values")
+		s.AwaitLog(0, "initial corruption checking passed")
+	})
+}

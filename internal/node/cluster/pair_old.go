@@ -1,0 +1,104 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+)
+
+// This file implements P9: a pair does not go on in silence from a pact that was used, if neither member knows of that use.
+
+// firstPact is what a member knows of the pact with which it has started.
+type firstPact struct {
+	// id is set before Raft's tasks start. It is empty if the member had no pact, or was alone.
+	id string
+	// used is set while the witness says that somebody else has used the pact. explained is set once that needs no check any more.
+	used      atomic.Pointer[witness.Standing]
+	explained atomic.Bool
+}
+
+func (p *pair) tune(o *raft.Options) {
+	p.kind.tune(o)
+	asked := o.MayVote
+	o.MayVote = func() bool { return asked() && (p.first.used.Load() == nil || p.first.explained.Load()) }
+}
+
+// watchFirstPact repeats checkFirstPact until that has decided.
+func (p *pair) watchFirstPact(ctx context.Context) error {
+	for p.member.ended() == nil {
+		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
+		err := p.checkFirstPact(errand)
+		cancel()
+		pause := claimBackoff.Max
+		if p.first.used.Load() != nil {
+			pause = busyInterval // only the partner is asked, and an election waits for its answer
+		}
+		if err == nil || !wait.Sleep(ctx, pause) {
+			break
+		}
+	}
+	return nil
+}
+
+var errOldPact = errors.New("the witness says that the pair has gone on since the data of both members")
+
+// checkFirstPact returns nil once the pact of the start is known to hide no writes. It stops this member if the pact may hide some.
+func (p *pair) checkFirstPact(ctx context.Context) error {
+	if p.first.explained.Load() {
+		return nil
+	}
+	err := p.explainFirstPact(ctx)
+	if err == nil {
+		p.first.explained.Store(true)
+	}
+	return err
+}
+
+func (p *pair) explainFirstPact(ctx context.Context) error {
+	matters := func(s raft.PairState) bool {
+		return p.first.id != "" && s.Pact.ID == p.first.id && s.Voters <= 2 && p.log.Configured(s.Pact.Partner)
+	}
+	if !matters(p.side()) {
+		return nil
+	}
+	used := p.first.used.Load()
+	if used == nil {
+		standing, err := p.witness().Look(ctx, p.first.id)
+		if err != nil || !usedWithout(standing, p.side()) {
+			return err
+		}
+		used = &standing
+		p.first.used.Store(used)
+	}
+	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	defer cancel()
+	other, err := p.look(ctx, p.side().Pact.Partner)
+	switch s := p.side(); {
+	case errors.Is(err, errNoWitness), !matters(s), !usedWithout(*used, s):
+		return nil
+	case err != nil:
+		return err
+	case other.Solo, other.Pact == "", other.Index > s.Pact.Index, used.WonBy(other.Token):
+		return nil
+	case other.Held && !s.Pact.Held(): // this member may have caught up since, so it is for the partner to stop
+		return nil
+	}
+	why := fmt.Sprintf("%v, so an old copy of a disk was put back", errOldPact)
+	if used.At.Known && !used.Spent() {
+		why += fmt.Sprintf(". %s went on alone after revision %d", used.Claimant, used.At.Tally.Revision)
+	}
+	p.supersede(ctx, why)
+	return errOldPact
+}
+
+// usedWithout reports whether the witness shows a use of a member's pact that the member does not know of. A member that has given its
+// pact up, or is alone, may have seen it spent.
+func usedWithout(standing witness.Standing, s raft.PairState) bool {
+	stranger := standing.Token != "" && !standing.Spent() && standing.Token != s.Pact.Token
+	return standing.Known && (stranger || s.Pact.Held() && !s.Solo() && (standing.Spent() || standing.Ended))
+}
