@@ -178,11 +178,14 @@ var (
 // noteCondition is called when a server begins to report a condition.
 func (w *world) noteCondition(n *node, name condition.Name, text string) {
 	w.reach("condition: " + string(name))
+	if c := w.copies.Load(); c != nil {
+		c.note(text)
+	}
 	ofHistory, ofDamage := slices.Contains(historyAlarms, name), slices.Contains(damageAlarms, name)
 	if ofHistory || ofDamage {
 		w.tell("%s reports %s", n, name)
 	}
-	if (ofHistory || ofDamage && !w.mayReportDamage(n, name)) && !w.beyondFaultModel() && !w.mayBlameClock(name) {
+	if (ofHistory || ofDamage && !w.mayReportDamage(n, name)) && !w.beyondFaultModel() {
 		go w.failAndAudit(promiseNoFalseAlarm, "%s reports %s: %s", n, name, text)
 	}
 }

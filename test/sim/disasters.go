@@ -16,6 +16,7 @@ var disasters = []event{
 	{kind{"all disks are lost", backedUp}, (*world).loseAll},
 	{kind{"restore an earlier moment", backedUp}, (*world).restoreEarlier},
 	{kind{"all disks go back", backedUp}, (*world).allGoBack},
+	{kind{"any copies are put back", always}, (*world).putCopiesBack},
 	{kind{"restore a snapshot", scheduled}, (*world).restoreSnapshot},
 	{kind{"all disks go back behind a snapshot", scheduled}, (*world).goBackBehindSnapshot},
 	{kind{"a copy uses the same backup", backedUp}, (*world).runCopy},

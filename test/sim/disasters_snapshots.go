@@ -40,9 +40,6 @@ func (w *world) restoreSnapshot() {
 	from := "--from=" + place + "/" + w.awaitSnapshot()
 	last := w.mark(w.members()...)
 	w.wipeAll()
-	if w.excused(snapshotBeginsAnew, true) {
-		w.destinations.Add(1)
-	}
 	w.amidFaults(func() {
 		w.restore(from)
 		w.enableAll(w.servers())
@@ -50,6 +47,9 @@ func (w *world) restoreSnapshot() {
 	w.settle()
 	w.checkKept(promiseDurable, safe)
 	w.checkRestored(w.record.Last(), last)
+	if backedUp(w.plan) && w.dice.chance(50) { // the restored snapshot continues its store
+		w.loseAll()
+	}
 }
 
 // goBackBehindSnapshot puts back images that are older than a snapshot.
@@ -58,10 +58,6 @@ func (w *world) goBackBehindSnapshot() {
 	w.mark(w.members()...)
 	w.awaitSnapshot()
 	putBack()
-	if w.excused(raiseHidesSnapshot, relaxed(w.plan)) {
-		w.enableAll(w.servers())
-		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
-	}
 	w.amidFaults(func() { w.enableAll(w.servers()) })
 	w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedSnapshot)
 	if backedUp(w.plan) {

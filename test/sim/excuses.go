@@ -81,16 +81,10 @@ var (
 		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")
 	lateBackupReport = allow("a new leader reports buried writes late", "every-day/backups.md",
 		"Only the leader reports the conditions of backups. A new one looks at them within ten seconds.")
-	buriedByClock = allow("unequal clocks bury a snapshot", "emergencies/data-lost.md",
-		"If the servers' clocks differ, a server that has just started can mistake another server's new snapshot for a buried one.")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
 		"**Never put a copy or a restored snapshot there:** the member would have forgotten its votes and writes.")
-	raiseHidesSnapshot = allow("a relaxed server meets no fault while it notices a buried snapshot", "emergencies/data-lost.md",
-		"With `--sync=relaxed`, only the first start on that copy can notice a buried snapshot, because it raises the revision.")
 	keptData = allow("a damaged member waits for the operator", "every-day/members.md",
 		"If they may be the only or the newest copy, it reports `damaged_member` instead.")
-	snapshotBeginsAnew = allow("a restored snapshot needs another destination", "emergencies/data-lost.md",
-		"A snapshot begins a new store, so first give that a new `--backup-to`.")
 )
 
 // lingering conditions judge the last minutes or the clients' habits. So they may hold on a sound store.
@@ -155,11 +149,6 @@ func (w *world) mayMeetDamage() bool { return w.excused(damagedReads, w.anyDamag
 // mayReportDamage reports whether a server may have a condition of damageAlarms. All members report the alarm CORRUPT.
 func (w *world) mayReportDamage(n *node, name condition.Name) bool {
 	return n.damaged.Load() || name == condition.Corrupt && w.anyDamaged()
-}
-
-// mayBlameClock reports whether a server may raise this alarm about a sound history.
-func (w *world) mayBlameClock(name condition.Name) bool {
-	return w.excused(buriedByClock, name == condition.BuriedSnapshot && clustered(w.plan) && w.plan.has(clockJump))
 }
 
 func (w *world) anyDamaged() bool {

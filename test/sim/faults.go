@@ -49,7 +49,7 @@ var faults = []fault{
 	{kind{clockJump, always}, (*world).jumpClock},
 	{kind{startInFuture, always}, (*world).startInFuture},
 	{kind{flakyBucket, usesBucket}, (*world).spoilBucket},
-	{kind{"emptied witness", witnessed}, (*world).emptyWitness},
+	{kind{emptiedWitness, witnessed}, (*world).emptyWitness},
 	{kind{"cut from the bucket", usesBucket}, func(w *world, n *node) func() { return w.cut(n.host, w.net.Host(bucketHost)) }},
 }
 

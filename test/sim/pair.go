@@ -16,7 +16,8 @@ import (
 // This file has what only two members with a witness need. Their witness is in the bucket of the backups, and shares its faults.
 
 const (
-	manyFailovers = "many failovers"
+	manyFailovers  = "many failovers"
+	emptiedWitness = "emptied witness"
 	// goesAlone is logged once in each failover, but not after a planned stop.
 	goesAlone = "this member goes on without its partner"
 

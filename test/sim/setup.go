@@ -145,7 +145,7 @@ func (w *world) identityFlags(n *node) []string {
 }
 
 // folder is the part of the bucket that has the backups.
-func (w *world) folder() string      { return fmt.Sprint("store-", w.destinations.Load()) }
+func (w *world) folder() string      { return "store" }
 func (w *world) destination() string { return place + "/" + w.folder() }
 
 func (w *world) backupFlags() []string {

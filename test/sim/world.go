@@ -43,9 +43,9 @@ type world struct {
 	relaxed atomic.Pointer[relaxedRun]
 	// strict is set while the operator has turned the plan's --sync=relaxed off.
 	strict       atomic.Bool
-	destinations atomic.Int64 // how often --backup-to has changed
-	gaveUpLog    atomic.Bool  // a server that lacked room has not kept its log for the backup
-	holdingReads atomic.Bool  // see holdRead
+	copies       atomic.Pointer[copies] // set while servers run on the copies that putCopiesBack has given them
+	gaveUpLog    atomic.Bool            // a server that lacked room has not kept its log for the backup
+	holdingReads atomic.Bool            // see holdRead
 	inDisaster   atomic.Bool
 	auditing     atomic.Bool
 
