@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/service/condition"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/pg"
@@ -133,4 +136,41 @@ func snapshotsUnencrypted(t *testing.T) (*server, cure) {
 	s := serve(t, encrypted...)
 	s.awaitSnapshot()
 	return s.start(scheduled(place)...).ready(), func(string) { s.start(encrypted...).ready().awaitSnapshot() }
+}
+
+// TestRemedyKeepsBuriedWrites takes the other choice than TestEveryCondition.
+func TestRemedyKeepsBuriedWrites(t *testing.T) {
+	t.Parallel()
+	for name, flags := range map[condition.Name]func(string, ...string) []string{condition.BuriedWrites: continuous, condition.BuriedSnapshot: scheduled} {
+		t.Run(string(name), func(t *testing.T) {
+			t.Parallel()
+			place, s := t.TempDir(), serve(t)
+			backUp := func(s *server) {
+				if s.start(flags(place)...).ready(); name == condition.BuriedSnapshot {
+					s.awaitSnapshot()
+				} else {
+					s.backedUp(place)
+				}
+			}
+			if name == condition.BuriedWrites { // the copy must belong to the backup's store
+				backUp(s)
+			}
+			old := s.clone()
+			s.start().ready().put("buried", 1)
+			backUp(s)
+			s.stop()
+			backUp(old)
+			remedy := old.awaitStatus(func(st status) bool { return st.has(name) }).find(name).Remedy
+			old.stop()
+			kt.OK(t, os.RemoveAll(old.DataDir))
+			command, _, _ := strings.Cut(remedy[max(strings.Index(remedy, "keelson restore"), 0):], " and start the servers")
+			paste(t, command)
+
+			backUp(old)
+			got, err := pb.NewKVClient(old.conn).Range(kt.Context(t), &pb.RangeRequest{Key: []byte("buried"), RangeEnd: []byte("buriee")})
+			kt.OK(t, err)
+			kt.Equal(t, got.Count, 1)
+			old.ends(name)
+		})
+	}
 }
