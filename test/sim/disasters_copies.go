@@ -331,6 +331,9 @@ func (c *copies) makeWhole() bool {
 // mendMembers returns nil if the cluster is whole. Otherwise it does what an operator would do next.
 func (c *copies) mendMembers() error {
 	err := c.isWhole()
+	if err == nil && slices.ContainsFunc(c.nodes, func(n *node) bool { return n.reports(condition.Superseded) }) {
+		err = errors.New("a spare is superseded") // it was a member when the copies were made
+	}
 	if err == nil || !c.plan.peers {
 		return err
 	}
