@@ -134,8 +134,12 @@ func vanish(ctx context.Context, r *Run) (Figures, error) {
 	var now time.Time
 	tick := time.NewTicker(time.Second / vanishRate)
 	defer tick.Stop()
-	const startup = 3 // objects: the timeline's claim, its base, and a first interval that began before the writes
-	for ; len(arrived) == 0 || len(before)-len(arrived) < startup; <-tick.C {
+	count := func(names []string, kind string) int {
+		return len(slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasPrefix(filepath.Base(name), kind) }))
+	}
+	// The base must stay, and so must a first interval that began before the writes.
+	stays := func(kind string) bool { return count(before, kind) > count(arrived, kind) }
+	for ; count(arrived, "log-") == 0 || !stays("base-") || !stays("log-"); <-tick.C {
 		i := len(answered)
 		rev, err := createKey(ctx, n.conn(0).Client, pods.key(i), r.Values.at(i, 0, valueSize))
 		if err != nil {
