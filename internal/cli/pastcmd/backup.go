@@ -10,6 +10,9 @@ import (
 	"path/filepath"
 	"slices"
 
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/units"
@@ -134,7 +137,10 @@ func (c *backupCommand) preview(ctx context.Context, p *command.Program, place b
 	if err != nil {
 		return err
 	}
-	overview, _ := usagepb.NewUsageClient(conn).Overview(ctx, new(usagepb.OverviewRequest)) // etcd has no lineage
+	overview, err := usagepb.NewUsageClient(conn).Overview(ctx, new(usagepb.OverviewRequest))
+	if err != nil && grpcstatus.Code(err) != codes.Unimplemented { // etcd has no lineage
+		fmt.Fprintf(p.Stderr, "The server did not report its lineage, so a real backup may remove other snapshots than this preview names: %v\n", err)
+	}
 	state := backup.State{Cluster: cluster, Revision: revision, Lineage: lineage.Decode(overview.GetLineage())}
 	made := c.maker(place, cluster).PreviewOf(ctx, before, &backup.Snapshot{Revision: revision, Lineage: state.Lineage})
 	if err := c.reportKept(p.Stderr, made, c.markBuried(ctx, place, before, state)); err != nil {
