@@ -1,0 +1,157 @@
+package sqllog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/spans"
+	"github.com/keelson-io/keelson/internal/storage/damage"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file has the caller's side of the commit loop: it queues a request, and waits for the answer.
+
+// submission is a request with its estimated size in the log.
+type submission struct {
+	request any
+	size    int
+	share   int64 // see buffer.takeShare; it is returned when the request is answered or refused
+}
+
+// call is a request that waits for the commit loop or is being committed.
+type call struct {
+	submission
+	caller *mvcc.Caller
+	fence  ticket
+	result mvcc.Result
+	done   chan struct{}
+
+	certificate string // see WithCertificate
+
+	queued spans.Timer  // runs only if the request is traced
+	steps  *spans.Batch // set by traceBatch
+}
+
+// Do commits a request, and returns the response with its values once the write is durable. mvcc.Evaluate lists the request types. The
+// last argument estimates the request's size in the log. The caller must not modify the request afterwards. Do sets the ID of a lease
+// grant that has none.
+//
+// After drivers.ErrUncertain, ErrTimeout, ErrStalled or the context's error, the request may or may not take effect. After
+// drivers.ErrNotLeader the request certainly has no effect. Do can also return ErrStorage, ErrStopped and the errors of mvcc.
+func (s *Store) Do(ctx context.Context, request any, size int) (any, error) {
+	if grant, ok := request.(*pb.LeaseGrantRequest); ok && grant.ID == 0 {
+		grant.ID = s.newLeaseID(grant.TTL)
+	}
+	resp, err := s.submit(ctx, request, size)
+	if s.lostLeases != nil && errors.Is(err, mvcc.ErrLeaseNotFound) {
+		if err = s.regrant(ctx, request); err == nil {
+			return s.submit(ctx, request, size)
+		}
+	}
+	return resp, err
+}
+
+func (s *Store) submit(ctx context.Context, request any, size int) (any, error) {
+	if err := s.divergedErr(); err != nil {
+		return nil, err
+	}
+	if s.buffer != nil {
+		return s.doRelaxed(ctx, request, size)
+	}
+	return s.do(ctx, submission{request: request, size: size}, s.timedOut.Load().c)
+}
+
+func (s *Store) do(ctx context.Context, sub submission, timedOut <-chan struct{}) (any, error) {
+	stalled := s.stalled()
+	select {
+	case <-stalled:
+		s.buffer.returnShare(sub.share)
+		return nil, drivers.ErrNotLeader
+	default:
+	}
+	c := s.callPool.Get().(*call)
+	c.submission, c.caller = sub, CallerOf(ctx)
+	c.certificate = CertificateOf(ctx)
+	c.queued = spans.Start(ctx)
+	select {
+	case s.calls <- c:
+	default:
+		if err := s.enqueue(ctx, c, timedOut, stalled); err != nil {
+			s.buffer.returnShare(sub.share)
+			s.callPool.Put(c)
+			return nil, err
+		}
+	}
+	select {
+	case <-c.done:
+	case <-ctx.Done():
+		s.abandon(c)
+		return nil, ctx.Err()
+	case <-timedOut:
+		s.abandon(c)
+		return nil, ErrTimeout
+	case <-stalled:
+		s.abandon(c)
+		return nil, ErrStalled
+	case <-s.stopped:
+		select {
+		case <-c.done:
+		default:
+			return nil, ErrStopped
+		}
+	}
+	r, t := c.result, c.fence
+	c.queued.EndIn(c.steps)
+	c.request, c.caller, c.result, c.queued, c.steps = nil, nil, mvcc.Result{}, spans.Timer{}, nil
+	s.callPool.Put(c)
+	defer s.scrubber.readers.leave(t)
+	if r.Err != nil {
+		return nil, r.Err
+	}
+	if len(r.Fills) == 0 && len(r.Reads) == 0 {
+		return r.Response, nil
+	}
+	if err := r.Finish(s.readEnv(ctx)); err != nil {
+		// The write is durable, but the response is incomplete.
+		if d, ok := errors.AsType[*damage.Error](err); ok {
+			done := *d
+			done.Done = true
+			err = &done
+		}
+		return nil, fmt.Errorf("%w: values of the response: %w", drivers.ErrUncertain, err)
+	}
+	return r.Response, nil
+}
+
+// enqueue waits for room in the queue.
+func (s *Store) enqueue(ctx context.Context, c *call, timedOut, stalled <-chan struct{}) error {
+	select {
+	case s.calls <- c:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timedOut:
+		return ErrTimeout
+	case <-stalled:
+		return drivers.ErrNotLeader
+	case <-s.stopped:
+		return ErrStopped
+	}
+}
+
+// abandon cleans up after a caller that stopped waiting for c. The commit loop registers each answered call as a reader in the scrubber,
+// and Prune waits for such readers. So abandon unregisters c once c is answered.
+func (s *Store) abandon(c *call) {
+	go func() {
+		select {
+		case <-c.done:
+			s.scrubber.readers.leave(c.fence)
+			c.queued.EndIn(c.steps)
+		case <-s.stopped:
+		}
+	}()
+}
