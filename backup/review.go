@@ -12,7 +12,7 @@ import (
 // This file has what a Runner makes of the backups that it finds (invariants 6 and 7).
 
 // ErrUnencrypted means that a backup without encryption would follow an encrypted one.
-var ErrUnencrypted = errors.New("the snapshots in this destination are encrypted, but there is no --backup-recipient")
+var ErrUnencrypted = errors.New("the backups in this destination are encrypted, but there is no --backup-recipient")
 
 // Findings are the states of a target that need an operator. The zero value has none.
 type Findings struct {
@@ -99,12 +99,20 @@ func (r *Runner) lackedAtStart(b Backup) bool {
 	return r.start != nil && b.Revision > r.start.revision && r.now().Sub(b.Time) > time.Since(r.start.at)
 }
 
-// review sets the findings from a listing.
-func (r *Runner) review(all []Backup, buried *BuriedError) {
-	r.report(Findings{
-		Buried: buried, Unmarked: buried != nil && r.unmarked,
-		Unencrypted: r.o.KeepEncrypted && len(r.o.Recipients) == 0 && LastEncrypted(all, r.o.Cluster),
-	})
+// review returns the findings of a listing.
+func (r *Runner) review(ctx context.Context, all []Backup) (f Findings, err error) {
+	if f.Buried, err = r.markBuried(ctx, all); err != nil {
+		return Findings{}, err
+	}
+	f.Unmarked = f.Buried != nil && r.unmarked
+	switch {
+	case !r.o.KeepEncrypted || len(r.o.Recipients) > 0:
+	case len(all) == 0 && r.o.OthersEncrypted != nil:
+		f.Unencrypted, err = r.o.OthersEncrypted(ctx)
+	default:
+		f.Unencrypted = LastEncrypted(all, r.o.Cluster)
+	}
+	return f, err
 }
 
 func (r *Runner) report(f Findings) {

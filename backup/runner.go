@@ -45,6 +45,8 @@ type Options struct {
 	LoadedAt time.Time
 	// KeepEncrypted makes an attempt without Recipients fail with ErrUnencrypted, if the last backup is encrypted.
 	KeepEncrypted bool
+	// OthersEncrypted decides that instead while the target has no snapshot. It reports on the target's other kinds of backups. Optional.
+	OthersEncrypted func(context.Context) (bool, error)
 	// Report, if set, gets the findings after each listing. A server that does not lead has none.
 	Report func(Findings)
 	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Vouch is nil, backups are trusted.
@@ -275,18 +277,18 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 // refresh lists the target's backups and verifies the latest one.
 func (r *Runner) refresh(ctx context.Context) error {
 	var all []Backup
-	var buried *BuriedError
+	var found Findings
 	err := r.callAsLeader(ctx, func(ctx context.Context) (err error) {
 		if all, err = r.o.Target.List(ctx); err != nil {
 			return err
 		}
-		buried, err = r.markBuried(ctx, all)
+		found, err = r.review(ctx, all)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	r.review(all, buried)
+	r.report(found)
 	r.have = ofCluster(r.o.Cluster, all)
 	r.update(func(s *Stats) { s.others(r.o.Cluster, all) })
 	if err := r.verifyLatest(ctx); err != nil {

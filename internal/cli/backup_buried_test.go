@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/test/await"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	nt "github.com/keelson-io/keelson/test/nodetest"
 )
@@ -49,4 +50,36 @@ func TestBackupCommandKeepsEncryption(t *testing.T) {
 	}
 	mustRun(t, nil, line+" --backup-unencrypted")
 	mustRun(t, nil, line)
+}
+
+// One restart turns on the other kind of backup, and forgets the recipient.
+func TestSecondKindKeepsEncryption(t *testing.T) {
+	t.Parallel()
+	const continuous, snapshots = "--backup-continuous=10ms", "--backup-schedule=@every 1s"
+	for _, c := range []struct{ first, second, condition, plain string }{
+		{continuous, snapshots, "snapshots_unencrypted", "*.db"},
+		{snapshots, continuous, "backup_unencrypted", "continuous/v1/*"},
+	} {
+		t.Run(c.condition, func(t *testing.T) {
+			t.Parallel()
+			place, dir := t.TempDir(), t.TempDir()
+			plain := func() bool { return len(nt.Must[[]string](t)(filepath.Glob(filepath.Join(place, c.plain)))) > 0 }
+			recipient, _ := kt.AgeKey(t)
+			s, client := beginWith(t, dir, "--backup-to", place, c.first, "--backup-recipient", recipient)
+			if revision := kt.Create(t, client, "secret", "v"); c.first == continuous {
+				nt.AwaitBackup(t, place, revision)
+			} else {
+				await.Until(t, "a snapshot", func() bool { return len(snapshotsIn(t, place)) > 0 })
+			}
+			kt.OK(t, s.Stop())
+
+			s, _ = beginWith(t, dir, "--backup-to", place, c.second)
+			await.Until(t, "the condition", func() bool { return s.Log.Has("condition="+c.condition) == nil || plain() })
+			if kt.OK(t, s.Stop()); plain() {
+				t.Fatal("the destination has a plain backup")
+			}
+			beginWith(t, dir, "--backup-to", place, c.second, "--backup-unencrypted")
+			await.Until(t, "a plain backup", plain)
+		})
+	}
 }

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // backupPlace is the directory or bucket that the flags name for backups.
@@ -54,4 +56,33 @@ func (p backupPlace) listSnapshots(ctx context.Context, target backup.Target) ([
 		err = nil
 	}
 	return snapshots, err
+}
+
+// The first backup of one kind takes its encryption from the other kind. Credentials that are good for only one kind cannot see the other.
+
+func snapshotsEncrypted(ctx context.Context, place archive.Objects) (bool, error) {
+	target, ok := place.(backup.Target)
+	if !ok {
+		return false, nil
+	}
+	all, err := source.Snapshots(ctx, target)
+	if errors.Is(err, backup.ErrForbidden) {
+		return false, nil
+	}
+	return backup.LastEncrypted(all, 0), err
+}
+
+func continuousEncrypted(ctx context.Context, target backup.Target) (bool, error) {
+	place, ok := target.(archive.Objects)
+	if !ok {
+		return false, nil
+	}
+	switch catalog, err := archive.List(ctx, place); {
+	case errors.Is(err, backup.ErrForbidden):
+		return false, nil
+	case err != nil:
+		return false, fmt.Errorf("list the continuous backup: %w", err)
+	default:
+		return slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted), nil
+	}
 }

@@ -85,6 +85,7 @@ func (b *scheduledBackups) newRunner() *backup.Runner {
 		Loaded: b.loadedRevision(), LoadedAt: b.loadedAt,
 		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
 		KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,
+		OthersEncrypted: func(ctx context.Context) (bool, error) { return continuousEncrypted(ctx, b.target) },
 	})
 }
 

@@ -2,6 +2,7 @@ package process
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -227,6 +228,7 @@ func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err err
 		return nil, fmt.Errorf("--backup-recipient: %w", err)
 	}
 	s.Place, err = backupPlaceOf(o, host).openObjects()
+	s.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, s.Place) }
 	return s, err
 }
 

@@ -175,3 +175,12 @@ func (s *Store) Named(name string) ([]*Timeline, error) {
 	}
 	return found, nil
 }
+
+// Encrypted reports whether the store's backup is encrypted. The newest timeline with a base or with settings decides.
+func (s *Store) Encrypted() bool {
+	i := slices.IndexFunc(s.Timelines, func(t *Timeline) bool {
+		_, known := t.Settings()
+		return known || len(t.Bases) > 0
+	})
+	return i >= 0 && s.Timelines[i].Encrypted()
+}

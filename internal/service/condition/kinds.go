@@ -204,7 +204,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SnapshotsUnencrypted, Severity: Critical,
-		Meaning: "The snapshots are encrypted, but the server has no key. It makes none",
+		Meaning: "The backups are encrypted, but the server has no key. It makes no snapshot",
 		Cure:    "As for `backup_unencrypted`",
 	},
 	{

@@ -84,32 +84,32 @@ func (s *Shipper) endReports() {
 
 // keepsEncryption returns an error if uploading would end the encryption by mistake (rule SH10). The store and the server's own timeline may
 // be nil. A store without a backup takes after the other stores of the place: it may be one of them, restored from a snapshot.
-func (s *Shipper) keepsEncryption(catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) error {
-	encrypted := slices.ContainsFunc(catalog.Stores, isEncrypted)
+// Without any store it takes after the snapshots.
+func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) (err error) {
+	encrypted, what := false, "the continuous backup is"
 	switch {
+	case len(s.opts.Recipients) > 0 || s.opts.Unencrypted:
 	case own != nil:
 		encrypted = own.Encrypted()
 	case store != nil:
-		encrypted = isEncrypted(store)
+		encrypted = store.Encrypted()
+	case len(catalog.Stores) > 0 || s.opts.SnapshotsEncrypted == nil:
+		encrypted = slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted)
+	default:
+		what = "the snapshots in the destination are"
+		if encrypted, err = s.opts.SnapshotsEncrypted(ctx); err != nil {
+			return err
+		}
 	}
-	if !encrypted || len(s.opts.Recipients) > 0 || s.opts.Unencrypted {
+	if !encrypted {
 		s.opts.Conditions.Clear(condition.BackupUnencrypted)
 		return nil
 	}
 	c := condition.Condition{
 		Name:   condition.BackupUnencrypted,
-		Text:   "the continuous backup is encrypted, but this server has no --backup-recipient, so it uploads nothing",
+		Text:   what + " encrypted, but this server has no --backup-recipient, so it uploads nothing",
 		Remedy: "Restart the server with --backup-recipient. To end the encryption, restart it with --backup-unencrypted",
 	}
 	s.opts.Conditions.Set(c)
 	return c
-}
-
-// isEncrypted reports whether the newest timeline that tells is encrypted.
-func isEncrypted(store *archive.Store) bool {
-	i := slices.IndexFunc(store.Timelines, func(t *archive.Timeline) bool {
-		_, known := t.Settings()
-		return known || len(t.Bases) > 0
-	})
-	return i >= 0 && store.Timelines[i].Encrypted()
 }

@@ -78,7 +78,7 @@ func (u *uploader) resumeOnce(ctx context.Context, last bool) (*cursor, error) {
 	case t == nil && !inCharge && (!resigned || reason == archive.Diverged):
 		return nil, errNotOurs
 	}
-	if err := u.keepsEncryption(catalog, store, t); err != nil {
+	if err := u.keepsEncryption(ctx, catalog, store, t); err != nil {
 		return nil, err
 	}
 	if t == nil {
