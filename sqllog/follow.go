@@ -86,7 +86,7 @@ func (s *Store) load(ctx context.Context, freed func([]mvcc.Freed)) (*mvcc.Index
 	if err = cmp.Or(err, digesting.Wait()); err != nil {
 		return nil, err
 	}
-	ix := loader.Finish(bounds.End)
+	ix := loader.Finish(bounds.End).WithPending(s.opts.PendingLineage)
 	s.opts.Logger.Info("loaded the log", "keys", ix.Keys(), "revision", ix.Rev,
 		"compact_revision", ix.Compact, "position", ix.End.Position, "took", time.Since(start))
 	return ix, nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -58,6 +59,8 @@ type Options struct {
 	NoCompactionHashes bool
 	// Lineage keeps the record by which copies of the store are compared. It adds a few entries to the log. See mvcc.Index.Lineage.
 	Lineage bool
+	// PendingLineage is what a restore of several members has left beside the log. Optional.
+	PendingLineage lineage.Pending
 	// Relaxed lets some writes be answered before they are durable, from Store.Relax to Store.End. See RELAXED.md. Optional.
 	Relaxed *Relaxed
 	// Now is the clock for batch times. Default time.Now.

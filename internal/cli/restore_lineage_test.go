@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
@@ -158,6 +159,51 @@ func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
 
 			_, client = beginWith(t, t.TempDir(), flags...)
 			kt.Equal(t, kt.Get(t, client, "wanted")+kt.Get(t, client, "later"), "vv")
+		})
+	}
+}
+
+// The members give up what they have seen. They report later writes of the old store, although those have lower revisions.
+func TestSeveralMembersGiveUpOnlyWhatTheyHaveSeen(t *testing.T) {
+	t.Parallel()
+	for name, later := range map[string]bool{"nothing more is written": false, "an older copy writes": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			place, dir, old, m := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "copy"), nt.NewMembers(t, 3)
+			flags := []string{"--backup-to", place, "--backup-continuous=10ms"}
+			s, client := beginWith(t, dir, flags...)
+			kt.Create(t, client, "wanted", "v")
+			kt.Equal(t, backUp(t, client, place).code, 0)
+			kt.OK(t, s.Stop())
+			kt.OK(t, os.CopyFS(old, os.DirFS(dir)))
+			s, client = beginWith(t, dir, flags...)
+			kt.Create(t, client, "given up", "v")
+			store := nt.AwaitBackup(t, place, kt.Create(t, client, "given up too", "v"))
+			kt.OK(t, s.Stop())
+
+			var members []config.Options
+			for i := range 2 {
+				o := nt.Must[config.Options](t)(m.Options(i, config.ClusterStateNew, flags...))
+				got := run(t, nil, "restore", "--from", filepath.Join(place, snapshotsIn(t, place)[0].Name()),
+					"--data-dir", o.DataDir, "--name", o.Name, "--initial-cluster", o.InitialCluster, "--initial-advertise-peer-urls", m.Peers[i])
+				kt.Equal(t, got.code, 0)
+				members = append(members, o)
+			}
+			if later {
+				s, client = beginWith(t, old, flags...)
+				revision := kt.Create(t, client, "unseen", "v")
+				await.Until(t, "the copy's timeline", func() bool {
+					listed, err := archive.List(t.Context(), backup.NewReadDir(place))
+					return err == nil && listed.Stores[0].Timelines[0].Lineage.Point().Tally.Revision == revision
+				})
+				kt.OK(t, s.Stop())
+			}
+			a, b := nt.Begin(t, members[0]), nt.Begin(t, members[1])
+			revision := kt.Create(t, nt.ClientAs(t, "", b.Ready(t).Address()), "new", "v")
+			kt.Equal(t, nt.AwaitBackup(t, place, revision).ID, store.ID)
+			log := a.Log.String() + b.Log.String()
+			kt.Equal(t, strings.Contains(log, "condition=buried_writes"), later)
+			kt.Equal(t, strings.Contains(log, "has revision 3, which this store lacks"), later)
 		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 // Index is an immutable snapshot of the store, without the values. The index has the log position of each value, so a request can fetch
@@ -56,8 +57,9 @@ type Index struct {
 	// restPos is the position of the entry that holds rest.
 	rest    *Rest
 	restPos int64
-	// descent has the lineage.
+	// descent has the lineage, unless it is pending.
 	descent descent
+	pending *lineage.Pending
 
 	// compactPos is the position of the entry that set Index.Compact.
 	compactPos int64

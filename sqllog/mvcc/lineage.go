@@ -104,10 +104,27 @@ func (ix *Index) Lineage() *lineage.Lineage {
 	if ix.descent.stamps(ix.End) {
 		return ix.descent.at(ix.Rev)
 	}
-	if ix.untouched() {
-		return new(lineage.Lineage)
+	if l := ix.pendingLineage(); l != nil || !ix.untouched() {
+		return l
 	}
-	return nil
+	return new(lineage.Lineage)
+}
+
+// WithPending returns the index with a lineage that a restore has left beside the log. It is ignored if the log has gone on since.
+func (ix *Index) WithPending(p lineage.Pending) *Index {
+	if p.Lineage == nil || p.Batch != ix.End.Batch {
+		return ix
+	}
+	with := *ix
+	with.pending = &p
+	return &with
+}
+
+func (ix *Index) pendingLineage() *lineage.Lineage {
+	if ix.pending == nil || ix.pending.Batch != ix.End.Batch {
+		return nil
+	}
+	return ix.pending.Lineage
 }
 
 // LoggedLineage is like Lineage, for a log that has no batch IDs, such as a moment of a backup.
@@ -175,7 +192,7 @@ type lineageKeeper struct {
 	// mustBegin is set until the batch has begun a generation that is due.
 	mustBegin, began bool
 	wrote            bool
-	// unlogged is set while the index has an adopted list that no barrier has.
+	// unlogged is set while the index has an adopted or a pending list that no barrier has.
 	unlogged bool
 	// openTally is the number of entries up to the batch's last tally, if no client has written since. Otherwise it is 0.
 	openTally int
@@ -187,13 +204,16 @@ func (b *Builder) keepLineage(env *Env) {
 	}
 	b.keeper = lineageKeeper{newGeneration: env.NewGeneration, mustBegin: env.BeginGeneration}
 	ix, d := &b.ix, &b.ix.descent
-	if known := d.stamps(ix.End) && (d.list != nil || d.at(ix.Rev) != nil); !known && !ix.untouched() {
+	unlogged := ix.pendingLineage()
+	if known := d.stamps(ix.End) && (d.list != nil || d.at(ix.Rev) != nil); unlogged == nil && !known && !ix.untouched() {
 		id := binary.BigEndian.Uint64(ix.End.Batch[:]) // copies of this log choose the same
 		if id == 0 {
 			id = env.NewGeneration()
 		}
-		d.list = lineage.Adopt(id, ix.Rev)
-		d.tally, d.upTo = d.list.Tally, ix.Rev
+		unlogged = lineage.Adopt(id, ix.Rev)
+	}
+	if unlogged != nil {
+		d.list, d.tally, d.upTo = unlogged, unlogged.Tally, ix.Rev
 		b.keeper.unlogged = true
 	}
 	b.keeper.mustBegin = b.keeper.mustBegin || d.list == nil || d.list.Closed()

@@ -188,3 +188,35 @@ func TestLineageSurvivesScrubsAndLoads(t *testing.T) {
 		t.Error("the scrubbed log has more than one list and one tally")
 	}
 }
+
+func TestPendingLineageHoldsOnlyAtItsEnd(t *testing.T) {
+	restored := newDescendant()
+	restored.earlier = true
+	restored.commit(putOf("k", 0))
+	pending := lineage.Pending{Batch: restored.ix.End.Batch, Lineage: lineage.Adopt(7, 2).Begin(8, 2).At(lineage.Tally{Revision: 2, Settings: 1})}
+	member := restored.copied()
+	member.ix = member.ix.WithPending(pending)
+	leader, overtaken := member.copied(), member.copied()
+	leader.commit(&Barrier{})
+	leader.scrub()
+	overtaken.earlier = true
+	overtaken.commit(putOf("k", 0))
+	loader := NewLoader()
+	if err := loader.Load(leader.log); err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		ix   *Index
+		want lineage.Point
+	}{
+		"before the first batch":        {member.ix, pending.Lineage.Point()},
+		"the first leader":              {leader.ix, pending.Lineage.Point()},
+		"its log alone":                 {loader.Finish(leader.ix.End), pending.Lineage.Point()},
+		"after an earlier release":      {overtaken.ix, lineage.Point{}},
+		"a restart after that, as well": {overtaken.ix.WithPending(pending), lineage.Point{}},
+	} {
+		if got := c.ix.Lineage().Point(); got != c.want {
+			t.Errorf("%s: the point is %v, want %v", name, got, c.want)
+		}
+	}
+}

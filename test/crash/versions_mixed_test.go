@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -385,40 +384,8 @@ func TestVersionsMixedRestore(t *testing.T) {
 			s.awaitOutput(t, "a majority has no data")
 		}
 		launchAll(t, members[2])
-		if a != *released {
-			replaceRefused(t, members[0], members[1])
-		}
 		e.awaitVoters(t, members...)
 		wantRaised(t, e.add(t, members[0], "/restored"))
 		e.awaitVoters(t, members...)
 	})
-}
-
-// replaceRefused empties the member that is left out if two versions have both restored a backup with a lineage. Only one keeps that.
-func replaceRefused(t *testing.T, x, y *server) {
-	t.Helper()
-	const ready, refused = "ready to serve client requests", "restored from another snapshot"
-	logged := func(s *server, text string) bool {
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		return s.AwaitLog(ctx, text) == nil
-	}
-	var left *server
-	x.eventually(t, "a majority", func(context.Context) error {
-		for _, pair := range [][2]*server{{x, y}, {y, x}} {
-			switch {
-			case !logged(pair[0], ready):
-			case logged(pair[1], ready):
-				return nil
-			case logged(pair[1], refused):
-				left = pair[1]
-				return nil
-			}
-		}
-		return errors.New("the members neither serve nor refuse each other")
-	})
-	if left != nil {
-		loseDisks(t, left)
-		launchAll(t, left)
-	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -39,9 +40,10 @@ type dataService struct {
 // replacement is one call.
 type replacement struct {
 	*Host
-	entry  *catalog.Store // has the location of the old data
-	resp   *adminpb.StoreDataResponse
-	marked int64 // the lost revision that the old data record, or 0
+	entry   *catalog.Store // has the location of the old data
+	resp    *adminpb.StoreDataResponse
+	marked  int64            // the lost revision that the old data record, or 0
+	lineage *lineage.Lineage // of the old data, or nil
 }
 
 // call finds a store that may get new data, and calls fn. A panic ends only this call.
@@ -131,10 +133,12 @@ func (r *replacement) readOldData(ctx context.Context) (ix *mvcc.Index, err erro
 	}
 	r.resp.OldRevision = 0
 	r.resp.OldKeys = 0
+	r.lineage = nil
 	if err == nil {
 		r.resp.OldRevision = ix.Rev
 		r.resp.OldKeys = ix.Keys()
 		r.marked = loss.Marked(ix.Alarms())
+		r.lineage = ix.Lineage()
 	}
 	return ix, err
 }
@@ -174,21 +178,24 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	return nil
 }
 
-// seenRevision returns the highest revision that the store's clients may have seen (HD3). Call checkOld first.
-func (r *replacement) seenRevision(ctx context.Context) int64 {
-	reached := max(r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry))
+// seen returns the highest revision that the store's clients may have seen (HD3), and the points of its data and backups.
+// Call checkOld first.
+func (r *replacement) seen(ctx context.Context) (reached int64, points []lineage.Point) {
+	reached, points = max(r.resp.OldRevision, r.marked, r.lostRevision(ctx, r.entry)), r.lineage.Points()
 	switch own, err := r.list(ctx, r.entry.ID); {
 	case errors.Is(err, errNoPlace):
 	case err != nil && r.resp.OldRevision == 0:
 		r.note("The store's own backup cannot be listed (%v), so the new revision may be too low.", err)
 	case err == nil:
-		inPlace, err := source.ReachedIn(ctx, own)
+		inPlace, err := source.HistoriesIn(ctx, own)
 		if err != nil && r.resp.OldRevision == 0 {
 			r.note("The store's snapshots may have higher revisions: %v.", err)
 		}
-		reached = max(reached, inPlace)
+		for _, h := range inPlace {
+			reached, points = max(reached, h.Reached), append(points, h.Points...)
+		}
 	}
-	return reached
+	return reached, points
 }
 
 // record puts the result of a restore or of its preview into the response.

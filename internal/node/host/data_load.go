@@ -120,7 +120,8 @@ func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader,
 func (r *replacement) loadRequest(ctx context.Context, header *adminpb.StoreLoadHeader, f *etcdfile.File) restore.Request {
 	request := restore.Request{From: source.FromFile(f, ""), AsIs: !header.Raise, Revision: header.NewRevision}
 	if header.Raise {
-		request.Seen = max(r.seenRevision(ctx), header.SeenRevision)
+		request.Seen, request.Replaced = r.seen(ctx)
+		request.Seen = max(request.Seen, header.SeenRevision)
 	}
 	return request
 }

@@ -77,7 +77,7 @@ func (r *backupRestore) choose(ctx context.Context) (request restore.Request, _ 
 	}
 	request = restore.Request{
 		From: from, At: source.Moment{Revision: q.Revision, Timeline: strings.TrimSpace(q.Timeline)}, AcceptLoss: q.AcceptLoss,
-		Revision: q.NewRevision, Seen: r.seenRevision(ctx),
+		Revision: q.NewRevision,
 		Opened: func(s *source.State) {
 			for _, note := range s.Notes {
 				r.note("%s", note)
@@ -86,6 +86,7 @@ func (r *backupRestore) choose(ctx context.Context) (request restore.Request, _ 
 			r.resp.Source = fmt.Sprintf("the folder %s, timeline %s", folder, s.Timeline)
 		},
 	}
+	request.Seen, request.Replaced = r.seen(ctx)
 	if q.UnixMs != nil {
 		request.At.Time = time.UnixMilli(*q.UnixMs)
 	}

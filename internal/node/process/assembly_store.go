@@ -68,6 +68,9 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))
 		o.Database = restore.Absolute(datadir.Database.In(f.DataDir))
 		o.Paths = []string{o.Database, restore.Absolute(datastore.Dirs(f).RaftDir())}
+		if o.PendingLineage, err = restore.PendingLineage(f.DataDir, a.logger); err != nil {
+			return store.Options{}, err
+		}
 	}
 	if hasFiles(f) && f.WALDir != "" {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.WALDir))

@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/fair"
 	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/watch"
@@ -50,6 +51,8 @@ type Options struct {
 	Dirs []string
 	// Database is the file with the log. The history gives way to free space on its disk. Optional.
 	Database string
+	// PendingLineage is what a restore of several members has left beside the log. Optional.
+	PendingLineage lineage.Pending
 	// Paths are the files and directories with the store's data. They must not vanish while it runs. Optional.
 	Paths []string
 	// Shared is what this store shares with others. Default: it shares nothing.

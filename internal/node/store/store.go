@@ -113,7 +113,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		s.root = s.newFirstRoot()
 		data.Observers = append(data.Observers, s.root.observe)
 	}
-	data.Lineage = true
+	data.Lineage, data.PendingLineage = true, o.PendingLineage
 	s.Lessor = lessor.New(leases)
 	var err error
 	if s.Data, err = sqllog.Open(ctx, data); err != nil {

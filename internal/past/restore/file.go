@@ -13,7 +13,7 @@ import (
 
 // copyFile copies all rows of a state that is a file.
 func (r *restoration) copyFile(ctx context.Context, state *source.State, open opener) (end drivers.End, err error) {
-	o := Options{Members: r.members, Machine: r.machine, DropAlarms: !r.AsIs, waive: r.waiver(state)}
+	o := Options{Members: r.members, Machine: r.machine, DropAlarms: !r.AsIs, waive: r.waiver(state), pending: &r.pending}
 	if r.Revision != 0 {
 		o.Bump = r.Revision - state.At.Revision
 	}

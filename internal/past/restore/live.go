@@ -20,11 +20,11 @@ import (
 //	the live keys, in revision order
 //	a marker that raises the revision, and a compaction at that revision
 //	leases, roles, users, authentication
-//	the store's identity in the backup, and its lineage
+//	the store's identity in the backup, and its lineage unless there are several members
 //	the members of the new cluster
 //
-// The entries and batch IDs depend only on the state at the moment, on the new revision, on the members and on the writes that are
-// given up. They do not depend on the objects that the state was read from. So members that restore separately get the same log.
+// The entries and batch IDs of several members depend only on the state at the moment, on the new revision and on the members. They do
+// not depend on the objects that the state was read from. So members that restore separately get the same log.
 //
 // Alarms are left out. They name members and disks that are gone, and would make the new store refuse writes. A store above its quota
 // raises NOSPACE again. A lease keeps the time of its last checkpoint, or gets all of its TTL, as after a change of leader.
@@ -70,7 +70,8 @@ func (c *copier) identity() mvcc.Identity {
 }
 
 func (c *copier) write(ctx context.Context, log drivers.Log) (drivers.End, error) {
-	o := Options{Members: c.members, Machine: c.machine, waive: c.waiver(c.state), Progress: func(keys int64) { c.progress(stepWrite, keys) }}
+	o := Options{Members: c.members, Machine: c.machine, waive: c.waiver(c.state), pending: &c.pending}
+	o.Progress = func(keys int64) { c.progress(stepWrite, keys) }
 	w := &writer{ctx: ctx, log: log, o: o}
 	r := mvcc.NewRestorer(c.Revision, w.add)
 	var failed error // of the new log

@@ -35,6 +35,8 @@ type Request struct {
 	Revision int64
 	// Seen is a revision that clients may have seen, apart from those that the source knows. Optional.
 	Seen int64
+	// Replaced has the points of the data in whose place a host puts the new store, and those of their backups. Optional.
+	Replaced []lineage.Point
 	// AsIs restores a snapshot as etcdutl does: it keeps the alarms, and the revision unless Revision is set.
 	AsIs bool
 	// SeveralMembers is set if other members restore the same state separately.
@@ -78,6 +80,7 @@ type restoration struct {
 	members *mvcc.Bootstrap // nil on Postgres
 	opened  bool            // the present attempt has opened the state
 	result  Result
+	pending lineage.Pending // only for several members
 	machine machine.Machine
 }
 
@@ -164,39 +167,35 @@ func (r *restoration) chooseRevision() error {
 		r.Revision = reached + headroom.Revisions
 	}
 	for _, h := range append([]source.History{{Name: "the store or its backup", Reached: r.Seen}}, r.From.Histories...) {
-		ours := r.SeveralMembers && h.Began >= r.Revision && h.Began < r.Revision+headroom.Revisions
-		if h.Reached >= r.Revision && !ours {
+		if h.Reached >= r.Revision && !r.begunByOthers(h) {
 			return fmt.Errorf("--new-revision %d is too low: %s has reached revision %d. Leave the flag out", r.Revision, h.Name, h.Reached)
 		}
 	}
 	return nil
 }
 
+// begunByOthers reports whether a history is that of the members that have restored before this one.
+func (r *restoration) begunByOthers(h source.History) bool {
+	return r.SeveralMembers && h.Began >= r.Revision && h.Began < r.Revision+headroom.Revisions
+}
+
 // waiver returns the function that gives up the writes which this restore has seen, and passes over (rule LI6). It may return nil.
 func (r *restoration) waiver(state *source.State) func(*lineage.Lineage) *lineage.Lineage {
-	switch {
-	case r.Revision == 0:
+	if r.Revision == 0 {
 		return nil
-	case r.SeveralMembers:
-		// The place may change between the members, so they share only the new revision. It lies above all that they have seen.
-		seen := r.Revision - headroom.Revisions
-		if seen < state.At.Revision {
-			seen = r.Revision - 1
-		}
-		return func(l *lineage.Lineage) *lineage.Lineage { return l.WaiveUpTo(seen) }
 	}
-	// A host may put other data in the place of a store. It knows only the revision of what they replace.
-	replaces := state.File != nil || r.Store != 0
 	return func(l *lineage.Lineage) *lineage.Lineage {
 		var points []lineage.Point
 		for _, h := range r.From.Histories {
-			points = append(points, h.Points...)
+			if !r.begunByOthers(h) {
+				points = append(points, h.Points...)
+			}
 		}
-		l = l.Waive(slices.DeleteFunc(points, func(p lineage.Point) bool { return state.File == nil && !l.Related(p) })...)
-		if r.Seen > 0 && (replaces || !r.WantsNewest()) {
-			l = l.WaiveUpTo(r.Seen)
+		points = slices.DeleteFunc(points, func(p lineage.Point) bool { return state.File == nil && !l.Related(p) })
+		if state.File != nil || r.Store != 0 || !r.WantsNewest() { // the store's own newest moment gives up nothing
+			points = append(points, r.Replaced...)
 		}
-		return l
+		return l.Waive(points...)
 	}
 }
 
@@ -253,7 +252,10 @@ func (s Destination) write(ctx context.Context, r *restoration) error {
 		if len(founders.Members) > 1 || work.WALDir != "" && !r.AsIs {
 			m.voters = founders.Members
 		}
-		if err := m.write(ctx, fill); err != nil || !r.Alone {
+		if err := m.write(ctx, fill); err != nil {
+			return err
+		}
+		if err := writePendingLineage(work.DataDir, r.pending); err != nil || !r.Alone {
 			return err
 		}
 		return datadir.WriteFile(datadir.Alone.In(work.DataDir), []byte("This member was restored with --alone, and serves without its peers.\n"))
@@ -271,7 +273,9 @@ func (r *restoration) fill(ctx context.Context, open opener) (drivers.End, error
 	if state.File != nil {
 		copyState = r.copyFile
 	}
+	r.pending = lineage.Pending{}
 	end, err := copyState(ctx, state, open)
+	r.pending.Batch = end.Batch
 	if err == nil && r.Confirm != nil {
 		err = r.Confirm()
 	}

@@ -33,6 +33,8 @@ type Options struct {
 
 	// waive, if set, adds the writes that the restore gives up.
 	waive func(*lineage.Lineage) *lineage.Lineage
+	// pending, if set, gets the lineage that stays out of the log of several members.
+	pending *lineage.Pending
 }
 
 // A batch ends when it reaches one of these limits.
@@ -154,12 +156,8 @@ func (w *writer) id() (id drivers.BatchID) {
 	return id
 }
 
-// descend appends the lineage of a store that is restored from one revision to another (rule LI6). A state without a lineage is
-// adopted, unless other members restore it too: one of an earlier release must get the same log, so the first leader adopts it then.
+// descend records the lineage of a store that is restored from one revision to another (rule LI6). A state without one is adopted.
 func (w *writer) descend(r *mvcc.Restorer, l *lineage.Lineage, from, to int64) error {
-	if l == nil && w.o.Members != nil && len(w.o.Members.Members) > 1 {
-		return nil
-	}
 	if l == nil {
 		id := w.id()
 		l = lineage.Adopt(max(binary.BigEndian.Uint64(id[:]), 1), from)
@@ -167,7 +165,13 @@ func (w *writer) descend(r *mvcc.Restorer, l *lineage.Lineage, from, to int64) e
 	if l = l.Restore(to); w.o.waive != nil {
 		l = w.o.waive(l)
 	}
-	return r.Descend(l, to)
+	if w.o.Members == nil || len(w.o.Members.Members) <= 1 {
+		return r.Descend(l, to)
+	}
+	if w.o.pending != nil {
+		w.o.pending.Lineage = l
+	}
+	return nil
 }
 
 // members appends the entries for the initial members of the new cluster.

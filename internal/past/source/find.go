@@ -131,7 +131,7 @@ func findInPlace(ctx context.Context, o Options) (*Source, error) {
 	}
 	s, err := FromListing(listed, o)
 	if err == nil && o.Neighbours {
-		found, err := historiesIn(ctx, listed)
+		found, err := HistoriesIn(ctx, listed)
 		s.addNeighbours(s.Name, found, err)
 	}
 	if len(listed.Stores) > 0 || o.Kind == Continuous || o.Store+o.Timeline != "" {

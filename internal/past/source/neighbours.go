@@ -19,12 +19,12 @@ import (
 
 // ReachedIn returns the highest revision of all backups in a place. With an error it returns that of the continuous backups.
 func ReachedIn(ctx context.Context, listed *archive.Catalog) (int64, error) {
-	found, err := historiesIn(ctx, listed)
+	found, err := HistoriesIn(ctx, listed)
 	return highest(found), err
 }
 
-// historiesIn returns the histories of the timelines, and those of the snapshots if they can be listed.
-func historiesIn(ctx context.Context, listed *archive.Catalog) (found []History, err error) {
+// HistoriesIn returns the histories of the timelines, and those of the snapshots if they can be listed.
+func HistoriesIn(ctx context.Context, listed *archive.Catalog) (found []History, err error) {
 	if place, ok := listed.Place().(backup.Target); ok {
 		found, err = snapshotHistories(ctx, place)
 	}
@@ -97,5 +97,5 @@ func listHistories(ctx context.Context, o Options) ([]History, error) {
 		found, _ := snapshotHistories(ctx, place) // one reason is enough
 		return found, err
 	}
-	return historiesIn(ctx, listed)
+	return HistoriesIn(ctx, listed)
 }

@@ -17,6 +17,8 @@
 //	     and the lineage is unknown. The next batch adopts the store: it begins a new list, whose first generation stands for the past.
 //	LI6  A restore keeps the list of its moment, and begins no generation. It notes the writes that the operator has given up. Those are
 //	     no loss for that store and its successors. They remain one for every other store, because the restore may be a drill.
+//	     Members that restore separately must get the same log, whatever their releases are and whatever each has seen. So each keeps
+//	     its list in a file, and the first leader puts its own into the log.
 //	LI7  If the answer is Unknown, the caller falls back on guess.go.
 //
 // A process that is cloned with its memory breaks LI1. The stamp also says whether a batch has a client's write, so a server can still
@@ -27,6 +29,7 @@
 // codec.go has the binary form of a list, and the text form of a point. They are stored in these places:
 //
 //	the log                 barriers: see sqllog/mvcc/lineage.go
+//	a restored member       the file member/lineage-v1: see pending.go
 //	a snapshot              the bucket keelsonLineage, which etcd ignores
 //	beside a snapshot       a file whose name has the point, and whose content is the list: see backup/point.go
 //	a continuous backup     notes: see internal/past/archive/lineage.go

@@ -157,8 +157,8 @@ func (l *Lineage) Waive(points ...Point) *Lineage {
 	return l.waive(more)
 }
 
-// WaiveUpTo is like Waive, for a caller that knows only how far the other histories have got.
-func (l *Lineage) WaiveUpTo(revision int64) *Lineage {
+// waiveUpTo is like Waive, for all points up to a revision.
+func (l *Lineage) waiveUpTo(revision int64) *Lineage {
 	return l.waive([]Waiver{{Until: Tally{Revision: revision}}})
 }
 
@@ -180,7 +180,7 @@ func (l *Lineage) waive(more []Waiver) *Lineage {
 	if surplus := len(next.Waived) - maxWaivers; surplus > 0 {
 		highest := next.Waived[surplus].Until.Revision
 		next.Waived = next.Waived[surplus+1:]
-		return next.WaiveUpTo(highest)
+		return next.waiveUpTo(highest)
 	}
 	return &next
 }

@@ -213,9 +213,9 @@ func TestWaivers(t *testing.T) {
 		"a successor":                   {restored.Begin(4, 1000).At(Tally{Revision: 1001}), production, Waived},
 		"production, of a silent drill": {production, restored, Has},
 		"production, of a busy drill":   {production, restored.Begin(4, 1000).At(Tally{Revision: 1001}), Lacks},
-		"up to a revision":              {moment.WaiveUpTo(30), production, Waived},
-		"beyond that revision":          {moment.WaiveUpTo(29), production, Lacks},
-		"a copy without a lineage":      {moment.WaiveUpTo(30), nil, Unknown},
+		"up to a revision":              {moment.waiveUpTo(30), production, Waived},
+		"beyond that revision":          {moment.waiveUpTo(29), production, Lacks},
+		"a copy without a lineage":      {moment.waiveUpTo(30), nil, Unknown},
 	} {
 		if got := Decode(c.store.Encode()).Judge(c.other.Point()); got != c.want {
 			t.Errorf("%s: Judge = %d, want %d", name, got, c.want)
@@ -278,7 +278,7 @@ func TestSnapshotBackFromEtcd(t *testing.T) {
 
 // TestFormat holds version 1 still.
 func TestFormat(t *testing.T) {
-	l := history(1, 10, 2, 300).Restore(7).WaiveUpTo(5)
+	l := history(1, 10, 2, 300).Restore(7).waiveUpTo(5)
 	const binary = "\x01\x00\x07\xac\x02\x00\x02" + "\x00\x00\x00\x00\x00\x00\x00\x01\x01\x01\x0a\x00" + "\x00\x00\x00\x00\x00\x00\x00\x02\x02\x0a\x00\x00" +
 		"\x01\x00\x00\x00\x00\x00\x00\x00\x00\x05\x00"
 	if got := string(l.Encode()); got != binary || !reflect.DeepEqual(Decode([]byte(binary)), l) {
@@ -290,7 +290,7 @@ func TestFormat(t *testing.T) {
 }
 
 func FuzzDecode(f *testing.F) {
-	known := history(1, 10, 2, 300).WaiveUpTo(5)
+	known := history(1, 10, 2, 300).waiveUpTo(5)
 	f.Add(known.Encode())
 	f.Add(Adopt(1, 9).Encode())
 	f.Add([]byte(known.Point().String()))
@@ -307,4 +307,19 @@ func FuzzDecode(f *testing.F) {
 		l.LossTo(known)
 		l.Back(5).Begin(3, 5).Waive(known.Points()...)
 	})
+}
+
+func TestDamagedPendingSaysNothing(t *testing.T) {
+	want := Pending{[16]byte{1, 2}, history(1, 10, 2, 300).Restore(400)}
+	data := want.Encode()
+	if got := DecodePending(data); got.Batch != want.Batch || got.Lineage.Point() != want.Lineage.Point() {
+		t.Fatalf("got %+v, want %+v", got, want)
+	}
+	for i := range data {
+		flipped := slices.Clone(data)
+		flipped[i] ^= 1
+		if DecodePending(flipped) != (Pending{}) || DecodePending(data[:i]) != (Pending{}) {
+			t.Errorf("damage at byte %d is not noticed", i)
+		}
+	}
 }
