@@ -77,8 +77,12 @@ func (s *saver) stampHeader(frames map[uint32]int64) error {
 // save always leaves such a journal, so checkStamps accepts every state that a crash can leave.
 func checkStamps(db *os.File, u undo) error {
 	info, err := db.Stat()
-	if err != nil || info.Size()%journalSector != trailerBytes {
-		return err // nothing to check: a file without a trailer was last written by SQLite, not by a save
+	if err != nil {
+		return err
+	}
+	rest := info.Size() % journalSector
+	if rest == 0 || rest > trailerBytes || info.Size() < journalSector {
+		return nil // nothing to check: a file without a trailer was last written by SQLite, not by a save
 	}
 	if wal, err := os.Stat(db.Name() + "-wal"); err == nil && wal.Size() > 0 {
 		return nil // nothing to check: a -wal file means that SQLite wrote the database, not a save
@@ -92,7 +96,7 @@ func checkStamps(db *os.File, u undo) error {
 		return err
 	}
 	first, last := binary.BigEndian.Uint32(header[counterAt:]), binary.BigEndian.Uint32(trailer[len(trailerMagic):])
-	hasLast := string(trailer[:len(trailerMagic)]) == trailerMagic
+	hasLast := rest == trailerBytes && string(trailer[:len(trailerMagic)]) == trailerMagic
 	consistent := hasLast && first == last
 	if u.saves > 0 {
 		// Accept a missing trailer here. A power loss can leave the file at its new length, but without the new trailer. It can

@@ -149,3 +149,27 @@ func TestHalfWrittenStampIsAccepted(t *testing.T) {
 		}
 	}
 }
+
+// A copy ends in a part of a trailer if it was taken while that write failed.
+func TestPartOfATrailerHidesNoMix(t *testing.T) {
+	const old = 7
+	for length := 1; length < trailerBytes; length++ {
+		data := make([]byte, blockBytes)
+		copy(data, "SQLite format 3\x00")
+		binary.BigEndian.PutUint32(data[counterAt:], old)
+		f, err := os.Create(filepath.Join(t.TempDir(), "log.db"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if _, err := f.Write(append(data, (trailerMagic + "\x00\x00\x00")[:length]...)); err != nil {
+			t.Fatal(err)
+		}
+		if err := checkStamps(f, undo{stamp: old, saves: 1}); err != nil {
+			t.Errorf("%d bytes, beside the journal of that save: %v", length, err)
+		}
+		if checkStamps(f, undo{}) == nil || checkStamps(f, undo{stamp: old + 3, saves: 1}) == nil {
+			t.Errorf("%d bytes pass without a journal, or with that of a later save", length)
+		}
+	}
+}
