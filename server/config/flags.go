@@ -299,7 +299,8 @@ func (f *flags) backups(o *Options) {
 	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. If there is no backup, the server starts empty. "+
 		"If the directory or bucket cannot be read, the server waits.")
 	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or keelson host: the file with the secret key for an encrypted backup, as age-keygen writes it.")
-	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has several. 'keelson backup list' shows the IDs.")
+	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has several. "+
+		"A restored snapshot continues that store. 'keelson backup list' shows the IDs.")
 	f.text(&o.BackupDir, backupDir, "Another spelling of --backup-to DIR.")
 	f.text(&o.BackupS3Bucket, backupBucket, "Another spelling of --backup-to s3://BUCKET.")
 	f.text(&o.BackupS3Prefix, backupPrefix, "A folder in the bucket of --backup-s3-bucket.")

@@ -214,6 +214,6 @@ func (c *restoreCommand) report(r restore.Result) string {
 		b.WriteString("This member serves once the other peers have joined. " + selfmanage.RestoreAlone + ".\n")
 	}
 	b.WriteString(nextSteps(&server))
-	b.WriteString("\nKeep every kube-apiserver stopped until the server answers. If this is only a copy, start it without --backup-continuous.\n")
+	b.WriteString("\nKeep every kube-apiserver stopped until the server answers. If this is only a copy, start it without the original's --backup-to.\n")
 	return b.String()
 }

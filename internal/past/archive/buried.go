@@ -47,7 +47,7 @@ func (s *Store) contained(t *Timeline) bool {
 // guessSettled is for a timeline that the lineage cannot judge. The names then settle it in one of four ways:
 //
 //   - The store has its end in its log.
-//   - It began with a restore, and has no write of its own.
+//   - It began with a restore, and has no write of its own. That does not count for a store that a later restore has made.
 //   - The next timeline began after a gap, and the store only went on.
 //   - A later timeline began with a restore that knew all of it. That counts for the restored store and its successors, but not for
 //     a store that began earlier and goes on: the restore was then a drill.
@@ -59,7 +59,8 @@ func (s *Store) guessSettled(t, own *Timeline) bool {
 	replaces := func(n *Timeline) bool {
 		return n.Reason == Restored && t.Rank < n.ID.Number && n.ID.Number <= began && lineage.GuessWaived(t.Reached.Revision, n.Began.Revision)
 	}
-	return t.Noted(Contained) || t.Reason == Restored && t.Reached.Revision == t.Began.Revision ||
+	restoredSince := t.Rank < began && own != nil && own.Lineage.Point().Restored != 0
+	return t.Noted(Contained) || t.Reason == Restored && t.Reached.Revision == t.Began.Revision && !restoredSince ||
 		slices.ContainsFunc(s.Timelines, func(n *Timeline) bool { return n.Follows(t) || replaces(n) })
 }
 

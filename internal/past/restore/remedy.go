@@ -47,6 +47,8 @@ func serverFlags(o *config.Options) []string {
 	switch flags := DataFlags(o); {
 	case o.Datastore != "":
 		return flags
+	case CheckFirstPeer(o) != nil:
+		return append(flags, "--name="+o.Name, "--peers="+o.Peers, "--alone")
 	case o.Peers != "":
 		return append(flags, "--name="+o.Name, "--peers="+o.Peers)
 	default:
@@ -115,10 +117,22 @@ func (r Remedies) text(source []string, choice ...string) string {
 	switch {
 	case r.Hosted != "":
 		keep = fmt.Sprintf("run %s as an administrator", condition.Command(append([]string{"keelson", "store", "restore", r.Hosted}, source...)...))
+	case r.Server && hasOtherFounders(r.Flags):
+		keep = fmt.Sprintf("stop all servers, move their data away, run %s on this server, restore each other server as that command says, and start them all",
+			condition.Command(append(command, serverFlags(r.Flags)...)...))
 	case r.Server:
 		keep = fmt.Sprintf(restoreAll, condition.Command(append(command, serverFlags(r.Flags)...)...), "")
 	}
-	return fmt.Sprintf("To go on with those writes instead of the store's later ones, %s. To give them up, run: %s", keep, AcceptCommand(r.Flags, choice...))
+	return fmt.Sprintf("To go on with those writes instead of the store's later ones, %s. To keep the store as it is, and give up the buried writes, run: %s", keep, AcceptCommand(r.Flags, choice...))
+}
+
+// hasOtherFounders reports whether other members must restore too. They would otherwise found an empty cluster.
+func hasOtherFounders(o *config.Options) bool {
+	if o.Datastore != "" || o.Peers != "" {
+		return false
+	}
+	founders, _, err := datastore.Founding(o)
+	return err == nil && len(founders.Members) > 1
 }
 
 // PlaceFlags returns the flags that lead a command to the server's place for backups.

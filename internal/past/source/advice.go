@@ -55,7 +55,7 @@ var advice = []struct {
 	}},
 	{as[*archive.BuriedError], remedies{
 		Command:      "Choose one with --timeline ID: the writes that only the others have are then lost. keelson at --timeline ID shows each",
-		Server:       "To get the writes back, run keelson restore with --timeline={timeline}. To give them up, run: {accept}",
+		Server:       "To go on with those writes instead of the later ones, run keelson restore with --timeline={timeline}. To give up that timeline, run: {accept}",
 		HostRestore:  "Choose one with --timeline, or accept the loss with --to latest. " + hostList + " shows the timelines",
 		HostRecovery: takeNewest,
 	}},

@@ -52,6 +52,9 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 			newer = &NewerSnapshotError{target.String(), b, t}
 		}
 	}
+	if n := len(all); n > 0 && all[n-1].Mark != backup.Accepted && t.Lineage.Judge(all[n-1].Point) == lineage.Foreign {
+		c.notes = []string{fmt.Sprintf("The last snapshot in this place, %s, is of another store, and is not restored.", all[n-1].Name())}
+	}
 	if newer != nil {
 		return newer
 	}

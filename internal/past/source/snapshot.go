@@ -79,15 +79,20 @@ func newestSnapshot(ctx context.Context, place Place, all []backup.Backup, o Opt
 	if err != nil {
 		return nil, fmt.Errorf("compare the snapshots: %w", err)
 	}
+	var notes []string
 	for _, b := range all {
 		switch v := l.Judge(b.Point); {
 		case b == last:
+		case l == nil && last.Point.Known:
+			return nil, fmt.Errorf("%w: %s is the last, but its lineage is damaged", ErrWhichSnapshot, last.Name())
 		case b.Cluster != last.Cluster && (!l.Related(b.Point) || b.Point.Restored == last.Point.Restored): // a restore may change the ID
 			return nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
 		case b.Point.Restored != last.Point.Restored && b.Time.After(last.Time) && l.Related(b.Point):
 			return nil, fmt.Errorf("%w: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, last.Name(), b.Name())
 		case v.Lost(), !v.Settled() && (lineage.GuessLacks(last.Revision, b.Revision) || b.Mark == backup.Buried && last.Mark != backup.Buried):
 			return nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
+		case v == lineage.Waived:
+			notes = []string{fmt.Sprintf("It is of a restored store, and lacks writes of %s. If that restore was a drill, name that snapshot as --from.", b.Name())}
 		}
 	}
 	o.Name = place.String() + last.Name()
@@ -97,6 +102,7 @@ func newestSnapshot(ctx context.Context, place Place, all []backup.Backup, o Opt
 	}
 	s.Fixed = false
 	s.Notes = append(s.Notes, fmt.Sprintf("%s has no continuous backup. Its newest snapshot is %s.", place, last.Name()))
+	s.Notes = append(s.Notes, notes...)
 	return s, nil
 }
 
