@@ -269,7 +269,7 @@ func (c *Cluster) hasForked(ctx context.Context, conn *grpc.ClientConn) bool {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
 	state, err := peerspb.NewPeersClient(conn).Hello(ctx, new(peerspb.HelloRequest))
-	return err == nil && lineage.Compare(c.store.Index().Lineage(), lineage.Decode(state.Lineage)) == lineage.Forked
+	return err == nil && lineage.Compare(c.store.Index().Lineage(), lineage.Decode(state.Lineage)).Parted()
 }
 
 func describeHash(h sqllog.Hash) []any {

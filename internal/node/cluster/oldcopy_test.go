@@ -3,6 +3,8 @@ package cluster_test
 import (
 	"context"
 	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -51,12 +53,17 @@ func grownPair(t *testing.T) *nt.Site {
 	return s
 }
 
+func startWithoutWitness(t *testing.T, s *nt.Site, i int) {
+	s.StartWith(i, "--witness="+filepath.Join(t.TempDir(), "not", "mounted"))
+}
+
 func TestOldCopyOfAPair(t *testing.T) {
 	bubble.Each(t, map[string]func(*testing.T){
 		"only the witness knows of the lone writes": func(t *testing.T) {
 			s, seen := lostLoneWrites(t)
 			s.Start(0)
 			s.AwaitCondition(condition.AwaitsPartner, 1, 0)
+			s.AwaitLog(0, "has lost its majority")
 			s.NeverLogged("nothing is lost", 0)
 			s.Start(1)
 			awaitSuperseded(t, s, 1)
@@ -66,7 +73,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 			if revision := s.Put(0, "recovered"); revision <= seen {
 				t.Errorf("revision %d follows %d", revision, seen)
 			}
-			acceptLoss(t, s, "first recovered", 1)
+			awaitWhole(s, "first recovered")
 		},
 		"both start at once, and the newest disk returns": func(t *testing.T) {
 			s, _ := lostLoneWrites(t)
@@ -76,6 +83,17 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.Empty(0, 1)
 			copyDir(t, s.Dir[0]+".newest", s.Dir[0])
 			s.Start(0, 1)
+			awaitWhole(s, "alone first")
+		},
+		"a superseded member joins the newest disk": func(t *testing.T) {
+			s, _ := lostLoneWrites(t)
+			s.Start(0)
+			s.AwaitCondition(condition.AwaitsPartner, 1, 0)
+			s.Start(1)
+			awaitSuperseded(t, s, 1)
+			s.Empty(0)
+			copyDir(t, s.Dir[0]+".newest", s.Dir[0])
+			s.Start(0)
 			awaitWhole(s, "alone first")
 		},
 		"the witness answers late": func(t *testing.T) {
@@ -121,11 +139,64 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.Stop(0)
 			s.Stop(1)
 			copyDir(t, s.Dir[0]+".image", s.Dir[0])
-			s.Start(0)
+			startWithoutWitness(t, s, 0)
 			s.Put(0, "stray")
 			s.Start(1)
 			awaitSuperseded(t, s, 0)
 			s.WantKeys("first paired", 1)
+		},
+		"only the witness knows that a single server's copy is old": func(t *testing.T) {
+			s := grownPair(t)
+			s.Start(0)
+			awaitSuperseded(t, s, 0)
+			s.AwaitLog(0, "the pair has reached revision 3 or more")
+			s.NeverLogged("ready to serve", 0)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			s.Put(0, "recovered")
+			s.Stop(0)
+			s.Start(0)
+			time.Sleep(time.Minute)
+			s.WantKeys("first recovered", 0)
+		},
+		"the copy of a lone member returns after it was replaced": func(t *testing.T) {
+			s, _ := newPair(t)
+			s.Stop(1)
+			s.Put(0, "alone")
+			s.Stop(0)
+			copyDir(t, s.Dir[0], s.Dir[0]+".image")
+			s.Start(0, 1)
+			awaitWhole(s, "alone first")
+			awaitWholePair(s)
+			s.Empty(0)
+			s.Put(1, "real")
+			s.Start(0)
+			awaitWhole(s, "alone first real")
+			awaitWholePair(s)
+			s.Stop(0, 1)
+			copyDir(t, s.Dir[0]+".image", s.Dir[0])
+			startWithoutWitness(t, s, 0)
+			s.Put(0, "stray")
+			s.Start(1)
+			awaitSuperseded(t, s, 0)
+			s.WantKeys("alone first real", 1)
+			s.NeverLogged("condition=superseded", 1)
+		},
+		"the old member starts as the witness returns": func(t *testing.T) {
+			s, witness := newPair(t)
+			s.Stop(1)
+			s.Put(0, "alone")
+			s.Stop(0)
+			kt.OK(t, os.Rename(witness, witness+".away"))
+			s.Start(1)
+			order(t, s, datadir.RecoverWithLoss, 1)
+			s.Put(1, "recovered")
+			s.Stop(1)
+			kt.OK(t, os.Rename(witness+".away", witness))
+			s.Start(0)
+			s.WantKeys("alone first", 0)
+			s.StartWith(1, "--peers="+s.Names[0]+"="+nt.FreeURL(t)+","+s.Names[1]+"="+s.Peers[1], "--listen-peer-urls="+nt.FreeURL(t)) // no link
+			time.Sleep(3 * time.Second)
+			kt.OK(t, s.Logs[0].Has("n0 went on alone after revision 2"))
 		},
 		"a single server's copy starts beside its partner": func(t *testing.T) {
 			s := grownPair(t)
@@ -138,7 +209,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 		},
 		"a single server's copy has written before its partner starts": func(t *testing.T) {
 			s := grownPair(t)
-			s.Start(0)
+			startWithoutWitness(t, s, 0)
 			s.Put(0, "stray")
 			s.Start(1)
 			awaitSuperseded(t, s, 0)
@@ -148,7 +219,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 		},
 		"the operator prefers that copy": func(t *testing.T) {
 			s := grownPair(t)
-			s.Start(0)
+			startWithoutWitness(t, s, 0)
 			s.Put(0, "stray")
 			s.Start(1)
 			awaitSuperseded(t, s, 0)
@@ -182,9 +253,15 @@ func TestOldCopyOfAPair(t *testing.T) {
 }
 
 func TestInitialCheckBesideAnotherHistory(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	bubble.Each(t, map[string]func(*testing.T){"after a write": testInitialCheck("first"), "before the first write": testInitialCheck()})
+}
+
+func testInitialCheck(common ...string) func(*testing.T) {
+	return func(t *testing.T) {
 		s := nt.NewSite(t, 3, "--feature-gates=InitialCorruptCheck=true").Found()
-		s.Put(0, "first")
+		for _, key := range common {
+			s.Put(0, key)
+		}
 		s.Stop(0, 1, 2)
 		for _, dir := range s.Dir[:2] {
 			copyDir(t, dir, dir+".image")
@@ -197,7 +274,7 @@ func TestInitialCheckBesideAnotherHistory(t *testing.T) {
 		}
 		s.Start(0, 1)
 		s.Put(0, "stray")
-		s.WantKeys("first stray", 0, 1)
+		s.WantKeys(strings.Join(append(common, "stray"), " "), 0, 1)
 		s.Stop(0, 1)
 
 		s.Start(2)
@@ -205,5 +282,5 @@ func TestInitialCheckBesideAnotherHistory(t *testing.T) {
 		s.Start(0)
 		s.AwaitLog(0, "found different hash values")
 		s.AwaitLog(0, "initial corruption checking passed")
-	})
+	}
 }

@@ -4,19 +4,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
-// This file implements P9: a pair does not go on in silence from a pact that was used, if neither member knows of that use.
+// This file implements P9 and P10: a member does not go on in silence if the witness shows that its data are old.
 
 // firstPact is what a member knows of the pact with which it has started.
 type firstPact struct {
 	// id is set before Raft's tasks start. It is empty if the member had no pact, or was alone.
 	id string
+	// unpaired is set with id, if the member is alone, and has never had a pact or a fork.
+	unpaired bool
 	// used is set while the witness says that somebody else has used the pact. explained is set once that needs no check any more.
 	used      atomic.Pointer[witness.Standing]
 	explained atomic.Bool
@@ -45,7 +49,7 @@ func (p *pair) watchFirstPact(ctx context.Context) error {
 	return nil
 }
 
-var errOldPact = errors.New("the witness says that the pair has gone on since the data of both members")
+var errOldPact = errors.New("the witness says that both members have old data")
 
 // checkFirstPact returns nil once the pact of the start is known to hide no writes. It stops this member if the pact may hide some.
 func (p *pair) checkFirstPact(ctx context.Context) error {
@@ -60,6 +64,9 @@ func (p *pair) checkFirstPact(ctx context.Context) error {
 }
 
 func (p *pair) explainFirstPact(ctx context.Context) error {
+	if p.first.unpaired {
+		return p.checkUnpaired(ctx)
+	}
 	matters := func(s raft.PairState) bool {
 		return p.first.id != "" && s.Pact.ID == p.first.id && s.Voters <= 2 && p.log.Configured(s.Pact.Partner)
 	}
@@ -88,12 +95,41 @@ func (p *pair) explainFirstPact(ctx context.Context) error {
 	case other.Held && !s.Pact.Held(): // this member may have caught up since, so it is for the partner to stop
 		return nil
 	}
-	why := fmt.Sprintf("%v, so an old copy of a disk was put back", errOldPact)
-	if used.At.Known && !used.Spent() {
-		why += fmt.Sprintf(". %s went on alone after revision %d", used.Claimant, used.At.Tally.Revision)
-	}
-	p.supersede(ctx, why)
+	p.supersede(ctx, fmt.Sprintf("%v: an old copy of a disk was put back, and only the newer disk has all writes%s", errOldPact, describeClaim(*used)))
 	return errOldPact
+}
+
+// describeClaim returns a sentence for the end of a message, or "".
+func describeClaim(s witness.Standing) string {
+	if !s.At.Known || s.Spent() {
+		return ""
+	}
+	return fmt.Sprintf(". %s went on alone after revision %d", s.Claimant, s.At.Tally.Revision)
+}
+
+var errOldSingle = errors.New("this member runs on an old copy of its disk, from before its cluster became a pair")
+
+// checkUnpaired implements P10.
+func (p *pair) checkUnpaired(ctx context.Context) error {
+	points, err := p.witness().Points(ctx)
+	if err != nil || len(points) == 0 {
+		return err
+	}
+	ix, err := p.store.Linearizable(ctx)
+	if err != nil || p.side().Pact.ID != "" {
+		return err
+	}
+	l := ix.Lineage()
+	points = slices.DeleteFunc(points, func(at lineage.Point) bool {
+		recovered := lineage.GuessRaised(max(at.Tally.Revision, at.Restored), ix.Rev) // a member without others notes no fork
+		return !l.Judge(at).Lost() || at.Restored < l.Restored || recovered
+	})
+	if len(points) == 0 {
+		return nil
+	}
+	reached := slices.MaxFunc(points, lineage.Order).Tally.Revision
+	p.supersede(ctx, fmt.Sprintf("%v: the witness says that the pair has reached revision %d or more", errOldSingle, reached))
+	return errOldSingle
 }
 
 // usedWithout reports whether the witness shows a use of a member's pact that the member does not know of. A member that has given its

@@ -74,18 +74,16 @@ func (p *pair) started(ctx context.Context) error {
 	if s.Pact.ID != "" && (p.forcing != nil && p.forcing.recovery || p.recoveredWithout(s.Pact.Partner)) {
 		p.endLater(oldPact{id: s.Pact.ID, recovered: true})
 	}
-	if !p.isPair() {
-		return p.kind.started(ctx)
-	}
-	if p.forcing == nil && !s.Solo() {
+	if p.forcing == nil && !s.Solo() && p.isPair() {
 		p.first.id = s.Pact.ID
 	}
+	p.first.unpaired = p.forcing == nil && s.Solo() && s.Pact.ID == "" && len(p.managed.ownForks()) == 0
 	var asking sync.WaitGroup
 	asking.Go(func() { _ = p.kind.started(ctx) }) // the member has ended if it fails
 	brief, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	_ = p.checkFirstPact(brief) // watchFirstPact tries again
-	if s.Solo() && s.Pact.Partner != 0 {
+	if p.isPair() && s.Solo() && s.Pact.Partner != 0 {
 		asking.Go(func() { _ = p.checkPact(brief, s) }) // watchWitness tries again
 		if other, err := p.look(brief, s.Pact.Partner); err == nil && p.wentAlone(s) {
 			p.yieldsTo(brief, s.Pact.Partner, other)
@@ -210,6 +208,7 @@ func (p *pair) endLater(pacts ...oldPact) {
 // watchWitness makes sure that the witness would work if it were needed.
 func (p *pair) watchWitness(ctx context.Context) error {
 	var proved time.Time
+	missed := time.Now() // the last time at which the witness may have been away
 	for ctx.Err() == nil && p.member.ended() == nil {
 		s, changed := p.log.Pair().State()
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
@@ -226,7 +225,9 @@ func (p *pair) watchWitness(ctx context.Context) error {
 		pause := lookInterval
 		if err != nil {
 			pause = claimBackoff.Max
-			proved = time.Time{}
+			proved, missed = time.Time{}, time.Now()
+		} else if p.wentAlone(s) && time.Since(missed) < lookInterval {
+			pause = idleInterval // a recovered partner may have missed the witness too, and is about to end the pact
 		}
 		select {
 		case <-ctx.Done():
@@ -272,7 +273,8 @@ func (p *pair) checkPact(ctx context.Context, s raft.PairState) error {
 	switch s = p.side(); {
 	case s.Pact.ID != pact || !s.Solo():
 	case standing.Ended && p.wentAlone(s):
-		p.supersede(ctx, "the witness says that the cluster has gone on since this member was alone: a copy of its disk was put back, or its partner was recovered")
+		why := "the witness says that the cluster has gone on since this member was alone: a copy of its disk was put back, or its partner was recovered"
+		p.supersede(ctx, why+describeClaim(standing))
 	case standing.Open() && !s.Pact.Held():
 		_, err = p.witness().Spend(ctx, pact)
 	case standing.Open():

@@ -179,7 +179,7 @@ func testOldSideIsKept(t *testing.T) {
 	}
 	s.Start(0) // with its data, against the advice
 	awaitSuperseded(t, s, 0)
-	acceptLoss(t, s, "first old revived", 0, 2)
+	acceptLoss(t, s, "first old revived", 0) // the revived member has all writes of n2, which joins by itself
 }
 
 // The second recovery is made by a server that the old side never knew, and which has only heard of the first.

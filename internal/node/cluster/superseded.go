@@ -68,9 +68,14 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 	id, _ := log.Identity()
 	wrote := f == nil || log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
 	ours, theirs := finalLineage(ctx, log), lineage.Decode(note.GetLineage())
+	var whole *lineage.Lineage
+	if !log.HasUnapplied(isClientData) {
+		whole = ours
+	}
 	// Two members with the same writes may have given way to each other. One of them must keep its data then.
-	if r := lineage.Compare(ours, theirs); r == lineage.Behind || r == lineage.Same && note.GetRanked() {
-		wrote = wrote && log.HasUnapplied(isClientData)
+	// A restored member is behind the history that it was meant to replace, and keeps its data too.
+	if r := lineage.Compare(ours, theirs); (r == lineage.Behind || r == lineage.Same && note.GetRanked()) && theirs.KnowsRestoreOf(ours) {
+		wrote = wrote && whole == nil
 	}
 	own := cmp.Or(note.GetOwn(), new(peerspb.State))
 	own.Phase = peerspb.State_SUPERSEDED
@@ -82,7 +87,8 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 	own.Member = id.Member
 	own.LastTerm = end.Term
 	own.LastIndex = end.Index
-	return &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote, Loss: theirs.LossTo(ours), Lacked: ours.LossTo(theirs)}, log.Close()
+	kept := &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote, Loss: theirs.LossTo(ours), Lacked: ours.LossTo(theirs), Lineage: whole}
+	return kept, log.Close()
 }
 
 // finalLineage returns the lineage of a log that has stopped, or nil.

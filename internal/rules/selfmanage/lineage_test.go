@@ -24,6 +24,7 @@ var (
 	original  = wrote(copied, 2, 10, 20)
 	forked    = wrote(copied, 3, 10, 30)
 	restored  = copied.Restore(15)
+	wentOn    = wrote(restored, 4, 15, 25)
 	unrelated = wrote(new(lineage.Lineage), 9, 1, 40)
 )
 
@@ -75,7 +76,11 @@ func TestJudgeByLineage(t *testing.T) {
 		want   string
 	}{
 		"H7: a start beside a restore":      {states{other(restored), waiting(original)}, startingPair, "stops"},
-		"H7: beside a later restore":        {states{other(copied.Restore(16)), waiting(restored)}, startingPair, "stops"},
+		"H7: beside a later restore":        {states{other(wentOn.Restore(26)), waiting(wentOn)}, startingPair, "stops"},
+		"H7: one that gives up its writes":  {states{other(copied.Restore(26).Waive(wentOn.Point())), waiting(wentOn)}, startingPair, "stops"},
+		"H7: a higher one that is separate": {states{other(copied.Restore(2e9)), waiting(wentOn)}, startingPair, "reports"},
+		"H7: far above an unused restore":   {states{other(copied.Restore(2e9)), waiting(restored)}, startingPair, "stops"},
+		"H7: just above an unused restore":  {states{other(copied.Restore(16)), waiting(restored)}, startingPair, "reports"},
 		"H7: beside the same restore":       {states{other(restored), waiting(restored)}, startingPair, "reports"},
 		"H7: a start of the restored one":   {states{raised(other(original)), waiting(restored)}, startingPair, "reports"},
 		"H7: a raise is no restore":         {states{raised(other(original)), waiting(original)}, startingPair, "reports"},
@@ -103,6 +108,10 @@ func TestJudgeByLineage(t *testing.T) {
 		"H8: a member without a lineage":    {states{waiting(original), led("b", 1)}, nil, "stays"},
 		"H9: a leader of another history":   {states{at(forked, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stops"},
 		"H9: before it knows that leader":   {states{at(forked, led("abc", 3)), at(original, leaderless(led("abc", 3))), nil}, nil, "stops"},
+		"H9: a fork before the first write": {states{at(unrelated, led("abc", 3)), at(original, led("abc", 3)), nil}, nil, "stops"},
+		"H9: a leader that it has removed":  {states{at(forked, alone("ab")), at(original, leaderless(led("cb", 2))), nil}, removedA, "reports"},
+		"H9: a leader that lacks it":        {states{at(forked, led("ac", 3)), at(original, leaderless(led("abd", 3))), nil}, nil, "yields"},
+		"H8: removed, while it is alone":    {states{accuses(at(original, leaderless(led("ac", 2)))), at(forked, alone("ba"))}, nil, "stops"},
 		"H9: as that leader":                {states{at(original, led("bac", 3)), at(forked, led("bac", 3)), nil}, nil, "stays"},
 		"H9: beside a forked follower":      {states{at(original, led("cab", 3)), at(forked, led("cab", 3)), at(forked, led("cab", 3))}, nil, "stays"},
 		"H9: behind the leader":             {states{at(original, led("abc", 3)), at(copied, led("abc", 3)), nil}, nil, "stays"},
@@ -119,7 +128,8 @@ func TestJudgeByLineage(t *testing.T) {
 // statesOf returns the states that a member can have beside one peer, by a description.
 func statesOf(member, peer string) map[string]*peerspb.State {
 	lineages := map[string]*lineage.Lineage{
-		"none": nil, "copied": copied, "original": original, "forked": forked, "restored": restored, "unrelated": unrelated, "adopted": lineage.Adopt(8, 20),
+		"none": nil, "copied": copied, "original": original, "forked": forked, "restored": restored, "unrelated": unrelated,
+		"went on": wentOn, "restored again": wentOn.Restore(26), "adopted": lineage.Adopt(8, 20),
 	}
 	all := map[string]*peerspb.State{}
 	for role, s := range map[string]*peerspb.State{

@@ -57,6 +57,8 @@ func (s Survey) Outage(cluster uint64) Outage {
 	text := fmt.Sprintf("the cluster has lost its majority, and serves nobody: only %d of its %d voters run with their data; %v. ",
 		len(running), voters, slices.Concat(lost, silent))
 	switch {
+	case len(running)+len(silent) > voters/2 && voters == 2: // only the witness knows whether a lone member's writes are gone
+		text += "Start the other member on its newest data. Only if that server is gone for good: "
 	case len(running)+len(silent) > voters/2:
 		text += fmt.Sprintf("Start the servers that do not answer, and nothing is lost. After kubectl scale, scale back to %d. "+
 			"To shrink a cluster, run keelson member resize first, or helm upgrade --set replicas=N. Only if those servers are gone for good: ",
@@ -72,8 +74,11 @@ func (s Survey) Outage(cluster uint64) Outage {
 	if len(silent) > 0 {
 		steps += ". " + RestoreAlone
 	}
-	text += recoveryAdvice(newest, backup, steps)
 	kept := s.where(Answer.isSuperseded)
+	if len(kept) > 0 && backup == nil {
+		text += "Of the members that are not superseded, "
+	}
+	text += recoveryAdvice(newest, backup, steps)
 	if len(kept) > 0 {
 		text += fmt.Sprintf(". But %v. Give --accept-loss to the command, on the server whose data you keep", kept)
 	}

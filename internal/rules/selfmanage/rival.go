@@ -78,16 +78,20 @@ func (h History) relate(x *peerspb.State) (r relation) {
 		r.apart, r.loses, r.why = true, true, "this member runs on an old copy of its disk, and %s has later writes"
 	case !x.CallerRemoved && isOldCopy(x, h.State, h.Removed(x.Member)):
 		r.wins = true
-	case wouldFollow(h.State, x) && lineage.Compare(lineageOf(h.State), lineageOf(x)) == lineage.Forked: // H9
+	case x.Leader != x.Member || !lineage.Compare(lineageOf(h.State), lineageOf(x)).Parted():
+	case wouldFollow(h.State, x) && !h.Removed(x.Member): // H9
 		r.apart, r.loses, r.why = true, true, "the other members have gone back, and %s leads another history"
+	case h.Leader == 0:
+		r.apart = true
 	}
 	return r
 }
 
-// wouldFollow reports whether b is a's leader, or is about to be. A server that leads only itself is not, if a has a majority without it.
+// wouldFollow reports whether the leader b is a's, or is about to be. It is not if it does not know a. Nor is a server that leads only
+// itself, if a has a majority without it.
 func wouldFollow(a, b *peerspb.State) bool {
 	voters := len(filter(a.Members, func(m *peerspb.Member) bool { return !m.Learner }))
-	return b.Leader == b.Member && a.Leader != a.Member && !IsOnlyVoter(a) && (a.Leader == b.Member || a.Leader == 0 && (voters <= 2 || !IsOnlyVoter(b)))
+	return a.Leader != a.Member && !IsOnlyVoter(a) && (a.Leader == b.Member || a.Leader == 0 && lists(b, a.Member) && (voters <= 2 || !IsOnlyVoter(b)))
 }
 
 func lineageOf(s *peerspb.State) *lineage.Lineage { return lineage.Decode(s.GetLineage()) }
@@ -103,7 +107,7 @@ func isOldCopy(a, b *peerspb.State, removed bool) bool {
 	if !IsOnlyVoter(a) || a.Member == b.Member || !Lacks(a, b) || IsOnlyVoter(b) && lists(a, b.Member) && lists(b, a.Member) {
 		return false
 	}
-	return lineage.Compare(lineageOf(a), lineageOf(b)) == lineage.Behind || (lists(b, a.Member) || removed) && !lists(a, b.Member)
+	return lineage.Compare(lineageOf(a), lineageOf(b)) == lineage.Behind || removed || lists(b, a.Member) && !lists(a, b.Member)
 }
 
 // IsOnlyVoter reports whether a member commits by itself.
@@ -113,10 +117,14 @@ func IsOnlyVoter(s *peerspb.State) bool {
 
 // restoredWithout reports whether a's history has a restore that is later than all of b's. It never holds both ways.
 func restoredWithout(a, b *peerspb.State) bool {
-	if x, y := lineageOf(a), lineageOf(b); x.Related(y.Point()) {
-		return x.Restored > y.Restored
+	switch x, y := lineageOf(a), lineageOf(b); {
+	case !x.Related(y.Point()):
+		return lineage.GuessRaised(b.Revision, a.Revision)
+	case y.Restored != 0 && len(y.SinceRestore()) == 0: // no write shows whether a has seen that restore
+		return lineage.GuessRaised(y.Restored, x.Restored)
+	default:
+		return x.Restored > y.Restored && x.KnowsRestoreOf(y)
 	}
-	return lineage.GuessRaised(b.Revision, a.Revision)
 }
 
 // haveUnknownLeaders reports whether two members have different leaders, and one does not know the other's. The disk image of a member
@@ -269,6 +277,13 @@ func isVoter(s *peerspb.State, member uint64) bool {
 
 func votesAt(s *peerspb.State, url string) bool {
 	return slices.ContainsFunc(s.Members, func(m *peerspb.Member) bool { return !m.Learner && slices.Contains(m.PeerUrls, url) })
+}
+
+// IsAheadOf reports whether a cluster serves that has all writes of a superseded server, and more (H6).
+func (s Survey) IsAheadOf(kept *lineage.Lineage) bool {
+	led, _ := s.Led() // of several clusters none counts
+	theirs := lineageOf(led)
+	return lineage.Compare(kept, theirs) == lineage.Behind && theirs.KnowsRestoreOf(kept)
 }
 
 // MayRevive returns nil if the superseded server with the state own may recover (H6). The survey must include it.

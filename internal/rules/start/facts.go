@@ -93,6 +93,8 @@ type Kept struct {
 	Wrote bool
 	// Loss is what only this member has, and Lacked what only the other history has. Each is zero if it is not certain.
 	Loss, Lacked lineage.Loss
+	// Lineage stands for all writes of the member. It is nil if it is unknown, or if the Raft log has further writes.
+	Lineage *lineage.Lineage
 }
 
 // Store describes a loaded store.

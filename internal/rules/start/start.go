@@ -309,6 +309,11 @@ func (f *Facts) keepOrGiveUp() Step {
 		return exit(&Transition{To: Superseded, Why: f.Kept.Why})
 	case !f.Kept.Wrote:
 		return do(GiveUp)
+	case f.Kept.Lineage == nil:
+	case len(f.Surveys) == 0:
+		return do(AskPeers)
+	case f.Surveys[0].IsAheadOf(f.Kept.Lineage):
+		return do(GiveUp)
 	}
 	return wait(f.parked())
 }
@@ -328,8 +333,9 @@ func (f *Facts) parked() condition.Condition {
 	return condition.Condition{
 		Name: condition.Superseded,
 		Text: text,
-		Remedy: fmt.Sprintf("To give those writes up and join, run keelson member accept %s on this server. To go on with its data instead, "+
-			"stop the servers of the other history, move their data away, and run keelson member recover --accept-loss %[1]s on this server", f.DataDirFlag),
+		Remedy: fmt.Sprintf("To give up this member's data and join, start the other history until it has a leader, and run keelson member accept %s "+
+			"on this server. To go on with this member's data instead, stop the servers of the other history, move their data away, "+
+			"and run keelson member recover --accept-loss %[1]s on this server", f.DataDirFlag),
 	}
 }
 

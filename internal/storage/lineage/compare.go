@@ -74,6 +74,20 @@ func (l *Lineage) Related(p Point) bool {
 	return l != nil && len(l.Generations) > 0 && l.Generations[0].ID == p.Root
 }
 
+// SinceRestore returns the generations that the store has begun since its last restore.
+func (l *Lineage) SinceRestore() []Generation {
+	return slices.DeleteFunc(slices.Clone(l.Generations), func(g Generation) bool { return g.After < l.Restored })
+}
+
+// KnowsRestoreOf reports whether the store is known to have come after the other's last restore, if that has one. It then has or has
+// given up writes that followed that restore. A higher revision alone would not show that.
+func (l *Lineage) KnowsRestoreOf(other *Lineage) bool {
+	return other.Restored == 0 || slices.ContainsFunc(other.SinceRestore(), func(theirs Generation) bool {
+		return slices.ContainsFunc(l.Generations, func(g Generation) bool { return g.ID == theirs.ID }) ||
+			slices.ContainsFunc(l.Waived, func(w Waiver) bool { return w.Generation == theirs.ID })
+	})
+}
+
 // Relation says how one store stands to another. Waivers play no part in it.
 type Relation int
 
@@ -90,6 +104,9 @@ const (
 	// Unrelated: both have writes, and share none.
 	Unrelated
 )
+
+// Parted reports whether each store has writes that the other lacks.
+func (r Relation) Parted() bool { return r == Forked || r == Unrelated }
 
 // Compare returns how a stands to b.
 func Compare(a, b *Lineage) Relation {

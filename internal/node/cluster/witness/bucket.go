@@ -3,12 +3,15 @@ package witness
 import (
 	"bytes"
 	"context"
+	"slices"
+	"strings"
 )
 
 // BucketClient is the part of backup.S3 that a witness needs. It keeps the S3 client out of programs that open no bucket.
 type BucketClient interface {
 	CreateObject(ctx context.Context, name string, data []byte) error
 	ReadSmallObject(ctx context.Context, name string, limit int64) ([]byte, error)
+	ListObjects(ctx context.Context, prefix string, fn func(name string, size int64)) error
 	String() string
 }
 
@@ -36,4 +39,16 @@ func (b *Bucket) Create(ctx context.Context, name string, data []byte) error {
 // Read implements Place.
 func (b *Bucket) Read(ctx context.Context, name string) ([]byte, error) {
 	return b.running.run(ctx, func() ([]byte, error) { return b.client.ReadSmallObject(ctx, name, MaxRecord) })
+}
+
+// Folders implements Place.
+func (b *Bucket) Folders(ctx context.Context, folder string) ([]string, error) {
+	return b.running.list(ctx, func() (names []string, _ error) {
+		err := b.client.ListObjects(ctx, folder, func(name string, _ int64) {
+			if inner, _, ok := strings.Cut(strings.TrimPrefix(name, folder), "/"); ok {
+				names = append(names, inner)
+			}
+		})
+		return slices.Compact(names), err
+	})
 }

@@ -36,3 +36,15 @@ func (c calls) run(ctx context.Context, do func() ([]byte, error)) ([]byte, erro
 		return nil, fmt.Errorf("no answer: %w", ctx.Err())
 	}
 }
+
+// list is like run, for a call that returns names.
+func (c calls) list(ctx context.Context, call func() ([]string, error)) ([]string, error) {
+	var names []string
+	if _, err := c.run(ctx, func() (_ []byte, err error) {
+		names, err = call()
+		return nil, err
+	}); err != nil {
+		return nil, err // the call may still run, and set the names
+	}
+	return names, nil
+}

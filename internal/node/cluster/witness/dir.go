@@ -213,6 +213,24 @@ func (d *Dir) read(name string) ([]byte, error) {
 	return data, withoutVerdict(err)
 }
 
+// Folders implements Place.
+func (d *Dir) Folders(ctx context.Context, folder string) ([]string, error) {
+	names, err := d.running.list(ctx, func() (names []string, _ error) {
+		entries, err := os.ReadDir(filepath.Join(d.root, folder))
+		if errors.Is(err, fs.ErrNotExist) {
+			_, err = accessOf(d.root)
+		}
+		for _, e := range entries {
+			names = append(names, e.Name())
+		}
+		return names, err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list %s in %s: %w", folder, d, err)
+	}
+	return names, nil
+}
+
 func readSmallFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {

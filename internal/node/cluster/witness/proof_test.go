@@ -104,3 +104,7 @@ func TestProofNoticesAWorseServer(t *testing.T) {
 		})
 	}
 }
+
+func (*server) ListObjects(context.Context, string, func(string, int64)) error {
+	return errors.ErrUnsupported
+}

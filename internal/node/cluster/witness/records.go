@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"regexp"
+	"slices"
 	"sync"
 
 	"github.com/keelson-io/keelson/internal/storage/lineage"
@@ -22,7 +23,7 @@ const (
 	ended
 )
 
-// record is the content of a record. Only the token decides anything. The rest is for people.
+// record is the content of a record. The token decides who wins, and the point shows old copies. The rest is for people.
 type record struct {
 	Says  string `json:"says"`
 	By    string `json:"by"`
@@ -76,8 +77,10 @@ func CheckPact(id string) error {
 	return nil
 }
 
+func (w Witness) folder() string { return fmt.Sprintf("%s%016x/", folder, w.Cluster) }
+
 func (w Witness) path(pact string, number int) string {
-	return fmt.Sprintf("%s%016x/%s/%d", folder, w.Cluster, pact, number)
+	return fmt.Sprintf("%s%s/%d", w.folder(), pact, number)
 }
 
 func (w Witness) create(ctx context.Context, pact string, number int, r record) error {
@@ -133,12 +136,11 @@ func (w Witness) Claim(ctx context.Context, pact, token string) (Standing, error
 	return s, failed
 }
 
-// Look reads the records of a pact, all at once.
-func (w Witness) Look(ctx context.Context, pact string) (Standing, error) {
+// read returns the records of a pact by their numbers, and whether it is claimed. It reads all at once.
+func (w Witness) read(ctx context.Context, pact string) (data [ended + 1][]byte, isClaimed bool, _ error) {
 	if err := CheckPact(pact); err != nil {
-		return Standing{}, err
+		return data, false, err
 	}
-	var data [ended + 1][]byte
 	var errs [ended + 1]error
 	var reading sync.WaitGroup
 	for number := begun; number <= ended; number++ {
@@ -147,16 +149,48 @@ func (w Witness) Look(ctx context.Context, pact string) (Standing, error) {
 	reading.Wait()
 	for _, err := range errs {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return Standing{}, err
+			return data, false, err
 		}
+	}
+	return data, errs[claimed] == nil, nil
+}
+
+// Look returns the standing of a pact.
+func (w Witness) Look(ctx context.Context, pact string) (Standing, error) {
+	data, isClaimed, err := w.read(ctx, pact)
+	if err != nil {
+		return Standing{}, err
 	}
 	var claim record
 	_ = json.Unmarshal(data[claimed], &claim) // nobody wins a damaged claim
 	// Some proxies answer every request with a page of their own. That must not end a pact, or stand for one.
 	return Standing{
-		Known: isRecord(data[begun]), Ended: isRecord(data[ended]), Claimed: errs[claimed] == nil, Claimant: claim.By, Token: claim.Token,
+		Known: isRecord(data[begun]), Ended: isRecord(data[ended]), Claimed: isClaimed, Claimant: claim.By, Token: claim.Token,
 		At: lineage.ParsePoint(claim.At),
 	}, nil
+}
+
+// sampledPacts limits the pacts that Points reads. Nearly each one is later than a copy from before the first.
+const sampledPacts = 16
+
+// Points returns the points that the cluster's records name. It reads only some, if there are many.
+func (w Witness) Points(ctx context.Context) ([]lineage.Point, error) {
+	pacts, err := w.Place.Folders(ctx, w.folder())
+	pacts = slices.DeleteFunc(pacts, func(id string) bool { return CheckPact(id) != nil })
+	var points []lineage.Point
+	for _, pact := range pacts[:min(len(pacts), sampledPacts)] {
+		data, _, err := w.read(ctx, pact)
+		if err != nil {
+			return nil, err
+		}
+		for _, one := range data {
+			var r record
+			if json.Unmarshal(one, &r) == nil && r.At != "" {
+				points = append(points, lineage.ParsePoint(r.At))
+			}
+		}
+	}
+	return points, err
 }
 
 func isRecord(data []byte) bool {

@@ -6,7 +6,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
 func begin(t *testing.T) (w Witness, pact string) {
@@ -85,5 +89,44 @@ func TestProbe(t *testing.T) {
 		if err := Probe(t.Context(), c.place); !errors.Is(err, c.want) {
 			t.Errorf("case %d: got %v, want %v", i, err, c.want)
 		}
+	}
+}
+
+// dirBucket is a bucket whose objects are the files of a directory.
+type dirBucket struct{ *Dir }
+
+func (b dirBucket) CreateObject(ctx context.Context, name string, data []byte) error {
+	return b.Create(ctx, name, data)
+}
+
+func (b dirBucket) ReadSmallObject(ctx context.Context, name string, _ int64) ([]byte, error) {
+	return b.Read(ctx, name)
+}
+
+func (b dirBucket) ListObjects(_ context.Context, prefix string, fn func(string, int64)) error {
+	return fs.WalkDir(os.DirFS(b.root), ".", func(name string, e fs.DirEntry, err error) error {
+		if err == nil && !e.IsDir() && strings.HasPrefix(name, prefix) {
+			fn(name, 0)
+		}
+		return err
+	})
+}
+
+func TestPointsOfOneCluster(t *testing.T) {
+	at := lineage.Adopt(1, 5).Point()
+	for _, place := range []Place{NewDir(t.TempDir()), NewBucket(dirBucket{NewDir(t.TempDir())})} {
+		w := Witness{Place: place, Cluster: 7, At: at}
+		pact, err := w.Begin(t.Context())
+		if err = errors.Join(err, w.End(t.Context(), pact)); err != nil {
+			t.Fatal(err)
+		}
+		for cluster, want := range map[uint64][]lineage.Point{7: {at, at}, 8: nil} {
+			if got, err := (Witness{Place: place, Cluster: cluster}).Points(t.Context()); err != nil || !slices.Equal(got, want) {
+				t.Errorf("%T, cluster %d: got %v, %v, want %v", place, cluster, got, err, want)
+			}
+		}
+	}
+	if _, err := (Witness{Place: NewDir(filepath.Join(t.TempDir(), "unmounted"))}).Points(t.Context()); err == nil {
+		t.Error("a missing directory counts as an empty one")
 	}
 }
