@@ -233,11 +233,11 @@ func (w *world) loneImageReturns() {
 		time.AfterFunc(time.Minute, release)
 	}
 	n.enable()
-	w.await("the condition superseded", func() error {
-		if _, err := w.tryContents(n); err == nil {
+	w.await("the condition superseded, or a member that has joined anew", func() error {
+		switch c, err := w.tryContents(n); {
+		case err == nil && !c.has(last):
 			w.fail(promiseOneHistory, "%s serves an old image", n)
-		}
-		if !n.reports(condition.Superseded) {
+		case err != nil && !n.reports(condition.Superseded):
 			return fmt.Errorf("%s does not report it", n)
 		}
 		return nil
