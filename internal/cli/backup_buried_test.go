@@ -83,3 +83,17 @@ func TestSecondKindKeepsEncryption(t *testing.T) {
 		})
 	}
 }
+
+func TestOtherStoreDecidesNoEncryption(t *testing.T) {
+	t.Parallel()
+	place, dir := t.TempDir(), t.TempDir()
+	recipient, _ := kt.AgeKey(t)
+	for dir, flag := range map[string]string{t.TempDir(): "--backup-recipient=" + recipient, dir: "--backup-unencrypted"} {
+		s, c := beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms", flag)
+		kt.Create(t, c, "k", "v")
+		await.Until(t, "a timeline", func() bool { return s.Log.Has("has begun a timeline") == nil })
+		kt.OK(t, s.Stop())
+	}
+	beginWith(t, dir, "--backup-to", place, "--backup-continuous=10ms", "--backup-schedule=@every 1s")
+	await.Until(t, "a snapshot", func() bool { return len(snapshotsIn(t, place)) > 0 })
+}

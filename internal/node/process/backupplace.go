@@ -9,7 +9,6 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
-	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // backupPlace is the directory or bucket that the flags name for backups.
@@ -58,31 +57,30 @@ func (p backupPlace) listSnapshots(ctx context.Context, target backup.Target) ([
 	return snapshots, err
 }
 
-// The first backup of one kind takes its encryption from the other kind. Credentials that are good for only one kind cannot see the other.
+// The first backup of one kind takes its encryption from the other kind. Backups that cannot be listed count as plain: the credentials
+// may be good for only one kind, and that kind must not fail for it.
 
-func snapshotsEncrypted(ctx context.Context, place archive.Objects) (bool, error) {
+func snapshotsEncrypted(ctx context.Context, place archive.Objects) bool {
 	target, ok := place.(backup.Target)
 	if !ok {
-		return false, nil
+		return false
 	}
-	all, err := source.Snapshots(ctx, target)
-	if errors.Is(err, backup.ErrForbidden) {
-		return false, nil
-	}
-	return backup.LastEncrypted(all, 0), err
+	all, _ := target.List(ctx)
+	return backup.LastEncrypted(all, 0)
 }
 
-func continuousEncrypted(ctx context.Context, target backup.Target) (bool, error) {
+// continuousEncrypted asks the backups of other stores only if this one has none.
+func continuousEncrypted(ctx context.Context, target backup.Target, own archive.StoreID) bool {
 	place, ok := target.(archive.Objects)
 	if !ok {
-		return false, nil
+		return false
 	}
 	switch catalog, err := archive.List(ctx, place); {
-	case errors.Is(err, backup.ErrForbidden):
-		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("list the continuous backup: %w", err)
+		return false
+	case catalog.Store(own) != nil:
+		return catalog.Store(own).Encrypted()
 	default:
-		return slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted), nil
+		return slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -85,7 +86,9 @@ func (b *scheduledBackups) newRunner() *backup.Runner {
 		Loaded: b.loadedRevision(), LoadedAt: b.loadedAt,
 		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
 		KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,
-		OthersEncrypted: func(ctx context.Context) (bool, error) { return continuousEncrypted(ctx, b.target) },
+		OthersEncrypted: func(ctx context.Context) bool {
+			return continuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store))
+		},
 	})
 }
 

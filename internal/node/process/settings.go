@@ -228,7 +228,7 @@ func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err err
 		return nil, fmt.Errorf("--backup-recipient: %w", err)
 	}
 	s.Place, err = backupPlaceOf(o, host).openObjects()
-	s.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, s.Place) }
+	s.SnapshotsEncrypted = func(ctx context.Context) bool { return snapshotsEncrypted(ctx, s.Place) }
 	return s, err
 }
 
