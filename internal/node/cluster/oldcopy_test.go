@@ -158,6 +158,35 @@ func TestOldCopyOfAPair(t *testing.T) {
 			time.Sleep(time.Minute)
 			s.WantKeys("first recovered", 0)
 		},
+		"that copy recovers above the pair's revision": func(t *testing.T) {
+			s := grownPair(t)
+			s.Start(1)
+			s.WantKeys("first paired", 1)
+			s.Empty(0)
+			s.Start(0)
+			awaitWhole(s, "first paired")
+			awaitWholePair(s)
+			s.Stop(0)
+			s.Stop(1)
+			s.Start(0)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			seen := s.Put(0, "raised")
+			s.Empty(1)
+			s.Start(1)
+			awaitWhole(s, "first paired raised")
+			awaitWholePair(s)
+			s.Stop(0, 1)
+			copyDir(t, s.Dir[0]+".image", s.Dir[0])
+			s.Start(0)
+			awaitSuperseded(t, s, 0)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			if revision := s.Put(0, "recovered"); revision <= seen {
+				t.Errorf("revision %d follows %d", revision, seen)
+			}
+			s.Stop(0)
+			s.Start(0)
+			s.WantKeys("first recovered", 0)
+		},
 		"the copy of a lone member returns after it was replaced": func(t *testing.T) {
 			s, _ := newPair(t)
 			s.Stop(1)
@@ -211,6 +240,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s := grownPair(t)
 			startWithoutWitness(t, s, 0)
 			s.Put(0, "stray")
+			s.AwaitLog(0, "the witness cannot say yet")
 			s.Start(1)
 			awaitSuperseded(t, s, 0)
 			s.AwaitLog(0, "this member has revision 3, which the other history lacks")

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
@@ -34,10 +35,14 @@ func (p *pair) tune(o *raft.Options) {
 
 // watchFirstPact repeats checkFirstPact until that has decided.
 func (p *pair) watchFirstPact(ctx context.Context) error {
-	for p.member.ended() == nil {
+	for warned := false; p.member.ended() == nil; {
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
 		err := p.checkFirstPact(errand)
 		cancel()
+		if err != nil && p.first.unpaired && !warned && ctx.Err() == nil && p.member.ended() == nil {
+			p.logger.Warn("the witness cannot say yet whether this server runs on an old copy of its disk", "witness", p.place.String(), "error", err)
+			warned = true
+		}
 		pause := claimBackoff.Max
 		if p.first.used.Load() != nil {
 			pause = busyInterval // only the partner is asked, and an election waits for its answer
@@ -95,7 +100,8 @@ func (p *pair) explainFirstPact(ctx context.Context) error {
 	case other.Held && !s.Pact.Held(): // this member may have caught up since, so it is for the partner to stop
 		return nil
 	}
-	p.supersede(ctx, fmt.Sprintf("%v: an old copy of a disk was put back, and only the newer disk has all writes%s", errOldPact, describeClaim(*used)))
+	why := fmt.Sprintf("%v: an old copy of a disk was put back, and only the newer disk has all writes%s", errOldPact, describeClaim(*used))
+	p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: used.At.Reached()})
 	return errOldPact
 }
 
@@ -121,14 +127,18 @@ func (p *pair) checkUnpaired(ctx context.Context) error {
 	}
 	l := ix.Lineage()
 	points = slices.DeleteFunc(points, func(at lineage.Point) bool {
-		recovered := lineage.GuessRaised(max(at.Tally.Revision, at.Restored), ix.Rev) // a member without others notes no fork
+		recovered := lineage.GuessRaised(at.Reached(), ix.Rev) // a member without others notes no fork
 		return !l.Judge(at).Lost() || at.Restored < l.Restored || recovered
 	})
 	if len(points) == 0 {
 		return nil
 	}
-	reached := slices.MaxFunc(points, lineage.Order).Tally.Revision
-	p.supersede(ctx, fmt.Sprintf("%v: the witness says that the pair has reached revision %d or more", errOldSingle, reached))
+	var reached int64
+	for _, at := range points {
+		reached = max(reached, at.Reached())
+	}
+	why := fmt.Sprintf("%v: the witness says that the pair has reached revision %d or more", errOldSingle, reached)
+	p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: reached})
 	return errOldSingle
 }
 

@@ -193,3 +193,24 @@ func TestH9SparesAMemberOfAnotherMajority(t *testing.T) {
 		}
 	}
 }
+
+func TestSupersededServerJoinsOnlyWhatCameAfterIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		kept   *lineage.Lineage
+		serves *peerspb.State
+		want   bool
+	}{
+		"more writes":                   {copied, at(original, led("a", 2)), true},
+		"the same writes":               {original, at(original, led("a", 2)), false},
+		"other writes":                  {forked, at(original, led("a", 2)), false},
+		"no leader":                     {copied, at(original, leaderless(led("a", 2))), false},
+		"no lineage":                    {copied, led("a", 2), false},
+		"what its restore has replaced": {restored, at(original, led("a", 2)), false},
+		"its own restore, gone on":      {restored, at(wentOn, led("a", 2)), true},
+		"another restore of that file":  {restored, at(wentOn, foreign(led("a", 2))), false},
+	} {
+		if got := surveyOf(c.serves).IsAheadOf(led("b", 2), c.kept); got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}

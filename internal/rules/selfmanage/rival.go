@@ -280,10 +280,11 @@ func votesAt(s *peerspb.State, url string) bool {
 }
 
 // IsAheadOf reports whether a cluster serves that has all writes of a superseded server, and more (H6).
-func (s Survey) IsAheadOf(kept *lineage.Lineage) bool {
+func (s Survey) IsAheadOf(own *peerspb.State, kept *lineage.Lineage) bool {
 	led, _ := s.Led() // of several clusters none counts
 	theirs := lineageOf(led)
-	return lineage.Compare(kept, theirs) == lineage.Behind && theirs.KnowsRestoreOf(kept)
+	sameRestore := led.GetCluster() == own.GetCluster() && led.GetOrigin() == own.GetOrigin()
+	return lineage.Compare(kept, theirs) == lineage.Behind && (theirs.KnowsRestoreOf(kept) || sameRestore && theirs.Restored == kept.Restored)
 }
 
 // MayRevive returns nil if the superseded server with the state own may recover (H6). The survey must include it.

@@ -312,7 +312,7 @@ func (f *Facts) keepOrGiveUp() Step {
 	case f.Kept.Lineage == nil:
 	case len(f.Surveys) == 0:
 		return do(AskPeers)
-	case f.Surveys[0].IsAheadOf(f.Kept.Lineage):
+	case f.Surveys[0].IsAheadOf(f.Kept.Own, f.Kept.Lineage):
 		return do(GiveUp)
 	}
 	return wait(f.parked())

@@ -195,6 +195,9 @@ type Point struct {
 	Restored         int64
 }
 
+// Reached returns the highest revision that the state is known to have had.
+func (p Point) Reached() int64 { return max(p.Tally.Revision, p.Restored) }
+
 // Point returns the present point.
 func (l *Lineage) Point() Point {
 	switch {
