@@ -65,7 +65,7 @@ func (p *pair) handOver(ctx context.Context) {
 		if absent := p.absent(p.store.Index()); s.Solo() && len(absent) > 0 {
 			partner = absent[0]
 		}
-		if p.links.Conn(partner) == nil || s.Lost {
+		if p.links.Conn(partner) == nil { // a lost partner is asked too: it may be back, and a claim of this member would keep it waiting
 			return
 		}
 		asking, cancel := context.WithTimeout(ctx, p.flags.ElectionTimeout)
