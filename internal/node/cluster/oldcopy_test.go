@@ -34,6 +34,15 @@ func lostLoneWrites(t *testing.T) (*nt.Site, int64) {
 
 // grownPair returns a stopped pair with the keys "first" and "paired". Its first member has a copy from its time as a single server.
 func grownPair(t *testing.T) *nt.Site {
+	s := growPair(t)
+	s.Stop(0)
+	s.Stop(1)
+	copyDir(t, s.Dir[0]+".image", s.Dir[0])
+	return s
+}
+
+// growPair is like grownPair, but leaves the pair running, and the copy beside it.
+func growPair(t *testing.T) *nt.Site {
 	s := nt.NewSite(t, 2, "--witness="+t.TempDir(), "--initial-size=1")
 	_, stop := s.First(1).StartOne(t, 0)
 	s.Put(0, "first")
@@ -47,9 +56,6 @@ func grownPair(t *testing.T) *nt.Site {
 	s.AwaitCluster(0, 1)
 	awaitWholePair(s)
 	s.Put(0, "paired")
-	s.Stop(0)
-	s.Stop(1)
-	copyDir(t, s.Dir[0]+".image", s.Dir[0])
 	return s
 }
 
@@ -157,6 +163,25 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.Start(0)
 			time.Sleep(time.Minute)
 			s.WantKeys("first recovered", 0)
+		},
+		"the witness has no record of the pair's writes": func(t *testing.T) {
+			s := growPair(t)
+			s.Stop(0, 1) // neither takes over
+			copyDir(t, s.Dir[0]+".image", s.Dir[0])
+			s.Start(0)
+			awaitSuperseded(t, s, 0)
+			s.AwaitLog(0, "the pair has reached revision 2 or more")
+			s.NeverLogged("ready to serve", 0)
+		},
+		"a new store has the cluster ID of an earlier pair": func(t *testing.T) {
+			s := grownPair(t)
+			s.Empty(0, 1)
+			_, stop := s.First(1).StartOne(t, 0)
+			s.Put(0, "new")
+			stop()
+			s.Start(0)
+			time.Sleep(time.Minute)
+			s.WantKeys("new", 0)
 		},
 		"that copy recovers above the pair's revision": func(t *testing.T) {
 			s := grownPair(t)

@@ -125,10 +125,10 @@ func (p *pair) checkUnpaired(ctx context.Context) error {
 	if err != nil || p.side().Pact.ID != "" {
 		return err
 	}
-	l := ix.Lineage()
+	l, neverPaired := ix.Lineage(), len(ix.Members()) == 1 && len(ix.RemovedMembers()) == 0
 	points = slices.DeleteFunc(points, func(at lineage.Point) bool {
 		recovered := lineage.GuessRaised(at.Reached(), ix.Rev) // a member without others notes no fork
-		return !l.Judge(at).Lost() || at.Restored < l.Restored || recovered
+		return !l.Related(at) || at.Restored < l.Restored || recovered || !neverPaired && !l.Judge(at).Lost()
 	})
 	if len(points) == 0 {
 		return nil
