@@ -46,7 +46,7 @@ var exitsOnBadData = func() (all []excuse) {
 	for _, message := range []string{
 		"the log is damaged", "the Raft log is older than the database", "was --wal-dir given before?",
 		"the database does not belong to this Raft log", "has already been bootstrapped", "the log has a different history",
-		"If Keelson wrote this file, it is damaged", "the header is damaged",
+		"If Keelson wrote this file, it is damaged", "the header is damaged", "found data inconsistency with peers",
 	} {
 		all = append(all, allow(fmt.Sprintf("an exit with %q", message), "emergencies/does-not-start.md", message))
 	}
