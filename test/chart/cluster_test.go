@@ -154,7 +154,7 @@ func TestMistakes(t *testing.T) {
 	r.helm("upgrade")
 	r.settled("the wanted size mended", 3)
 
-	r.helm("uninstall", "--wait", "--cascade=foreground")
+	r.uninstall()
 	r.refused("Install with replicas=3", r.tryHelm("install", replicas(1)))
 	r.helm("install")
 	r.settled("installed on the old volumes", 3)

@@ -222,6 +222,19 @@ func (r *release) helm(command string, args ...string) {
 	r.must("", r.tryHelm(command, args...))
 }
 
+// uninstall returns once the servers are gone. Helm's own --wait can fail at once, while the StatefulSet is still terminating.
+func (r *release) uninstall() {
+	r.t.Helper()
+	r.helm("uninstall", "--cascade=foreground")
+	r.until("the end of the release", func() error {
+		left, err := run(r.t.Context(), "", "kubectl", "-n", r.namespace, "get", "statefulsets,services", "-o=name", "-l=app.kubernetes.io/instance="+name)
+		if err == nil && strings.Contains(left, "/") {
+			return fmt.Errorf("these are left: %s", left)
+		}
+		return err
+	})
+}
+
 func (r *release) member(n int) string { return fmt.Sprintf("%s-%d", r.service, n) }
 
 type pod struct {

@@ -59,7 +59,7 @@ func TestRestore(t *testing.T) {
 		{backedUp, fmt.Sprint("--set=restore.to=", moment), 1, keys[1:]},
 		{replicas(3), "--set=restore.snapshot=saved.db,restore.existingClaim=backups", 3, keys[2:]},
 	} {
-		r.helm("uninstall", "--wait", "--cascade=foreground")
+		r.uninstall()
 		r.kubectl("delete", "pvc", "store-"+r.member(0))
 		r.helm("install", c.values, c.source, "--wait", "--wait-for-jobs")
 		r.helm("upgrade", c.values)
