@@ -20,7 +20,7 @@ import (
 type firstPact struct {
 	// id is set before Raft's tasks start. It is empty if the member had no pact, or was alone.
 	id string
-	// unpaired is set with id, if the member is alone, and has never had a pact or a fork.
+	// unpaired is set before those tasks too, if the member is alone, and has never had a pact or a fork.
 	unpaired bool
 	// used is set while the witness says that somebody else has used the pact. explained is set once that needs no check any more.
 	used      atomic.Pointer[witness.Standing]

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"slices"
 
 	"github.com/keelson-io/keelson/backup"
@@ -59,24 +60,31 @@ func (p backupPlace) listSnapshots(ctx context.Context, target backup.Target) ([
 
 // The first backup of one kind takes its encryption from the other kind. Backups that cannot be listed count as plain: the credentials
 // may be good for only one kind, and that kind must not fail for it.
+const encryptionUnknown = "the other kind of backup in this destination cannot be listed, so this one is not encrypted even if that one is"
 
-func snapshotsEncrypted(ctx context.Context, place archive.Objects) bool {
+func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog.Logger) bool {
 	target, ok := place.(backup.Target)
 	if !ok {
 		return false
 	}
-	all, _ := target.List(ctx)
+	all, err := target.List(ctx)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {
+		logger.Warn(encryptionUnknown, "error", err)
+	}
 	return backup.LastEncrypted(all, 0)
 }
 
 // continuousEncrypted asks the backups of other stores only if this one has none.
-func continuousEncrypted(ctx context.Context, target backup.Target, own archive.StoreID) bool {
+func continuousEncrypted(ctx context.Context, target backup.Target, own archive.StoreID, logger *slog.Logger) bool {
 	place, ok := target.(archive.Objects)
 	if !ok {
 		return false
 	}
 	switch catalog, err := archive.List(ctx, place); {
 	case err != nil:
+		if ctx.Err() == nil {
+			logger.Warn(encryptionUnknown, "error", err)
+		}
 		return false
 	case catalog.Store(own) != nil:
 		return catalog.Store(own).Encrypted()

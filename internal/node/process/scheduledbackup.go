@@ -87,7 +87,7 @@ func (b *scheduledBackups) newRunner() *backup.Runner {
 		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
 		KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,
 		OthersEncrypted: func(ctx context.Context) bool {
-			return continuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store))
+			return continuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store), b.logger)
 		},
 	})
 }

@@ -2,7 +2,6 @@ package process
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -228,7 +227,6 @@ func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err err
 		return nil, fmt.Errorf("--backup-recipient: %w", err)
 	}
 	s.Place, err = backupPlaceOf(o, host).openObjects()
-	s.SnapshotsEncrypted = func(ctx context.Context) bool { return snapshotsEncrypted(ctx, s.Place) }
 	return s, err
 }
 

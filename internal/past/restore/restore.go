@@ -192,7 +192,7 @@ func (r *restoration) waiver(state *source.State) func(*lineage.Lineage) *lineag
 			}
 		}
 		points = slices.DeleteFunc(points, func(p lineage.Point) bool { return state.File == nil && !l.Related(p) })
-		if state.File != nil || r.Store != 0 || !r.WantsNewest() { // the store's own newest moment gives up nothing
+		if state.File != nil || r.Store != 0 || !r.WantsNewest() { // a restore of the store's own newest moment accepts no loss
 			points = append(points, r.Replaced...)
 		}
 		return l.Waive(points...)

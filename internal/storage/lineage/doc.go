@@ -17,7 +17,7 @@
 //	     and the lineage is unknown. The next batch adopts the store: it begins a new list, whose first generation stands for the past.
 //	LI6  A restore keeps the list of its moment, and begins no generation. It notes the writes that the operator has given up. Those are
 //	     no loss for that store and its successors. They remain one for every other store, because the restore may be a drill.
-//	     Members that restore separately must get the same log, whatever their releases are and whatever each has seen. So each keeps
+//	     Members that restore separately must get the same log, but their releases and their listings may differ. So each keeps
 //	     its list in a file, and the first leader puts its own into the log.
 //	LI7  If the answer is Unknown, the caller falls back on guess.go.
 //
