@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"encoding/binary"
 	"os"
 	"path/filepath"
 	"strings"
@@ -188,16 +189,17 @@ func (d *drive) memberFiles(dir, pattern string) []string {
 // loseSector clears the last sector of the Raft log that has the given bytes, and all after it. The server must be down.
 func (n *node) loseSector(with []byte) {
 	const sector = 512
+	const initialLengthAt = 40 // in the header of a segment
 	dir := n.image()
 	for _, d := range n.drives {
 		for _, path := range d.memberFiles(dir, raftLogFiles) {
 			data, err := os.ReadFile(path)
 			if n.w.must(err); bytes.Contains(data, with) {
-				if bytes.Index(data, with) < sector {
+				at := bytes.LastIndex(data, with) / sector * sector
+				if at < int(binary.LittleEndian.Uint64(data[initialLengthAt:])) {
 					n.w.tell("  it stays: a file is synced with its first write before it gets its name, so this loss would show as damage")
 					return
 				}
-				at := bytes.LastIndex(data, with) / sector * sector
 				clear(data[at:]) // a later write that survived would prove damage
 				n.w.must(os.WriteFile(path, data, 0o600))
 				n.insert(dir)
