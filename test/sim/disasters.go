@@ -28,6 +28,7 @@ var disasters = []event{
 	{kind{"the majority goes back", selfManaged}, (*world).majorityGoesBack},
 	{kind{"two volumes are swapped", selfManaged}, (*world).swapVolumes},
 	{kind{"the image of a lone member returns", witnessed}, (*world).loneImageReturns},
+	{kind{"copies from before the pair return", witnessed}, (*world).unpairedCopiesReturn},
 	{kind{"the lone member is lost", witnessed}, (*world).loseLoneMember},
 }
 

@@ -247,6 +247,32 @@ func (w *world) loneImageReturns() {
 	w.checkKept(promiseDurable, last)
 }
 
+// unpairedCopiesReturn puts back images from a time without a pair. The pair's disks are lost, so only the witness and the backups remember.
+func (w *world) unpairedCopiesReturn() {
+	w.pairUp()
+	sizes := slices.DeleteFunc(w.plan.sizes(), func(size int) bool { return size == 2 })
+	w.resizeTo(pick(w.dice, sizes...))
+	old := w.members()
+	safe := w.mark(old...)
+	w.checkKept(promiseDurable, safe)
+	putBack := w.images(old)
+	w.pairUp()
+	time.Sleep(time.Minute) // the leader ends the old pact
+	lost := w.mark(w.members()...)
+	each(w.nodes, (*node).wipe)
+	putBack()
+	w.size.Store(int64(len(old)))
+	w.enableAll(old)
+	w.awaitReport(promiseNoSilentLoss, old, condition.Superseded)
+	time.Sleep(writeBound)
+	w.checkSilent(old, "the witness has a later pair")
+	w.enableAll(without(w.nodes, old...))
+	w.await("all members", (&copies{world: w}).mendMembers)
+	w.checkRaised(old[0], lost)
+	w.checkKept(promiseDurable, safe)
+	w.restartAll() // the same records must not stop it again
+}
+
 // loseLoneMember destroys the only disk with the newest writes. The other member goes on only if the operator accepts that.
 func (w *world) loseLoneMember() {
 	safe := w.mark(w.members()...)

@@ -1,16 +1,12 @@
 package cluster_test
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
-	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/bubble"
@@ -49,11 +45,7 @@ func growPair(t *testing.T) *nt.Site {
 	stop()
 	copyDir(t, s.Dir[0], s.Dir[0]+".image")
 	s.Start(0, 1)
-	s.Call(0, "the resize", func(ctx context.Context, conn *grpc.ClientConn) error {
-		_, err := sizepb.NewMembershipClient(conn).Resize(ctx, &sizepb.ResizeRequest{Members: 2})
-		return err
-	})
-	s.AwaitCluster(0, 1)
+	resizeSite(s, 2)
 	awaitWholePair(s)
 	s.Put(0, "paired")
 	return s
@@ -135,6 +127,27 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.AwaitLog(1, "this server is a member")
 			s.Start(0)
 			awaitSuperseded(t, s, 0)
+			s.NeverLogged("ready to serve", 0, 1)
+		},
+		"both have given up a pact that has ended": func(t *testing.T) {
+			s, _ := newPair(t)
+			s.Stop(0, 1)
+			for i, dir := range s.Dir {
+				s.StartWith(i, "--witness=") // as after a torn write
+				s.AwaitLog(i, "this server is a member")
+				s.Stop(i)
+				copyDir(t, dir, dir+".image")
+			}
+			s.Start(0, 1)
+			s.WantKeys("first", 0, 1)
+			awaitWholePair(s)
+			s.Put(0, "lost")
+			s.Stop(0, 1)
+			for _, dir := range s.Dir {
+				copyDir(t, dir+".image", dir)
+			}
+			s.Start(0, 1)
+			time.Sleep(time.Minute)
 			s.NeverLogged("ready to serve", 0, 1)
 		},
 		"a single server's copy returns after it was replaced": func(t *testing.T) {

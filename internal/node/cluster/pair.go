@@ -20,7 +20,7 @@ import (
 )
 
 // The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. This file keeps the pair whole.
-// pair_witness.go asks the witness, pair_old.go notices that both are old, pair_calls.go has the calls between the two, and
+// pair_witness.go asks the witness, pair_old.go and pair_later.go notice old copies, pair_calls.go has the calls between the two, and
 // pair_conditions.go tells the operator.
 
 // pair is the kind of a cluster with --witness. It adds to the kind of a managed cluster.
@@ -116,6 +116,10 @@ func (p *pair) keepWhole(ctx context.Context) error {
 		s, changed := p.log.Pair().State()
 		_, term, leading, moved := p.log.Leader()
 		pause := idleInterval
+		if s.Partner == 0 && p.nextPact != "" { // its record would not show the next pair to an old copy (P10)
+			p.endLater(oldPact{id: p.nextPact})
+			p.nextPact = ""
+		}
 		var unwelcome, unagreed error
 		switch {
 		case s.Solo() && leading:

@@ -4,24 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/storage/lineage"
 )
 
-// This file implements P9 and P10: a member does not go on in silence if the witness shows that its data are old.
+// This file implements P9: a member does not go on in silence if the witness shows that its data are old. pair_later.go has P10.
 
 // firstPact is what a member knows of the pact with which it has started.
 type firstPact struct {
 	// id is set before Raft's tasks start. It is empty if the member had no pact, or was alone.
 	id string
-	// unpaired is set before those tasks too, if the member is alone, and has never had a pact or a fork.
+	// unpaired is set before those tasks too, if the member votes, and has no pact that binds a pair.
 	unpaired bool
+	// stages is set once the witness has been read for such a member.
+	stages atomic.Pointer[[]witness.Stage]
 	// used is set while the witness says that somebody else has used the pact. explained is set once that needs no check any more.
 	used      atomic.Pointer[witness.Standing]
 	explained atomic.Bool
@@ -39,7 +39,7 @@ func (p *pair) watchFirstPact(ctx context.Context) error {
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
 		err := p.checkFirstPact(errand)
 		cancel()
-		if err != nil && p.first.unpaired && !warned && ctx.Err() == nil && p.member.ended() == nil {
+		if err != nil && p.first.unpaired && p.first.stages.Load() == nil && !warned && ctx.Err() == nil && p.member.ended() == nil {
 			p.logger.Warn("the witness cannot say yet whether this server runs on an old copy of its disk", "witness", p.place.String(), "error", err)
 			warned = true
 		}
@@ -73,7 +73,7 @@ func (p *pair) explainFirstPact(ctx context.Context) error {
 		return p.checkUnpaired(ctx)
 	}
 	matters := func(s raft.PairState) bool {
-		return p.first.id != "" && s.Pact.ID == p.first.id && s.Voters <= 2 && p.log.Configured(s.Pact.Partner)
+		return s.Pact.ID == p.first.id && p.binds(s)
 	}
 	if !matters(p.side()) {
 		return nil
@@ -105,6 +105,11 @@ func (p *pair) explainFirstPact(ctx context.Context) error {
 	return errOldPact
 }
 
+// binds reports whether a member has a pact, and the cluster still is the pair that has made it.
+func (p *pair) binds(s raft.PairState) bool {
+	return s.Pact.ID != "" && s.Voters <= 2 && p.log.Configured(s.Pact.Partner)
+}
+
 // describeClaim returns a sentence for the end of a message, or "".
 func describeClaim(s witness.Standing) string {
 	if !s.At.Known || s.Spent() {
@@ -113,38 +118,9 @@ func describeClaim(s witness.Standing) string {
 	return fmt.Sprintf(". %s went on alone after revision %d", s.Claimant, s.At.Tally.Revision)
 }
 
-var errOldSingle = errors.New("this member runs on an old copy of its disk, from before its cluster became a pair")
-
-// checkUnpaired implements P10.
-func (p *pair) checkUnpaired(ctx context.Context) error {
-	points, err := p.witness().Points(ctx)
-	if err != nil || len(points) == 0 {
-		return err
-	}
-	ix, err := p.store.Linearizable(ctx)
-	if err != nil || p.side().Pact.ID != "" {
-		return err
-	}
-	l, neverPaired := ix.Lineage(), len(ix.Members()) == 1 && len(ix.RemovedMembers()) == 0
-	points = slices.DeleteFunc(points, func(at lineage.Point) bool {
-		recovered := lineage.GuessRaised(at.Reached(), ix.Rev) // a member without others notes no fork
-		return !l.Related(at) || at.Restored < l.Restored || recovered || !neverPaired && !l.Judge(at).Lost()
-	})
-	if len(points) == 0 {
-		return nil
-	}
-	var reached int64
-	for _, at := range points {
-		reached = max(reached, at.Reached())
-	}
-	why := fmt.Sprintf("%v: the witness says that the pair has reached revision %d or more", errOldSingle, reached)
-	p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: reached})
-	return errOldSingle
-}
-
 // usedWithout reports whether the witness shows a use of a member's pact that the member does not know of. A member that has given its
-// pact up, or is alone, may have seen it spent.
+// pact up, or is alone, may have seen it spent. Only a recovery, or a leader whose pair has forgotten the pact, ends it.
 func usedWithout(standing witness.Standing, s raft.PairState) bool {
 	stranger := standing.Token != "" && !standing.Spent() && standing.Token != s.Pact.Token
-	return standing.Known && (stranger || s.Pact.Held() && !s.Solo() && (standing.Spent() || standing.Ended))
+	return standing.Known && (stranger || !s.Solo() && (standing.Ended || s.Pact.Held() && standing.Spent()))
 }

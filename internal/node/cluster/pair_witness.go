@@ -64,10 +64,10 @@ func CheckWitness(ctx context.Context, place witness.Place, dirs datadir.Dirs) e
 }
 
 func (p *pair) witness() witness.Witness {
-	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name, At: p.store.Index().Lineage().Point()}
+	return witness.Witness{Place: p.place, Cluster: p.Self().Cluster, Name: p.flags.Name, Stage: p.stageOf(p.store.Index())}
 }
 
-// started runs before the member serves. It implements P7 and P9 for a start, and returns a Transition if this member is superseded.
+// started runs before the member serves. It implements P7, P9 and P10 for a start, and returns a Transition if this member is superseded.
 func (p *pair) started(ctx context.Context) error {
 	p.began = time.Now()
 	s := p.side()
@@ -77,12 +77,14 @@ func (p *pair) started(ctx context.Context) error {
 	if p.forcing == nil && !s.Solo() && p.isPair() {
 		p.first.id = s.Pact.ID
 	}
-	p.first.unpaired = p.forcing == nil && s.Solo() && s.Pact.ID == "" && len(p.managed.ownForks()) == 0
+	p.first.unpaired = p.forcing == nil && s.Voting && !p.binds(s)
 	var asking sync.WaitGroup
 	asking.Go(func() { _ = p.kind.started(ctx) }) // the member has ended if it fails
 	brief, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	_ = p.checkFirstPact(brief) // watchFirstPact tries again
+	if s.Solo() || !p.first.unpaired { // P10 needs a leader
+		_ = p.checkFirstPact(brief) // watchFirstPact tries again
+	}
 	if p.isPair() && s.Solo() && s.Pact.Partner != 0 {
 		asking.Go(func() { _ = p.checkPact(brief, s) }) // watchWitness tries again
 		if other, err := p.look(brief, s.Pact.Partner); err == nil && p.wentAlone(s) {

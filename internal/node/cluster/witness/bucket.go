@@ -3,7 +3,6 @@ package witness
 import (
 	"bytes"
 	"context"
-	"slices"
 	"strings"
 )
 
@@ -41,14 +40,10 @@ func (b *Bucket) Read(ctx context.Context, name string) ([]byte, error) {
 	return b.running.run(ctx, func() ([]byte, error) { return b.client.ReadSmallObject(ctx, name, MaxRecord) })
 }
 
-// Folders implements Place.
-func (b *Bucket) Folders(ctx context.Context, folder string) ([]string, error) {
+// List implements Place.
+func (b *Bucket) List(ctx context.Context, folder string) ([]string, error) {
 	return b.running.list(ctx, func() (names []string, _ error) {
-		err := b.client.ListObjects(ctx, folder, func(name string, _ int64) {
-			if inner, _, ok := strings.Cut(strings.TrimPrefix(name, folder), "/"); ok {
-				names = append(names, inner)
-			}
-		})
-		return slices.Compact(names), err
+		err := b.client.ListObjects(ctx, folder, func(name string, _ int64) { names = append(names, strings.TrimPrefix(name, folder)) })
+		return names, err
 	})
 }

@@ -213,22 +213,33 @@ func (d *Dir) read(name string) ([]byte, error) {
 	return data, withoutVerdict(err)
 }
 
-// Folders implements Place.
-func (d *Dir) Folders(ctx context.Context, folder string) ([]string, error) {
-	names, err := d.running.list(ctx, func() (names []string, _ error) {
-		entries, err := os.ReadDir(filepath.Join(d.root, folder))
-		if errors.Is(err, fs.ErrNotExist) {
-			_, err = accessOf(d.root)
-		}
-		for _, e := range entries {
-			names = append(names, e.Name())
-		}
-		return names, err
-	})
+// List implements Place.
+func (d *Dir) List(ctx context.Context, folder string) ([]string, error) {
+	names, err := d.running.list(ctx, func() ([]string, error) { return d.list(filepath.Join(d.root, folder)) })
 	if err != nil {
 		return nil, fmt.Errorf("list %s in %s: %w", folder, d, err)
 	}
 	return names, nil
+}
+
+func (d *Dir) list(folder string) (names []string, _ error) {
+	subfolders, err := os.ReadDir(folder)
+	if errors.Is(err, fs.ErrNotExist) {
+		_, err = accessOf(d.root)
+	}
+	for _, sub := range subfolders {
+		if CheckPact(sub.Name()) != nil { // a NAS adds files and folders of its own, which may be unreadable
+			continue
+		}
+		objects, err := os.ReadDir(filepath.Join(folder, sub.Name()))
+		if err != nil {
+			return nil, err
+		}
+		for _, object := range objects {
+			names = append(names, sub.Name()+"/"+object.Name())
+		}
+	}
+	return names, err
 }
 
 func readSmallFile(path string) ([]byte, error) {

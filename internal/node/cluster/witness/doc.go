@@ -4,6 +4,6 @@
 // # Format, version 1
 //
 // A record is a line of JSON under the name witness-v1/CLUSTER/PACT/NUMBER. CLUSTER is 16 hex digits. The objects
-// witness-v1/probe and witness-v1/races/ID serve only to test the place. Nothing is ever listed, changed or removed.
+// witness-v1/probe and witness-v1/races/ID serve only to test the place. Nothing is ever changed or removed.
 // Dir says how an object lies in a directory.
 package witness

@@ -11,8 +11,9 @@ type Place interface {
 	Create(ctx context.Context, name string, data []byte) error
 	// Read returns an object of at most MaxRecord bytes. It returns fs.ErrNotExist only if the place itself exists, and lacks the object.
 	Read(ctx context.Context, name string) ([]byte, error)
-	// Folders returns the names of the folders in a folder, whose name ends in a slash. A missing folder is empty.
-	Folders(ctx context.Context, folder string) ([]string, error)
+	// List returns the records in a cluster's folder, as PACT/NUMBER, and perhaps other names. The folder's name ends in a slash.
+	// A missing folder is empty.
+	List(ctx context.Context, folder string) ([]string, error)
 	// String returns the path or the URL.
 	String() string
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"regexp"
-	"slices"
 	"sync"
 
 	"github.com/keelson-io/keelson/internal/storage/lineage"
@@ -23,21 +22,25 @@ const (
 	ended
 )
 
-// record is the content of a record. The token decides who wins, and the point shows old copies. The rest is for people.
+// record is the content of a record. The token decides who wins, and the fields of Stage show old copies. The rest is for people.
 type record struct {
 	Says  string `json:"says"`
 	By    string `json:"by"`
 	Token string `json:"token,omitempty"`
-	At    string `json:"at,omitempty"`
+
+	At       string   `json:"at,omitempty"`
+	Revision int64    `json:"revision,omitempty"`
+	Changes  int      `json:"changes,omitempty"`
+	Forks    []uint64 `json:"forks,omitempty"`
 }
 
 // Witness is one member's access to the records of its cluster.
 type Witness struct {
 	Place   Place
 	Cluster uint64
-	// Name is the member's name. At is the point of its store, which each record names.
-	Name string
-	At   lineage.Point
+	// Name is the member's name. Each record names its Stage.
+	Name  string
+	Stage Stage
 }
 
 // Standing is what the records say of a pact.
@@ -85,8 +88,8 @@ func (w Witness) path(pact string, number int) string {
 
 func (w Witness) create(ctx context.Context, pact string, number int, r record) error {
 	r.By = fmt.Sprintf("%.256s", w.Name)
-	if w.At.Known {
-		r.At = w.At.String()
+	if s := w.Stage; s.At.Known {
+		r.At, r.Revision, r.Changes, r.Forks = s.At.String(), s.Revision, s.Changes, s.Forks
 	}
 	data, err := json.Marshal(r)
 	if err = errors.Join(err, CheckPact(pact)); err != nil {
@@ -168,29 +171,6 @@ func (w Witness) Look(ctx context.Context, pact string) (Standing, error) {
 		Known: isRecord(data[begun]), Ended: isRecord(data[ended]), Claimed: isClaimed, Claimant: claim.By, Token: claim.Token,
 		At: lineage.ParsePoint(claim.At),
 	}, nil
-}
-
-// sampledPacts limits the pacts that Points reads. Nearly each one is later than a copy from before the first.
-const sampledPacts = 16
-
-// Points returns the points that the cluster's records name. It reads only some, if there are many.
-func (w Witness) Points(ctx context.Context) ([]lineage.Point, error) {
-	pacts, err := w.Place.Folders(ctx, w.folder())
-	pacts = slices.DeleteFunc(pacts, func(id string) bool { return CheckPact(id) != nil })
-	var points []lineage.Point
-	for _, pact := range pacts[:min(len(pacts), sampledPacts)] {
-		data, _, err := w.read(ctx, pact)
-		if err != nil {
-			return nil, err
-		}
-		for _, one := range data {
-			var r record
-			if json.Unmarshal(one, &r) == nil && r.At != "" {
-				points = append(points, lineage.ParsePoint(r.At))
-			}
-		}
-	}
-	return points, err
 }
 
 func isRecord(data []byte) bool {

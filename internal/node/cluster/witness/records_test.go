@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -112,21 +114,33 @@ func (b dirBucket) ListObjects(_ context.Context, prefix string, fn func(string,
 	})
 }
 
-func TestPointsOfOneCluster(t *testing.T) {
-	at := lineage.Adopt(1, 5).Point()
+func TestStagesOfOneCluster(t *testing.T) {
+	newest := Stage{At: lineage.Adopt(1, 5).Point(), Revision: 6, Changes: 4, Forks: []uint64{math.MaxUint64}}
+	isNewest := func(s Stage) bool { return reflect.DeepEqual(s, newest) }
 	for _, place := range []Place{NewDir(t.TempDir()), NewBucket(dirBucket{NewDir(t.TempDir())})} {
-		w := Witness{Place: place, Cluster: 7, At: at}
-		pact, err := w.Begin(t.Context())
-		if err = errors.Join(err, w.End(t.Context(), pact)); err != nil {
-			t.Fatal(err)
-		}
-		for cluster, want := range map[uint64][]lineage.Point{7: {at, at}, 8: nil} {
-			if got, err := (Witness{Place: place, Cluster: cluster}).Points(t.Context()); err != nil || !slices.Equal(got, want) {
-				t.Errorf("%T, cluster %d: got %v, %v, want %v", place, cluster, got, err, want)
+		w := Witness{Place: place, Cluster: 7, Stage: Stage{At: newest.At}}
+		for range 2 * sampledPacts {
+			pact, err := w.Begin(t.Context())
+			if err = errors.Join(err, w.End(t.Context(), pact)); err != nil {
+				t.Fatal(err)
 			}
 		}
+		last := strings.Repeat("Z", 26) // in any listing
+		w.Stage = newest
+		if err := errors.Join(w.create(t.Context(), last, begun, record{}), place.Create(t.Context(), w.folder()+".DS_Store", nil)); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := w.Stages(t.Context(), ""); err != nil || !slices.ContainsFunc(got, isNewest) {
+			t.Errorf("%T: got %v, %v, want the newest pact among them", place, got, err)
+		}
+		if got, err := w.Stages(t.Context(), last); err != nil || len(got) != 2*sampledPacts || slices.ContainsFunc(got, isNewest) {
+			t.Errorf("%T: got %v, %v, want two records of each sampled pact, and not the newest", place, got, err)
+		}
+		if got, err := (Witness{Place: place, Cluster: 8}).Stages(t.Context(), ""); err != nil || got != nil {
+			t.Errorf("%T: another cluster gets %v, %v", place, got, err)
+		}
 	}
-	if _, err := (Witness{Place: NewDir(filepath.Join(t.TempDir(), "unmounted"))}).Points(t.Context()); err == nil {
+	if _, err := (Witness{Place: NewDir(filepath.Join(t.TempDir(), "unmounted"))}).Stages(t.Context(), ""); err == nil {
 		t.Error("a missing directory counts as an empty one")
 	}
 }

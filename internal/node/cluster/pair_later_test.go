@@ -1,0 +1,114 @@
+package cluster_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/test/bubble"
+	nt "github.com/keelson-io/keelson/test/nodetest"
+)
+
+// resizeSite resizes a cluster, and waits until just the first servers are its members.
+func resizeSite(s *nt.Site, size int) {
+	s.Call(0, "the resize", func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := sizepb.NewMembershipClient(conn).Resize(ctx, &sizepb.ResizeRequest{Members: int32(size)})
+		return err
+	})
+	s.AwaitCluster(s.All()[:size]...)
+}
+
+// loseLaterPair copies the first member of a stopped site, lets a pair write, and leaves only the copy. That must stop, until it is recovered.
+func loseLaterPair(t *testing.T, s *nt.Site) {
+	copyDir(t, s.Dir[0], s.Dir[0]+".image")
+	s.Start(0, 1)
+	resizeSite(s, 2)
+	awaitWholePair(s)
+	seen := s.Put(0, "paired")
+	s.Stop(0, 1)
+	copyDir(t, s.Dir[0]+".image", s.Dir[0])
+	s.Start(0)
+	awaitSuperseded(t, s, 0)
+	s.NeverLogged("ready to serve", 0)
+	order(t, s, datadir.RecoverWithLoss, 0)
+	if revision := s.Put(0, "recovered"); revision <= seen {
+		t.Errorf("revision %d follows %d", revision, seen)
+	}
+	wantHarmlessRestart(s, "first recovered", 0)
+}
+
+func wantHarmlessRestart(s *nt.Site, keys string, servers ...int) {
+	s.Stop(servers...)
+	s.Start(servers...)
+	time.Sleep(time.Minute)
+	s.NeverLogged("begins again", servers...)
+	s.WantKeys(keys, servers...)
+}
+
+func TestCopyFromBeforeALaterPair(t *testing.T) {
+	bubble.Each(t, map[string]func(*testing.T){
+		"of a pair that had shrunk": func(t *testing.T) {
+			s, _ := newPair(t)
+			resizeSite(s, 1)
+			s.Stop(0, 1)
+			loseLaterPair(t, s)
+		},
+		"of a recovered member": func(t *testing.T) {
+			s, _ := newPair(t)
+			s.Stop(0)
+			s.Empty(1)
+			s.Start(0)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			s.WantKeys("first", 0)
+			s.Stop(0)
+			loseLaterPair(t, s)
+		},
+		"of three members": func(t *testing.T) {
+			s := nt.NewSite(t, 3, "--witness="+t.TempDir()).Found()
+			s.Put(0, "first")
+			s.Stop(0, 1, 2)
+			for _, dir := range s.Dir[:2] {
+				copyDir(t, dir, dir+".image")
+			}
+			s.Start(0, 1, 2)
+			resizeSite(s, 2)
+			awaitWholePair(s)
+			s.Put(0, "paired")
+			s.Stop(0, 1, 2)
+			for _, dir := range s.Dir[:2] {
+				copyDir(t, dir+".image", dir)
+			}
+			s.Start(0, 1)
+			time.Sleep(time.Minute)
+			if s.Logs[0].Has("condition=superseded") != nil && s.Logs[1].Has("condition=superseded") != nil {
+				t.Error("the copies go on without a word")
+			}
+		},
+		"a pair that has grown is no copy": func(t *testing.T) {
+			s := nt.NewSite(t, 3, "--witness="+t.TempDir()).Found()
+			s.Put(0, "first")
+			resizeSite(s, 2)
+			awaitWholePair(s)
+			resizeSite(s, 3)
+			wantHarmlessRestart(s, "first", 0, 1, 2)
+		},
+		"a copy that the operator has forced stays": func(t *testing.T) {
+			s, _ := newPair(t)
+			s.Stop(0, 1)
+			copyDir(t, s.Dir[0], s.Dir[0]+".image")
+			s.Start(0)
+			s.Put(0, "alone")
+			s.Start(1)
+			awaitWholePair(s)
+			s.Stop(0, 1)
+			copyDir(t, s.Dir[0]+".image", s.Dir[0])
+			s.StartWith(0, "--force-new-cluster")
+			s.Put(0, "forced")
+			wantHarmlessRestart(s, "first forced", 0)
+		},
+	})
+}
