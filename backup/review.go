@@ -108,11 +108,11 @@ func (r *Runner) review(ctx context.Context, all []Backup) (f Findings, err erro
 	switch {
 	case !r.o.KeepEncrypted || len(r.o.Recipients) > 0:
 	case len(all) == 0 && r.o.OthersEncrypted != nil:
-		f.Unencrypted = r.o.OthersEncrypted(ctx)
+		f.Unencrypted, err = r.o.OthersEncrypted(ctx)
 	default:
 		f.Unencrypted = LastEncrypted(all, r.o.Cluster)
 	}
-	return f, nil
+	return f, err
 }
 
 func (r *Runner) report(f Findings) {

@@ -46,7 +46,7 @@ type Options struct {
 	// KeepEncrypted makes an attempt without Recipients fail with ErrUnencrypted, if the last backup is encrypted.
 	KeepEncrypted bool
 	// OthersEncrypted decides that instead while the target has no snapshot. It reports on the target's other kinds of backups. Optional.
-	OthersEncrypted func(context.Context) bool
+	OthersEncrypted func(context.Context) (bool, error)
 	// Report, if set, gets the findings after each listing. A server that does not lead has none.
 	Report func(Findings)
 	// Vouch verifies a backup made by another process, and returns ErrAltered if it is corrupt. If Vouch is nil, backups are trusted.

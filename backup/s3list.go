@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"strings"
 	"sync"
@@ -25,8 +26,8 @@ func (s *S3) listNames(ctx context.Context) (listing, error) {
 		found, err = s.list(ctx, minio.ListObjectsOptions{Prefix: prefix})
 		return err
 	})
-	if refusal, _ := errors.AsType[minio.ErrorResponse](err); refusal.Code == minio.AccessDenied {
-		err = forbidden{err}
+	if errors.Is(err, fs.ErrPermission) {
+		err = marked{err, ErrForbidden}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s, err)
@@ -37,10 +38,21 @@ func (s *S3) listNames(ctx context.Context) (listing, error) {
 // ErrForbidden means that the bucket's policy does not allow S3.List. It may still allow the listing of a continuous backup.
 var ErrForbidden = errors.New("the snapshots may not be listed")
 
-// forbidden is an ErrForbidden with the bucket's words.
-type forbidden struct{ error }
+// markDenied makes a refusal by the bucket's policy an fs.ErrPermission.
+func markDenied(err error) error {
+	if refusal, _ := errors.AsType[minio.ErrorResponse](err); refusal.Code == minio.AccessDenied {
+		return marked{err, fs.ErrPermission}
+	}
+	return err
+}
 
-func (e forbidden) Unwrap() []error { return []error{e.error, ErrForbidden} }
+// marked is a sentinel error with the bucket's words.
+type marked struct {
+	error
+	sentinel error
+}
+
+func (e marked) Unwrap() []error { return []error{e.error, e.sentinel} }
 
 // withPrefix calls list with the start of a name in the bucket's folder. If the bucket lists only whole folders, as Amazon's directory
 // buckets do, the prefix is empty. It is not always empty, because a policy may allow only the longer one.
@@ -103,7 +115,7 @@ func (s *S3) scan(ctx context.Context, o minio.ListObjectsOptions, begin func() 
 			ctx, a.failed = WithPatience(ctx), 0
 		}
 		if !lost && !a.again(ctx, err) {
-			return cause(ctx, err)
+			return markDenied(cause(ctx, err))
 		}
 		if now != (bookmark{}) && (lost || unordered || now.unordered) {
 			p = &pager{s: s, each: begin()}

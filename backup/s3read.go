@@ -42,7 +42,7 @@ func (s *S3) ReadObject(ctx context.Context, name string, offset, length int64) 
 		err = (&download{s: s, key: s.o.Prefix + name, offset: offset, length: length, to: &data}).run(ctx)
 	}
 	if err != nil {
-		return nil, objectError("read", s, name, err)
+		return nil, objectError("read", s, name, markDenied(err))
 	}
 	return data.Bytes(), nil
 }

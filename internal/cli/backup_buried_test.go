@@ -73,7 +73,10 @@ func TestSecondKindKeepsEncryption(t *testing.T) {
 			}
 			kt.OK(t, s.Stop())
 
-			s, _ = beginWith(t, dir, "--backup-to", place, c.second)
+			s, client = beginWith(t, dir, "--backup-to", place, c.second)
+			if got := run(t, nil, "backup", "--backup-to", place, "--endpoints", client.Endpoints()[0]); !strings.Contains(got.stderr, "--backup-unencrypted") {
+				t.Errorf("keelson backup without the key: %+v", got)
+			}
 			await.Until(t, "the condition", func() bool { return s.Log.Has("condition="+c.condition) == nil || plain() })
 			if kt.OK(t, s.Stop()); plain() {
 				t.Fatal("the destination has a plain backup")

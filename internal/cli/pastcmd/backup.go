@@ -165,7 +165,14 @@ func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, targ
 	if err != nil { // credentials that may not list can still make backups
 		fmt.Fprintf(p.Stderr, "warning: the backup is not compared with earlier ones: %v\n", err)
 	}
-	if len(c.place.Server.BackupRecipients) == 0 && !c.place.Server.BackupUnencrypted && backup.LastEncrypted(all, cluster) {
+	undecided := len(c.place.Server.BackupRecipients) == 0 && !c.place.Server.BackupUnencrypted
+	encrypted := backup.LastEncrypted(all, cluster)
+	if undecided && err == nil && len(all) == 0 {
+		if encrypted, err = source.ContinuousEncrypted(ctx, target, 0); err != nil {
+			fmt.Fprintf(p.Stderr, "warning: the backup is not encrypted, even if a continuous backup beside it is: %v\n", err)
+		}
+	}
+	if undecided && encrypted {
 		return nil, fmt.Errorf("%w. Give that flag, or --backup-unencrypted", backup.ErrUnencrypted)
 	}
 	return slices.DeleteFunc(all, func(b backup.Backup) bool { return b.Cluster != cluster }), nil

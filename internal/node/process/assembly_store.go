@@ -64,7 +64,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	if o.Continuous != nil {
 		o.Continuous.Conditions, o.Continuous.Remedy = a.conditions, a.remedies.Timeline
 		place := o.Continuous.Place
-		o.Continuous.SnapshotsEncrypted = func(ctx context.Context) bool { return snapshotsEncrypted(ctx, place, a.logger) }
+		o.Continuous.SnapshotsEncrypted = func(ctx context.Context) (bool, error) { return snapshotsEncrypted(ctx, place, a.logger) }
 	}
 	if hasFiles(f) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))

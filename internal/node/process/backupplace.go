@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"slices"
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/source"
 )
 
 // backupPlace is the directory or bucket that the flags name for backups.
@@ -58,37 +58,24 @@ func (p backupPlace) listSnapshots(ctx context.Context, target backup.Target) ([
 	return snapshots, err
 }
 
-// The first backup of one kind takes its encryption from the other kind. Backups that cannot be listed count as plain: the credentials
-// may be good for only one kind, and that kind must not fail for it.
-const encryptionUnknown = "the other kind of backup in this destination cannot be listed, so this one is not encrypted even if that one is"
-
-func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog.Logger) bool {
-	target, ok := place.(backup.Target)
-	if !ok {
-		return false
+// The first backup of one kind takes its encryption from the other kind, and all later ones follow it. So it waits for a listing that
+// fails. Only backups that it may not list count as plain: the credentials may be good for only one kind.
+func unlessForbidden(err error, logger *slog.Logger) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, fs.ErrPermission):
+		logger.Warn("the other kind of backup in this destination may not be listed, so this one is not encrypted even if that one is", "error", err)
+		return nil
 	}
-	all, err := target.List(ctx)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {
-		logger.Warn(encryptionUnknown, "error", err)
-	}
-	return backup.LastEncrypted(all, 0)
+	return fmt.Errorf("without --backup-recipient or --backup-unencrypted, the first backup must see whether the others are encrypted: %w", err)
 }
 
-// continuousEncrypted asks the backups of other stores only if this one has none.
-func continuousEncrypted(ctx context.Context, target backup.Target, own archive.StoreID, logger *slog.Logger) bool {
-	place, ok := target.(archive.Objects)
+func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog.Logger) (bool, error) {
+	target, ok := place.(backup.Target)
 	if !ok {
-		return false
+		return false, nil
 	}
-	switch catalog, err := archive.List(ctx, place); {
-	case err != nil:
-		if ctx.Err() == nil {
-			logger.Warn(encryptionUnknown, "error", err)
-		}
-		return false
-	case catalog.Store(own) != nil:
-		return catalog.Store(own).Encrypted()
-	default:
-		return slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted)
-	}
+	all, err := source.Snapshots(ctx, target)
+	return backup.LastEncrypted(all, 0), unlessForbidden(err, logger)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
@@ -86,8 +87,9 @@ func (b *scheduledBackups) newRunner() *backup.Runner {
 		Loaded: b.loadedRevision(), LoadedAt: b.loadedAt,
 		Committed: b.committedRevision, Lineage: func() *lineage.Lineage { return b.store.Data.Index().Lineage() },
 		KeepEncrypted: !b.unencrypted, Report: b.reportSnapshots,
-		OthersEncrypted: func(ctx context.Context) bool {
-			return continuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store), b.logger)
+		OthersEncrypted: func(ctx context.Context) (bool, error) {
+			encrypted, err := source.ContinuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store))
+			return encrypted, unlessForbidden(err, b.logger)
 		},
 	})
 }

@@ -36,6 +36,23 @@ func HistoriesIn(ctx context.Context, listed *archive.Catalog) (found []History,
 	return found, err
 }
 
+// ContinuousEncrypted reports whether a place has an encrypted continuous backup. Those of other stores count only if the given store,
+// which may be 0, has none.
+func ContinuousEncrypted(ctx context.Context, target backup.Target, own archive.StoreID) (bool, error) {
+	place, ok := target.(archive.Objects)
+	if !ok {
+		return false, nil
+	}
+	switch catalog, err := archive.List(ctx, place); {
+	case err != nil:
+		return false, err
+	case catalog.Store(own) != nil:
+		return catalog.Store(own).Encrypted(), nil
+	default:
+		return slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted), nil
+	}
+}
+
 func snapshotHistories(ctx context.Context, place backup.Target) (found []History, _ error) {
 	snapshots, err := Snapshots(ctx, place)
 	for _, b := range snapshots {

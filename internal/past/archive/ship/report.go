@@ -85,7 +85,7 @@ func (s *Shipper) endReports() {
 // keepsEncryption returns an error if uploading would end the encryption by mistake (rule SH10). The store and the server's own timeline may
 // be nil. A store without a backup takes after the other stores of the place: it may be one of them, restored from a snapshot.
 // Without any store it takes after the snapshots.
-func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) error {
+func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog, store *archive.Store, own *archive.Timeline) (err error) {
 	encrypted, what := false, "the continuous backup is"
 	switch {
 	case len(s.opts.Recipients) > 0 || s.opts.Unencrypted:
@@ -96,7 +96,10 @@ func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog,
 	case len(catalog.Stores) > 0 || s.opts.SnapshotsEncrypted == nil:
 		encrypted = slices.ContainsFunc(catalog.Stores, (*archive.Store).Encrypted)
 	default:
-		encrypted, what = s.opts.SnapshotsEncrypted(ctx), "the snapshots in the destination are"
+		what = "the snapshots in the destination are"
+		if encrypted, err = s.opts.SnapshotsEncrypted(ctx); err != nil {
+			return err
+		}
 	}
 	if !encrypted {
 		s.opts.Conditions.Clear(condition.BackupUnencrypted)

@@ -33,7 +33,7 @@ type Options struct {
 	// Unencrypted allows uploads without Recipients to a backup that was encrypted.
 	Unencrypted bool
 	// SnapshotsEncrypted is asked before the first upload without Recipients to a place without a continuous backup. Optional.
-	SnapshotsEncrypted func(context.Context) bool
+	SnapshotsEncrypted func(context.Context) (bool, error)
 	// Conditions gets the states that need an operator. Remedy says what to do about a timeline with buried writes. Both are optional.
 	Conditions *condition.List
 	Remedy     func(archive.StoreID, archive.TimelineID) string
