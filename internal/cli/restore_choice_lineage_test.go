@@ -2,6 +2,7 @@ package cli
 
 import (
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -86,4 +87,24 @@ func testDrillsSnapshot(t *testing.T, token string) {
 			}
 		})
 	}
+}
+
+// A snapshot of another store has gone on in this store's backup. The operator returns to the store's own writes, as the log says.
+func TestChosenTimelineSettlesAForeignOne(t *testing.T) {
+	t.Parallel()
+	place, dir := t.TempDir(), filepath.Join(t.TempDir(), "data")
+	c, stop := serveBackedUp(t, t.TempDir(), place)
+	store := nt.AwaitBackup(t, place, kt.Create(t, c, "own", "v"))
+	kt.OK(t, stop())
+	mustRun(t, nil, "restore --from "+twoSnapshots(t)+" --data-dir "+dir)
+	s, c := beginWith(t, dir, append(nt.RestoreIfEmptyFlags(place), "--backup-store="+store.ID.String())...)
+	nt.AwaitBackup(t, place, kt.Create(t, c, "foreign", "v"))
+	kt.OK(t, s.Stop())
+
+	s, _ = beginBackedUp(t, t.TempDir(), place)
+	s.Waits(t, "keelson restore --from")
+	mustRun(t, nil, regexp.MustCompile(`restore --from[^"\\]*`).FindString(s.Log.String()))
+	nt.AwaitBackup(t, place, kt.Create(t, nt.ClientAs(t, "", s.Ready(t).Address()), "last", "v"))
+	kt.OK(t, s.Stop())
+	kt.Equal(t, restoredKey(t, place, "own"), "v")
 }

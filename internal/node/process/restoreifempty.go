@@ -147,6 +147,11 @@ func (r *restoreIfEmpty) AcceptSnapshot(b backup.Backup) string {
 	return restore.AcceptCommand(r.destination.Flags, "--snapshot="+b.Name())
 }
 
+// RestoreTimeline returns the command that restores a timeline of the last listing.
+func (r *restoreIfEmpty) RestoreTimeline(t *archive.Timeline) string {
+	return restore.TimelineCommand(r.destination.Flags, r.seen.Store, t.ID)
+}
+
 // AcceptTimeline returns the command that gives up a timeline of the last listing. It needs the key to find a branch that has no note.
 func (r *restoreIfEmpty) AcceptTimeline(t *archive.Timeline) string {
 	flags := []string{"--backup-store=" + r.seen.Store.String(), "--timeline=" + t.ID.String()}

@@ -24,6 +24,16 @@ func SnapshotCommand(o *config.Options, b backup.Backup) string {
 	return condition.Command(slices.Concat([]string{"keelson", "restore"}, snapshotFlags(o, b), serverFlags(o))...)
 }
 
+// TimelineCommand is like SnapshotCommand, for a timeline.
+func TimelineCommand(o *config.Options, store archive.StoreID, timeline archive.TimelineID) string {
+	flags := slices.Concat(SourceFlags(o), identityFlags(o), timelineFlags(store, timeline), serverFlags(o))
+	return condition.Command(append([]string{"keelson", "restore"}, flags...)...)
+}
+
+func timelineFlags(store archive.StoreID, timeline archive.TimelineID) []string {
+	return []string{"--backup-store=" + store.String(), "--timeline=" + timeline.String()}
+}
+
 func snapshotFlags(o *config.Options, b backup.Backup) []string {
 	flags := []string{"--from=" + filepath.Join(Absolute(o.BackupDir), b.Name())}
 	if o.BackupDir == "" {
@@ -102,7 +112,7 @@ func (r Remedies) Snapshot(b backup.Backup) string {
 
 // Timeline returns the remedy for a timeline with buried writes.
 func (r Remedies) Timeline(store archive.StoreID, timeline archive.TimelineID) string {
-	choice := []string{"--backup-store=" + store.String(), "--timeline=" + timeline.String()}
+	choice := timelineFlags(store, timeline)
 	if r.Hosted != "" {
 		return r.text(choice, choice...)
 	}

@@ -187,11 +187,10 @@ func (r *restoration) waiver(state *source.State) func(*lineage.Lineage) *lineag
 	return func(l *lineage.Lineage) *lineage.Lineage {
 		var points []lineage.Point
 		for _, h := range r.From.Histories {
-			if !r.begunByOthers(h) {
+			if !r.begunByOthers(h) && (state.File != nil || h.Own || slices.ContainsFunc(h.Points, l.Related)) {
 				points = append(points, h.Points...)
 			}
 		}
-		points = slices.DeleteFunc(points, func(p lineage.Point) bool { return state.File == nil && !l.Related(p) })
 		if state.File != nil || r.Store != 0 || !r.WantsNewest() { // a restore of the store's own newest moment accepts no loss
 			points = append(points, r.Replaced...)
 		}

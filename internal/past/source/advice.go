@@ -55,7 +55,7 @@ var advice = []struct {
 	}},
 	{as[*archive.BuriedError], remedies{
 		Command:      "Choose one with --timeline ID: the writes that only the others have are then lost. keelson at --timeline ID shows each",
-		Server:       "To go on with those writes instead of the later ones, run keelson restore with --timeline={timeline}. To give up that timeline, run: {accept}",
+		Server:       `To go on with those writes instead of the later ones, restore them with "{restore}". To give up that timeline, run: {accept}`,
 		HostRestore:  "Choose one with --timeline, or accept the loss with --to latest. " + hostList + " shows the timelines",
 		HostRecovery: takeNewest,
 	}},
@@ -117,6 +117,7 @@ type Advisor struct {
 type Commands interface {
 	RestoreSnapshot(backup.Backup) string
 	AcceptSnapshot(backup.Backup) string
+	RestoreTimeline(*archive.Timeline) string
 	AcceptTimeline(*archive.Timeline) string
 }
 
@@ -161,6 +162,7 @@ func (a Advisor) fill(remedy string, err error) string {
 	if buried, ok := errors.AsType[*archive.BuriedError](err); ok {
 		timeline = buried.Buried[0].ID.String()
 		if a.Commands != nil {
+			restore = a.Commands.RestoreTimeline(buried.Buried[0])
 			accept = a.Commands.AcceptTimeline(buried.Buried[0])
 		}
 	}

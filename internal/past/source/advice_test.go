@@ -12,9 +12,10 @@ import (
 
 type namedCommands struct{}
 
-func (namedCommands) RestoreSnapshot(backup.Backup) string    { return "RESTORE" }
-func (namedCommands) AcceptSnapshot(backup.Backup) string     { return "ACCEPT" }
-func (namedCommands) AcceptTimeline(*archive.Timeline) string { return "ACCEPT" }
+func (namedCommands) RestoreTimeline(*archive.Timeline) string { return "RESTORE" }
+func (namedCommands) RestoreSnapshot(backup.Backup) string     { return "RESTORE" }
+func (namedCommands) AcceptSnapshot(backup.Backup) string      { return "ACCEPT" }
+func (namedCommands) AcceptTimeline(*archive.Timeline) string  { return "ACCEPT" }
 
 func TestAdviceFitsItsReader(t *testing.T) {
 	const key = "--backup-identity-file"

@@ -48,7 +48,9 @@ func FromListing(listed *archive.Catalog, o Options) (_ *Source, err error) {
 func (c *continuous) describe(s *Source) {
 	s.Histories, s.Spans = nil, nil
 	for _, t := range c.store.Timelines {
-		s.Histories = append(s.Histories, historyOf(t))
+		h := historyOf(t)
+		h.Own = true
+		s.Histories = append(s.Histories, h)
 		for _, span := range slices.Backward(t.Spans) {
 			var bases []int64
 			for _, b := range span.Bases {

@@ -88,6 +88,8 @@ type History struct {
 	Began, Reached int64
 	// Points has the last known point of the history in each of its generations, the oldest first.
 	Points []lineage.Point
+	// Own is set for a timeline of the source's own store. Its lineage may be another, after the restore of a foreign snapshot.
+	Own bool
 }
 
 // Span is a stretch of history in which each change follows from the one before.
