@@ -43,7 +43,8 @@
 //
 // R3. Applying a command is idempotent. Each command specifies where the log must end before its batch is appended. When the command is
 // first applied, the member's log has already reached that position. Afterwards the log extends beyond that position. So on a replay the
-// log no longer ends where the command expects, and the command is skipped.
+// log no longer ends where the command expects, and the command is skipped. The database may thus be ahead of the Raft log. If an entry of
+// a later term is then committed in the place of one that the database has, the member fails with drivers.ErrDiverged.
 //
 // R4. There is no gap between the database and the tail. The tail has only committed batches, except under R10.
 //

@@ -238,7 +238,7 @@ func (p Pair) Demote(ctx context.Context, partner uint64) error {
 	})
 }
 
-// giveUp implements P4. A full disk may still let it remove the file.
+// giveUp implements P4. A full disk may still let it remove the file. After other errors the file stays, because P9 needs its ID.
 func (n *node) giveUp(why string) error {
 	n.pair.entitled = false
 	n.pair.ticket = ""
@@ -247,7 +247,7 @@ func (n *node) giveUp(why string) error {
 		return nil
 	}
 	p.GivenUp = why
-	if err := n.log.writePact(n.id, p); err != nil && n.log.removePact() != nil {
+	if err := n.log.writePact(n.id, p); err != nil && (!errors.Is(err, drivers.ErrNoSpace) || n.log.removePact() != nil) {
 		return err
 	}
 	n.pair.pact = p

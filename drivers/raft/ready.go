@@ -185,6 +185,9 @@ func (n *node) applyAll(ctx context.Context, entries []*raftpb.Entry) error {
 }
 
 func (n *node) apply(ctx context.Context, e *raftpb.Entry) error {
+	if err := checkLeadsTo(e, n.log.known.inDB); err != nil {
+		return err
+	}
 	cc, err := confChangeOf(e)
 	switch {
 	case err != nil:

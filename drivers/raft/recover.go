@@ -22,6 +22,8 @@ type recovered struct {
 	confIndex uint64
 	// removed is set if this member has left the configuration.
 	removed bool
+	// inDB is the entry of the last batch that the database had at the start.
+	inDB entryID
 	// diverged is set if the Raft log does not match the database. Start then fails with this error.
 	diverged error
 }
@@ -40,6 +42,8 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 	r := recovered{last: entryID{m.GetIndex(), m.GetTerm()}, conf: m.GetConfState(), confIndex: m.GetIndex()}
 	// This member was removed if the marker (Raft's snapshot) does not list it. A member that is still joining has no marker (index 0).
 	r.removed = m.GetIndex() > 0 && !isMember(r.conf, self)
+	_, mark := l.db.LastMark()
+	r.inDB, _ = decodeMark(mark)
 	hs, _, err := l.wal.InitialState()
 	if err != nil {
 		return recovered{}, err
@@ -104,6 +108,9 @@ func (l *Log) replay(ctx context.Context, r *recovered, more func() bool) error 
 }
 
 func (l *Log) replayEntry(r *recovered, e *raftpb.Entry, inDB uint64) error {
+	if err := checkLeadsTo(e, r.inDB); err != nil {
+		return err
+	}
 	cc, err := confChangeOf(e)
 	switch {
 	case err != nil:
@@ -122,6 +129,16 @@ func (l *Log) replayEntry(r *recovered, e *raftpb.Entry, inDB uint64) error {
 		}
 	}
 	return err
+}
+
+// checkLeadsTo fails if a committed entry takes the place of one that the database already has. Terms never fall along one history.
+// Such a member would skip the entries by R3, and serve writes that the others lack.
+func checkLeadsTo(e *raftpb.Entry, inDB entryID) error {
+	if e.GetIndex() <= inDB.index && e.GetTerm() > inDB.term {
+		return fmt.Errorf("%w: entry %d of Raft's log is from term %d, but the database has entry %d from term %d. %s",
+			drivers.ErrDiverged, e.GetIndex(), e.GetTerm(), inDB.index, inDB.term, refounded)
+	}
+	return nil
 }
 
 // changed returns a copy of conf with cc applied. It need not handle joint configurations, which are never proposed.

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -245,6 +246,24 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			keeps(t, s, 1, "a recovery lies between")
 			keeps(t, s, 2, "a recovery lies between")
 			acceptLoss(t, s, "first", 1, 2)
+		},
+		"all but one database were rolled back": func(t *testing.T) {
+			s := stopped(t, 3)
+			s.Start(s.All()...)
+			s.WantKeys("first", s.All()...)
+			synctest.Wait()
+			for _, dir := range s.Dir {
+				copyDir(t, dir, dir+".image")
+			}
+			s.Put(2, "newest")
+			s.Stop(s.All()...)
+			kt.OK(t, os.Rename(datadir.Database.In(s.Dir[2]), datadir.Database.In(s.Dir[2]+".image")))
+			for _, dir := range s.Dir {
+				copyDir(t, dir+".image", dir)
+			}
+			s.Start(s.All()...)
+			keeps(t, s, 2, "writes that the cluster lacks")
+			acceptLoss(t, s, "first", 2)
 		},
 		"the others were rolled back": func(t *testing.T) {
 			s := stopped(t, 3)
