@@ -24,7 +24,7 @@ type Remains struct {
 }
 
 // ErrAhead means that a damaged server has a committed batch which its cluster lacks.
-var ErrAhead = errors.New("this server has writes that the cluster lacks")
+var ErrAhead = errors.New("writes that the cluster lacks")
 
 // CoveredBy returns nil if a leader's history has all the writes of the damaged data (D2). The survey must have asked about r.End.
 func (r Remains) CoveredBy(leader *peerspb.State) error {
@@ -42,8 +42,10 @@ func (r Remains) CoveredBy(leader *peerspb.State) error {
 		return fmt.Errorf("%s leads another cluster than the one of these data", leader.Name)
 	case !slices.EqualFunc(r.Forks, leader.Forks, sameFork):
 		return errors.New("a recovery lies between these data and the cluster, which may lack their last writes")
-	case leader.GetLacksEnd(), lineageOf(leader).Judge(r.Point).Lost(): // the leader may have scrubbed that batch
-		return ErrAhead
+	case lineageOf(leader).Judge(r.Point).Lost():
+		return fmt.Errorf("this server has %w", ErrAhead)
+	case leader.GetLacksEnd(): // the histories have parted, and the lineage does not show entries that are unreadable or unapplied
+		return fmt.Errorf("this server may have %w", ErrAhead)
 	}
 	return nil
 }
