@@ -2,6 +2,7 @@ package raft
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -47,10 +48,25 @@ func (l *Log) WroteAfter(s Split, match func(drivers.Entry) bool) bool {
 	return l.hasEntry(shared, own.Index, match)
 }
 
-// HasUnapplied reports whether the Raft log may have an entry that matches, and that is not known to be committed. Call it before Start.
-func (l *Log) HasUnapplied(match func(drivers.Entry) bool) bool {
+// LoadUnapplied passes on the batches of the Raft log that would follow the given end of the log, if they were committed. It returns the
+// end that the log would then have. Call it before Start.
+func (l *Log) LoadUnapplied(end drivers.End, fn func([]drivers.Entry) error) (drivers.End, error) {
+	if l.wal == nil {
+		return end, errors.New("there is no Raft log")
+	}
+	var failed error
 	own := l.Split()
-	return l.wal == nil || l.hasEntry(own.Commit, own.Index, match)
+	err := eachCommand(l.wal, own.Commit+1, own.Index, func(c command) bool {
+		switch {
+		case c.after == end:
+			end = drivers.End{Position: end.Position + int64(len(c.batch.Entries)), Batch: c.batch.ID}
+			failed = fn(c.batch.Entries)
+		case c.after.Position >= end.Position: // an earlier one is in the log already, or has lost a conflict
+			failed = drivers.ErrDiverged
+		}
+		return failed == nil
+	})
+	return end, errors.Join(err, failed)
 }
 
 // hasEntry reports whether a command after one index, and up to another, may have an entry that matches.

@@ -96,3 +96,19 @@ func TestDowngradeWarnsOfMember(t *testing.T) {
 		expectOutput(t, 0, downgrade, "is superseded")
 	})
 }
+
+func TestMemberOfAnEarlierRestoreDoesNotServe(t *testing.T) {
+	t.Parallel()
+	place, file, s := twoSnapshots(t), filepath.Join(t.TempDir(), "saved.db"), nt.NewSite(t, 2, "--witness="+t.TempDir())
+	kt.OK(t, os.Rename(filepath.Join(place, snapshotsIn(t, place)[1].Name()), file))
+	for i, key := range []string{"earlier", "later"} {
+		mustRun(t, nil, "restore --alone --from "+file+" --data-dir "+s.Dir[i]+" --name "+s.Names[i]+" --peers "+s.List())
+		s.Start(i)
+		s.Put(i, key)
+		s.Stop(0)
+	}
+	s.Start(0)
+	s.AwaitLog(0, "condition=superseded")
+	s.NeverLogged("ready to serve", 0)
+	s.WantKeys("a b later", 1)
+}

@@ -201,9 +201,12 @@ func (m *manager) checkSilent(ctx context.Context, old selfmanage.Member, succes
 	return nil
 }
 
+// newMemberID avoids 0 and the highest IDs, which Raft reserves.
+func newMemberID() uint64 { return rand.Uint64N(math.MaxInt64) + 1 }
+
 // addLearner implements rule J4. The caller holds membersLock.
 func (m *manager) addLearner(ctx context.Context, p selfmanage.Peer) (*peerspb.Admission, error) {
-	id := rand.Uint64N(math.MaxInt64) + 1 // Raft reserves 0 and the highest IDs
+	id := newMemberID()
 	self := m.Self()
 	m.logger.Info("adding a learner", "name", p.Name, "member", fmt.Sprintf("%x", id), "peer-url", p.URL)
 	members, err := m.member.Change(ctx, &mvcc.AddMember{Member: &pb.Member{ID: id, Name: p.Name, PeerURLs: []string{p.URL}, IsLearner: true}, MaxLearners: 1})

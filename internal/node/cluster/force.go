@@ -145,6 +145,11 @@ func (c *Cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	}
 	delete(all, self)
 	urls := slices.Concat(slices.Collect(maps.Values(all))...)
+	for _, p := range c.flags.Peers { // an old copy does not know the later members
+		if p.Name != c.flags.Name {
+			urls = append(urls, p.URL)
+		}
+	}
 	slices.Sort(urls)
 	return slices.Compact(urls)
 }
@@ -196,7 +201,7 @@ func (c *Cluster) removeOthers(ctx context.Context) error {
 	if wait.Closed(c.forcing.done) {
 		return nil
 	}
-	err := c.kind.fork(func() error {
+	err := c.kind.fork(ctx, func() error {
 		for _, request := range c.forcingRequests(c.store.Index()) {
 			if _, err := c.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), request, 0); err != nil {
 				return err
@@ -221,12 +226,12 @@ func (c *Cluster) removeOthers(ctx context.Context) error {
 }
 
 // awaitForceDone waits until --force-new-cluster, if set, has removed the other members. Clients must not see the old members.
-func (c *Cluster) awaitForceDone(ctx context.Context) {
-	if c.forcing == nil {
+func (r *replica) awaitForceDone(ctx context.Context) {
+	if r.forcing == nil {
 		return
 	}
 	select {
-	case <-c.forcing.done:
+	case <-r.forcing.done:
 	case <-ctx.Done():
 	}
 }

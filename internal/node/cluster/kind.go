@@ -64,7 +64,7 @@ type kindExits interface {
 	// beginFork is called before a forcing member's Raft log is replaced. resumed is set if an earlier attempt may have replaced it.
 	beginFork(resumed bool) error
 	// fork calls the function that removes the other members.
-	fork(removeOthers func() error) error
+	fork(ctx context.Context, removeOthers func() error) error
 }
 
 // kindMembership answers the store's questions about the members. The exported methods are documented on store.Replicated.

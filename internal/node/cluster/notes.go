@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,12 +11,14 @@ import (
 	"slices"
 	"sync/atomic"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -172,20 +175,30 @@ func (b *notebook) endFork(ix *mvcc.Index) error {
 		for _, r := range f.GetRemovals() {
 			r.Position = removalPosition(ix, r.Member)
 		}
-		switch {
-		case len(f.GetRemovals()) > 0:
+		if len(f.GetRemovals()) > 0 {
 			n.Forks = append(n.Forks, f)
-		case f.GetRecovery() && b.forcing.revived != nil && len(n.Forks) > 0:
-			// The member was alone already. So the operator's decision goes to the fork that made it so.
-			last := n.Forks[len(n.Forks)-1]
-			last.Recovery = true
-			last.Overrules = lastOf(append(last.Overrules, f.Overrules...), maxForks)
 		}
 	})
 }
 
+// addPlaceholder gives a member without others a learner to remove, because all versions recognise a fork by its removals.
+// Raft's configuration never has that learner.
+func (r *replica) addPlaceholder(ctx context.Context) error {
+	if all := r.store.Index().Members(); len(all) != 1 || all[0].ID != r.Self().Member {
+		return nil
+	}
+	add := &mvcc.AddMember{Member: &pb.Member{ID: newMemberID(), IsLearner: true}, MaxLearners: 1}
+	_, err := r.store.Do(sqllog.WithCaller(ctx, mvcc.ServerItself), add, 0)
+	return err
+}
+
 // fork implements kind.
-func (b *notebook) fork(removeOthers func() error) error {
+func (b *notebook) fork(ctx context.Context, removeOthers func() error) error {
+	if b.forcing.recovery {
+		if err := b.addPlaceholder(ctx); err != nil {
+			return err
+		}
+	}
 	if err := b.nameRemovals(b.store.Index()); err != nil {
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/test/bubble"
@@ -264,6 +266,42 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.StartWith(1, "--peers="+s.Names[0]+"="+nt.FreeURL(t)+","+s.Names[1]+"="+s.Peers[1], "--listen-peer-urls="+nt.FreeURL(t)) // no link
 			time.Sleep(3 * time.Second)
 			kt.OK(t, s.Logs[0].Has("n0 went on alone after revision 2"))
+		},
+		"a member that the witness has stopped learns of the other history": func(t *testing.T) {
+			s, _ := newPair(t)
+			s.Stop(1)
+			s.Put(0, "alone")
+			s.Stop(0)
+			s.Start(1)
+			order(t, s, datadir.RecoverWithLoss, 1)
+			s.Put(1, "recovered")
+			seen := s.Put(1, "again")
+			s.Stop(1)
+			s.Start(0)
+			awaitSuperseded(t, s, 0)
+			s.Start(1)
+			s.AwaitLog(0, "this member has revision 3, which the other history lacks")
+			s.Stop(1)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			if revision := s.Put(0, "revived"); revision <= seen {
+				t.Errorf("revision %d follows %d", revision, seen)
+			}
+			s.Start(1)
+			awaitSuperseded(t, s, 1)
+			s.WantKeys("alone first revived", 0)
+		},
+		"a superseded member joins although its last write is not applied": func(t *testing.T) {
+			s, _ := newPair(t)
+			s.Put(0, "last")
+			crash(t, s)
+			copyDir(t, s.Dir[1], s.Dir[1]+".image")
+			s.Start(0, 1)
+			s.Put(0, "more")
+			s.Stop(1)
+			copyDir(t, s.Dir[1]+".image", s.Dir[1])
+			kt.OK(t, cluster.NoteSupersession(s.Dir[1], &peerspb.Supersession{Why: "the witness says so"}))
+			s.Start(1)
+			awaitWhole(s, "first last more")
 		},
 		"a single server's copy starts beside its partner": func(t *testing.T) {
 			s := grownPair(t)

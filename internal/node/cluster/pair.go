@@ -39,6 +39,7 @@ type pair struct {
 	proof *witness.Proof
 	began time.Time
 	first firstPact
+	later laterPairs
 
 	// stopping is set once this member has begun a planned stop.
 	stopping   atomic.Bool
@@ -246,7 +247,7 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	if other.Unfit != "" {
 		return fmt.Errorf("%s is not fit: %s", p.nameOf(s.Partner), other.Unfit)
 	}
-	if err := p.checkFirstPact(ctx); err != nil {
+	if err := p.checkAge(ctx); err != nil {
 		return err
 	}
 	if slices.ContainsFunc(p.findings().toEnd, func(x oldPact) bool { return x.recovered }) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
 )
@@ -59,6 +60,11 @@ func (p *pair) unfitWith(err error) string {
 // handOver implements P5 on the member that stops. It first waits for a partner that is still catching up.
 func (p *pair) handOver(ctx context.Context) {
 	p.stopping.Store(true)
+	if p.side().Lost { // if the partner is back, the two need an election first
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), store.StopTime+p.leaderTimeout())
+		defer cancel()
+	}
 	for {
 		s := p.side()
 		partner := s.Partner
@@ -110,7 +116,7 @@ func roundOf(ctx context.Context, r *peerspb.PactRequest) raft.Round {
 
 // Release implements peerspb.PairServer.
 func (x pairService) Release(ctx context.Context, r *peerspb.PactRequest) (*peerspb.Ticket, error) {
-	if err := x.p.checkFirstPact(ctx); err != nil {
+	if err := x.p.checkAge(ctx); err != nil {
 		return nil, err
 	}
 	if err := x.p.findPact(ctx, r.Pact); err != nil {

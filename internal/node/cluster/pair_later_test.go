@@ -41,6 +41,16 @@ func loseLaterPair(t *testing.T, s *nt.Site) {
 	wantHarmlessRestart(s, "first recovered", 0)
 }
 
+// recoveredCopy returns a site whose first member has recovered on its copy from before the pair. The other is stopped, with the pair's data.
+func recoveredCopy(t *testing.T) *nt.Site {
+	s := grownPair(t)
+	s.Start(0)
+	awaitSuperseded(t, s, 0)
+	order(t, s, datadir.RecoverWithLoss, 0)
+	s.WantKeys("first", 0)
+	return s
+}
+
 func wantHarmlessRestart(s *nt.Site, keys string, servers ...int) {
 	s.Stop(servers...)
 	s.Start(servers...)
@@ -95,6 +105,61 @@ func TestCopyFromBeforeALaterPair(t *testing.T) {
 			awaitWholePair(s)
 			resizeSite(s, 3)
 			wantHarmlessRestart(s, "first", 0, 1, 2)
+		},
+		"its recovery outranks the partner": func(t *testing.T) {
+			s := recoveredCopy(t)
+			startWithoutWitness(t, s, 1)
+			awaitSuperseded(t, s, 1)
+			s.WantKeys("first", 0)
+		},
+		"its recovery stops the partner through the witness": func(t *testing.T) {
+			s := recoveredCopy(t)
+			time.Sleep(time.Second)
+			s.Stop(0)
+			s.Start(1)
+			awaitSuperseded(t, s, 1)
+			s.NeverLogged("ready to serve", 1)
+		},
+		"a single server that the operator has forced stays": func(t *testing.T) {
+			s := grownPair(t)
+			s.StartWith(0, "--force-new-cluster")
+			s.Put(0, "forced")
+			s.AwaitCluster(0)
+			wantHarmlessRestart(s, "first forced", 0)
+		},
+		"a forced start is refused beside a later member": func(t *testing.T) {
+			s := grownPair(t)
+			s.Start(1)
+			s.WantKeys("first paired", 1)
+			s.StartWith(0, "--force-new-cluster")
+			s.AwaitLog(0, "requires that no other member runs")
+		},
+		"a later member returns to a forced copy": func(t *testing.T) {
+			s := grownPair(t)
+			s.StartWith(0, "--force-new-cluster")
+			s.WantKeys("first", 0)
+			s.Start(1)
+			awaitSuperseded(t, s, 1)
+		},
+		"its recovery overrules one of the pair": func(t *testing.T) {
+			s := growPair(t)
+			s.Stop(1)
+			s.Empty(0)
+			s.Start(1)
+			order(t, s, datadir.RecoverWithLoss, 1)
+			s.Start(0)
+			awaitWhole(s, "first paired")
+			awaitWholePair(s)
+			s.Stop(0)
+			s.Stop(1)
+			copyDir(t, s.Dir[0]+".image", s.Dir[0])
+			s.Start(0)
+			awaitSuperseded(t, s, 0)
+			order(t, s, datadir.RecoverWithLoss, 0)
+			s.WantKeys("first", 0)
+			s.Start(1)
+			awaitSuperseded(t, s, 1)
+			s.NeverLogged("ready to serve", 1)
 		},
 		"a copy that the operator has forced stays": func(t *testing.T) {
 			s, _ := newPair(t)

@@ -18,10 +18,6 @@ import (
 type firstPact struct {
 	// id is set before Raft's tasks start. It is empty if the member had no pact, or was alone.
 	id string
-	// unpaired is set before those tasks too, if the member votes, and has no pact that binds a pair.
-	unpaired bool
-	// stages is set once the witness has been read for such a member.
-	stages atomic.Pointer[[]witness.Stage]
 	// used is set while the witness says that somebody else has used the pact. explained is set once that needs no check any more.
 	used      atomic.Pointer[witness.Standing]
 	explained atomic.Bool
@@ -33,18 +29,18 @@ func (p *pair) tune(o *raft.Options) {
 	o.MayVote = func() bool { return asked() && (p.first.used.Load() == nil || p.first.explained.Load()) }
 }
 
-// watchFirstPact repeats checkFirstPact until that has decided.
+// watchFirstPact repeats checkAge until that has decided.
 func (p *pair) watchFirstPact(ctx context.Context) error {
 	for warned := false; p.member.ended() == nil; {
 		errand, cancel := context.WithTimeout(ctx, witnessTimeout)
-		err := p.checkFirstPact(errand)
+		err := p.checkAge(errand)
 		cancel()
-		if err != nil && p.first.unpaired && p.first.stages.Load() == nil && !warned && ctx.Err() == nil && p.member.ended() == nil {
+		if err != nil && p.first.explained.Load() && p.later.stages.Load() == nil && !warned && ctx.Err() == nil && p.member.ended() == nil {
 			p.logger.Warn("the witness cannot say yet whether this server runs on an old copy of its disk", "witness", p.place.String(), "error", err)
 			warned = true
 		}
 		pause := claimBackoff.Max
-		if p.first.used.Load() != nil {
+		if p.first.used.Load() != nil && !p.first.explained.Load() {
 			pause = busyInterval // only the partner is asked, and an election waits for its answer
 		}
 		if err == nil || !wait.Sleep(ctx, pause) {
@@ -52,6 +48,14 @@ func (p *pair) watchFirstPact(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// checkAge returns nil once neither P9 nor P10 stops this member.
+func (p *pair) checkAge(ctx context.Context) error {
+	if err := p.checkFirstPact(ctx); err != nil {
+		return err
+	}
+	return p.checkLaterPairs(ctx)
 }
 
 var errOldPact = errors.New("the witness says that both members have old data")
@@ -69,11 +73,8 @@ func (p *pair) checkFirstPact(ctx context.Context) error {
 }
 
 func (p *pair) explainFirstPact(ctx context.Context) error {
-	if p.first.unpaired {
-		return p.checkUnpaired(ctx)
-	}
 	matters := func(s raft.PairState) bool {
-		return s.Pact.ID == p.first.id && p.binds(s)
+		return p.first.id != "" && s.Pact.ID == p.first.id && s.Voters <= 2 && p.log.Configured(s.Pact.Partner)
 	}
 	if !matters(p.side()) {
 		return nil
@@ -103,11 +104,6 @@ func (p *pair) explainFirstPact(ctx context.Context) error {
 	why := fmt.Sprintf("%v: an old copy of a disk was put back, and only the newer disk has all writes%s", errOldPact, describeClaim(*used))
 	p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Revision: used.At.Reached()})
 	return errOldPact
-}
-
-// binds reports whether a member has a pact, and the cluster still is the pair that has made it.
-func (p *pair) binds(s raft.PairState) bool {
-	return s.Pact.ID != "" && s.Voters <= 2 && p.log.Configured(s.Pact.Partner)
 }
 
 // describeClaim returns a sentence for the end of a message, or "".

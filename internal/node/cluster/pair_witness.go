@@ -77,13 +77,14 @@ func (p *pair) started(ctx context.Context) error {
 	if p.forcing == nil && !s.Solo() && p.isPair() {
 		p.first.id = s.Pact.ID
 	}
-	p.first.unpaired = p.forcing == nil && s.Voting && !p.binds(s)
+	p.later.due.Store(p.forcing != nil || s.Voting && (s.Pact.ID == "" || !p.wentAlone(s))) // P7 covers the other case
 	var asking sync.WaitGroup
 	asking.Go(func() { _ = p.kind.started(ctx) }) // the member has ended if it fails
 	brief, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	if s.Solo() || !p.first.unpaired { // P10 needs a leader
-		_ = p.checkFirstPact(brief) // watchFirstPact tries again
+	// watchFirstPact tries both again. P10 needs a leader, and the fork of a recovery.
+	if p.checkFirstPact(brief) == nil && p.forcing == nil && s.Solo() {
+		_ = p.checkLaterPairs(brief)
 	}
 	if p.isPair() && s.Solo() && s.Pact.Partner != 0 {
 		asking.Go(func() { _ = p.checkPact(brief, s) }) // watchWitness tries again
@@ -241,13 +242,17 @@ func (p *pair) watchWitness(ctx context.Context) error {
 	return nil
 }
 
+func (p *pair) endPact(ctx context.Context, pact oldPact) error {
+	standing, err := p.witness().Spend(ctx, pact.id)
+	if err == nil && (pact.recovered || standing.Spent() || standing.WonBy(pact.token)) {
+		err = p.witness().End(ctx, pact.id)
+	}
+	return err
+}
+
 func (p *pair) endPacts(ctx context.Context) error {
 	for _, pact := range p.findings().toEnd {
-		standing, err := p.witness().Spend(ctx, pact.id)
-		if err == nil && (pact.recovered || standing.Spent() || standing.WonBy(pact.token)) {
-			err = p.witness().End(ctx, pact.id)
-		}
-		if err != nil {
+		if err := p.endPact(ctx, pact); err != nil {
 			return err
 		}
 		p.note(func(f *pairFindings) {

@@ -65,7 +65,7 @@ func (m *manager) started(ctx context.Context) error {
 	}
 	if h, err := m.history(ctx, survey); err == nil {
 		h.StartingPair = m.isPair()
-		if v := h.Judge(survey, m.flags.Peers); v.Ranked {
+		if v := h.Judge(survey, m.flags.Peers); v.Ranked || v.BeforeServing {
 			m.giveWay(v.Yield, h.State)
 		}
 	}
@@ -120,7 +120,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 		found = &condition.Condition{
 			Text: fmt.Sprintf("a peer holds another history than this member of cluster %x: %v", l.Self().Cluster, v.Rivals),
 			Remedy: "To go on with this member's history, run keelson member accept on each such peer, as its log says. " +
-				"If that peer still serves, stop it, move its data directory away, and start it again",
+				"That needs a leader, so recover this member first if it has none. If that peer still serves, stop it, move its data directory away, and start it again",
 		}
 	}
 	l.rivalry.set(bySurvey, found)
@@ -153,10 +153,11 @@ func (l *rivalWatcher) ask(ctx context.Context) selfmanage.Survey {
 }
 
 // connectedURLs returns the URLs of this member, and of those that accept its calls. The guard of each has checked the IDs.
+// It leaves out a partner without a vote, which may lead itself.
 func (m *manager) connectedURLs() []string {
-	urls := m.flags.ownURLs()
+	urls, absent := m.flags.ownURLs(), m.absent(m.store.Index())
 	for id, at := range m.routes(m.links.known()) {
-		if id == m.Self().Member || !m.links.ActiveSince(id).IsZero() {
+		if id == m.Self().Member || !m.links.ActiveSince(id).IsZero() && !slices.Contains(absent, id) {
 			urls = append(urls, at...)
 		}
 	}

@@ -26,21 +26,21 @@ type static struct {
 	reports *removalReports
 }
 
-func (*static) tune(*raft.Options)                                   {}
-func (*static) loaded(*mvcc.Index)                                   {}
-func (*static) started(context.Context) error                        { return nil }
-func (*static) tasks() []store.Task                                  { return nil }
-func (*static) register(*grpc.Server)                                {}
-func (*static) awaitReady(context.Context) bool                      { return true }
-func (*static) handOver(context.Context)                             {}
-func (*static) routes(known map[uint64][]string) map[uint64][]string { return known }
-func (*static) currentURLs(urls []string) []string                   { return urls }
-func (s *static) leave()                                             { s.member.end(errRemoved) }
-func (*static) refuseRemoved(cause error) error                      { return withRemovalAdvice(cause) }
-func (*static) beginFork(bool) error                                 { return nil }
-func (*static) fork(removeOthers func() error) error                 { return removeOthers() }
-func (*static) RefusesAdd() error                                    { return nil }
-func (*static) WantedMembers() int                                   { return 0 }
+func (*static) tune(*raft.Options)                                      {}
+func (*static) loaded(*mvcc.Index)                                      {}
+func (*static) started(context.Context) error                           { return nil }
+func (*static) tasks() []store.Task                                     { return nil }
+func (*static) register(*grpc.Server)                                   {}
+func (*static) awaitReady(context.Context) bool                         { return true }
+func (*static) handOver(context.Context)                                {}
+func (*static) routes(known map[uint64][]string) map[uint64][]string    { return known }
+func (*static) currentURLs(urls []string) []string                      { return urls }
+func (s *static) leave()                                                { s.member.end(errRemoved) }
+func (*static) refuseRemoved(cause error) error                         { return withRemovalAdvice(cause) }
+func (*static) beginFork(bool) error                                    { return nil }
+func (*static) fork(_ context.Context, removeOthers func() error) error { return removeOthers() }
+func (*static) RefusesAdd() error                                       { return nil }
+func (*static) WantedMembers() int                                      { return 0 }
 
 func (*static) resize(context.Context, int) (selfmanage.Size, error) {
 	return selfmanage.Size{}, selfmanage.ErrUnmanaged

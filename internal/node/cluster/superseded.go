@@ -41,6 +41,30 @@ func NoteSupersession(dataDir string, note *peerspb.Supersession) error {
 	return writeNote(datadir.Superseded.In(dataDir), note)
 }
 
+// NoteOtherHistory carries out start.NoteOther. It updates kept even if it returns an error.
+func NoteOtherHistory(dataDir string, kept *start.Kept, led *peerspb.State) error {
+	kept.Other = lineage.Decode(led.Lineage)
+	kept.OtherRevision = max(kept.OtherRevision, led.Revision)
+	note := readSupersession(dataDir)
+	if note == nil { // the operator has moved the data away
+		return nil
+	}
+	note.Revision, note.Lineage, note.Ranked = kept.OtherRevision, led.Lineage, false
+	for _, f := range led.Forks {
+		if !slices.ContainsFunc(kept.Own.Forks, func(own *peerspb.Fork) bool { return own.Id == f.Id }) {
+			noteFork(note, f.Id)
+		}
+	}
+	return NoteSupersession(dataDir, note)
+}
+
+// noteFork adds a fork that only the other history has. A recovery of this member overrules it.
+func noteFork(note *peerspb.Supersession, id uint64) {
+	if !slices.Contains(note.Forks, id) {
+		note.Forks = lastOf(append(note.Forks, id), maxForks)
+	}
+}
+
 // readSupersession returns nil if the member has not given way.
 func readSupersession(dataDir string) *peerspb.Supersession {
 	note := new(peerspb.Supersession)
@@ -67,15 +91,12 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 	end := log.Split()
 	id, _ := log.Identity()
 	wrote := f == nil || log.WroteAfter(raft.Split{Term: f.Term, Index: f.Index, Commit: f.Commit}, isClientData)
-	ours, theirs := finalLineage(ctx, log), lineage.Decode(note.GetLineage())
-	var whole *lineage.Lineage
-	if !log.HasUnapplied(isClientData) {
-		whole = ours
-	}
+	applied, whole := finalLineage(ctx, log)
+	theirs := lineage.Decode(note.GetLineage())
 	// Two members with the same writes may have given way to each other. One of them must keep its data then.
 	// A restored member is behind the history that it was meant to replace, and keeps its data too.
-	if r := lineage.Compare(ours, theirs); (r == lineage.Behind || r == lineage.Same && note.GetRanked()) && theirs.KnowsRestoreOf(ours) {
-		wrote = wrote && whole == nil
+	if r := lineage.Compare(whole, theirs); (r == lineage.Behind || r == lineage.Same && note.GetRanked()) && theirs.KnowsRestoreOf(whole) {
+		wrote = false
 	}
 	own := cmp.Or(note.GetOwn(), new(peerspb.State))
 	own.Phase = peerspb.State_SUPERSEDED
@@ -87,23 +108,29 @@ func ExamineSuperseded(ctx context.Context, flags Flags, dir *datadir.Contents) 
 	own.Member = id.Member
 	own.LastTerm = end.Term
 	own.LastIndex = end.Index
-	kept := &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote, Loss: theirs.LossTo(ours), Lacked: ours.LossTo(theirs), Lineage: whole}
+	kept := &start.Kept{Own: own, Why: note.GetWhy(), Wrote: wrote, Applied: applied, Whole: whole, Other: theirs, OtherRevision: note.GetRevision()}
 	return kept, log.Close()
 }
 
-// finalLineage returns the lineage of a log that has stopped, or nil.
-func finalLineage(ctx context.Context, log *raft.Log) *lineage.Lineage {
+// finalLineage returns the lineage of a log that has stopped, without and with its unapplied batches. Each may be nil.
+func finalLineage(ctx context.Context, log *raft.Log) (applied, whole *lineage.Lineage) {
 	var r mvcc.LineageReader
-	bounds, err := log.Load(ctx, false, func(entries []drivers.Entry) (err error) {
+	add := func(entries []drivers.Entry) (err error) {
 		for i := 0; i < len(entries) && err == nil; i++ {
 			err = r.Add(&entries[i])
 		}
 		return err
-	})
-	if err != nil {
-		return nil
 	}
-	return r.Lineage(bounds.End)
+	bounds, err := log.Load(ctx, false, add)
+	if err != nil {
+		return nil, nil
+	}
+	applied = r.Lineage(bounds.End)
+	end, err := log.LoadUnapplied(bounds.End, add)
+	if err != nil {
+		return applied, nil
+	}
+	return applied, r.Lineage(end)
 }
 
 // isClientData reports whether an entry changes keys, users, roles or quotas. The other entries also appear in a cluster without clients.

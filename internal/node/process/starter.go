@@ -123,6 +123,10 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 	case start.Supersede:
 		note := &peerspb.Supersession{Why: step.Leader.Name + " has led another history", Revision: step.Leader.Revision, Lineage: step.Leader.Lineage}
 		f.Remains.Doubt = errors.Join(step.Why, cluster.NoteSupersession(f.DataDir, note))
+	case start.NoteOther:
+		if err := cluster.NoteOtherHistory(f.DataDir, f.Kept, step.Leader); err != nil {
+			s.logger.Warn("the other history cannot be noted, so a recovery of this member may repeat its revisions", "error", err)
+		}
 	case start.Adopt:
 		err = s.cluster.Adopt(ctx)
 		f.Store = s.cluster.Describe()

@@ -206,10 +206,10 @@ func TestSupersededServerJoinsOnlyWhatCameAfterIt(t *testing.T) {
 		"no leader":                     {copied, at(original, leaderless(led("a", 2))), false},
 		"no lineage":                    {copied, led("a", 2), false},
 		"what its restore has replaced": {restored, at(original, led("a", 2)), false},
-		"its own restore, gone on":      {restored, at(wentOn, led("a", 2)), true},
+		"an earlier, equal restore":     {restored, at(wentOn, led("a", 2)), false},
 		"another restore of that file":  {restored, at(wentOn, foreign(led("a", 2))), false},
 	} {
-		if got := surveyOf(c.serves).IsAheadOf(led("b", 2), c.kept); got != c.want {
+		if got := surveyOf(c.serves).IsAheadOf(c.kept); got != c.want {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}

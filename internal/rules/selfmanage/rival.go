@@ -34,6 +34,8 @@ type Verdict struct {
 	Yield *peerspb.Supersession
 	// Ranked is set if a recovery or the lineage is the reason to yield. Any other reason must last for a while, because a survey is not one moment.
 	Ranked bool
+	// BeforeServing is set if a starting member yields at once although nothing ranks the two: another restore of its store serves (H7).
+	BeforeServing bool
 }
 
 // relation is how another member's history relates to this one.
@@ -184,6 +186,7 @@ func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 		case serves && !r.wins && v.Yield == nil && h.givesWay(r, a.State, s, peers):
 			v.Yield = r.yield(h, a, fmt.Sprintf("%s serves another history (cluster %x, revision %d), and this member's side has no majority of --peers",
 				a.Name, a.State.Cluster, a.State.Revision))
+			v.BeforeServing = h.StartingPair && a.State.Cluster != h.Cluster && lineageOf(h.State).Related(lineageOf(a.State).Point())
 		}
 	}
 	return v
@@ -280,11 +283,10 @@ func votesAt(s *peerspb.State, url string) bool {
 }
 
 // IsAheadOf reports whether a cluster serves that has all writes of a superseded server, and more (H6).
-func (s Survey) IsAheadOf(own *peerspb.State, kept *lineage.Lineage) bool {
+func (s Survey) IsAheadOf(kept *lineage.Lineage) bool {
 	led, _ := s.Led() // of several clusters none counts
 	theirs := lineageOf(led)
-	sameRestore := led.GetCluster() == own.GetCluster() && led.GetOrigin() == own.GetOrigin()
-	return lineage.Compare(kept, theirs) == lineage.Behind && (theirs.KnowsRestoreOf(kept) || sameRestore && theirs.Restored == kept.Restored)
+	return lineage.Compare(kept, theirs) == lineage.Behind && theirs.KnowsRestoreOf(kept)
 }
 
 // MayRevive returns nil if the superseded server with the state own may recover (H6). The survey must include it.

@@ -91,10 +91,11 @@ type Kept struct {
 	Why string
 	// Wrote is set unless the Raft log or the lineage proves that the other history has all writes.
 	Wrote bool
-	// Loss is what only this member has, and Lacked what only the other history has. Each is zero if it is not certain.
-	Loss, Lacked lineage.Loss
-	// Lineage stands for all writes of the member. It is nil if it is unknown, or if the Raft log has further writes.
-	Lineage *lineage.Lineage
+	// Applied is the member's lineage. Whole also has the writes in its Raft log that may not be committed. Each is nil if it is unknown.
+	Applied, Whole *lineage.Lineage
+	// Other and OtherRevision are what the member last noted of the other history.
+	Other         *lineage.Lineage
+	OtherRevision int64
 }
 
 // Store describes a loaded store.
@@ -113,7 +114,7 @@ type Step struct {
 	// Cluster is the cluster of AskToJoin and Force. LeaderURLs are for the first, and Member is for the second.
 	Cluster, Member uint64
 	LeaderURLs      []string
-	// Leader is the leader for Supersede, and a member that has one for DropOrder.
+	// Leader is the leader for Supersede, and a member that has one for DropOrder and NoteOther.
 	Leader *peerspb.State
 	// Admission is for Join and SkipRestore.
 	Admission *peerspb.Admission

@@ -212,6 +212,8 @@ func (s *script) survey(words []string) (survey selfmanage.Survey) {
 		case "leaderless":
 		case "follows-c":
 			state.Leader = id("c")
+		case "leads-raised":
+			state.Leader, state.Revision = state.Member, 1_000_000_000
 		case "leads", "leads-one", "leads-behind":
 			state.Leader, state.LacksEnd = state.Member, new(word == "leads-behind")
 			if word == "leads-one" {

@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -50,6 +51,7 @@ const (
 	AskPeers    Action = "ask peers"    // survey --peers
 	AskFounders Action = "ask founders" // ask the others in --initial-cluster for their members
 	ListBackup  Action = "list backup"  // list the backup's destination. With a backup and AsksFounders, say "vacant" on the peer port
+	NoteOther   Action = "note other"   // update Kept and the note Superseded with the history that serves now
 	Discover    Action = "discover"     // get --initial-cluster by discovery, or from the file of an earlier start
 
 	// These steps lead to another state.
@@ -309,13 +311,21 @@ func (f *Facts) keepOrGiveUp() Step {
 		return exit(&Transition{To: Superseded, Why: f.Kept.Why})
 	case !f.Kept.Wrote:
 		return do(GiveUp)
-	case f.Kept.Lineage == nil:
 	case len(f.Surveys) == 0:
 		return do(AskPeers)
-	case f.Surveys[0].IsAheadOf(f.Kept.Own, f.Kept.Lineage):
+	case f.Surveys[0].IsAheadOf(f.Kept.Whole):
 		return do(GiveUp)
 	}
+	if led, _ := f.Surveys[0].Led(); led != nil && f.Kept.isOutdatedBy(led) { // of several clusters none counts
+		return Step{Action: NoteOther, Leader: led}
+	}
 	return wait(f.parked())
+}
+
+// isOutdatedBy ignores most writes of the other history, because each note costs a sync. A recovery's raise leaves room for them.
+func (k *Kept) isOutdatedBy(led *peerspb.State) bool {
+	const revisions = headroom.Revisions / 1000
+	return led.Revision > k.OtherRevision+revisions || lineage.Decode(led.Lineage).Current().ID != k.Other.Current().ID
 }
 
 // parked returns the condition of a Superseded or Misplaced server.
@@ -324,11 +334,12 @@ func (f *Facts) parked() condition.Condition {
 		return f.wrongVolume(f.Ended.Own.VolumeOf)
 	}
 	text := f.Kept.Why + "; this member may have writes that the other history lacks"
-	if f.Kept.Loss != (lineage.Loss{}) {
-		text = fmt.Sprintf("%s; this member has %s, which the other history lacks", f.Kept.Why, f.Kept.Loss)
+	loss, lacked := f.Kept.Other.LossTo(f.Kept.Applied), f.Kept.Applied.LossTo(f.Kept.Other)
+	if loss != (lineage.Loss{}) {
+		text = fmt.Sprintf("%s; this member has %s, which the other history lacks", f.Kept.Why, loss)
 	}
-	if text += ", so it keeps its data and does not serve"; f.Kept.Lacked != (lineage.Loss{}) {
-		text += ". " + f.Kept.Lacked.In("The other history")
+	if text += ", so it keeps its data and does not serve"; lacked != (lineage.Loss{}) {
+		text += ". " + lacked.In("The other history")
 	}
 	return condition.Condition{
 		Name: condition.Superseded,

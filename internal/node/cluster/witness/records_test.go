@@ -115,7 +115,8 @@ func (b dirBucket) ListObjects(_ context.Context, prefix string, fn func(string,
 }
 
 func TestStagesOfOneCluster(t *testing.T) {
-	newest := Stage{At: lineage.Adopt(1, 5).Point(), Revision: 6, Changes: 4, Forks: []uint64{math.MaxUint64}}
+	last := strings.Repeat("Z", 26) // in any listing
+	newest := Stage{Unended: last, At: lineage.Adopt(1, 5).Point(), Revision: 6, Changes: 4, Forks: []uint64{math.MaxUint64}}
 	isNewest := func(s Stage) bool { return reflect.DeepEqual(s, newest) }
 	for _, place := range []Place{NewDir(t.TempDir()), NewBucket(dirBucket{NewDir(t.TempDir())})} {
 		w := Witness{Place: place, Cluster: 7, Stage: Stage{At: newest.At}}
@@ -125,7 +126,6 @@ func TestStagesOfOneCluster(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		last := strings.Repeat("Z", 26) // in any listing
 		w.Stage = newest
 		if err := errors.Join(w.create(t.Context(), last, begun, record{}), place.Create(t.Context(), w.folder()+".DS_Store", nil)); err != nil {
 			t.Fatal(err)

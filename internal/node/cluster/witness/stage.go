@@ -18,6 +18,8 @@ type Stage struct {
 	Changes int
 	// Forks has the IDs of the recoveries and forced starts that have removed members.
 	Forks []uint64
+	// Unended is the ID of the record's pact, unless that has ended. Only Stages sets it.
+	Unended string
 }
 
 // sampledPacts limits the pacts that Stages reads.
@@ -50,10 +52,15 @@ func (w Witness) Stages(ctx context.Context, except string) ([]Stage, error) {
 		if err != nil {
 			return nil, err
 		}
+		unended := pact
+		if isRecord(data[ended]) {
+			unended = ""
+		}
 		for _, one := range data {
 			var r record
 			if json.Unmarshal(one, &r) == nil && r.At != "" {
-				stages = append(stages, Stage{At: lineage.ParsePoint(r.At), Revision: r.Revision, Changes: r.Changes, Forks: r.Forks})
+				at := lineage.ParsePoint(r.At)
+				stages = append(stages, Stage{At: at, Revision: max(r.Revision, at.Reached()), Changes: r.Changes, Forks: r.Forks, Unended: unended})
 			}
 		}
 	}
