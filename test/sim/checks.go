@@ -124,7 +124,7 @@ func (w *world) checkService() {
 	select {
 	case w.busy <- struct{}{}:
 		defer func() { <-w.busy }()
-		pick(w.dice, w.checkMajorityServes, w.checkOvertakenReads, w.checkHandOver, w.checkPlannedStop, w.checkShrinking, func() {})()
+		pick(w.dice, w.checkMajorityServes, w.checkOvertakenReads, w.checkHandOver, w.checkPlannedStop, w.checkShrinking, w.checkStopAfterCut)()
 	default:
 	}
 }

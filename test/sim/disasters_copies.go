@@ -265,6 +265,10 @@ func (c *copies) observe() {
 	var histories [][]mark
 	for _, n := range c.servers() {
 		now, err := c.tryContents(n)
+		if err != nil { // only a call shows the client that the power cut has broken its connection
+			time.Sleep(2 * time.Second)
+			now, err = c.tryContents(n)
+		}
 		if err != nil {
 			continue
 		}

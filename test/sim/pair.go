@@ -150,6 +150,25 @@ func (w *world) checkPlannedStop() {
 	})
 }
 
+// checkStopAfterCut stops a member that still counts its partner as lost, although the link is back. It must hand over all the same.
+func (w *world) checkStopAfterCut() {
+	if !w.isPair() {
+		return
+	}
+	time.Sleep(20 * time.Second) // the connections of earlier faults work again
+	n, partner := w.pairUp()
+	if !n.leads() {
+		n, partner = partner, n
+	}
+	w.tell("%s is stopped just after a short cut, without the witness", n)
+	defer ends{w.cut(n.host, w.net.Host(bucketHost)), w.cut(partner.host, w.net.Host(bucketHost))}.all()
+	meet := w.isolate(n)
+	within(2*time.Second, func() bool { return n.side().Lost })
+	meet()
+	defer n.shutDown()()
+	w.awaitWrite(partner)
+}
+
 // failOften strikes again as soon as the pair is whole, or just before.
 func (w *world) failOften() {
 	w.pairUp()
