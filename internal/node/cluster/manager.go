@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -63,7 +62,7 @@ type manager struct {
 	// compared is set once the starting member may follow a leader that it does not know (H1).
 	compared atomic.Bool
 	// givingWay guards the note of a supersession, and ranked, which is its field of that name.
-	givingWay sync.Mutex
+	givingWay wait.Mutex
 	ranked    bool
 
 	wakeup chan struct{} // asks for a check
