@@ -103,7 +103,16 @@ func (w *world) putCopiesBack() {
 	} else if quiet && int64(len(marksAfter(now, lastSent))) == w.marks.Load()-lastSent {
 		c.forbidCertainLoss()
 	}
-	each(w.nodes, func(n *node) { n.damaged.Store(false) })
+	c.trustDisks()
+}
+
+// trustDisks ends the excuse for old and damaged files. A spare would keep those until it joins, so it gets empty disks.
+func (c *copies) trustDisks() {
+	for _, spare := range without(c.servers(), c.members()...) {
+		spare.wipe()
+		spare.enable()
+	}
+	each(c.members(), func(n *node) { n.damaged.Store(false) })
 }
 
 // marksAfter returns the marks of a store that were sent after so many others, by their revisions.
@@ -378,5 +387,5 @@ func (c *copies) returnTo(current map[*node]string) {
 	c.enableAll(c.servers())
 	c.await("all members", c.mendMembers)
 	c.checkKept(promiseDurable, c.had...)
-	each(c.nodes, func(n *node) { n.damaged.Store(false) })
+	c.trustDisks()
 }
