@@ -58,12 +58,20 @@ func (c *checker) spansEver(ctx context.Context) (spans []source.Span, _ error) 
 	}
 	for _, t := range store.Timelines {
 		for _, s := range t.Spans {
-			if !c.foreign[t.ID.String()] && len(s.Logs) > 0 && s.Last.Revision > c.Model.First() {
+			if !c.foreign[t.ID.String()] && !isOvertaken(store, t) && len(s.Logs) > 0 && s.Last.Revision > c.Model.First() {
 				spans = append(spans, source.Span{First: s.First, Last: s.Last})
 			}
 		}
 	}
 	return spans, nil
+}
+
+// isOvertaken reports whether a later leader has begun the backup too, because the first base of t had not arrived when it listed the place.
+func isOvertaken(store *archive.Store, t *archive.Timeline) bool {
+	return slices.ContainsFunc(store.Timelines, func(later *archive.Timeline) bool {
+		sameStart := t.Reason == archive.First || t.Reason == archive.Restored && later.Began.Revision == t.Began.Revision
+		return later.Reason == t.Reason && sameStart && later.Reached.Revision > t.Reached.Revision
+	})
 }
 
 // remembering is a place that knows the names and sizes of its removed objects.

@@ -5,6 +5,7 @@
 //	MO1  Verify finds no fault in any timeline of the store.
 //	MO2  The newest moment is the model's last revision.
 //	MO3  From the first base on, the backup has every revision that was committed within the retention, by the true time.
+//	     If the leader changes during that base, both may upload one. The base of the timeline that goes on counts then.
 //	MO4  A sample of revisions equals the model in keys, values, revisions, versions and leases. It includes the ends of each span.
 //	MO5  If all clocks were right, a time stands for a revision that the store may have had then.
 //
