@@ -116,7 +116,7 @@ sim-test:
 	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds $(FIRST_SEEDS) -workers 1
 
 .PHONY: test-ci test-all test-changed
-test-ci: ## Run what CI runs for this commit. About 45 minutes on two cores, as root.
+test-ci: ## Run what CI runs for this commit. Nearly an hour on two cores, as root.
 	@.ci/run
 test-all: ## Run lint-all and every suite, with a new seed. Takes hours, and needs root. LIST=1 only lists them.
 	@.ci/local all
