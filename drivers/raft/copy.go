@@ -160,6 +160,8 @@ const copySuffix = ".copy"
 type fetched struct {
 	// header is nil until the copy is complete.
 	header *CopyHeader
+	// vetting belongs to the fetch until the copy is complete.
+	vetting vetting
 	// snap is the marker (Raft's snapshot) to install with the copy. If a leader offers a newer marker and the copy has all batches up
 	// to that marker, the newer marker is stored here instead.
 	snap *raftpb.Snapshot
@@ -245,11 +247,11 @@ func (n *node) resendSnapshotAck(m *raftpb.Message) {
 
 // fetch starts to copy another member's database in the background.
 func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
-	f := &fetched{snap: snap}
+	f := &fetched{snap: snap, vetting: n.log.newVetting()}
 	n.fetched = f
 	n.log.background.Go(func() {
 		n.logger.Info("this member is far behind; fetching a copy of the database", "from", fmt.Sprintf("%x", from))
-		header, err := n.log.fetchCopy(n.log.ctx, n.net, from, snap)
+		header, err := n.log.fetchCopy(n.log.ctx, n.net, from, snap, &f.vetting)
 		if err != nil {
 			n.logger.Warn("copying the database was interrupted", "from", fmt.Sprintf("%x", from), "error", err)
 		}
@@ -264,22 +266,27 @@ func (n *node) fetch(from uint64, snap *raftpb.Snapshot) {
 }
 
 // giveCopy tells Raft about a copy that has been fetched completely. It passes the copy's marker to Raft in a MsgSnap, as if the
-// current leader had sent the message. While no leader is known, the marker is held back.
-func (n *node) giveCopy() {
+// current leader had sent the message. While no leader is known, the marker is held back. giveCopy fails if the copy has another history.
+func (n *node) giveCopy() error {
 	f := n.fetched
 	if f == nil || f.header == nil || f.given {
-		return
+		return nil
 	}
 	now := n.rn.BasicStatus()
 	if f.snap.GetMetadata().GetIndex() > now.GetCommit() && n.log.checkNotBehind(f.header) == nil {
 		if now.Lead == raft.None || now.Lead == n.id {
-			return
+			return nil
+		}
+		if err := f.vetting.check(f.header.End); err != nil {
+			n.log.removeCopy()
+			return err
 		}
 		n.pass(&raftpb.Message{
 			Type: raftpb.MsgSnap.Enum(), From: new(now.Lead), To: new(n.id), Term: new(now.GetTerm()), Snapshot: f.snap,
 		})
 	}
 	f.given = true
+	return nil
 }
 
 // dropCopy clears n.fetched once the copy is installed or obsolete, so that another fetch can start.
@@ -315,7 +322,7 @@ func (l *Log) checkNotBehind(header *CopyHeader) error {
 }
 
 // fetchCopy fetches a copy that covers snap, and stores it durably next to the database.
-func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raftpb.Snapshot) (*CopyHeader, error) {
+func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raftpb.Snapshot, v *vetting) (*CopyHeader, error) {
 	start := time.Now()
 	c, err := sqlite.NewCopy(l.opts.Database.Path+copySuffix, l.opts.Database)
 	if err != nil {
@@ -340,7 +347,10 @@ func (l *Log) fetchCopy(ctx context.Context, net Network, from uint64, snap *raf
 		case p.Last:
 			whole = true
 		default:
-			return c.Write(p.Rows)
+			if err := c.Write(p.Rows); err != nil {
+				return err
+			}
+			return v.add(p.Rows)
 		}
 		return nil
 	})

@@ -12,14 +12,15 @@ import (
 
 // The logs of two members can diverge. Suppose that some members lose their data and bootstrap the cluster again, while a member with
 // the old log is down. When that member returns, Raft notices nothing: it assumes that committed entries are equal everywhere. So
-// this package has three checks. The leader checks whether a member acknowledges entries that the leader lacks (isDivergent). A
+// this package has four checks. The leader checks whether a member acknowledges entries that the leader lacks (isDivergent). A
 // follower checks the leader's terms for its committed entries (checkCommitted). Each member checks whether a command is consistent
-// with the member's own log (applyToTail).
+// with the member's own log (applyToTail), and whether a copy continues it (vetting.go).
 //
 // No check shows which side has the old data. The member that kept its disk may lead or follow, and its log may be the longer or the
 // shorter one. So all give the same advice, and never tell a member to go on alone.
 
-const refounded = "Perhaps members that had lost their data founded the cluster again. Only a member that kept its disk has the old data. " +
+const refounded = "Perhaps members that had lost their data founded the cluster again, or a majority runs on old copies. " +
+	"Only a member that kept its disk has the old data. " +
 	"Stop all members, keep every data directory, and continue with that member: see \"If empty members have founded the cluster again\" in docs/emergencies/no-leader.md"
 
 // isDivergent reports whether m or an earlier message proves that the sender's log differs from this leader's.

@@ -132,3 +132,29 @@ func TestCommittedEntryOfAnotherTerm(t *testing.T) {
 		})
 	}
 }
+
+// The new leader has cut its Raft log, so no term shows the other history. Nothing but the copy does, and no CopyJudge helps (R11).
+func TestCopyOfAnotherHistoryIsRefused(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.found(3)
+		end := c.put(10)
+		c.same(1, 3, end)
+		refound(t, c)
+		leader, l := c.leader(0)
+		c.await(l, 3, func(p Progress) bool { return !p.Active })
+		c.same(1, 2, c.fill(l))
+		c.cut(c.log(3 - leader))
+		third := c.open(3)
+		await.Until(t, "the member to stop or to go on", func() bool { return third.Failure() != nil || third.Known().End != end })
+		if err := third.Failure(); !errors.Is(err, drivers.ErrDiverged) || !strings.Contains(err.Error(), "another batch") {
+			t.Errorf("got %v, want the refusal of the copy", err)
+		}
+		if got := third.Known().End; got != end {
+			t.Errorf("the log ends at %v, want %v", got, end)
+		}
+		if _, err := os.Stat(third.opts.Database.Path + copySuffix); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("the refused copy stays: %v", err)
+		}
+	})
+}

@@ -69,5 +69,8 @@
 // R10. A single server may end its tail with batches that are not committed yet (ahead.go). They are proposed in their order, with no
 // other command between them. They are never refused after a failed write, and never flushed before they are committed.
 //
+// R11. A copy is installed only if it continues this member's log. It must not have another batch where that log ends, and the CopyJudge
+// must miss no write in it. Otherwise the member keeps its database, and fails with drivers.ErrDiverged.
+//
 // PAIR.md has the rules by which one of two members may go on alone.
 package raft

@@ -180,11 +180,13 @@ func (n *node) run(ctx context.Context) error {
 	for {
 		n.progressed()
 		n.drain()
+		if n.lost == nil {
+			n.lost = n.giveCopy()
+		}
 		if err := cmp.Or(n.lost, n.proposeAhead()); err != nil {
 			n.fail(err)
 			return err
 		}
-		n.giveCopy()
 		err := n.readyAll(n.log.diskWaitCtx)
 		if err == nil && n.log.opts.Witnessed {
 			err = n.tendPair(n.log.diskWaitCtx)

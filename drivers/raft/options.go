@@ -34,6 +34,8 @@ type Options struct {
 	MayFollowStranger func() bool
 	// Diverged is called when a member proves to have entries that this leader never had. It must not block. Optional.
 	Diverged func(member uint64)
+	// NewCopyJudge is called before each copy that this member fetches. It must not block. Optional.
+	NewCopyJudge func() CopyJudge
 	// Old Raft entries are removed after every SnapshotCount new entries. CatchUpEntries old entries are kept for slow members; a member
 	// that lags by more fetches a database copy. If the Raft log is large, entries are removed sooner and fewer are kept.
 	// Defaults, as in etcd: 10,000 and 5,000. A single server ignores both options.

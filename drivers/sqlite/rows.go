@@ -27,6 +27,12 @@ type Row struct {
 // Sound reports whether the row's checksums match. The first result covers all but the value. A row without checksums passes.
 func (r *Row) Sound() (meta, value bool) { return r.metaSound(), r.valueSound() }
 
+// Closes reports whether the row is the last one of the given batch.
+func (r *Row) Closes(batch drivers.BatchID) bool {
+	c, err := decodeClosing(r.Closing)
+	return err == nil && c.id == batch
+}
+
 func (r *Row) metaSound() bool {
 	return !r.Checked || checksum.Sums(r.Sums).MetaOK(r.Position, r.Kind, r.Closing, r.Meta)
 }

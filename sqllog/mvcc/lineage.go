@@ -168,6 +168,9 @@ func (r *LineageReader) Add(e *drivers.Entry) error {
 	return err
 }
 
+// Revision is the store's revision after the entries so far.
+func (r *LineageReader) Revision() int64 { return max(r.revision, 1) }
+
 // Lineage is like Index.Lineage, for the end of the log that the entries lead to.
 func (r *LineageReader) Lineage(end drivers.End) *lineage.Lineage {
 	if !r.descent.stamps(end) {
