@@ -1,8 +1,11 @@
 package raft
 
-import "go.etcd.io/raft/v3"
+import (
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+)
 
-// This file starts an election early if the leader's process has ended. See CLUSTER.md, "A leader that has ended".
+// This file starts an election early: if the leader's process has ended (CLUSTER.md, "A leader that has ended"), or if nobody else can win.
 
 const (
 	// refusalTicks is how long a refused connection counts. The network dials several times within it at first.
@@ -31,5 +34,14 @@ func (n *node) campaignEarly() {
 		if n.refused[id]--; n.refused[id] == 0 {
 			delete(n.refused, id)
 		}
+	}
+}
+
+// campaignAfterRefusal is called after Raft has handled a request for a vote. If one of two voters refuses the other for its older log,
+// only the first can lead. Without pre-votes each such request restarts its timer, so it might wait for many election timeouts.
+func (n *node) campaignAfterRefusal(m *raftpb.Message) {
+	s := n.rn.BasicStatus()
+	if m.GetFrom() == n.partner() && s.GetTerm() == m.GetTerm() && s.GetVote() == raft.None && s.Lead == raft.None {
+		_ = n.rn.Campaign() // fails only for messages of other members
 	}
 }

@@ -249,6 +249,9 @@ func (n *node) step(m *raftpb.Message) {
 		n.unled = 0
 		n.led = lastLeader{m.GetFrom(), m.GetTerm()}
 		n.pass(m)
+	case raftpb.MsgVote:
+		n.pass(m)
+		n.campaignAfterRefusal(m)
 	case raftpb.MsgReadIndex:
 		if !n.answerDirectly(m) {
 			n.pass(m)

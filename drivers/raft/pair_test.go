@@ -261,3 +261,20 @@ func TestOldCopyDoesNotReplayItsTimeAlone(t *testing.T) {
 		}
 	})
 }
+
+// A partner without pre-votes asks for votes that it cannot get. Each request restarts the timer of the only member that can win.
+func TestRefusedPartnerDelaysNoElection(t *testing.T) {
+	onPair(t, func(t *testing.T, p twins) {
+		p.fabric.isolate(p.a, true)
+		p.settled(p.a)
+		synctest.Wait()
+		p.fabric.isolate(p.a, false)
+		l := p.log(p.a)
+		_, term, _, _ := l.Leader()
+		p.ok(l.Deliver(&raftpb.Message{Type: raftpb.MsgVote.Enum(), From: &p.b, To: &p.a, Term: new(term + 1)}))
+		time.Sleep(l.opts.ElectionTimeout / 2)
+		if leader, _, _, _ := l.Leader(); leader != p.a {
+			t.Errorf("member %d leads, want %d", leader, p.a)
+		}
+	})
+}

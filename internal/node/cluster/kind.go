@@ -36,7 +36,7 @@ type kindLifecycle interface {
 	tasks() []store.Task
 	// awaitReady returns false if ctx ends before the member may say that it is ready.
 	awaitReady(context.Context) bool
-	// handOver is called at a planned stop, before the member resigns.
+	// handOver is called at a planned stop, before the member resigns. It limits its own time.
 	handOver(context.Context)
 }
 

@@ -60,11 +60,8 @@ func (p *pair) unfitWith(err error) string {
 // handOver implements P5 on the member that stops. It first waits for a partner that is still catching up.
 func (p *pair) handOver(ctx context.Context) {
 	p.stopping.Store(true)
-	if p.side().Lost { // if the partner is back, the two need an election first
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), store.StopTime+p.leaderTimeout())
-		defer cancel()
-	}
+	ctx, cancel := context.WithTimeout(ctx, store.StopTime+p.leaderTimeout()) // after a cut the two need an election first
+	defer cancel()
 	for {
 		s := p.side()
 		partner := s.Partner
