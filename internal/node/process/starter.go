@@ -54,6 +54,8 @@ type starter struct {
 	reported      *condition.Part
 	reasons       reminder.Latest
 	inUse         datastore.Patience
+	// unnoted is the history that start.NoteOther has failed to write. Each wait tries again.
+	unnoted *peerspb.State
 }
 
 func newStarter(a *assembly, waiting *waitReporter, memberOptions func() (cluster.Options, error)) *starter {
@@ -124,8 +126,10 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 		note := &peerspb.Supersession{Why: step.Leader.Name + " has led another history", Revision: step.Leader.Revision, Lineage: step.Leader.Lineage}
 		f.Remains.Doubt = errors.Join(step.Why, cluster.NoteSupersession(f.DataDir, note))
 	case start.NoteOther:
+		s.unnoted = nil
 		if err := cluster.NoteOtherHistory(f.DataDir, f.Kept, step.Leader); err != nil {
 			s.logger.Warn("the other history cannot be noted, so a recovery of this member may repeat its revisions", "error", err)
+			s.unnoted = step.Leader
 		}
 	case start.Adopt:
 		err = s.cluster.Adopt(ctx)
@@ -134,6 +138,9 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 		err = s.cluster.Force(ctx, step)
 		f.Store = s.cluster.Describe()
 	case start.Wait:
+		if s.unnoted != nil && f.Kept != nil && cluster.NoteOtherHistory(f.DataDir, f.Kept, s.unnoted) == nil {
+			s.unnoted = nil
+		}
 		return s.wait(ctx, step.Why)
 	default:
 		err = s.change(ctx, step)
