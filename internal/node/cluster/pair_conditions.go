@@ -54,7 +54,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		all = append(all, condition.Condition{Name: name, Text: text, Remedy: remedy})
 	}
 	if !p.isPair() {
-		add(condition.WitnessUnused, "--witness has no effect, because the cluster's size is not two", "Remove the flag, or run keelson member resize 2")
+		add(condition.WitnessUnused, "--witness decides no failover, because the cluster's size is not two", "Remove the flag, or run keelson member resize 2")
 		return all
 	}
 	f := p.findings()
