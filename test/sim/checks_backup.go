@@ -78,7 +78,7 @@ func (w *world) checkMoments() {
 	err := moments.Check(context.Background(), moments.Options{
 		Place: w.bucket.Objects(w.folder()), Model: w.record, Seed: w.dice.seed(),
 		Identities: []age.Identity{w.files.identity}, KeepFor: w.plan.keepFor, TrueClocks: w.plan.trueClocks(),
-		ClockError:  early,
+		ClockError: early, MayBeginTwice: func() bool { return w.excused(twoFirstBases, len(w.nodes) > 1) },
 		MayHaveGaps: w.mayHaveGaps(), Reached: func(path string) { w.reach("backup: " + path) },
 	})
 	if err != nil {

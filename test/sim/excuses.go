@@ -73,6 +73,8 @@ var (
 var (
 	gapForRoom = allow("a gap in the backup, for room", "every-day/backups.md",
 		"Near the quota, or on [a nearly full disk](space.md#when-the-disk-fills), it gives the log up, and leaves a *gap* that cannot be restored.")
+	twoFirstBases = allow("two leaders each upload a first base", "every-day/backups.md",
+		"If the leader changes during the first base, both leaders may begin one, and the unbroken history starts with the later base.")
 	earlyRemoval = allow("a wrong clock removes a backup early", "every-day/backups.md",
 		"A smaller jump across a restart or a change of the leader looks like a pause, and removal is early by that much.")
 	scheduleByClock = allow("a wrong clock delays snapshots", "every-day/backups.md",

@@ -42,6 +42,8 @@ type Options struct {
 	TrueClocks bool
 	// MayHaveGaps allows revisions that never reached the backup. Those that did must still stay for KeepFor.
 	MayHaveGaps bool
+	// MayBeginTwice is asked if two leaders have each uploaded a first base. It allows a gap between the two. Optional.
+	MayBeginTwice func() bool
 	// Reached is told of the cases that the check has met. Optional.
 	Reached func(path string)
 }

@@ -127,3 +127,26 @@ func TestEras(t *testing.T) {
 		era(t.TempDir(), 3, "a moment by its time") // another store
 	})
 }
+
+// Only a second beginning excuses a timeline. A later restore, or any timeline that follows a first one, does not.
+func TestOvertaken(t *testing.T) {
+	timeline := func(reason archive.Reason, began, reached int64) *archive.Timeline {
+		t := new(archive.Timeline)
+		t.Reason, t.Began.Revision, t.Reached.Revision = reason, began, reached
+		return t
+	}
+	for name, c := range map[string]struct {
+		earlier, later *archive.Timeline
+		want           bool
+	}{
+		"two first bases":        {timeline(archive.First, 1, 2), timeline(archive.First, 5, 9), true},
+		"one restore, two bases": {timeline(archive.Restored, 3, 4), timeline(archive.Restored, 3, 9), true},
+		"two restores":           {timeline(archive.Restored, 3, 4), timeline(archive.Restored, 7, 9), false},
+		"a restore follows":      {timeline(archive.First, 1, 2), timeline(archive.Restored, 1, 9), false},
+	} {
+		store := &archive.Store{Timelines: []*archive.Timeline{c.earlier, c.later}}
+		if earlier, later := isOvertaken(store, c.earlier), isOvertaken(store, c.later); earlier != c.want || later {
+			t.Errorf("%s: got %v and %v, want %v and false", name, earlier, later, c.want)
+		}
+	}
+}

@@ -57,8 +57,11 @@ func (c *checker) spansEver(ctx context.Context) (spans []source.Span, _ error) 
 		store = listed.Store(store.ID)
 	}
 	for _, t := range store.Timelines {
+		if c.foreign[t.ID.String()] || isOvertaken(store, t) && c.MayBeginTwice != nil && c.MayBeginTwice() {
+			continue
+		}
 		for _, s := range t.Spans {
-			if !c.foreign[t.ID.String()] && !isOvertaken(store, t) && len(s.Logs) > 0 && s.Last.Revision > c.Model.First() {
+			if len(s.Logs) > 0 && s.Last.Revision > c.Model.First() {
 				spans = append(spans, source.Span{First: s.First, Last: s.Last})
 			}
 		}
