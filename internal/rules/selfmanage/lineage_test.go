@@ -181,6 +181,10 @@ func TestCoveredByLineage(t *testing.T) {
 		if err := r.CoveredBy(at(c.leader, &peerspb.State{Cluster: 1, LacksEnd: new(false)})); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
+		r.Diverged = true
+		if err := r.CoveredBy(at(c.leader, &peerspb.State{Cluster: 1, LacksEnd: new(false)})); (err == nil) != (c.leader == original) {
+			t.Errorf("%s, after Raft has met another history: got %v", name, err)
+		}
 	}
 }
 

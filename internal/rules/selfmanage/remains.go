@@ -19,6 +19,8 @@ type Remains struct {
 	End *peerspb.End
 	// Point is that of the End, or unknown.
 	Point lineage.Point
+	// Diverged is set if the server has met another history. The leader may have scrubbed the batch that shows it.
+	Diverged bool
 	// Doubt is set if the files themselves show that no comparison can be trusted.
 	Doubt error
 }
@@ -45,6 +47,8 @@ func (r Remains) CoveredBy(leader *peerspb.State) error {
 	case lineageOf(leader).Judge(r.Point).Lost():
 		return fmt.Errorf("this server has %w", ErrAhead)
 	case leader.GetLacksEnd(): // the histories have parted, and the lineage does not show entries that are unreadable or unapplied
+		return fmt.Errorf("this server may have %w", ErrAhead)
+	case r.Diverged && !lineageOf(leader).Judge(r.Point).Settled():
 		return fmt.Errorf("this server may have %w", ErrAhead)
 	}
 	return nil

@@ -137,6 +137,8 @@ func (s *script) add(key, value string, list []string) {
 		s.HasData = s.Dir.Has(datadir.Database) || s.Dir.Has(datadir.RaftLog)
 	case "ended":
 		s.Ended = Transition{To: State(value)}
+	case "diverged":
+		s.Ended = *s.After(drivers.ErrDiverged)
 	case "loaded": // the members in the database, and perhaps the owner of the Raft log
 		s.Store = s.store(list)
 	case "unloaded":

@@ -217,7 +217,9 @@ func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
 	case f.Rejoined && f.Remains.Doubt == nil:
 		obstacle = errors.New("the damage has come back since this server joined anew: examine its disk")
 	default:
-		obstacle = f.Remains.CoveredBy(survey.Leader(led))
+		remains := *f.Remains
+		remains.Diverged = f.Ended.Diverged
+		obstacle = remains.CoveredBy(survey.Leader(led))
 	}
 	switch {
 	case obstacle == nil:
@@ -495,6 +497,8 @@ type Transition struct {
 	Why string
 	// Own is what a Misplaced server tells its peers.
 	Own *peerspb.State
+	// Diverged is set if a Damaged server has met another history than its own.
+	Diverged bool
 }
 
 func (t *Transition) Error() string { return t.Why }
@@ -509,7 +513,7 @@ var damages = []error{
 // After takes the error that has ended a run or its start. It returns nil if the process must exit. It implements rule D1.
 func (f *Facts) After(ended error) *Transition {
 	if f.Claimed && len(f.Peers) > 1 && !f.Force && slices.ContainsFunc(damages, func(d error) bool { return errors.Is(ended, d) }) {
-		return &Transition{To: Damaged, Why: ended.Error()}
+		return &Transition{To: Damaged, Why: ended.Error(), Diverged: errors.Is(ended, drivers.ErrDiverged)}
 	}
 	t, _ := errors.AsType[*Transition](ended)
 	return t
