@@ -69,10 +69,10 @@ func (c *Cluster) Announce(ctx context.Context, ready func()) error {
 func (c *Cluster) AwaitStop(ctx context.Context, stop <-chan struct{}) error {
 	select {
 	case <-stop:
-		brief, cancel := context.WithTimeout(ctx, store.StopTime)
-		defer cancel()
 		c.kind.handOver(ctx)
-		c.resign(brief)
+		ctx, cancel := context.WithTimeout(ctx, store.StopTime)
+		defer cancel()
+		c.resign(ctx)
 	case <-c.log.Failed(): // also before Launch, while the start repeats a write
 	case <-c.gone:
 	case <-ctx.Done():
