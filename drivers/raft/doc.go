@@ -70,7 +70,8 @@
 // other command between them. They are never refused after a failed write, and never flushed before they are committed.
 //
 // R11. A copy is installed only if it continues this member's log. It must not have another batch where that log ends, and the CopyJudge
-// must miss no write in it. Otherwise the member keeps its database, and fails with drivers.ErrDiverged.
+// must miss no write in it. Otherwise the member keeps its database, and fails with drivers.ErrDiverged. Entries that it does not know to be
+// committed do not count, such as its last ones after a crash: a healthy former leader has such entries too.
 //
 // PAIR.md has the rules by which one of two members may go on alone.
 package raft

@@ -155,7 +155,7 @@ func (c *Cluster) raftOptions(dir string) raft.Options {
 	o.AcceptMixed = c.forcing != nil
 	o.Witnessed = c.witnessed
 	o.Diverged = func(id uint64) { c.rivalry.diverged.Store(id, true) }
-	o.NewCopyJudge = func() raft.CopyJudge { return &copyJudge{own: c.store.Index} }
+	o.NewCopyJudge = func() raft.CopyJudge { return &copyJudge{own: c.store.Index, logger: c.logger} }
 	o.Synced = c.counted.Synced
 	o.Saved = c.counted.Committed
 	o.Written = c.counted.Written

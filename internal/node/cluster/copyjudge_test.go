@@ -73,7 +73,7 @@ func TestCopyReplacesNoWrite(t *testing.T) {
 			startWithoutPeers(s, 2)
 			s.WantKeys("first newest", 2)
 		},
-		"with --peers": func(t *testing.T) {
+		"with --peers, the survey notices first": func(t *testing.T) {
 			s := leaveBehind(t, true, (*nt.Site).Start)
 			s.Start(2)
 			s.AwaitLog(2, "keelson member accept")
