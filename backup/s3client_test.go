@@ -3,6 +3,7 @@ package backup
 import (
 	"errors"
 	"io"
+	"io/fs"
 	"net/http"
 	"net/url"
 	"slices"
@@ -154,6 +155,26 @@ func TestS3RemoveMissing(t *testing.T) {
 	through(s, func(*http.Request) (int, string) { return http.StatusNotFound, `<Error><Code>NoSuchKey</Code></Error>` })
 	if err := s.Remove(t.Context(), Backup{}.Name()); err != nil {
 		t.Error(err)
+	}
+}
+
+// Only a refusal by the policy is an fs.ErrPermission. After that error a first backup goes on without encryption.
+func TestS3DeniedIsPermission(t *testing.T) {
+	s, err := OpenS3(S3Options{Bucket: "backups", Endpoint: "https://store.example", Region: "here", Getenv: env(s3.Environ()...)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for code, want := range map[string]bool{"AccessDenied": true, "InvalidAccessKeyId": false} {
+		through(s, func(*http.Request) (int, string) {
+			return http.StatusForbidden, "<Error><Code>" + code + "</Code></Error>"
+		})
+		_, listed := s.List(t.Context())
+		_, read := s.ReadObject(t.Context(), "a/b", 0, 1)
+		for _, err := range []error{listed, read, s.ListObjects(t.Context(), "a/", func(string, int64) {})} {
+			if err == nil || errors.Is(err, fs.ErrPermission) != want {
+				t.Errorf("%s: got %v, want fs.ErrPermission: %v", code, err, want)
+			}
+		}
 	}
 }
 

@@ -343,6 +343,47 @@ func TestVersionsMixedPair(t *testing.T) {
 	})
 }
 
+// TestVersionsRecoveryOfACopy recovers this version on a copy from before its pair. That fork removes only a placeholder. The partner has
+// the released version, and must still give way to it, and then join.
+func TestVersionsRecoveryOfACopy(t *testing.T) {
+	t.Parallel()
+	if !releasedHasFlag(t, "--witness", "f08451f0") {
+		return
+	}
+	newer, image := launch.Binary(t, *serverName), t.TempDir()
+	members, e := newPeers(t, []string{newer, *released}, "--witness="+t.TempDir(), "--initial-size=1"), expected{}
+	first, partner := members[0], members[1]
+	resize := func() {
+		first.eventually(t, "a pair", func(ctx context.Context) error {
+			return exec.CommandContext(ctx, newer, "member", "resize", "2", "--endpoints="+first.Endpoint).Run()
+		})
+	}
+	launchAll(t, members...)
+	e.add(t, first, "/kept")
+	succeed(t, first.terminate())
+	succeed(t, os.CopyFS(image, os.DirFS(first.DataDir)))
+	launchAll(t, first)
+	resize()
+	first.awaitOutput(t, "the pair is whole")
+	expected{}.add(t, partner, "/lost")
+	loseDisks(t, first)
+	expected{}.add(t, partner, "/alone")
+	killAll(t, partner)
+	succeed(t, os.CopyFS(first.DataDir, os.DirFS(image)))
+
+	const superseded = `"condition":"superseded"`
+	launchAll(t, first)
+	first.awaitOutput(t, superseded)
+	first.order(t, newer, "recover", "--accept-loss")
+	wantRaised(t, e.add(t, first, "/recovered"))
+	partner.Flags = append(partner.Flags, "--witness="+filepath.Join(t.TempDir(), "not", "mounted")) // only the fork can stop it
+	launchAll(t, partner)
+	partner.awaitOutput(t, superseded)
+	partner.order(t, *released, "accept")
+	resize()
+	e.awaitVoters(t, members...)
+}
+
 // TestVersionsMixedRestore lets a cluster of version a with --initial-cluster lose all disks. Empty members of both versions agree that
 // they are vacant, and restore its backup.
 func TestVersionsMixedRestore(t *testing.T) {
