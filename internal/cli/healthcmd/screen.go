@@ -34,6 +34,7 @@ func (s *storeStatus) String() string {
 		}
 		b.WriteString("\n")
 	}
+	b.WriteString("\n" + s.Promises.String())
 	for _, c := range s.Conditions {
 		b.WriteString("\n" + c.text(len(s.Members) > 1))
 	}

@@ -89,6 +89,7 @@ func (c *statusCommand) collect(ctx context.Context) (*storeStatus, error) {
 	if err != nil {
 		return statusIfWaiting(&c.client, err)
 	}
+	o.ProveFor = max(proofTime, o.Timeout)
 	overviews, servers, err := o.WithOlderServers().Overviews(ctx)
 	if err != nil {
 		return explainSilence(&c.client, unanswered(err)), ctx.Err()

@@ -18,6 +18,7 @@ type storeStatus struct {
 	Well bool `json:"well"`
 	// Error says why no server has answered.
 	Error      string          `json:"error,omitempty"`
+	Promises   promiseLines    `json:"promises"`
 	Members    []memberStatus  `json:"members"`
 	Keys       *int64          `json:"keys,omitempty"`
 	Backups    []backupStatus  `json:"backups"`
@@ -69,7 +70,14 @@ func unanswered(err error) *storeStatus {
 // newStatus joins the results of top.Options.Overviews. The flags are those with which a remedy reaches the store.
 func newStatus(overviews []*usagepb.OverviewResponse, servers []top.Server, flags []string) *storeStatus {
 	s, first, entries := emptyStatus(), overviews[0], health.Join(overviews...)
-	s.Well = health.Well(entries) && len(overviews) == len(servers)
+	var silent []string
+	for _, server := range servers {
+		if server.Error != "" {
+			silent = append(silent, string(server.Name))
+		}
+	}
+	s.Promises = linesOf(health.JoinPromises(overviews, entries, silent))
+	s.Well = s.Promises.well() && health.Well(entries) && len(overviews) == len(servers)
 	s.addConditions(entries, flags)
 	for _, server := range servers {
 		m := memberStatus{Name: string(server.Name), Endpoint: string(server.Endpoint), Role: roleOf(server.ID, first), Error: string(server.Error)}

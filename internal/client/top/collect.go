@@ -32,6 +32,8 @@ type Options struct {
 	Dial func(ctx context.Context, endpoint string) (Conn, error)
 	// Timeout is how long a connected server may take for a cheap answer.
 	Timeout time.Duration
+	// ProveFor asks for the promises. It is the time for their evidence, on top of Timeout. Optional.
+	ProveFor time.Duration
 	// Decode may be nil. It is called from one goroutine at a time.
 	Decode Decoder
 	// Flags are added to each suggested command, so that it reaches the same store.

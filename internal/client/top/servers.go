@@ -147,10 +147,10 @@ func (c *Collector) ask(ctx context.Context, endpoint string, q Query) *answer {
 }
 
 func (c *Collector) fill(ctx context.Context, a *answer, q Query) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout+c.opts.ProveFor)
 	defer cancel()
 	usage := usagepb.NewUsageClient(a.conn)
-	if a.overview, err = usage.Overview(ctx, &usagepb.OverviewRequest{}); err == nil && !q.overviewOnly {
+	if a.overview, err = usage.Overview(ctx, &usagepb.OverviewRequest{ProveMs: c.opts.ProveFor.Milliseconds()}); err == nil && !q.overviewOnly {
 		window := MinWindow
 		if len(a.overview.GetAlarms()) > 0 { // an alarm has stopped the culprit, perhaps minutes ago
 			window = MaxWindow
@@ -161,7 +161,7 @@ func (c *Collector) fill(ctx context.Context, a *answer, q Query) (err error) {
 	case status.Code(err) == codes.Unimplemented:
 		return ErrUnsupported
 	case status.Code(err) == codes.DeadlineExceeded, err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return status.Errorf(codes.DeadlineExceeded, "no answer within %v: --command-timeout allows more", c.opts.Timeout)
+		return status.Errorf(codes.DeadlineExceeded, "no answer within %v: --command-timeout allows more", c.opts.Timeout+c.opts.ProveFor)
 	case err == nil && !q.overviewOnly && a.activity.GetResponder().GetMemberId() != a.who().GetMemberId():
 		return errors.New("several servers answer at this address: give their own addresses")
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"math"
 	"os"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -77,12 +76,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	if hasFiles(f) && f.WALDir != "" {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.WALDir))
 	}
-	var certificates certificateFiles
-	certificates.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
-	certificates.add(f.PeerTLS, f.ListenPeerURLs)
-	if !a.hosted {
-		o.Checks = append(o.Checks, certificates.check)
-	}
+	a.watchCertificates(&o)
 	if !f.InMemory() {
 		o.PatrolInterval = f.PatrolInterval
 	}

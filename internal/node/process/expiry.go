@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -18,6 +19,16 @@ import (
 // A certificate is about to expire with less than expiryNotice left, and less than 1/expiryPart of its time. Tools that renew
 // certificates do so earlier: cert-manager with a third left.
 const expiryNotice, expiryPart = 30 * 24 * time.Hour, 5
+
+func (a *assembly) watchCertificates(o *store.Options) {
+	f := &a.opts
+	var certificates certificateFiles
+	certificates.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
+	certificates.add(f.PeerTLS, f.ListenPeerURLs)
+	if !a.hosted {
+		o.Checks = append(o.Checks, certificates.check)
+	}
+}
 
 // certificateFiles names the certificates that a server needs.
 type certificateFiles struct {

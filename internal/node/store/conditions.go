@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math"
-	"os"
 	"slices"
 	"strings"
 	"syscall"
@@ -32,6 +30,8 @@ import (
 const (
 	// checkInterval is the time between two checks, unless a client asks.
 	checkInterval = 30 * time.Second
+	// proofTimeout limits the proofs that no client waits for.
+	proofTimeout = 10 * time.Second
 	// probeTimeout limits the test whether a failed storage works again.
 	probeTimeout = time.Second
 
@@ -43,7 +43,7 @@ const (
 // watchConditions registers the checks. The result ends their conditions.
 func (s *Store) watchConditions(ctx context.Context) (stop func()) {
 	s.paths = slices.DeleteFunc(slices.Clone(s.opts.Paths), isGone) // an older store may keep its Raft log elsewhere
-	var stops []func()
+	stops := s.registerProofs(ctx)
 	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas, s.healer.Check}, s.opts.Checks...) {
 		stops = append(stops, s.opts.Conditions.Watch(ctx, check))
 	}
@@ -55,10 +55,11 @@ func (s *Store) watchConditions(ctx context.Context) (stop func()) {
 }
 
 // checkRegularly keeps the log and the metric up to date. The first check waits, because a cluster that starts has no leader yet.
-func checkRegularly(ctx context.Context, overview *usage.Service) error {
+func (s *Store) checkRegularly(ctx context.Context, overview *usage.Service) error {
 	defer overview.EndConditions()
 	for wait.Sleep(ctx, checkInterval) {
 		overview.Check(ctx)
+		s.opts.Conditions.Ask(ctx, condition.Question{Effort: condition.Light, Within: proofTimeout})
 	}
 	return nil
 }
@@ -105,28 +106,6 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 		cause += " (" + errno.Error() + ")"
 	}
 	return one(condition.StorageFailing, disk+" fails: "+cause, "Examine it. The server's log has the details")
-}
-
-// checkPaths finds deleted files. The driver would notice them only at the next write.
-func (s *Store) checkPaths() []condition.Condition {
-	for _, path := range s.paths {
-		switch {
-		case !isGone(path):
-		case len(s.Group.Members()) > 1:
-			return one(condition.StorageFailing, path+" was deleted or moved",
-				"Move it back, or replace this member as docs/every-day/members.md says. If no other member is well, first save a snapshot from this one")
-		default:
-			return one(condition.StorageFailing, path+" was deleted or moved, and only the running server still has its data",
-				"Do not restart it yet. Save a snapshot. Then stop the server, and use keelson restore on an empty data directory",
-				"keelson", "snapshot", "save", "snapshot.db", "--lost-quorum")
-		}
-	}
-	return nil
-}
-
-func isGone(path string) bool {
-	_, err := os.Stat(path)
-	return errors.Is(err, fs.ErrNotExist)
 }
 
 func (s *Store) hangs() bool {

@@ -64,6 +64,8 @@ type Replicated interface {
 	selfmanage.Sizer
 	// WantedMembers returns the size that the cluster should have, or 0 if its members are changed by hand.
 	WantedMembers() int
+	// Proofs returns the group's evidence for the promises.
+	Proofs() []Proof
 	// Observe is an sqllog.Observer.
 	Observe(sqllog.Update)
 	// AwaitStop returns when stop is closed, ctx ends, or the group stops the server. An error says why the group has failed.

@@ -47,6 +47,8 @@ type Options struct {
 	Conditions *condition.List
 	// Checks look for the conditions that the store cannot see itself. Optional.
 	Checks []condition.Check
+	// Proofs have the evidence that the store cannot gather itself. Optional.
+	Proofs []Proof
 	// Dirs are the directories whose disks must have room for the store. Optional.
 	Dirs []string
 	// Database is the file with the log. The history gives way to free space on its disk. Optional.

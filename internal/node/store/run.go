@@ -168,7 +168,7 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 		stopServing()
 	})
 	defer s.watchConditions(ctx)()
-	eg.Go(contain.Task(ctx, func() error { return checkRegularly(ctx, overview) }))
+	eg.Go(contain.Task(ctx, func() error { return s.checkRegularly(ctx, overview) }))
 	for _, task := range tasks {
 		eg.Go(contain.Task(ctx, func() error { return task(serving) }))
 	}

@@ -71,7 +71,7 @@ func (x SpaceRequest_By) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SpaceRequest_By.Descriptor instead.
 func (SpaceRequest_By) EnumDescriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{12, 0}
+	return file_usage_proto_rawDescGZIP(), []int{13, 0}
 }
 
 type KeyGroup_Kind int32
@@ -124,7 +124,7 @@ func (x KeyGroup_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyGroup_Kind.Descriptor instead.
 func (KeyGroup_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{16, 0}
+	return file_usage_proto_rawDescGZIP(), []int{17, 0}
 }
 
 // Responder describes the server that answered.
@@ -215,7 +215,9 @@ func (x *Responder) GetRestricted() bool {
 }
 
 type OverviewRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// prove_ms asks for the promises, and is the time that the server has for their evidence. More than a minute counts as a minute.
+	ProveMs       int64 `protobuf:"varint,1,opt,name=prove_ms,json=proveMs,proto3" json:"prove_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -250,7 +252,14 @@ func (*OverviewRequest) Descriptor() ([]byte, []int) {
 	return file_usage_proto_rawDescGZIP(), []int{1}
 }
 
-// OverviewResponse has only the responder, the servers, the alarms and the conditions if the caller is restricted.
+func (x *OverviewRequest) GetProveMs() int64 {
+	if x != nil {
+		return x.ProveMs
+	}
+	return 0
+}
+
+// OverviewResponse has only the responder, the servers, the alarms, the conditions and the promises if the caller is restricted.
 type OverviewResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Responder *Responder             `protobuf:"bytes,1,opt,name=responder,proto3" json:"responder,omitempty"`
@@ -292,7 +301,9 @@ type OverviewResponse struct {
 	OldBytes  int64     `protobuf:"varint,23,opt,name=old_bytes,json=oldBytes,proto3" json:"old_bytes,omitempty"`
 	SyncMode  *SyncMode `protobuf:"bytes,24,opt,name=sync_mode,json=syncMode,proto3" json:"sync_mode,omitempty"`
 	// lineage is the binary form of package lineage. It is empty if the lineage is unknown.
-	Lineage       []byte `protobuf:"bytes,25,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	Lineage []byte `protobuf:"bytes,25,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	// promises is this server's part of the evidence, if prove_ms was set. Releases up to d69cb284 have none.
+	Promises      []*Promise `protobuf:"bytes,26,rep,name=promises,proto3" json:"promises,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -502,6 +513,101 @@ func (x *OverviewResponse) GetLineage() []byte {
 	return nil
 }
 
+func (x *OverviewResponse) GetPromises() []*Promise {
+	if x != nil {
+		return x.Promises
+	}
+	return nil
+}
+
+// Promise is something that an operator relies on. docs/every-day/status.md lists the names and the states.
+type Promise struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// state is empty if another server has the evidence.
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	Text  string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
+	// conditions has the names of those that break the promise.
+	Conditions []string `protobuf:"bytes,4,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// lag_ms and oldest_unix_ms are the newest and the oldest moment that can be restored.
+	LagMs         *int64 `protobuf:"varint,5,opt,name=lag_ms,json=lagMs,proto3,oneof" json:"lag_ms,omitempty"`
+	OldestUnixMs  int64  `protobuf:"varint,6,opt,name=oldest_unix_ms,json=oldestUnixMs,proto3" json:"oldest_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Promise) Reset() {
+	*x = Promise{}
+	mi := &file_usage_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Promise) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Promise) ProtoMessage() {}
+
+func (x *Promise) ProtoReflect() protoreflect.Message {
+	mi := &file_usage_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Promise.ProtoReflect.Descriptor instead.
+func (*Promise) Descriptor() ([]byte, []int) {
+	return file_usage_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Promise) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Promise) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Promise) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Promise) GetConditions() []string {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
+}
+
+func (x *Promise) GetLagMs() int64 {
+	if x != nil && x.LagMs != nil {
+		return *x.LagMs
+	}
+	return 0
+}
+
+func (x *Promise) GetOldestUnixMs() int64 {
+	if x != nil {
+		return x.OldestUnixMs
+	}
+	return 0
+}
+
 // SyncMode describes --sync.
 type SyncMode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -518,7 +624,7 @@ type SyncMode struct {
 
 func (x *SyncMode) Reset() {
 	*x = SyncMode{}
-	mi := &file_usage_proto_msgTypes[3]
+	mi := &file_usage_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +636,7 @@ func (x *SyncMode) String() string {
 func (*SyncMode) ProtoMessage() {}
 
 func (x *SyncMode) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[3]
+	mi := &file_usage_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +649,7 @@ func (x *SyncMode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncMode.ProtoReflect.Descriptor instead.
 func (*SyncMode) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{3}
+	return file_usage_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SyncMode) GetMayRelax() bool {
@@ -593,7 +699,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_usage_proto_msgTypes[4]
+	mi := &file_usage_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -605,7 +711,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[4]
+	mi := &file_usage_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -618,7 +724,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{4}
+	return file_usage_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Condition) GetName() string {
@@ -680,7 +786,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_usage_proto_msgTypes[5]
+	mi := &file_usage_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +798,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[5]
+	mi := &file_usage_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +811,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{5}
+	return file_usage_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Disk) GetFreeBytes() int64 {
@@ -736,7 +842,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_usage_proto_msgTypes[6]
+	mi := &file_usage_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +854,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[6]
+	mi := &file_usage_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +867,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{6}
+	return file_usage_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Server) GetMemberId() uint64 {
@@ -810,7 +916,7 @@ type RaisedAlarm struct {
 
 func (x *RaisedAlarm) Reset() {
 	*x = RaisedAlarm{}
-	mi := &file_usage_proto_msgTypes[7]
+	mi := &file_usage_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +928,7 @@ func (x *RaisedAlarm) String() string {
 func (*RaisedAlarm) ProtoMessage() {}
 
 func (x *RaisedAlarm) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[7]
+	mi := &file_usage_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +941,7 @@ func (x *RaisedAlarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaisedAlarm.ProtoReflect.Descriptor instead.
 func (*RaisedAlarm) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{7}
+	return file_usage_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RaisedAlarm) GetMemberId() uint64 {
@@ -868,7 +974,7 @@ type Growth struct {
 
 func (x *Growth) Reset() {
 	*x = Growth{}
-	mi := &file_usage_proto_msgTypes[8]
+	mi := &file_usage_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +986,7 @@ func (x *Growth) String() string {
 func (*Growth) ProtoMessage() {}
 
 func (x *Growth) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[8]
+	mi := &file_usage_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +999,7 @@ func (x *Growth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Growth.ProtoReflect.Descriptor instead.
 func (*Growth) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{8}
+	return file_usage_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Growth) GetBytesPerSecond() float64 {
@@ -930,7 +1036,7 @@ type SyncTime struct {
 
 func (x *SyncTime) Reset() {
 	*x = SyncTime{}
-	mi := &file_usage_proto_msgTypes[9]
+	mi := &file_usage_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1048,7 @@ func (x *SyncTime) String() string {
 func (*SyncTime) ProtoMessage() {}
 
 func (x *SyncTime) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[9]
+	mi := &file_usage_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1061,7 @@ func (x *SyncTime) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncTime.ProtoReflect.Descriptor instead.
 func (*SyncTime) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{9}
+	return file_usage_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SyncTime) GetCount() int64 {
@@ -1000,7 +1106,7 @@ type Retained struct {
 
 func (x *Retained) Reset() {
 	*x = Retained{}
-	mi := &file_usage_proto_msgTypes[10]
+	mi := &file_usage_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1118,7 @@ func (x *Retained) String() string {
 func (*Retained) ProtoMessage() {}
 
 func (x *Retained) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[10]
+	mi := &file_usage_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1131,7 @@ func (x *Retained) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retained.ProtoReflect.Descriptor instead.
 func (*Retained) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{10}
+	return file_usage_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Retained) GetVersions() int64 {
@@ -1059,14 +1165,16 @@ type BackupState struct {
 	// failing is set if this server's last attempt failed.
 	Failing bool `protobuf:"varint,3,opt,name=failing,proto3" json:"failing,omitempty"`
 	// in_charge is set if this server is the one that makes the backup now.
-	InCharge      bool `protobuf:"varint,4,opt,name=in_charge,json=inCharge,proto3" json:"in_charge,omitempty"`
+	InCharge bool `protobuf:"varint,4,opt,name=in_charge,json=inCharge,proto3" json:"in_charge,omitempty"`
+	// failure is the cause of failing. Releases up to d69cb284 only log it.
+	Failure       string `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupState) Reset() {
 	*x = BackupState{}
-	mi := &file_usage_proto_msgTypes[11]
+	mi := &file_usage_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1078,7 +1186,7 @@ func (x *BackupState) String() string {
 func (*BackupState) ProtoMessage() {}
 
 func (x *BackupState) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[11]
+	mi := &file_usage_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1091,7 +1199,7 @@ func (x *BackupState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupState.ProtoReflect.Descriptor instead.
 func (*BackupState) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{11}
+	return file_usage_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BackupState) GetLastUnixMs() int64 {
@@ -1122,6 +1230,13 @@ func (x *BackupState) GetInCharge() bool {
 	return false
 }
 
+func (x *BackupState) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 type SpaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// prefix selects the keys. Empty: all keys.
@@ -1142,7 +1257,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_usage_proto_msgTypes[12]
+	mi := &file_usage_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1154,7 +1269,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[12]
+	mi := &file_usage_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1167,7 +1282,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{12}
+	return file_usage_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SpaceRequest) GetPrefix() []byte {
@@ -1239,7 +1354,7 @@ type SpaceResponse struct {
 
 func (x *SpaceResponse) Reset() {
 	*x = SpaceResponse{}
-	mi := &file_usage_proto_msgTypes[13]
+	mi := &file_usage_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1251,7 +1366,7 @@ func (x *SpaceResponse) String() string {
 func (*SpaceResponse) ProtoMessage() {}
 
 func (x *SpaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[13]
+	mi := &file_usage_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1264,7 +1379,7 @@ func (x *SpaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceResponse.ProtoReflect.Descriptor instead.
 func (*SpaceResponse) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{13}
+	return file_usage_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SpaceResponse) GetResponder() *Responder {
@@ -1326,7 +1441,7 @@ type SpaceRow struct {
 
 func (x *SpaceRow) Reset() {
 	*x = SpaceRow{}
-	mi := &file_usage_proto_msgTypes[14]
+	mi := &file_usage_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1453,7 @@ func (x *SpaceRow) String() string {
 func (*SpaceRow) ProtoMessage() {}
 
 func (x *SpaceRow) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[14]
+	mi := &file_usage_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1466,7 @@ func (x *SpaceRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRow.ProtoReflect.Descriptor instead.
 func (*SpaceRow) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{14}
+	return file_usage_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SpaceRow) GetGroup() *KeyGroup {
@@ -1381,7 +1496,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_usage_proto_msgTypes[15]
+	mi := &file_usage_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1393,7 +1508,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[15]
+	mi := &file_usage_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1406,7 +1521,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{15}
+	return file_usage_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Amount) GetKeys() int64 {
@@ -1457,7 +1572,7 @@ type KeyGroup struct {
 
 func (x *KeyGroup) Reset() {
 	*x = KeyGroup{}
-	mi := &file_usage_proto_msgTypes[16]
+	mi := &file_usage_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1469,7 +1584,7 @@ func (x *KeyGroup) String() string {
 func (*KeyGroup) ProtoMessage() {}
 
 func (x *KeyGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[16]
+	mi := &file_usage_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1482,7 +1597,7 @@ func (x *KeyGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyGroup.ProtoReflect.Descriptor instead.
 func (*KeyGroup) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{16}
+	return file_usage_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeyGroup) GetPrefix() []byte {
@@ -1548,7 +1663,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_usage_proto_msgTypes[17]
+	mi := &file_usage_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +1675,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[17]
+	mi := &file_usage_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,7 +1688,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{17}
+	return file_usage_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ActivityRequest) GetWindowMs() int64 {
@@ -1630,7 +1745,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_usage_proto_msgTypes[18]
+	mi := &file_usage_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1642,7 +1757,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[18]
+	mi := &file_usage_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1655,7 +1770,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{18}
+	return file_usage_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ActivityResponse) GetResponder() *Responder {
@@ -1753,7 +1868,7 @@ type PrefixWrites struct {
 
 func (x *PrefixWrites) Reset() {
 	*x = PrefixWrites{}
-	mi := &file_usage_proto_msgTypes[19]
+	mi := &file_usage_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1765,7 +1880,7 @@ func (x *PrefixWrites) String() string {
 func (*PrefixWrites) ProtoMessage() {}
 
 func (x *PrefixWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[19]
+	mi := &file_usage_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1778,7 +1893,7 @@ func (x *PrefixWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixWrites.ProtoReflect.Descriptor instead.
 func (*PrefixWrites) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{19}
+	return file_usage_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PrefixWrites) GetGroup() *KeyGroup {
@@ -1858,7 +1973,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_usage_proto_msgTypes[20]
+	mi := &file_usage_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +1985,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[20]
+	mi := &file_usage_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +1998,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{20}
+	return file_usage_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HotKey) GetKey() *KeyGroup {
@@ -1963,7 +2078,7 @@ type Managers struct {
 
 func (x *Managers) Reset() {
 	*x = Managers{}
-	mi := &file_usage_proto_msgTypes[21]
+	mi := &file_usage_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2090,7 @@ func (x *Managers) String() string {
 func (*Managers) ProtoMessage() {}
 
 func (x *Managers) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[21]
+	mi := &file_usage_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2103,7 @@ func (x *Managers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Managers.ProtoReflect.Descriptor instead.
 func (*Managers) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{21}
+	return file_usage_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Managers) GetSampled() int64 {
@@ -2038,7 +2153,7 @@ type Manager struct {
 
 func (x *Manager) Reset() {
 	*x = Manager{}
-	mi := &file_usage_proto_msgTypes[22]
+	mi := &file_usage_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2050,7 +2165,7 @@ func (x *Manager) String() string {
 func (*Manager) ProtoMessage() {}
 
 func (x *Manager) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[22]
+	mi := &file_usage_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2063,7 +2178,7 @@ func (x *Manager) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Manager.ProtoReflect.Descriptor instead.
 func (*Manager) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{22}
+	return file_usage_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Manager) GetName() []byte {
@@ -2111,7 +2226,7 @@ type ClientUsage struct {
 
 func (x *ClientUsage) Reset() {
 	*x = ClientUsage{}
-	mi := &file_usage_proto_msgTypes[23]
+	mi := &file_usage_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2123,7 +2238,7 @@ func (x *ClientUsage) String() string {
 func (*ClientUsage) ProtoMessage() {}
 
 func (x *ClientUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_usage_proto_msgTypes[23]
+	mi := &file_usage_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2136,7 +2251,7 @@ func (x *ClientUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientUsage.ProtoReflect.Descriptor instead.
 func (*ClientUsage) Descriptor() ([]byte, []int) {
-	return file_usage_proto_rawDescGZIP(), []int{23}
+	return file_usage_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ClientUsage) GetUser() []byte {
@@ -2210,8 +2325,9 @@ const file_usage_proto_rawDesc = "" +
 	"\x0fstarted_unix_ms\x18\x05 \x01(\x03R\rstartedUnixMs\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\x06 \x01(\bR\n" +
-	"restricted\"\x11\n" +
-	"\x0fOverviewRequest\"\xa8\b\n" +
+	"restricted\",\n" +
+	"\x0fOverviewRequest\x12\x19\n" +
+	"\bprove_ms\x18\x01 \x01(\x03R\aproveMs\"\xd9\b\n" +
 	"\x10OverviewResponse\x123\n" +
 	"\tresponder\x18\x01 \x01(\v2\x15.keelson.v1.ResponderR\tresponder\x12,\n" +
 	"\aservers\x18\x02 \x03(\v2\x12.keelson.v1.ServerR\aservers\x12/\n" +
@@ -2244,7 +2360,18 @@ const file_usage_proto_rawDesc = "" +
 	"live_bytes\x18\x16 \x01(\x03R\tliveBytes\x12\x1b\n" +
 	"\told_bytes\x18\x17 \x01(\x03R\boldBytes\x121\n" +
 	"\tsync_mode\x18\x18 \x01(\v2\x14.keelson.v1.SyncModeR\bsyncMode\x12\x18\n" +
-	"\alineage\x18\x19 \x01(\fR\alineage\"\x8c\x01\n" +
+	"\alineage\x18\x19 \x01(\fR\alineage\x12/\n" +
+	"\bpromises\x18\x1a \x03(\v2\x13.keelson.v1.PromiseR\bpromises\"\xb4\x01\n" +
+	"\aPromise\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x12\n" +
+	"\x04text\x18\x03 \x01(\tR\x04text\x12\x1e\n" +
+	"\n" +
+	"conditions\x18\x04 \x03(\tR\n" +
+	"conditions\x12\x1a\n" +
+	"\x06lag_ms\x18\x05 \x01(\x03H\x00R\x05lagMs\x88\x01\x01\x12$\n" +
+	"\x0eoldest_unix_ms\x18\x06 \x01(\x03R\foldestUnixMsB\t\n" +
+	"\a_lag_ms\"\x8c\x01\n" +
 	"\bSyncMode\x12\x1b\n" +
 	"\tmay_relax\x18\x01 \x01(\bR\bmayRelax\x12\x1f\n" +
 	"\vinterval_ms\x18\x02 \x01(\x03R\n" +
@@ -2289,14 +2416,15 @@ const file_usage_proto_rawDesc = "" +
 	"\bRetained\x12\x1a\n" +
 	"\bversions\x18\x01 \x01(\x03R\bversions\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12!\n" +
-	"\fretention_ms\x18\x03 \x01(\x03R\vretentionMs\"\x87\x01\n" +
+	"\fretention_ms\x18\x03 \x01(\x03R\vretentionMs\"\xa1\x01\n" +
 	"\vBackupState\x12 \n" +
 	"\flast_unix_ms\x18\x01 \x01(\x03R\n" +
 	"lastUnixMs\x12\x1f\n" +
 	"\vinterval_ms\x18\x02 \x01(\x03R\n" +
 	"intervalMs\x12\x18\n" +
 	"\afailing\x18\x03 \x01(\bR\afailing\x12\x1b\n" +
-	"\tin_charge\x18\x04 \x01(\bR\binCharge\"\xf6\x01\n" +
+	"\tin_charge\x18\x04 \x01(\bR\binCharge\x12\x18\n" +
+	"\afailure\x18\x05 \x01(\tR\afailure\"\xf6\x01\n" +
 	"\fSpaceRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12+\n" +
 	"\x02by\x18\x02 \x01(\x0e2\x1b.keelson.v1.SpaceRequest.ByR\x02by\x12\x14\n" +
@@ -2414,79 +2542,81 @@ func file_usage_proto_rawDescGZIP() []byte {
 }
 
 var file_usage_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_usage_proto_goTypes = []any{
 	(SpaceRequest_By)(0),     // 0: keelson.v1.SpaceRequest.By
 	(KeyGroup_Kind)(0),       // 1: keelson.v1.KeyGroup.Kind
 	(*Responder)(nil),        // 2: keelson.v1.Responder
 	(*OverviewRequest)(nil),  // 3: keelson.v1.OverviewRequest
 	(*OverviewResponse)(nil), // 4: keelson.v1.OverviewResponse
-	(*SyncMode)(nil),         // 5: keelson.v1.SyncMode
-	(*Condition)(nil),        // 6: keelson.v1.Condition
-	(*Disk)(nil),             // 7: keelson.v1.Disk
-	(*Server)(nil),           // 8: keelson.v1.Server
-	(*RaisedAlarm)(nil),      // 9: keelson.v1.RaisedAlarm
-	(*Growth)(nil),           // 10: keelson.v1.Growth
-	(*SyncTime)(nil),         // 11: keelson.v1.SyncTime
-	(*Retained)(nil),         // 12: keelson.v1.Retained
-	(*BackupState)(nil),      // 13: keelson.v1.BackupState
-	(*SpaceRequest)(nil),     // 14: keelson.v1.SpaceRequest
-	(*SpaceResponse)(nil),    // 15: keelson.v1.SpaceResponse
-	(*SpaceRow)(nil),         // 16: keelson.v1.SpaceRow
-	(*Amount)(nil),           // 17: keelson.v1.Amount
-	(*KeyGroup)(nil),         // 18: keelson.v1.KeyGroup
-	(*ActivityRequest)(nil),  // 19: keelson.v1.ActivityRequest
-	(*ActivityResponse)(nil), // 20: keelson.v1.ActivityResponse
-	(*PrefixWrites)(nil),     // 21: keelson.v1.PrefixWrites
-	(*HotKey)(nil),           // 22: keelson.v1.HotKey
-	(*Managers)(nil),         // 23: keelson.v1.Managers
-	(*Manager)(nil),          // 24: keelson.v1.Manager
-	(*ClientUsage)(nil),      // 25: keelson.v1.ClientUsage
+	(*Promise)(nil),          // 5: keelson.v1.Promise
+	(*SyncMode)(nil),         // 6: keelson.v1.SyncMode
+	(*Condition)(nil),        // 7: keelson.v1.Condition
+	(*Disk)(nil),             // 8: keelson.v1.Disk
+	(*Server)(nil),           // 9: keelson.v1.Server
+	(*RaisedAlarm)(nil),      // 10: keelson.v1.RaisedAlarm
+	(*Growth)(nil),           // 11: keelson.v1.Growth
+	(*SyncTime)(nil),         // 12: keelson.v1.SyncTime
+	(*Retained)(nil),         // 13: keelson.v1.Retained
+	(*BackupState)(nil),      // 14: keelson.v1.BackupState
+	(*SpaceRequest)(nil),     // 15: keelson.v1.SpaceRequest
+	(*SpaceResponse)(nil),    // 16: keelson.v1.SpaceResponse
+	(*SpaceRow)(nil),         // 17: keelson.v1.SpaceRow
+	(*Amount)(nil),           // 18: keelson.v1.Amount
+	(*KeyGroup)(nil),         // 19: keelson.v1.KeyGroup
+	(*ActivityRequest)(nil),  // 20: keelson.v1.ActivityRequest
+	(*ActivityResponse)(nil), // 21: keelson.v1.ActivityResponse
+	(*PrefixWrites)(nil),     // 22: keelson.v1.PrefixWrites
+	(*HotKey)(nil),           // 23: keelson.v1.HotKey
+	(*Managers)(nil),         // 24: keelson.v1.Managers
+	(*Manager)(nil),          // 25: keelson.v1.Manager
+	(*ClientUsage)(nil),      // 26: keelson.v1.ClientUsage
 }
 var file_usage_proto_depIdxs = []int32{
 	2,  // 0: keelson.v1.OverviewResponse.responder:type_name -> keelson.v1.Responder
-	8,  // 1: keelson.v1.OverviewResponse.servers:type_name -> keelson.v1.Server
-	9,  // 2: keelson.v1.OverviewResponse.alarms:type_name -> keelson.v1.RaisedAlarm
-	10, // 3: keelson.v1.OverviewResponse.growth:type_name -> keelson.v1.Growth
-	11, // 4: keelson.v1.OverviewResponse.sync:type_name -> keelson.v1.SyncTime
-	12, // 5: keelson.v1.OverviewResponse.retained:type_name -> keelson.v1.Retained
-	13, // 6: keelson.v1.OverviewResponse.scheduled_backup:type_name -> keelson.v1.BackupState
-	13, // 7: keelson.v1.OverviewResponse.continuous_backup:type_name -> keelson.v1.BackupState
-	6,  // 8: keelson.v1.OverviewResponse.conditions:type_name -> keelson.v1.Condition
-	7,  // 9: keelson.v1.OverviewResponse.disk:type_name -> keelson.v1.Disk
-	5,  // 10: keelson.v1.OverviewResponse.sync_mode:type_name -> keelson.v1.SyncMode
-	0,  // 11: keelson.v1.SpaceRequest.by:type_name -> keelson.v1.SpaceRequest.By
-	2,  // 12: keelson.v1.SpaceResponse.responder:type_name -> keelson.v1.Responder
-	16, // 13: keelson.v1.SpaceResponse.rows:type_name -> keelson.v1.SpaceRow
-	17, // 14: keelson.v1.SpaceResponse.other:type_name -> keelson.v1.Amount
-	17, // 15: keelson.v1.SpaceResponse.total:type_name -> keelson.v1.Amount
-	12, // 16: keelson.v1.SpaceResponse.retained:type_name -> keelson.v1.Retained
-	18, // 17: keelson.v1.SpaceRow.group:type_name -> keelson.v1.KeyGroup
-	17, // 18: keelson.v1.SpaceRow.amount:type_name -> keelson.v1.Amount
-	1,  // 19: keelson.v1.KeyGroup.kind:type_name -> keelson.v1.KeyGroup.Kind
-	2,  // 20: keelson.v1.ActivityResponse.responder:type_name -> keelson.v1.Responder
-	21, // 21: keelson.v1.ActivityResponse.prefixes:type_name -> keelson.v1.PrefixWrites
-	21, // 22: keelson.v1.ActivityResponse.other:type_name -> keelson.v1.PrefixWrites
-	21, // 23: keelson.v1.ActivityResponse.total:type_name -> keelson.v1.PrefixWrites
-	22, // 24: keelson.v1.ActivityResponse.hot_keys:type_name -> keelson.v1.HotKey
-	25, // 25: keelson.v1.ActivityResponse.clients:type_name -> keelson.v1.ClientUsage
-	25, // 26: keelson.v1.ActivityResponse.other_clients:type_name -> keelson.v1.ClientUsage
-	18, // 27: keelson.v1.PrefixWrites.group:type_name -> keelson.v1.KeyGroup
-	23, // 28: keelson.v1.PrefixWrites.managers:type_name -> keelson.v1.Managers
-	18, // 29: keelson.v1.HotKey.key:type_name -> keelson.v1.KeyGroup
-	23, // 30: keelson.v1.HotKey.managers:type_name -> keelson.v1.Managers
-	24, // 31: keelson.v1.Managers.managers:type_name -> keelson.v1.Manager
-	3,  // 32: keelson.v1.Usage.Overview:input_type -> keelson.v1.OverviewRequest
-	14, // 33: keelson.v1.Usage.Space:input_type -> keelson.v1.SpaceRequest
-	19, // 34: keelson.v1.Usage.Activity:input_type -> keelson.v1.ActivityRequest
-	4,  // 35: keelson.v1.Usage.Overview:output_type -> keelson.v1.OverviewResponse
-	15, // 36: keelson.v1.Usage.Space:output_type -> keelson.v1.SpaceResponse
-	20, // 37: keelson.v1.Usage.Activity:output_type -> keelson.v1.ActivityResponse
-	35, // [35:38] is the sub-list for method output_type
-	32, // [32:35] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	9,  // 1: keelson.v1.OverviewResponse.servers:type_name -> keelson.v1.Server
+	10, // 2: keelson.v1.OverviewResponse.alarms:type_name -> keelson.v1.RaisedAlarm
+	11, // 3: keelson.v1.OverviewResponse.growth:type_name -> keelson.v1.Growth
+	12, // 4: keelson.v1.OverviewResponse.sync:type_name -> keelson.v1.SyncTime
+	13, // 5: keelson.v1.OverviewResponse.retained:type_name -> keelson.v1.Retained
+	14, // 6: keelson.v1.OverviewResponse.scheduled_backup:type_name -> keelson.v1.BackupState
+	14, // 7: keelson.v1.OverviewResponse.continuous_backup:type_name -> keelson.v1.BackupState
+	7,  // 8: keelson.v1.OverviewResponse.conditions:type_name -> keelson.v1.Condition
+	8,  // 9: keelson.v1.OverviewResponse.disk:type_name -> keelson.v1.Disk
+	6,  // 10: keelson.v1.OverviewResponse.sync_mode:type_name -> keelson.v1.SyncMode
+	5,  // 11: keelson.v1.OverviewResponse.promises:type_name -> keelson.v1.Promise
+	0,  // 12: keelson.v1.SpaceRequest.by:type_name -> keelson.v1.SpaceRequest.By
+	2,  // 13: keelson.v1.SpaceResponse.responder:type_name -> keelson.v1.Responder
+	17, // 14: keelson.v1.SpaceResponse.rows:type_name -> keelson.v1.SpaceRow
+	18, // 15: keelson.v1.SpaceResponse.other:type_name -> keelson.v1.Amount
+	18, // 16: keelson.v1.SpaceResponse.total:type_name -> keelson.v1.Amount
+	13, // 17: keelson.v1.SpaceResponse.retained:type_name -> keelson.v1.Retained
+	19, // 18: keelson.v1.SpaceRow.group:type_name -> keelson.v1.KeyGroup
+	18, // 19: keelson.v1.SpaceRow.amount:type_name -> keelson.v1.Amount
+	1,  // 20: keelson.v1.KeyGroup.kind:type_name -> keelson.v1.KeyGroup.Kind
+	2,  // 21: keelson.v1.ActivityResponse.responder:type_name -> keelson.v1.Responder
+	22, // 22: keelson.v1.ActivityResponse.prefixes:type_name -> keelson.v1.PrefixWrites
+	22, // 23: keelson.v1.ActivityResponse.other:type_name -> keelson.v1.PrefixWrites
+	22, // 24: keelson.v1.ActivityResponse.total:type_name -> keelson.v1.PrefixWrites
+	23, // 25: keelson.v1.ActivityResponse.hot_keys:type_name -> keelson.v1.HotKey
+	26, // 26: keelson.v1.ActivityResponse.clients:type_name -> keelson.v1.ClientUsage
+	26, // 27: keelson.v1.ActivityResponse.other_clients:type_name -> keelson.v1.ClientUsage
+	19, // 28: keelson.v1.PrefixWrites.group:type_name -> keelson.v1.KeyGroup
+	24, // 29: keelson.v1.PrefixWrites.managers:type_name -> keelson.v1.Managers
+	19, // 30: keelson.v1.HotKey.key:type_name -> keelson.v1.KeyGroup
+	24, // 31: keelson.v1.HotKey.managers:type_name -> keelson.v1.Managers
+	25, // 32: keelson.v1.Managers.managers:type_name -> keelson.v1.Manager
+	3,  // 33: keelson.v1.Usage.Overview:input_type -> keelson.v1.OverviewRequest
+	15, // 34: keelson.v1.Usage.Space:input_type -> keelson.v1.SpaceRequest
+	20, // 35: keelson.v1.Usage.Activity:input_type -> keelson.v1.ActivityRequest
+	4,  // 36: keelson.v1.Usage.Overview:output_type -> keelson.v1.OverviewResponse
+	16, // 37: keelson.v1.Usage.Space:output_type -> keelson.v1.SpaceResponse
+	21, // 38: keelson.v1.Usage.Activity:output_type -> keelson.v1.ActivityResponse
+	36, // [36:39] is the sub-list for method output_type
+	33, // [33:36] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_usage_proto_init() }
@@ -2494,13 +2624,14 @@ func file_usage_proto_init() {
 	if File_usage_proto != nil {
 		return
 	}
+	file_usage_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_usage_proto_rawDesc), len(file_usage_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

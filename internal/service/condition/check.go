@@ -9,7 +9,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 )
 
-// Part reports all conditions of one part of a server at once. No other part may report the same names. It is safe for concurrent use.
+// Part reports all conditions of one part of a server at once. A condition holds while any part reports it, and shows the text
+// of the first. A Part is safe for concurrent use.
 type Part struct {
 	list *List
 
@@ -21,18 +22,25 @@ type Part struct {
 func (l *List) NewPart() *Part { return &Part{list: l} }
 
 // Report sets these conditions, and clears the others that the part has reported before.
-func (p *Part) Report(conditions ...Condition) {
+func (p *Part) Report(conditions ...Condition) { p.reportWhile(context.Background(), conditions) }
+
+// reportWhile is like Report, but returns false instead if ctx has ended. So a late result cannot follow the stop of its check.
+func (p *Part) reportWhile(ctx context.Context, conditions []Condition) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if ctx.Err() != nil {
+		return false
+	}
 	for _, c := range conditions {
-		p.list.Set(c)
+		p.list.set(p, c)
 	}
 	for _, old := range p.reported {
 		if !slices.ContainsFunc(conditions, func(c Condition) bool { return c.Name == old.Name }) {
-			p.list.Clear(old.Name)
+			p.list.clear(p, old.Name)
 		}
 	}
 	p.reported = conditions
+	return true
 }
 
 // Check returns the conditions of one part that hold now. It should return within a second.
@@ -50,19 +58,13 @@ func (l *List) Watch(ctx context.Context, look Check) (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	part := l.NewPart()
-	var reporting sync.Mutex // keeps a late result from following the stop
 	c := &check{turn: make(chan struct{}, 1), run: func() {
 		defer contain.Catch(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		defer l.watchForHang(ctx)()
-		found := look(ctx)
-		reporting.Lock()
-		defer reporting.Unlock()
-		if ctx.Err() == nil {
-			part.Report(found...)
-		}
+		part.reportWhile(ctx, look(ctx))
 	}}
 	l.mu.Lock()
 	l.checks = append(l.checks, c)
@@ -72,8 +74,6 @@ func (l *List) Watch(ctx context.Context, look Check) (stop func()) {
 		l.mu.Lock()
 		l.checks = slices.DeleteFunc(l.checks, func(other *check) bool { return other == c })
 		l.mu.Unlock()
-		reporting.Lock()
-		defer reporting.Unlock()
 		part.Report()
 	}
 }

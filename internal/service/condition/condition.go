@@ -6,6 +6,9 @@
 // A part that would have to look for the cause registers a check with [List.Watch] instead. Every view shows this one list: keelson status,
 // top, the commands for stores, the metric and the log.
 //
+// The absence of conditions only means that no known trouble was noticed. So a List also has four promises, which need evidence:
+// see [List.Prove].
+//
 // The package knows nothing of the rest of the project.
 package condition
 
@@ -17,6 +20,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -90,9 +94,13 @@ type List struct {
 	logger  *slog.Logger
 	machine machine.Machine
 
-	mu     sync.Mutex
-	held   map[Name]*held
-	checks []*check
+	mu      sync.Mutex
+	held    map[Name]*held
+	checks  []*check
+	provers []*prover
+	latest  datedAnswer
+
+	questions atomic.Int64 // counts the calls of Ask
 
 	hanging sync.Mutex // guards hung, and orders the changes of CheckHangs
 	hung    int        // the number of checks that hang
@@ -102,6 +110,19 @@ type held struct {
 	Condition
 	began    time.Time // Since, by the monotonic clock
 	reminder reminder.Reminder
+	reports  []report // never empty; Condition is the first
+}
+
+// report is a condition as one part sees it. The part is nil for List.Set.
+type report struct {
+	part *Part
+	Condition
+}
+
+func (h *held) showFirst() {
+	since := h.Since
+	h.Condition = h.reports[0].Condition
+	h.Since = since
 }
 
 // NewList returns an empty List that logs its changes.
@@ -113,7 +134,9 @@ func NewListOn(m machine.Machine, logger *slog.Logger) *List {
 }
 
 // Set notes that a condition holds. It logs the condition at once, and again if it is set a minute later or with another text.
-func (l *List) Set(c Condition) {
+func (l *List) Set(c Condition) { l.set(nil, c) }
+
+func (l *List) set(part *Part, c Condition) {
 	if l == nil {
 		return
 	}
@@ -123,8 +146,13 @@ func (l *List) Set(c Condition) {
 		h = &held{Condition: Condition{Since: l.machine.Now()}, began: time.Now()}
 		l.held[c.Name] = h
 	}
-	c.Since = h.Since
-	h.Condition = c
+	if i := slices.IndexFunc(h.reports, func(r report) bool { return r.part == part }); i >= 0 {
+		h.reports[i].Condition = c
+	} else {
+		h.reports = append(h.reports, report{part, c})
+	}
+	h.showFirst()
+	c = h.Condition
 	l.mu.Unlock()
 	if level, logged := logLevels[c.Name.Kind().Severity]; logged && h.reminder.Due(c.Text) {
 		l.logger.Log(context.Background(), level, c.Text, "condition", string(c.Name), "remedy", c.FullRemedy())
@@ -133,14 +161,23 @@ func (l *List) Set(c Condition) {
 
 var logLevels = map[Severity]slog.Level{Critical: slog.LevelError, Warning: slog.LevelWarn}
 
-// Clear notes that a condition does not hold.
-func (l *List) Clear(name Name) {
+// Clear takes back a call of Set.
+func (l *List) Clear(name Name) { l.clear(nil, name) }
+
+func (l *List) clear(part *Part, name Name) {
 	if l == nil {
 		return
 	}
 	l.mu.Lock()
-	_, ended := l.held[name]
-	delete(l.held, name)
+	ended := false
+	if h := l.held[name]; h != nil {
+		h.reports = slices.DeleteFunc(h.reports, func(r report) bool { return r.part == part })
+		if ended = len(h.reports) == 0; ended {
+			delete(l.held, name)
+		} else {
+			h.showFirst()
+		}
+	}
 	l.mu.Unlock()
 	if ended && name.Kind().Severity != Advice {
 		l.logger.Info("a condition has ended", "condition", string(name))
@@ -178,10 +215,14 @@ const (
 var desc = prometheus.NewDesc(Metric, Help, []string{"name"}, nil)
 
 // Describe implements prometheus.Collector.
-func (l *List) Describe(out chan<- *prometheus.Desc) { out <- desc }
+func (l *List) Describe(out chan<- *prometheus.Desc) {
+	out <- desc
+	out <- promiseDesc
+}
 
 // Collect implements prometheus.Collector. Every name has a series, so a dashboard can tell a healthy server from an older version.
 func (l *List) Collect(out chan<- prometheus.Metric) {
+	l.collectPromises(out)
 	for _, kind := range Kinds {
 		name := kind.Name
 		value := 0.0

@@ -168,6 +168,16 @@ var Kinds = []Kind{
 		Cure:    "[Mend the file](../every-day/security.md#renew-certificates). Until then the server uses what it has read before",
 	},
 	{
+		Name: URLUnusable, Severity: Warning,
+		Meaning: "A new connection to an advertised URL fails. Open connections may still work",
+		Cure:    "Fix the URL, its name in DNS, the firewall or the certificate, as the message says",
+	},
+	{
+		Name: RestartUnsafe, Severity: Warning,
+		Meaning: "A file that the server reads at its start is missing, wrong or out of its reach. The next start would fail, or serve other data",
+		Cure:    "Fix the file that the message names, before the server restarts",
+	},
+	{
 		Name: CheckHangs, Severity: Warning,
 		Meaning: "One of the server's checks has not ended for 20 seconds, so a condition may be missing or out of date",
 		Cure:    "Mend the disk, mount or database that does not answer. `keelson status --report` shows where the check waits",
@@ -181,6 +191,11 @@ var Kinds = []Kind{
 		Name: BuriedWrites, Severity: Critical,
 		Meaning: "The continuous backup has writes that the store lacks. They do not expire",
 		Cure:    "[Restore them, or run `keelson backup accept`](../emergencies/data-lost.md#buried-writes)",
+	},
+	{
+		Name: BackupLost, Severity: Critical, OfStore: true,
+		Meaning: "Files of the backup were deleted, so moments that it had can no longer be restored",
+		Cure:    "[Put the files back, or run `keelson backup accept`](../every-day/backups.md)",
 	},
 	{
 		Name: BackupRival, Severity: Critical,

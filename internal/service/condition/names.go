@@ -108,6 +108,9 @@ const (
 	BackupFailing       Name = "backup_failing"
 	BackupLate          Name = "backup_late"
 	NoBackup            Name = "no_backup"
+	URLUnusable         Name = "url_unusable"
+	RestartUnsafe       Name = "restart_unsafe"
+	BackupLost          Name = "backup_lost"
 	CertificateExpiring Name = "certificate_expiring"
 	CertificateUnusable Name = "certificate_unusable"
 )

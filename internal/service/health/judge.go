@@ -231,7 +231,7 @@ func (j *judge) backups() {
 			continue
 		}
 		if b.Failing {
-			failing = append(failing, "the last attempt at the "+b.kind+" backup has failed")
+			failing = append(failing, "the last attempt at the "+b.kind+" backup has failed: "+cmp.Or(b.Failure, "the server's log has the cause"))
 		}
 		switch age := j.age(cmp.Or(b.LastUnixMs, j.GetResponder().GetStartedUnixMs())); {
 		case age <= 2*time.Duration(b.IntervalMs)*time.Millisecond+backupSlack:
@@ -241,8 +241,7 @@ func (j *judge) backups() {
 			late = append(late, fmt.Sprintf("the %s backup is %s old", b.kind, units.Roughly(age)))
 		}
 	}
-	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, room and rights. " +
-		"The server's log has the cause, and the server tries again"
+	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, room and rights. The server tries again"
 	if len(failing) > 0 {
 		j.add(condition.BackupFailing, strings.Join(failing, ", and "), remedy)
 	}

@@ -15,13 +15,22 @@ import (
 )
 
 // Overview implements usagepb.UsageServer.
-func (s *Service) Overview(ctx context.Context, _ *usagepb.OverviewRequest) (*usagepb.OverviewResponse, error) {
+func (s *Service) Overview(ctx context.Context, r *usagepb.OverviewRequest) (*usagepb.OverviewResponse, error) {
 	v, err := newViewer(s.opts.Store.Index(), sqllog.CallerOf(ctx))
 	if err != nil {
 		return nil, err
 	}
+	var answer condition.Answer
+	if r.GetProveMs() > 0 { // first, because a proof may bring the state of a backup up to date
+		q := condition.Question{Effort: condition.Full, Within: time.Duration(min(r.ProveMs, maxProveMS)) * time.Millisecond}
+		if v.restricted { // only root may run up a bucket's bill
+			q.Effort = condition.Light
+		}
+		answer = s.opts.Conditions.Ask(ctx, q)
+	}
 	resp := s.check(ctx, sizeTimeout)
 	conditions := s.opts.Conditions.All()
+	answer = answer.Despite(conditions)
 	if v.restricted {
 		whole := resp
 		resp = &usagepb.OverviewResponse{Responder: s.responder(v, s.opts.Counters.unixMS()), Servers: whole.Servers, Alarms: whole.Alarms}
@@ -29,6 +38,10 @@ func (s *Service) Overview(ctx context.Context, _ *usagepb.OverviewRequest) (*us
 			resp.SizeError = "only root sees why"
 		}
 		conditions = s.withhold(conditions, v)
+		withholdEvidence(answer)
+	}
+	if r.GetProveMs() > 0 {
+		resp.Promises = health.PromiseMessages(answer)
 	}
 	resp.Conditions = health.Messages(conditions)
 	resp.HasConditions = s.opts.Conditions != nil
@@ -44,6 +57,20 @@ func (s *Service) withhold(all []condition.Condition, v *viewer) (shown []condit
 		}
 	}
 	return shown
+}
+
+// withholdEvidence leaves what a user without the role root may know: whether the store serves, and which conditions break a promise.
+func withholdEvidence(answer condition.Answer) {
+	for p, e := range answer {
+		switch {
+		case e.State == condition.Broken, e.State == condition.NotSetUp, p == condition.Serves && e.State == condition.Kept:
+			answer[p] = condition.Evidence{State: e.State, Against: e.Against}
+		case p == condition.Serves && e.State == condition.NotKnown:
+			answer[p] = condition.Evidence{State: e.State, Text: "only root sees why"}
+		default:
+			answer[p] = condition.Evidence{State: condition.NotShown, Text: "it needs the role root"}
+		}
+	}
 }
 
 // Check brings the list of conditions up to date, and returns the overview for root without that list.

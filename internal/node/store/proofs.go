@@ -1,0 +1,67 @@
+package store
+
+import (
+	"context"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Proof has the arguments of condition.List.Prove.
+type Proof struct {
+	Promise condition.Promise
+	Subject string
+	Run     condition.Proof
+}
+
+// registerProofs is called before the first client is served. So no promise is made on a part of its evidence.
+func (s *Store) registerProofs(ctx context.Context) (stops []func()) {
+	for _, p := range append(s.ownProofs(), s.opts.Proofs...) {
+		stops = append(stops, s.opts.Conditions.Prove(ctx, p.Promise, p.Subject, p.Run))
+	}
+	return stops
+}
+
+func (s *Store) ownProofs() []Proof {
+	all := []Proof{{condition.Serves, "a commit", s.proveCommit}}
+	switch {
+	case s.raft != nil:
+		all = append(all, s.raft.Proofs()...)
+	case s.equals.Database() != nil:
+		all = append(all, Proof{condition.Failover, "the database", condition.Always(condition.NotShown, "that depends on the database")})
+	default:
+		all = append(all, Proof{condition.Failover, "the members", condition.Always(condition.NotSetUp, "it has one server")})
+	}
+	return slices.Concat(all, s.fileProofs(), s.backupProofs())
+}
+
+// proveCommit shows that this server is up to date with a majority. With full effort, a server that may append also commits an entry.
+func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condition.Evidence {
+	if found := s.checkStorage(ctx); found != nil {
+		return condition.KeptUnless(found...)
+	}
+	if s.IsLearner() {
+		return condition.Evidence{} // it takes no clients
+	}
+	err := drivers.ErrNoLeader
+	if s.HasLeader() {
+		err = s.LinearizableRead(ctx)
+	}
+	// A relaxed store syncs at its own pace, and notices a stall by itself.
+	if err == nil && effort == condition.Full && s.opts.Relaxed == nil && !s.opts.Past && (s.raft == nil || s.raft.InCharge()) {
+		_, err = s.Data.Do(ctx, new(mvcc.Barrier), 0)
+		err = explainForOperator(err)
+	}
+	switch {
+	case err == nil:
+		return condition.KeptUnless()
+	case ctx.Err() != nil:
+		return condition.Evidence{State: condition.NotKnown, Text: "no commit was confirmed in time"}
+	}
+	if found := s.checkStorage(ctx); found != nil {
+		return condition.KeptUnless(found...)
+	}
+	return condition.Evidence{State: condition.NotKnown, Text: "a test has failed: " + err.Error()}
+}

@@ -1,0 +1,217 @@
+package condition
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/internal/base/contain"
+)
+
+// This file gathers the evidence for the promises.
+//
+//	PR1  A promise is broken only by a condition, which has the remedy. The absence of conditions keeps no promise.
+//	PR2  A promise is kept only if each of its proofs says so in a run that began after the question. A late proof makes it unknown.
+//	PR3  A proof changes no revision. With Light effort it writes nothing, and makes no request that a bucket charges for.
+//	PR4  A proof that has found a condition runs with Full effort until the condition has ended. So a cheaper run never ends it.
+
+// Effort says how much a Proof may cost.
+type Effort int
+
+const (
+	// Light is for the regular checks. The proof may rely on what the server's own work has shown lately.
+	Light Effort = iota
+	// Full is for an operator's question. The proof tries things out.
+	Full
+)
+
+// Proof gathers one part's evidence for a promise. The conditions in Evidence.Against hold until the next run. If ctx ends first, the
+// proof should return NotKnown at once, and say what it has waited for. Its runs do not overlap.
+type Proof func(ctx context.Context, effort Effort) Evidence
+
+// Always returns a Proof for what follows from the settings.
+func Always(state State, text string) Proof {
+	return func(context.Context, Effort) Evidence { return Evidence{State: state, Text: text} }
+}
+
+// Question asks for fresh evidence.
+type Question struct {
+	Effort Effort
+	// Within is the time that the proofs have.
+	Within time.Duration
+}
+
+const (
+	// returnTime is how long a proof may take to return after its time is up.
+	returnTime = 200 * time.Millisecond
+	// staleAfter is the age from which the metric ignores evidence. It spans several regular checks.
+	staleAfter = 3 * time.Minute
+)
+
+type prover struct {
+	promise Promise
+	subject string
+	run     func(effort Effort, deadline time.Time) Evidence
+	turn    chan struct{} // full while the proof runs
+
+	// The turn guards these fields. They describe the last run.
+	last     Evidence
+	effort   Effort
+	question int64 // the number of the newest question when it began
+}
+
+// Prove makes Ask call a proof, with ctx, until ctx ends. The subject names what it examines, such as "the witness".
+// The returned function drops the proof, and ends its conditions.
+func (l *List) Prove(ctx context.Context, promise Promise, subject string, proof Proof) (stop func()) {
+	if l == nil {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	part := l.NewPart()
+	p := &prover{promise: promise, subject: subject, turn: make(chan struct{}, 1)}
+	p.run = func(effort Effort, deadline time.Time) (e Evidence) {
+		e = Evidence{State: NotKnown, Text: "the server is stopping"}
+		defer contain.Catch(ctx)
+		if ctx.Err() != nil {
+			return e
+		}
+		defer l.watchForHang(ctx)()
+		bounded, cancel := context.WithDeadline(ctx, deadline)
+		defer cancel()
+		found := proof(bounded, effort)
+		if !part.reportWhile(ctx, found.Against) {
+			return e
+		}
+		return found
+	}
+	l.mu.Lock()
+	l.provers = append(l.provers, p)
+	l.mu.Unlock()
+	return func() {
+		cancel()
+		l.mu.Lock()
+		l.provers = slices.DeleteFunc(l.provers, func(other *prover) bool { return other == p })
+		l.mu.Unlock()
+		part.Report()
+	}
+}
+
+// Answer has the evidence for each promise.
+type Answer map[Promise]Evidence
+
+// Despite returns the answer while these conditions hold.
+func (a Answer) Despite(holding []Condition) Answer {
+	all := Answer{}
+	for _, p := range Promises {
+		e, ok := a[p]
+		if !ok {
+			e = Evidence{State: NotKnown, Text: "nothing has checked it yet"}
+		}
+		all[p] = p.Despite(e, holding)
+	}
+	return all
+}
+
+// Ask runs all proofs at once. The result lacks the conditions of other parts: see Answer.Despite.
+func (l *List) Ask(ctx context.Context, q Question) Answer {
+	if l == nil {
+		return nil
+	}
+	l.mu.Lock()
+	provers := slices.Clone(l.provers)
+	l.mu.Unlock()
+	number := l.questions.Add(1)
+	found := make([]Evidence, len(provers))
+	var asking sync.WaitGroup
+	for i, p := range provers {
+		asking.Go(func() { found[i] = l.askOne(ctx, p, q, number) })
+	}
+	asking.Wait()
+	answer := Answer{}
+	for i, p := range provers {
+		answer[p.promise] = Weigh(answer[p.promise], found[i])
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if ctx.Err() == nil && number > l.latest.question {
+		l.latest = datedAnswer{answer, number, time.Now()}
+	}
+	return answer
+}
+
+type datedAnswer struct {
+	Answer
+	question int64
+	at       time.Time
+}
+
+// askOne implements PR2 and PR4. Questions that wait for the same turn share one run.
+func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) Evidence {
+	late := Evidence{State: NotKnown, Text: "the check of " + p.subject + " has not ended in time"}
+	deadline := time.Now().Add(q.Within)
+	select {
+	case p.turn <- struct{}{}:
+	case <-time.After(q.Within):
+		return late
+	case <-ctx.Done():
+		return late
+	}
+	result := make(chan Evidence, 1)
+	go func() {
+		defer func() { <-p.turn }()
+		if p.question < number || p.effort < q.Effort || p.last.State == NotKnown {
+			p.question = l.questions.Load()
+			if p.last.State != Broken {
+				p.effort = q.Effort
+			} else {
+				p.effort = Full
+			}
+			p.last = p.run(p.effort, deadline)
+		}
+		result <- p.last
+	}()
+	select {
+	case e := <-result:
+		return e
+	case <-time.After(time.Until(deadline) + returnTime):
+	case <-ctx.Done():
+	}
+	return late
+}
+
+// Latest returns the answer to the last question if that is recent, with the conditions that hold now.
+func (l *List) Latest() Answer {
+	var recent Answer
+	if l != nil {
+		l.mu.Lock()
+		if time.Since(l.latest.at) < staleAfter {
+			recent = l.latest.Answer
+		}
+		l.mu.Unlock()
+	}
+	return recent.Despite(l.All())
+}
+
+// PromiseMetric and PromiseHelp describe the gauge. Its labels are "name" and "state".
+const (
+	PromiseMetric = "keelson_promise"
+	PromiseHelp   = "1 for the state of each promise of keelson status, as far as this server can tell, else 0."
+)
+
+var promiseDesc = prometheus.NewDesc(PromiseMetric, PromiseHelp, []string{"name", "state"}, nil)
+
+func (l *List) collectPromises(out chan<- prometheus.Metric) {
+	for promise, e := range l.Latest() {
+		for _, state := range States {
+			value := 0.0
+			if state == cmp.Or(e.State, NotShown) {
+				value = 1
+			}
+			out <- prometheus.MustNewConstMetric(promiseDesc, prometheus.GaugeValue, value, string(promise), string(state))
+		}
+	}
+}

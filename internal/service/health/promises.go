@@ -1,0 +1,98 @@
+package health
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/service/condition"
+)
+
+// PromiseMessages converts an answer for an overview.
+func PromiseMessages(answer condition.Answer) (all []*usagepb.Promise) {
+	for _, p := range condition.Promises {
+		e := answer[p]
+		m := &usagepb.Promise{Name: string(p), State: string(e.State), Text: strings.ToValidUTF8(e.Text, "\ufffd")}
+		for _, c := range e.Against {
+			m.Conditions = append(m.Conditions, string(c.Name))
+		}
+		if e.Reach != nil {
+			m.LagMs = new(e.Reach.Lag.Milliseconds())
+			m.OldestUnixMs = max(e.Reach.Oldest.UnixMilli(), 0)
+		}
+		all = append(all, m)
+	}
+	return all
+}
+
+// EvidenceOf is the reverse of PromiseMessages. The conditions have only their names.
+func EvidenceOf(m *usagepb.Promise) condition.Evidence {
+	e := condition.Evidence{State: condition.State(m.State), Text: m.Text}
+	if e.State != "" && !slices.Contains(condition.States, e.State) {
+		return condition.Evidence{State: condition.NotKnown, Text: "the server is of a newer release, so use its program"}
+	}
+	for _, name := range m.Conditions {
+		e.Against = append(e.Against, condition.Condition{Name: condition.Name(name)})
+	}
+	if m.LagMs != nil {
+		e.Reach = &condition.Reach{Lag: time.Duration(*m.LagMs) * time.Millisecond}
+		if m.OldestUnixMs > 0 {
+			e.Reach.Oldest = time.UnixMilli(m.OldestUnixMs).UTC()
+		}
+	}
+	return e
+}
+
+// JoinPromises returns the promises of a store. Entries are its conditions, and silent names the servers that have not answered.
+func JoinPromises(overviews []*usagepb.OverviewResponse, entries []Entry, silent []string) condition.Answer {
+	answer := condition.Answer{}
+	for _, p := range condition.Promises {
+		var all []condition.Evidence
+		for _, o := range overviews {
+			all = append(all, evidenceIn(o, p, len(overviews)+len(silent)))
+		}
+		if p == condition.Restore && slices.ContainsFunc(overviews, makesBackups) {
+			all = slices.DeleteFunc(all, func(e condition.Evidence) bool { return e.State == condition.NotSetUp }) // see unequalBackups
+		}
+		answer[p] = despiteSilence(p, condition.Weigh(all...), silent)
+	}
+	var holding []condition.Condition
+	for _, e := range entries {
+		holding = append(holding, condition.Condition{Name: e.Name})
+	}
+	return answer.Despite(holding)
+}
+
+// evidenceIn returns what one of a store's servers says about a promise.
+func evidenceIn(o *usagepb.OverviewResponse, p condition.Promise, servers int) condition.Evidence {
+	i := slices.IndexFunc(o.Promises, func(m *usagepb.Promise) bool { return m.Name == string(p) })
+	if i < 0 {
+		return condition.Evidence{State: condition.NotShown, Text: responder(o) + " runs etcd or an older Keelson"}
+	}
+	e := EvidenceOf(o.Promises[i])
+	if e.State == condition.NotKnown && servers > 1 {
+		e.Text = "on " + responder(o) + " " + e.Text
+	}
+	return e
+}
+
+// despiteSilence returns the evidence of the servers that have answered, if it is enough. One server can speak for the backup.
+func despiteSilence(p condition.Promise, e condition.Evidence, silent []string) condition.Evidence {
+	switch {
+	case e.State == condition.NotSetUp, e.State == condition.Kept && p == condition.Restore:
+	case len(silent) > 0:
+		return condition.Weigh(e, condition.Evidence{State: condition.NotKnown, Text: strings.Join(silent, ", ") + " did not answer"})
+	case e.State == "":
+		return condition.Evidence{State: condition.NotKnown, Text: "no server in charge has answered"}
+	}
+	return e
+}
+
+func responder(o *usagepb.OverviewResponse) string {
+	return ServerName(o.GetResponder().GetName(), o.GetResponder().GetMemberId())
+}
+
+func makesBackups(o *usagepb.OverviewResponse) bool {
+	return o.ContinuousBackup != nil || o.ScheduledBackup != nil
+}
