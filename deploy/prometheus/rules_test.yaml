@@ -82,3 +82,19 @@ tests:
       exp_annotations:
         summary: A server will get into trouble unless somebody acts.
         description: 'a has the condition disk_low. keelson status has the remedy: see docs/reference/conditions.md.'
+- name: a promise alerts while it is broken or not known
+  interval: 1m
+  input_series:
+  - {series: 'keelson_promise{job="keelson", instance="a", name="restore", state="broken"}', values: '1x8 0x11'}
+  - {series: 'keelson_promise{job="keelson", instance="a", name="restore", state="not_known"}', values: '0x8 1x11'}
+  - {series: 'keelson_promise{job="keelson", instance="a", name="failover", state="not_set_up"}', values: '1x20'}
+  - {series: 'keelson_promise{job="keelson", instance="a", name="failover", state="broken"}', values: '0x20'}
+  alert_rule_test:
+  - {eval_time: 10m, alertname: KeelsonPromiseNotKept, exp_alerts: []}
+  - eval_time: 17m
+    alertname: KeelsonPromiseNotKept
+    exp_alerts:
+    - exp_labels: {severity: warning, job: keelson, instance: a, name: restore}
+      exp_annotations:
+        summary: A promise of keelson status is broken, or has no evidence.
+        description: 'a cannot keep the promise restore. keelson status says why.'

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -72,6 +73,9 @@ type kindMembership interface {
 	role() role
 	RefusesAdd() error
 	WantedMembers() int
+	Absence() store.Absence
+	// proveFailover has the kind's part of Cluster.ProveFailover.
+	proveFailover(context.Context, condition.Effort) condition.Evidence
 	// resize is Cluster.Resize on the leader.
 	resize(ctx context.Context, members int) (selfmanage.Size, error)
 }

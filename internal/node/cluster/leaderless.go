@@ -68,12 +68,13 @@ func (m *manager) withoutLeader(ctx context.Context) {
 	if slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetCallerRemoved() && a.State.Leader != 0 }) {
 		m.leaveUnlessForked(ctx, survey)
 	}
+	outage := m.outage(survey)
+	m.outageAdvice.Store(&outage.Advice)
 	switch {
 	case lasted < QuietTime || m.member.ended() != nil:
 	case own.LastIndex == 0:
 		m.member.end(&start.Transition{To: start.Empty, Why: "this member never got its data, and has no leader"})
 	default:
-		outage := m.outage(survey)
 		if m.advice.Due(outage.Advice) {
 			m.logger.Warn(outage.Advice)
 		}

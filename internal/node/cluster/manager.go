@@ -57,6 +57,9 @@ type manager struct {
 
 	// recoverer is the peer URL of another member that has accepted an order to recover since the last leader, or nil.
 	recoverer atomic.Pointer[string]
+	// outageAdvice says why there is no leader, and lastSurvey has the servers that are not connected. Either may be nil.
+	outageAdvice atomic.Pointer[string]
+	lastSurvey   atomic.Pointer[selfmanage.Survey]
 	// asked is set once the starting member has asked its peers, and may vote (H1).
 	asked atomic.Bool
 	// compared is set once the starting member may follow a leader that it does not know (H1).
@@ -143,12 +146,15 @@ func (m *manager) firstSize(ix *mvcc.Index) *mvcc.WantedSize {
 
 // run looks after the cluster until ctx ends or this member stops.
 func (m *manager) run(ctx context.Context) error {
+	ofFlags := m.conditions.NewPart()
+	defer ofFlags.Report()
 	for ctx.Err() == nil && m.member.ended() == nil {
 		pause := idleInterval
 		leader, _, leading, moved := m.log.Leader()
 		if leader != 0 {
 			m.leaderlessSince = time.Time{}
 			m.recoverer.Store(nil)
+			m.outageAdvice.Store(nil)
 			m.backups.forgetComparison()
 		} else {
 			m.withoutLeader(ctx)
@@ -158,7 +164,7 @@ func (m *manager) run(ctx context.Context) error {
 		} else if m.lead(ctx) {
 			pause = busyInterval
 		}
-		m.checkFlags()
+		ofFlags.Report(m.checkFlags()...)
 		m.takeOrder(ctx)
 		select {
 		case <-ctx.Done():
@@ -355,11 +361,7 @@ func (m *manager) warnIfLasting(describe func() string) {
 		return
 	}
 	m.surveyedAt = time.Now()
-	m.warn(describe())
-}
-
-func (m *manager) warn(text string) {
-	if m.warnings.Due(text) {
+	if text := describe(); m.warnings.Due(text) {
 		m.logger.Warn(text)
 	}
 }
@@ -379,26 +381,6 @@ func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) strin
 	}
 	absent := slices.DeleteFunc(slices.Clone(m.flags.Peers), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
 	return fmt.Sprintf("%s. This is cluster %x; %v. Each waiting server logs why it does not join", text, own.Cluster, m.surveyor().ask(ctx, absent, own))
-}
-
-// checkFlags warns of flags that would keep the cluster from healing, or would let a second one be founded (A2).
-func (m *manager) checkFlags() {
-	ix := m.store.Index()
-	if ix.AuthEnabled() && !m.checksPeers && ix.WantedSize().Members > 1 {
-		m.warn("authentication is on, and the peer port demands no certificates, so no server can join or be replaced: " +
-			"give all servers --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")
-	}
-	for _, x := range ix.Members() {
-		switch rank := m.flags.Peers.Rank(x.Name); {
-		case x.Name == "" || ix.WantedSize().Members == 0:
-		case rank < 0:
-			m.warn(fmt.Sprintf("--peers does not list the member %s. Unless that member is being replaced, add it and restart this server: "+
-				"if this server loses its data, it must ask all members", x.Name))
-		case !slices.Contains(x.PeerURLs, m.flags.Peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
-			m.warn(fmt.Sprintf("--peers has another URL for the member %s than the cluster, which uses %v. "+
-				"To move a member, give all servers its new URL in --peers, and restart them", x.Name, x.PeerURLs))
-		}
-	}
 }
 
 // awaitReady waits until this member is a voter of a cluster that serves clients. It returns false if ctx ends first.

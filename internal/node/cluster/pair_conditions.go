@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
@@ -18,26 +17,16 @@ func (p *pair) isPair() bool {
 	return cmp.Or(ix.WantedSize().Members, p.flags.initialSize()) == 2 || len(votersOf(ix)) == 2
 }
 
-var pairConditions = []condition.Name{
-	condition.OneDisk, condition.NoFailover, condition.AwaitsPartner, condition.WitnessFailing, condition.WitnessUnused,
-}
-
 // report keeps the conditions of a pair.
 func (p *pair) report(ctx context.Context) error {
+	reported := p.conditions.NewPart()
 	for {
 		s, changed := p.log.Pair().State()
 		var found []condition.Condition
 		if ctx.Err() == nil && !p.stopping.Load() {
 			found = p.judge(s)
 		}
-		for _, c := range found { // first, so that the list is never empty between two troubles
-			p.conditions.Set(c)
-		}
-		for _, name := range pairConditions {
-			if !slices.ContainsFunc(found, func(c condition.Condition) bool { return c.Name == name }) {
-				p.conditions.Clear(name)
-			}
-		}
+		reported.Report(found...)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -59,8 +48,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	}
 	f := p.findings()
 	if f.witness != nil {
-		add(condition.WitnessFailing, fmt.Sprintf("the witness %s cannot be used: %v", p.place, f.witness),
-			"Mend the share or the bucket. Until then the failure of one member can stop both")
+		all = append(all, p.witnessFailing(f.witness))
 	}
 	switch waits := p.whyWaiting(s); {
 	case p.role() != voter:
@@ -71,7 +59,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		if s.Solo() && f.welcome != nil {
 			alone.Text += "; " + f.welcome.Error()
 		}
-		alone.Remedy += ". It catches up by itself, also on an empty disk"
+		alone.Remedy = cmp.Or(p.Absence().OfMembers, alone.Remedy+". It catches up by itself, also on an empty disk")
 		all = append(all, alone)
 	case s.Partner != 0 && !s.Lost && !p.protects(s) && p.unfit() == "":
 		text := "the two members have not agreed on their witness, so the failure of one can stop both"
@@ -81,6 +69,13 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		add(condition.NoFailover, text, "That takes a moment after a member has returned. If it lasts, give both the same --witness, and mend that directory or bucket")
 	}
 	return all
+}
+
+func (p *pair) witnessFailing(err error) condition.Condition {
+	return condition.Condition{
+		Name: condition.WitnessFailing, Text: fmt.Sprintf("the witness %s cannot be used: %v", p.place, err),
+		Remedy: "Mend the share or the bucket. Until then the failure of one member can stop both",
+	}
 }
 
 func (r *replica) oneDisk() condition.Condition {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/mounts"
@@ -146,22 +147,36 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 			away = append(away, health.ServerName(m.Name, m.ID))
 		}
 	}
-	if len(away) == 0 {
-		return s.checkSize()
-	}
 	slices.Sort(away)
-	return one(condition.MemberAway, "the server has no connection to "+strings.Join(away, ", "),
-		"Start each member that is down, or mend the network. Replace one that is gone for good, as docs/every-day/members.md says")
+	switch {
+	case len(away) > 0:
+		return s.memberAway("the server has no connection to "+strings.Join(away, ", "),
+			"Start each member that is down, or mend the network. Replace one that is gone for good, as docs/every-day/members.md says")
+	case len(s.Group.Members()) < s.raft.WantedMembers():
+		return s.tooFewMembers()
+	}
+	return nil
 }
 
-// checkSize finds members that a cluster with --peers lacks, as after a recovery.
-func (s *Store) checkSize() []condition.Condition {
-	has, wanted := len(s.Group.Members()), s.raft.WantedMembers()
-	if has >= wanted {
-		return nil
+// tooFewMembers is for a cluster with --peers, as during its founding or after a recovery.
+func (s *Store) tooFewMembers() []condition.Condition {
+	voters := slices.DeleteFunc(slices.Clone(s.Group.Members()), (*pb.Member).GetIsLearner)
+	text := fmt.Sprintf("the cluster has only %d of its %d members", len(voters), s.raft.WantedMembers())
+	if s.raft.Absence().Founding {
+		text += ", and serves no clients until it has had all"
 	}
-	return one(condition.MemberAway, fmt.Sprintf("the cluster has only %d of its %d members", has, wanted),
-		"Start the other servers of --peers, and they join. To stay smaller, use keelson member resize")
+	return s.memberAway(text, "Start the other servers of --peers, and they join. To stay smaller, use keelson member resize")
+}
+
+// memberAway gives the usual remedy only if the member knows no better one.
+func (s *Store) memberAway(text, usual string) []condition.Condition {
+	switch a := s.raft.Absence(); {
+	case a.OfLeader != "":
+		return one(condition.MemberAway, text, "Follow the remedy of no_leader first")
+	case a.OfMembers != "":
+		return one(condition.MemberAway, text, a.OfMembers)
+	}
+	return one(condition.MemberAway, text, usual)
 }
 
 func (s *Store) checkQuotas(context.Context) []condition.Condition {

@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/sqllog"
@@ -57,6 +58,7 @@ type Replicated interface {
 	Group
 	Consensus
 	Condition
+	Redundancy
 	etcdv3.Members
 	etcdv3.TwoStepMembers
 	etcdv3.SelfManaged
@@ -64,8 +66,6 @@ type Replicated interface {
 	selfmanage.Sizer
 	// WantedMembers returns the size that the cluster should have, or 0 if its members are changed by hand.
 	WantedMembers() int
-	// Proofs returns the group's evidence for the promises.
-	Proofs() []Proof
 	// Observe is an sqllog.Observer.
 	Observe(sqllog.Update)
 	// AwaitStop returns when stop is closed, ctx ends, or the group stops the server. An error says why the group has failed.
@@ -99,6 +99,24 @@ type Condition interface {
 	Corrupt(ix *mvcc.Index) bool
 	// Corrupted returns a channel that is closed while this member must leave the clients to the others.
 	Corrupted() <-chan struct{}
+}
+
+// Redundancy says whether a cluster could do without any one member, and why members are missing.
+type Redundancy interface {
+	// Unprotected says why the cluster is not meant to outlast a loss, or returns "".
+	Unprotected() string
+	// ProveFailover is a condition.Proof, for a member that is up to date and connected to all others.
+	ProveFailover(context.Context, condition.Effort) condition.Evidence
+	// Absence answers from memory.
+	Absence() Absence
+}
+
+// Absence is what a member has found out about those that it misses. Only a member with --peers can ask them.
+type Absence struct {
+	// OfLeader says why there is no leader, and what to do. OfMembers is about servers that run, but do not join. Either may be empty.
+	OfLeader, OfMembers string
+	// Founding is set while the cluster has never had all its members.
+	Founding bool
 }
 
 // Equals is a group whose servers share one log. Each of them may append. An in-memory server is such a group with one server.

@@ -28,7 +28,7 @@ func (s *Store) ownProofs() []Proof {
 	all := []Proof{{condition.Serves, "a commit", s.proveCommit}}
 	switch {
 	case s.raft != nil:
-		all = append(all, s.raft.Proofs()...)
+		all = append(all, Proof{condition.Failover, "the members", s.proveFailover})
 	case s.equals.Database() != nil:
 		all = append(all, Proof{condition.Failover, "the database", condition.Always(condition.NotShown, "that depends on the database")})
 	default:
@@ -43,6 +43,9 @@ func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condit
 		return condition.KeptUnless(found...)
 	}
 	if s.IsLearner() {
+		if s.raft.Absence().Founding {
+			return condition.KeptUnless(s.tooFewMembers()...)
+		}
 		return condition.Evidence{} // it takes no clients
 	}
 	err := drivers.ErrNoLeader
@@ -64,4 +67,18 @@ func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condit
 		return condition.KeptUnless(found...)
 	}
 	return condition.Evidence{State: condition.NotKnown, Text: "a test has failed: " + err.Error()}
+}
+
+// proveFailover begins with a commit, because only a write shows that each member's disk works.
+func (s *Store) proveFailover(ctx context.Context, effort condition.Effort) condition.Evidence {
+	if why := s.raft.Unprotected(); why != "" {
+		return condition.Evidence{State: condition.NotSetUp, Text: why}
+	}
+	if away := s.checkMembers(ctx); away != nil {
+		return condition.Evidence{State: condition.NotKnown, Text: away[0].Text} // the check has the condition
+	}
+	if e := s.proveCommit(ctx, effort); e.State != condition.Kept {
+		return e
+	}
+	return s.raft.ProveFailover(ctx, effort)
 }

@@ -146,7 +146,11 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	s.healer.Register(g)
 	healthpb.RegisterHealthServer(g, health.NewServer())
 	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
-	overview := usage.New(s.usageOptions())
+	usageOptions := s.usageOptions()
+	if s.raft != nil {
+		usageOptions.WhyNoLeader = func() string { return s.raft.Absence().OfLeader }
+	}
+	overview := usage.New(usageOptions)
 	s.overview = overview
 	usagepb.RegisterUsageServer(g, overview)
 	lockService, err := locks.Register(g, front.Dial, &s.passes)

@@ -60,9 +60,7 @@ func (s Survey) Outage(cluster uint64) Outage {
 	case len(running)+len(silent) > voters/2 && voters == 2: // only the witness knows whether a lone member's writes are gone
 		text += "Start the other member on its newest data. Only if that server is gone for good: "
 	case len(running)+len(silent) > voters/2:
-		text += fmt.Sprintf("Start the servers that do not answer, and nothing is lost. After kubectl scale, scale back to %d. "+
-			"To shrink a cluster, run keelson member resize first, or helm upgrade --set replicas=N. Only if those servers are gone for good: ",
-			max(int(newest.State.Wanted), voters))
+		text += "Start the servers that do not answer, and nothing is lost. " + shrinkAdvice(newest, voters) + ". Only if those servers are gone for good: "
 	case len(silent) > 0:
 		text += "The servers that do not answer may have newer data, so start them if you can. "
 	}
@@ -92,6 +90,19 @@ func (s Survey) Outage(cluster uint64) Outage {
 	return Outage{Advice: text, Newest: newest.State.Member, Lossy: backup != nil || len(kept)+len(damaged) > 0, Backup: backup}
 }
 
+// inKubernetes reports whether a peer has the name of a pod behind a service, as in the Helm chart.
+func (p Peer) inKubernetes() bool {
+	return strings.Contains(p.URL, ".svc.") || strings.Contains(p.URL, ".svc:")
+}
+
+// shrinkAdvice is for an operator who has stopped servers to make the cluster smaller.
+func shrinkAdvice(newest Answer, voters int) string {
+	if newest.inKubernetes() {
+		return fmt.Sprintf("After kubectl scale, scale back to %d. To shrink a cluster, run helm upgrade --set replicas=N", max(int(newest.State.Wanted), voters))
+	}
+	return "To shrink a cluster, run keelson member resize first"
+}
+
 // byAge orders the members of one history. The last one has the newest data.
 func byAge(a, b Answer) int {
 	x, y := a.State, b.State
@@ -108,8 +119,11 @@ func recoveryAdvice(newest Answer, backup *peerspb.Backup, restoreSteps string) 
 	revision := newest.State.Revision
 	switch {
 	case backup == nil:
-		return fmt.Sprintf("%s has the newest data, up to revision %d. To go on with them, run keelson member recover on %[1]s with its --data-dir "+
-			"(in Kubernetes: kubectl exec %[1]s -- keelson member recover). The others then join it. Writes that it lacks are lost", name, revision)
+		command := "keelson member recover --local on " + name
+		if newest.inKubernetes() {
+			command = "kubectl exec " + name + " -- keelson member recover"
+		}
+		return fmt.Sprintf("%s has the newest data, up to revision %d. To go on with them, run %s. The others then join it. Writes that it lacks are lost", name, revision, command)
 	case backup.Newer != "":
 		return fmt.Sprintf("The backup is newer than every member that runs: %s, and %s has revision %d. %s. "+
 			"To go on with the older data of %[2]s instead, run keelson member recover --accept-loss on %[2]s", backup.Newer, name, revision, restoreSteps)

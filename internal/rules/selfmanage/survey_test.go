@@ -85,13 +85,13 @@ func TestOutage(t *testing.T) {
 	}{
 		{surveyOf(empty(1), empty(1), memberOf("abc", 2, 9)), 'c', "a has no data; b has no data. c has the newest data"},
 		{surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Corrupt = true }), empty(1), empty(1)), 'a', "CORRUPT alarm"},
-		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "scale back to 3"},
+		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "member resize first"},
 		{surveyOf(memberOf("abc", 2, 9)), 'a', "--peers does not list it"},
 		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the servers that do not answer, and nothing is lost"},
 		{surveyOf(memberOf("abcde", 2, 9), nil, empty(1), empty(1), empty(1)), 'a', "may have newer data"},
-		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 3, 5), empty(1), empty(1), empty(1)), 'b', "recover on b"},
-		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 2, 10), empty(1), empty(1), empty(1)), 'b', "recover on b"},
-		{surveyOf(empty(1), memberOf("abcde", 2, 9), memberOf("abcde", 2, 9), empty(1), empty(1)), 'b', "recover on b"},
+		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 3, 5), empty(1), empty(1), empty(1)), 'b', "recover --local on b"},
+		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 2, 10), empty(1), empty(1), empty(1)), 'b', "recover --local on b"},
+		{surveyOf(empty(1), memberOf("abcde", 2, 9), memberOf("abcde", 2, 9), empty(1), empty(1)), 'b', "recover --local on b"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 7, 99), foreign), empty(1)), 'a', "b is a member of cluster 2"},
 		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "check the network"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "has a leader, as b says"},
@@ -101,5 +101,15 @@ func TestOutage(t *testing.T) {
 		if got := c.survey.Outage(1); got.Newest != c.newest || !strings.Contains(got.Advice, c.want) || strings.Contains(got.Advice, "recover") != (c.newest != 0) {
 			t.Errorf("%v:\ngot %+v\nwant member %d and %q", c.survey, got, c.newest, c.want)
 		}
+	}
+}
+
+func TestOnlyPodsGetAdviceForKubectl(t *testing.T) {
+	s := surveyOf(memberOf("abc", 2, 9), nil, nil)
+	plain := s.Outage(1).Advice
+	s[0].URL = "https://a.keelson-headless.default.svc.cluster.local:2380"
+	pod := s.Outage(1).Advice
+	if strings.Contains(plain, "kubectl") || !strings.Contains(pod, "scale back to 3") || !strings.Contains(pod, "kubectl exec a -- keelson member recover") {
+		t.Errorf("a process gets %q, and a pod %q", plain, pod)
 	}
 }

@@ -20,7 +20,7 @@ func gauges(t *testing.T, l *List) map[Name]float64 {
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(l)
 	families, err := registry.Gather()
-	if err != nil || len(families) != 1 || families[0].GetName() != "keelson_condition" {
+	if err != nil || len(families) != 2 || families[0].GetName() != "keelson_condition" {
 		t.Fatalf("the metrics are %v (%v)", families, err)
 	}
 	values := map[Name]float64{}

@@ -129,8 +129,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NoFailover, Severity: Warning,
-		Meaning: "The members of a pair have not agreed on their witness, so the failure of one can stop both",
-		Cure:    "[Give both the same `--witness`](../set-up/two-machines.md#the-witness), and mend it",
+		Meaning: "The members of a pair have not agreed on their witness, so the failure of one can stop both. Or the flags would keep a replacement out",
+		Cure:    "[Give both the same `--witness`](../set-up/two-machines.md#the-witness), and mend it. Or correct the flag that the message names",
 	},
 	{
 		Name: WitnessFailing, Severity: Warning,

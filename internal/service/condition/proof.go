@@ -17,7 +17,7 @@ import (
 //	PR1  A promise is broken only by a condition, which has the remedy. The absence of conditions keeps no promise.
 //	PR2  A promise is kept only if each of its proofs says so in a run that began after the question. A late proof makes it unknown.
 //	PR3  A proof changes no revision. With Light effort it writes nothing, and makes no request that a bucket charges for.
-//	PR4  A proof that has found a condition runs with Full effort until the condition has ended. So a cheaper run never ends it.
+//	PR4  After a condition, or a Full run without a result, a proof runs with Full effort until it succeeds. So a cheaper run ends no doubt.
 
 // Effort says how much a Proof may cost.
 type Effort int
@@ -103,6 +103,20 @@ func (l *List) Prove(ctx context.Context, promise Promise, subject string, proof
 // Answer has the evidence for each promise.
 type Answer map[Promise]Evidence
 
+// Unanswered returns an Answer in which nothing is known.
+func Unanswered(why string) Answer {
+	all := Answer{}
+	for _, p := range Promises {
+		all[p] = Evidence{State: NotKnown, Text: why}
+	}
+	return all
+}
+
+// Well reports whether the state of each promise is well.
+func (a Answer) Well() bool {
+	return !slices.ContainsFunc(Promises, func(p Promise) bool { return !a[p].State.Well() })
+}
+
 // Despite returns the answer while these conditions hold.
 func (a Answer) Despite(holding []Condition) Answer {
 	all := Answer{}
@@ -165,11 +179,10 @@ func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) 
 		defer func() { <-p.turn }()
 		if p.question < number || p.effort < q.Effort || p.last.State == NotKnown {
 			p.question = l.questions.Load()
-			if p.last.State != Broken {
-				p.effort = q.Effort
-			} else {
-				p.effort = Full
+			if doubted := p.last.State == Broken || p.last.State == NotKnown && p.effort == Full; doubted {
+				q.Effort = Full
 			}
+			p.effort = q.Effort
 			p.last = p.run(p.effort, deadline)
 		}
 		result <- p.last

@@ -61,7 +61,7 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 			judged := slices.DeleteFunc(Judge(o), func(c condition.Condition) bool { return c.Name == condition.NoBackup && FromEtcdAPI(o) })
 			listed = append(Messages(judged), listed...)
 		}
-		for _, m := range listed {
+		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
 			e := entryOf(m)
 			i := slices.IndexFunc(all, e.same)
 			if i < 0 {

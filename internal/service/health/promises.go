@@ -55,6 +55,9 @@ func JoinPromises(overviews []*usagepb.OverviewResponse, entries []Entry, silent
 		if p == condition.Restore && slices.ContainsFunc(overviews, makesBackups) {
 			all = slices.DeleteFunc(all, func(e condition.Evidence) bool { return e.State == condition.NotSetUp }) // see unequalBackups
 		}
+		if leaders := selfNamedLeaders(overviews); len(leaders) > 1 && p == condition.Serves {
+			all = append(all, condition.Evidence{State: condition.NotKnown, Text: strings.Join(leaders, " and ") + " each say that they lead. If that lasts, stop all but one"})
+		}
 		answer[p] = despiteSilence(p, condition.Weigh(all...), silent)
 	}
 	var holding []condition.Condition
@@ -95,4 +98,37 @@ func responder(o *usagepb.OverviewResponse) string {
 
 func makesBackups(o *usagepb.OverviewResponse) bool {
 	return o.ContinuousBackup != nil || o.ScheduledBackup != nil
+}
+
+// selfNamedLeaders returns the members that take themselves for the leader. They answer at different times, so two prove no split brain.
+func selfNamedLeaders(overviews []*usagepb.OverviewResponse) (names []string) {
+	for _, o := range overviews {
+		leads := func(s *usagepb.Server) bool { return s.Leader && s.MemberId == o.GetResponder().GetMemberId() }
+		if len(o.Promises) > 0 && !o.SharedDatabase && slices.ContainsFunc(o.Servers, leads) {
+			names = append(names, responder(o))
+		}
+	}
+	return names
+}
+
+// unequalBackups finds a server that lacks a backup which another has. No server can see that by itself.
+func unequalBackups(o *usagepb.OverviewResponse, all []*usagepb.OverviewResponse) []condition.Condition {
+	if FromEtcdAPI(o) || o.GetResponder().GetRestricted() {
+		return nil
+	}
+	for _, other := range all {
+		flag := "--backup-continuous"
+		switch {
+		case o.ContinuousBackup == nil && other.ContinuousBackup != nil:
+		case o.ScheduledBackup == nil && other.ScheduledBackup != nil:
+			flag = "--backup-schedule"
+		default:
+			continue
+		}
+		return []condition.Condition{{
+			Name: condition.BackupNotShared, Text: "the server runs without " + flag + ", so that backup stops whenever this server is in charge",
+			Remedy: "Start all servers with the same flags for backups",
+		}}
+	}
+	return nil
 }

@@ -34,6 +34,7 @@ func (s *Service) Overview(ctx context.Context, r *usagepb.OverviewRequest) (*us
 	if v.restricted {
 		whole := resp
 		resp = &usagepb.OverviewResponse{Responder: s.responder(v, s.opts.Counters.unixMS()), Servers: whole.Servers, Alarms: whole.Alarms}
+		resp.SharedDatabase = whole.SharedDatabase && r.GetProveMs() > 0 // all such servers lead
 		if whole.SizeError != "" {
 			resp.SizeError = "only root sees why"
 		}

@@ -43,6 +43,8 @@ type Options struct {
 	// Members returns all servers, and Leader the ID of the leader.
 	Members func() []*pb.Member
 	Leader  func() uint64
+	// WhyNoLeader returns a better remedy for no_leader than the usual one, or "". Optional.
+	WhyNoLeader func() string
 	// SyncMode describes --sync. Optional.
 	SyncMode func() *usagepb.SyncMode
 	// SharedDatabase is set if all servers use one database.
@@ -74,7 +76,7 @@ type Service struct {
 
 // New returns the service of one store.
 func New(o Options) *Service {
-	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart()}}
+	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart(), whyNoLeader: o.WhyNoLeader}}
 }
 
 func (s *Service) responder(v *viewer, now int64) *usagepb.Responder {

@@ -1,6 +1,7 @@
 package usage
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 
@@ -15,8 +16,9 @@ const takeoverMS = 120_000
 // verdicts reports the conditions that follow from overviews. Checks overlap, and each may fail to measure something. So for each
 // measure, the latest check that has it decides.
 type verdicts struct {
-	part  *condition.Part
-	begun atomic.Int64 // numbers the checks
+	part        *condition.Part
+	whyNoLeader func() string // may be nil
+	begun       atomic.Int64  // numbers the checks
 
 	mu sync.Mutex
 	// by has the deciding check of each measure.
@@ -55,6 +57,9 @@ func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmea
 	var found [bases][]condition.Condition
 	takingOver := v.takingOver(o)
 	for _, c := range health.Judge(o) {
+		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
+			c.Remedy = cmp.Or(v.whyNoLeader(), c.Remedy)
+		}
 		if c.Name != condition.BackupLate || !takingOver {
 			found[basisOf[c.Name]] = append(found[basisOf[c.Name]], c)
 		}
