@@ -70,7 +70,7 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 	GOBIN=$(BIN) $(GO) install $(PROTOC_GEN_GO)
 	GOBIN=$(BIN) $(GO) install $(PROTOC_GEN_GO_GRPC)
 	for dir in server/peer/peerpb server/history/historypb internal/protocol/*pb; do \
-		PATH=$(BIN):$$PATH protoc -I $$dir -I $$($(GO) list -m -f '{{.Dir}}' go.etcd.io/raft/v3)/raftpb \
+		PATH=$(BIN):$$PATH protoc -I $$dir -I internal/protocol/usagepb -I $$($(GO) list -m -f '{{.Dir}}' go.etcd.io/raft/v3)/raftpb \
 			--go_out=$$dir --go_opt=paths=source_relative --go-grpc_out=$$dir --go-grpc_opt=paths=source_relative $$dir/*.proto || exit; \
 	done
 

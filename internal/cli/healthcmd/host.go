@@ -36,6 +36,7 @@ type hostStatus struct {
 	Loaded        int                 `json:"loaded"`
 	LoadedBytes   int64               `json:"loaded_bytes"`
 	FreeDiskBytes *int64              `json:"free_disk_bytes,omitempty"`
+	Promises      hostPromises        `json:"promises,omitempty"`
 	Conditions    []top.HostCondition `json:"conditions"`
 	Notes         []string            `json:"notes,omitempty"`
 	// Backups has the oldest of each kind among the loaded stores. BackedUp counts the others whose continuous backup is complete.
@@ -67,7 +68,8 @@ func (c *statusCommand) askHost(ctx context.Context, socket string) *hostStatus 
 		age := list.Host.BackupAgeSeconds[kind]
 		s.Backups = append(s.Backups, backupStatus{Kind: kind, AgeSeconds: &age})
 	}
-	s.Well = !slices.ContainsFunc(s.Conditions, func(c top.HostCondition) bool { return c.Severity != condition.Advice })
+	s.Promises = promisesOf(list.Stores)
+	s.Well = s.Promises.well() && !slices.ContainsFunc(s.Conditions, func(c top.HostCondition) bool { return c.Severity != condition.Advice })
 	return s
 }
 
@@ -77,9 +79,12 @@ func checkHost(ctx context.Context, client *flaggroup.Host) (*adminpb.StoreListR
 		return nil, err
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout()+hostAnswerTime)
+	proveFor := max(proofTime, client.SurveyTimeout())
+	ctx, cancel := context.WithTimeout(ctx, proveFor+client.SurveyTimeout()+hostAnswerTime)
 	defer cancel()
-	return adminpb.NewStoresClient(conn).List(ctx, &adminpb.StoreListRequest{Applied: true, CheckMs: client.SurveyTimeout().Milliseconds()})
+	return adminpb.NewStoresClient(conn).List(ctx, &adminpb.StoreListRequest{
+		Applied: true, ProveMs: proveFor.Milliseconds(), CheckMs: client.SurveyTimeout().Milliseconds(),
+	})
 }
 
 // String returns the screen. A condition that many stores have stands once.
@@ -99,6 +104,9 @@ func (s *hostStatus) String() string {
 	}
 	if unloaded := s.Stores - s.Loaded; s.BackedUp != nil && unloaded > 0 {
 		fmt.Fprintf(&b, "The continuous backup is known to be complete for %d of %s.\n", min(*s.BackedUp, int64(unloaded)), units.Count(unloaded, "unloaded store"))
+	}
+	if len(s.Promises) > 0 {
+		b.WriteString("\n" + s.Promises.String())
 	}
 	sum := storeStatus{Well: s.Well}
 	for _, group := range grouped(s.Conditions) {
@@ -135,11 +143,16 @@ func alsoIn(others []top.HostCondition) string {
 		return ""
 	}
 	var names []string
-	for _, c := range others[:min(len(others), namedStores)] {
+	for _, c := range others {
 		names = append(names, c.Store)
 	}
-	if more := len(others) - len(names); more > 0 {
-		names = append(names, fmt.Sprintf("and %d more", more))
+	return "  Also in " + someOf(names) + ". -w json has each.\n"
+}
+
+func someOf(stores []string) string {
+	text := strings.Join(stores[:min(len(stores), namedStores)], ", ")
+	if more := len(stores) - namedStores; more > 0 {
+		text += fmt.Sprintf(", and %d more", more)
 	}
-	return "  Also in " + strings.Join(names, ", ") + ". -w json has each.\n"
+	return text
 }

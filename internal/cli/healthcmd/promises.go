@@ -57,16 +57,32 @@ var claims = map[condition.Promise]string{
 func (all promiseLines) String() string {
 	var b strings.Builder
 	for _, p := range all {
-		fmt.Fprintf(&b, "%-*s  %s\n", len(claims[condition.Failover])+1, claims[p.Name]+":", p.finding())
+		b.WriteString(row(p.Name, p.finding()))
 	}
 	return b.String()
 }
 
-func (p promiseLine) finding() string {
-	text := strings.ReplaceAll(string(p.State), "_", " ")
-	if !p.State.Well() {
-		text = strings.ToUpper(text)
+func row(p condition.Promise, finding string) string {
+	return fmt.Sprintf("%-*s  %s\n", len(claims[condition.Failover])+1, claims[p]+":", finding)
+}
+
+func wordsFor(s condition.State) string {
+	words := strings.ReplaceAll(string(s), "_", " ")
+	if !s.Well() {
+		return strings.ToUpper(words)
 	}
+	return words
+}
+
+func aside(text string) string {
+	if text == "" {
+		return ""
+	}
+	return " (" + text + ")"
+}
+
+func (p promiseLine) finding() string {
+	text := wordsFor(p.State)
 	for i, name := range p.Conditions {
 		if i == 0 {
 			text += " by " + string(name)
@@ -80,8 +96,14 @@ func (p promiseLine) finding() string {
 	if !p.Oldest.IsZero() {
 		text += " and back to " + p.Oldest.Local().Format(time.DateTime+" MST")
 	}
-	if p.Text != "" {
-		text += " (" + p.Text + ")"
+	return text + aside(p.Text)
+}
+
+// unproved returns the promises of a store that has not answered. The conditions may come from a nameplate.
+func unproved(known []conditionLine) promiseLines {
+	var holding []condition.Condition
+	for _, c := range known {
+		holding = append(holding, condition.Condition{Name: c.Name})
 	}
-	return text
+	return linesOf(condition.Unanswered("").Despite(holding))
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -90,11 +89,7 @@ func (c conditionLine) text(severalServers bool) string {
 		head += ", since " + c.Since.Local().Format(time.DateTime+" MST")
 	}
 	lines := append([]string{head}, display.Wrap(health.Sentence(c.Text), textWidth)...)
-	if reason.CommandInside.MatchString(c.Remedy) {
-		lines = append(lines, c.Remedy)
-	} else {
-		lines = append(lines, display.Wrap(health.Sentence(c.Remedy), textWidth)...)
-	}
+	lines = append(lines, remedyLines(c.Remedy)...)
 	if c.Line != "" {
 		lines = append(lines, "  "+c.Line)
 	}
@@ -112,7 +107,7 @@ func (s *storeStatus) verdict() string {
 		}
 	}
 	if len(reasons) == 0 {
-		return "NOT KNOWN TO BE WELL: an answer is missing."
+		return "NOT KNOWN TO BE WELL: an answer or a proof is missing."
 	}
 	return "NOT WELL: " + strings.Join(reasons, ", ") + "."
 }

@@ -24,3 +24,16 @@ func TestNamesStayExact(t *testing.T) {
 		}
 	}
 }
+
+func TestCommandsStandAlone(t *testing.T) {
+	for remedy, want := range map[string]string{
+		"use keelson reclaim": "Use keelson reclaim.",
+		"Run keelson member accept --data-dir=/a.b on n1. Or run: keelson backup accept --x --to=y": "Run\n  keelson member accept --data-dir=/a.b\non n1. Or run:\n  keelson backup accept --x --to=y",
+		`Run keelson restore '--from=/a. b on c'\''s'. Then start it`:                               "Run\n  keelson restore '--from=/a. b on c'\\''s'\nThen start it",
+		"Run: keelson kine accept --endpoint sqlite://a":                                            "Run: keelson kine accept --endpoint sqlite://a",
+	} {
+		if got := strings.Join(remedyLines(remedy), "\n"); got != want {
+			t.Errorf("got\n%s\nwant\n%s", got, want)
+		}
+	}
+}

@@ -18,10 +18,12 @@ var Status = &command.Command{
 		"keelson status --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `The command prints the members, the size against the quota, the free disk, the age of the backup, and each condition with
-its remedy. It asks all members, and needs no majority. docs/reference/conditions.md lists the conditions.
+	Details: `The command tests four promises: the store serves, survives a restart, survives the loss of any one machine, and can be restored.
+It also prints the members, the size against the quota, the free disk, and each condition with its remedy. It asks all members, needs no
+majority, and changes no revision. The tests have three seconds, or a longer --command-timeout. See docs/every-day/status.md.
 
-The exit code is 0 if all members have answered and all is well, and 1 otherwise. Advice, such as a missing backup, does not count.`,
+The exit code is 0 if all members have answered, no promise is broken or not known, and no condition holds. Otherwise it is 1.
+Advice, such as a missing backup, does not count.`,
 	Synonyms:  []string{"health", "doctor"},
 	NewRunner: func() command.Runner { return new(statusCommand) },
 }
@@ -56,6 +58,9 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	}
 	if err != nil {
 		return err
+	}
+	if s.Promises == nil {
+		s.Promises = unproved(s.Conditions)
 	}
 	if c.client.MayBeAdministrator(s.cause) {
 		switch host := c.askHost(ctx, ""); {

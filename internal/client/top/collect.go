@@ -48,6 +48,7 @@ type Query struct {
 	Below  int           // levels of Space below the prefix's own rows
 
 	overviewOnly bool // see Options.Overviews
+	proveFor     time.Duration
 }
 
 // Collector builds reports. It keeps its connections between them. Only one goroutine may use it at a time.

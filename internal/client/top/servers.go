@@ -44,11 +44,42 @@ func (o Options) Overviews(ctx context.Context) (overviews []*usagepb.OverviewRe
 	c := NewCollector(o)
 	defer c.Close()
 	answers, servers, err := c.survey(ctx, Query{overviewOnly: true})
+	if err == nil && o.ProveFor > 0 {
+		answers, err = c.prove(ctx, answers, servers)
+	}
 	for _, a := range answers {
 		overviews = append(overviews, a.overview)
 	}
 	return overviews, servers, err
 }
+
+// prove asks the servers that a survey has found again, for their promises. They all gather their evidence at once, so a share that hangs
+// costs the time only once. It notes errors in servers, and fails if none answers.
+func (c *Collector) prove(ctx context.Context, found []*answer, servers []Server) (answers []*answer, _ error) {
+	var errs []error
+	for i, a := range inParallel(found, func(a *answer) *answer {
+		again := *a
+		again.err = c.fill(ctx, &again, Query{overviewOnly: true, proveFor: c.opts.ProveFor})
+		return &again
+	}) {
+		id := found[i].who().GetMemberId()
+		if a.err == nil && a.who().GetMemberId() != id {
+			a.err = errSeveralServers
+		}
+		if a.err == nil {
+			answers = append(answers, a)
+			continue
+		}
+		errs = append(errs, fmt.Errorf("%s: %w", a.endpoint, a.err))
+		servers[slices.IndexFunc(servers, func(s Server) bool { return s.ID == id })].Error = errorText(a.err)
+	}
+	if len(answers) == 0 {
+		return nil, errors.Join(errs...)
+	}
+	return answers, nil
+}
+
+var errSeveralServers = errors.New("several servers answer at this address: give their own addresses")
 
 // survey asks the given endpoints, and then the servers that these do not lead to. It returns one answer for each server that
 // has answered. The first is the best source for what all servers have in common. It fails if none answers.
@@ -147,10 +178,10 @@ func (c *Collector) ask(ctx context.Context, endpoint string, q Query) *answer {
 }
 
 func (c *Collector) fill(ctx context.Context, a *answer, q Query) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout+c.opts.ProveFor)
+	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout+q.proveFor)
 	defer cancel()
 	usage := usagepb.NewUsageClient(a.conn)
-	if a.overview, err = usage.Overview(ctx, &usagepb.OverviewRequest{ProveMs: c.opts.ProveFor.Milliseconds()}); err == nil && !q.overviewOnly {
+	if a.overview, err = usage.Overview(ctx, &usagepb.OverviewRequest{ProveMs: q.proveFor.Milliseconds()}); err == nil && !q.overviewOnly {
 		window := MinWindow
 		if len(a.overview.GetAlarms()) > 0 { // an alarm has stopped the culprit, perhaps minutes ago
 			window = MaxWindow
@@ -161,9 +192,9 @@ func (c *Collector) fill(ctx context.Context, a *answer, q Query) (err error) {
 	case status.Code(err) == codes.Unimplemented:
 		return ErrUnsupported
 	case status.Code(err) == codes.DeadlineExceeded, err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return status.Errorf(codes.DeadlineExceeded, "no answer within %v: --command-timeout allows more", c.opts.Timeout+c.opts.ProveFor)
+		return status.Errorf(codes.DeadlineExceeded, "no answer within %v: --command-timeout allows more", c.opts.Timeout+q.proveFor)
 	case err == nil && !q.overviewOnly && a.activity.GetResponder().GetMemberId() != a.who().GetMemberId():
-		return errors.New("several servers answer at this address: give their own addresses")
+		return errSeveralServers
 	}
 	return err
 }

@@ -112,6 +112,7 @@ func (h *Host) Stats() map[string]admin.Stats {
 		ix := store.Data.Index()
 		traffic := store.Traffic()
 		s.Revision = ix.Rev
+		s.Promises = t.hosted.Conditions().Latest()
 		s.Keys = ix.Keys()
 		s.Quota = max(store.Limits.QuotaBytes, 0)
 		s.Requests = traffic.Requests

@@ -151,6 +151,11 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 			return resp, err
 		}
 		o.Disk = nil
+		for _, b := range []*usagepb.BackupState{o.ContinuousBackup, o.ScheduledBackup} {
+			if b != nil {
+				b.Failure = ""
+			}
+		}
 		if o.SizeError != "" {
 			o.SizeError = "the provider's storage has not answered"
 		}
@@ -176,6 +181,7 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 			}
 			o.Conditions[i] = health.Messages([]condition.Condition{c})[0]
 		}
+		promisesForCustomer(o)
 		return o, nil
 	}
 }

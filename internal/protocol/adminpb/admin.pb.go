@@ -7,6 +7,7 @@
 package adminpb
 
 import (
+	usagepb "github.com/keelson-io/keelson/internal/protocol/usagepb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -661,7 +662,9 @@ type StoreListRequest struct {
 	// applied asks for the stores as the host last read them, so that it answers while its database is away.
 	Applied bool `protobuf:"varint,1,opt,name=applied,proto3" json:"applied,omitempty"`
 	// check_ms is how long the host may look for conditions first. It then also loads each idle store that has one.
-	CheckMs       int64 `protobuf:"varint,2,opt,name=check_ms,json=checkMs,proto3" json:"check_ms,omitempty"`
+	CheckMs int64 `protobuf:"varint,2,opt,name=check_ms,json=checkMs,proto3" json:"check_ms,omitempty"`
+	// prove_ms asks for the promises of each store, and is the time for their evidence.
+	ProveMs       int64 `protobuf:"varint,3,opt,name=prove_ms,json=proveMs,proto3" json:"prove_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -706,6 +709,13 @@ func (x *StoreListRequest) GetApplied() bool {
 func (x *StoreListRequest) GetCheckMs() int64 {
 	if x != nil {
 		return x.CheckMs
+	}
+	return 0
+}
+
+func (x *StoreListRequest) GetProveMs() int64 {
+	if x != nil {
+		return x.ProveMs
 	}
 	return 0
 }
@@ -865,7 +875,9 @@ type StoreInfo struct {
 	// conditions are the states that need an operator. With catalog_went_back or writes_lost the store admits nobody, whatever its state.
 	Conditions []*StoreCondition `protobuf:"bytes,18,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// advice has the conditions of that severity.
-	Advice        []*StoreCondition `protobuf:"bytes,19,rep,name=advice,proto3" json:"advice,omitempty"`
+	Advice []*StoreCondition `protobuf:"bytes,19,rep,name=advice,proto3" json:"advice,omitempty"`
+	// promises is set if prove_ms was, unless the store is deleted or still being created.
+	Promises      []*usagepb.Promise `protobuf:"bytes,20,rep,name=promises,proto3" json:"promises,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1029,6 +1041,13 @@ func (x *StoreInfo) GetConditions() []*StoreCondition {
 func (x *StoreInfo) GetAdvice() []*StoreCondition {
 	if x != nil {
 		return x.Advice
+	}
+	return nil
+}
+
+func (x *StoreInfo) GetPromises() []*usagepb.Promise {
+	if x != nil {
+		return x.Promises
 	}
 	return nil
 }
@@ -1381,7 +1400,7 @@ var File_admin_proto protoreflect.FileDescriptor
 const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\n" +
-	"keelson.v1\"W\n" +
+	"keelson.v1\x1a\vusage.proto\"W\n" +
 	"\x13StoreReclaimRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x13\n" +
@@ -1422,10 +1441,11 @@ const file_admin_proto_rawDesc = "" +
 	"\x05store\x18\x01 \x01(\v2\x15.keelson.v1.StoreInfoR\x05store\x12\x18\n" +
 	"\achanged\x18\x02 \x01(\bR\achanged\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12!\n" +
-	"\flost_changes\x18\x04 \x03(\tR\vlostChanges\"G\n" +
+	"\flost_changes\x18\x04 \x03(\tR\vlostChanges\"b\n" +
 	"\x10StoreListRequest\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\bR\aapplied\x12\x19\n" +
-	"\bcheck_ms\x18\x02 \x01(\x03R\acheckMs\"l\n" +
+	"\bcheck_ms\x18\x02 \x01(\x03R\acheckMs\x12\x19\n" +
+	"\bprove_ms\x18\x03 \x01(\x03R\aproveMs\"l\n" +
 	"\x11StoreListResponse\x12-\n" +
 	"\x06stores\x18\x01 \x03(\v2\x15.keelson.v1.StoreInfoR\x06stores\x12(\n" +
 	"\x04host\x18\x02 \x01(\v2\x14.keelson.v1.HostInfoR\x04host\"\xd6\x02\n" +
@@ -1441,7 +1461,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01B\x12\n" +
 	"\x10_free_disk_bytesB\f\n" +
 	"\n" +
-	"_backed_up\"\xd4\x05\n" +
+	"_backed_up\"\x85\x06\n" +
 	"\tStoreInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -1466,7 +1486,8 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\x12 \x03(\v2\x1a.keelson.v1.StoreConditionR\n" +
 	"conditions\x122\n" +
-	"\x06advice\x18\x13 \x03(\v2\x1a.keelson.v1.StoreConditionR\x06advice\"\xca\x01\n" +
+	"\x06advice\x18\x13 \x03(\v2\x1a.keelson.v1.StoreConditionR\x06advice\x12/\n" +
+	"\bpromises\x18\x14 \x03(\v2\x13.keelson.v1.PromiseR\bpromises\"\xca\x01\n" +
 	"\x0eStoreCondition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
@@ -1546,6 +1567,7 @@ var file_admin_proto_goTypes = []any{
 	(*StoreRetired)(nil),         // 17: keelson.v1.StoreRetired
 	(*StoreUse)(nil),             // 18: keelson.v1.StoreUse
 	nil,                          // 19: keelson.v1.HostInfo.BackupAgeSecondsEntry
+	(*usagepb.Promise)(nil),      // 20: keelson.v1.Promise
 }
 var file_admin_proto_depIdxs = []int32{
 	4,  // 0: keelson.v1.StoreCreateRequest.settings:type_name -> keelson.v1.StoreSettings
@@ -1563,31 +1585,32 @@ var file_admin_proto_depIdxs = []int32{
 	18, // 12: keelson.v1.StoreInfo.use:type_name -> keelson.v1.StoreUse
 	15, // 13: keelson.v1.StoreInfo.conditions:type_name -> keelson.v1.StoreCondition
 	15, // 14: keelson.v1.StoreInfo.advice:type_name -> keelson.v1.StoreCondition
-	2,  // 15: keelson.v1.Stores.Ping:input_type -> keelson.v1.StorePingRequest
-	6,  // 16: keelson.v1.Stores.Create:input_type -> keelson.v1.StoreCreateRequest
-	11, // 17: keelson.v1.Stores.List:input_type -> keelson.v1.StoreListRequest
-	5,  // 18: keelson.v1.Stores.Show:input_type -> keelson.v1.StoreRequest
-	7,  // 19: keelson.v1.Stores.Set:input_type -> keelson.v1.StoreSetRequest
-	5,  // 20: keelson.v1.Stores.Suspend:input_type -> keelson.v1.StoreRequest
-	5,  // 21: keelson.v1.Stores.Resume:input_type -> keelson.v1.StoreRequest
-	8,  // 22: keelson.v1.Stores.Delete:input_type -> keelson.v1.StoreDeleteRequest
-	5,  // 23: keelson.v1.Stores.Accept:input_type -> keelson.v1.StoreRequest
-	0,  // 24: keelson.v1.Stores.Reclaim:input_type -> keelson.v1.StoreReclaimRequest
-	3,  // 25: keelson.v1.Stores.Ping:output_type -> keelson.v1.StorePingResponse
-	9,  // 26: keelson.v1.Stores.Create:output_type -> keelson.v1.StoreChangeResponse
-	12, // 27: keelson.v1.Stores.List:output_type -> keelson.v1.StoreListResponse
-	14, // 28: keelson.v1.Stores.Show:output_type -> keelson.v1.StoreInfo
-	9,  // 29: keelson.v1.Stores.Set:output_type -> keelson.v1.StoreChangeResponse
-	9,  // 30: keelson.v1.Stores.Suspend:output_type -> keelson.v1.StoreChangeResponse
-	9,  // 31: keelson.v1.Stores.Resume:output_type -> keelson.v1.StoreChangeResponse
-	9,  // 32: keelson.v1.Stores.Delete:output_type -> keelson.v1.StoreChangeResponse
-	10, // 33: keelson.v1.Stores.Accept:output_type -> keelson.v1.StoreAcceptResponse
-	1,  // 34: keelson.v1.Stores.Reclaim:output_type -> keelson.v1.StoreReclaimResponse
-	25, // [25:35] is the sub-list for method output_type
-	15, // [15:25] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	20, // 15: keelson.v1.StoreInfo.promises:type_name -> keelson.v1.Promise
+	2,  // 16: keelson.v1.Stores.Ping:input_type -> keelson.v1.StorePingRequest
+	6,  // 17: keelson.v1.Stores.Create:input_type -> keelson.v1.StoreCreateRequest
+	11, // 18: keelson.v1.Stores.List:input_type -> keelson.v1.StoreListRequest
+	5,  // 19: keelson.v1.Stores.Show:input_type -> keelson.v1.StoreRequest
+	7,  // 20: keelson.v1.Stores.Set:input_type -> keelson.v1.StoreSetRequest
+	5,  // 21: keelson.v1.Stores.Suspend:input_type -> keelson.v1.StoreRequest
+	5,  // 22: keelson.v1.Stores.Resume:input_type -> keelson.v1.StoreRequest
+	8,  // 23: keelson.v1.Stores.Delete:input_type -> keelson.v1.StoreDeleteRequest
+	5,  // 24: keelson.v1.Stores.Accept:input_type -> keelson.v1.StoreRequest
+	0,  // 25: keelson.v1.Stores.Reclaim:input_type -> keelson.v1.StoreReclaimRequest
+	3,  // 26: keelson.v1.Stores.Ping:output_type -> keelson.v1.StorePingResponse
+	9,  // 27: keelson.v1.Stores.Create:output_type -> keelson.v1.StoreChangeResponse
+	12, // 28: keelson.v1.Stores.List:output_type -> keelson.v1.StoreListResponse
+	14, // 29: keelson.v1.Stores.Show:output_type -> keelson.v1.StoreInfo
+	9,  // 30: keelson.v1.Stores.Set:output_type -> keelson.v1.StoreChangeResponse
+	9,  // 31: keelson.v1.Stores.Suspend:output_type -> keelson.v1.StoreChangeResponse
+	9,  // 32: keelson.v1.Stores.Resume:output_type -> keelson.v1.StoreChangeResponse
+	9,  // 33: keelson.v1.Stores.Delete:output_type -> keelson.v1.StoreChangeResponse
+	10, // 34: keelson.v1.Stores.Accept:output_type -> keelson.v1.StoreAcceptResponse
+	1,  // 35: keelson.v1.Stores.Reclaim:output_type -> keelson.v1.StoreReclaimResponse
+	26, // [26:36] is the sub-list for method output_type
+	16, // [16:26] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }

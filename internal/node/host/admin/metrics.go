@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -21,6 +23,7 @@ var (
 	backupDesc = storeDesc("backup_failing", "1 if this host's last attempt at a backup of the store has failed.")
 	// A thousand stores would make too many zeros, so only a condition that holds has a series.
 	conditionDesc = prometheus.NewDesc(condition.Metric, condition.Help, []string{"name", "store"}, nil)
+	promiseDesc   = prometheus.NewDesc(condition.PromiseMetric, condition.PromiseHelp, []string{"name", "state", "store"}, nil)
 )
 
 func storeDesc(name, help string) *prometheus.Desc {
@@ -60,6 +63,7 @@ func (collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- loadedDesc
 	ch <- upDesc
 	ch <- conditionDesc
+	ch <- promiseDesc
 	for _, series := range storeSeries {
 		ch <- series.desc
 	}
@@ -78,7 +82,8 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, 1, string(held.Name), name)
 		}
 	}
-	for _, held := range c.service.host.Health().Conditions {
+	ofHost := c.service.host.Health().Conditions
+	for _, held := range ofHost {
 		ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, 1, string(held.Name), "")
 	}
 	for name, stats := range here {
@@ -92,6 +97,9 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			continue
 		}
 		loaded++
+		for promise, e := range stats.Promises.Despite(slices.Concat(stats.Conditions, ofHost)) {
+			ch <- prometheus.MustNewConstMetric(promiseDesc, prometheus.GaugeValue, 1, string(promise), string(cmp.Or(e.State, condition.NotShown)), name)
+		}
 		ch <- prometheus.MustNewConstMetric(upDesc, prometheus.GaugeValue, 1, name)
 		for _, series := range storeSeries {
 			ch <- prometheus.MustNewConstMetric(series.desc, series.kind, float64(series.value(stats)), name)

@@ -43,6 +43,8 @@ type Host interface {
 	Health() Health
 	// Check looks for the conditions of the host and its stores, until that is done or ctx ends.
 	Check(ctx context.Context)
+	// Prove gathers the evidence of each store, by name. The answers lack the host's conditions.
+	Prove(ctx context.Context, within time.Duration) map[string]condition.Answer
 }
 
 // Stats is what a host knows about one store.
@@ -65,6 +67,8 @@ type Stats struct {
 	BackupFailing bool
 	// Conditions is the store's list on this host.
 	Conditions []condition.Condition
+	// Promises is what a loaded store has found at its last check.
+	Promises condition.Answer
 	// LastError is why the store last failed, or "".
 	LastError string
 	// Idle is set for a store that is not loaded, and has not failed. Only Conditions and BackupFailing are set then.

@@ -21,6 +21,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/test/simtime"
 	"github.com/keelson-io/keelson/test/testcert"
 )
@@ -358,3 +359,5 @@ func TestMetrics(t *testing.T) {
 
 func (*world) Health() Health        { return Health{} }
 func (*world) Check(context.Context) {}
+
+func (*world) Prove(context.Context, time.Duration) map[string]condition.Answer { return nil }

@@ -6,15 +6,22 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/health"
 )
 
 // List implements keelson.v1.Stores.
 func (s *Service) List(ctx context.Context, r *adminpb.StoreListRequest) (_ *adminpb.StoreListResponse, err error) {
+	var answers map[string]condition.Answer
+	if r.GetProveMs() > 0 {
+		answers = s.host.Prove(ctx, time.Duration(r.ProveMs)*time.Millisecond)
+	}
 	if r.GetCheckMs() > 0 {
 		bounded, cancel := context.WithTimeout(ctx, time.Duration(r.CheckMs)*time.Millisecond)
 		defer cancel()
@@ -28,10 +35,15 @@ func (s *Service) List(ctx context.Context, r *adminpb.StoreListRequest) (_ *adm
 	}
 	stats := s.host.Stats()
 	resp := &adminpb.StoreListResponse{Host: s.hostInfo(all, stats)}
+	ofHost := s.host.Health().Conditions
 	for _, name := range names(all) {
 		info := summary(all.Stores[name])
 		info.Use = use(stats, name)
-		setConditions(info, conditionsOf(all.Stores[name], stats[name]))
+		holding := conditionsOf(all.Stores[name], stats[name])
+		if answer, ok := answers[name]; ok {
+			info.Promises = health.PromiseMessages(answer.Despite(slices.Concat(holding, ofHost)))
+		}
+		setConditions(info, holding)
 		resp.Stores = append(resp.Stores, info)
 	}
 	return resp, nil
