@@ -81,8 +81,6 @@ var (
 		"The schedule follows the server's clock.")
 	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "set-up/two-machines.md",
 		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")
-	lateBackupReport = allow("a new leader reports buried writes late", "every-day/backups.md",
-		"Only the leader reports the conditions of backups. A new one looks at them within ten seconds.")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
 		"**Never put a copy or a restored snapshot there:** the member would have forgotten its votes and writes.")
 	keptData = allow("a damaged member waits for the operator", "every-day/members.md",

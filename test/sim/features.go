@@ -37,6 +37,7 @@ var features = []feature{
 	{kind{history, always}, 25, withFlags("--history-retention=1m")},
 	{kind{"patrol", always}, 30, withFlags("--patrol-interval=1m")},
 	{kind{"progress notifications", always}, 50, withFlags("--watch-progress-notify-interval=1s")},
+	{kind{callsBluff, always}, 50, func(*plan, *dice) {}},
 	{kind{"comparison of members", always}, 30, withFlags("--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true --corrupt-check-time=40s")},
 }
 

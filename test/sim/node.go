@@ -48,6 +48,7 @@ type node struct {
 	holds    int
 	disabled bool     // the operator's own hold
 	flags    []string // those that only this server has
+	mistake  []string // wrong flags, which come last
 }
 
 // life is one run of a server. Goroutines cannot be killed, so a killed one is cut off from the network and the disk, and ends unseen.
@@ -137,7 +138,7 @@ func (n *node) start() {
 	n.life = l
 	n.attach()
 	opts, _, err := config.Load(config.Input{
-		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.w.dirFlags(filepath.Join(n.dir, dataMount, "data"))),
+		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, n.w.dirFlags(filepath.Join(n.dir, dataMount, "data"))),
 		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: l, Observer: l, Shrink: n.w.plan.shrink},
 	})
 	n.w.must(err)
@@ -248,5 +249,6 @@ func (n *node) disable() {
 	n.crash(simdisk.PowerCut)()
 }
 
-func (n *node) enable()                  { n.change(func() { n.disabled = false }) }
-func (n *node) setFlags(flags ...string) { n.change(func() { n.flags = flags }) }
+func (n *node) enable()                    { n.change(func() { n.disabled = false }) }
+func (n *node) setFlags(flags ...string)   { n.change(func() { n.flags = flags }) }
+func (n *node) setMistake(flags ...string) { n.change(func() { n.mistake = flags }) }

@@ -68,21 +68,67 @@ func unless(err error, texts ...string) error {
 	return err
 }
 
+// status is the output of keelson status.
+type status struct {
+	asked      time.Time
+	Well       bool
+	Error      string
+	Promises   []promise
+	Members    []statusMember
+	Conditions []struct {
+		Name                  condition.Name
+		Text, Remedy, Command string
+	}
+}
+
+type statusMember struct{ Name, Role, Error string }
+
+type promise struct {
+	Name       condition.Promise
+	State      condition.State
+	Text       string
+	LagSeconds int64 `json:"lag_seconds"`
+}
+
+func (s status) promise(name condition.Promise) promise {
+	if i := slices.IndexFunc(s.Promises, func(p promise) bool { return p.Name == name }); i >= 0 {
+		return s.Promises[i]
+	}
+	return promise{}
+}
+
+func (s status) keeps(name condition.Promise) bool { return s.promise(name).State == condition.Kept }
+
+func (s status) hasVoter(n *node) bool {
+	return slices.ContainsFunc(s.Members, func(m statusMember) bool { return m.Name == n.name && m.Role != "learner" })
+}
+
+func (w *world) status() (status, error) {
+	s := status{asked: time.Now()}
+	out, failed := w.keelson("status", "-w", "json")
+	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Error != "" {
+		return s, errors.Join(failed, err, errors.New(s.Error))
+	}
+	return s, nil
+}
+
+// setUp reports whether the flags aim at a promise.
+func (w *world) setUp(p condition.Promise) bool {
+	return (p != condition.Failover || w.size.Load() > 1) && (p != condition.Restore || hasBackups(w.plan))
+}
+
 // attend runs keelson status, and pastes its remedies, or only those of some conditions. It returns nil if the store was well.
 func (w *world) attend(only ...condition.Name) error {
-	out, failed := w.keelson("status", "-w", "json")
-	var status struct {
-		Error      string
-		Members    []struct{ Name, Error string }
-		Conditions []struct {
-			Name                  condition.Name
-			Text, Remedy, Command string
-		}
-	}
-	if err := json.Unmarshal([]byte(out), &status); err != nil || status.Error != "" {
-		return errors.Join(failed, err, errors.New(status.Error))
+	status, err := w.status()
+	if err != nil {
+		return err
 	}
 	var ill []error
+	for _, p := range condition.Promises {
+		if status.keeps(p) != w.setUp(p) {
+			ill = append(ill, fmt.Errorf("the promise is %+v", status.promise(p)))
+		}
+	}
 	for _, m := range status.Members {
 		if m.Error != "" {
 			ill = append(ill, fmt.Errorf("%s: %s", m.Name, m.Error))

@@ -91,6 +91,12 @@ func knownPaths() []string {
 	for _, name := range slices.Concat(ailments, damageAlarms, historyAlarms) {
 		all = append(all, "condition: "+string(name))
 	}
+	for _, p := range condition.Promises {
+		all = append(all, "bluff: "+string(p))
+	}
+	for _, m := range mistakes {
+		all = append(all, "mistake: "+m.name)
+	}
 	for _, e := range excuses {
 		all = append(all, "excuse: "+e.name)
 	}

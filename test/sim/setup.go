@@ -26,6 +26,7 @@ const (
 type files struct {
 	dir      string
 	identity *age.X25519Identity
+	ca       *testcert.Cert
 }
 
 func (f files) path(name string) string { return filepath.Join(f.dir, name) }
@@ -53,13 +54,16 @@ func (w *world) writeFiles() {
 	w.files = files{dir: w.emptyDir(), identity: identity}
 	w.must(os.WriteFile(w.files.path("backup.key"), []byte(identity.String()), 0o600))
 	w.must(os.WriteFile(w.files.path("credentials"), []byte(simbucket.Credentials), 0o600))
-	// A clock that jumps must not make them look old.
-	lasting := func(c *testcert.Cert) { c.NotAfter = time.Now().AddDate(10, 0, 0) }
-	ca := testcert.Root("peers", lasting)
-	w.must(ca.Write(w.files.path("ca")))
-	for _, n := range w.nodes {
-		w.must(ca.Server(n.name, testcert.BothUses, lasting).Write(w.files.path(n.name)))
-	}
+	w.files.ca = testcert.Root("peers", lasting)
+	w.must(w.files.ca.Write(w.files.path("ca")))
+	each(w.nodes, w.issueCertificate)
+}
+
+// lasting keeps a certificate from looking old to a clock that jumps.
+func lasting(c *testcert.Cert) { c.NotAfter = time.Now().AddDate(10, 0, 0) }
+
+func (w *world) issueCertificate(n *node) {
+	w.must(w.files.ca.Server(n.name, testcert.BothUses, lasting).Write(w.files.path(n.name)))
 }
 
 func (w *world) serveBucket() {

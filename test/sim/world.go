@@ -70,18 +70,23 @@ func simulate(seed uint64, j *journal) {
 	if w.plan.smallQuota {
 		background(w.answerAlert, 5*time.Second)
 	}
-	w.found()
+	if w.plan.has(callsBluff) && w.dice.chance(50) {
+		w.bluffInFounding()
+	} else {
+		w.found()
+	}
 	w.runEra(w.plan.length)
 	for _, d := range w.plan.disasters {
 		w.inDisaster.Store(true)
 		w.perform("disaster", d)
 		w.settle()
-		if w.excused(lateBackupReport, w.plan.snapshots || backedUp(w.plan)) {
-			time.Sleep(15 * time.Second)
-			w.settle()
-		}
 		w.inDisaster.Store(false)
 		w.runEra(w.plan.length / 4)
+	}
+	if w.plan.has(callsBluff) {
+		for range 3 {
+			w.callBluff()
+		}
 	}
 	w.haltForAudit()
 	w.exit()
