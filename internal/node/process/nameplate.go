@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 )
@@ -45,6 +46,8 @@ func (p *Process) keepShowing(ctx context.Context) (stop func()) {
 func (p *Process) show(text nameplate.Text) error {
 	if len(text.Endpoints) == 0 {
 		text.Reason, text.WaitsFor = p.waiting.lastReason()
+	} else if id := p.Store().Data.Index().Identity().Store; id != 0 && p.opts.BackupContinuous != 0 {
+		text.Settings.Backup.Store = archive.StoreID(id).String()
 	}
 	for _, c := range p.conditions.All() {
 		text.Conditions = append(text.Conditions, nameplate.Condition{
@@ -70,6 +73,7 @@ func (p *Process) boundEndpoints() (urls []string) {
 func (h *Hosting) ShowNameplate() (remove func()) {
 	plate := new(nameplate.Plate)
 	text := nameplate.Text{Name: h.opts.Name, Host: true, Endpoints: []string{"unix://" + absoluteIfSet(AdminSocket(h.opts))}}
+	text.Settings = &nameplate.Settings{Backup: shownBackupOf(&h.opts)}
 	if err := plate.Show(text); err != nil {
 		h.host.Logger.Info(noNameplate, "error", err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/past/archive"
@@ -91,6 +92,7 @@ func nameplateOf(o *config.Options) nameplate.Text {
 		ClientURLs:       slices.Concat(o.ListenClientURLs.Strings(), o.AdvertiseClientURLs.Strings()),
 		ClientCAFile:     absoluteIfSet(o.ClientTLS.TrustedCAFile),
 		RootPasswordFile: absoluteIfSet(o.InitialRootPasswordFile),
+		Settings:         shownSettingsOf(o),
 	}
 	add := func(cert, key string) {
 		if cert != "" {
@@ -102,6 +104,32 @@ func nameplateOf(o *config.Options) nameplate.Text {
 		add(t.CertFile, t.KeyFile)
 	}
 	return text
+}
+
+func shownSettingsOf(o *config.Options) *nameplate.Settings {
+	s := &nameplate.Settings{Peers: o.Peers, Backup: shownBackupOf(o)}
+	switch {
+	case hasFiles(o):
+		s.DataDir = absoluteIfSet(o.DataDir)
+		s.WALDir = absoluteIfSet(o.WALDir)
+	case !o.InMemory():
+		s.Database = &nameplate.Database{URL: datastore.PublicURL(o.Datastore), Name: o.DatastoreName, PasswordFile: absoluteIfSet(o.DatastorePasswordFile)}
+	}
+	return s
+}
+
+func shownBackupOf(o *config.Options) nameplate.Backup {
+	// A server refuses a secret in these flags, but its nameplate may be up before that.
+	if strings.Contains(o.BackupS3Endpoint, "@") || agekeys.HasSecret(o.BackupIdentityFile) || slices.ContainsFunc(o.BackupRecipients, agekeys.HasSecret) {
+		return nameplate.Backup{}
+	}
+	return nameplate.Backup{
+		Dir: absoluteIfSet(o.BackupDir), Bucket: o.BackupS3Bucket, Prefix: o.BackupS3Prefix, Store: o.BackupStore,
+		Endpoint: o.BackupS3Endpoint, Region: o.BackupS3Region, Addressing: o.BackupS3Addressing,
+		CredentialsFile: absoluteIfSet(o.BackupS3CredentialsFile), CAFile: absoluteIfSet(o.BackupS3CAFile),
+		SSE: o.BackupS3SSE, SSEKMSKeyID: o.BackupS3SSEKMSKeyID,
+		IdentityFile: absoluteIfSet(o.BackupIdentityFile), Recipients: o.BackupRecipients, Unencrypted: o.BackupUnencrypted,
+	}
 }
 
 func waitReporterOf(o *config.Options, host Host) *waitReporter {

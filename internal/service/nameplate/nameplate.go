@@ -48,11 +48,51 @@ type Text struct {
 	KeyPairs         []KeyPair `json:"key_pairs,omitempty"`
 	RootPasswordFile string    `json:"root_password_file,omitempty"`
 
+	// Settings is nil for a server of an older release.
+	Settings *Settings `json:"settings,omitempty"`
+
 	// Reason says why the server has no endpoints.
 	Reason string `json:"reason,omitempty"`
 	// WaitsFor names the condition that Reason quotes, if there is one.
 	WaitsFor   string      `json:"waits_for,omitempty"`
 	Conditions []Condition `json:"conditions,omitempty"`
+}
+
+// Settings has the values of the server's flags that commands need too.
+type Settings struct {
+	// DataDir is set for a store in files, and Database for a store in Postgres. A host and a store in memory have neither.
+	DataDir  string    `json:"data_dir,omitempty"`
+	WALDir   string    `json:"wal_dir,omitempty"`
+	Database *Database `json:"database,omitempty"`
+	Peers    string    `json:"peers,omitempty"`
+	Backup   Backup    `json:"backup,omitzero"`
+}
+
+// Database has the flags that begin with --datastore.
+type Database struct {
+	// URL has no password. It is empty if the server cannot be sure of that.
+	URL          string `json:"url,omitempty"`
+	Name         string `json:"name"`
+	PasswordFile string `json:"password_file,omitempty"`
+}
+
+// Backup has the flags that begin with --backup.
+type Backup struct {
+	Dir             string   `json:"dir,omitempty"`
+	Bucket          string   `json:"bucket,omitempty"`
+	Prefix          string   `json:"prefix,omitempty"`
+	Endpoint        string   `json:"endpoint,omitempty"`
+	Region          string   `json:"region,omitempty"`
+	Addressing      string   `json:"addressing,omitempty"`
+	CredentialsFile string   `json:"credentials_file,omitempty"`
+	CAFile          string   `json:"ca_file,omitempty"`
+	SSE             string   `json:"sse,omitempty"`
+	SSEKMSKeyID     string   `json:"sse_kms_key_id,omitempty"`
+	IdentityFile    string   `json:"identity_file,omitempty"`
+	Recipients      []string `json:"recipients,omitempty"`
+	Unencrypted     bool     `json:"unencrypted,omitempty"`
+	// Store is the ID of the served store in its continuous backup. A server that waits shows its --backup-store.
+	Store string `json:"store,omitempty"`
 }
 
 // KeyPair names a certificate and its key.

@@ -1,0 +1,24 @@
+package process
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/server/config"
+)
+
+func TestNameplateHasNoSecret(t *testing.T) {
+	key := "AGE-SECRET-KEY-1" + strings.Repeat("Q", 58)
+	for _, o := range []config.Options{
+		{Datastore: "postgres://u:SECRET@db/k?sslpassword=SECRET"},
+		{Datastore: "host=db password=SECRET"},
+		{BackupS3Endpoint: "https://u:SECRET@s3"},
+		{BackupIdentityFile: key},
+		{BackupRecipients: []string{key}},
+	} {
+		if text, err := json.Marshal(nameplateOf(&o)); err != nil || strings.Contains(string(text), "SECRET") {
+			t.Errorf("got %s and the error %v", text, err)
+		}
+	}
+}
