@@ -36,6 +36,8 @@ type Route struct {
 	Dial     func(ctx context.Context, address string) (net.Conn, error)
 	// ProvesServer is set if Dial makes sure who is at the other end. The server's certificate is then not verified.
 	ProvesServer bool
+	// Refusal is set if the server is known to refuse this client. Each connection then fails with it.
+	Refusal error
 }
 
 // Config returns the settings for TLS. The caller may change them before the first connection.
@@ -135,6 +137,9 @@ func (d *Dialer) Open(endpoint string) (*Conn, error) {
 		}))
 	}
 	if endpoint == d.Route.Endpoint {
+		if d.Route.Refusal != nil {
+			return nil, d.Route.Refusal
+		}
 		opts = append(opts, grpc.WithContextDialer(d.Route.Dial))
 		config = config.Clone()
 		config.InsecureSkipVerify = d.SkipVerify || d.Route.ProvesServer
