@@ -85,6 +85,21 @@ func TestUnknownCommands(t *testing.T) {
 	}
 }
 
+// A command with a flag that a server has too must be able to take it from that server.
+func TestEveryCommandWithSettingsHasLocal(t *testing.T) {
+	serve, _ := lookup([]string{"serve"})
+	settings := append(serve.FlagNames(), "endpoints", "admin-socket")
+	for _, c := range allCommands() {
+		if c.Foreign != nil || c.Name == "migrate" { // a migration has two stores, and --local could mean either
+			continue
+		}
+		names := c.FlagNames()
+		if i := slices.IndexFunc(names, func(name string) bool { return slices.Contains(settings, name) }); i >= 0 && !slices.Contains(names, "local") {
+			t.Errorf("keelson %s has --%s, but lacks --local", c.Name, names[i])
+		}
+	}
+}
+
 // TestSameWordsEverywhere holds each command of the table to the rules that all share.
 func TestSameWordsEverywhere(t *testing.T) {
 	client := strings.Fields("cacert cert key user password password-file dial-timeout command-timeout keepalive-time keepalive-timeout insecure-skip-tls-verify")

@@ -90,7 +90,7 @@ func refuseGroup(p *command.Program, c *command.Command, args []string) error {
 func printError(p *command.Program, c *command.Command, err error) {
 	switch {
 	case c != nil:
-		fmt.Fprintf(p.Stderr, "keelson: %s: %s\n", c.Name, strings.TrimPrefix(rpctext.Plain(err.Error()), "keelson: "))
+		fmt.Fprintf(p.Stderr, "keelson: %s: %s\n", c.Name, strings.TrimPrefix(rpctext.Plain(p.Message(err)), "keelson: "))
 	case errors.Is(err, config.ErrUsage):
 		fmt.Fprintln(p.Stderr, err) // as etcd prints it
 	default:

@@ -169,7 +169,7 @@ var allowed = map[string]string{
 	"internal/cli/display": "internal/past/source internal/service/quota internal/protocol/quotapb",
 	"internal/cli/local":   "",
 	"internal/cli/mangen":  "internal/cli internal/cli/command",
-	"internal/cli/flaggroup": `internal/cli/local
+	"internal/cli/flaggroup": `internal/cli/local internal/datastore
 		internal/client/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
 		internal/past/history internal/past/restore internal/past/source internal/client/etcdclient server
 		server/config`,

@@ -29,6 +29,8 @@ type Flags struct {
 	Line []string
 	// BareAtEnd is a flag that is dropped if it is the last word, and so lacks its value. Optional.
 	BareAtEnd string
+	// Respell returns the arguments to parse in place of those that were typed. Optional.
+	Respell func(args []string) []string
 	// ArgsFromFlags has the values of flags that stand for an argument. They come before the other arguments.
 	ArgsFromFlags []string
 }
@@ -217,6 +219,9 @@ func (f *Flags) Overrides(name, other string) bool {
 // Parse parses the flags and returns the positional arguments. As in etcdctl, flags may follow arguments.
 func (f *Flags) Parse(args []string) (rest []string, err error) {
 	f.Line = args
+	if f.Respell != nil {
+		args = f.Respell(args)
+	}
 	if last := len(args) - 1; last >= 0 && f.BareAtEnd != "" && args[last] == f.BareAtEnd {
 		args = args[:last]
 	}
@@ -252,6 +257,14 @@ func (f *Flags) FirstGiven(names ...string) string {
 
 // InEnviron reports whether the variable of a flag is set.
 func (f *Flags) InEnviron(name string) bool { return f.environ[name].name != "" }
+
+// Value returns the value of a flag, or nil if the command does not have that flag.
+func (f *Flags) Value(name string) flag.Value {
+	if fl := f.set.Lookup(name); fl != nil {
+		return fl.Value
+	}
+	return nil
+}
 
 // Text returns the value of a flag as it can be typed.
 func (f *Flags) Text(name string) string { return f.set.Lookup(name).Value.String() }

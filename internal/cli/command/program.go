@@ -29,6 +29,8 @@ type Program struct {
 	Machine machine.Machine
 	// Flags are those of the running command.
 	Flags *Flags
+	// RealNames is set if the command may read copies of files. It puts the names of the originals into a message.
+	RealNames func(message string) string
 
 	bar *display.ProgressLine
 }
@@ -41,6 +43,14 @@ func (p *Program) Getenv(name string) (value string) {
 		}
 	}
 	return value
+}
+
+// Message returns the text of an error for the user.
+func (p *Program) Message(err error) string {
+	if p.RealNames == nil {
+		return err.Error()
+	}
+	return p.RealNames(err.Error())
 }
 
 // Warn prints a warning about a flag or a variable.

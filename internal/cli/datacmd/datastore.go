@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/server/config"
@@ -32,7 +33,7 @@ var DatastoreAccept = &command.Command{
 		"keelson datastore accept --datastore postgres://keelson@db/keelson --dry-run",
 		"keelson datastore accept --datastore postgres://keelson@db/keelson --datastore-name shop",
 	},
-	Usage: []string{"--datastore URL [--datastore-name NAME] [flags]"},
+	Usage: []string{"--datastore URL [--datastore-name NAME] [flags]", "--local [flags]"},
 	Details: `This ends the condition writes_lost on all servers. Look first whether the old primary or a backup has those writes.
 
 The new revision is far above every one that clients have seen, and is compacted. So all clients list again. The servers may
@@ -52,11 +53,15 @@ func (c *datastoreAcceptCommand) Define(f *command.Flags) {
 	f.Server("--datastore URL", "the servers' --datastore", &o.Datastore)
 	f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
 	f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
+	flaggroup.DefineLocal(f)
 	f.DryRun("say which revisions would be given up", &c.dryRun)
 	f.Output("one object")
 }
 
 func (c *datastoreAcceptCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if err := flaggroup.CompleteDatabase(p.Flags, &c.opts); err != nil {
+		return err
+	}
 	o := c.opts
 	if o.Datastore == "" {
 		return command.UsageError("--datastore is missing")

@@ -58,6 +58,9 @@ func (c *downgradeCommand) Define(f *command.Flags) {
 }
 
 func (c *downgradeCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if err := flaggroup.RefuseRunning(p.Flags); err != nil {
+		return err
+	}
 	if err := c.locate(p.Flags); err != nil {
 		return err
 	}

@@ -54,7 +54,7 @@ func (c *repairCommand) Define(f *command.Flags) {
 	f.Own("--to MOMENT", "use a continuous backup only up to this moment", flaggroup.SetMomentOrLatest(f, &c.to))
 	f.Output("an object for each line, and one for the summary")
 	c.source.EmptyIsNone = true
-	c.source.Define(f)
+	c.source.DefineOptional(f)
 }
 
 // findSource returns nil without a source.

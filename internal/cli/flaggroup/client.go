@@ -33,7 +33,6 @@ type Client struct {
 	flags        *command.Flags
 	passwordFile string
 	prepared     *etcdclient.Dialer
-	local        bool
 	found        *local.Server // the server on this machine that the client goes to, or nil
 }
 
@@ -47,9 +46,9 @@ var (
 // Define defines all the flags.
 func (c *Client) Define(f *command.Flags) {
 	c.begin(f)
+	DefineLocal(f)
 	f.Under("Flags of a client", func() {
 		f.Client("--endpoints URL[,URL…]", "the servers; the first that answers is used. "+c.Endpoints+" if not given", &c.Endpoints)
-		f.Own("--local", "find the server on this machine, and use its certificates. Run the command as its user, or as root", &c.local)
 		f.Client("--insecure-transport=false", "use TLS even without a certificate or https://", &c.Plain)
 		c.defineAccess(f)
 	})
@@ -90,11 +89,8 @@ func (c *Client) defineAccess(f *command.Flags) {
 	f.Client("--keepalive-timeout DURATION", fmt.Sprintf("how long to wait for the answer to a ping; %v if not given", c.KeepaliveTimeout), &c.KeepaliveTimeout)
 }
 
-// GivenFlag returns the name of one of the flags that is on the command line, or "".
+// GivenFlag returns the name of one of the flags that is on the command line, or "". --local does not count.
 func (c *Client) GivenFlag() string {
-	if c.local {
-		return "local"
-	}
 	return c.flags.FirstGiven(slices.Concat(NetworkFlags, LoginFlags, timingFlags)...)
 }
 
@@ -136,7 +132,7 @@ func (c *Client) validate() error {
 		return command.UsageError("--user %s has no password: set ETCDCTL_PASSWORD, or give --password-file, --password or --user NAME:PASSWORD", c.User)
 	case c.CommandTimeout < 0:
 		return command.UsageError("--command-timeout must not be negative")
-	case c.local:
+	case Local(c.flags):
 		return nil
 	}
 	// A wrong endpoint beside a right one is like a server that is down.

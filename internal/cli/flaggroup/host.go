@@ -59,7 +59,7 @@ func (c *Host) Choose() error {
 		return command.UsageError("--admin-socket and --data-dir must not be empty")
 	case c.CommandTimeout <= 0:
 		return command.UsageError("--command-timeout must be positive")
-	case c.local:
+	case Local(f):
 		return c.chooseLocal()
 	case remote >= 0, !local && !set("admin-socket") && !set("data-dir") && set("cert"):
 		c.Socket = ""

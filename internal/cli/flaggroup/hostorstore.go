@@ -16,7 +16,7 @@ func (c *Client) UsesSocket(socket string) (bool, error) {
 	f := c.flags
 	named := f.FirstGiven(slices.Concat(NetworkFlags, LoginFlags)...) != ""
 	switch {
-	case c.GivenFlag() == "local":
+	case Local(f):
 		return false, nil
 	case !f.Given("admin-socket"):
 		return socket != "" && !named && !f.InEnviron("endpoints"), nil

@@ -38,10 +38,19 @@ func (HostError) Error() string {
 
 // SearchMachine returns the servers on this machine.
 func (c *Client) SearchMachine() (*local.Machine, error) {
-	if c.flags.Program.Proc == "" {
-		return nil, errors.New("the processes of this machine are unknown: give --endpoints")
+	return searchMachine(c.flags.Program, local.Alternative{})
+}
+
+func searchMachine(p *command.Program, instead local.Alternative) (*local.Machine, error) {
+	if p.Proc == "" {
+		return nil, errors.New("the processes of this machine are unknown: give " + instead.FlagName())
 	}
-	return local.Search(c.flags.Program.Proc)
+	m, err := local.Search(p.Proc)
+	if err != nil {
+		return nil, err
+	}
+	m.Instead = instead
+	return m, nil
 }
 
 // NamesEndpoints reports whether a flag or a variable says where the server is.
@@ -55,50 +64,64 @@ func (c *Client) FoundLocal() bool { return c.found != nil }
 // findLocal points d to the server on this machine, if the flags or FindsLocal ask for that.
 func (c *Client) findLocal(d *etcdclient.Dialer) (err error) {
 	switch {
-	case c.local:
+	case Local(c.flags):
 		c.found, err = c.onlyServer()
 	case c.FindsLocal && !c.NamesEndpoints() && c.flags.Program.Proc != "":
-		c.found, err = c.insteadOfDefault(d)
+		if c.found, err = c.insteadOfDefault(d); c.found != nil {
+			announce(c.flags.Program, c.found)
+		}
 	}
 	s := c.found
 	switch {
 	case s == nil:
 		return err
 	case s.Waits():
-		c.flags.Program.Note(fmt.Sprintf("Found %v on this machine.", s))
 		return WaitingError{s}
 	}
-	c.announce()
 	if name := c.flags.FirstGiven("cert", "user"); s.Host && name != "" {
-		return command.UsageError("the socket of a host takes no --%s: give the host's URL as --endpoints, or leave the flag out", name)
+		return command.UsageError("the socket of a host takes no --%s: give the host's URL as --endpoints without --local, or leave the flag out", name)
 	}
 	if s.Host {
 		return HostError{s.Address()}
 	}
 	d.Endpoints = s.Endpoint()
-	d.Route = etcdclient.Route{Endpoint: d.Endpoints, Dial: s.Dial, ProvesServer: !c.flags.Given("cacert")}
+	d.Route = etcdclient.Route{Endpoint: d.Endpoints, Dial: s.Dial, ProvesServer: !c.VerifiesLocal()}
 	c.borrowPassword(d)
 	c.Endpoints = d.Endpoints
 	if err := c.borrowTLS(d.Config()); err != nil && s.Secure() {
-		return fmt.Errorf("give --cert and --key: the server wants a certificate, and %s", printable.Escape(err.Error()))
+		d.Route.Refusal = fmt.Errorf("the server wants a certificate, and %s\n"+
+			"Fix the server's files, or give --cert and --key of a client together with --local", printable.Escape(err.Error()))
 	}
 	return nil
 }
 
-func (c *Client) announce() {
-	c.flags.Program.Note(fmt.Sprintf("Found %v on this machine, at %s.", c.found, c.found.Endpoint()))
+func announce(p *command.Program, s *local.Server) {
+	if s.Waits() {
+		p.Note(fmt.Sprintf("Found %v on this machine.", s))
+		return
+	}
+	p.Note(fmt.Sprintf("Found %v on this machine, at %s.", s, s.Endpoint()))
 }
+
+// LocalFlags returns the flags with which a command gets into a server on this machine, also if that server's certificates are unusable.
+func (c *Client) LocalFlags(s *local.Server) []string {
+	if s.Secure() && s.ClientCAFile != "" {
+		if _, _, err := s.ClientCertificate(); err != nil {
+			return []string{"--local", "--cert=" + cmp.Or(c.CertFile, "CLIENT.crt"), "--key=" + cmp.Or(c.KeyFile, "CLIENT.key")}
+		}
+	}
+	return []string{"--local"}
+}
+
+// VerifiesLocal reports whether the client verifies the certificate of a server on this machine, although the kernel vouches for it.
+func (c *Client) VerifiesLocal() bool { return c.flags.Given("cacert") }
 
 // onlyServer returns the server of --local. That flag overrides the variable of --endpoints.
 func (c *Client) onlyServer() (*local.Server, error) {
 	if other := c.flags.FirstGiven("endpoints", "admin-socket"); other != "" {
 		return nil, command.UsageError("--local and --%s exclude each other", other)
 	}
-	m, err := c.SearchMachine()
-	if err != nil {
-		return nil, err
-	}
-	return m.Only()
+	return findServer(c.flags, local.Alternative{})
 }
 
 // insteadOfDefault returns nil if the command should go on with the default endpoint: that serves it, or nothing better is known.
@@ -183,7 +206,6 @@ func (c *Host) chooseLocal() (err error) {
 		if c.found, err = c.onlyServer(); err != nil {
 			return err
 		}
-		c.announce()
 	}
 	if !c.found.Host {
 		return fmt.Errorf("%v is no 'keelson host'", c.found)

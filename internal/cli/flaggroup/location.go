@@ -18,10 +18,14 @@ func DefineLocation(f *command.Flags, o *config.Options, verb string) {
 	f.Server("--datastore URL", verb+" a database. The URL is that of the server's --datastore", &o.Datastore)
 	f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
 	f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
+	DefineLocal(f)
 }
 
 // CompleteLocation checks the flags of DefineLocation.
 func CompleteLocation(f *command.Flags, o *config.Options) error {
+	if err := borrowLocation(f, o); err != nil {
+		return err
+	}
 	if f.Given("data-dir") && !f.Given("datastore") {
 		o.Datastore = "" // --data-dir overrides a datastore from the environment
 		if !f.Given("datastore-password-file") {
@@ -51,6 +55,7 @@ func DefineDestination(f *command.Flags, o *config.Options) {
 		f.Own("--datastore-name NAME", "the schema in the database, which must not exist; "+o.DatastoreName+" if not given", &o.DatastoreName)
 		f.Own("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
 	})
+	DefineLocal(f)
 }
 
 // CompleteDestination checks the flags of DefineDestination, and fills in their defaults.

@@ -26,11 +26,19 @@ type Place struct {
 	Server config.Options
 	// EmptyIsNone takes an empty --from as if it were left out, as releases of keelson repair have.
 	EmptyIsNone bool
+	// TakesHost lets --local name the destination of a host, which has many stores.
+	TakesHost bool
+	// Offline is set if the command has the flags of a client, but does not connect while it reads this place.
+	Offline bool
+	// Store is the value of --backup-store. It may come from a variable, or from --local when the place is opened.
+	Store string
 
 	flags          *command.Flags
 	from, backupTo string
 	reads          bool           // the command has --from
 	keys           []age.Identity // see Identities
+	writes         bool           // the command writes to the place
+	borrowed       borrowed
 }
 
 var (
@@ -85,12 +93,14 @@ func (s *Place) DefineToWrite(f *command.Flags) {
 
 // DefineSSE defines the flags that a bucket may demand for each upload.
 func (s *Place) DefineSSE(f *command.Flags) {
+	s.writes = true
 	f.Server("--backup-s3-sse KIND", "ask the bucket to encrypt the upload: AES256 or aws:kms", &s.Server.BackupS3SSE)
 	f.Server("--backup-s3-sse-kms-key-id ID", "the key for aws:kms", &s.Server.BackupS3SSEKMSKeyID)
 }
 
 // defineSeparate defines the flags that name a directory and a bucket separately.
 func (s *Place) defineSeparate(f *command.Flags) {
+	DefineLocal(f)
 	s.DefineBucket(f)
 	f.Under(command.OtherSpellings, func() {
 		f.Server("--backup-dir DIR", "the destination DIR. As a source it stands only for the continuous backup", &s.Server.BackupDir)
@@ -171,8 +181,11 @@ func (s *Place) placeName() string {
 
 // Open returns the place that the flags name. It creates no directory.
 func (s *Place) Open() (source.Place, error) {
+	if err := s.borrowPlace(""); err != nil {
+		return nil, err
+	}
 	if flag, _, err := s.choose(""); flag == "" && err == nil && s.reads {
-		return nil, command.UsageError("name the backup with --from: a directory, or s3://BUCKET/PREFIX")
+		return nil, command.UsageError("name the backup with --from: a directory, or s3://BUCKET/PREFIX. " + orLocal)
 	}
 	if info, err := os.Stat(s.from); err == nil && !info.IsDir() {
 		return nil, command.UsageError("%s is a file: give its directory. keelson snapshot status checks one snapshot", s.from)
@@ -183,33 +196,45 @@ func (s *Place) Open() (source.Place, error) {
 	return source.OpenPlace(s.Access(s.placeName()))
 }
 
+const orLocal = "Beside a running server, --local finds its backup"
+
+// Target returns the place for a new backup. Call Open first.
+func (s *Place) Target() (backup.Target, error) { return server.BackupTarget(s.opening()) }
+
 // Access returns the options that read a path or a URL.
 func (s *Place) Access(name string) source.Options {
+	s.borrowFor(name)
 	p := s.flags.Program
 	var printing sync.Mutex
 	var reasons reminder.Reminder
 	return source.Options{
-		Name: name, S3: server.BackupS3(s.Server, p.Getenv), Identities: s.Identities, Machine: p.Machine,
+		Name: name, S3: server.BackupS3(s.opening()), Identities: s.Identities, Machine: p.Machine,
 		Warn: func(err error) {
 			printing.Lock()
 			defer printing.Unlock()
 			if reasons.Due(err.Error()) {
-				fmt.Fprintln(p.Stderr, "keelson: warning:", printable.Escape(err.Error()))
+				fmt.Fprintln(p.Stderr, "keelson: warning:", printable.Escape(p.Message(err)))
 			}
 		},
 	}
 }
 
-// Identities returns the secret keys, or nil without --backup-identity-file. It reads the file only once, because it may be a pipe.
+// Identities returns the secret keys, or nil if neither a flag nor --local names any. It reads the file only once, because it may be a pipe.
 func (s *Place) Identities() (_ []age.Identity, err error) {
 	if s.keys == nil {
 		s.keys, err = agekeys.Identities(s.Server.BackupIdentityFile)
+	}
+	if s.keys == nil && err == nil {
+		s.borrowIdentities()
 	}
 	return s.keys, err
 }
 
 // IdentitiesText returns the secret keys as lines, for a host.
 func (s *Place) IdentitiesText() (text string, _ error) {
+	if s.Server.BackupIdentityFile == "" { // the host has its own keys already
+		return "", nil
+	}
 	keys, err := s.Identities()
 	for _, key := range keys {
 		text += fmt.Sprintln(key)

@@ -17,11 +17,12 @@ const sourceHelp = "a snapshot file, a backup directory, or s3://BUCKET/PREFIX"
 // Source holds the flags that name the past of a store.
 type Source struct {
 	Place
-	// Store may come from a variable.
-	Store, Timeline string
+	Timeline string
 
-	snapshot string
-	skipHash bool
+	snapshot   string
+	skipHash   bool
+	fromBackup bool
+	bareFrom   bool // --from-backup was typed as --from
 }
 
 // Define defines --from, and the flags that go with it.
@@ -32,6 +33,13 @@ func (s *Source) Define(f *command.Flags) {
 		s.DefineSkipHash(f)
 	})
 	f.Under(command.OtherSpellings, func() { f.Own("--snapshot FILE", "the same as --from, for a snapshot only", &s.snapshot) })
+}
+
+// DefineOptional is Define for a command that also works without a source. There --local alone does not ask for the backup.
+func (s *Source) DefineOptional(f *command.Flags) {
+	f.Own("--from-backup", "with --local: the same as --from with the server's --backup-to", &s.fromBackup)
+	f.Respell = s.respellBareFrom
+	s.Define(f)
 }
 
 // DefineChoice defines the flags that name a continuous backup within a place. The argument is the help of --timeline.
@@ -47,7 +55,7 @@ func (s *Source) DefineSkipHash(f *command.Flags) {
 
 // Given reports whether the command line names a source. A variable does not count: it may be meant for the server.
 func (s *Source) Given() bool {
-	return slices.ContainsFunc(namingFlags, func(name string) bool {
+	return s.fromBackup || slices.ContainsFunc(namingFlags, func(name string) bool {
 		return s.flags.Given(name) && (name != "from" || s.from != "" || !s.EmptyIsNone)
 	})
 }
@@ -64,13 +72,19 @@ func (s *Source) Refuse(used ...string) error {
 
 // Options returns the source that the flags and variables name. It refuses moments that this source is known to lack.
 func (s *Source) Options(moments ...source.Moment) (o source.Options, _ error) {
+	if err := s.checkFromBackup(); err != nil {
+		return o, err
+	}
+	if err := s.borrowPlace(s.snapshot); err != nil {
+		return o, err
+	}
 	switch flag, name, err := s.choose(s.snapshot); {
 	case err != nil:
 		return o, err
 	case s.flags.Given("snapshot") && s.snapshot == "":
 		return o, command.UsageError("--snapshot must not be empty")
 	case flag == "":
-		return o, command.UsageError("name the backup with --from: " + sourceHelp)
+		return o, command.UsageError("name the backup with --from: " + sourceHelp + ". " + orLocal)
 	case flag == "snapshot":
 		o = s.Named(name)
 		o.Kind = source.Snapshot
@@ -85,6 +99,22 @@ func (s *Source) Options(moments ...source.Moment) (o source.Options, _ error) {
 		o.Kind = source.Continuous
 	}
 	return o, o.Check(moments...)
+}
+
+// checkFromBackup checks --from-backup. That flag overrides the variables that name a place.
+func (s *Source) checkFromBackup() error {
+	switch other := s.flags.FirstGiven(namingFlags...); {
+	case !s.fromBackup:
+		return nil
+	case !Local(s.flags):
+		return command.UsageError("--from-backup needs --local. From another machine, give --from")
+	case other != "":
+		return command.UsageError("--from-backup and --%s cannot be used together: give only one", other)
+	case s.bareFrom && s.flags.Given("apply"): // an unset shell variable must not select the server's backup
+		return command.UsageError("--from has no value. To write from the server's backup, give --from-backup instead")
+	}
+	s.backupTo, s.Server.BackupDir, s.Server.BackupS3Bucket, s.Server.BackupS3Prefix = "", "", "", ""
+	return nil
 }
 
 // Named returns the options for a source whose name comes from elsewhere.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
@@ -37,19 +38,24 @@ func explainSilence(client *flaggroup.Client, s *storeStatus) *storeStatus {
 		s.addLocal(server, client.ConnectionFlags())
 	}
 	switch {
-	case client.FoundLocal(), server != nil && server.Waits():
+	case client.FoundLocal() && !client.VerifiesLocal(), server != nil && server.Waits():
 	case len(m.Servers) == 1:
-		s.Notes = append(s.Notes, fmt.Sprintf("To ask %v on this machine, run: keelson status --local", m.Servers[0]))
+		line := condition.Command(append([]string{"keelson", "status"}, client.LocalFlags(m.Servers[0])...)...)
+		s.Notes = append(s.Notes, fmt.Sprintf("To ask %v on this machine, run: %s", m.Servers[0], line))
 	case len(m.Servers) == 0 && !client.NamesEndpoints():
 		s.Notes = append(s.Notes, m.Absence())
 	}
 	return s
 }
 
-// addLocal adds what a server's nameplate says, except for advice.
+// addLocal adds what a server's nameplate and TLS files say, except for advice.
 func (s *storeStatus) addLocal(server *local.Server, flags []string) {
 	why := server.Reason
-	for _, c := range server.Conditions {
+	all := server.CurrentConditions(time.Now())
+	for _, c := range all {
+		s.Conditions = slices.DeleteFunc(s.Conditions, func(known conditionLine) bool { return string(known.Name) == c.Name })
+	}
+	for _, c := range all {
 		e := health.Entry{
 			Name: condition.Name(c.Name), Severity: condition.Severity(c.Severity), Since: c.Since,
 			Servers: []string{server.Name}, Text: c.Text, Remedy: c.Remedy, Command: c.Command,
@@ -57,7 +63,6 @@ func (s *storeStatus) addLocal(server *local.Server, flags []string) {
 		if e.Severity == condition.Advice {
 			continue
 		}
-		s.Conditions = slices.DeleteFunc(s.Conditions, func(known conditionLine) bool { return known.Name == e.Name })
 		s.addConditions([]health.Entry{e}, flags)
 		if c.Name == server.WaitsFor || server.WaitsFor == "" && reason.OlderWaitsFor(why, c.Text) {
 			why = "it waits until " + c.Name + " has ended"

@@ -57,14 +57,39 @@ func (m *machine) serve(url, flags string) (stop func()) {
 // await repeats a command until it has this exit code, and prints all the texts.
 func (m *machine) await(line string, code int, texts ...string) {
 	m.Helper()
-	await.Success(m, line, func(ctx context.Context) error {
-		var out strings.Builder
-		got := cli.Run(ctx, &command.Program{Args: strings.Fields(line), Environ: m.environ, Proc: m.proc, Stdout: &out, Stderr: &out})
-		if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out.String(), text) }) {
-			return fmt.Errorf("want the exit code %d and %q, got %d and:\n%s", code, texts, got, &out)
-		}
-		return nil
-	})
+	await.Success(m, line, func(ctx context.Context) error { return m.try(ctx, line, code, texts) })
+}
+
+// once is like await, but the first run counts.
+func (m *machine) once(line string, code int, texts ...string) {
+	m.Helper()
+	if err := m.try(m.Context(), line, code, texts); err != nil {
+		m.Errorf("%s: %v", line, err)
+	}
+}
+
+func (m *machine) try(ctx context.Context, line string, code int, texts []string) error {
+	var out strings.Builder
+	got := cli.Run(ctx, &command.Program{Args: strings.Fields(line), Environ: m.environ, Proc: m.proc, Stdout: &out, Stderr: &out})
+	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out.String(), text) }) {
+		return fmt.Errorf("want the exit code %d and %q, got %d and:\n%s", code, texts, got, &out)
+	}
+	if strings.Contains(out.String(), "/proc/self/fd") {
+		return fmt.Errorf("a file lacks its real name:\n%s", &out)
+	}
+	return nil
+}
+
+func (m *machine) write(path, text string) {
+	m.Helper()
+	m.must(os.WriteFile(path, []byte(text), 0o600))
+}
+
+func (m *machine) must(err error) {
+	m.Helper()
+	if err != nil {
+		m.Fatal(err)
+	}
 }
 
 // client returns the client of a command such as status, but with another default endpoint.
@@ -120,6 +145,29 @@ func TestConditionsWithoutAnswer(t *testing.T) {
 	m.await("status --endpoints "+url, 1, "x509", "certificate_expiring")
 }
 
+// The files change after the start, so the server has not noticed their faults.
+func TestLockedOutByServersFiles(t *testing.T) {
+	m, url := newMachine(t), "https://"+ports.Address(t)
+	pki := testcert.NewDir(t, ".")
+	ca := testcert.Root("ca")
+	pki.Save("ca", ca)
+	pki.Save("mine", ca.Client("mine"))
+	pki.Save("server", ca.Server("127.0.0.1", testcert.BothUses))
+	m.serve(url, "--cert-file server.crt --key-file server.key --trusted-ca-file ca.crt --client-cert-auth")
+	m.await("put a b --local", 0)
+
+	m.write("server.key", ca.Client("other").KeyPEM())
+	m.once("get a --local", 1, "/server.crt and /", "/server.key: ")
+	m.once("status --local --report report.tar.gz", 1, "certificate_unusable", "/server.key: ", "Wrote report.tar.gz")
+
+	const mine = " --cert=mine.crt --key=mine.key"
+	pki.Save("server", ca.Server("127.0.0.1", testcert.BothUses, testcert.Expired))
+	m.once("status --local", 1, "certificate_expiring", "/server.crt has expired", "Replace the file", "together with --local")
+	m.once("status --endpoints "+url+mine, 1, "/server.crt has expired", "run: keelson status --local"+mine)
+	m.once("status --local --cacert mine.crt"+mine, 1, "run: keelson status --local"+mine)
+	m.once("status --local"+mine, 1, "The store has 1 key")
+}
+
 func TestRootPassword(t *testing.T) {
 	m, address := newMachine(t), ports.Address(t)
 	if err := os.WriteFile("password", []byte("secret\n"), 0o600); err != nil {
@@ -169,13 +217,15 @@ func TestHost(t *testing.T) {
 func TestWaitingServer(t *testing.T) {
 	m, url := newMachine(t), "http://"+ports.Address(t)
 	a, b := "a=http://"+ports.Address(t), "b=http://"+ports.Address(t)
-	flags := "--data-dir data --listen-client-urls " + url + " --peers " + a
+	flags := "--data-dir data --listen-client-urls " + url + " --backup-to . --backup-continuous 1s --peers " + a
 
 	stop := m.start(flags + "," + b + " --name a")
 	m.await("status --local", 1, "waiting", "a does not serve yet", " b")
+	m.once("backup list --local", 0, "There are no backups")
 	stop()
 	stop = m.start(flags + " --name a")
 	m.await("status --local", 0)
+	m.once("member recover --local --dry-run", 1, "leader")
 	stop()
 
 	m.start(flags + "," + b + " --name b")

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/credential/passwordfile"
@@ -21,11 +22,23 @@ const kubeadmClient = "healthcheck-client"
 
 // AddAuthorities adds those of the server's clients to a pool. They have usually signed the other members' certificates too.
 func (s *Server) AddAuthorities(pool *x509.CertPool, use x509.ExtKeyUsage) error {
-	file, err := readFile(s.process, s.ClientCAFile, pemfile.Read)
-	if err != nil {
-		return err
+	all, err := s.authorities(use)
+	for _, cert := range all {
+		pool.AddCert(cert)
 	}
-	return file.AddAuthorities(pool, use)
+	return err
+}
+
+func (s *Server) authorities(use x509.ExtKeyUsage) ([]*x509.Certificate, error) {
+	file, err := s.readPEM(s.ClientCAFile)
+	if err != nil {
+		return nil, err
+	}
+	return file.Certificates(use)
+}
+
+func (s *Server) readPEM(path string) (*pemfile.File, error) {
+	return readFile(s.process, path, func(open string) (*pemfile.File, error) { return pemfile.ReadAs(open, path) })
 }
 
 // ClientCertificate returns the first of the server's pairs that is valid for a client, and the name of its certificate's file.
@@ -36,32 +49,41 @@ func (s *Server) ClientCertificate() (*tls.Certificate, string, error) {
 	}
 	kubeadm := filepath.Join(filepath.Dir(s.ClientCAFile), kubeadmClient)
 	errs := []error{errors.New("none of its own is valid for a client")}
-	for _, files := range append([]nameplate.KeyPair{{CertFile: kubeadm + ".crt", KeyFile: kubeadm + ".key"}}, s.KeyPairs...) {
+	for i, files := range append([]nameplate.KeyPair{{CertFile: kubeadm + ".crt", KeyFile: kubeadm + ".key"}}, s.KeyPairs...) {
 		pair, err := s.loadClient(files, roots)
 		if err == nil {
 			return pair, files.CertFile, nil
 		}
-		if !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, fmt.Errorf("  %s: %w", files.CertFile, err))
+		if i > 0 || !errors.Is(err, fs.ErrNotExist) { // only kubeadm has the first pair
+			errs = append(errs, fmt.Errorf("  %w", err))
 		}
 	}
 	return nil, "", errors.Join(errs...)
 }
 
-func (s *Server) loadClient(files nameplate.KeyPair, roots *x509.CertPool) (*tls.Certificate, error) {
-	cert, err := readFile(s.process, files.CertFile, pemfile.Read)
+// loadPair returns a key pair and its chain. An error names the file.
+func (s *Server) loadPair(files nameplate.KeyPair) (*tls.Certificate, []*x509.Certificate, error) {
+	cert, err := s.readPEM(files.CertFile)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	key, err := readFile(s.process, files.KeyFile, pemfile.Read)
+	key, err := s.readPEM(files.KeyFile)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	pair, err := pemfile.KeyPair(cert, key)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	chain, err := x509.ParseCertificates(slices.Concat(pair.Certificate...))
+	if err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", files.CertFile, err)
+	}
+	return &pair, chain, nil
+}
+
+func (s *Server) loadClient(files nameplate.KeyPair, roots *x509.CertPool) (*tls.Certificate, error) {
+	pair, chain, err := s.loadPair(files)
 	if err != nil {
 		return nil, err
 	}
@@ -69,8 +91,10 @@ func (s *Server) loadClient(files nameplate.KeyPair, roots *x509.CertPool) (*tls
 	for _, c := range chain[1:] {
 		o.Intermediates.AddCert(c)
 	}
-	_, err = chain[0].Verify(o)
-	return &pair, err
+	if _, err := chain[0].Verify(o); err != nil {
+		return nil, fmt.Errorf("%s: %w", files.CertFile, err)
+	}
+	return pair, nil
 }
 
 // RootPassword reads the server's --initial-root-password-file.
@@ -78,7 +102,7 @@ func (s *Server) RootPassword() (string, error) {
 	return readFile(s.process, s.RootPasswordFile, passwordfile.Read)
 }
 
-// readFile opens a file under rule 3, and calls read with a name for the open file.
+// readFile opens a file under rule 3, and calls read with a name for the open file. An error has the real name.
 func readFile[T any](p *process, path string, read func(string) (T, error)) (none T, _ error) {
 	f, err := p.open(path, os.O_RDONLY|syscall.O_NONBLOCK)
 	if err != nil {
@@ -88,5 +112,9 @@ func readFile[T any](p *process, path string, read func(string) (T, error)) (non
 	if _, err := statPlain(f); err != nil {
 		return none, err
 	}
-	return read(nameOfOpen(f))
+	content, err := read(nameOfOpen(f))
+	if err != nil {
+		return none, errors.New(strings.ReplaceAll(err.Error(), nameOfOpen(f), path))
+	}
+	return content, nil
 }

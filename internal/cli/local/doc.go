@@ -8,6 +8,10 @@
 //  3. A file that a nameplate names is opened inside the process's root directory, and as the process's user. So a server cannot make
 //     the caller use a key or a password that the server could not read.
 //  4. The server grants nothing. The caller is an ordinary client, with credentials from files that it may read.
+//  5. A directory that a nameplate names must open under rule 3, and the caller gets a path to that very directory. This is checked
+//     once. Outside of Server.AsUser the caller then uses the path with its own permissions, as if the operator had typed it.
+//  6. A setting must not make the caller run a program, or read further files outside of rule 3. The exception is a server with the
+//     caller's user and mounts, which could do that itself.
 //
 // A Server is safe for concurrent use.
 package local

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +15,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 )
 
@@ -26,9 +29,33 @@ type Machine struct {
 	Servers []*Server
 	// PassedOver has a sentence for each other server.
 	PassedOver []string
+	// Instead is what the messages of Only and Absence advise. The caller may set it.
+	Instead Alternative
 	// partial is set if the caller may not look into all processes.
 	partial bool
 }
+
+// Alternative is the flag with which a command does without the search. The zero value is --endpoints.
+type Alternative struct {
+	// Flag is the name, without dashes.
+	Flag string
+	// Value returns the flag's value for a server, or "". It may be nil.
+	Value func(*nameplate.Settings) string
+}
+
+// of returns the flag for one server, for a shell.
+func (a Alternative) of(s *Server) string {
+	switch {
+	case a.Flag == "":
+		return s.Flag()
+	case a.Value == nil || s.Settings == nil || a.Value(s.Settings) == "":
+		return "its --" + a.Flag
+	}
+	return printable.Escape(condition.Command("--" + a.Flag + "=" + a.Value(s.Settings)))
+}
+
+// FlagName returns the flag with its dashes.
+func (a Alternative) FlagName() string { return "--" + cmp.Or(a.Flag, "endpoints") }
 
 // Search looks at the processes in proc, which is /proc outside of tests.
 func Search(proc string) (*Machine, error) {
@@ -73,7 +100,7 @@ func (m *Machine) examine(p *process, trusted []int) error {
 		return err
 	}
 	switch {
-	case !p.sharesNetwork():
+	case !p.shares("net"):
 		m.passOver(p, "has a network of its own: run the command in its container")
 		return nil
 	case !slices.Contains(trusted, p.uid):
@@ -123,9 +150,9 @@ func (m *Machine) Only() (*Server, error) {
 	case 1:
 		return m.Servers[0], nil
 	}
-	lines := []string{"several servers run on this machine. Name one:"}
+	lines := []string{"several servers run on this machine. Name one, without --local:"}
 	for _, s := range m.Servers {
-		lines = append(lines, fmt.Sprintf("  %v: %s", s, s.Flag()))
+		lines = append(lines, fmt.Sprintf("  %v: %s", s, m.Instead.of(s)))
 	}
 	return nil, errors.New(strings.Join(lines, "\n"))
 }
@@ -135,8 +162,12 @@ func (m *Machine) Absence() string {
 	switch {
 	case len(m.PassedOver) > 0:
 		return "No server runs on this machine that the command may choose.\n" + strings.Join(m.PassedOver, "\n")
+	case m.partial && m.Instead.Flag != "":
+		return "No server runs on this machine that this user can see. Run the command as root, or replace --local with " + m.Instead.FlagName() + "."
 	case m.partial:
 		return "No server runs on this machine that this user can see. Run the command as root, start the server, or give --endpoints."
+	case m.Instead.Flag != "":
+		return "No server runs on this machine. For one that is stopped or of an older release, replace --local with " + m.Instead.FlagName() + "."
 	}
 	return "No server runs on this machine. Start it, or give --endpoints for one that is elsewhere or of an older release."
 }

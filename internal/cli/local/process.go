@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 )
 
 const (
@@ -25,6 +26,9 @@ type process struct {
 	// readUser sets these fields.
 	uid, gid int
 	groups   []int
+
+	// copies holds the *os.File behind each path that Server.File has made.
+	copies sync.Map
 }
 
 // descriptors returns the paths of the descriptors whose link has this target.
@@ -79,18 +83,20 @@ func (p *process) userName() string {
 	return id
 }
 
-// sharesNetwork reports whether the process is in the caller's network namespace. On a kernel without those, both links are missing.
-func (p *process) sharesNetwork() bool {
-	own, _ := os.Readlink("/proc/self/ns/net")
-	its, _ := os.Readlink(filepath.Join(p.dir, "ns/net"))
+// shares reports whether the process is in the caller's namespace of a kind. On a kernel without those, both links are missing.
+func (p *process) shares(kind string) bool {
+	own, _ := os.Readlink("/proc/self/ns/" + kind)
+	its, _ := os.Readlink(filepath.Join(p.dir, "ns", kind))
 	return own == its
 }
+
+var errNotPlain = errors.New("not a small regular file")
 
 // statPlain refuses a file whose reading might not end.
 func statPlain(f *os.File) (fs.FileInfo, error) {
 	info, err := f.Stat()
 	if err == nil && (!info.Mode().IsRegular() || info.Size() > maxFileSize) {
-		err = fmt.Errorf("%s is not a small regular file", f.Name())
+		err = fmt.Errorf("%s is %w", f.Name(), errNotPlain)
 	}
 	return info, err
 }

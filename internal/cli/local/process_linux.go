@@ -25,18 +25,45 @@ func (p *process) open(path string, flags int) (f *os.File, _ error) {
 		return nil, err
 	}
 	defer root.Close()
+	err = p.asUser(func() (err error) {
+		f, err = openInRoot(root, path, flags)
+		return err
+	})
+	return f, err
+}
+
+func (p *process) asUser(do func() error) (err error) {
 	if p.uid == os.Geteuid() {
-		return openInRoot(root, path, flags)
+		return do()
 	}
-	var opening sync.WaitGroup
-	opening.Go(func() {
+	var running sync.WaitGroup
+	running.Go(func() {
 		runtime.LockOSThread() // never unlocked, so no other goroutine gets this thread
 		if err = p.lendUserToThread(); err == nil {
-			f, err = openInRoot(root, path, flags)
+			err = do()
 		}
 	})
-	opening.Wait()
-	return f, err
+	running.Wait()
+	return err
+}
+
+// checkWritable uses the permissions of the calling thread. Linux before 5.8 uses those of the process.
+func checkWritable(dir string) error {
+	return unix.Faccessat(unix.AT_FDCWD, dir, unix.W_OK, unix.AT_EACCESS)
+}
+
+// memoryFile returns a file that is in no directory.
+func memoryFile(name string, data []byte) (*os.File, error) {
+	fd, err := unix.MemfdCreate("keelson-copy", unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("memfd_create", err)
+	}
+	f := os.NewFile(uintptr(fd), name)
+	_, err = f.Write(data)
+	if err = errors.Join(err, f.Chmod(0o400)); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
 }
 
 // lendUserToThread gives the calling thread the process's rights to files, in place of its own.

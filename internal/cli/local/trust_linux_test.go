@@ -111,6 +111,41 @@ func TestOnlyItsOwnSockets(t *testing.T) {
 	}
 }
 
+func TestOnlyItsOwnDirectories(t *testing.T) {
+	dir := t.TempDir()
+	root := dir + "/root"
+	check(t, errors.Join(os.MkdirAll(root+"/private", 0o700), os.Chmod(root, 0o755), os.Symlink(dir, root+"/out")))
+	s := &Server{process: &process{dir: dir, uid: os.Geteuid()}}
+	for path, want := range map[string]string{"/private": root + "/private", "/out": "", dir: "", "/..": ""} {
+		if got, err := s.Dir(path); got != want {
+			t.Errorf("%s: got %q and the error %v, want %q", path, got, err, want)
+		}
+	}
+	s = &Server{process: &process{dir: dir, uid: 54321, gid: 54321}}
+	if _, err := s.Dir("/private"); !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("got the error %v for a directory that the server's user may not read", err)
+	}
+	if _, err := s.WritableDir("/"); !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("got the error %v for a directory that the server's user may not write", err)
+	}
+}
+
+func TestDatabaseOfAnotherUser(t *testing.T) {
+	for url, want := range map[string]string{
+		"postgres://u@db/k?sslmode=require": "postgres://u@db/k?passfile=%2Fdev%2Fnull&sslcert=&sslkey=&sslmode=require",
+		"postgres://u@db/k?sslkey=/missing": "",
+		"postgres://u@db/k?servicefile=/f":  "",
+		"postgres:///k?host=/run":           "",
+		"host=db":                           "",
+	} {
+		s := &Server{process: &process{dir: t.TempDir(), uid: 54321}}
+		s.Settings = &nameplate.Settings{Database: &nameplate.Database{URL: url}}
+		if got, err := s.DatabaseURL(); got != want {
+			t.Errorf("%s: got %q and the error %v, want %q", url, got, err, want)
+		}
+	}
+}
+
 func TestOnlyItsOwnFiles(t *testing.T) {
 	dir := t.TempDir()
 	root := dir + "/root"

@@ -14,10 +14,10 @@ var MemberAccept = &command.Command{
 	Name:    "member accept",
 	Summary: "Give up the writes of a superseded member, so that it joins the cluster that serves.",
 	Examples: [2]string{
-		"keelson member accept --data-dir /var/lib/keelson --dry-run",
+		"keelson member accept --local --dry-run",
 		"keelson member accept --data-dir /var/lib/keelson",
 	},
-	Usage: []string{"[--data-dir DIR] [--dry-run]"},
+	Usage: []string{"[--local | --data-dir DIR] [--dry-run]"},
 	Details: `A member is superseded if its cluster has gone on with another history, and the member may have writes which that history
 lacks. Its log then says so. Run the command beside that server, while it runs. In Kubernetes:
 
@@ -38,7 +38,7 @@ func (o *memberAcceptCommand) Run(ctx context.Context, p *command.Program, _ []s
 	if o.dryRun {
 		return o.preview(ctx, p, datadir.Accept, "This would set its data aside in member.removed, and give up the writes that only it has.")
 	}
-	switch err := o.call(ctx, datadir.Accept.Give); {
+	switch err := o.call(ctx, p.Flags, datadir.Accept.Give); {
 	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nRun the command beside the server whose log has the condition superseded or damaged_member, while that server runs", err)
 	case err != nil:

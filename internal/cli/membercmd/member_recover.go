@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
@@ -16,10 +17,10 @@ var MemberRecover = &command.Command{
 	Name:    "member recover",
 	Summary: "Restart a cluster with --peers from one member, after it has lost its majority for good.",
 	Examples: [2]string{
-		"keelson member recover --data-dir /var/lib/keelson --dry-run",
+		"keelson member recover --local --dry-run",
 		"keelson member recover --data-dir /var/lib/keelson",
 	},
-	Usage: []string{"[--data-dir DIR] [--accept-loss] [--dry-run]"},
+	Usage: []string{"[--local | --data-dir DIR] [--accept-loss] [--dry-run]"},
 	Details: `Run the command beside the running member with the newest data. The members' logs name that member. In Kubernetes:
 
   kubectl exec POD -- keelson member recover
@@ -46,6 +47,7 @@ type memberOrder struct {
 func (o *memberOrder) Define(f *command.Flags) {
 	o.timeout = 30 * time.Second
 	f.Server("--data-dir DIR", "the running member's data directory; KEELSON_DATA_DIR or ETCD_DATA_DIR if not given", &o.dataDir)
+	flaggroup.DefineLocal(f)
 	f.Own("--timeout DURATION", "how long to wait for the member's answer; 30s if not given", &o.timeout)
 	f.DryRun("ask the member whether it would obey, say what would be lost", &o.dryRun)
 	f.Output(`"changed"`)
@@ -54,7 +56,7 @@ func (o *memberOrder) Define(f *command.Flags) {
 // preview prints the server's view and the effect of the order, or returns the server's refusal.
 func (o *memberOrder) preview(ctx context.Context, p *command.Program, order datadir.Order, effect string) error {
 	var state string
-	err := o.call(ctx, func(ctx context.Context, dataDir string) (err error) {
+	err := o.call(ctx, p.Flags, func(ctx context.Context, dataDir string) (err error) {
 		state, err = order.Preview(ctx, dataDir)
 		return err
 	})
@@ -69,20 +71,24 @@ func (o *memberOrder) preview(ctx context.Context, p *command.Program, order dat
 }
 
 // call checks the flags, and runs ask within --timeout. The error wraps datadir.ErrNoServer if nobody has taken the order in time.
-func (o *memberOrder) call(ctx context.Context, ask func(ctx context.Context, dataDir string) error) error {
+func (o *memberOrder) call(ctx context.Context, f *command.Flags, ask func(ctx context.Context, dataDir string) error) error {
+	return flaggroup.InDataDir(f, o.dataDir, func(dataDir string) error { return o.callIn(ctx, dataDir, ask) })
+}
+
+func (o *memberOrder) callIn(ctx context.Context, dataDir string, ask func(ctx context.Context, dataDir string) error) error {
 	switch {
-	case o.dataDir == "":
-		return command.UsageError("give the member's data directory, with --data-dir or ETCD_DATA_DIR")
+	case dataDir == "":
+		return command.UsageError("give the member's data directory, with --data-dir or ETCD_DATA_DIR. --local finds it")
 	case o.timeout <= 0:
 		return command.UsageError("--timeout must be more than 0")
 	}
 	bounded, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
-	switch err := ask(bounded, o.dataDir); {
+	switch err := ask(bounded, dataDir); {
 	case errors.Is(err, datadir.ErrNoServer) && ctx.Err() != nil:
 		return errors.New("interrupted: the order is withdrawn, and nothing has changed")
 	case errors.Is(err, datadir.ErrNoServer):
-		return fmt.Errorf("%s: %w, so nothing has changed", printable.Name(o.dataDir), err)
+		return fmt.Errorf("%s: %w, so nothing has changed", printable.Name(dataDir), err)
 	case err != nil:
 		return errors.New(printable.Escape(err.Error()))
 	}
@@ -107,7 +113,7 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 	if o.dryRun {
 		return o.preview(ctx, p, order, "This would make it the only member, and raise the revision by 1,000,000,000. Writes that it lacks would be lost.")
 	}
-	switch err := o.call(ctx, order.Give); {
+	switch err := o.call(ctx, p.Flags, order.Give); {
 	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%w.\nIf the member is stopped, or runs without --peers, start it once with --force-new-cluster instead.\n"+
 			"A server without data cannot recover: use the member with the newest data, or restore a backup", err)

@@ -22,7 +22,6 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
-	"github.com/keelson-io/keelson/server"
 )
 
 // Backup is "keelson backup".
@@ -34,10 +33,11 @@ var Backup = &command.Command{
 		"keelson backup --backup-to /mnt/backups",
 		"keelson backup --backup-to s3://backups/shop --backup-keep 7 --dry-run",
 	},
-	Usage: []string{"--backup-to BACKUP [flags]"},
+	Usage: []string{"--backup-to BACKUP [flags]", "--local [flags]"},
 	Details: `A backup is a snapshot of a running Keelson or etcd. It is read back after it was stored. Then older backups are removed, if
 a flag says so. A server that makes backups in the same destination removes this one by its own rules. Names, destinations and flags are
-those of --backup-schedule, and the server's KEELSON_BACKUP_* variables count here too.
+those of --backup-schedule, and the server's KEELSON_BACKUP_* variables count here too. --local takes the server's destination and encryption,
+but not its --backup-keep or --backup-keep-for.
 
 keelson restore restores it.`,
 	NewRunner: func() command.Runner { return new(backupCommand) },
@@ -69,7 +69,7 @@ func (c *backupCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	if c.dryRun {
 		return c.preview(ctx, p, place)
 	}
-	target, err := server.BackupTarget(c.place.Server, p.Getenv)
+	target, err := c.place.Target()
 	if err != nil {
 		return err
 	}

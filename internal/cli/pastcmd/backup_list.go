@@ -25,7 +25,7 @@ var BackupList = &command.Command{
 		"keelson backup list --from /mnt/backups",
 		"keelson backup list --from s3://backups/shop -w table",
 	},
-	Usage:     []string{"--from BACKUP [flags]"},
+	Usage:     []string{"--from BACKUP [flags]", "--local [flags]"},
 	Details:   `The list needs no key. For a host's destination it shows the stores, also the purged ones, and the folder of each.`,
 	NewRunner: func() command.Runner { return new(backupListCommand) },
 }
@@ -33,6 +33,8 @@ var BackupList = &command.Command{
 type backupListCommand struct{ place flaggroup.Place }
 
 func (c *backupListCommand) Define(f *command.Flags) {
+	c.place.TakesHost = true
+	c.place.Offline = true
 	c.place.DefineToRead(f)
 	f.Output("an object for each timeline, each snapshot and each store of a host", command.FormatTable)
 	f.Under(command.OtherSpellings, func() {

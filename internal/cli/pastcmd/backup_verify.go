@@ -23,12 +23,12 @@ var BackupVerify = &command.Command{
 		"keelson backup verify --from /mnt/backups",
 		"keelson backup verify --from s3://backups/shop --endpoints 127.0.0.1:2379",
 	},
-	Usage: []string{"--from BACKUP [--endpoints URL] [flags]"},
+	Usage: []string{"--from BACKUP [--endpoints URL] [flags]", "--local [flags]"},
 	Details: `The command reads every object, checks the chain, replays the log, and checks that each base equals the replay up to it. It
 also checks the SHA-256 of every snapshot there, unless --timeline is given. It changes nothing, and the server may
 go on.
 
-With --endpoints or ETCDCTL_ENDPOINTS it first waits until the backup has the server's newest write, and fails if that takes
+With --local, --endpoints or ETCDCTL_ENDPOINTS it first waits until the backup has the server's newest write, and fails if that takes
 longer than --max-lag. It then compares the keys at the backup's newest revision with those of the server.
 
 The exit code is 0 if the backup is proved, or has passed --checksums-only. It is 1 if not, and 2 for wrong usage.`,
@@ -55,9 +55,10 @@ func (c *verifyCommand) Define(f *command.Flags) {
 // complete checks the flags, and fills in c.opts.
 func (c *verifyCommand) complete(f *command.Flags) (err error) {
 	o := &c.opts
-	o.Store, o.Timeline = c.source.Store, c.source.Timeline
+	o.Timeline = c.source.Timeline
 	named := c.client.GivenFlag() != "" || f.Given("max-lag") // any of these flags asks for the comparison
-	if (named || f.InEnviron("endpoints") && !o.ChecksumsOnly) && c.client.Endpoints != "" {
+	implied := flaggroup.Local(f) || f.InEnviron("endpoints")
+	if (named || implied && !o.ChecksumsOnly) && c.client.Endpoints != "" {
 		o.Connect = c.client.Connect
 	}
 	switch {
@@ -73,7 +74,10 @@ func (c *verifyCommand) complete(f *command.Flags) (err error) {
 	if o.Place, err = c.source.Open(); err != nil {
 		return err
 	}
-	o.Identities, err = c.source.Identities()
+	o.Store = c.source.Store
+	if !o.ChecksumsOnly {
+		o.Identities, err = c.source.Identities()
+	}
 	return err
 }
 

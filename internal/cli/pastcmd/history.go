@@ -24,6 +24,7 @@ var History = &command.Command{
 		"PREFIX [flags]",
 		"--namespace NAMESPACE [flags]",
 		"PREFIX --from SOURCE [flags]",
+		"PREFIX --local --from-backup [flags]",
 	},
 	Details: `The prefix "" means all keys. Changes that are compacted are shown too: the server's --history-retention says for how long
 they are kept. Objects of Kubernetes are shown as YAML.
@@ -60,7 +61,8 @@ func (c *historyCommand) Define(f *command.Flags) {
 	f.Own("--diff", "show what each change made different", &c.diff)
 	f.Own("--expand", "list each key of a deletion of many keys", &c.expand)
 	f.Output("an object for each change. JSON and YAML have the values", command.FormatTable, formatYAML)
-	c.source.Define(f)
+	c.source.Offline = true
+	c.source.DefineOptional(f)
 	c.client.Define(f)
 }
 

@@ -47,7 +47,8 @@ terminal it exits with 1. --to or --timeline accepts that loss.
 
 For a cluster, restore one member first. The command prints the flags for the others. With --peers, restore only the first
 peer, which serves once all have joined. If a machine is lost, give --alone on any one peer: it serves at once.
-Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.`,
+Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.
+--local takes only the backup of a running server: use it with --dry-run, or with another --data-dir for a copy.`,
 	MaxArgs:   command.AnyNumber,
 	Synonyms:  []string{"backup restore"},
 	NewRunner: func() command.Runner { return new(restoreCommand) },
@@ -75,6 +76,11 @@ func (c *restoreCommand) Define(f *command.Flags) {
 func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []string) error {
 	if len(args) > 0 {
 		return command.UsageError("unexpected argument %q: give the backup as --from, a moment as --to, and the new store as --data-dir", args[0])
+	}
+	if !c.dryRun {
+		if err := flaggroup.RefuseRunning(p.Flags); err != nil {
+			return err
+		}
 	}
 	r := &c.request
 	o, err := c.source.Options(r.At)

@@ -80,7 +80,7 @@ func (c *rewindCommand) Define(f *command.Flags) {
 	f.Own("--max-txn-ops N", fmt.Sprintf("the largest number of keys in a transaction; %d if not given, or fewer if the server allows no more", usualMaxOps), &o.MaxOps)
 	f.Own("--list", fmt.Sprintf("print a line for each key. Otherwise a rewind of more than %d keys prints a summary", maxListed), &c.list)
 	f.Output("an object for each key, and one for the summary")
-	c.source.Define(f)
+	c.source.DefineOptional(f)
 	c.client.Define(f)
 }
 

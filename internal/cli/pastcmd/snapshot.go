@@ -51,6 +51,7 @@ type statusCommand struct{ place flaggroup.Place }
 func (c *statusCommand) Define(f *command.Flags) {
 	f.Output("the fields of etcdutl", command.FormatTable, "fields")
 	c.place.DefineIdentity(f)
+	flaggroup.DefineLocal(f)
 	c.place.DefineBucket(f)
 }
 

@@ -71,6 +71,9 @@ func (c *snapshotRestoreCommand) Run(ctx context.Context, p *command.Program, ar
 	case c.bump > restore.MaxRevision:
 		return command.UsageError("--bump-revision %d is too large", c.bump)
 	}
+	if err := flaggroup.RefuseRunning(p.Flags); err != nil {
+		return err
+	}
 	if err := flaggroup.CompleteDestination(p.Flags, &c.opts); err != nil {
 		return err
 	}

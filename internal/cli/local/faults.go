@@ -1,0 +1,56 @@
+package local
+
+import (
+	"crypto/x509"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/nameplate"
+)
+
+// CurrentConditions returns the conditions of the nameplate, and the faults of the TLS files that the server has not noticed yet.
+// A caller that those faults keep out cannot ask the server to check.
+func (s *Server) CurrentConditions(now time.Time) []nameplate.Condition {
+	all := slices.Clone(s.Conditions)
+	seen := map[string]bool{} // several flags may name one file
+	add := func(name condition.Name, text, remedy string) {
+		reported := slices.ContainsFunc(s.Conditions, func(c nameplate.Condition) bool { return c.Name == string(name) })
+		if !reported && !seen[text] {
+			all = append(all, nameplate.Condition{Name: string(name), Severity: string(name.Kind().Severity), Since: now, Text: text, Remedy: remedy})
+		}
+		seen[text] = true
+	}
+	// One valid certificate is enough: after a rotation the old CA stays in the file.
+	judge := func(path string, certs []*x509.Certificate, err error) {
+		switch {
+		case errors.Is(err, errNotPlain): // a pipe can be read only once
+		case err != nil:
+			add(condition.CertificateUnusable, err.Error(), "Fix the file. Until then the server uses what it has read before")
+		case !slices.ContainsFunc(certs, func(c *x509.Certificate) bool { return whyInvalid(c, now) == "" }):
+			add(condition.CertificateExpiring, "the certificate in "+path+" "+whyInvalid(certs[0], now),
+				"Replace the file with a renewed one. The server reads it without a restart")
+		}
+	}
+	for _, files := range s.KeyPairs {
+		_, chain, err := s.loadPair(files)
+		judge(files.CertFile, chain[:min(1, len(chain))], err)
+	}
+	if s.ClientCAFile != "" {
+		certs, err := s.authorities(x509.ExtKeyUsageClientAuth)
+		judge(s.ClientCAFile, certs, err)
+	}
+	return all
+}
+
+// whyInvalid returns "" if the certificate is valid at that time.
+func whyInvalid(c *x509.Certificate, now time.Time) string {
+	switch {
+	case now.After(c.NotAfter):
+		return "has expired"
+	case now.Before(c.NotBefore):
+		return "is not valid before " + c.NotBefore.UTC().Format(time.RFC3339) + " (check this machine's clock first)"
+	}
+	return ""
+}
