@@ -15,6 +15,18 @@ import (
 // revocation list and the allowed names. An empty TrustedCAFile means the system's CAs.
 // If unverified is true, the server's certificate chain and host name are not verified. Self-signed certificates require that.
 func NewClientTLS(o TLSOptions, unverified bool) (func() *tls.Config, error) {
+	t, err := LoadClientTLS(o, unverified)
+	if err != nil {
+		return nil, err
+	}
+	return t.Config, nil
+}
+
+// ClientTLS is the TLS configuration for dialing other members. It is safe for concurrent use.
+type ClientTLS struct{ files *reloader }
+
+// LoadClientTLS is like NewClientTLS. Its result also reports on the files.
+func LoadClientTLS(o TLSOptions, unverified bool) (*ClientTLS, error) {
 	if (o.CertFile == "") != (o.KeyFile == "") {
 		return nil, fmt.Errorf("%w[key: %v, cert: %v]", ErrNoKeyPair, o.KeyFile, o.CertFile)
 	}
@@ -25,7 +37,25 @@ func NewClientTLS(o TLSOptions, unverified bool) (func() *tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	return files.current, nil
+	return &ClientTLS{files}, nil
+}
+
+// Config reloads changed files, and returns the last good configuration. The pointer changes only when the files in use do.
+func (t *ClientTLS) Config() *tls.Config { return t.files.current() }
+
+// Check is like TLS.Check.
+func (t *ClientTLS) Check() error {
+	if t == nil {
+		return nil
+	}
+	return t.files.check()
+}
+
+// Flaw returns why the certificate in use seems unfit for its Purpose, or nil. It can explain a refusal, but does not predict one.
+func (t *ClientTLS) Flaw() error {
+	t.files.mu.Lock()
+	defer t.files.mu.Unlock()
+	return t.files.options.flawIn(t.files.used)
 }
 
 func (o TLSOptions) clientConfig(files tlsFiles, unverified bool) (*tls.Config, error) {

@@ -7,7 +7,7 @@
 // Reverse proxies mix gRPC calls and other requests on one connection. shared.go passes the non-gRPC requests to the http.Handler.
 //
 // TLS files, including CAs and the revocation list, are reloaded when they change.
-// If the new files are unusable, for example half written, the old ones stay in use.
+// If the new files are unusable, for example half written, the old ones stay in use. renewal.go has the rules.
 //
 // The package must not know what is served, or the names of the flags.
 //

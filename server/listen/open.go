@@ -46,6 +46,9 @@ type Listener struct {
 // Addr returns the bound address. If the URL had port 0, the address has the port that the system chose.
 func (l *Listener) Addr() net.Addr { return l.socket.Addr() }
 
+// TLS returns the value of Options.TLS.
+func (l *Listener) TLS() *TLS { return l.tls }
+
 // URL returns the URL that a client on this machine can use to connect to the listener.
 func (l *Listener) URL() url.URL {
 	// Set Opaque instead of Path, so that the path is not escaped. etcd's client would not unescape it.

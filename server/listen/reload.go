@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"log/slog"
 	"os"
 	"slices"
@@ -35,27 +36,35 @@ func (files tlsFiles) authorities(use x509.ExtKeyUsage) (*x509.CertPool, error) 
 
 // reloader holds a TLS configuration. It rebuilds the configuration at the first handshake after a file has changed.
 type reloader struct {
-	log   *slog.Logger
-	paths [len(tlsFiles{})]string
-	load  func(tlsFiles) (*tls.Config, error)
+	options TLSOptions
+	log     *slog.Logger
+	paths   [len(tlsFiles{})]string
+	load    func(tlsFiles) (*tls.Config, error)
+	pipes   [len(tlsFiles{})]bool // these files can be read only once
 
 	mu        sync.Mutex
 	config    *tls.Config
 	used      tlsFiles // the files that config was built from
 	stamps    []stamp  // the state of the files at the last read
-	loadError string   // why the last reload failed; empty if it succeeded
+	loadError error    // why some of those files are not in use
 	reminder  reminder.Reminder
 }
 
 // newReloader loads the initial configuration.
 func newReloader(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*reloader, error) {
-	f := &reloader{log: cmp.Or(o.Log, slog.New(slog.DiscardHandler)), load: load}
+	f := &reloader{options: o, log: cmp.Or(o.Log, slog.New(slog.DiscardHandler)), load: load}
 	f.paths = [...]string{certFile: o.CertFile, keyFile: o.KeyFile, authorityFile: o.TrustedCAFile, crlFile: o.CRLFile}
 	// Record the metadata before reading the files. If a file changes in between, the next check detects the change.
 	f.stamps = f.stamp()
 	var err error
-	if f.used, err = f.read(); err != nil {
-		return nil, err
+	for i, path := range f.paths {
+		if path == "" {
+			continue
+		}
+		f.pipes[i] = f.stamps[i].irregular()
+		if f.used[i], err = pemfile.Read(path); err != nil {
+			return nil, err
+		}
 	}
 	if f.config, err = load(f.used); err != nil {
 		return nil, err
@@ -68,64 +77,83 @@ func newReloader(o TLSOptions, load func(tlsFiles) (*tls.Config, error)) (*reloa
 	return f, nil
 }
 
-func (f *reloader) read() (tlsFiles, error) {
-	var files tlsFiles
-	for i, path := range f.paths {
-		if path == "" {
-			continue
-		}
-		var err error
-		if files[i], err = pemfile.Read(path); err != nil {
-			return files, err
-		}
-	}
-	return files, nil
-}
+// retryPause is the time after which unusable files are tried again. A certificate may have become valid, or a file readable.
+const retryPause = time.Second
 
 // current reloads changed files and returns the last good configuration.
 func (f *reloader) current() *tls.Config {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if now := f.stamp(); !slices.EqualFunc(now, f.stamps, stamp.same) {
-		f.stamps = now
-		f.loadError = ""
-		if err := f.reload(); err != nil {
-			f.loadError = err.Error()
-		} else {
-			f.reminder.Over()
-		}
+	retry := f.loadError != nil && time.Since(f.stamps[0].seen) >= retryPause
+	if retry || !slices.EqualFunc(f.stamp(), f.stamps, stamp.same) {
+		f.reload()
 	}
-	if f.loadError != "" && f.reminder.Due(f.loadError) {
-		f.log.Warn("TLS files have changed but cannot be used; the earlier ones stay in use", "cert-file", f.paths[certFile], "error", f.loadError)
+	if f.loadError != nil && f.reminder.Due(f.loadError.Error()) {
+		f.log.Warn("TLS files have changed but cannot be used; the earlier ones stay in use", "cert-file", f.paths[certFile], "error", f.loadError.Error())
 	}
 	return f.config
 }
 
-// reload rebuilds the configuration if the content of a file has changed.
-func (f *reloader) reload() error {
-	fresh, err := f.read()
-	if err != nil {
-		return err
-	}
-	changed := false
-	for i, file := range fresh {
-		if file.Same(f.used[i]) {
-			continue
+// check reads the files even if their stamps are the same, because permissions may have changed.
+func (f *reloader) check() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.reload()
+	return f.loadError
+}
+
+// reload uses as many of the changed files as it can. A bad certificate must not hold up a revocation.
+func (f *reloader) reload() {
+	f.stamps = f.stamp()
+	f.loadError = nil
+	fresh := f.used
+	for i := range fresh {
+		if file, err := f.reread(i); err != nil {
+			f.loadError = cmp.Or(f.loadError, err)
+		} else {
+			fresh[i] = file
 		}
-		changed = true
-		// Reject a half-written file, even if some of its certificates are complete.
-		if err := file.Damage(); err != nil {
-			return err
-		}
 	}
-	if !changed {
+	for _, firstFresh := range []int{certFile, authorityFile, crlFile} {
+		copy(fresh[:firstFresh], f.used[:])
+		err := f.use(fresh)
+		if err == nil {
+			break
+		}
+		f.loadError = cmp.Or(f.loadError, err)
+	}
+	if f.loadError == nil {
+		f.reminder.Over()
+	}
+}
+
+// reread returns f.used[i] if the content is the same.
+func (f *reloader) reread(i int) (*pemfile.File, error) {
+	if f.paths[i] == "" || f.pipes[i] {
+		return f.used[i], nil
+	}
+	if f.stamps[i].irregular() {
+		return nil, fmt.Errorf("%s is not a regular file", f.paths[i])
+	}
+	file, err := pemfile.Read(f.paths[i])
+	if err != nil || file.Same(f.used[i]) {
+		return f.used[i], err
+	}
+	return file, file.Damage() // reject a half-written file, even if some of its certificates are complete
+}
+
+func (f *reloader) use(files tlsFiles) error {
+	if files == f.used {
 		return nil
 	}
-	config, err := f.load(fresh)
+	config, err := f.load(files)
 	if err != nil {
 		return err
 	}
-	f.config, f.used = config, fresh
+	if err := f.options.judgeRenewal(f.used, files); err != nil {
+		return err
+	}
+	f.config, f.used = config, files
 	f.log.Info("TLS files have changed; new connections use them", "cert-file", f.paths[certFile])
 	return nil
 }
@@ -135,6 +163,8 @@ type stamp struct {
 	info os.FileInfo // nil if the file is missing
 	seen time.Time
 }
+
+func (a stamp) irregular() bool { return a.info != nil && !a.info.Mode().IsRegular() }
 
 // settling is the period after a write during which a file always counts as possibly changed. File times are coarse, so a second
 // write within this period may leave the modification time unchanged.

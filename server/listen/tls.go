@@ -45,6 +45,8 @@ type TLSOptions struct {
 	// CipherSuites, MinVersion and MaxVersion are as in tls.Config. A MinVersion below TLS 1.2, or 0, means TLS 1.2.
 	CipherSuites           []uint16
 	MinVersion, MaxVersion uint16
+	// Purpose, if set, keeps the files in use when changed ones would no longer serve it.
+	Purpose *Purpose
 	// Log records successful and failed reloads of the files. It may be nil.
 	Log *slog.Logger
 }
@@ -68,6 +70,14 @@ func NewTLS(o TLSOptions) (*TLS, error) {
 	}
 	files, err := newReloader(o, o.serverConfig)
 	return &TLS{options: o, files: files}, err
+}
+
+// Check reloads the files. It returns nil if those on the disk are now in use, or if t is nil.
+func (t *TLS) Check() error {
+	if t == nil {
+		return nil
+	}
+	return t.files.check()
 }
 
 // verifiesClients reports whether clients must present a certificate.
