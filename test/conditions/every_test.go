@@ -42,6 +42,7 @@ var scenes = map[condition.Name]scene{
 	condition.WritesLost:           writesLost,
 	condition.CertificateExpiring:  certificateExpiring,
 	condition.CertificateUnusable:  certificateUnusable,
+	condition.URLUnusable:          urlUnusable,
 	condition.KinePutBack:          kinePutBack,
 	condition.KineUnnoted:          kineUnnoted,
 	condition.CheckHangs:           checkHangs,

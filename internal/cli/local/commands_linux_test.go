@@ -122,7 +122,9 @@ func TestCertificates(t *testing.T) {
 	m, address := newMachine(t), ports.Address(t)
 	pki := testcert.NewDir(t, ".")
 	pki.Save("server", testcert.Root("another").Server("elsewhere.example"))
-	m.serve("https://"+address, "--cert-file server.crt --key-file server.key --trusted-ca-file ca.crt --client-cert-auth")
+	// The status would report an advertised host that the certificate lacks.
+	advertise := " --advertise-client-urls https://0.0.0.0" + address[strings.LastIndex(address, ":"):]
+	m.serve("https://"+address, "--cert-file server.crt --key-file server.key --trusted-ca-file ca.crt --client-cert-auth"+advertise)
 	m.await("status --local", 1, "give --cert and --key", "server.crt")
 	pki.Issue("mine")
 	m.await("status --local --cert mine.crt --key mine.key", 0)

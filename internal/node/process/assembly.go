@@ -44,6 +44,9 @@ type assembly struct {
 	group  store.Group
 	closer io.Closer // closes the log, and all connections to other servers
 
+	// clusterOptions sets this field.
+	peerTLS peerTLS
+
 	// openStore sets these fields.
 	store *store.Store
 	front *front

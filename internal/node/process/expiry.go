@@ -1,9 +1,10 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
-	"fmt"
+	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -11,29 +12,67 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
 )
 
 // A certificate is about to expire with less than expiryNotice left, and less than 1/expiryPart of its time. Tools that renew
 // certificates do so earlier: cert-manager with a third left.
 const expiryNotice, expiryPart = 30 * 24 * time.Hour, 5
 
+// watchCertificates adds the checks and proofs of certificates and connections.
 func (a *assembly) watchCertificates(o *store.Options) {
-	f := &a.opts
-	var certificates certificateFiles
-	certificates.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
-	certificates.add(f.PeerTLS, f.ListenPeerURLs)
-	if !a.hosted {
-		o.Checks = append(o.Checks, certificates.check)
+	if a.hosted {
+		return
 	}
+	f := &a.opts
+	all := certificateFiles{reload: a.reloadTLS}
+	all.add(f.ClientTLS, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
+	all.add(f.PeerTLS, f.ListenPeerURLs)
+	o.Checks = append(o.Checks, all.check)
+
+	// An expired peer certificate matters only if there are peers, and the proof of the peer URLs then finds it.
+	var clients certificateFiles
+	clients.add(config.TLS{CertFile: f.ClientTLS.CertFile, TrustedCAFile: f.ClientTLS.TrustedCAFile}, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs))
+	unexpired := func(context.Context, condition.Effort) condition.Evidence {
+		// A refused file is not in use, and the certificate in use is then valid.
+		if clients.anyInvalid() && !errors.Is(a.front.endpoints.checkTLS(), listen.ErrRenewalRefused) {
+			return condition.KeptUnless(all.expiring()...)
+		}
+		return condition.KeptUnless()
+	}
+	add := func(promise condition.Promise, subject string, proof condition.Proof) {
+		o.Proofs = append(o.Proofs, store.Proof{Promise: promise, Subject: subject, Run: proof})
+	}
+	add(condition.Serves, "the client URLs", a.proveClientURLs())
+	add(condition.Restart, "the TLS files", func(context.Context, condition.Effort) condition.Evidence {
+		return condition.KeptUnless(all.unusable()...)
+	})
+	for _, promise := range []condition.Promise{condition.Serves, condition.Restart} {
+		if len(clients.chains) > 0 {
+			add(promise, "the TLS files", unexpired)
+		}
+		if c, ok := a.group.(*cluster.Cluster); ok {
+			add(promise, "the peer URLs", a.provePeerURLs(c, promise))
+		}
+	}
+}
+
+func (a *assembly) reloadTLS() error {
+	if selfSigns(a.opts.ClientTLS) && a.opts.ClientTLS.TrustedCAFile == "" { // a start replaces those files
+		return a.peerTLS.check()
+	}
+	return cmp.Or(a.peerTLS.check(), a.front.endpoints.checkTLS())
 }
 
 // certificateFiles names the certificates that a server needs.
 type certificateFiles struct {
 	chains, authorities []string
-	usable              []config.TLS // the sides whose files could be read at the start
+	// reload returns why the server does not use the files on the disk, or nil.
+	reload func() error
 }
 
 // add adds the files of one side, if one of its URLs uses them.
@@ -41,9 +80,6 @@ func (c *certificateFiles) add(files config.TLS, urls config.URLs) {
 	if slices.ContainsFunc(urls, secure) {
 		c.chains = append(c.chains, files.CertFile, files.ClientCertFile)
 		c.authorities = append(c.authorities, files.TrustedCAFile)
-		if loadCertificates(files) == nil {
-			c.usable = append(c.usable, files)
-		}
 	}
 }
 
@@ -52,8 +88,9 @@ func (c certificateFiles) check(context.Context) []condition.Condition {
 	return append(c.expiring(), c.unusable()...)
 }
 
-func (c certificateFiles) expiring() []condition.Condition {
-	var texts []string
+// deciding returns, for each file, the certificate with which the file expires.
+func (c certificateFiles) deciding() map[*x509.Certificate]string {
+	paths := map[*x509.Certificate]string{}
 	for i, path := range slices.Concat(c.chains, c.authorities) {
 		all := readCertificates(path)
 		if len(all) == 0 {
@@ -64,6 +101,24 @@ func (c certificateFiles) expiring() []condition.Condition {
 		if i >= len(c.chains) {
 			cert = slices.MaxFunc(all, byEnd) // after a rotation, the old authority stays in the file
 		}
+		paths[cert] = path
+	}
+	return paths
+}
+
+func (c certificateFiles) anyInvalid() bool {
+	for cert, path := range c.deciding() {
+		early := time.Until(cert.NotBefore) > 0 && slices.Contains(c.chains, path) // a file of CAs may have the next one in advance
+		if early || time.Until(cert.NotAfter) <= 0 {
+			return true
+		}
+	}
+	return false
+}
+
+func (c certificateFiles) expiring() []condition.Condition {
+	var texts []string
+	for cert, path := range c.deciding() {
 		if text := DescribeExpiry(cert); text != "" {
 			texts = append(texts, "the certificate in "+path+" "+text)
 		}
@@ -80,35 +135,20 @@ func (c certificateFiles) expiring() []condition.Condition {
 
 // unusable finds bad files. Package listen goes on with what it had, so only the next start would show them.
 func (c certificateFiles) unusable() []condition.Condition {
-	for _, files := range c.usable {
-		if err := loadCertificates(files); err != nil {
-			return []condition.Condition{{
-				Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
-				Remedy: "Mend the file. Until then the server uses what it has read before",
-			}}
-		}
-	}
-	return nil
-}
-
-func loadCertificates(files config.TLS) error {
-	for _, path := range []string{files.CertFile, files.KeyFile, files.ClientCertFile, files.ClientKeyFile, files.TrustedCAFile} {
-		if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // a pipe can be read only once
-			return fmt.Errorf("%s is not a regular file", path)
-		}
-	}
-	for _, pair := range [][2]string{{files.CertFile, files.KeyFile}, {files.ClientCertFile, files.ClientKeyFile}} {
-		if pair[0] == "" {
-			continue
-		}
-		if _, err := pemfile.LoadKeyPair(pair[0], pair[1]); err != nil {
-			return err
-		}
-	}
-	if files.TrustedCAFile == "" {
+	switch err := c.reload(); {
+	case err == nil, outOfFiles(err): // url_unusable reports the latter
 		return nil
+	case errors.Is(err, listen.ErrRenewalRefused):
+		return []condition.Condition{{
+			Name: condition.CertificateUnusable, Text: err.Error(),
+			Remedy: "Fix the files, or put the old ones back. The server keeps the old ones only until it restarts, so restart it only if the change is intended",
+		}}
+	default:
+		return []condition.Condition{{
+			Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
+			Remedy: "Fix the file. Until then the server uses what it has read before",
+		}}
 	}
-	return pemfile.AddAuthorities(x509.NewCertPool(), files.TrustedCAFile, x509.ExtKeyUsageClientAuth)
 }
 
 // readCertificates returns nil if the file cannot be read. The method unusable reports that.

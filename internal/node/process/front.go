@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
@@ -36,6 +37,8 @@ type front struct {
 	// Attach sets these fields.
 	gateway *httpapi.Gateway
 	clients *listen.Server // serves gRPC
+
+	accepting atomic.Bool // set once the store admits clients
 }
 
 // run runs the store behind this front.
@@ -114,6 +117,7 @@ func (f *front) serveClients(e endpoint, g *grpc.Server, web *httpapi.API) store
 		if !f.store.AwaitAdmission(ctx) {
 			return nil
 		}
+		f.accepting.Store(true)
 		return s.Run(ctx)
 	}
 }

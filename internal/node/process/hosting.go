@@ -90,6 +90,9 @@ func (h *Hosting) Listen(ctx context.Context, complete func(*listen.TLSOptions))
 		return nil, nil, err
 	}
 	complete(&o)
+	if ca := h.opts.ClientTLS.TrustedCAFile; o.Verify != nil && readCertificates(ca) != nil {
+		o.TrustedCAFile = ca // only to judge a renewal: Verify replaces the checks of clients
+	}
 	tls, err := listen.NewTLS(o)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the files for --cert-file and --key-file: %w", err)
@@ -120,7 +123,7 @@ func AdminFlag(o config.Options) string { return "--admin-socket=" + restore.Abs
 
 // CertificateCheck returns the check of the host's own certificate and authorities.
 func (h *Hosting) CertificateCheck() condition.Check {
-	files := certificateFiles{authorities: []string{h.opts.AdminCAFile}}
+	files := certificateFiles{authorities: []string{h.opts.AdminCAFile}, reload: func() error { return h.clients.checkTLS() }}
 	files.add(h.opts.ClientTLS, h.opts.ListenClientURLs)
 	return files.check
 }

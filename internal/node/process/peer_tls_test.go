@@ -86,26 +86,26 @@ func TestPeerTLS(t *testing.T) {
 		{"a server's host that is not allowed", a, a + " --peer-cert-allowed-hostname=x", false},
 		{"a host that is allowed", a + " --peer-cert-allowed-hostname=127.0.0.1", a + " --peer-cert-allowed-hostname=127.0.0.1", true},
 	} {
-		server, _, err := peerTLSOf(peerFlags(t, dir, c.server), slog.New(slog.DiscardHandler)).forPeers()
+		server, err := peerTLSOf(peerFlags(t, dir, c.server), slog.New(slog.DiscardHandler)).forPeers()
 		if err != nil {
 			t.Fatalf("%s: peerTLS of the server: %v", c.what, err)
 		}
-		_, client, err := peerTLSOf(peerFlags(t, dir, c.client), slog.New(slog.DiscardHandler)).forPeers()
+		client, err := peerTLSOf(peerFlags(t, dir, c.client), slog.New(slog.DiscardHandler)).forPeers()
 		if err != nil {
 			t.Fatalf("%s: peerTLS of the client: %v", c.what, err)
 		}
-		if err := handshake(t, server, client()); (err == nil) != c.ok {
+		if err := handshake(t, server.server, client.client.Config()); (err == nil) != c.ok {
 			t.Errorf("%s: handshake returned %v, want the opposite outcome", c.what, err)
 		}
 	}
-	if server, client, err := peerTLSOf(peerFlags(t, dir, ""), slog.New(slog.DiscardHandler)).forPeers(); server != nil || client == nil || err != nil {
-		t.Errorf("without options: %v, %v", server, err)
+	if p, err := peerTLSOf(peerFlags(t, dir, ""), slog.New(slog.DiscardHandler)).forPeers(); p.server != nil || p.client == nil || err != nil {
+		t.Errorf("without options: %v, %v", p.server, err)
 	}
 	for _, args := range []string{
 		"--peer-cert-file=DIR/a/cert.pem", a + " --peer-client-cert-file=DIR/b/cert.pem", a + " --peer-crl-file=DIR/none",
 		"--peer-trusted-ca-file=DIR/none", a + " --peer-client-cert-file=DIR/b/cert.pem --peer-client-key-file=DIR/a/key.pem",
 	} {
-		if _, _, err := peerTLSOf(peerFlags(t, dir, args), slog.New(slog.DiscardHandler)).forPeers(); err == nil {
+		if _, err := peerTLSOf(peerFlags(t, dir, args), slog.New(slog.DiscardHandler)).forPeers(); err == nil {
 			t.Errorf("%s: no error", args)
 		}
 	}

@@ -34,6 +34,7 @@ func hasFiles(o *config.Options) bool { return o.Datastore == "" }
 func clientTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
 	s := sharedTLSOf(o, logger)
 	s.files = o.ClientTLS
+	s.advertised = o.AdvertiseClientURLs
 	s.selfSigned = selfSignedOf(o, "client", o.ListenClientURLs)
 	return s
 }
@@ -41,6 +42,7 @@ func clientTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
 func peerTLSOf(o *config.Options, logger *slog.Logger) tlsSettings {
 	s := sharedTLSOf(o, logger)
 	s.files = o.PeerTLS
+	s.advertised = o.AdvertisePeerURLs
 	s.selfSigned = selfSignedOf(o, "peer", o.ListenPeerURLs)
 	return s
 }
@@ -137,11 +139,7 @@ func waitReporterOf(o *config.Options, host Host) *waitReporter {
 }
 
 // clusterOptionsOf returns what a server needs to talk to other members, whether or not it has a store.
-func clusterOptionsOf(o *config.Options, logger *slog.Logger) (cluster.Options, error) {
-	serverTLS, clientTLS, err := peerTLSOf(o, logger).forPeers()
-	if err != nil {
-		return cluster.Options{}, err
-	}
+func clusterOptionsOf(o *config.Options, tls peerTLS, logger *slog.Logger) (cluster.Options, error) {
 	if _, err := selfmanage.ParsePeers(o.Peers); err != nil && o.Peers != "" {
 		return cluster.Options{}, fmt.Errorf("--peers: %w", err)
 	}
@@ -150,8 +148,8 @@ func clusterOptionsOf(o *config.Options, logger *slog.Logger) (cluster.Options, 
 		Flags:       cluster.FlagsOf(o),
 		Logger:      logger,
 		ChecksPeers: !o.PeerTLS.Empty() && (o.PeerTLS.ClientCertAuth || o.PeerTLS.TrustedCAFile != ""),
-		Listen:      func() ([]*listen.Listener, error) { return sockets.listen(o.ListenPeerURLs, serverTLS) },
-		Dialing:     peer.Dialing{Machine: o.Machine, TLS: clientTLS, LocalAddr: peerLocalAddr(o.FeatureGates, o.AdvertisePeerURLs, logger)},
+		Listen:      func() ([]*listen.Listener, error) { return sockets.listen(o.ListenPeerURLs, tls.server) },
+		Dialing:     peer.Dialing{Machine: o.Machine, TLS: tls.client.Config, LocalAddr: peerLocalAddr(o.FeatureGates, o.AdvertisePeerURLs, logger)},
 	}, nil
 }
 

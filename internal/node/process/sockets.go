@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -119,16 +120,29 @@ func (all endpoints) addresses() (addresses []net.Addr) {
 	return addresses
 }
 
-// grpcURLs returns the URLs that serve gRPC, as they are bound.
-func (all endpoints) grpcURLs() (urls config.URLs) {
+func (all endpoints) grpcListeners() (listeners []*listen.Listener) {
 	for _, e := range all {
-		for _, l := range e.listeners {
-			if e.grpc {
-				urls = append(urls, l.URL())
-			}
+		if e.grpc {
+			listeners = append(listeners, e.listeners...)
 		}
 	}
+	return listeners
+}
+
+// grpcURLs returns the URLs that serve gRPC, as they are bound.
+func (all endpoints) grpcURLs() (urls config.URLs) {
+	for _, l := range all.grpcListeners() {
+		urls = append(urls, l.URL())
+	}
 	return urls
+}
+
+// checkTLS is like listen.TLS.Check.
+func (all endpoints) checkTLS() (err error) {
+	for _, e := range all {
+		err = cmp.Or(err, e.listeners[0].TLS().Check()) // the listeners of an endpoint share their files
+	}
+	return err
 }
 
 // chmod sets the permissions of the sockets that are files.

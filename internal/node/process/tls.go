@@ -1,9 +1,10 @@
 package process
 
 import (
-	"crypto/tls"
+	"cmp"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/url"
 	"slices"
 
@@ -15,6 +16,7 @@ import (
 // tlsSettings has the flags for TLS with clients, or with peers.
 type tlsSettings struct {
 	files                  config.TLS
+	advertised             config.URLs
 	selfSigned             selfSignedSettings
 	cipherSuites           func() ([]uint16, error)
 	minVersion, maxVersion string
@@ -37,7 +39,7 @@ func (s tlsSettings) forClients(urls []url.URL) (*listen.TLS, error) {
 		return nil, nil
 	}
 	t := s.files
-	if t.AutoTLS && t.Empty() {
+	if selfSigns(t) {
 		pair, err := listen.SelfSigned(s.selfSigned.dir, s.selfSigned.urls, s.selfSigned.years)
 		if err != nil {
 			return nil, err
@@ -62,39 +64,83 @@ func (s tlsSettings) forClients(urls []url.URL) (*listen.TLS, error) {
 
 func secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
-// forPeers returns two sets of TLS settings: one for serving the peer URLs (nil without TLS), and one for dialing other members.
-func (s tlsSettings) forPeers() (*listen.TLS, func() *tls.Config, error) {
+func selfSigns(t config.TLS) bool { return t.AutoTLS && t.Empty() }
+
+// certifiedHost returns the name that the certificate at a URL must have, or "".
+func certifiedHost(u url.URL) string {
+	if u.Scheme != "https" || net.ParseIP(u.Hostname()).IsUnspecified() {
+		return ""
+	}
+	return u.Hostname()
+}
+
+// serving returns the purpose of the certificate for the advertised URLs. It is nil for a certificate that nobody verifies.
+func (s tlsSettings) serving() *listen.Purpose {
+	if s.files.Empty() {
+		return nil
+	}
+	p := &listen.Purpose{Serves: true}
+	for _, u := range s.advertised {
+		if host := certifiedHost(u); host != "" {
+			p.Hosts = append(p.Hosts, host)
+		}
+	}
+	return p
+}
+
+// peerTLS has the loaded TLS files of a member. It is zero for a server that is no member.
+type peerTLS struct {
+	files  config.TLS
+	server *listen.TLS // nil without TLS
+	client *listen.ClientTLS
+}
+
+// check is like listen.TLS.Check. It ignores self-signed files, because a start replaces them.
+func (p peerTLS) check() error {
+	if selfSigns(p.files) {
+		return nil
+	}
+	return cmp.Or(p.server.Check(), p.client.Check())
+}
+
+// forPeers loads the files for serving the peer URLs, and for dialing other members.
+func (s tlsSettings) forPeers() (peerTLS, error) {
 	t := s.files
-	selfSigned := false
-	if t.AutoTLS && t.Empty() {
+	if selfSigns(t) {
 		pair, err := listen.SelfSigned(s.selfSigned.dir, s.selfSigned.urls, s.selfSigned.years)
 		if err != nil {
-			return nil, nil, err
+			return peerTLS{}, err
 		}
 		if t.ClientCertAuth || t.TrustedCAFile != "" {
 			s.logger.Warn("members are not authenticated: --peer-auto-tls overrides --peer-client-cert-auth and --peer-trusted-ca-file, as in etcd")
 		}
 		// Drop the other TLS settings, because self-signed certificates cannot be verified.
 		t = config.TLS{CertFile: pair.CertFile, KeyFile: pair.KeyFile}
-		selfSigned = true
 	}
 	o, err := s.options(t)
 	if err != nil {
-		return nil, nil, err
+		return peerTLS{}, err
 	}
 	o.CheckRemoteSAN = !t.SkipClientSANVerify
+	separate := t.ClientCertFile != "" || t.ClientKeyFile != ""
+	verified := t.ClientCertAuth || t.TrustedCAFile != ""
+	if o.Purpose != nil {
+		o.Purpose.Mutual = true
+		o.Purpose.Dials = verified && !separate
+	}
 	var server *listen.TLS
 	if !t.Empty() {
 		if server, err = listen.NewTLS(o); err != nil {
-			return nil, nil, fmt.Errorf("read the files for --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and --peer-crl-file: %w", err)
+			return peerTLS{}, fmt.Errorf("read the files for --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and --peer-crl-file: %w", err)
 		}
 	}
-	if t.ClientCertFile != "" || t.ClientKeyFile != "" {
+	if separate {
+		o.Purpose = &listen.Purpose{Dials: verified, Mutual: true}
 		o.CertFile = t.ClientCertFile
 		o.KeyFile = t.ClientKeyFile
 	}
-	client, err := listen.NewClientTLS(o, selfSigned)
-	return server, client, err
+	client, err := listen.LoadClientTLS(o, selfSigns(s.files))
+	return peerTLS{s.files, server, client}, err
 }
 
 func (s tlsSettings) options(t config.TLS) (listen.TLSOptions, error) {
@@ -108,7 +154,7 @@ func (s tlsSettings) options(t config.TLS) (listen.TLSOptions, error) {
 	}
 	highest, err := config.TLSVersion(s.maxVersion)
 	return listen.TLSOptions{
-		CertFile: t.CertFile, KeyFile: t.KeyFile,
+		CertFile: t.CertFile, KeyFile: t.KeyFile, Purpose: s.serving(),
 		TrustedCAFile: t.TrustedCAFile, ClientCertAuth: t.ClientCertAuth, CRLFile: t.CRLFile,
 		AllowedCNs: t.AllowedCNs, AllowedHostnames: t.AllowedHostnames,
 		CipherSuites: suites, MinVersion: lowest, MaxVersion: highest, Log: s.logger, Machine: s.machine,

@@ -45,6 +45,8 @@ type Condition struct {
 	Reason reason.Reason
 	// Template is Remedy with a gap for each command that differs between a store and a host. Only damaged_value has one.
 	Template Template
+	// Causes lists the conditions that follow from this one. While it holds, their remedies point to it.
+	Causes []Name
 	// Since is set by List.Set.
 	Since time.Time
 }
@@ -152,7 +154,7 @@ func (l *List) set(part *Part, c Condition) {
 		h.reports = append(h.reports, report{part, c})
 	}
 	h.showFirst()
-	c = h.Condition
+	c = l.explained(h.Condition)
 	l.mu.Unlock()
 	if level, logged := logLevels[c.Name.Kind().Severity]; logged && h.reminder.Due(c.Text) {
 		l.logger.Log(context.Background(), level, c.Text, "condition", string(c.Name), "remedy", c.FullRemedy())
@@ -200,7 +202,7 @@ func (l *List) All() (all []Condition) {
 		if now := l.machine.Now(); walltime.Undated(h.Since.UnixMilli(), now.UnixMilli()) { // the clock was set meanwhile
 			h.Since = now.Add(-time.Since(h.began))
 		}
-		all = append(all, h.Condition)
+		all = append(all, l.explained(h.Condition))
 	}
 	slices.SortFunc(all, func(a, b Condition) int { return cmp.Compare(a.Name, b.Name) })
 	return all

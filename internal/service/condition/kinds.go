@@ -164,8 +164,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: CertificateUnusable, Severity: Warning,
-		Meaning: "A certificate or its key can no longer be read, or they do not match. The next start would fail",
-		Cure:    "[Mend the file](../every-day/security.md#renew-certificates). Until then the server uses what it has read before",
+		Meaning: "A TLS file cannot be read, a renewed certificate cannot work, or one member refuses the certificate of another",
+		Cure:    "[Fix the file](../every-day/security.md#renew-certificates) before any server restarts",
 	},
 	{
 		Name: URLUnusable, Severity: Warning,

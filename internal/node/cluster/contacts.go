@@ -1,0 +1,51 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/server/peer"
+)
+
+// Contact is one URL at which this member calls another.
+type Contact struct {
+	ID        uint64
+	Name, URL string
+	// Connected is set if a connection to the member is open, at any of its URLs.
+	Connected bool
+}
+
+// Contacts returns the URLs of the other members in a fixed order, and the settings for dialing them.
+func (c *Cluster) Contacts() (all []Contact, _ peer.Dialing) {
+	ix := c.store.Index()
+	c.links.mu.Lock()
+	routes := maps.Clone(c.links.routes(c.links.addresses.urls))
+	c.links.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(routes)) {
+		if id == c.Self().Member || ix.Removed(id) {
+			continue
+		}
+		name := fmt.Sprintf("%x", id)
+		if m := ix.MemberByID(id); m != nil && m.Name != "" {
+			name = m.Name
+		}
+		for _, url := range routes[id] {
+			all = append(all, Contact{ID: id, Name: name, URL: url, Connected: c.Conn(id) != nil})
+		}
+	}
+	return all, c.dialing
+}
+
+// StillAnswers reports whether a member answers a call on a connection that is already open.
+func (c *Cluster) StillAnswers(ctx context.Context, id uint64) bool {
+	conn := c.Conn(id)
+	if conn == nil {
+		return false
+	}
+	_, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
+	return err == nil
+}

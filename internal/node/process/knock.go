@@ -1,0 +1,159 @@
+package process
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"net/url"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/service/condition"
+)
+
+// A knock is a new connection that ends as soon as the server has answered. The kernel completes a TCP handshake even for a server that
+// accepts nothing, so a dial alone proves too little. A knock ends before gRPC sees it. So it is in no metric, and causes no warning.
+
+const (
+	// knockTimeout limits both attempts at one URL. It leaves a status the time to examine a failure.
+	knockTimeout = 2 * time.Second
+	// knockPause is the time between the attempts. A server that stops or starts can fail the first in any way.
+	knockPause = 100 * time.Millisecond
+	// proxyDelay is how long greet withholds its SETTINGS.
+	proxyDelay = 500 * time.Millisecond
+	// knockInterval is how long the regular checks rely on knocks that have found no fault.
+	knockInterval = 2 * time.Minute
+)
+
+var (
+	errNotGRPC = errors.New("the answer is not gRPC")
+
+	knocksCutShort = condition.Evidence{State: condition.NotKnown, Text: "the test of new connections has not ended in time"}
+)
+
+// knockAll knocks at all targets at once, and returns an error or nil for each. The errors mean nothing if ctx has ended.
+func knockAll[T any](ctx context.Context, targets []T, knock func(context.Context, T) error) []error {
+	ctx, cancel := context.WithTimeout(ctx, knockTimeout)
+	defer cancel()
+	errs := make([]error, len(targets))
+	var all sync.WaitGroup
+	for i, target := range targets {
+		all.Go(func() {
+			if errs[i] = knock(ctx, target); errs[i] != nil && wait.Sleep(ctx, knockPause) {
+				errs[i] = knock(ctx, target)
+			}
+		})
+	}
+	all.Wait()
+	return errs
+}
+
+// outOfTime reports whether ctx has ended. A dial can notice the deadline a moment before ctx.Err does.
+func outOfTime(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return ctx.Err() != nil || ok && time.Until(deadline) <= 0
+}
+
+// sparingly returns a proof that repeats good evidence with Light effort, for knockInterval or until the result of state changes.
+func sparingly(prove func(context.Context) condition.Evidence, state func() string) condition.Proof {
+	var last condition.Evidence
+	var lastState string
+	var at time.Time
+	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
+		now := state()
+		if effort == condition.Full || !last.State.Well() || now != lastState || time.Since(at) >= knockInterval {
+			last, lastState, at = prove(ctx), now, time.Now()
+		}
+		return last
+	}
+}
+
+// greet sends the preface of HTTP/2, and waits for the server's SETTINGS. Keelson sends them at once. A proxy may first want the client's.
+func greet(ctx context.Context, conn net.Conn) error {
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	_, _ = io.WriteString(conn, http2.ClientPreface) // the read has the better error: a TLS alert
+	defer time.AfterFunc(proxyDelay, func() { _ = http2.NewFramer(conn, nil).WriteSettings() }).Stop()
+	header, err := http2.ReadFrameHeader(conn)
+	if err == nil && header.Type != http2.FrameSettings {
+		return errNotGRPC
+	}
+	return err
+}
+
+// peekCertificate begins a TLS handshake, and hangs up when it has the server's certificate. So it needs no client certificate.
+func peekCertificate(ctx context.Context, conn net.Conn, serverName string) (leaf *x509.Certificate, _ error) {
+	config := &tls.Config{ServerName: serverName, NextProtos: []string{"h2"}, InsecureSkipVerify: true} // no data follow
+	for _, suite := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
+		config.CipherSuites = append(config.CipherSuites, suite.ID) // --cipher-suites may name any
+	}
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		leaf = state.PeerCertificates[0]
+		// The server would log an alert, or the reset that unread bytes cause.
+		if half, ok := conn.(interface{ CloseWrite() error }); ok && half.CloseWrite() == nil {
+			_ = conn.SetDeadline(time.Now().Add(knockPause))
+			_, _ = io.Copy(io.Discard, conn)
+		}
+		conn.Close()
+		return net.ErrClosed
+	}
+	if err := tls.Client(conn, config).HandshakeContext(ctx); leaf == nil {
+		return nil, err
+	}
+	return leaf, nil
+}
+
+func hungUp(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+}
+
+func timedOut(err error) bool {
+	failure, ok := errors.AsType[net.Error](err)
+	return ok && failure.Timeout()
+}
+
+func outOfFiles(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+}
+
+// describeKnock returns the cause of a failed knock. It omits the source port, because a condition is logged whenever its text changes.
+func describeKnock(err error) string {
+	if lookup, ok := errors.AsType[*net.DNSError](err); ok {
+		return "DNS gives no address for " + lookup.Name
+	}
+	switch errno, ok := errors.AsType[syscall.Errno](err); {
+	case hungUp(err):
+		return "the other side closes the connection"
+	case timedOut(err):
+		return "nothing answers"
+	case ok:
+		return errno.Error()
+	}
+	return err.Error()
+}
+
+// withoutSecrets returns a URL without its user, password and query.
+func withoutSecrets(text string) string {
+	u, err := url.Parse(text)
+	if err != nil {
+		return "a malformed URL"
+	}
+	u.User, u.RawQuery, u.Fragment = nil, "", ""
+	return u.String()
+}
+
+const moreFilesRemedy = "Close idle clients, or raise the server's limit of open files"
+
+// urlUnusable returns the condition for a failed knock.
+func urlUnusable(target string, err error, remedy string) condition.Condition {
+	if outOfFiles(err) {
+		remedy = moreFilesRemedy
+	}
+	return condition.Condition{Name: condition.URLUnusable, Text: "a new connection to " + target + " fails: " + describeKnock(err), Remedy: remedy}
+}

@@ -1,0 +1,19 @@
+package conditions
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+// urlUnusable deletes a socket's file, as a cleaner of /tmp does.
+func urlUnusable(t *testing.T) (*server, cure) {
+	s, path := newServer(t), filepath.Join(t.TempDir(), "s")
+	restart := func(string) { s.start("--listen-client-urls=http://" + s.Endpoint + ",unix://" + path).ready() }
+	restart("")
+	s.awaitStatus(status.sound)
+	kt.OK(t, os.Remove(path))
+	return s, restart
+}
