@@ -38,12 +38,14 @@ var (
 	Forcing    = file(BesideRaft, ".forcing", stray) // an unfinished --force-new-cluster
 	Pact       = file(BesideRaft, ".pact", stray)    // see drivers/raft/PAIR.md
 	Reserved   = file(BesideRaft, "/reserved-v1", withRaftLog)
+	Committed  = file(BesideRaft, "/committed-v1", withRaftLog) // an entry that the Raft log must have
 
 	Removed    = file(inMember, "removed", kept)     // marks the data of a former member
 	Superseded = file(inMember, "superseded", kept)  // marks the data of a history that serves no more
 	Recovering = file(inMember, "recovering", stray) // keeps an accepted order to recover across a crash
 	Alone      = file(inMember, "alone-v1", stray)   // marks the result of "keelson restore --alone", until the log has a wanted size
 	Lineage    = file(inMember, "lineage-v1", stray) // left by a restore of several members, for the first leader
+	Lost       = file(inMember, "lost-v1", stray)    // marks a loss of acknowledged writes, until it is accepted
 	Repairing  = file(inMember, "repairing", kept)   // exists while a repair exchanges the store's files
 	Notes      = file(inMember, "notes", kept)       // the forks of the history, and the URLs that were left behind
 	Discovered = file(inMember, "discovered", kept)  // the result of discovery
