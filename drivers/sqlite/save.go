@@ -19,13 +19,14 @@ import (
 )
 
 // saver writes committed pages from the in-memory WAL to the database file. The caller must hold Log.token for all methods except
-// saver.run and saver.report.
+// saver.run, saver.report and saver.readImprint.
 type saver struct {
 	log      *Log
 	pageSize int64
 	file     *disk.File // the database
 	length   uint32     // the number of pages before the file's trailer (see stamp.go); the last pages may be unused
 	journal  journal
+	verifier verifier
 
 	// saved is the latest state that is certainly durable.
 	saved atomic.Pointer[state]
@@ -68,6 +69,9 @@ func newSaver(l *Log) (*saver, error) {
 		return nil, err
 	}
 	s.length = uint32((info.Size() - trailerBytes + s.pageSize - 1) / s.pageSize)
+	s.verifier.opened = info
+	s.verifier.turn = make(chan struct{}, 1)
+	s.takeImprint()
 	// Fail early if no journal can be created, because every save needs one.
 	f, err := s.journal.create()
 	if err != nil {
@@ -211,7 +215,13 @@ type change struct {
 }
 
 // overwrite changes the file under the protection of the journal. No other function may start a write to the file.
-func (s *saver) overwrite(c change, held func() bool) error {
+func (s *saver) overwrite(c change, held func() bool) (err error) {
+	s.dropImprint()
+	defer func() {
+		if err == nil || errors.Is(err, errHeld) {
+			s.takeImprint()
+		}
+	}()
 	numbers := slices.Sorted(maps.Keys(c.frames))
 	if _, changed := c.frames[1]; !changed {
 		numbers = slices.Insert(numbers, 0, 1) // page 1 always changes, because it holds the save's stamp

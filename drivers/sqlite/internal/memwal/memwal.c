@@ -22,7 +22,7 @@ struct memwal {
 	char *path; // the database's path, set at the first open
 	int exists; // SQLite has created the WAL file
 	int settling;
-	long long settled; // increases with each WAL.Settle; readers are blocked at that time
+	_Atomic unsigned settled; // increases with each WAL.Settle and WAL.DropReadAhead
 	int fd; // the database's descriptor, or -1
 	// The first page of SQLite's index of the WAL, or NULL. All connections share that page. It is valid until "mapper" unmaps it.
 	const volatile uint32_t *index;
@@ -69,6 +69,7 @@ void memwal_free(memwal *w) {
 
 long long memwal_size(memwal *w) { return w->size; }
 void memwal_settling(memwal *w, int on) { w->settling = on, w->settled++; }
+void memwal_drop_read_ahead(memwal *w) { w->settled++; }
 void memwal_prefetch(memwal *w, int fd) { w->fd = fd; }
 
 // memwal_failed_read takes an ID, so that it may be called after memwal_free.
@@ -161,7 +162,7 @@ typedef struct {
 	sqlite3_file base;
 	memwal *wal;
 	reader ahead;
-	long long settled; // the value of wal->settled at the last read
+	unsigned settled; // the value of wal->settled at the last read
 } db_file;
 
 #define DB(f) ((sqlite3_file *)((db_file *)(f) + 1))
@@ -181,8 +182,9 @@ static int db_sync(sqlite3_file *f, int flags) { return ((db_file *)f)->wal->set
 // Until WAL.Settle runs, stale buffers do no harm: SQLite reads the changed pages from the WAL.
 static int db_read(sqlite3_file *f, void *p, int n, sqlite3_int64 at) {
 	db_file *d = (db_file *)f;
-	if (d->settled != d->wal->settled) reader_forget(&d->ahead);
-	d->settled = d->wal->settled;
+	unsigned settled = d->wal->settled;
+	if (d->settled != settled) reader_forget(&d->ahead);
+	d->settled = settled;
 	int rc = reader_read(&d->ahead, DB(f), p, n, at);
 	if (rc != SQLITE_OK && rc != SQLITE_IOERR_SHORT_READ) {
 		memwal_failure failed = {at, errno ? errno : EIO};

@@ -59,6 +59,9 @@ func New() (*WAL, error) {
 // Prefetch sets the database's file descriptor for read-ahead hints to the kernel. Call Prefetch before the first connection.
 func (w *WAL) Prefetch(fd uintptr) { C.memwal_prefetch(w.wal, C.int(fd)) }
 
+// DropReadAhead makes each connection read the file again, instead of its read-ahead buffers. It may be called during reads and writes.
+func (w *WAL) DropReadAhead() { C.memwal_drop_read_ahead(w.wal) }
+
 // ID returns the value for Param.
 func (w *WAL) ID() string { return strconv.FormatInt(w.id, 10) }
 

@@ -16,5 +16,6 @@ int memwal_read(memwal *, void *, int, sqlite3_int64);
 long long memwal_size(memwal *);
 memwal_counts memwal_frames(memwal *);
 void memwal_settling(memwal *, int);
+void memwal_drop_read_ahead(memwal *);
 void memwal_prefetch(memwal *, int fd);
 memwal_failure memwal_failed_read(long long id, int forget);
