@@ -73,5 +73,8 @@
 // must miss no write in it. Otherwise the member keeps its database, and fails with drivers.ErrDiverged. Entries that it does not know to be
 // committed do not count, such as its last ones after a crash: a healthy former leader has such entries too.
 //
+// R12. The note in committed.go names only committed entries. If another entry is committed in the place of one, the member records
+// the loss before it lowers the note. So a crash records nothing, and neither does a loss that the leader makes up for.
+//
 // PAIR.md has the rules by which one of two members may go on alone.
 package raft

@@ -38,6 +38,7 @@ type node struct {
 	id           uint64
 	rn           *raft.RawNode
 	wal          *wal.WAL
+	commitNote   commitNote
 	writeRaftLog func(*raftpb.HardState, []*raftpb.Entry, bool) error // wal.Save, except in tests
 	net          Network
 

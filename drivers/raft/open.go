@@ -252,9 +252,11 @@ func (l *Log) launch(n *node) {
 	flushing, stopFlushing := context.WithCancel(context.WithoutCancel(l.ctx))
 	running, stop := context.WithCancel(l.ctx)
 	n.stop = stop
+	n.commitNote = openCommitNote(l.opts.Dir)
 	l.background.Go(func() {
 		defer stopFlushing()
 		defer stop()
+		defer n.commitNote.close()
 		defer contain.Catch(running)
 		_ = n.run(running) // node.fail reports the error
 	})

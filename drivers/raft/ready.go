@@ -65,6 +65,7 @@ func (n *node) ready(ctx context.Context) error {
 	if !sendsFirst {
 		n.send(rd.Messages)
 	}
+	n.detectLoss(rd.CommittedEntries)
 	if err := n.applyAll(ctx, rd.CommittedEntries); err != nil {
 		return err
 	}
@@ -73,6 +74,7 @@ func (n *node) ready(ctx context.Context) error {
 		n.reads.confirmed(n, rs)
 	}
 	n.reads.applied(n)
+	n.noteCommitted(rd.CommittedEntries)
 	n.rn.Advance(rd)
 	return nil
 }

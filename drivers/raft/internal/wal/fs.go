@@ -27,6 +27,7 @@ type file interface {
 	// Uncache drops the file's pages from the system's cache, if it can.
 	Uncache()
 	Size() (int64, error)
+	Stat() (os.FileInfo, error)
 	// IsAt reports whether a path still leads to this file.
 	IsAt(path string) bool
 	Close() error

@@ -264,6 +264,7 @@ func (s *state) learn(records []byte) error {
 // replay adds the entries of a segment to r.state. It must be called after readLast, which sets r.state.cutPoint.
 func (r *recovery) replay(s *segment, frames []frame) error {
 	for i, f := range frames {
+		s.syncedTo(f.end)
 		err := eachRecord(f.records, func(kind byte, at int, body []byte) error {
 			if kind != recEntry {
 				return r.sameLog(i, kind, body)

@@ -26,11 +26,16 @@ type segment struct {
 	path string
 	f    file
 	refs atomic.Int64
+
+	// These fields serve Verify. The frames of the last sync lie between the offsets syncedBefore and synced.
+	synced, syncedBefore atomic.Int64
+	verified             atomic.Pointer[reading]
 }
 
 func newSegment(h header, path string, f file) *segment {
 	s := &segment{header: h, path: path, f: f}
 	s.refs.Store(1)
+	s.syncedTo(h.initialSize)
 	return s
 }
 

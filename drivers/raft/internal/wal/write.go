@@ -132,6 +132,7 @@ func (w *WAL) datasync(began time.Time) error {
 
 // markSynced records that all written frames are on disk.
 func (w *WAL) markSynced() {
+	w.current.syncedTo(w.end)
 	w.synced, w.unproven, w.pending = w.end, 0, w.pending[:0]
 	if cap(w.pending) > maxPending {
 		largeBuffers.Put(new(w.pending))

@@ -1,0 +1,102 @@
+package raft
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+	"os"
+	"slices"
+	"syscall"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+)
+
+// This file tells lost writes from a torn write (R12). See DESIGN.md, "The end of the Raft log".
+
+// commitNote is the file datadir.Committed. It names a committed entry, in big-endian numbers:
+//
+//	index (8), term (8), CRC-32 of both (4)
+//
+// The file needs no sync, and its errors are ignored: an old, damaged or missing note only proves less. Only the loop uses it.
+type commitNote struct {
+	file    *os.File // nil if it cannot be opened; the methods of os.File then return an error
+	entry   entryID  // the newest entry with data that is known to be committed
+	written entryID
+	lost    bool // a loss is proven, and is not recorded yet
+}
+
+const commitNoteBytes = 20
+
+func encodeCommitNote(e entryID) (b [commitNoteBytes]byte) {
+	binary.BigEndian.PutUint64(b[:], e.index)
+	binary.BigEndian.PutUint64(b[8:], e.term)
+	binary.BigEndian.PutUint32(b[16:], crc32.ChecksumIEEE(b[:16]))
+	return b
+}
+
+func openCommitNote(dir string) (c commitNote) {
+	c.file, _ = os.OpenFile(datadir.Committed.Beside(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
+	var b [commitNoteBytes]byte
+	_, _ = c.file.ReadAt(b[:], 0)
+	if e := (entryID{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}); encodeCommitNote(e) == b {
+		c.entry, c.written = e, e
+	}
+	return c
+}
+
+func (c *commitNote) write() {
+	if c.entry == c.written {
+		return
+	}
+	b := encodeCommitNote(c.entry)
+	if _, err := c.file.WriteAt(b[:], 0); err == nil {
+		c.written = c.entry
+	}
+}
+
+func (c *commitNote) close() {
+	if !c.lost {
+		c.write()
+	}
+	_ = c.file.Close()
+}
+
+// displacesCommitted reports whether the committed entry e proves that the noted one is lost. Terms never fall along one history,
+// and a leader appends after all committed entries. The second test is needed because the term may have been lost too.
+func (n *node) displacesCommitted(e *raftpb.Entry) bool {
+	noted := n.commitNote.entry
+	own := n.state == raft.StateLeader && e.GetTerm() == n.term.Load()
+	return e.GetIndex() <= noted.index && (e.GetTerm() > noted.term || own)
+}
+
+// detectLoss is called before entries are applied, so a loss is recorded before the server is ready.
+func (n *node) detectLoss(entries []*raftpb.Entry) {
+	c := &n.commitNote
+	if i := slices.IndexFunc(entries, n.displacesCommitted); i >= 0 {
+		n.logger.Error("the Raft log has lost committed entries", "first", entries[i].GetIndex(), "last", c.entry.index)
+		c.entry = entryID{}
+		c.lost = true
+	}
+	if c.lost && len(entries) > 0 && datadir.NoteLoss(n.log.opts.Database.Path) == nil {
+		c.lost = false
+		c.write()
+		_ = disk.SyncFile(c.file) // or a power cut could bring back a loss that the operator has accepted
+	}
+}
+
+// noteCommitted is called after entries were applied and answered.
+func (n *node) noteCommitted(entries []*raftpb.Entry) {
+	c := &n.commitNote
+	for _, e := range entries {
+		if len(e.Data) > 0 && e.GetIndex() > c.entry.index {
+			c.entry = entryID{e.GetIndex(), e.GetTerm()}
+		}
+	}
+	// A copy of the directory must not get a note that is newer than its Raft log.
+	if c.entry != c.written && !c.lost && !n.log.outsiders.Active() {
+		c.write()
+	}
+}
