@@ -50,8 +50,8 @@ func isTransient(err error) bool {
 	case c == "":
 		return err != nil && !isPermanent(err)
 	case fromPooler(c), // includes the connection errors
-		strings.HasPrefix(c, "40"), // serialization failure, deadlock
-		c == "53200", c == "53300", // out of memory, too many connections
+		strings.HasPrefix(c, "40"),                // serialization failure, deadlock
+		c == "53200", c == codeTooManyConnections, // out of memory, too many connections
 		c == "55P03", c == "55006", // lock not available, object in use
 		strings.HasPrefix(c, "57"), // cancelled, shutting down, starting
 		c == "25P03", c == "25P04", // idle-in-transaction timeout, transaction timeout
@@ -109,7 +109,7 @@ func classify(err error) error {
 		return fmt.Errorf("the database refuses the user or password: %w", err)
 	case c == "3D000":
 		return fmt.Errorf("the database does not exist; create it with createdb: %w", err)
-	case c == "53300":
+	case c == codeTooManyConnections:
 		return fmt.Errorf("the database has no free connection: raise its max_connections, or use pgbouncer: %w", err)
 	}
 	return err
