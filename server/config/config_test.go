@@ -18,7 +18,7 @@ func load(t *testing.T, in Input) (Options, []Warning) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o.ConfigFile = "" // tests compare the options, not the path
+	o.ConfigFile, o.origin = "", nil // tests compare the options, not the path
 	return o, warnings
 }
 

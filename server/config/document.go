@@ -93,6 +93,9 @@ func duplicates(data []byte) []Warning {
 // read decodes the document into o.
 func (doc document) read(o *Options) error {
 	for field, value := range reflect.ValueOf(o).Elem().Fields() {
+		if !field.IsExported() {
+			continue
+		}
 		if err := doc.value(field.Tag.Get("json"), value.Addr().Interface()); err != nil {
 			return err
 		}

@@ -18,6 +18,8 @@ import (
 type Options struct {
 	// ConfigFile is the path of the configuration file that the options come from. It is empty if no file is used.
 	ConfigFile string `json:"-"`
+	// origin is set together with ConfigFile. See Reload.
+	origin *origin `json:"-"`
 	// Machine replaces the system's network and wall clock. It has no flag: only tests set it.
 	Machine machine.Machine `json:"-"`
 	// Name is this member's name, the key of its entry in InitialCluster.

@@ -50,6 +50,9 @@ func Load(in Input) (Options, []Warning, error) {
 	if err != nil {
 		return o, warnings, err
 	}
+	if o.origin != nil {
+		o.origin.loaded = true
+	}
 	if err := o.checkLeftBehind(in); err != nil {
 		return o, warnings, err
 	}
@@ -118,6 +121,7 @@ func parse(in Input) (Options, []Warning, error) {
 	if f.file != "" {
 		ignored := f.ignored(env)
 		o, warnings, err := parseFile(f.file)
+		o.origin = &origin{in: in}
 		if o.ConfigFile = f.file; err == nil {
 			err = f.checkBeside(env, o)
 		}
