@@ -39,10 +39,11 @@ type assembly struct {
 	schedule     *scheduleSettings // nil without a backup schedule
 
 	// starter.openLog sets these fields.
-	walDir *os.File // the --wal-dir, locked; nil if there is none
-	log    store.Log
-	group  store.Group
-	closer io.Closer // closes the log, and all connections to other servers
+	walDir   *os.File // the --wal-dir, locked; nil if there is none
+	log      store.Log
+	logFiles store.Files // nil with --datastore
+	group    store.Group
+	closer   io.Closer // closes the log, and all connections to other servers
 
 	// clusterOptions sets this field.
 	peerTLS peerTLS

@@ -27,11 +27,7 @@ func (a *assembly) openSharedLog(ctx context.Context, equal equals.Options) erro
 		a.useSharedLog(log, equal)
 		return nil
 	}
-	o := a.host.Postgres
-	o.URL = a.opts.Datastore
-	o.Name = a.opts.DatastoreName
-	o.PasswordFile = a.opts.DatastorePasswordFile
-	o.Logger = a.logger
+	o := postgresOptionsOf(&a.opts, a.host)
 	return postgres.Await(ctx, a.logger, func() error {
 		log, err := postgres.Open(ctx, o)
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/budget"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/httpapi"
@@ -68,7 +69,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 	if hasFiles(f) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.DataDir))
 		o.Database = restore.Absolute(datadir.Database.In(f.DataDir))
-		o.Paths = []string{o.Database, restore.Absolute(datastore.Dirs(f).RaftDir())}
+		a.watchFiles(&o)
 		if o.PendingLineage, err = restore.PendingLineage(f.DataDir, a.logger); err != nil {
 			return store.Options{}, err
 		}
@@ -84,6 +85,14 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		o.Reporting.Features = append(o.Reporting.Features, metrics.Feature(feature))
 	}
 	return o, nil
+}
+
+// watchFiles adds the evidence that the data directory would start the server.
+func (a *assembly) watchFiles(o *store.Options) {
+	dir := directoryProof{datastore.Dirs(&a.opts)}
+	o.Files = a.logFiles
+	o.Checks = append(o.Checks, dir.checkLoss)
+	o.Proofs = append(o.Proofs, store.Proof{Promise: condition.Restart, Subject: "the data directory", Run: dir.prove})
 }
 
 func (a *assembly) grpcOptions(answers *budget.Budget) []grpc.ServerOption {

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/datastore/loss"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/equals"
+	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
@@ -70,6 +71,8 @@ func (p *Process) prepare(ctx context.Context) error {
 			return err
 		}
 	}
+	settings := newSettingsProof(p.given, p.host)
+	settings.others = p.otherNames
 	if err := p.configure(""); err != nil {
 		return err
 	}
@@ -86,10 +89,20 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	o.Proofs = append(o.Proofs, store.Proof{Promise: condition.Restart, Subject: "the settings", Run: settings.prove})
 	if err := p.openStore(ctx, o); err != nil {
 		return p.awaitSettled(ctx, err)
 	}
 	return p.bind(ctx)
+}
+
+func (p *Process) otherNames() (names []string) {
+	for _, m := range p.group.Members() {
+		if m.ID != p.store.MemberID() {
+			names = append(names, m.Name)
+		}
+	}
+	return names
 }
 
 // mayWait reports whether the flags can make the server wait without a limit, or a loss of writes has done so.

@@ -234,6 +234,7 @@ func (s *starter) open(ctx context.Context, step start.Step) (err error) {
 	}
 	if s.cluster, err = cluster.Open(ctx, *s.member, step, s.facts.Dir); err == nil {
 		s.log, s.group, s.closer = s.cluster.Log(), s.cluster, s.cluster
+		s.logFiles = s.cluster.Log()
 	}
 	return err
 }

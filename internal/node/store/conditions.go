@@ -43,7 +43,6 @@ const (
 
 // watchConditions registers the checks. The result ends their conditions.
 func (s *Store) watchConditions(ctx context.Context) (stop func()) {
-	s.paths = slices.DeleteFunc(slices.Clone(s.opts.Paths), isGone) // an older store may keep its Raft log elsewhere
 	stops := s.registerProofs(ctx)
 	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas, s.healer.Check}, s.opts.Checks...) {
 		stops = append(stops, s.opts.Conditions.Watch(ctx, check))
@@ -78,7 +77,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if s.hangs() && !errors.Is(s.diskFailure(), drivers.ErrNoSpace) {
 		return one(condition.StorageFailing, disk+" hangs", hangRemedy)
 	}
-	if found := s.checkPaths(); found != nil {
+	if found := s.checkPaths(ctx); found != nil {
 		return found
 	}
 	if s.raft != nil {

@@ -55,8 +55,8 @@ type Options struct {
 	Database string
 	// PendingLineage is what a restore of several members has left beside the log. Optional.
 	PendingLineage lineage.Pending
-	// Paths are the files and directories with the store's data. They must not vanish while it runs. Optional.
-	Paths []string
+	// Files examines the files of Log, if it has any.
+	Files Files
 	// Shared is what this store shares with others. Default: it shares nothing.
 	Shared *Shared
 	// Hosted is set for one of many stores that belong to different customers, and may run only for minutes at a time. Such a store

@@ -1,0 +1,232 @@
+package process
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/token"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// settingsProof repeats the steps of a start that read files outside the data directory. It changes nothing.
+type settingsProof struct {
+	running config.Options
+	host    Host
+	// pipes has the files that could be read only once at the start. They may be gone by now.
+	pipes []string
+	// others returns the names of the other members. Optional.
+	others func() []string
+}
+
+// newSettingsProof should be called before the start reads its files.
+func newSettingsProof(o config.Options, host Host) *settingsProof {
+	host.Logger = slog.New(slog.DiscardHandler) // the start has logged its warnings
+	p := &settingsProof{running: o, host: host}
+	for _, step := range p.steps(&o) {
+		p.pipes = append(p.pipes, slices.DeleteFunc(step.files, func(path string) bool { return !isPipe(path) })...)
+	}
+	if _, err := os.Stat(o.ConfigFile); o.ConfigFile != "" && (err != nil || isPipe(o.ConfigFile)) { // it has been read already
+		p.pipes = append(p.pipes, o.ConfigFile)
+	}
+	return p
+}
+
+// SettingsProof returns the host's evidence for condition.Restart. It holds for all stores, which do not gather it themselves.
+func (h *Hosting) SettingsProof() condition.Proof { return newSettingsProof(h.opts, h.host).prove }
+
+// isPipe reports whether a path names a pipe, a device or an inherited descriptor. The next start gets a new one.
+func isPipe(path string) bool {
+	if path == "/dev/stdin" || strings.HasPrefix(path, "/dev/fd/") || strings.HasPrefix(path, "/proc/") && strings.Contains(path, "/fd/") {
+		return true
+	}
+	info, err := os.Stat(path)
+	return err == nil && !info.Mode().IsRegular() && !info.IsDir()
+}
+
+func (p *settingsProof) readOnce(path string) bool {
+	return slices.Contains(p.pipes, path) || isPipe(path)
+}
+
+func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) condition.Evidence {
+	const fails, fix = "the next start would fail: ", "Fix that file or setting before the server restarts"
+	piped := condition.Evidence{State: condition.NotShown, Text: "a setting comes from a pipe, which cannot be read again"}
+	result, next := condition.KeptUnless(), p.running
+	var err error
+	if p.readOnce(next.ConfigFile) {
+		result = piped
+	} else if next, err = p.running.Reload(); err != nil {
+		return restartUnsafe(fails+"--config-file "+p.running.ConfigFile+": "+strings.TrimPrefix(err.Error(), p.running.ConfigFile+": "), fix)
+	}
+	if key := p.leadsAway(&next); key != "" {
+		return restartUnsafe(fmt.Sprintf("with the %s that is now in %s, the next start would not continue as this server", key, next.ConfigFile),
+			"Undo that setting. If it is part of a planned change, finish the change and restart the server")
+	}
+	for _, step := range p.steps(&next) {
+		if slices.ContainsFunc(step.files, p.readOnce) {
+			result = piped
+		} else if err := step.run(); err != nil {
+			return restartUnsafe(fails+err.Error(), fix)
+		}
+	}
+	if effort == condition.Light || !usesPostgres(&next) || p.readOnce(next.DatastorePasswordFile) {
+		return result
+	}
+	switch err := postgres.Probe(ctx, postgresOptionsOf(&next, p.host)); {
+	case err == nil:
+		return result
+	case ctx.Err() != nil:
+		return condition.Evidence{State: condition.NotKnown, Text: "the database has not answered a new connection in time"}
+	default:
+		return restartUnsafe("a new connection to the database fails: "+strings.Join(strings.Fields(err.Error()), " "),
+			"Fix the password, the role, pg_hba.conf or the network, as the message says. Until then, do not restart the server")
+	}
+}
+
+// leadsAway returns the key of a setting that would give the next start other data, or another place in the cluster.
+func (p *settingsProof) leadsAway(next *config.Options) string {
+	now := &p.running
+	var others []string
+	if p.others != nil && hasFiles(now) {
+		others = p.others()
+	}
+	switch {
+	case now.ConfigFile == "":
+	case databaseOf(now) != databaseOf(next):
+		return "datastore"
+	case usesPostgres(now) && now.DatastoreName != next.DatastoreName:
+		return "datastore-name"
+	case !hasFiles(now):
+	case !sameDir(now.DataDir, next.DataDir):
+		return "data-dir"
+	case !sameDir(raftDirOf(now), raftDirOf(next)):
+		return "wal-dir"
+	case now.Name != next.Name && slices.Contains(others, next.Name):
+		return "name"
+	case next.ForceNewCluster && len(others) > 0:
+		return "force-new-cluster"
+	case next.Relaxed() && len(others) > 0:
+		return "sync"
+	}
+	return ""
+}
+
+func raftDirOf(o *config.Options) string {
+	dir, _ := datadir.Dirs{DataDir: o.DataDir, WALDir: o.WALDir}.FindRaftDir() // directoryProof reports the error
+	return dir
+}
+
+func sameDir(a, b string) bool {
+	info, err := os.Stat(a)
+	return restore.Absolute(a) == restore.Absolute(b) || err == nil && datadir.LeadsTo(b, info) == nil
+}
+
+// databaseOf returns where --datastore leads, without the credentials and the parameters.
+func databaseOf(o *config.Options) string {
+	if usesPostgres(o) {
+		if c, err := (postgres.Options{URL: o.Datastore}).ConnConfig(); err == nil {
+			return fmt.Sprintf("%s:%d/%s", c.Host, c.Port, cmp.Or(c.Database, c.User))
+		}
+	}
+	return o.Datastore
+}
+
+func usesPostgres(o *config.Options) bool { return !hasFiles(o) && !o.InMemory() }
+
+func postgresOptionsOf(o *config.Options, host Host) postgres.Options {
+	pg := host.Postgres
+	pg.URL = o.Datastore
+	pg.Name = o.DatastoreName
+	pg.PasswordFile = o.DatastorePasswordFile
+	pg.Logger = host.Logger
+	return pg
+}
+
+// startStep is a step of the start, with the files that it reads.
+type startStep struct {
+	files []string
+	run   func() error
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func (p *settingsProof) steps(o *config.Options) []startStep {
+	all := []startStep{
+		{nil, func() error { return cmp.Or(refuseOthers(*o), p.checkLogFiles(o)) }},
+		{keyFiles(o.AuthToken), func() error { return errorOf(tokensOf(o, token.Options{Logger: p.host.Logger})) }},
+		{[]string{o.InitialRootPasswordFile}, func() error { return errorOf(readRootPassword(o.InitialRootPasswordFile)) }},
+		{[]string{o.BackupIdentityFile}, func() error { return checkIdentities(o.BackupIdentityFile, o.BackupRecipients) }},
+		{[]string{o.BackupS3CredentialsFile, o.BackupS3CAFile}, func() error { return p.openPlaces(o) }},
+	}
+	if usesPostgres(o) {
+		all = append(all, startStep{[]string{o.DatastorePasswordFile}, func() error { return errorOf(postgresOptionsOf(o, p.host).ConnConfig()) }})
+	}
+	return slices.Concat(all, newTLSFiles(p.running.ClientTLS, o.ClientTLS), newTLSFiles(p.running.PeerTLS, o.PeerTLS))
+}
+
+// keyFiles returns the files in the value of --auth-token.
+func keyFiles(authToken string) (files []string) {
+	for option := range strings.SplitSeq(authToken, ",") {
+		if name, path, _ := strings.Cut(option, "="); name == "pub-key" || name == "priv-key" {
+			files = append(files, path)
+		}
+	}
+	return files
+}
+
+func checkIdentities(file string, recipients []string) error {
+	keys, err := agekeys.Identities(file)
+	if err != nil || file == "" {
+		return err
+	}
+	return agekeys.CheckPair(keys, recipients)
+}
+
+// openPlaces reads the credentials of the buckets. It sends no request.
+func (p *settingsProof) openPlaces(o *config.Options) error {
+	err := cmp.Or(errorOf(scheduleSettingsOf(o, p.host)), errorOf(continuousOptionsOf(o, p.host)), errorOf(witnessOf(o, p.host)))
+	if err == nil && o.RestoreIfEmpty {
+		_, err = openForRestore(backupPlaceOf(o, p.host))
+	}
+	return err
+}
+
+func (p *settingsProof) checkLogFiles(o *config.Options) error {
+	if !p.host.OwnsProcess || slices.Contains(o.LogOutputs, config.LogOutputJournal) {
+		return nil
+	}
+	for _, name := range o.LogOutputs {
+		path := strings.TrimPrefix(name, "file://")
+		if name == config.LogOutputDefault || name == config.LogOutputStderr || name == config.LogOutputStdout || isPipe(path) {
+			continue
+		}
+		if err := datadir.MayAppend(path); err != nil {
+			return fmt.Errorf("--log-outputs: %w", err)
+		}
+	}
+	return nil
+}
+
+// newTLSFiles reads the files that only the changed configuration names. Those in use have a proof of their own.
+func newTLSFiles(now, next config.TLS) (steps []startStep) {
+	if !next.Empty() && (now.CertFile != next.CertFile || now.KeyFile != next.KeyFile) {
+		steps = append(steps, startStep{[]string{next.CertFile, next.KeyFile}, func() error { return errorOf(pemfile.LoadKeyPair(next.CertFile, next.KeyFile)) }})
+	}
+	known := []string{"", now.TrustedCAFile, now.CRLFile, now.ClientCertFile, now.ClientKeyFile}
+	for _, path := range []string{next.TrustedCAFile, next.CRLFile, next.ClientCertFile, next.ClientKeyFile} {
+		if !slices.Contains(known, path) {
+			steps = append(steps, startStep{[]string{path}, func() error { return errorOf(pemfile.Read(path)) }})
+		}
+	}
+	return steps
+}

@@ -1,0 +1,96 @@
+package process
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/storage/datadir"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+func putFile(t *testing.T, path, text string) {
+	t.Helper()
+	_ = os.MkdirAll(filepath.Dir(path), 0o700) // the write fails too
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// expectFinding checks that a proof has a condition with the text, or none if that is empty.
+func expectFinding(t *testing.T, proof condition.Proof, text string) {
+	t.Helper()
+	if e := proof(t.Context(), condition.Full); e.State.Well() != (text == "") || !strings.Contains(fmt.Sprint(e.Against), text) {
+		t.Errorf("got %+v, want %q", e, text)
+	}
+}
+
+func TestSettingsProof(t *testing.T) {
+	t.Chdir(t.TempDir())
+	key, _ := age.GenerateX25519Identity()
+	other, _ := age.GenerateX25519Identity()
+	base := "name: a\ndata-dir: data\nwal-dir: wal\ninitial-root-password-file: password\nauth-token: jwt,sign-method=HS256,priv-key=jwt\n" +
+		"backup-to: backups\nbackup-continuous: 5s\nbackup-identity-file: identity\nbackup-recipient: " + key.Recipient().String() + "\n"
+	good := map[string]string{"config": base, "password": "secret", "jwt": "secret", "identity": key.String()}
+	for path, text := range good {
+		putFile(t, path, text)
+	}
+	o, _, err := config.Load(config.Input{Args: []string{"--config-file=config"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := newSettingsProof(o, Host{OwnsProcess: true})
+	p.others = func() []string { return []string{"b"} }
+	for _, c := range [][3]string{
+		{"config", base + "log-level: debug", ""},
+		{"config", strings.Replace(base, ": data", ": ./data/", 1), ""},
+		{"config", strings.Replace(base, ": a\n", ": new\n", 1), ""},
+		{"config", strings.Replace(base, ": a\n", ": b\n", 1), "the name"},
+		{"config", strings.Replace(base, "wal-dir: wal\n", "", 1), "the wal-dir"},
+		{"config", "", "the data-dir"},
+		{"config", "datastore: 'memory:'", "the datastore"},
+		{"config", base + "force-new-cluster: true", "force-new-cluster"},
+		{"config", base + "{", "--config-file"},
+		{"config", base + "election-timeout: 1", "election-timeout"},
+		{"config", base + "log-outputs: [missing/log]", "--log-outputs"},
+		{"config", base + "peer-transport-security: {cert-file: typo.crt, key-file: typo.key}", "typo.crt"},
+		{"password", "", "is empty"},
+		{"jwt", "", "priv-key"},
+		{"identity", other.String(), "--backup-"},
+	} {
+		putFile(t, c[0], c[1])
+		expectFinding(t, p.prove, c[2])
+		putFile(t, c[0], good[c[0]])
+	}
+	for path, text := range good {
+		_ = os.Remove(path)
+		expectFinding(t, p.prove, "no such file")
+		if err := syscall.Mkfifo(path, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		piped := newSettingsProof(o, Host{})
+		expectFinding(t, piped.prove, "")
+		_ = os.Remove(path)
+		expectFinding(t, piped.prove, "")
+		putFile(t, path, text)
+	}
+}
+
+func TestDirectoryProof(t *testing.T) {
+	for file, want := range map[string]string{
+		"removed": "was removed", "superseded": "is superseded", "recovering": "member recover", "repairing": "a repair",
+		"raft.forcing": "interrupted", "wal/0.wal": "of an etcd", "lineage-v1": "is damaged", "raft.pact/x": "not from this server",
+		"raft.pact": "", "notes": "", "README": "",
+	} {
+		d := directoryProof{datadir.Dirs{DataDir: t.TempDir()}}
+		putFile(t, datadir.Database.In(d.DataDir), "x")
+		putFile(t, filepath.Join(datadir.MemberDir(d.DataDir), file), "x")
+		expectFinding(t, d.prove, want)
+	}
+}
