@@ -43,6 +43,7 @@ var scenes = map[condition.Name]scene{
 	condition.CertificateExpiring:  certificateExpiring,
 	condition.CertificateUnusable:  certificateUnusable,
 	condition.URLUnusable:          urlUnusable,
+	condition.RestartUnsafe:        restartUnsafe,
 	condition.KinePutBack:          kinePutBack,
 	condition.KineUnnoted:          kineUnnoted,
 	condition.CheckHangs:           checkHangs,

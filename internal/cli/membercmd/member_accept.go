@@ -28,6 +28,8 @@ The command also gives up the data of a server with the condition damaged_member
 The server renames the directory member to member.removed, and joins anew. It refuses while no peer has a leader. To keep
 this server's data instead, see 'keelson member recover'.
 
+If the server has the condition writes_lost, the command only ends that condition, and changes no data.
+
 The command needs the right to write the data directory, and no password.`,
 	NewRunner: func() command.Runner { return new(memberAcceptCommand) },
 }
@@ -35,6 +37,9 @@ The command needs the right to write the data directory, and no password.`,
 type memberAcceptCommand struct{ memberOrder }
 
 func (o *memberAcceptCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if found, err := o.acceptLostWrites(p); found || err != nil {
+		return err
+	}
 	if o.dryRun {
 		return o.preview(ctx, p, datadir.Accept, "This would set its data aside in member.removed, and give up the writes that only it has.")
 	}

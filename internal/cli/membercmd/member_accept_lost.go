@@ -2,22 +2,29 @@ package membercmd
 
 import (
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
-// hasLostWrites reports whether the member has the condition writes_lost. Accepting that never gives up any data, so it comes first.
-func (o *memberAcceptCommand) hasLostWrites() bool {
-	there, _ := datadir.Exists(datadir.Lost.In(o.dataDir)) // the order reports a directory that is out of reach
-	return there && o.dataDir != ""
+// acceptLostWrites ends writes_lost, and reports whether the member had that condition. This gives up no data, so it comes first.
+// The server need not run.
+func (o *memberAcceptCommand) acceptLostWrites(p *command.Program) (found bool, _ error) {
+	err := flaggroup.InDataDir(p.Flags, o.dataDir, func(dir string) error {
+		there, _ := datadir.Exists(datadir.Lost.In(dir)) // the order reports a directory that is out of reach
+		if found = there && dir != ""; !found {
+			return nil
+		}
+		return o.endLoss(p, dir)
+	})
+	return found, err
 }
 
-// acceptLostWrites ends writes_lost. The server need not run.
-func (o *memberAcceptCommand) acceptLostWrites(p *command.Program) error {
+func (o *memberAcceptCommand) endLoss(p *command.Program, dir string) error {
 	if o.dryRun {
 		return p.Result(map[string]any{"changed": false, "state": "the Raft log has lost acknowledged writes"},
 			"The Raft log has lost acknowledged writes. This would end the condition writes_lost, and leave the data as they are. Nothing was changed.")
 	}
-	if err := datadir.Remove(datadir.Lost.In(o.dataDir)); err != nil {
+	if err := datadir.Remove(datadir.Lost.In(dir)); err != nil {
 		return err
 	}
 	return p.Result(map[string]any{"changed": true}, "the condition writes_lost ends, and the data stay as they are. Restart every client that watches.\n"+

@@ -37,6 +37,7 @@ type ownState struct {
 // watchItself registers the host's checks, and returns the task that repeats them until ctx ends.
 func (h *Host) watchItself(ctx context.Context) func() error {
 	h.own.checks.Watch(ctx, h.checkCertificates(h.hosting.CertificateCheck()))
+	h.own.checks.Prove(ctx, condition.Restart, "the settings", h.hosting.SettingsProof())
 	if h.database == nil {
 		h.own.checks.Watch(ctx, h.checkDisk)
 	}
@@ -45,6 +46,7 @@ func (h *Host) watchItself(ctx context.Context) func() error {
 			bounded, cancel := context.WithTimeout(ctx, ownCheckInterval)
 			h.own.checks.Refresh(bounded)
 			cancel()
+			h.own.checks.Ask(ctx, condition.Question{Effort: condition.Light, Within: ownCheckInterval})
 		}
 		return nil
 	}

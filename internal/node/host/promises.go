@@ -28,6 +28,11 @@ func (h *Host) Prove(ctx context.Context, within time.Duration) map[string]condi
 	all := map[string]condition.Answer{}
 	var g errgroup.Group
 	g.SetLimit(parallelProofs)
+	var own condition.Evidence
+	g.Go(func() error {
+		own = h.own.checks.Ask(ctx, condition.Question{Effort: condition.Full, Within: within})[condition.Restart]
+		return nil
+	})
 	for name, e := range h.Listing().Stores {
 		if e.State == catalog.Deleted || e.State == catalog.Creating {
 			continue
@@ -41,6 +46,9 @@ func (h *Host) Prove(ctx context.Context, within time.Duration) map[string]condi
 		})
 	}
 	_ = g.Wait() // has no error
+	for _, answer := range all {
+		answer[condition.Restart] = condition.Weigh(answer[condition.Restart], own)
+	}
 	return all
 }
 
@@ -67,7 +75,7 @@ func (h *Host) proveStore(ctx context.Context, e *catalog.Store, q condition.Que
 	}
 	defer leave()
 	q.Within = time.Until(deadline)
-	return t.hosted.Conditions().Ask(ctx, q)
+	return t.hosted.Conditions().Ask(ctx, q).Despite(nil)
 }
 
 // proveIdle looks at a store without loading it.

@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -67,6 +68,9 @@ func forProvider(e *catalog.Store, c condition.Condition) condition.Condition {
 		c.Text = "this store takes no writes, although the host can read its catalog"
 		c.Remedy = "The host's log has the cause. If the store's data are gone, put them back, or use keelson store restore"
 	case condition.WritesLost:
+		if strings.Contains(c.Remedy, "keelson member accept") { // the store serves, and the note is in its directory
+			return c
+		}
 		lost := admin.WritesLost(store, 0)
 		lost.Text = c.Text
 		return lost

@@ -57,7 +57,6 @@ type Store struct {
 
 	cluster, member atomic.Uint64                // the IDs, once they are known
 	disk            atomic.Pointer[usagepb.Disk] // see checkRoom
-	paths           []string                     // see checkPaths
 	diskBytes       atomic.Int64                 // the size of the disk of Options.Database, or 0
 	updated         chan struct{}                // wakes giveWay; capacity 1; nil if no history is kept on a disk
 	ready           chan struct{}

@@ -54,7 +54,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: StorageFailing, Severity: Critical,
-		Meaning: "The disk or the database fails or hangs, or the data directory was deleted",
+		Meaning: "The disk or the database fails or hangs, or a data file was deleted, replaced or overwritten",
 		Cure:    "[Mend it](../emergencies/damaged.md#if-the-disk-fails)",
 	},
 	{
@@ -294,8 +294,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: WritesLost, Severity: Critical,
-		Meaning: "Postgres has lost writes that clients had seen",
-		Cure:    "[`keelson datastore accept`](../set-up/postgres.md#if-a-failover-has-lost-writes), or [`keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back) on a host",
+		Meaning: "Postgres or the Raft log has lost writes that clients had seen",
+		Cure:    "[`keelson member accept`](../emergencies/damaged.md#if-the-raft-log-has-lost-writes). On Postgres, [`keelson datastore accept`](../set-up/postgres.md#if-a-failover-has-lost-writes), or [`keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back) on a host",
 	},
 	{
 		Name: CatalogWentBack, Severity: Critical,

@@ -3,6 +3,7 @@ package condition
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -152,7 +153,7 @@ func (l *List) Ask(ctx context.Context, q Question) Answer {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if ctx.Err() == nil && number > l.latest.question {
-		l.latest = datedAnswer{answer, number, time.Now()}
+		l.latest = datedAnswer{maps.Clone(answer), number, time.Now()}
 	}
 	return answer
 }
