@@ -54,6 +54,8 @@ type Index struct {
 	// sizePos is the position of the entry that set the wanted size.
 	size    WantedSize
 	sizePos int64
+	// inventories has one element for each BackupKind.
+	inventories [backupKinds]loggedInventory
 	// restPos is the position of the entry that holds rest.
 	rest    *Rest
 	restPos int64
