@@ -28,7 +28,7 @@
 // # Time
 //
 // Schedules follow the wall clock, which may jump. So a [Runner] sleeps in short intervals and reads the clock after each.
-// A backup dated more than an hour in the future is not removed, and does not affect the schedule.
+// A backup dated more than an hour in the future is not removed. One that is found with any future date does not affect the schedule.
 // If the clock stays in 1970, each run makes a backup after five minutes, unless nothing has changed.
 // Retention orders backups by revision, and takes a jump of the clock for one usual interval.
 //

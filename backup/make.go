@@ -20,6 +20,8 @@ type Snapshot struct {
 	Size, Revision int64
 	// Lineage is that of the snapshot's store. Optional.
 	Lineage *lineage.Lineage
+	// Taken dates the backup. The snapshot has every write that was acknowledged by then. The default is Maker.Now.
+	Taken time.Time
 }
 
 // Made is the result of a successful backup.
@@ -57,7 +59,7 @@ func (m *Maker) Sweep(ctx context.Context) error { return cause(ctx, m.Target.Sw
 
 // Make stores a snapshot, verifies it and applies the retention policy. It does not close the snapshot.
 func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
-	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: s.Revision, Size: s.Size}}
+	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: cmp.Or(s.Taken, m.Now()).UTC().Truncate(time.Millisecond), Revision: s.Revision, Size: s.Size}}
 	var content io.Reader = s
 	if made.Encrypted = len(m.Recipients) > 0; made.Encrypted {
 		var err error

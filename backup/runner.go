@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
@@ -63,6 +64,9 @@ type Runner struct {
 	o        Options
 	slot     chan struct{} // holds a token while an operation on the target runs
 	watchdog *watchdog     // detects that the running operation hangs
+	errands  chan errand
+	listed   chan struct{} // capacity 1
+	settled  atomic.Bool
 
 	// Only Run's goroutine uses the fields of this group.
 	known   bool      // true if the backups were listed since this server became the leader
@@ -72,17 +76,21 @@ type Runner struct {
 	began   time.Time // when Run was called
 	madeOne bool      // a backup was made since then
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
-	verified map[string]bool
-	findings Findings
-	unmarked bool      // see Findings.Unmarked
-	reviewed time.Time // when findings was set
+	verified    map[string]bool
+	ahead       map[string]bool // see noteAhead
+	findings    Findings
+	unmarked    bool      // see Findings.Unmarked
+	reviewed    time.Time // when findings was set
+	reviewedNow bool      // the present step has listed the target
 
 	// Only the operation that holds the slot uses the next two fields.
 	start  *start          // nil after the first comparison
 	buried map[string]bool // the names of the backups that this Runner has found buried
 
-	mu    sync.Mutex
-	stats Stats
+	mu      sync.Mutex
+	stats   Stats
+	failure error     // the last one
+	lastAt  time.Time // the time of stats.Last, by the monotonic clock
 }
 
 const (
@@ -111,7 +119,10 @@ func NewRunner(o Options) *Runner {
 		o.Now = time.Now
 	}
 	o.Stall = cmp.Or(o.Stall, DefaultStall)
-	return &Runner{o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}, buried: map[string]bool{}}
+	return &Runner{
+		o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}, buried: map[string]bool{},
+		errands: make(chan errand), listed: make(chan struct{}, 1),
+	}
 }
 
 // Run makes backups until ctx ends. If an attempt fails, Run logs the error and tries again.
@@ -120,9 +131,21 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.began = time.Now()
 	r.noteStart(ctx)
 	r.probe(ctx)
+	var e errand
 	for ctx.Err() == nil {
+		r.reviewedNow = false
+		pause := r.step(ctx, e.urge)
+		r.settled.Store(r.known && r.findings == Findings{} && r.Failure() == nil)
+		if r.reviewedNow {
+			wait.Nudge(r.listed)
+		}
+		if e.done != nil {
+			close(e.done)
+		}
 		select {
-		case <-time.After(r.step(ctx)):
+		case <-time.After(pause):
+			e = errand{}
+		case e = <-r.errands:
 		case <-ctx.Done():
 		}
 	}
@@ -154,14 +177,14 @@ func (r *Runner) probe(ctx context.Context) {
 func (r *Runner) now() time.Time { return r.o.Now().Round(0) }
 
 // step makes a backup if one is due. It returns the pause until the next step.
-func (r *Runner) step(ctx context.Context) time.Duration {
+func (r *Runner) step(ctx context.Context, u urge) time.Duration {
 	if !r.o.Leads() {
 		r.known, r.fails = false, 0
 		r.unmade = false
 		r.report(Findings{})
 		return poll
 	}
-	if r.known && r.fails == 0 && !r.reviewDue() {
+	if u == onSchedule && r.known && r.fails == 0 && !r.reviewDue() {
 		if pause := r.untilDue(); pause > 0 {
 			return pause
 		}
@@ -170,7 +193,9 @@ func (r *Runner) step(ctx context.Context) time.Duration {
 	if err := r.refresh(ctx); err != nil {
 		return r.failed(ctx, err, "the backups that there are could not be listed")
 	}
-	if pause := r.untilDue(); pause > 0 {
+	r.reviewedNow = true
+	urgent := u == makeNow || u == listNow && r.unmade
+	if pause := r.untilDue(); pause > 0 && !urgent {
 		// A good listing makes up for a failed one. It does not show that the target can be written.
 		r.fails = 0
 		r.update(func(s *Stats) { s.Failed = s.Failed && r.unmade })
@@ -212,7 +237,7 @@ func (r *Runner) last(now time.Time) (Backup, bool) {
 	for _, b := range r.have {
 		good, known := r.verified[b.Name()]
 		switch {
-		case b.Time.After(now.Add(maxClockSkew)), known && !good:
+		case r.ahead[b.Name()], b.Time.After(now) && b.Time.Sub(now) > r.tolerance(now), known && !good:
 		case !known && (b.Mark != "" || r.o.Revision != nil && b.Revision > r.o.Revision()):
 		default:
 			return b, true
@@ -263,7 +288,10 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 		return 0
 	}
 	now := r.now()
-	r.update(func(s *Stats) { s.fail(now) })
+	r.update(func(s *Stats) {
+		s.fail(now)
+		r.failure = err
+	})
 	r.fails++
 	pause := backupBackoff.Pause(r.fails)
 	// If the next backup is due before the pause ends, retry at that time and reset the backoff.
@@ -290,6 +318,7 @@ func (r *Runner) refresh(ctx context.Context) error {
 	}
 	r.report(found)
 	r.have = ofCluster(r.o.Cluster, all)
+	r.noteAhead()
 	r.update(func(s *Stats) { s.others(r.o.Cluster, all) })
 	if err := r.verifyLatest(ctx); err != nil {
 		return err
@@ -299,7 +328,10 @@ func (r *Runner) refresh(ctx context.Context) error {
 	}
 	r.known = true
 	if b, ok := r.last(r.now()); ok {
-		r.update(func(s *Stats) { s.saw(b) })
+		r.update(func(s *Stats) {
+			r.dateLast(b)
+			s.saw(b)
+		})
 	}
 	return nil
 }
@@ -354,6 +386,7 @@ func (r *Runner) make(ctx context.Context) error {
 	took := time.Since(start)
 	r.update(func(s *Stats) {
 		if s.Running = false; err == nil {
+			r.dateLast(made.Backup)
 			s.succeed(made.Backup, r.now(), took)
 		}
 	})

@@ -1,0 +1,94 @@
+package backup
+
+import (
+	"context"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/walltime"
+)
+
+// urge says how much a step does ahead of the schedule.
+type urge int
+
+const (
+	onSchedule urge = iota
+	listNow
+	makeNow
+)
+
+// errand asks Run for a step.
+type errand struct {
+	urge urge
+	done chan struct{}
+}
+
+// Refresh makes the leader list the target now, and make a backup if one is due or has failed. It returns the Failure afterwards.
+// The work goes on if ctx ends first.
+func (r *Runner) Refresh(ctx context.Context) error { return r.send(ctx, listNow) }
+
+// MakeNow is like Refresh, but always makes a backup.
+func (r *Runner) MakeNow(ctx context.Context) error { return r.send(ctx, makeNow) }
+
+func (r *Runner) send(ctx context.Context, u urge) error {
+	e := errand{u, make(chan struct{})}
+	select {
+	case r.errands <- e:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	select {
+	case <-e.done:
+		return r.Failure()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Failure returns the cause of Stats.Failed, or nil.
+func (r *Runner) Failure() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.stats.Failed {
+		return nil
+	}
+	return r.failure
+}
+
+// Settled reports whether the Runner has reviewed the target as the leader, and has neither findings nor a failure.
+func (r *Runner) Settled() bool { return r.settled.Load() }
+
+// Listed gets a signal after each listing of the leader, and the backup that may follow it. Unread signals count as one.
+func (r *Runner) Listed() <-chan struct{} { return r.listed }
+
+// Last returns Stats.Last and its age. A clock that goes back does not make the backup younger.
+func (r *Runner) Last() (Backup, time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.stats.Last, max(r.now().Sub(r.stats.Last.Time), time.Since(r.lastAt))
+}
+
+// dateLast is called with r.mu locked, before b becomes Stats.Last.
+func (r *Runner) dateLast(b Backup) {
+	if b.Name() != r.stats.Last.Name() {
+		r.lastAt = time.Now().Add(-max(r.now().Sub(b.Time), 0))
+	}
+}
+
+// noteAhead remembers the backups that were dated in the future when they were first seen. Their age stays unknown.
+// ageUnknown deals with a clock that is not set.
+func (r *Runner) noteAhead() {
+	now, ahead := r.now(), map[string]bool{}
+	for _, b := range r.have {
+		if name := b.Name(); r.ahead[name] || b.Time.After(now) && !r.verified[name] && !walltime.Unset(now.UnixMilli()) {
+			ahead[name] = true
+		}
+	}
+	r.ahead = ahead
+}
+
+// tolerance returns how far the clock may go back behind the last backup before another is made.
+func (r *Runner) tolerance(now time.Time) time.Duration {
+	const partOfInterval = 10
+	next := r.o.Schedule.Next(now)
+	return min(maxClockSkew, r.o.Schedule.Next(next).Sub(next).Abs()/partOfInterval)
+}
