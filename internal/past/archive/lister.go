@@ -76,6 +76,9 @@ func (l *Lister) List(ctx context.Context, place Objects) (*Catalog, error) {
 	return c, err
 }
 
+// ForgetNotes makes the next listing read the notes again.
+func (l *Lister) ForgetNotes() { l.descents.Store(nil) }
+
 // Changed must be called for each object that the caller has tried to write, or has found missing.
 func (l *Lister) Changed(o *Object) {
 	if m := l.last.Load(); m != nil && o.Kind == KindLog && o.From.Position < m.settled[folderID{o.Store, o.Timeline}].until {

@@ -24,6 +24,12 @@ const (
 	Descent Reason = "lineage"
 	// Cloned: two processes have written in one generation, so the timeline's lineage proves nothing.
 	Cloned Reason = "cloned"
+	// Retired: an operator has given up the whole store at this end of the log. See Store.Retired.
+	Retired Reason = "retired"
+	// Lost: an operator has accepted that objects were lost. The note's tag is the ID of that loss.
+	Lost Reason = "lost"
+	// Probe: the server has tested whether it can write. It removes the note at once.
+	Probe Reason = "probe"
 )
 
 // Settings are those of a timeline's server that other servers must respect.

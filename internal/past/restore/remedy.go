@@ -121,6 +121,26 @@ func (r Remedies) Timeline(store archive.StoreID, timeline archive.TimelineID) s
 
 // text puts no punctuation behind a command. Only the last one follows "run: ", which is where readers of a remedy look for a command.
 func (r Remedies) text(source []string, choice ...string) string {
+	return fmt.Sprintf("To go on with those writes instead of the store's later ones, %s. To keep the store as it is, and give up the buried writes, run: %s",
+		r.restoreSteps(source), r.Accept(choice...))
+}
+
+// Accept returns the command that accepts a loss.
+func (r Remedies) Accept(flags ...string) string { return AcceptCommand(r.Flags, flags...) }
+
+// OtherStore returns the remedy for a place that has the continuous backup of another store too.
+func (r Remedies) OtherStore(own, other archive.StoreID) string {
+	retire := func(id archive.StoreID) string { return r.Accept("--backup-store="+id.String(), "--retire") }
+	source := []string{"--backup-store=" + other.String()}
+	steps := r.restoreSteps(source) // a host's store keeps its ID
+	if r.Hosted == "" {
+		steps = r.restoreSteps(slices.Concat(SourceFlags(r.Flags), identityFlags(r.Flags), source)) + ". Then run " + retire(own) + " once"
+	}
+	return fmt.Sprintf("If the other store still runs, give it a destination of its own. To go on with its data instead of this store's, %s. "+
+		"To keep this store, and let a restore pass over the other, run: %s", steps, retire(other))
+}
+
+func (r Remedies) restoreSteps(source []string) string {
 	const restoreAll = "stop all servers, move their data away, run %s%s and start the servers"
 	command := append([]string{"keelson", "restore"}, source...)
 	keep := fmt.Sprintf(restoreAll, condition.Command(command...), " with each server's flags,")
@@ -133,7 +153,7 @@ func (r Remedies) text(source []string, choice ...string) string {
 	case r.Server:
 		keep = fmt.Sprintf(restoreAll, condition.Command(append(command, serverFlags(r.Flags)...)...), "")
 	}
-	return fmt.Sprintf("To go on with those writes instead of the store's later ones, %s. To keep the store as it is, and give up the buried writes, run: %s", keep, AcceptCommand(r.Flags, choice...))
+	return keep
 }
 
 // hasOtherFounders reports whether other members must restore too. They would otherwise found an empty cluster.

@@ -64,36 +64,44 @@ func findSnapshot(ctx context.Context, o Options) (*Source, error) {
 // ErrWhichSnapshot means that a place has only snapshots, and none of them is clearly the newest of one store.
 var ErrWhichSnapshot = errors.New("no snapshot is clearly the newest")
 
-// newestSnapshot opens the last of a place's snapshots, which are sorted.
-func newestSnapshot(ctx context.Context, place Place, all []backup.Backup, o Options) (*Source, error) {
-	all = slices.DeleteFunc(all, func(b backup.Backup) bool { return b.Mark == backup.Accepted })
+// ChooseSnapshot returns the snapshot that a restore takes from a sorted listing. With an error it returns the last one, if there is any.
+func ChooseSnapshot(ctx context.Context, place Place, all []backup.Backup) (last backup.Backup, notes []string, _ error) {
+	all = slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool { return b.Mark == backup.Accepted })
 	if len(all) == 0 {
-		return nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
+		return last, nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
 	}
-	last := all[len(all)-1]
+	last = all[len(all)-1]
 	if !slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Point.Root == 0 || b.Point.Root != last.Point.Root }) {
 		slices.SortStableFunc(all, func(a, b backup.Backup) int { return lineage.Order(a.Point, b.Point) }) // a clock may have been wrong
 		last = all[len(all)-1]
 	}
 	l, err := backup.ReadLineage(ctx, place, last)
 	if err != nil {
-		return nil, fmt.Errorf("compare the snapshots: %w", err)
+		return last, nil, fmt.Errorf("compare the snapshots: %w", err)
 	}
-	var notes []string
 	for _, b := range all {
 		switch v := l.Judge(b.Point); {
 		case b == last:
 		case l == nil && last.Point.Known:
-			return nil, fmt.Errorf("%w: %s is the last, but its lineage is damaged", ErrWhichSnapshot, last.Name())
+			return last, nil, fmt.Errorf("%w: %s is the last, but its lineage is damaged", ErrWhichSnapshot, last.Name())
 		case b.Cluster != last.Cluster && (!l.Related(b.Point) || b.Point.Restored == last.Point.Restored): // a restore may change the ID
-			return nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
+			return last, nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
 		case b.Point.Restored != last.Point.Restored && b.Time.After(last.Time) && l.Related(b.Point):
-			return nil, fmt.Errorf("%w: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, last.Name(), b.Name())
+			return last, nil, fmt.Errorf("%w: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, last.Name(), b.Name())
 		case v.Lost(), !v.Settled() && (lineage.GuessLacks(last.Revision, b.Revision) || b.Mark == backup.Buried && last.Mark != backup.Buried):
-			return nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
+			return last, nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
 		case v == lineage.Waived:
 			notes = []string{fmt.Sprintf("It is of a restored store, and lacks writes of %s. If that restore was a drill, name that snapshot as --from.", b.Name())}
 		}
+	}
+	return last, notes, nil
+}
+
+// newestSnapshot opens the last of a place's snapshots, which are sorted.
+func newestSnapshot(ctx context.Context, place Place, all []backup.Backup, o Options) (*Source, error) {
+	last, notes, err := ChooseSnapshot(ctx, place, all)
+	if err != nil {
+		return nil, err
 	}
 	o.Name = place.String() + last.Name()
 	s, err := findSnapshot(ctx, o)

@@ -48,7 +48,10 @@ type keeper struct {
 	// No base is tried before nextBase. failedBases counts the failures in a row.
 	nextBase    time.Time
 	failedBases int
-	standstill  standstill
+	baseFailure error
+	// based is when the last base was complete.
+	based      time.Time
+	standstill standstill
 	// soon is set while a server that has just started waits for the leader's first object.
 	soon    bool
 	started time.Time
@@ -65,7 +68,7 @@ func (k *keeper) run(ctx context.Context) {
 		if k.soon {
 			pause = min(pause, claimTime/2)
 		}
-		if !wait.Sleep(ctx, pause) {
+		if !k.rest(ctx, pause) {
 			return
 		}
 	}
@@ -98,6 +101,7 @@ func (k *keeper) keep(ctx context.Context) error {
 	catalog, err := k.list(ctx)
 	if err != nil {
 		k.standstill = standstill{} // nobody can upload to a place that is away
+		k.publish(nil)
 		return err
 	}
 	k.objects = 0
@@ -112,6 +116,7 @@ func (k *keeper) keep(ctx context.Context) error {
 	}
 	store := catalog.Store(c.store)
 	t, err := k.check(ctx, store, c)
+	k.publish(k.newSurvey(began, catalog, c))
 	if err != nil || t == nil {
 		return err
 	}
@@ -146,12 +151,9 @@ func (k *keeper) makeRoom(ctx context.Context) error {
 
 // check compares the listing with the cursor, which is older. It returns the cursor's timeline if that may be worked on.
 func (k *keeper) check(ctx context.Context, store *archive.Store, c *cursor) (*archive.Timeline, error) {
-	var t *archive.Timeline
-	if store != nil {
-		t = store.Timeline(c.timeline)
-	}
-	if t == nil || t.Head() == nil || t.Head().End.Position < c.end.Position {
-		k.relist()
+	t := c.in(store)
+	if t == nil {
+		k.vanished()
 		return nil, errors.New("objects of the backup have vanished: they will be uploaded again, or a new base will be taken")
 	}
 	head := t.Head()
@@ -227,7 +229,7 @@ func (k *keeper) contest(ctx context.Context, store *archive.Store, t *archive.T
 }
 
 // relist makes the uploader list the place before its next upload.
-func (k *keeper) relist() { k.update(func(st *state) { st.cursor = nil }) }
+func (s *Shipper) relist() { s.update(func(st *state) { st.cursor = nil }) }
 
 // baseDue reports whether a restore would replay too much, or would need a former key. A base is also due if only that lets old objects
 // expire.
@@ -268,6 +270,10 @@ func (k *keeper) rebase(ctx context.Context, t *archive.Timeline) error {
 	if !k.baseDue(t.Head()) || time.Now().Before(k.nextBase) {
 		return nil
 	}
+	return k.takeBase(ctx)
+}
+
+func (k *keeper) takeBase(ctx context.Context) error {
 	defer k.update(func(st *state) { st.laterBase = pin{} })
 	reply := make(chan *moment, 1)
 	select {
@@ -281,10 +287,12 @@ func (k *keeper) rebase(ctx context.Context, t *archive.Timeline) error {
 	}
 	if err := k.writeBase(ctx, m, true); err != nil {
 		k.failedBases++
+		k.baseFailure = err
 		k.nextBase = time.Now().Add(wait.Backoff{First: k.round, Max: maxBaseWait}.Pause(k.failedBases))
 		return err
 	}
 	k.failedBases = 0
+	k.based = time.Now()
 	k.logger.Info("the continuous backup has a new base", "revision", m.rev, "took", time.Since(m.at))
 	return nil
 }

@@ -134,6 +134,11 @@ func (k *keeper) tidy(ctx context.Context, t *archive.Timeline) error {
 	for _, o := range outdatedDescents(t) {
 		r.remove(ctx, o)
 	}
+	for _, o := range t.Notes {
+		if o.Reason == archive.Probe {
+			r.remove(ctx, o)
+		}
+	}
 	if k.yields(t) {
 		return r.err
 	}

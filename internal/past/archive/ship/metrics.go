@@ -10,8 +10,9 @@ import (
 
 // stats has the numbers that only reports need.
 type stats struct {
-	oldest                 time.Time
-	rival, failing         bool
+	oldest, newest         time.Time
+	rival                  bool
+	failure                error // of the last step
 	gaps, failures         int64
 	logged                 int64
 	logs, bases, mergeSize int64 // uploaded bytes
@@ -36,14 +37,24 @@ func (s *Shipper) unsafe(st *state) time.Duration {
 	return time.Since(st.safeAt)
 }
 
-// Progress returns the last time at which the backup had every change, and whether the last upload failed. The time is zero if this
-// server has not seen the backup yet. Only the server in charge knows either.
+// Progress returns the last time at which the backup had every change, and whether the last upload failed. The time is zero if
+// nothing has measured it. Only the server in charge knows either.
 func (s *Shipper) Progress() (safeAt time.Time, failing bool) {
-	st := s.current()
-	if st.cursor == nil && st.oldest.IsZero() {
-		return time.Time{}, st.failing
+	st, now := s.current(), s.wall()
+	failing = st.failure != nil
+	c := st.cursor
+	switch {
+	case c != nil && c.data == fingerprintOf(s.source.Store.Index()):
+		return now, failing
+	case !st.provenAt.IsZero():
+		safeAt = now.Add(-time.Since(st.provenAt))
+	case !failing: // the first step will tell; the last object of an idle store may be of any age
+		return time.Time{}, false
 	}
-	return s.wall().Add(-s.unsafe(&st)), st.failing
+	if st.newest.After(safeAt) && !st.newest.After(now) && (c == nil || safeAt.IsZero()) {
+		safeAt = st.newest
+	}
+	return safeAt, failing
 }
 
 // Describe implements prometheus.Collector. It describes nothing, because the set of metrics changes with the leadership.

@@ -61,20 +61,6 @@ func (s *Shipper) endRival() {
 	s.opts.Conditions.Clear(condition.BackupRival)
 }
 
-// reportOthers reports the backups of other stores, if they would hold up the next unattended restore.
-func (s *Shipper) reportOthers(c *archive.Catalog) {
-	own := archive.StoreID(s.source.Store.Index().Identity().Store)
-	if !s.opts.Unattended || len(c.Stores) < 2 || c.Store(own) == nil || s.opts.Chosen == own {
-		s.opts.Conditions.Clear(condition.SeveralStores)
-		return
-	}
-	s.opts.Conditions.Set(condition.Condition{
-		Name:   condition.SeveralStores,
-		Text:   "the destination has the backups of other stores too, and --restore-if-empty would not restore this one",
-		Remedy: fmt.Sprintf("Start the server with --backup-store=%s. Or leave that flag out, and move the other folders out of %scontinuous/v1", own, s.opts.Place),
-	})
-}
-
 // endReports is called while this server is not in charge.
 func (s *Shipper) endReports() {
 	s.endRival()

@@ -308,6 +308,7 @@ func (u *uploader) begin(ctx context.Context, id archive.StoreID, reason archive
 	u.begun = archive.TimelineID{}
 	u.noteShortened(m.index)
 	u.update(func(st *state) {
+		st.provenAt, st.hidden = m.at, m.hidden
 		if st.cursor, st.kept, st.unchained, st.safeAt = new(m.cursor), m.end, false, m.at; st.oldest.IsZero() {
 			st.oldest = m.wall
 		}
@@ -327,6 +328,9 @@ func (u *uploader) claimTimeline(ctx context.Context, id archive.StoreID, store 
 			return store, nil
 		}
 		next.Number += store.Timelines[0].Rank
+	}
+	if u.source.Ranked != nil { // a deleted timeline that is put back must not look like a rival
+		next.Number = max(next.Number, u.source.Ranked()+1)
 	}
 	u.begun = next
 	o := u.newClaim(id, next, next.Number, reason)

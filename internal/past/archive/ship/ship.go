@@ -37,9 +37,8 @@ type Options struct {
 	// Conditions gets the states that need an operator. Remedy says what to do about a timeline with buried writes. Both are optional.
 	Conditions *condition.List
 	Remedy     func(archive.StoreID, archive.TimelineID) string
-	// Unattended says that a server will restore the place without an operator. Chosen is the store that it was given, or 0.
-	Unattended bool
-	Chosen     archive.StoreID
+	// Chosen is the store that --restore-if-empty was given, or 0.
+	Chosen archive.StoreID
 	// NewStore is the ID for a store that has none yet. Optional: see uploader.identify.
 	NewStore archive.StoreID
 	// Machine has the wall clock. Only tests set it.
@@ -62,6 +61,8 @@ type Source struct {
 	InCharge func() bool
 	// Tenure returns a number that changes if this server loses the charge and gets it back.
 	Tenure func() uint64
+	// Ranked returns the highest claim that the place is known to have had. Optional.
+	Ranked func() int64
 	// Corrupt reports whether this server's data must not be trusted.
 	Corrupt func(*mvcc.Index) bool
 	// Delay is how long Store may hide a write from the backup. Hidden must then be set. It returns Store.Index, and the time of
@@ -97,6 +98,9 @@ type Shipper struct {
 	wanted chan chan *moment
 	// holding tells the uploader that the scrubber waits for it. Further signals are dropped while one is unread.
 	holding chan struct{}
+	// See survey.go for these.
+	flushes, rebases, standbys chan errand
+	surveys                    chan *Survey
 
 	// led is when this server was last known to be in charge.
 	led atomic.Pointer[time.Time]
@@ -113,7 +117,10 @@ type state struct {
 	kept drivers.End
 	// unchained is set while there is no span that the log could continue. The field "kept" does not count then.
 	unchained bool
-	// safeAt is the last time at which the backup was known to have all changes.
+	// provenAt is the last time at which the backup was known to have all changes, or zero. hidden is moment.hidden of that time.
+	provenAt time.Time
+	hidden   time.Duration
+	// safeAt is like provenAt, but a start or another server's upload also moves it. An upload is overdue from then.
 	safeAt time.Time
 	// covered is where the log ended at the last successful step.
 	covered int64
@@ -149,6 +156,8 @@ type moment struct {
 	index *mvcc.Index
 	// at is by the monotonic clock. wall is the time that the objects get.
 	at, wall time.Time
+	// hidden is the age of the first write that the index hides, or 0.
+	hidden time.Duration
 	cursor
 }
 
@@ -158,6 +167,7 @@ func (s *Shipper) now() *moment {
 	if s.source.Hidden != nil {
 		var first time.Time
 		if m.index, first = s.source.Hidden(); !first.IsZero() {
+			m.hidden = max(m.wall.Sub(first), 0) + time.Millisecond
 			m.wall = first
 		}
 	}
@@ -169,9 +179,10 @@ func New(opts Options, logger *slog.Logger) *Shipper {
 	return &Shipper{
 		opts: opts, logger: logger.With("place", opts.Place.String()), wanted: make(chan chan *moment), wall: opts.Machine.Now,
 		holding: make(chan struct{}, 1),
-		round:   roundOf(opts.Interval),
-		tuning:  tuning{archive.PieceBytes, archive.ObjectBytes, 32, 2 << 20, 64 << 20},
-		state:   state{safeAt: time.Now()},
+		flushes: make(chan errand), rebases: make(chan errand), standbys: make(chan errand), surveys: make(chan *Survey, 1),
+		round:  roundOf(opts.Interval),
+		tuning: tuning{archive.PieceBytes, archive.ObjectBytes, 32, 2 << 20, 64 << 20},
+		state:  state{safeAt: time.Now()},
 	}
 }
 
@@ -263,16 +274,18 @@ func (s *Shipper) list(ctx context.Context) (*archive.Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.reportOthers(c)
-	var oldest time.Time
+	var oldest, newest time.Time
 	if own := c.Store(archive.StoreID(s.source.Store.Index().Identity().Store)); own != nil {
 		for _, t := range own.Timelines {
 			if len(t.Spans) > 0 && (oldest.IsZero() || t.Spans[0].First.Time.Before(oldest)) {
 				oldest = t.Spans[0].First.Time
 			}
+			if t.Head() != nil && newest.IsZero() {
+				newest = t.Head().Last.Time
+			}
 		}
 	}
-	s.update(func(st *state) { st.oldest = oldest })
+	s.update(func(st *state) { st.oldest, st.newest = oldest, newest })
 	return c, nil
 }
 

@@ -42,6 +42,7 @@ type uploader struct {
 	begun    archive.TimelineID // a timeline that lacks its base
 	readable drivers.End        // an end of the backup that the log still continued at a failure
 	reported bool               // whether the present break of the chain was reported
+	resumed  bool               // since the last successful step
 	warned   bool               // of other stores in the place
 	// unsent is the log object whose upload has failed. It is sent again as it is, because the place may have stored it.
 	unsent *packed
@@ -66,11 +67,13 @@ func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
 	defer timer.Stop()
 	for {
 		var reply chan *moment
+		var flush errand
 		select {
 		case <-stop:
 			u.finish(ctx)
 			return
 		case reply = <-u.wanted:
+		case flush = <-u.flushes:
 		case <-timer.C:
 		case <-u.holding:
 			if !u.dueEarly(ctx) {
@@ -85,11 +88,14 @@ func (u *uploader) run(ctx context.Context, stop <-chan struct{}) {
 			pause = max(u.opts.Interval, backoff.Pause(u.failures))
 		} else {
 			u.readable = drivers.End{}
-			u.update(func(st *state) { st.cursor = nil })
+			u.update(func(st *state) { st.cursor, st.failure = nil, nil })
 			u.endReports()
 		}
 		if reply != nil {
 			reply <- m
+		}
+		if flush.done != nil {
+			flush.done <- u.Failure()
 		}
 		if u.failures > 0 {
 			pause = max(min(pause, time.Minute), u.wasted*damagedBaseWait)
@@ -112,13 +118,17 @@ func (u *uploader) try(ctx context.Context, forBase bool) *moment {
 	if u.wasted = 0; errors.Is(err, drivers.ErrCorrupt) {
 		u.wasted = time.Since(began)
 	}
-	u.update(func(st *state) { st.failing, st.overruled = err != nil, st.overruled && err != nil })
+	u.update(func(st *state) { st.failure, st.overruled = err, st.overruled && err != nil })
 	if err == nil {
 		if u.failures > 0 {
 			u.logger.Info("the continuous backup works again")
 		}
 		u.failures, u.readable, u.reported = 0, drivers.End{}, false
 		u.reminder.Over()
+		if u.resumed {
+			u.resumed = false
+			u.publish(nil)
+		}
 		return m
 	}
 	if u.unsent == nil || u.failures >= resends {
@@ -143,6 +153,7 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 	defer u.watchCharge()()
 	if c == nil || paused {
 		u.unsent = nil
+		u.resumed = true
 		var err error
 		if c, err = u.resume(ctx, last); err != nil {
 			return nil, err
@@ -167,6 +178,7 @@ func (u *uploader) step(ctx context.Context, last, forBase bool) (*moment, error
 	u.update(func(st *state) {
 		if st.cursor != nil {
 			st.cursor = new(m.cursor)
+			st.provenAt, st.hidden = m.at, m.hidden
 		}
 		st.covered = m.index.End.Position
 		if st.safeAt = m.at; forBase {
