@@ -118,14 +118,14 @@ var allowed = map[string]string{
 
 	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
 	"internal/node/store": `internal/service/health compact drivers internal/service/usage internal/protocol/usagepb internal/past/archive/ship internal/service/locks internal/service/quota internal/rules/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
-		internal/past/heal
+		internal/past/audit internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
 		internal/rules/start internal/datastore/loss internal/storage/salvage internal/node/cluster/witness
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
-		internal/past/heal
+		internal/past/audit internal/past/heal
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/rules/selfmanage internal/protocol/peerspb
 		internal/service/bugreport internal/protocol/bugreportpb
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
@@ -155,6 +155,7 @@ var allowed = map[string]string{
 		internal/past/source/snapshotlog sqllog/mvcc`,
 	"internal/past/history": "drivers internal/past/source server/history server/history/historypb sqllog sqllog/mvcc",
 	"internal/past/rewind":  "internal/past/history internal/past/source server/history/historypb sqllog/mvcc",
+	"internal/past/audit":   "backup etcdfile internal/past/archive internal/past/archive/ship internal/past/source sqllog/mvcc",
 	"internal/past/heal":    "drivers internal/past/archive internal/protocol/healpb internal/past/source sqllog sqllog/mvcc",
 	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/client/etcdclient sqllog/mvcc",
 
@@ -184,7 +185,7 @@ var allowed = map[string]string{
 		internal/protocol/sizepb internal/client/etcdclient`,
 	"internal/cli/pastcmd": `backup etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup
 		internal/rules/selfmanage internal/node/timemachine internal/past/archive internal/past/history
-		internal/past/heal internal/client/top internal/protocol/usagepb
+		internal/past/audit internal/past/heal internal/client/top internal/protocol/usagepb
 		internal/protocol/adminpb internal/node/host/catalogbackup
 		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
 		internal/client/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,

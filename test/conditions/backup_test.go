@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -70,6 +71,14 @@ func backupLate(t *testing.T) (*server, cure) {
 	return s, func(string) { kt.OK(t, errors.Join(os.Remove(place), os.MkdirAll(place, 0o700))) }
 }
 
+func backupLost(t *testing.T) (*server, cure) {
+	place := t.TempDir()
+	s := serve(t, continuous(place)...).backedUp(place)
+	s.awaitStatus(status.sound)
+	kt.OK(t, os.Rename(filepath.Join(place, "continuous"), filepath.Join(t.TempDir(), "gone")))
+	return s, nil
+}
+
 func buriedWrites(t *testing.T) (*server, cure) {
 	place := t.TempDir()
 	s := serve(t, continuous(place)...).backedUp(place)
@@ -123,10 +132,7 @@ func buriedSnapshot(t *testing.T) (*server, cure) {
 	s.start(scheduled(place)...).ready().awaitSnapshot()
 	s.stop()
 	old.start(scheduled(place)...).ready().awaitSnapshot()
-	return old, func(command string) {
-		paste(t, command)
-		old.pass(time.Hour) // until the next listing
-	}
+	return old, nil
 }
 
 func snapshotsUnencrypted(t *testing.T) (*server, cure) {
@@ -171,6 +177,37 @@ func TestRemedyKeepsBuriedWrites(t *testing.T) {
 			kt.OK(t, err)
 			kt.Equal(t, got.Count, 1)
 			old.ends(name)
+		})
+	}
+}
+
+// A server begins empty beside the backup of its former store. The operator first keeps the new store, and then wants the old one back.
+func TestEmptyBesideFormerStore(t *testing.T) {
+	t.Parallel()
+	for name, flags := range map[condition.Name]func(string, ...string) []string{condition.SeveralStores: continuous, condition.BuriedSnapshot: scheduled} {
+		t.Run(string(name), func(t *testing.T) {
+			t.Parallel()
+			place, s := t.TempDir(), serve(t)
+			s.put("former", 1)
+			s.start(flags(place)...).ready().awaitStatus(status.sound)
+			s.stop()
+			kt.OK(t, os.RemoveAll(s.DataDir))
+			remedy := s.start(flags(place)...).ready().awaitStatus(func(st status) bool { return st.has(name) }).find(name).Remedy
+			back, keep, _ := strings.Cut(remedy, "run: ")
+			paste(t, keep)
+			if st := s.awaitStatus(func(status) bool { return true }); st.has(name) {
+				t.Errorf("the next status is %s", st.text)
+			}
+			s.awaitStatus(status.sound)
+			paste(t, "keelson restore --dry-run --from "+place)
+
+			s.stop()
+			kt.OK(t, os.RemoveAll(s.DataDir))
+			for _, command := range regexp.MustCompile(`run (keelson .*?) (and start|once)`).FindAllStringSubmatch(back, -1) {
+				paste(t, command[1])
+			}
+			st := s.start(flags(place)...).ready().awaitStatus(status.sound)
+			kt.Equal(t, *st.Keys, 1)
 		})
 	}
 }

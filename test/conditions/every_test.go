@@ -49,6 +49,7 @@ var scenes = map[condition.Name]scene{
 	condition.CheckHangs:           checkHangs,
 	condition.NoBackup:             noBackup,
 	condition.BackupFailing:        backupFailing,
+	condition.BackupLost:           backupLost,
 	condition.BackupLate:           backupLate,
 	condition.BuriedWrites:         buriedWrites,
 	condition.BackupRival:          backupRival,

@@ -10,6 +10,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
 )
@@ -25,13 +26,18 @@ var BackupAccept = &command.Command{
 	Usage: []string{
 		"--from BACKUP --timeline ID [flags]",
 		"--from BACKUP --snapshot NAME [flags]",
+		"--from BACKUP --lost ID [flags]",
+		"--from BACKUP --backup-store ID --retire [flags]",
 	},
-	Details: `The server then ends the condition buried_writes at its next listing, and a restore no longer asks. The command removes
-nothing. The timeline can still be restored until it expires by --backup-keep-for. A key is needed only for a branch that
+	Details: `The server then ends the condition buried_writes at once if you ask for its status, and a restore no longer asks. Nothing
+is removed. The timeline can still be restored until it expires by --backup-keep-for. A key is needed only for a branch that
 keelson backup list does not show.
 
 --snapshot does the same for a snapshot in the destination, and for those that led up to it. It ends the condition
 buried_snapshot.
+
+--lost accepts that files of the backup are gone, and ends backup_lost. --retire gives up a whole store, and ends
+several_stores. A restore then takes that store only with --backup-store. keelson status prints both commands.
 
 keelson backup list shows the timelines with buried writes. keelson at --timeline ID serves one, so that you can look at it
 first.`,
@@ -41,6 +47,8 @@ first.`,
 type backupAcceptCommand struct {
 	source   flaggroup.Source
 	snapshot string
+	lost     string
+	retire   bool
 	dryRun   bool
 }
 
@@ -48,6 +56,8 @@ func (c *backupAcceptCommand) Define(f *command.Flags) {
 	c.source.DefineToRead(f)
 	c.source.DefineChoice(f, "the timeline whose writes you give up")
 	f.Own("--snapshot NAME", "the snapshot whose writes you give up: its name, path or URL", &c.snapshot)
+	f.Own("--lost ID", "the loss of files that you accept, as keelson status names it", &c.lost)
+	f.Own("--retire", "give up the store that --backup-store names", &c.retire)
 	c.source.DefineSSE(f)
 	f.DryRun("say what would be given up", &c.dryRun)
 	f.Output("one object")
@@ -58,6 +68,12 @@ func (c *backupAcceptCommand) Run(ctx context.Context, p *command.Program, _ []s
 	switch {
 	case err != nil:
 		return err
+	case c.retire && p.Flags.Given("lost"), (c.retire || p.Flags.Given("lost")) && (p.Flags.Given("snapshot") || p.Flags.Given("timeline")):
+		return command.UsageError("give only one of --timeline, --snapshot, --lost and --retire")
+	case c.retire:
+		return c.retireStore(ctx, p, place)
+	case p.Flags.Given("lost"):
+		return c.acceptLost(ctx, p, place)
 	case !p.Flags.Given("snapshot"):
 		return c.acceptTimeline(ctx, p, place)
 	case p.Flags.Given("timeline"):
@@ -116,4 +132,48 @@ func (c *backupAcceptCommand) acceptTimeline(ctx context.Context, p *command.Pro
 		text += "\nOther writes are still buried, in " + archive.Describe(rest) + "."
 	}
 	return p.Result(j, text)
+}
+
+func (c *backupAcceptCommand) acceptLost(ctx context.Context, p *command.Program, place source.Place) error {
+	id, err := audit.ParseLossID(c.lost)
+	if err != nil {
+		return command.UsageError(err.Error())
+	}
+	accept, err := audit.PrepareAccept(ctx, place, c.source.Store, id)
+	if err != nil {
+		return err
+	}
+	j := map[string]any{"changed": !c.dryRun, "lost": id.String()}
+	if c.dryRun {
+		return p.Result(j, "This would accept the loss "+id.String()+". Nothing was changed.")
+	}
+	if err := accept(); err != nil {
+		return fmt.Errorf("write to the destination: %w", err)
+	}
+	return p.Result(j, "Accepted the loss "+id.String()+". keelson status shows how far back the backup reaches now.")
+}
+
+func (c *backupAcceptCommand) retireStore(ctx context.Context, p *command.Program, place source.Place) error {
+	if c.source.Store == "" {
+		return command.UsageError("--retire needs --backup-store: keelson backup list shows the IDs")
+	}
+	listed, err := archive.List(ctx, place)
+	if err != nil {
+		return err
+	}
+	store, err := listed.Choose(c.source.Store)
+	if err != nil {
+		return err
+	}
+	t := store.Timelines[0]
+	j, what := map[string]any{"changed": !c.dryRun, "store": store.ID.String()}, fmt.Sprintf("the store %s, which reaches %s", store.ID, t.Reached)
+	if c.dryRun {
+		return p.Result(j, "This would retire "+what+". Nothing was changed.")
+	}
+	if !store.Retired() {
+		if err := t.PutNote(ctx, place, store.NewNote(t, archive.Retired)); err != nil {
+			return fmt.Errorf("write to the destination: %w", err)
+		}
+	}
+	return p.Result(j, "Retired "+what+". It can still be restored with --backup-store.")
 }

@@ -124,6 +124,7 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 	if a.store, err = store.Open(ctx, o); err != nil {
 		return err
 	}
+	a.store.Audit = backupPlaceOf(&a.opts, a.host).auditSettings(a.remedies, a.opts.BackupIdentityFile, a.opts.BackupRecipients)
 	a.front = &front{
 		store:           a.store,
 		metrics:         a.metrics,

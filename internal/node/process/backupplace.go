@@ -8,7 +8,9 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/source"
 )
 
@@ -78,4 +80,15 @@ func snapshotsEncrypted(ctx context.Context, place archive.Objects, logger *slog
 	}
 	all, err := source.Snapshots(ctx, target)
 	return backup.LastEncrypted(all, 0), unlessForbidden(err, logger)
+}
+
+// auditSettings returns what the promise of a restore needs to know of the flags.
+func (p backupPlace) auditSettings(remedies audit.Remedies, identityFile string, recipients []string) audit.Settings {
+	return audit.Settings{Dir: p.dir, DataDirs: p.storeDirs, Remedies: remedies, CheckKey: func() error {
+		keys, err := rereadIdentities(identityFile)
+		if len(keys) == 0 {
+			return err
+		}
+		return agekeys.CheckPair(keys, recipients)
+	}}
 }

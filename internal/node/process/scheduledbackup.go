@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -48,36 +49,63 @@ type scheduledBackups struct {
 	conditions *condition.List
 	remedies   restore.Remedies
 	logger     *slog.Logger
+	runner     *backup.Runner // set by newRunner
 }
 
 // state describes the backups for the service Usage. The interval is the time from the newest backup until the next is due.
 func (b *scheduledBackups) state(s backup.Stats) *usagepb.BackupState {
-	state := &usagepb.BackupState{Failing: s.Failed}
+	state := &usagepb.BackupState{Failing: s.Failed, Failure: audit.Cause(b.runner.Failure())}
 	from := b.schedule.Next(b.machine.Now())
-	if last := s.Last.Time; !last.IsZero() {
-		state.LastUnixMs = last.UnixMilli()
-		from = last
+	if last, age := b.runner.Last(); !last.Time.IsZero() {
+		from = last.Time
+		if made := b.machine.Now().Add(-age); from.Sub(made) > time.Second { // the clock has gone back
+			from = made
+		}
+		state.LastUnixMs = max(from.UnixMilli(), 0)
 	}
 	state.IntervalMs = max(b.schedule.Next(from).Sub(from).Milliseconds(), 0)
 	return state
 }
 
-func (b *scheduledBackups) newRunner() *backup.Runner {
+// auditedRunner runs a Runner with its audit.
+type auditedRunner struct {
+	*backup.Runner
+	auditor *audit.Auditor // nil for an embedder's target that holds only snapshots
+}
+
+func (r auditedRunner) Run(ctx context.Context) error {
+	if r.auditor != nil {
+		defer r.auditor.Start(ctx)()
+	}
+	return r.Runner.Run(ctx)
+}
+
+func (b *scheduledBackups) newRunner() auditedRunner {
+	b.runner = backup.NewRunner(b.runnerOptions())
+	r := auditedRunner{Runner: b.runner}
+	if place, ok := b.target.(source.Place); ok {
+		r.auditor = b.store.AuditSnapshots(audit.Schedule{Runner: b.runner, Place: place, Keep: b.keep})
+	}
+	return r
+}
+
+func (b *scheduledBackups) runnerOptions() backup.Options {
 	snapshots := b.store.Snapshots
 	places := backup.Places{Snapshots: snapshots.Dir(), Backups: b.place.dir, Stores: b.place.storeDirs}
 	b.logger.Info("scheduled backups are on", "schedule", b.scheduleText, "target", b.target.String())
-	return backup.NewRunner(backup.Options{
+	return backup.Options{
 		Source: func(ctx context.Context) (*backup.Snapshot, error) {
 			release, err := b.awaitSnapshotSlot(ctx) // the backups of all stores are due at once
 			if err != nil {
 				return nil, err
 			}
 			defer release()
+			taken := b.machine.Now()
 			stream, state, err := snapshots.TakeState(ctx)
 			if err != nil {
 				return nil, err
 			}
-			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: state.Rev, Lineage: state.Lineage()}, nil
+			return &backup.Snapshot{ReadCloser: stream, Size: stream.Size(), Revision: state.Rev, Lineage: state.Lineage(), Taken: taken}, nil
 		},
 		Target: b.target, Schedule: b.schedule, Cluster: b.store.ClusterID(), Leads: b.store.Group.InCharge, Logger: b.logger,
 		Ready:    func(ctx context.Context) error { return b.checkRoom(ctx, places) },
@@ -91,7 +119,7 @@ func (b *scheduledBackups) newRunner() *backup.Runner {
 			encrypted, err := source.ContinuousEncrypted(ctx, b.target, archive.StoreID(b.store.Data.Index().Identity().Store))
 			return encrypted, unlessForbidden(err, b.logger)
 		},
-	})
+	}
 }
 
 // loadedRevision returns the store's revision before it serves clients. It returns 0 if other members may be ahead.

@@ -245,7 +245,6 @@ func continuousOptionsOf(o *config.Options, host Host) (s *ship.Options, err err
 		Interval:    o.BackupContinuous,
 		KeepFor:     o.BackupKeepFor,
 		Unencrypted: o.BackupUnencrypted,
-		Unattended:  o.RestoreIfEmpty,
 		Machine:     o.Machine,
 	}
 	s.Chosen, _ = archive.ParseStoreID(o.BackupStore) // restoreIfEmpty.check has checked it

@@ -7,6 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -21,7 +22,8 @@ const (
 // continuous is the continuous backup of a store.
 type continuous struct {
 	*ship.Shipper
-	store *Store
+	store   *Store
+	auditor *audit.Auditor // set by start
 	// keptBefore is the size of the retained entries when the limit moved to limitAt. Only the scrubber uses the two.
 	keptBefore, limitAt int64
 	// launched is closed when the store may be written to.
@@ -37,6 +39,7 @@ func (s *Store) newContinuous() *continuous {
 func (c *continuous) attach() {
 	s := c.store
 	source := ship.Source{Store: s.Data, Log: s.log, InCharge: s.Group.InCharge, Tenure: s.tenure, Corrupt: s.corrupt}
+	source.Ranked = func() int64 { return c.auditor.Ranked() }
 	if r := s.opts.Relaxed; r != nil {
 		source.Store = durableStore{s.Data}
 		source.Delay = r.Interval
@@ -78,6 +81,7 @@ func (c *continuous) limit() (position int64, firm bool) {
 func (c *continuous) start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
+	c.auditor = audit.Continuous(c.store.auditOptions(), c.Shipper)
 	go func() {
 		defer close(done)
 		defer contain.Catch(ctx)
@@ -87,6 +91,7 @@ func (c *continuous) start(ctx context.Context) (stop func()) {
 		}
 		select {
 		case <-c.launched: // also if the store has stopped at once
+			defer c.auditor.Start(ctx)()
 			c.Run(ctx)
 		default:
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/token"
@@ -34,7 +35,10 @@ type Store struct {
 	Snapshots *snapshot.Maker
 	// ScheduledBackup returns the state of the scheduled backups. Front.Attach sets it if there are any.
 	ScheduledBackup func() *usagepb.BackupState
+	// Audit has the settings for the promise of a restore. If there are backups, the process sets it before Run.
+	Audit audit.Settings
 
+	snapshotAudit    *audit.Auditor // see AuditSnapshots
 	snapshotRevision atomic.Pointer[func() int64]
 	strictUntil      atomic.Pointer[string] // what Options.Relaxed waits for, or nil
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/usage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -46,6 +47,7 @@ func (s *Store) Backups() (scheduled, continuous *usagepb.BackupState) {
 			safeAt, failing := s.backup.Progress()
 			continuous.LastUnixMs = max(safeAt.UnixMilli(), 0)
 			continuous.Failing = failing
+			continuous.Failure = audit.Cause(s.backup.Failure())
 		}
 	}
 	return scheduled, continuous

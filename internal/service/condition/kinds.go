@@ -194,8 +194,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupLost, Severity: Critical, OfStore: true,
-		Meaning: "Files of the backup were deleted, so moments that it had can no longer be restored",
-		Cure:    "[Put the files back, or run `keelson backup accept`](../every-day/backups.md)",
+		Meaning: "Files of the backup were deleted or damaged, so moments that it had can no longer be restored",
+		Cure:    "[Put the files back, or run `keelson backup accept`](../every-day/backups.md#if-files-are-lost)",
 	},
 	{
 		Name: BackupRival, Severity: Critical,
@@ -274,8 +274,8 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SeveralStores, Severity: Critical,
-		Meaning: "An empty server finds the backups of several stores, as after the restore of a snapshot. A server with data and `--restore-if-empty` serves, and reports it in advance",
-		Cure:    "Name one in `--backup-store`, or [remove the others](../every-day/backups.md#timelines-gaps-and-rivals)",
+		Meaning: "The destination has another store's backup, so a plain restore would not choose this store. An empty server with `--restore-if-empty` waits",
+		Cure:    "Name one in `--backup-store`, or [retire the others](../every-day/backups.md#timelines-gaps-and-rivals)",
 	},
 	{
 		Name: Superseded, Severity: Critical,

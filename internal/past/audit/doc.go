@@ -1,0 +1,20 @@
+// Package audit gathers the evidence for the promise that a store can be restored. An [Auditor] watches one kind of backup.
+//
+// A destination cannot show what was deleted from it. So the store's log has an inventory of each backup, which all servers share.
+// The package must not know the flags, or how the store is replicated.
+//
+// # Invariants
+//
+//	AU1  With full effort, the promise rests on a listing that began after the question. The code of a plain restore judges it.
+//	AU2  The inventory has only what a listing has shown, or this server has uploaded. It is compared only with later listings.
+//	AU3  A moment is lost if the inventory has it, the destination lacks it, and the retention would still keep it. So no server has
+//	     to announce a removal. A damaged file counts as missing.
+//	AU4  The inventory takes no new moments while any are lost. So the loss ends when the former destination is back, or is accepted.
+//	AU5  The growth of a chain alone writes nothing to the log.
+//	AU6  An Auditor removes no backup. It asks the Shipper or the Runner for each repair.
+//
+// # Concurrency
+//
+// The methods of an Auditor are safe for concurrent use. One look at the destination runs at a time, in a goroutine of its own.
+// Nothing waits for a look that hangs.
+package audit
