@@ -166,7 +166,7 @@ func (w *world) paste(line string) error {
 	return err
 }
 
-var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept .*`)
+var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S+)+$`)
 
 // acceptLosses pastes the remedies of servers that wait. Only their logs have those.
 func (w *world) acceptLosses() (err error) {

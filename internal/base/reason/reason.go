@@ -20,6 +20,8 @@ const (
 	StillFull Reason = "STILL_FULL"
 	// NoSoundCopy says that the current value of a key is damaged, and that the server knows of no other copy.
 	NoSoundCopy Reason = "NO_SOUND_COPY"
+	// RaftLogCut says that a Raft log has lost writes. Unlike on Postgres, the store goes on serving.
+	RaftLogCut Reason = "RAFT_LOG_CUT"
 )
 
 // Errorf returns a gRPC error that carries the reason.

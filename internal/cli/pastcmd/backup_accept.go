@@ -154,7 +154,7 @@ func (c *backupAcceptCommand) acceptLost(ctx context.Context, p *command.Program
 }
 
 func (c *backupAcceptCommand) retireStore(ctx context.Context, p *command.Program, place source.Place) error {
-	if c.source.Store == "" {
+	if c.source.Store == "" || !p.Flags.Given("backup-store") { // --local and the variable name the store that runs
 		return command.UsageError("--retire needs --backup-store: keelson backup list shows the IDs")
 	}
 	listed, err := archive.List(ctx, place)

@@ -100,8 +100,21 @@ func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Ques
 	return answer
 }
 
+// proveIdleBackup returns when ctx ends, even if the destination hangs. It breaks no promise, because only a loaded store has the remedy.
 func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Store) condition.Evidence {
-	return condition.Evidence{}
+	result := make(chan condition.Evidence, 1)
+	go func() {
+		result <- h.hosting.AuditBackup(ctx, process.Tenant{Name: e.Name, ID: e.ID, Location: e.Location})
+	}()
+	select {
+	case found := <-result:
+		if found.State == condition.Broken {
+			return condition.Evidence{State: condition.NotKnown, Text: found.Against[0].Text}
+		}
+		return found
+	case <-ctx.Done():
+		return condition.Evidence{State: condition.NotKnown, Text: "the backup's destination has not answered in time"}
+	}
 }
 
 // promisesForCustomer takes the host's affairs out of the promises (HO19), and counts the conditions that the host has added.

@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -68,7 +67,7 @@ func forProvider(e *catalog.Store, c condition.Condition) condition.Condition {
 		c.Text = "this store takes no writes, although the host can read its catalog"
 		c.Remedy = "The host's log has the cause. If the store's data are gone, put them back, or use keelson store restore"
 	case condition.WritesLost:
-		if strings.Contains(c.Remedy, "keelson member accept") { // the store serves, and the note is in its directory
+		if c.Reason == reason.RaftLogCut { // the store serves, and the note is in its directory
 			return c
 		}
 		lost := admin.WritesLost(store, 0)

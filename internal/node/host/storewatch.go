@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -33,6 +34,9 @@ var lasting = map[condition.Name]func(*storeWatch) bool{
 	condition.AtQuota:              (*storeWatch).hasChecked,
 	condition.OldBytes:             (*storeWatch).hasChecked,
 	condition.Corrupt:              (*storeWatch).hasChecked,
+	condition.WritesLost:           (*storeWatch).hasChecked,
+	condition.BackupLost:           (*storeWatch).hasChecked,
+	condition.SeveralStores:        (*storeWatch).hasChecked,
 	condition.DamagedValue:         (*storeWatch).hasSearched,
 	condition.NoCompaction:         (*storeWatch).hasCompacted,
 	condition.BackupFailing:        (*storeWatch).hasBackedUp,
@@ -41,6 +45,11 @@ var lasting = map[condition.Name]func(*storeWatch) bool{
 	condition.BackupUnencrypted:    (*storeWatch).hasListedBackup,
 	condition.BuriedSnapshot:       (*storeWatch).hasListedSnapshots,
 	condition.SnapshotsUnencrypted: (*storeWatch).hasListedSnapshots,
+}
+
+// lasts reports whether a condition belongs in a finding. The catalog remembers the lost writes of Postgres.
+func lasts(c condition.Condition) bool {
+	return lasting[c.Name] != nil && (c.Name != condition.WritesLost || c.Reason == reason.RaftLogCut)
 }
 
 // storeWatch follows the conditions of one loaded store, and keeps its finding up to date.
@@ -143,7 +152,7 @@ func (w *storeWatch) conditions() []condition.Condition {
 		if since := beginning(before, c.Name); !since.IsZero() {
 			all[i].Since = since
 		}
-		if lasting[c.Name] != nil {
+		if lasts(c) {
 			kept = append(kept, all[i])
 		}
 	}
@@ -174,7 +183,7 @@ func (w *storeWatch) mustStay() bool {
 // check makes the store look for its conditions now. It reports whether that has worked.
 func (w *storeWatch) check(ctx context.Context) (done bool) {
 	err := contain.Call(ctx, func() error {
-		done = w.hosted.Store().Check(ctx)
+		done = w.hosted.Store().Check(ctx) && w.audit(ctx)
 		return nil
 	})
 	if err != nil || !done {
@@ -184,6 +193,18 @@ func (w *storeWatch) check(ctx context.Context) (done bool) {
 	defer w.mu.Unlock()
 	w.checked = true
 	return true
+}
+
+// audit looks for the inherited conditions that only a proof finds. It reports whether that has a result.
+func (w *storeWatch) audit(ctx context.Context) bool {
+	w.mu.Lock()
+	due := hasCondition(w.inherited, condition.BackupLost) || hasCondition(w.inherited, condition.SeveralStores)
+	w.mu.Unlock()
+	if !due {
+		return true
+	}
+	state := w.hosted.Conditions().Ask(ctx, condition.Question{Effort: condition.Full, Within: ownCheckInterval})[condition.Restore].State
+	return state != "" && state != condition.NotKnown || w.relieved()
 }
 
 // signs are the troubles that can be seen without a query.
@@ -219,7 +240,7 @@ func (w *storeWatch) run(ctx context.Context) {
 func (w *storeWatch) finish() {
 	w.stop()
 	for _, c := range w.hosted.Conditions().All() {
-		if lasting[c.Name] != nil {
+		if lasts(c) {
 			w.host.findings.add(w.location, c)
 		}
 	}

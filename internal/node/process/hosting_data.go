@@ -7,12 +7,16 @@ import (
 	"errors"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -40,6 +44,24 @@ func (h *Hosting) Backups(folder string) (archive.Objects, error) {
 		return nil, nil
 	}
 	return place.openObjects()
+}
+
+// AuditBackup is audit.Unloaded.Evidence for a store. The host must have a place for backups.
+func (h *Hosting) AuditBackup(ctx context.Context, t Tenant) condition.Evidence {
+	objects, err := h.Backups(t.ID)
+	place, ok := objects.(source.Place)
+	if !ok {
+		return condition.Evidence{State: condition.NotKnown, Text: "the backup's destination cannot be opened: " + audit.Cause(err)}
+	}
+	o := h.Flags(t)
+	if o.BackupDir != "" {
+		place = backup.NewReadDir(o.BackupDir) // it creates no folder
+	}
+	u := audit.Unloaded{Place: place, Remedies: restore.Remedies{Flags: &o, Hosted: t.Name}, Now: o.Machine.Now()}
+	if o.BackupContinuous != 0 {
+		u.Store = t.BackupStore()
+	}
+	return u.Evidence(ctx)
 }
 
 // Index reads a store's data, and changes nothing. In a directory the error is drivers.ErrLocked while the store is loaded.

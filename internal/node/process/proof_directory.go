@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -59,7 +60,7 @@ func (d directoryProof) checkLoss(context.Context) []condition.Condition {
 		return nil
 	}
 	return []condition.Condition{{
-		Name: condition.WritesLost,
+		Name: condition.WritesLost, Reason: reason.RaftLogCut,
 		Text: "acknowledged writes were missing from the end of the Raft log at a start, and the store has gone on without them",
 		Remedy: "Examine the disk, and restart every client that watches. Restore a backup that has those writes. " +
 			"To go on without them, log in to this server's machine and run: " +

@@ -19,6 +19,7 @@ import (
 //	PR2  A promise is kept only if each of its proofs says so in a run that began after the question. A late proof makes it unknown.
 //	PR3  A proof changes no revision. With Light effort it writes nothing, and makes no request that a bucket charges for.
 //	PR4  After a condition, or a Full run without a result, a proof runs with Full effort until it succeeds. So a cheaper run ends no doubt.
+//	     A bucket charges for those runs, so the regular checks of Restore come at growing intervals.
 
 // Effort says how much a Proof may cost.
 type Effort int
@@ -48,7 +49,8 @@ type Question struct {
 
 const (
 	// returnTime is how long a proof may take to return after its time is up.
-	returnTime = 200 * time.Millisecond
+	returnTime    = 200 * time.Millisecond
+	maxDoubtPause = 10 * time.Minute
 	// staleAfter is the age from which the metric ignores evidence. It spans several regular checks.
 	staleAfter = 3 * time.Minute
 )
@@ -63,6 +65,9 @@ type prover struct {
 	last     Evidence
 	effort   Effort
 	question int64 // the number of the newest question when it began
+	ranAt    time.Time
+	// doubtedAt is zero unless PR4 applies.
+	doubtedAt time.Time
 }
 
 // Prove makes Ask call a proof, with ctx, until ctx ends. The subject names what it examines, such as "the witness".
@@ -164,7 +169,7 @@ type datedAnswer struct {
 	at       time.Time
 }
 
-// askOne implements PR2 and PR4. Questions that wait for the same turn share one run.
+// askOne implements PR2. Questions that wait for the same turn share one run.
 func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) Evidence {
 	late := Evidence{State: NotKnown, Text: "the check of " + p.subject + " has not ended in time"}
 	deadline := time.Now().Add(q.Within)
@@ -179,12 +184,7 @@ func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) 
 	go func() {
 		defer func() { <-p.turn }()
 		if p.question < number || p.effort < q.Effort || p.last.State == NotKnown {
-			p.question = l.questions.Load()
-			if doubted := p.last.State == Broken || p.last.State == NotKnown && p.effort == Full; doubted {
-				q.Effort = Full
-			}
-			p.effort = q.Effort
-			p.last = p.run(p.effort, deadline)
+			p.renew(q.Effort, deadline, l.questions.Load())
 		}
 		result <- p.last
 	}()
@@ -195,6 +195,26 @@ func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) 
 	case <-ctx.Done():
 	}
 	return late
+}
+
+// renew runs the proof, unless PR4 lets a doubt stand. The caller has the turn.
+func (p *prover) renew(effort Effort, deadline time.Time, question int64) {
+	doubted := !p.doubtedAt.IsZero()
+	if doubted && effort == Light && p.promise == Restore && time.Since(p.ranAt) < min(p.ranAt.Sub(p.doubtedAt), maxDoubtPause) {
+		return
+	}
+	if doubted {
+		effort = Full
+	}
+	p.question = question
+	p.effort = effort
+	p.last = p.run(effort, deadline)
+	p.ranAt = time.Now()
+	if p.last.State != Broken && (p.last.State != NotKnown || effort == Light) {
+		p.doubtedAt = time.Time{}
+	} else if !doubted {
+		p.doubtedAt = p.ranAt
+	}
 }
 
 // Latest returns the answer to the last question if that is recent, with the conditions that hold now.

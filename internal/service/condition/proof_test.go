@@ -70,7 +70,9 @@ func TestEvidenceIsFresh(t *testing.T) {
 	})
 }
 
-func TestLightRunEndsNoCondition(t *testing.T) {
+func TestLightRunEndsNoCondition(t *testing.T) { simtime.Test(t, lightRunEndsNoCondition) }
+
+func lightRunEndsNoCondition(t *testing.T) {
 	l, state := quietList(), Broken
 	var efforts []Effort
 	l.Prove(t.Context(), Restore, "a", func(_ context.Context, effort Effort) Evidence {
@@ -84,6 +86,17 @@ func TestLightRunEndsNoCondition(t *testing.T) {
 	if want := []Effort{Full, Full, Full, Light}; !slices.Equal(efforts, want) {
 		t.Errorf("the efforts are %v, want %v", efforts, want)
 	}
+	state = Broken
+	efforts = nil
+	for range 120 {
+		wantState(t, l, Light, Broken)
+		time.Sleep(30 * time.Second)
+	}
+	if len(efforts) < 6 || len(efforts) > 12 {
+		t.Errorf("a broken backup was examined %d times in an hour", len(efforts))
+	}
+	state = Kept
+	wantState(t, l, Full, Kept)
 }
 
 func TestConditionOfTwoParts(t *testing.T) {
