@@ -23,6 +23,7 @@ type Dir struct {
 	path    string
 	puts    bool // true if the Dir is for writing; a missing directory is then created
 	objects *dirObjects
+	owner   *int // see GiveFilesTo
 }
 
 func newDir(path string) *Dir {
@@ -47,6 +48,18 @@ func NewWriteDir(path string) *Dir {
 	d := newDir(path)
 	d.puts = true
 	return d
+}
+
+// GiveFilesTo makes a user the owner of each new file. A server could not read a backup that root has added to its directory.
+// Call it before the first use of d.
+func (d *Dir) GiveFilesTo(uid int) { d.owner = &uid }
+
+func (d *Dir) createTemp(dir, pattern string) (*os.File, error) {
+	f, err := os.CreateTemp(dir, pattern)
+	if err == nil && d.owner != nil {
+		_ = f.Chown(*d.owner, -1) // a share may have no owners; the server reports a file that it cannot read
+	}
+	return f, err
 }
 
 // OpenDir creates the directory and checks that it is writable.
@@ -85,7 +98,7 @@ func (d *Dir) Put(ctx context.Context, b Backup, r io.Reader) (err error) {
 	if err := Room(Need{d.path, b.Size}); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(d.path, b.Name()+".*"+partSuffix)
+	f, err := d.createTemp(d.path, b.Name()+".*"+partSuffix)
 	if err != nil {
 		return err
 	}

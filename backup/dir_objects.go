@@ -103,7 +103,7 @@ func (d *Dir) createPart(name string) (*os.File, error) {
 			}
 		}
 	}
-	f, err := os.CreateTemp(d.file(path.Dir(name)), objectPrefix+"*"+partSuffix)
+	f, err := d.createTemp(d.file(path.Dir(name)), objectPrefix+"*"+partSuffix)
 	if err == nil {
 		_ = tryLock(f) // some file systems have no locks
 	}

@@ -199,7 +199,13 @@ func (s *Place) Open() (source.Place, error) {
 const orLocal = "Beside a running server, --local finds its backup"
 
 // Target returns the place for a new backup. Call Open first.
-func (s *Place) Target() (backup.Target, error) { return server.BackupTarget(s.opening()) }
+func (s *Place) Target() (backup.Target, error) {
+	target, err := server.BackupTarget(s.opening())
+	if dir, ok := target.(*backup.Dir); ok && err == nil && s.borrowed.writesDir {
+		dir.GiveFilesTo(s.borrowed.server.UID())
+	}
+	return target, err
+}
 
 // Access returns the options that read a path or a URL.
 func (s *Place) Access(name string) source.Options {

@@ -24,6 +24,8 @@ type borrowed struct {
 	server *local.Server
 	// credentialsFile and caFile are the paths to open. The flags keep the real names, which remedies quote.
 	credentialsFile, caFile string
+	// writesDir is set if the command writes to the server's own directory.
+	writesDir bool
 	// getenv replaces the caller's variables for the bucket. It may be nil.
 	getenv func(string) string
 }
@@ -86,6 +88,7 @@ func (s *Place) borrowPlace(snapshot string) error {
 		}
 	case s.writes:
 		name, err = server.WritableDir(name)
+		s.borrowed.writesDir = true
 	default:
 		name, err = server.Dir(name)
 	}

@@ -28,6 +28,9 @@ func leadsTo(path string, file os.FileInfo) bool {
 	return err == nil && os.SameFile(info, file)
 }
 
+// UID returns the ID of the server's user.
+func (s *Server) UID() int { return s.process.uid }
+
 // AsUser calls do with the file permissions of the server's user. Goroutines that do starts keep the caller's permissions.
 func (s *Server) AsUser(do func() error) error { return s.process.asUser(do) }
 
