@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/host/admin"
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/test/nodetest"
 	"github.com/keelson-io/keelson/test/simtime"
 	"github.com/keelson-io/keelson/test/testcert"
@@ -140,3 +141,5 @@ func TestStoreWaitsForSocket(t *testing.T) {
 		}
 	})
 }
+
+func (emptyHost) Prove(context.Context, time.Duration) map[string]condition.Answer { return nil }
