@@ -35,6 +35,8 @@ type Made struct {
 	Former []Backup
 	// Left is the error, if any, from removing incomplete or old backups. The new backup is still valid.
 	Left error
+
+	sum [sha256.Size]byte // of the stored file
 }
 
 // Maker makes backups. Target, Cluster and Now are required.
@@ -78,6 +80,7 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	if err != nil {
 		return nil, errors.Join(err, m.discard(ctx, made.Backup, err))
 	}
+	copy(made.sum[:], sum)
 	made.Left = m.retain(ctx, made, s.Lineage)
 	return made, nil
 }

@@ -89,6 +89,7 @@ type Runner struct {
 
 	mu      sync.Mutex
 	stats   Stats
+	made    Made      // the last one
 	failure error     // the last one
 	lastAt  time.Time // the time of stats.Last, by the monotonic clock
 }
@@ -387,6 +388,7 @@ func (r *Runner) make(ctx context.Context) error {
 	r.update(func(s *Stats) {
 		if s.Running = false; err == nil {
 			r.dateLast(made.Backup)
+			r.made = *made
 			s.succeed(made.Backup, r.now(), took)
 		}
 	})

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"crypto/sha256"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/walltime"
@@ -65,6 +66,13 @@ func (r *Runner) Last() (Backup, time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.stats.Last, max(r.now().Sub(r.stats.Last.Time), time.Since(r.lastAt))
+}
+
+// LastMade returns the name and the SHA-256 of the last file that this Runner has stored.
+func (r *Runner) LastMade() (name string, sum [sha256.Size]byte) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.made.Name(), r.made.sum
 }
 
 // dateLast is called with r.mu locked, before b becomes Stats.Last.

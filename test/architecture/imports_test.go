@@ -78,7 +78,8 @@ var allowed = map[string]string{
 	"internal/past/archive":      "drivers sqllog/mvcc",
 	"internal/past/archive/ship": "backup drivers internal/past/archive sqllog/mvcc",
 
-	"internal/node/host/admin":          "internal/protocol/adminpb internal/node/host/catalog",
+	"internal/node/host/admin":          "internal/protocol/adminpb internal/node/host/catalog internal/service/health",
+	"internal/protocol/adminpb":         "internal/protocol/usagepb",
 	"internal/node/host/catalog":        "drivers",
 	"internal/datastore":                "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile server/config server/membership sqllog/mvcc",
 	"internal/node/cluster/discovery":   "server/config server/membership",
@@ -129,7 +130,7 @@ var allowed = map[string]string{
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/rules/selfmanage internal/protocol/peerspb
 		internal/service/bugreport internal/protocol/bugreportpb
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
-	"internal/node/host":     "internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
+	"internal/node/host":     "internal/past/audit internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
 
 	"internal/node/timemachine": "drivers drivers/memory internal/node/process server/config sqllog/mvcc",

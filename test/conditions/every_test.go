@@ -33,6 +33,7 @@ var scenes = map[condition.Name]scene{
 	condition.Corrupt:              corrupt,
 	condition.NoLeader:             noLeader,
 	condition.MemberAway:           memberAway,
+	condition.NoReplacement:        noReplacement,
 	condition.OneDisk:              oneDisk,
 	condition.NoFailover:           noFailover,
 	condition.WitnessFailing:       witnessFailing,

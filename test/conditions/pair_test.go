@@ -72,3 +72,10 @@ func witnessUnused(t *testing.T) (*server, cure) {
 	s.start(alone).ready()
 	return s.start(alone+",n1="+newServer(t).PeerURL, "--initial-size=1", "--witness="+t.TempDir()), func(string) { s.start(alone) }
 }
+
+func noReplacement(t *testing.T) (*server, cure) {
+	p := wholePair(t)
+	s := p.second
+	s.start("--peers=n1="+s.PeerURL+",n2="+newServer(t).PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
+	return s, func(string) { p.start(s) }
+}

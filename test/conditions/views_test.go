@@ -29,6 +29,7 @@ type status struct {
 		FreeDisk          int64 `json:"free_disk_bytes"`
 	}
 	Conditions []entry
+	Promises   []struct{ State condition.State }
 
 	text string
 }

@@ -73,7 +73,7 @@ func (m *mishap) view(command string) ([]shownCondition, error) {
 			v.Conditions = append(v.Conditions, c)
 		}
 	}
-	well := !slices.ContainsFunc(v.Conditions, func(c shownCondition) bool { return c.Severity != "advice" })
+	well := !slices.ContainsFunc(v.Conditions, func(c shownCondition) bool { return c.Severity != "advice" }) && !strings.Contains(out, `"state":"not_known"`)
 	if v.Well != nil && (*v.Well != well || well != (failed == nil)) {
 		m.t.Fatalf("the verdict or the exit code (%v) does not fit:\n%s", failed, out)
 	}

@@ -178,12 +178,21 @@ func (b *bluff) testServes(s status) {
 }
 
 func (b *bluff) testRestart(s status) {
+	served := s.keeps(condition.Serves) || b.write(b.nodes[0]) == nil
 	var down ends
 	for _, n := range shuffled(b.dice, b.nodes) {
 		down = append(down, pick(b.dice, n.shutDown, func() func() { return n.crash(simdisk.PowerCut) })())
 	}
 	down.all()
-	if s.keeps(condition.Serves) {
+	for _, n := range b.nodes {
+		b.demand(writeBound, "the start of "+n.name, func() error {
+			if s.hasVoter(n) && slices.Contains(b.members(), n) && n.store() == nil {
+				return errors.New("it has not loaded its store")
+			}
+			return nil
+		})
+	}
+	if served {
 		b.demandWrite(writeBound, "it has not survived a restart", b.members())
 		b.demandAnswers(writeBound, s)
 	}

@@ -79,7 +79,7 @@ func checkHost(ctx context.Context, client *flaggroup.Host) (*adminpb.StoreListR
 		return nil, err
 	}
 	defer conn.Close()
-	proveFor := max(proofTime, client.SurveyTimeout())
+	proveFor := client.SurveyTimeout()
 	ctx, cancel := context.WithTimeout(ctx, proveFor+client.SurveyTimeout()+hostAnswerTime)
 	defer cancel()
 	return adminpb.NewStoresClient(conn).List(ctx, &adminpb.StoreListRequest{

@@ -10,9 +10,6 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-// proofTime is how long the servers have for their evidence, unless --command-timeout allows more.
-const proofTime = 3 * time.Second
-
 // promiseLine is the state of one promise. Scripts read its JSON.
 type promiseLine struct {
 	Name  condition.Promise `json:"name"`
@@ -36,7 +33,7 @@ func linesOf(answer condition.Answer) (all promiseLines) {
 		}
 		if e.Reach != nil {
 			line.LagSeconds = new(int64((e.Reach.Lag + time.Second - 1) / time.Second)) // a promise is rounded up
-			line.Oldest = e.Reach.Oldest.Add(time.Second - 1).Truncate(time.Second)
+			line.Oldest = e.Reach.Oldest.Add(time.Second - 1).Truncate(time.Second)     // a restore to that time must work
 		}
 		all = append(all, line)
 	}

@@ -107,7 +107,7 @@ func (s *storeStatus) verdict() string {
 		}
 	}
 	if len(reasons) == 0 {
-		return "NOT KNOWN TO BE WELL: an answer or a proof is missing."
+		return "NOT KNOWN TO BE WELL: some evidence is missing."
 	}
 	return "NOT WELL: " + strings.Join(reasons, ", ") + "."
 }

@@ -20,7 +20,7 @@ var Status = &command.Command{
 	Usage: []string{"[flags]"},
 	Details: `The command tests four promises: the store serves, survives a restart, survives the loss of any one machine, and can be restored.
 It also prints the members, the size against the quota, the free disk, and each condition with its remedy. It asks all members, needs no
-majority, and changes no revision. The tests have three seconds, or a longer --command-timeout. See docs/every-day/status.md.
+majority, and changes no revision. The tests have five seconds, or --command-timeout. See docs/every-day/status.md.
 
 The exit code is 0 if all members have answered, no promise is broken or not known, and no condition holds. Otherwise it is 1.
 Advice, such as a missing backup, does not count.`,
@@ -94,7 +94,7 @@ func (c *statusCommand) collect(ctx context.Context) (*storeStatus, error) {
 	if err != nil {
 		return statusIfWaiting(&c.client, err)
 	}
-	o.ProveFor = max(proofTime, o.Timeout)
+	o.ProveFor = o.Timeout
 	overviews, servers, err := o.WithOlderServers().Overviews(ctx)
 	if err != nil {
 		return explainSilence(&c.client, unanswered(err)), ctx.Err()

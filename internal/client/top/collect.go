@@ -49,6 +49,7 @@ type Query struct {
 
 	overviewOnly bool // see Options.Overviews
 	proveFor     time.Duration
+	passive      bool // see usagepb.OverviewRequest
 }
 
 // Collector builds reports. It keeps its connections between them. Only one goroutine may use it at a time.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/health"
 )
 
@@ -57,9 +58,13 @@ func (o Options) Overviews(ctx context.Context) (overviews []*usagepb.OverviewRe
 // costs the time only once. It notes errors in servers, and fails if none answers.
 func (c *Collector) prove(ctx context.Context, found []*answer, servers []Server) (answers []*answer, _ error) {
 	var errs []error
+	q := Query{overviewOnly: true, proveFor: c.opts.ProveFor}
+	for _, a := range found { // a write would end a member whose files are gone
+		q.passive = q.passive || slices.ContainsFunc(a.overview.GetConditions(), func(m *usagepb.Condition) bool { return m.Name == string(condition.StorageFailing) })
+	}
 	for i, a := range inParallel(found, func(a *answer) *answer {
 		again := *a
-		again.err = c.fill(ctx, &again, Query{overviewOnly: true, proveFor: c.opts.ProveFor})
+		again.err = c.fill(ctx, &again, q)
 		return &again
 	}) {
 		id := found[i].who().GetMemberId()
@@ -181,7 +186,7 @@ func (c *Collector) fill(ctx context.Context, a *answer, q Query) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout+q.proveFor)
 	defer cancel()
 	usage := usagepb.NewUsageClient(a.conn)
-	if a.overview, err = usage.Overview(ctx, &usagepb.OverviewRequest{ProveMs: q.proveFor.Milliseconds()}); err == nil && !q.overviewOnly {
+	if a.overview, err = usage.Overview(ctx, &usagepb.OverviewRequest{ProveMs: q.proveFor.Milliseconds(), Passive: q.passive}); err == nil && !q.overviewOnly {
 		window := MinWindow
 		if len(a.overview.GetAlarms()) > 0 { // an alarm has stopped the culprit, perhaps minutes ago
 			window = MaxWindow

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/server/peer"
 )
@@ -47,5 +49,6 @@ func (c *Cluster) StillAnswers(ctx context.Context, id uint64) bool {
 		return false
 	}
 	_, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
-	return err == nil
+	code := status.Code(err) // a refusal is an answer too
+	return code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Canceled
 }

@@ -146,8 +146,6 @@ func (m *manager) firstSize(ix *mvcc.Index) *mvcc.WantedSize {
 
 // run looks after the cluster until ctx ends or this member stops.
 func (m *manager) run(ctx context.Context) error {
-	ofFlags := m.conditions.NewPart()
-	defer ofFlags.Report()
 	for ctx.Err() == nil && m.member.ended() == nil {
 		pause := idleInterval
 		leader, _, leading, moved := m.log.Leader()
@@ -164,7 +162,9 @@ func (m *manager) run(ctx context.Context) error {
 		} else if m.lead(ctx) {
 			pause = busyInterval
 		}
-		ofFlags.Report(m.checkFlags()...)
+		for _, c := range m.checkFlags() { // the condition needs a whole cluster
+			m.warn(c.Error())
+		}
 		m.takeOrder(ctx)
 		select {
 		case <-ctx.Done():
@@ -361,7 +361,11 @@ func (m *manager) warnIfLasting(describe func() string) {
 		return
 	}
 	m.surveyedAt = time.Now()
-	if text := describe(); m.warnings.Due(text) {
+	m.warn(describe())
+}
+
+func (m *manager) warn(text string) {
+	if m.warnings.Due(text) {
 		m.logger.Warn(text)
 	}
 }

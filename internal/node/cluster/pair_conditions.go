@@ -53,7 +53,9 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	switch waits := p.whyWaiting(s); {
 	case p.role() != voter:
 	case waits != "":
-		add(condition.AwaitsPartner, waits, p.waitingRemedy())
+		all = append(all, condition.Condition{
+			Name: condition.AwaitsPartner, Text: waits, Remedy: p.waitingRemedy(), Causes: []condition.Name{condition.NoLeader, condition.MemberAway},
+		})
 	case s.Voters == 1:
 		alone := p.oneDisk()
 		if s.Solo() && f.welcome != nil {

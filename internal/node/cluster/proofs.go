@@ -35,10 +35,24 @@ func (c *Cluster) ProveFailover(ctx context.Context, effort condition.Effort) co
 	if own.State != condition.Kept {
 		return own
 	}
-	if err := c.awaitRedundancy(ctx); err != nil {
+	err := c.awaitRedundancy(ctx)
+	if err == nil && effort == condition.Full {
+		err = c.callVoters(ctx)
+	}
+	if err != nil {
 		return condition.Evidence{State: condition.NotKnown, Text: err.Error()}
 	}
 	return own
+}
+
+// callVoters tests the links between followers, which only an election needs. A cut one counts as connected for some seconds.
+func (c *Cluster) callVoters(ctx context.Context) error {
+	for _, m := range c.log.Members() {
+		if !m.Learner && m.ID != c.Self().Member && !c.StillAnswers(ctx, m.ID) {
+			return fmt.Errorf("a call to %s has failed", c.nameOf(m.ID))
+		}
+	}
+	return nil
 }
 
 // awaitRedundancy waits until the wanted members vote. On the leader it also waits until each has synced all that is committed now.
@@ -83,7 +97,7 @@ func (m *manager) proveFailover(context.Context, condition.Effort) condition.Evi
 // checkFlags finds flags that would keep the cluster from healing, or would let a second one be founded (A2).
 func (m *manager) checkFlags() []condition.Condition {
 	found := func(text, remedy string) []condition.Condition {
-		return []condition.Condition{{Name: condition.NoFailover, Text: text, Remedy: remedy}}
+		return []condition.Condition{{Name: condition.NoReplacement, Text: text, Remedy: remedy}}
 	}
 	ix := m.store.Index()
 	wanted := ix.WantedSize().Members
@@ -141,7 +155,7 @@ func (p *pair) proveFailover(ctx context.Context, effort condition.Effort) condi
 	if effort == condition.Full {
 		switch err := p.tryWitness(ctx, s); {
 		case ctx.Err() != nil:
-			return condition.Evidence{State: condition.NotKnown, Text: "the witness has not answered in time"}
+			return condition.Evidence{State: condition.NotKnown, Text: "the witness has not answered in time: check its mount or the network to it"}
 		case err != nil:
 			return condition.KeptUnless(p.witnessFailing(err))
 		}
@@ -149,7 +163,7 @@ func (p *pair) proveFailover(ctx context.Context, effort condition.Effort) condi
 	if p.protects(s) && !s.Lost && p.unfit() == "" {
 		return condition.KeptUnless()
 	}
-	return condition.Evidence{State: condition.NotKnown, Text: "the pair is not whole"} // pair.report has the condition
+	return condition.Evidence{State: condition.NotKnown, Text: "the two members are not ready for a failover"} // pair.report has the condition
 }
 
 // tryWitness writes to the witness, and reads the member's pact there.

@@ -63,7 +63,7 @@ func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *proce
 	defer func() {
 		backedUp := p.Store().StoppedBackedUp()
 		if backedUp {
-			h.receipts.issue(t.Location)
+			h.receipts.issue(t.Location, p.Store().Data.Index().Rev)
 		}
 		h.mu.Lock()
 		defer h.mu.Unlock()

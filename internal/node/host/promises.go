@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/health"
@@ -24,13 +26,16 @@ const parallelProofs = 32
 // Prove implements admin.Host.
 func (h *Host) Prove(ctx context.Context, within time.Duration) map[string]condition.Answer {
 	deadline := time.Now().Add(within)
+	if h.database == nil {
+		_ = h.readCatalog(ctx) // a failure is a condition
+	}
 	var mu sync.Mutex
 	all := map[string]condition.Answer{}
 	var g errgroup.Group
 	g.SetLimit(parallelProofs)
-	var own condition.Evidence
+	var own condition.Answer
 	g.Go(func() error {
-		own = h.own.checks.Ask(ctx, condition.Question{Effort: condition.Full, Within: within})[condition.Restart]
+		own = h.own.checks.Ask(ctx, condition.Question{Effort: condition.Full, Within: within})
 		return nil
 	})
 	for name, e := range h.Listing().Stores {
@@ -47,9 +52,21 @@ func (h *Host) Prove(ctx context.Context, within time.Duration) map[string]condi
 	}
 	_ = g.Wait() // has no error
 	for _, answer := range all {
-		answer[condition.Restart] = condition.Weigh(answer[condition.Restart], own)
+		for p, e := range own {
+			answer[p] = condition.Weigh(answer[p], e)
+		}
 	}
 	return all
+}
+
+// proveCatalog compares the catalog with its backup now, and uploads what that lacks. The stores have the rest of the evidence.
+func (h *Host) proveCatalog(ctx context.Context, effort condition.Effort) condition.Evidence {
+	if effort == condition.Full && h.saver != nil {
+		if err := h.saver.save(ctx, h.Listing()); err != nil {
+			return condition.Evidence{State: condition.NotKnown, Text: "the backup of the catalog cannot be checked: " + audit.Cause(err)}
+		}
+	}
+	return condition.Evidence{}
 }
 
 func (h *Host) proveStore(ctx context.Context, e *catalog.Store, q condition.Question) condition.Answer {
@@ -62,8 +79,11 @@ func (h *Host) proveStore(ctx context.Context, e *catalog.Store, q condition.Que
 	loaded := t != nil && !t.stopping
 	h.mu.Unlock()
 	answer := condition.Unanswered("the store could not be loaded in time")
-	if !loaded || !e.Serves() {
-		if answer = h.proveIdle(ctx, e, q); answer.Well() || !e.Serves() {
+	if !e.Serves() {
+		return withoutVisit(h.proveIdle(ctx, e, q))
+	}
+	if !loaded {
+		if answer = h.proveIdle(ctx, e, q); answer.Well() {
 			return answer
 		}
 	}
@@ -78,6 +98,17 @@ func (h *Host) proveStore(ctx context.Context, e *catalog.Store, q condition.Que
 	return t.hosted.Conditions().Ask(ctx, q).Despite(nil)
 }
 
+// withoutVisit adds the remedy for a store that the host must not load.
+func withoutVisit(answer condition.Answer) condition.Answer {
+	for p, e := range answer {
+		if !e.State.Well() {
+			e.Text += ". The store is checked and backed up again once it admits clients"
+			answer[p] = e
+		}
+	}
+	return answer
+}
+
 // proveIdle looks at a store without loading it.
 func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Question) condition.Answer {
 	idle := condition.Evidence{State: condition.NotShown, Text: "the store is not loaded"}
@@ -88,8 +119,8 @@ func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Ques
 	if h.database == nil {
 		answer[condition.Failover] = condition.Evidence{State: condition.NotSetUp, Text: "it has one voting member"}
 		dir := h.hosting.Flags(process.Tenant{Location: e.Location}).DataDir
-		if info, err := os.Stat(datadir.Database.In(dir)); err != nil || info.Size() == 0 {
-			answer[condition.Restart] = condition.Evidence{State: condition.NotKnown, Text: "its database is missing or empty"}
+		if !filesUntouched(dir) {
+			answer[condition.Restart] = condition.Evidence{State: condition.NotKnown, Text: "its files are missing, or have changed since it last ran"}
 		}
 	}
 	if h.settings.backup.enabled {
@@ -100,11 +131,34 @@ func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Ques
 	return answer
 }
 
+// filesUntouched reports whether a store's files look as a clean stop leaves them: the Raft log is written last. It opens no file,
+// because that would drop the locks of a load that begins meanwhile.
+func filesUntouched(dir string) bool {
+	const closeTime = 200 * time.Millisecond
+	info, err := os.Stat(datadir.Database.In(dir))
+	if err != nil || info.Size() == 0 {
+		return false
+	}
+	c, err := datadir.Dirs{DataDir: dir}.Inspect()
+	if err != nil || !c.Has(datadir.RaftLog) {
+		return false
+	}
+	entries, _ := os.ReadDir(c.RaftPath) // an error leaves none
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		file, err := e.Info()
+		return err == nil && info.ModTime().Sub(file.ModTime()) < closeTime
+	})
+}
+
 // proveIdleBackup returns when ctx ends, even if the destination hangs. It breaks no promise, because only a loaded store has the remedy.
 func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Store) condition.Evidence {
 	result := make(chan condition.Evidence, 1)
 	go func() {
-		result <- h.hosting.AuditBackup(ctx, process.Tenant{Name: e.Name, ID: e.ID, Location: e.Location})
+		var reached int64
+		if h.settings.backup.continuous != 0 {
+			reached = h.receipts.revision(e.Location)
+		}
+		result <- h.hosting.AuditBackup(ctx, process.Tenant{Name: e.Name, ID: e.ID, Location: e.Location}, reached)
 	}()
 	select {
 	case found := <-result:
@@ -117,7 +171,7 @@ func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Store) condition.
 	}
 }
 
-// promisesForCustomer takes the host's affairs out of the promises (HO19), and counts the conditions that the host has added.
+// promisesForCustomer counts the conditions that the host has added. The answer to a passive question has no details (HO19).
 func promisesForCustomer(o *usagepb.OverviewResponse) {
 	if len(o.Promises) == 0 {
 		return
@@ -125,8 +179,8 @@ func promisesForCustomer(o *usagepb.OverviewResponse) {
 	answer := condition.Answer{}
 	for _, m := range o.Promises {
 		e := health.EvidenceOf(m)
-		if e.Text = ""; e.State == condition.NotKnown {
-			e.Text = "only the provider sees why"
+		if e.State == condition.NotShown {
+			e.Text = "only the provider can test it"
 		}
 		answer[condition.Promise(m.Name)] = e
 	}

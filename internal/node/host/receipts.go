@@ -7,12 +7,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
-// receipts is a folder with an empty file for each location whose continuous backup has all that this host has served (HO15).
+// receipts is a folder with a file for each location whose continuous backup has all that this host has served (HO15).
+// The file has the store's last revision as a decimal number. Releases up to d69cb284 leave it empty, and ignore its content.
 // A lost receipt costs only a check. So a crash, a full disk and a new data directory all err on the safe side.
 type receipts string
 
@@ -40,10 +42,17 @@ func (r receipts) has(location string) bool {
 	return err == nil
 }
 
-func (r receipts) issue(location string) {
+func (r receipts) issue(location string, revision int64) {
 	if os.MkdirAll(string(r), 0o700) == nil {
-		_ = os.WriteFile(r.file(location), nil, 0o600)
+		_ = os.WriteFile(r.file(location), strconv.AppendInt(nil, revision, 10), 0o600)
 	}
+}
+
+// revision returns 0 if it is unknown.
+func (r receipts) revision(location string) int64 {
+	text, _ := os.ReadFile(r.file(location))
+	revision, _ := strconv.ParseInt(string(text), 10, 64)
+	return revision
 }
 
 // withdraw removes a receipt durably.

@@ -60,7 +60,7 @@ func forProvider(e *catalog.Store, c condition.Condition) condition.Condition {
 	case condition.StorageFailing:
 		if hasOnlyCopy(c) {
 			c.Remedy = "Do not suspend the store or restart the host yet. Move the data back, or use keelson store restore " + store +
-				". Without a continuous backup, first ask the store's customer to run: " + condition.Command(c.Command...)
+				" --local. Without a continuous backup, first ask the store's customer to run: " + condition.Command(c.Command...)
 			c.Command = nil
 		}
 	case condition.NoLeader:
@@ -148,6 +148,9 @@ var customersRemedies = map[condition.Name]string{
 // forCustomer returns an interceptor that takes the host's affairs out of a store's overview.
 func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		if r, ok := req.(*usagepb.OverviewRequest); ok {
+			r.Passive = true // the provider pays for the tests, and only the host has all their evidence
+		}
 		resp, err := next(ctx, req)
 		o, ok := resp.(*usagepb.OverviewResponse)
 		if !ok || err != nil {

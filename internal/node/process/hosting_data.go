@@ -47,7 +47,7 @@ func (h *Hosting) Backups(folder string) (archive.Objects, error) {
 }
 
 // AuditBackup is audit.Unloaded.Evidence for a store. The host must have a place for backups.
-func (h *Hosting) AuditBackup(ctx context.Context, t Tenant) condition.Evidence {
+func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) condition.Evidence {
 	objects, err := h.Backups(t.ID)
 	place, ok := objects.(source.Place)
 	if !ok {
@@ -57,7 +57,7 @@ func (h *Hosting) AuditBackup(ctx context.Context, t Tenant) condition.Evidence 
 	if o.BackupDir != "" {
 		place = backup.NewReadDir(o.BackupDir) // it creates no folder
 	}
-	u := audit.Unloaded{Place: place, Remedies: restore.Remedies{Flags: &o, Hosted: t.Name}, Now: o.Machine.Now()}
+	u := audit.Unloaded{Place: place, Reached: reached, Remedies: restore.Remedies{Flags: &o, Hosted: t.Name}, Now: o.Machine.Now()}
 	if o.BackupContinuous != 0 {
 		u.Store = t.BackupStore()
 	}

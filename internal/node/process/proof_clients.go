@@ -14,8 +14,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/listen"
 )
 
 // This file shows that a new client could connect. The server knocks at its own sockets, and at the URLs that it advertises.
@@ -30,9 +32,19 @@ var (
 	errOtherPort    = errors.New("that is this server's port for peers or metrics")
 )
 
+type clientURLSettings struct {
+	machine                   machine.Machine
+	tls                       config.TLS
+	advertiseBound            bool
+	listenURLs, advertiseURLs config.URLs
+	otherURLs                 config.URLs // for peers and metrics
+}
+
 // clientProof has the state of that proof.
 type clientProof struct {
-	*assembly
+	clientURLSettings
+	// bound returns the server's sockets, and whether it takes clients on them.
+	bound       func() (endpoints, bool)
 	inContainer bool
 	worked      map[clientTarget]bool
 }
@@ -45,19 +57,36 @@ type clientTarget struct {
 }
 
 func (a *assembly) proveClientURLs() condition.Proof {
-	p := &clientProof{assembly: a, inContainer: a.opts.Machine.Network == nil && inContainer(), worked: map[clientTarget]bool{}}
+	return newClientProof(clientURLSettingsOf(&a.opts, a.host), func() (endpoints, bool) { return a.front.endpoints, a.front.accepting.Load() })
+}
+
+// ServingProof returns the host's evidence for condition.Serves. It holds for all stores. Call Listen first.
+func (h *Hosting) ServingProof() condition.Proof {
+	urls := newClientProof(clientURLSettingsOf(&h.opts, h.host), func() (endpoints, bool) { return h.clients, true })
+	own := certificateFiles{chains: []string{h.opts.ClientTLS.CertFile}}
+	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
+		if own.anyInvalid() && !errors.Is(h.clients.checkTLS(), listen.ErrRenewalRefused) {
+			return condition.KeptUnless(own.expiring()...)
+		}
+		return urls(ctx, effort)
+	}
+}
+
+func newClientProof(s clientURLSettings, bound func() (endpoints, bool)) condition.Proof {
+	p := &clientProof{clientURLSettings: s, bound: bound, inContainer: s.machine.Network == nil && inContainer(), worked: map[clientTarget]bool{}}
 	return sparingly(p.prove, func() string { return "" })
 }
 
 func (p *clientProof) prove(ctx context.Context) condition.Evidence {
-	if !p.front.accepting.Load() {
+	sockets, accepting := p.bound()
+	if !accepting {
 		return condition.Evidence{State: condition.NotKnown, Text: "the server admits no clients yet"}
 	}
-	targets := append(p.sockets(), p.advertised()...)
+	targets := append(targetsOf(sockets), p.advertised()...)
 	errs := knockAll(ctx, targets, p.knock)
 	all := []condition.Evidence{condition.KeptUnless()}
-	hasPort := func(u url.URL) bool { return u.Port() == p.opts.AdvertiseClientURLs[0].Port() }
-	if p.advertisesDefault() && !slices.ContainsFunc(p.opts.ListenClientURLs, hasPort) {
+	hasPort := func(u url.URL) bool { return u.Port() == p.advertiseURLs[0].Port() }
+	if p.advertisesDefault() && !slices.ContainsFunc(p.listenURLs, hasPort) {
 		all = append(all, condition.Evidence{State: condition.NotShown, Text: "--advertise-client-urls has its default, but the server listens elsewhere"})
 	}
 	for i, t := range targets {
@@ -76,8 +105,8 @@ func (p *clientProof) prove(ctx context.Context) condition.Evidence {
 	return condition.Weigh(all...)
 }
 
-func (p *clientProof) sockets() (all []clientTarget) {
-	for _, l := range p.front.endpoints.grpcListeners() {
+func targetsOf(sockets endpoints) (all []clientTarget) {
+	for _, l := range sockets.grpcListeners() {
 		u := l.URL()
 		all = append(all, clientTarget{url: u.String(), network: l.Addr().Network(), address: cmp.Or(u.Host, l.Addr().String()), secure: secure(u)})
 	}
@@ -86,11 +115,11 @@ func (p *clientProof) sockets() (all []clientTarget) {
 
 // advertised returns nothing if the operator has not chosen the URLs, or could not know the port.
 func (p *clientProof) advertised() (all []clientTarget) {
-	anyPort := slices.ContainsFunc(p.opts.ListenClientURLs, func(u url.URL) bool { return !isSocket(u) && u.Port() == "0" })
-	if p.host.AdvertiseBound || anyPort || p.advertisesDefault() {
+	anyPort := slices.ContainsFunc(p.listenURLs, func(u url.URL) bool { return !isSocket(u) && u.Port() == "0" })
+	if p.advertiseBound || anyPort || p.advertisesDefault() {
 		return nil
 	}
-	for _, u := range p.opts.AdvertiseClientURLs {
+	for _, u := range p.advertiseURLs {
 		t := clientTarget{url: withoutSecrets(u.String()), network: "tcp", address: u.Host, secure: secure(u), advertised: true, name: certifiedHost(u)}
 		if isSocket(u) {
 			t.network, t.address = "unix", cmp.Or(u.Opaque, u.Host+u.Path)
@@ -101,13 +130,13 @@ func (p *clientProof) advertised() (all []clientTarget) {
 }
 
 func (p *clientProof) advertisesDefault() bool {
-	return p.opts.AdvertiseClientURLs.String() == config.Default().AdvertiseClientURLs.String()
+	return p.advertiseURLs.String() == config.Default().AdvertiseClientURLs.String()
 }
 
 func isSocket(u url.URL) bool { return strings.HasPrefix(u.Scheme, "unix") }
 
 func (p *clientProof) knock(ctx context.Context, t clientTarget) error {
-	conn, err := p.opts.Machine.Net().Dial(ctx, new(net.Dialer), t.network, t.address)
+	conn, err := p.machine.Net().Dial(ctx, new(net.Dialer), t.network, t.address)
 	if err != nil {
 		return err
 	}
@@ -120,13 +149,13 @@ func (p *clientProof) knock(ctx context.Context, t clientTarget) error {
 	}
 	leaf, err := peekCertificate(ctx, conn, t.name)
 	switch {
-	case err != nil, selfSigns(p.opts.ClientTLS):
+	case err != nil, selfSigns(p.tls):
 		return err
 	case t.name != "" && leaf.VerifyHostname(t.name) != nil:
 		return fmt.Errorf("%w %s", errNameMissing, t.name)
 	case len(leaf.ExtKeyUsage) > 0 && !slices.ContainsFunc(leaf.ExtKeyUsage, allowsServing):
 		return errNoServerAuth
-	case time.Until(leaf.NotAfter) < 0 && !slices.ContainsFunc(readCertificates(p.opts.ClientTLS.CertFile), leaf.Equal):
+	case time.Until(leaf.NotAfter) < 0 && !slices.ContainsFunc(readCertificates(p.tls.CertFile), leaf.Equal):
 		return errExpired // certificate_expiring knows only the file
 	}
 	return nil
@@ -144,8 +173,8 @@ func (p *clientProof) reachesOtherPort(conn net.Conn) bool {
 		return false
 	}
 	hasPort := func(u url.URL) bool { return u.Port() == strconv.Itoa(to.Port) }
-	return !slices.ContainsFunc(p.opts.ListenClientURLs, hasPort) &&
-		slices.ContainsFunc(slices.Concat(p.opts.ListenPeerURLs, p.opts.ListenMetricsURLs), hasPort)
+	return !slices.ContainsFunc(p.listenURLs, hasPort) &&
+		slices.ContainsFunc(p.otherURLs, hasPort)
 }
 
 // mayBeTranslated reports whether NAT can explain an error. That is so in a container that listens on all addresses, as with
@@ -157,7 +186,7 @@ func (p *clientProof) mayBeTranslated(err error) bool {
 	}
 	to, _ := failed.Addr.(*net.TCPAddr)
 	silentPublic := to != nil && to.IP.IsGlobalUnicast() && !to.IP.IsPrivate() && timedOut(err)
-	return slices.ContainsFunc(p.opts.ListenClientURLs, func(u url.URL) bool {
+	return slices.ContainsFunc(p.listenURLs, func(u url.URL) bool {
 		ip := net.ParseIP(u.Hostname())
 		everywhere := ip.IsUnspecified() || !isSocket(u) && u.Hostname() == ""
 		return everywhere && p.inContainer || (everywhere || ip.IsPrivate()) && silentPublic
@@ -178,9 +207,9 @@ func inContainer() bool {
 func (p *clientProof) remedy(t clientTarget, err error) string {
 	switch {
 	case errors.Is(err, errNameMissing):
-		return "Renew " + cmp.Or(p.opts.ClientTLS.CertFile, "the certificate") + " with that name, or restart with the right --advertise-client-urls"
+		return "Renew " + cmp.Or(p.tls.CertFile, "the certificate") + " with that name, or restart with the right --advertise-client-urls"
 	case errors.Is(err, errNoServerAuth), errors.Is(err, errExpired):
-		return "Renew " + cmp.Or(p.opts.ClientTLS.CertFile, "the certificate")
+		return "Renew " + cmp.Or(p.tls.CertFile, "the certificate")
 	case t.advertised:
 		return "Restart with the right --advertise-client-urls and --listen-client-urls. If they are right, fix DNS or the firewall"
 	case timedOut(err):

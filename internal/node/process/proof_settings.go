@@ -24,7 +24,8 @@ type settingsProof struct {
 	running config.Options
 	host    Host
 	// pipes has the files that could be read only once at the start. They may be gone by now.
-	pipes []string
+	pipes   []string
+	program program
 	// others returns the names of the other members. Optional.
 	others func() []string
 }
@@ -33,6 +34,9 @@ type settingsProof struct {
 func newSettingsProof(o config.Options, host Host) *settingsProof {
 	host.Logger = slog.New(slog.DiscardHandler) // the start has logged its warnings
 	p := &settingsProof{running: o, host: host}
+	if host.OwnsProcess {
+		p.program = runningProgram()
+	}
 	for _, step := range p.steps(&o) {
 		p.pipes = append(p.pipes, slices.DeleteFunc(step.files, func(path string) bool { return !isPipe(path) })...)
 	}
@@ -162,7 +166,9 @@ func errorOf[T any](_ T, err error) error { return err }
 
 func (p *settingsProof) steps(o *config.Options) []startStep {
 	all := []startStep{
-		{nil, func() error { return cmp.Or(refuseOthers(*o), p.checkLogFiles(o)) }},
+		{nil, func() error {
+			return cmp.Or(refuseOthers(*o), p.checkLogFiles(o), checkAddresses(listenURLs(&p.running), listenURLs(o)), p.program.check())
+		}},
 		{keyFiles(o.AuthToken), func() error { return errorOf(tokensOf(o, token.Options{Logger: p.host.Logger})) }},
 		{[]string{o.InitialRootPasswordFile}, func() error { return errorOf(readRootPassword(o.InitialRootPasswordFile)) }},
 		{[]string{o.BackupIdentityFile}, func() error { return checkIdentities(o.BackupIdentityFile, o.BackupRecipients) }},

@@ -284,3 +284,22 @@ func refuseOthers(o config.Options) error {
 	}
 	return nil
 }
+
+// listenURLs returns the URLs that a start binds on the system's network.
+func listenURLs(o *config.Options) config.URLs {
+	if o.Machine.Network != nil {
+		return nil
+	}
+	urls := slices.Concat(o.ListenClientURLs, o.ListenClientHTTPURLs, o.ListenMetricsURLs)
+	if hasFiles(o) {
+		urls = append(urls, o.ListenPeerURLs...)
+	}
+	return urls
+}
+
+func clientURLSettingsOf(o *config.Options, host Host) clientURLSettings {
+	return clientURLSettings{
+		machine: o.Machine, tls: o.ClientTLS, advertiseBound: host.AdvertiseBound,
+		listenURLs: o.ListenClientURLs, advertiseURLs: o.AdvertiseClientURLs, otherURLs: slices.Concat(o.ListenPeerURLs, o.ListenMetricsURLs),
+	}
+}

@@ -113,14 +113,14 @@ func (c *Catalog) Store(id StoreID) *Store {
 // Retired reports whether an operator has given up the store, and no server has continued its backup since.
 func (s *Store) Retired() bool { return s.Timelines[0].Noted(Retired) }
 
-// Choose returns the store with this ID. An empty ID stands for the only store, or the only one that is not retired.
+// Choose returns the store with this ID. An empty ID stands for the only store that is not retired.
 func (c *Catalog) Choose(id string) (*Store, error) {
 	active := slices.DeleteFunc(slices.Clone(c.Stores), (*Store).Retired)
 	switch {
 	case len(c.Stores) == 0:
 		return nil, fmt.Errorf("%w in %s", ErrNoBackup, c.place)
-	case id == "" && len(c.Stores) == 1:
-		return c.Stores[0], nil
+	case id == "" && len(active) == 0:
+		return nil, fmt.Errorf("%s has only retired stores: %w: %s", c.place, ErrSeveralStores, c.describe())
 	case id == "" && len(active) == 1:
 		return active[0], nil
 	case id == "":

@@ -59,7 +59,7 @@ type kind interface {
 	// examine is the look with full effort.
 	examine(ctx context.Context) (condition.Evidence, error)
 	// arrives reports whether another server's backups are in this server's destination.
-	arrives(ctx context.Context) (bool, error)
+	arrives(ctx context.Context, known inventory) (bool, error)
 	// lag returns the present condition.Reach.Lag, if it is known.
 	lag() (time.Duration, bool)
 }
@@ -217,7 +217,7 @@ func (a *Auditor) overdue() condition.Evidence {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.last = notKnown(a.awaited); a.awaited == "" {
-		a.last = notKnown(pending(a.place + " has not answered in time"))
+		a.last = notKnown(pending(a.place + " has not answered in time: check its mount or the network to it"))
 	}
 	return a.last
 }
@@ -288,9 +288,9 @@ func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, er
 	for _, pause := range []time.Duration{0, leaderTime} {
 		wait.Sleep(ctx, pause)
 		known := decodeInventory(a.Store.Index().Inventory(a.of))
-		switch arrives, err := a.kind.arrives(ctx); {
+		switch arrives, err := a.kind.arrives(ctx, known); {
 		case err != nil:
-			return failing("a server that is not in charge cannot read the "+a.noun+": "+Cause(err), checkDestination), nil
+			return failing("another server could not continue the "+a.noun+": "+Cause(err), checkDestination), nil
 		case arrives, known.Loss != 0, len(known.Stretches)+len(known.Snapshots) == 0:
 			return condition.Evidence{}, nil
 		}

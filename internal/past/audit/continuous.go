@@ -39,7 +39,7 @@ func (c *continuous) id() archive.StoreID { return archive.StoreID(c.Store.Index
 
 func (c *continuous) lag() (time.Duration, bool) { return c.shipper.Lag() }
 
-func (c *continuous) arrives(ctx context.Context) (bool, error) {
+func (c *continuous) arrives(ctx context.Context, known inventory) (bool, error) {
 	v, err := c.shipper.Survey(ctx)
 	if err != nil {
 		return false, err
@@ -47,7 +47,11 @@ func (c *continuous) arrives(ctx context.Context) (bool, error) {
 	if c.Conditions.Holds(condition.BackupNotShared) {
 		_ = c.shipper.StandBy(ctx) // after an error the condition stays
 	}
-	return v.Catalog.Store(c.id()) != nil, nil
+	store := v.Catalog.Store(c.id())
+	isNewest := func(t *archive.Timeline) bool {
+		return len(known.Stretches) == 0 || t.ID.String() == known.Stretches[0].Timeline
+	}
+	return store != nil && slices.ContainsFunc(store.Timelines, isNewest), nil
 }
 
 func (c *continuous) next(ctx context.Context) look {
@@ -153,10 +157,17 @@ func (c *continuous) damaged(o *archive.Object) bool {
 	return len(c.inventory.Damaged) > 0 && c.inventory.damaged(o.Name())
 }
 
-// oldest returns the start of the unbroken chain. The objects that its end needs must be intact.
+// oldest returns the start of the unbroken chain that the present keys open. The objects that its end needs must be intact.
 func (c *continuous) oldest(own *archive.Timeline) time.Time {
 	spans := own.SpansWithout(c.damaged)
-	return spans[len(spans)-1].First.Time
+	span := spans[len(spans)-1]
+	oldest, keys := span.First.Time, archive.KeysOf(c.opts.Recipients)
+	for i, base := range span.Bases[:len(span.Bases)-1] {
+		if k := base.Parts[0].Keys; k != 0 && k != keys { // nothing shows that the former key still exists
+			oldest = span.Bases[i+1].Last().Time
+		}
+	}
+	return oldest
 }
 
 // takeStock compares a listing with the inventory, and sets the standing conditions.
@@ -259,6 +270,9 @@ func (c *continuous) findOthers(catalog *archive.Catalog) []condition.Condition 
 func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) condition.Evidence {
 	ownRetired := catalog.Store(own) != nil && catalog.Store(own).Retired()
 	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.Store) bool { return s.ID == own || s.Retired() && !ownRetired })
+	if len(others) == 0 && ownRetired {
+		return broken(condition.SeveralStores, "this store was retired, so a plain restore would pass over it", "Write any key. The next upload takes the store back into use")
+	}
 	if len(others) == 0 {
 		return condition.Evidence{}
 	}

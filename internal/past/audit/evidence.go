@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-const checkDestination = "Check the destination in --backup-to: its mount, parent directory or bucket, free space and permissions. The server tries again"
+const checkDestination = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server tries again"
 
 func kept(lag time.Duration, oldest time.Time) condition.Evidence {
 	if walltime.Unset(oldest.UnixMilli()) {

@@ -33,6 +33,9 @@ type inventory struct {
 	Stretches []stretch     `json:"stretches,omitempty"`
 	Snapshots []moment      `json:"snapshots,omitempty"`
 	Damaged   []fileID      `json:"damaged,omitempty"`
+	// Sum is the SHA-256 of the newest encrypted snapshot, which is Summed. Without a key, nothing else shows damage inside it.
+	Summed fileID `json:"summed,omitempty"`
+	Sum    []byte `json:"sum,omitempty"`
 	// Loss is set while moments are lost.
 	Loss LossID `json:"loss,omitempty"`
 }

@@ -34,7 +34,7 @@ type budget struct {
 var (
 	objectsInDir      = budget{512, 4 << 20}
 	objectsInBucket   = budget{96, 32 << 10}
-	snapshotsInDir    = budget{8, 16 << 20}
+	snapshotsInDir    = budget{8, 256 << 20}
 	snapshotsInBucket = budget{3, 512 << 10}
 )
 
@@ -42,6 +42,8 @@ const (
 	// sampleTime ends the reads, so that a slow link does not use up the question's time.
 	sampleTime    = time.Second
 	parallelReads = 8
+	// olderSnapshotBytes leaves that time to the snapshot that a restore would choose.
+	olderSnapshotBytes = 16 << 20
 )
 
 // fileID is a hash of a file's name.
@@ -161,7 +163,7 @@ func checkSnapshot(ctx context.Context, place source.Place, b backup.Backup, who
 			return err
 		}
 		defer stored.Close()
-		return etcdfile.VerifyHash(stored)
+		return etcdfile.VerifyHash(contextReader{ctx.Err, stored})
 	}
 	switch start, err := place.ReadObject(ctx, b.Name(), 0, min(startBytes, b.Size)); {
 	case err != nil:
@@ -172,6 +174,32 @@ func checkSnapshot(ctx context.Context, place source.Place, b backup.Backup, who
 		return backup.ErrAltered
 	}
 	return nil
+}
+
+func checkSum(ctx context.Context, place source.Place, b backup.Backup, want []byte) error {
+	stored, err := place.Open(ctx, b.Name())
+	if err != nil {
+		return err
+	}
+	defer stored.Close()
+	sum := sha256.New()
+	if _, err := io.Copy(sum, contextReader{ctx.Err, stored}); err != nil || bytes.Equal(sum.Sum(nil), want) {
+		return err
+	}
+	return backup.ErrAltered
+}
+
+// contextReader ends the reading of a file with a context.
+type contextReader struct {
+	ended func() error
+	r     io.Reader
+}
+
+func (c contextReader) Read(b []byte) (int, error) {
+	if err := c.ended(); err != nil {
+		return 0, err
+	}
+	return c.r.Read(b)
 }
 
 // filler stands for bytes of which only the number matters.

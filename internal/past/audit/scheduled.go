@@ -57,9 +57,12 @@ func (s *scheduled) lag() (time.Duration, bool) {
 	return age + time.Millisecond, !last.Time.IsZero()
 }
 
-func (s *scheduled) arrives(ctx context.Context) (bool, error) {
+func (s *scheduled) arrives(ctx context.Context, known inventory) (bool, error) {
 	all, err := source.Snapshots(ctx, s.Place)
-	return len(all) > 0, err
+	newest := known.Snapshots[max(len(known.Snapshots)-1, 0):]
+	return slices.ContainsFunc(all, func(b backup.Backup) bool { // a later one may have displaced it
+		return len(newest) == 0 || momentOf(b) == newest[0] || b.Cluster == s.Cluster && b.Revision > newest[0].Revision
+	}), err
 }
 
 func (s *scheduled) next(ctx context.Context) look {
@@ -231,10 +234,19 @@ func (s *scheduled) probe(ctx context.Context) error {
 
 // takeStock compares a listing with the inventory, and sets the standing conditions.
 func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.Effort) (err error) {
+	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted {
+		s.inventory.Summed, s.inventory.Sum = idOf(name), sum[:]
+	}
 	var files []file
 	for _, b := range slices.Backward(l.all) {
 		if l.owns(b) {
 			files = append(files, file{idOf(b.Name()), b.Size, b.Name() == l.chosen.Name(), func(ctx context.Context, wholeBytes int64) error {
+				if b.Name() != l.chosen.Name() {
+					wholeBytes = min(wholeBytes, olderSnapshotBytes)
+				}
+				if idOf(b.Name()) == s.inventory.Summed && b.Size <= wholeBytes {
+					return checkSum(ctx, s.Place, b, s.inventory.Sum)
+				}
 				return checkSnapshot(ctx, s.Place, b, wholeBytes)
 			}})
 		}

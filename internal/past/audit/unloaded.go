@@ -16,13 +16,15 @@ import (
 type Unloaded struct {
 	Place source.Place
 	// Store is the ID in its continuous backup, or 0 if it has only snapshots. The only store of a place counts under any ID.
-	Store    archive.StoreID
+	Store archive.StoreID
+	// Reached is a revision that the continuous backup has had, or 0 if none is known.
+	Reached  int64
 	Remedies Remedies
 	// Now is the time by the wall clock.
 	Now time.Time
 }
 
-// Evidence says whether a plain restore would find the store, from one listing of each kind of backup. It writes nothing.
+// Evidence says whether a plain restore would find the store, from one listing of each kind of backup and two reads. It writes nothing.
 // Reach.Lag is the age of the newest moment. Only the caller can know that the store has not changed since.
 // If a directory hangs, Evidence may return after ctx has ended.
 func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
@@ -53,8 +55,17 @@ func (u Unloaded) look(ctx context.Context) (e condition.Evidence, _ error) {
 			return refusal(err, store.ID, u.Remedies), nil
 		}
 		head := source.NewestWhole(store).Head()
-		if slices.ContainsFunc(head.Needed(), func(o *archive.Object) bool { return o.Size == 0 }) {
+		needed := head.Needed()
+		if head.Last.Revision < u.Reached || slices.ContainsFunc(needed, func(o *archive.Object) bool { return o.Size == 0 }) {
 			return nothing, nil
+		}
+		for _, o := range slices.Compact([]*archive.Object{needed[0], needed[len(needed)-1]}) {
+			if err := archive.Check(ctx, u.Place, o, objectsInBucket.wholeBytes); err != nil {
+				return e, err
+			}
+		}
+		if u.Store != 0 && u.Reached == 0 {
+			return condition.Evidence{State: condition.NotShown, Text: "the store is not loaded"}, nil
 		}
 		return kept(u.Now.Sub(head.Last.Time), head.First.Time), nil
 	}

@@ -216,8 +216,10 @@ func (x *Responder) GetRestricted() bool {
 
 type OverviewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// prove_ms asks for the promises, and is the time that the server has for their evidence. More than a minute counts as a minute.
-	ProveMs       int64 `protobuf:"varint,1,opt,name=prove_ms,json=proveMs,proto3" json:"prove_ms,omitempty"`
+	// prove_ms asks for the promises, and is the time that the server has for their evidence. It takes between a second and a minute.
+	ProveMs int64 `protobuf:"varint,1,opt,name=prove_ms,json=proveMs,proto3" json:"prove_ms,omitempty"`
+	// passive forbids the tests that write. Of the promises that hold, only serves is shown then. A restricted caller is always passive.
+	Passive       bool `protobuf:"varint,2,opt,name=passive,proto3" json:"passive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -257,6 +259,13 @@ func (x *OverviewRequest) GetProveMs() int64 {
 		return x.ProveMs
 	}
 	return 0
+}
+
+func (x *OverviewRequest) GetPassive() bool {
+	if x != nil {
+		return x.Passive
+	}
+	return false
 }
 
 // OverviewResponse has only the responder, the servers, the alarms, the conditions and the promises if the caller is restricted.
@@ -2325,9 +2334,10 @@ const file_usage_proto_rawDesc = "" +
 	"\x0fstarted_unix_ms\x18\x05 \x01(\x03R\rstartedUnixMs\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\x06 \x01(\bR\n" +
-	"restricted\",\n" +
+	"restricted\"F\n" +
 	"\x0fOverviewRequest\x12\x19\n" +
-	"\bprove_ms\x18\x01 \x01(\x03R\aproveMs\"\xd9\b\n" +
+	"\bprove_ms\x18\x01 \x01(\x03R\aproveMs\x12\x18\n" +
+	"\apassive\x18\x02 \x01(\bR\apassive\"\xd9\b\n" +
 	"\x10OverviewResponse\x123\n" +
 	"\tresponder\x18\x01 \x01(\v2\x15.keelson.v1.ResponderR\tresponder\x12,\n" +
 	"\aservers\x18\x02 \x03(\v2\x12.keelson.v1.ServerR\aservers\x12/\n" +

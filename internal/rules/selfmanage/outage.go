@@ -60,7 +60,8 @@ func (s Survey) Outage(cluster uint64) Outage {
 	case len(running)+len(silent) > voters/2 && voters == 2: // only the witness knows whether a lone member's writes are gone
 		text += "Start the other member on its newest data. Only if that server is gone for good: "
 	case len(running)+len(silent) > voters/2:
-		text += "Start the servers that do not answer, and nothing is lost. " + shrinkAdvice(newest, voters) + ". Only if those servers are gone for good: "
+		text += "Start the servers that do not answer, and nothing is lost. If they run, fix the network. " +
+			shrinkAdvice(newest, voters) + ". Only if those servers are gone for good: "
 	case len(silent) > 0:
 		text += "The servers that do not answer may have newer data, so start them if you can. "
 	}

@@ -129,8 +129,13 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NoFailover, Severity: Warning,
-		Meaning: "The members of a pair have not agreed on their witness, so the failure of one can stop both. Or the flags would keep a replacement out",
-		Cure:    "[Give both the same `--witness`](../set-up/two-machines.md#the-witness), and mend it. Or correct the flag that the message names",
+		Meaning: "The members of a pair have not agreed on their witness, so the failure of one can stop both",
+		Cure:    "[Give both the same `--witness`](../set-up/two-machines.md#the-witness), and mend it",
+	},
+	{
+		Name: NoReplacement, Severity: Warning,
+		Meaning: "A member's `--peers` does not match the cluster, or authentication is on without peer certificates. A lost member could not be replaced safely",
+		Cure:    "Correct the flags that the message names, and restart the server",
 	},
 	{
 		Name: WitnessFailing, Severity: Warning,

@@ -108,6 +108,7 @@ const (
 	BackupFailing       Name = "backup_failing"
 	BackupLate          Name = "backup_late"
 	NoBackup            Name = "no_backup"
+	NoReplacement       Name = "no_replacement"
 	URLUnusable         Name = "url_unusable"
 	RestartUnsafe       Name = "restart_unsafe"
 	BackupLost          Name = "backup_lost"

@@ -31,7 +31,7 @@ const (
 	Full
 )
 
-// Proof gathers one part's evidence for a promise. The conditions in Evidence.Against hold until the next run. If ctx ends first, the
+// Proof gathers one part's evidence for a promise. The conditions in Evidence.Against hold until a run ends in time. If ctx ends first, the
 // proof should return NotKnown at once, and say what it has waited for. Its runs do not overlap.
 type Proof func(ctx context.Context, effort Effort) Evidence
 
@@ -89,6 +89,9 @@ func (l *List) Prove(ctx context.Context, promise Promise, subject string, proof
 		bounded, cancel := context.WithDeadline(ctx, deadline)
 		defer cancel()
 		found := proof(bounded, effort)
+		if found.State == NotKnown && bounded.Err() != nil {
+			return found // it has disproved no condition
+		}
 		if !part.reportWhile(ctx, found.Against) {
 			return e
 		}

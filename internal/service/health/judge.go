@@ -241,7 +241,7 @@ func (j *judge) backups() {
 			late = append(late, fmt.Sprintf("the %s backup is %s old", b.kind, units.Roughly(age)))
 		}
 	}
-	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, room and rights. The server tries again"
+	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server tries again"
 	if len(failing) > 0 {
 		j.add(condition.BackupFailing, strings.Join(failing, ", and "), remedy)
 	}

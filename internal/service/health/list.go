@@ -63,6 +63,9 @@ func Join(overviews ...*usagepb.OverviewResponse) []Entry {
 		}
 		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
 			e := entryOf(m)
+			if leaders := selfNamedLeaders(overviews); e.Name == condition.NoLeader && len(leaders) > 0 { // a member that is cut off would advise a recovery
+				e.Remedy = "Do not recover: " + leaders[0] + " leads the cluster. Fix the network between the members, or the cause that another condition names"
+			}
 			i := slices.IndexFunc(all, e.same)
 			if i < 0 {
 				i = len(all)

@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -54,5 +55,14 @@ func TestJoinPromises(t *testing.T) {
 		if got := fmt.Sprint(states); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
+	}
+}
+
+func TestNoRecoveryBesideLeader(t *testing.T) {
+	cutOff := proving(2)
+	cutOff.Servers = nil
+	cutOff.Conditions = Messages([]condition.Condition{{Name: condition.NoLeader, Remedy: "Recover"}})
+	if alone, both := Join(cutOff)[0].Remedy, Join(proving(1), cutOff)[0].Remedy; alone != "Recover" || !strings.HasPrefix(both, "Do not recover: 1 leads") {
+		t.Errorf("the remedy is %q, and %q beside a leader", alone, both)
 	}
 }

@@ -22,8 +22,8 @@ func (s *Service) Overview(ctx context.Context, r *usagepb.OverviewRequest) (*us
 	}
 	var answer condition.Answer
 	if r.GetProveMs() > 0 { // first, because a proof may bring the state of a backup up to date
-		q := condition.Question{Effort: condition.Full, Within: time.Duration(min(r.ProveMs, maxProveMS)) * time.Millisecond}
-		if v.restricted { // only root may run up a bucket's bill
+		q := condition.Question{Effort: condition.Full, Within: time.Duration(min(max(r.ProveMs, minProveMS), maxProveMS)) * time.Millisecond}
+		if v.restricted || r.Passive { // only root may run up a bucket's bill
 			q.Effort = condition.Light
 		}
 		answer = s.opts.Conditions.Ask(ctx, q)
@@ -39,7 +39,9 @@ func (s *Service) Overview(ctx context.Context, r *usagepb.OverviewRequest) (*us
 			resp.SizeError = "only root sees why"
 		}
 		conditions = s.withhold(conditions, v)
-		withholdEvidence(answer)
+		withholdEvidence(answer, "it needs the role root")
+	} else if r.GetPassive() {
+		withholdEvidence(answer, "it was not tested")
 	}
 	if r.GetProveMs() > 0 {
 		resp.Promises = health.PromiseMessages(answer)
@@ -60,16 +62,14 @@ func (s *Service) withhold(all []condition.Condition, v *viewer) (shown []condit
 	return shown
 }
 
-// withholdEvidence leaves what a user without the role root may know: whether the store serves, and which conditions break a promise.
-func withholdEvidence(answer condition.Answer) {
+// withholdEvidence leaves what holds without a full test, and what any user may know: whether the store serves, and which conditions break a promise.
+func withholdEvidence(answer condition.Answer, why string) {
 	for p, e := range answer {
 		switch {
-		case e.State == condition.Broken, e.State == condition.NotSetUp, p == condition.Serves && e.State == condition.Kept:
+		case e.State == condition.Broken, e.State == condition.NotSetUp, p == condition.Serves:
 			answer[p] = condition.Evidence{State: e.State, Against: e.Against}
-		case p == condition.Serves && e.State == condition.NotKnown:
-			answer[p] = condition.Evidence{State: e.State, Text: "only root sees why"}
 		default:
-			answer[p] = condition.Evidence{State: condition.NotShown, Text: "it needs the role root"}
+			answer[p] = condition.Evidence{State: condition.NotShown, Text: why}
 		}
 	}
 }

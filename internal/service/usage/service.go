@@ -20,7 +20,7 @@ import (
 const (
 	defaultSpaceRows, maxSpaceRows = 100, 100_000
 	defaultWindowMS                = 60_000
-	maxProveMS                     = 60_000
+	minProveMS, maxProveMS         = 1000, 60_000
 	// sizeTimeout limits the wait for the database's size, so that the rest of the overview is there when the database hangs.
 	sizeTimeout = 2 * time.Second
 	// countTimeout limits a count of the old versions that no client waits for.

@@ -1,0 +1,98 @@
+package process
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/url"
+	"os"
+	"slices"
+	"syscall"
+
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// This file checks what a start needs of the machine: its addresses, and the server's binary.
+
+// checkAddresses binds each IP address for a moment. It also tries the port, if that is new.
+func checkAddresses(running, next config.URLs) error {
+	for _, u := range next {
+		if isSocket(u) || net.ParseIP(u.Hostname()) == nil {
+			continue
+		}
+		var socket io.Closer
+		var err error
+		if slices.ContainsFunc(running, func(own url.URL) bool { return own.Port() == u.Port() }) {
+			socket, err = net.ListenPacket("udp", net.JoinHostPort(u.Hostname(), "0"))
+		} else {
+			socket, err = net.Listen("tcp", u.Host)
+		}
+		if err == nil {
+			socket.Close()
+		} else if errno, _ := errors.AsType[syscall.Errno](err); errno == syscall.EADDRNOTAVAIL || errno == syscall.EADDRINUSE {
+			return fmt.Errorf("listen on %s: %w", u.Host, errno)
+		}
+	}
+	return nil
+}
+
+// program is the binary from which the server was started. The zero value stands for one that is unknown.
+type program struct {
+	path   string
+	header [64]byte // of ELF
+}
+
+func runningProgram() program {
+	path, _ := os.Executable() // readProgram fails too
+	p, _, err := readProgram(path)
+	if err != nil || p.check() != nil {
+		return program{}
+	}
+	return p
+}
+
+func readProgram(path string) (p program, _ os.FileInfo, _ error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return p, nil, err
+	}
+	defer f.Close()
+	p.path = path
+	if _, err := f.ReadAt(p.header[:], 0); err != nil && !errors.Is(err, io.EOF) {
+		return p, nil, err
+	}
+	info, err := f.Stat()
+	return p, info, err
+}
+
+// check returns an error unless the path has a whole binary for this machine. It may be of any release, and is not run.
+func (p program) check() error {
+	const magicAndClass, machineAt = 6, 18
+	if p.path == "" {
+		return nil
+	}
+	switch now, info, err := readProgram(p.path); {
+	case err != nil:
+		return fmt.Errorf("the server's binary: %w", err)
+	case info.Mode()&0o111 == 0:
+		return fmt.Errorf("%s is not executable", p.path)
+	case bytes.HasPrefix(now.header[:], []byte("#!")):
+	case !bytes.Equal(now.header[:magicAndClass], p.header[:magicAndClass]), !bytes.Equal(now.header[machineAt:][:2], p.header[machineAt:][:2]):
+		return fmt.Errorf("%s is not a binary for this machine", p.path)
+	case uint64(info.Size()) < now.sectionsAt():
+		return fmt.Errorf("%s is truncated", p.path)
+	}
+	return nil
+}
+
+// sectionsAt returns the offset of the table of sections, which the system's linker puts at the end of the file.
+func (p program) sectionsAt() uint64 {
+	const classAt, class32, offsetAt32, offsetAt64 = 4, 1, 32, 40
+	if p.header[classAt] == class32 {
+		return uint64(binary.NativeEndian.Uint32(p.header[offsetAt32:]))
+	}
+	return binary.NativeEndian.Uint64(p.header[offsetAt64:])
+}

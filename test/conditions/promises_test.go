@@ -1,0 +1,47 @@
+package conditions
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/service/condition"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+)
+
+func TestMajorityLosesItsFiles(t *testing.T) {
+	t.Parallel()
+	all := []*server{newServer(t), newServer(t), newServer(t)}
+	peers := fmt.Sprintf("--peers=n0=%s,n1=%s,n2=%s", all[0].PeerURL, all[1].PeerURL, all[2].PeerURL)
+	for i, s := range all {
+		s.Name = fmt.Sprint("n", i)
+		s.start(peers, "--election-timeout=3000")
+	}
+	s, others := all[0].ready(), all[1:]
+	whole := func(st status) bool { return st.sound() && st.Promises[2].State == condition.Kept }
+	s.awaitStatus(whole)
+
+	// A test write would end the two members, which may have the only copy.
+	for _, other := range others {
+		kt.OK(t, os.RemoveAll(other.DataDir))
+	}
+	for range 2 {
+		s.awaitStatus(func(st status) bool { return st.has(condition.StorageFailing) && !st.has(condition.MemberAway) })
+	}
+
+	for _, other := range others {
+		other.Kill()
+	}
+	for _, other := range others {
+		other.start(peers)
+	}
+	st := s.awaitStatus(func(st status) bool {
+		return lacksLeader(st) && strings.Contains(st.find(condition.NoLeader).Remedy, "n2 has no data. n0 has the newest data")
+	})
+	if strings.Contains(st.text, "that is down") || !strings.Contains(st.text, "member recover --local on n0") {
+		t.Errorf("the remedies are %s", st.text)
+	}
+	s.order("keelson member recover --data-dir=" + s.DataDir)
+	s.ready().awaitStatus(whole)
+}
