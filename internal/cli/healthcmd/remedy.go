@@ -10,7 +10,7 @@ import (
 )
 
 // wholeCommand matches a command with flags as condition.Command writes them, and the text that shows where it ends.
-var wholeCommand = regexp.MustCompile(`(keelson(?: [a-z]+){1,2}(?: --[\w-]+(?:=\S*?)?| '--(?:[^']|'\\'')*')+)(?:$|[.,;] |( (?:on|once|and|with)\b))`)
+var wholeCommand = regexp.MustCompile(`(keelson(?: store restore [\w.-]+|(?: [a-z]+){1,2})(?: --[\w-]+(?:=\S*?)?| '--(?:[^']|'\\'')*')+)(?:$|[.,;] |( (?:as|on|once|and|with)\b))`)
 
 // remedyLines wraps a remedy, and gives each command a line of its own. If the end of a command is not certain, its line stays whole.
 func remedyLines(remedy string) (lines []string) {

@@ -3,11 +3,11 @@ package host
 import (
 	"context"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/node/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -118,8 +118,7 @@ func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Ques
 	}
 	if h.database == nil {
 		answer[condition.Failover] = condition.Evidence{State: condition.NotSetUp, Text: "it has one voting member"}
-		dir := h.hosting.Flags(process.Tenant{Location: e.Location}).DataDir
-		if !filesUntouched(dir) {
+		if !h.filesUntouched(e.Location) {
 			answer[condition.Restart] = condition.Evidence{State: condition.NotKnown, Text: "its files are missing, or have changed since it last ran"}
 		}
 	}
@@ -131,23 +130,28 @@ func (h *Host) proveIdle(ctx context.Context, e *catalog.Store, q condition.Ques
 	return answer
 }
 
-// filesUntouched reports whether a store's files look as a clean stop leaves them: the Raft log is written last. It opens no file,
+// filesUntouched reports whether a store's files look as its last stop has left them: the Raft log is written last, just after the
+// receipt. A copy, a write and a new owner all change a file's ctime. A wrong "no" only costs a load. The function opens no file,
 // because that would drop the locks of a load that begins meanwhile.
-func filesUntouched(dir string) bool {
-	const closeTime = 200 * time.Millisecond
-	info, err := os.Stat(datadir.Database.In(dir))
-	if err != nil || info.Size() == 0 {
-		return false
-	}
+func (h *Host) filesUntouched(location string) bool {
+	const closeTime, stopTime = 200 * time.Millisecond, time.Second
+	dir := h.hosting.DataDir(process.Tenant{Location: location})
 	c, err := datadir.Dirs{DataDir: dir}.Inspect()
-	if err != nil || !c.Has(datadir.RaftLog) {
+	if err != nil || !c.Has(datadir.RaftLog) || datadir.MayChange(datadir.Database.In(dir)) != nil {
 		return false
 	}
+	var stopped time.Time
 	entries, _ := os.ReadDir(c.RaftPath) // an error leaves none
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-		file, err := e.Info()
-		return err == nil && info.ModTime().Sub(file.ModTime()) < closeTime
-	})
+	for _, e := range entries {
+		if file, err := e.Info(); err == nil && file.ModTime().After(stopped) {
+			stopped = file.ModTime()
+		}
+	}
+	if receipt, err := os.Stat(h.receipts.file(location)); err == nil && stopped.Sub(receipt.ModTime()).Abs() > stopTime {
+		return false
+	}
+	var database unix.Stat_t
+	return unix.Stat(datadir.Database.In(dir), &database) == nil && time.Unix(database.Ctim.Unix()).Sub(stopped) < closeTime
 }
 
 // proveIdleBackup returns when ctx ends, even if the destination hangs. It breaks no promise, because only a loaded store has the remedy.

@@ -73,6 +73,7 @@ func (h *Hosting) Open(ctx context.Context, t Tenant) (*HostedStore, error) {
 
 	s := &HostedStore{assembly: newAssembly(o, host), hosting: h, tenant: t, share: h.Governor.NewShare(h.Room)}
 	s.hosted, s.remedies.Hosted = true, t.Name
+	s.remedies.HostFlags = []string{AdminFlag(h.opts)}
 	s.conditions = condition.NewList(slog.New(slog.DiscardHandler)) // the host logs them, with its own remedies
 	if err := contain.Call(ctx, func() error { return s.prepare(ctx) }); err != nil {
 		return nil, errors.Join(err, s.Close())

@@ -215,7 +215,7 @@ func (p *clientProof) remedy(t clientTarget, err error) string {
 	case timedOut(err):
 		return moreFilesRemedy + ". If it has few connections, fix this machine's firewall"
 	case t.network == "unix":
-		return "Restart the server, which creates the socket again"
+		return "Make sure that its directory exists. Then restart the server, which creates the socket again"
 	}
 	return "Fix this machine's addresses or firewall, or the server's TLS flags"
 }

@@ -34,6 +34,11 @@ func (d directoryProof) prove(context.Context, condition.Effort) condition.Evide
 	if data, err := os.ReadFile(path); err == nil && lineage.DecodePending(data).Lineage == nil {
 		return restartUnsafe(path+" is damaged, so the next start would ignore it", "Delete that file. The cluster needed it only for its first leader")
 	}
+	for _, dir := range []string{d.DataDir, c.RaftPath} {
+		if mounts.OutOfInodes(dir) {
+			return restartUnsafe("the disk of "+restore.Absolute(dir)+" has run out of inodes", "Delete other files on that disk. df -i shows how many are free")
+		}
+	}
 	if mounts.InMemory(datadir.Database.In(d.DataDir)) || mounts.InMemory(c.RaftPath) {
 		return condition.Evidence{State: condition.NotSetUp, Text: "its files are in memory (tmpfs), so a reboot deletes them"}
 	}

@@ -2,6 +2,7 @@ package process
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -9,8 +10,12 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -20,6 +25,11 @@ import (
 // checkAddresses binds each IP address for a moment. It also tries the port, if that is new.
 func checkAddresses(running, next config.URLs) error {
 	for _, u := range next {
+		if path := cmp.Or(u.Opaque, u.Host+u.Path); isSocket(u) && !strings.HasPrefix(path, "@") {
+			if _, err := os.Stat(filepath.Dir(path)); err != nil {
+				return fmt.Errorf("listen on %s: %w", path, err)
+			}
+		}
 		if isSocket(u) || net.ParseIP(u.Hostname()) == nil {
 			continue
 		}
@@ -77,7 +87,7 @@ func (p program) check() error {
 	switch now, info, err := readProgram(p.path); {
 	case err != nil:
 		return fmt.Errorf("the server's binary: %w", err)
-	case info.Mode()&0o111 == 0:
+	case errors.Is(unix.Access(p.path, unix.X_OK), unix.EACCES): // also on a mount with noexec
 		return fmt.Errorf("%s is not executable", p.path)
 	case bytes.HasPrefix(now.header[:], []byte("#!")):
 	case !bytes.Equal(now.header[:magicAndClass], p.header[:magicAndClass]), !bytes.Equal(now.header[machineAt:][:2], p.header[machineAt:][:2]):

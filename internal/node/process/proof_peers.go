@@ -123,9 +123,9 @@ func (p *peerProof) certificateFault(to cluster.Contact, err error) (condition.C
 		c.Text = "this member refuses the peer certificate of " + to.Name + ": " + pemfile.DescribeDistrust(err)
 		c.Remedy = "Replace that certificate. If it is right, fix this member's " + cmp.Or(p.tls.files.TrustedCAFile, "--peer-trusted-ca-file") + noRestart
 	case errors.Is(err, errWrongSource), strings.Contains(alertIn(err), "certificate"):
-		c.Text = to.Name + " refuses this member's certificate in " + own + ": " + cmp.Or(alertIn(err), err.Error())
+		c.Text = "the member " + to.Name + " refuses this member's certificate in " + own + ": " + cmp.Or(alertIn(err), err.Error())
 		if flaw := p.tls.client.Flaw(); flaw != nil {
-			c.Text = to.Name + " refuses this member: " + flaw.Error()
+			c.Text = "the member " + to.Name + " refuses this member: " + flaw.Error()
 		}
 		c.Remedy = "Replace " + own + ". If it is right, fix the peer CAs or the revocation list of " + to.Name + noRestart
 	}

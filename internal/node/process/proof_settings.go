@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -83,6 +84,9 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 			return restartUnsafe(fails+err.Error(), fix)
 		}
 	}
+	if flag := p.untestable(&next); flag != "" {
+		return condition.Evidence{State: condition.NotKnown, Text: next.ConfigFile + " now has another " + flag + ", which only a restart can test"}
+	}
 	if effort == condition.Light || !usesPostgres(&next) || p.readOnce(next.DatastorePasswordFile) {
 		return result
 	}
@@ -95,6 +99,27 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 		return restartUnsafe("a new connection to the database fails: "+strings.Join(strings.Fields(err.Error()), " "),
 			"Fix the password, the role, pg_hba.conf or the network, as the message says. Until then, do not restart the server")
 	}
+}
+
+// reachFlags matches the flags that decide who can reach a server, and whom it trusts.
+var reachFlags = regexp.MustCompile(`(client|peer)-urls$|^peers$|^witness$|cert-|crl-file$|^(peer-)?trusted-ca|tls|cipher`)
+
+// untestable returns a changed flag that would let the server start, but might keep it from serving.
+func (p *settingsProof) untestable(next *config.Options) string {
+	now := &p.running
+	if now.ConfigFile == "" {
+		return ""
+	}
+	if quota := next.QuotaBackendBytes; quota > 0 && (quota < now.QuotaBackendBytes || now.QuotaBackendBytes <= 0) {
+		return "quota-backend-bytes"
+	}
+	was := now.Settings()
+	for i, s := range next.Settings() {
+		if reachFlags.MatchString(s.Flag) && fmt.Sprint(s.Value) != fmt.Sprint(was[i].Value) {
+			return s.Flag
+		}
+	}
+	return ""
 }
 
 // leadsAway returns the key of a setting that would give the next start other data, or another place in the cluster.

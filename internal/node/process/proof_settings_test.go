@@ -26,7 +26,7 @@ func putFile(t *testing.T, path, text string) {
 // expectFinding checks that a proof has a condition with the text, or none if that is empty.
 func expectFinding(t *testing.T, proof condition.Proof, text string) {
 	t.Helper()
-	if e := proof(t.Context(), condition.Full); e.State.Well() != (text == "") || !strings.Contains(fmt.Sprint(e.Against), text) {
+	if e := proof(t.Context(), condition.Full); e.State.Well() != (text == "") || !strings.Contains(fmt.Sprint(e.Against, e.Text), text) {
 		t.Errorf("got %+v, want %q", e, text)
 	}
 }
@@ -60,6 +60,9 @@ func TestSettingsProof(t *testing.T) {
 		{"config", base + "election-timeout: 1", "election-timeout"},
 		{"config", base + "log-outputs: [missing/log]", "--log-outputs"},
 		{"config", base + "peer-transport-security: {cert-file: typo.crt, key-file: typo.key}", "typo.crt"},
+		{"config", base + "listen-peer-urls: http://127.0.0.2:2380", "another listen-peer-urls"},
+		{"config", base + "quota-backend-bytes: 8192", "another quota"},
+		{"config", base + "listen-metrics-urls: unix:///missing/socket", "listen on /missing"},
 		{"password", "", "is empty"},
 		{"jwt", "", "priv-key"},
 		{"identity", other.String(), "--backup-"},

@@ -29,7 +29,31 @@ func (s *Store) fileProofs() []Proof {
 	case s.raft == nil && s.equals.Database() == nil:
 		return []Proof{{condition.Restart, "the data", condition.Always(condition.NotSetUp, "it keeps its data in memory")}}
 	}
-	return []Proof{{condition.Restart, "the data", condition.Always(condition.Kept, "")}} // the process tests the way to the database
+	return []Proof{{condition.Restart, "the tables", s.proveTables}} // the process tests the way to the database
+}
+
+// tableChecker is a log in a database that others administer.
+type tableChecker interface {
+	CheckTables(context.Context) (fault string, _ error)
+}
+
+func (s *Store) proveTables(ctx context.Context, effort condition.Effort) condition.Evidence {
+	log, ok := s.log.(tableChecker)
+	switch {
+	case !ok:
+		return condition.Evidence{State: condition.NotShown, Text: "that depends on the database"}
+	case !s.HasLeader():
+		return condition.Evidence{State: condition.NotKnown, Text: "the server has no link to its database"}
+	case effort == condition.Light:
+		return condition.KeptUnless()
+	}
+	switch fault, err := log.CheckTables(ctx); {
+	case err != nil:
+		return condition.Evidence{State: condition.NotKnown, Text: "the tables cannot be checked: " + explainForOperator(err).Error()}
+	case fault != "":
+		return condition.KeptUnless(one(condition.RestartUnsafe, fault, "Run that statement in the database, as its administrator")...)
+	}
+	return condition.KeptUnless()
 }
 
 func (s *Store) proveFiles(ctx context.Context, effort condition.Effort) condition.Evidence {
@@ -71,7 +95,8 @@ func (s *Store) altered(err error) []condition.Condition {
 			"Move the original back, or replace this member as docs/every-day/members.md says. If no other member is well, first save a snapshot from this one")
 	}
 	return one(condition.StorageFailing, err.Error()+", and only the running server may still have its data",
-		"Do not restart it yet. Save a snapshot. Then stop the server, and use keelson restore on an empty data directory. "+
+		"Do not restart it yet. If a mount, a link or a move is the cause, undo that. "+
+			"Otherwise save a snapshot. Then stop the server, and use keelson restore on an empty data directory. "+
 			"If the snapshot fails, see docs/emergencies/damaged.md",
 		"keelson", "snapshot", "save", "snapshot.db", "--lost-quorum")
 }

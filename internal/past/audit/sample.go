@@ -124,9 +124,14 @@ func (a *Auditor) sample(ctx context.Context, files []file, b budget) (failed er
 
 var errUnread = errors.New("the time for reading is up")
 
-// readAll checks files for sampleTime. The first has all the time of ctx, so a destination that serves no reads is noticed.
+// readAll checks files for sampleTime, or large ones for half of the time that is left.
+// The first has all the time of ctx, so a destination that serves no reads is noticed.
 func readAll(ctx context.Context, files []file, wholeBytes int64) []error {
-	brief, cancel := context.WithTimeout(ctx, sampleTime)
+	limit := sampleTime
+	if deadline, ok := ctx.Deadline(); ok && wholeBytes > olderSnapshotBytes {
+		limit = max(limit, time.Until(deadline)/2)
+	}
+	brief, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	errs := make([]error, len(files))
 	var g errgroup.Group

@@ -103,6 +103,8 @@ type Remedies struct {
 	Flags  *config.Options
 	Server bool
 	Hosted string
+	// HostFlags lead keelson store to that host.
+	HostFlags []string
 }
 
 // Snapshot returns the remedy for a buried snapshot.
@@ -146,7 +148,7 @@ func (r Remedies) restoreSteps(source []string) string {
 	keep := fmt.Sprintf(restoreAll, condition.Command(command...), " with each server's flags,")
 	switch {
 	case r.Hosted != "":
-		keep = fmt.Sprintf("run %s as an administrator", condition.Command(append([]string{"keelson", "store", "restore", r.Hosted}, source...)...))
+		keep = fmt.Sprintf("run %s as an administrator", condition.Command(slices.Concat([]string{"keelson", "store", "restore", r.Hosted}, source, r.HostFlags)...))
 	case r.Server && hasOtherFounders(r.Flags):
 		keep = fmt.Sprintf("stop all servers, move their data away, run %s on this server, restore each other server as that command says, and start them all",
 			condition.Command(append(command, serverFlags(r.Flags)...)...))
