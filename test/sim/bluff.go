@@ -91,7 +91,7 @@ func (w *world) callBluff() {
 	b := w.newBluff()
 	defer b.end()
 	sizes := slices.DeleteFunc(w.plan.sizes(), func(size int) bool { return size == len(w.members()) })
-	switch moment := w.dice.intN(4); {
+	switch moment := w.dice.intN(5); {
 	case moment == 0:
 		w.round(2 * time.Second)
 	case moment == 1 && w.plan.peers:

@@ -142,6 +142,10 @@ func (w *world) attend(only ...condition.Name) error {
 			continue
 		}
 		ill = append(ill, fmt.Errorf("%s: %s", c.Name, c.Text))
+		if m := unclearSnapshot.FindStringSubmatch(c.Text); m != nil && w.inDisaster.Load() {
+			w.tell("%s is moved away", m[1])
+			ill = append(ill, w.bucket.Objects(w.folder()).RemoveObject(context.Background(), m[1]))
+		}
 		// The remedy for a damaged value may delete its key, which the clients' model would not know.
 		if line := cmp.Or(c.Command, acceptCommand.FindString(c.Remedy)); line != "" && c.Name != condition.DamagedValue {
 			ill = append(ill, w.paste(line))
@@ -165,6 +169,9 @@ func (w *world) paste(line string) error {
 	}
 	return err
 }
+
+// unclearSnapshot finds one that is dated ahead, and has lost the file with its lineage.
+var unclearSnapshot = regexp.MustCompile(`(\S+) is the last, but lacks writes`)
 
 var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S+)+$`)
 

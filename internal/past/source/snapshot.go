@@ -70,11 +70,7 @@ func ChooseSnapshot(ctx context.Context, place Place, all []backup.Backup) (last
 	if len(all) == 0 {
 		return last, nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
 	}
-	last = all[len(all)-1]
-	if !slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Point.Root == 0 || b.Point.Root != last.Point.Root }) {
-		slices.SortStableFunc(all, func(a, b backup.Backup) int { return lineage.Order(a.Point, b.Point) }) // a clock may have been wrong
-		last = all[len(all)-1]
-	}
+	last = lastOf(all)
 	l, err := backup.ReadLineage(ctx, place, last)
 	if err != nil {
 		return last, nil, fmt.Errorf("compare the snapshots: %w", err)
@@ -95,6 +91,21 @@ func ChooseSnapshot(ctx context.Context, place Place, all []backup.Backup) (last
 		}
 	}
 	return last, notes, nil
+}
+
+// lastOf takes snapshots in the order of their dates. A clock may have been wrong, so the lineage decides as far as it can.
+// It has no root before the first write, and in a snapshot of an older release.
+func lastOf(all []backup.Backup) backup.Backup {
+	last := all[len(all)-1]
+	rooted := slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool { return b.Point.Root == 0 })
+	if len(rooted) == 0 || slices.ContainsFunc(rooted, func(b backup.Backup) bool { return b.Point.Root != rooted[0].Point.Root }) {
+		return last
+	}
+	slices.SortStableFunc(rooted, func(a, b backup.Backup) int { return lineage.Order(a.Point, b.Point) })
+	if newest := rooted[len(rooted)-1]; last.Point.Root != 0 || last.Point.Known && newest.Revision > last.Revision {
+		return newest
+	}
+	return last
 }
 
 // newestSnapshot opens the last of a place's snapshots, which are sorted.
