@@ -93,6 +93,11 @@ func (c *continuous) start(ctx context.Context) (stop func()) {
 		case <-c.launched: // also if the store has stopped at once
 			defer c.auditor.Start(ctx)()
 			c.Run(ctx)
+			if c.store.opts.Hosted {
+				last, cancel := context.WithTimeout(context.WithoutCancel(ctx), StopTime)
+				defer cancel()
+				c.auditor.Finish(last)
+			}
 		default:
 		}
 	}()

@@ -63,6 +63,14 @@ func (c *continuous) next(ctx context.Context) look {
 	}
 }
 
+// Finish records a continuous backup that has no inventory yet, after the Shipper's last upload. A host's new store runs only for
+// that upload, and its next load should not have to write.
+func (a *Auditor) Finish(ctx context.Context) {
+	if c, ok := a.kind.(*continuous); ok && a.InCharge() && c.shipper.Failure() == nil && a.Store.Index().Inventory(a.of) == "" {
+		a.run(ctx, func(ctx context.Context) (condition.Evidence, error) { return c.glance(ctx, nil) })
+	}
+}
+
 // glance judges a listing of the keeper by its names and sizes. For nil it lists the destination.
 func (c *continuous) glance(ctx context.Context, v *ship.Survey) (e condition.Evidence, err error) {
 	if v == nil {
