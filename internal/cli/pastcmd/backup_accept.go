@@ -137,7 +137,7 @@ func (c *backupAcceptCommand) acceptTimeline(ctx context.Context, p *command.Pro
 func (c *backupAcceptCommand) acceptLost(ctx context.Context, p *command.Program, place source.Place) error {
 	id, err := audit.ParseLossID(c.lost)
 	if err != nil {
-		return command.UsageError(err.Error())
+		return command.UsageError("%v", err)
 	}
 	accept, err := audit.PrepareAccept(ctx, place, c.source.Store, id)
 	if err != nil {
