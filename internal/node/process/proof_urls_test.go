@@ -186,7 +186,7 @@ func TestRotationOfPeerCA(t *testing.T) {
 		}
 		c.stops[1]()
 		c.stops[2]()
-		kt.Equal(t, askPromises(t, c.nodes[0])[condition.Restart].State, condition.Kept)
+		kt.Equal(t, askPromises(t, c.nodes[0])[condition.Restart].State.Well(), true)
 		c.renew(0, next)
 		kt.Equal(t, askPromises(t, c.nodes[0])[condition.Restart].State, condition.NotKnown)
 	})

@@ -287,7 +287,7 @@ func accessOf(dir string) (access, error) {
 	info, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return access{}, fmt.Errorf("the directory %s is missing: mount its share, or create it on that share", dir)
+		return access{}, fmt.Errorf("the directory %s is missing: see whether its share is mounted, and create it only there", dir)
 	case err != nil:
 		return access{}, err
 	case !info.IsDir():
