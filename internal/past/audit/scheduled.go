@@ -234,20 +234,15 @@ func (s *scheduled) probe(ctx context.Context) error {
 
 // takeStock compares a listing with the inventory, and sets the standing conditions.
 func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.Effort) (err error) {
-	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted {
+	sumNeeded := s.inventory.Loss != 0 && slices.Contains(s.inventory.Damaged, s.inventory.Summed) // that file may be put back
+	if name, sum := s.Runner.LastMade(); name == l.last.Name() && l.last.Encrypted && !sumNeeded {
 		s.inventory.Summed, s.inventory.Sum = idOf(name), sum[:]
 	}
 	var files []file
 	for _, b := range slices.Backward(l.all) {
 		if l.owns(b) {
 			files = append(files, file{idOf(b.Name()), b.Size, b.Name() == l.chosen.Name(), func(ctx context.Context, wholeBytes int64) error {
-				if b.Name() != l.chosen.Name() {
-					wholeBytes = min(wholeBytes, olderSnapshotBytes)
-				}
-				if idOf(b.Name()) == s.inventory.Summed && b.Size <= wholeBytes {
-					return checkSum(ctx, s.Place, b, s.inventory.Sum)
-				}
-				return checkSnapshot(ctx, s.Place, b, wholeBytes)
+				return s.check(ctx, b, l, wholeBytes)
 			}})
 		}
 	}
@@ -262,6 +257,21 @@ func (s *scheduled) takeStock(ctx context.Context, l listing, effort condition.E
 	s.stand(s.findLoss(ctx, l))
 	s.save(ctx)
 	return err
+}
+
+// check implements file.check. A shorter read must not clear a snapshot in which a whole one has found damage.
+func (s *scheduled) check(ctx context.Context, b backup.Backup, l listing, wholeBytes int64) error {
+	switch damaged := s.inventory.damaged(b.Name()); {
+	case b.Name() == l.chosen.Name():
+	case !damaged:
+		wholeBytes = min(wholeBytes, olderSnapshotBytes)
+	case s.inventory.Loss == 0: // its loss was accepted
+		return errUnread
+	}
+	if idOf(b.Name()) == s.inventory.Summed && b.Size <= wholeBytes {
+		return checkSum(ctx, s.Place, b, s.inventory.Sum)
+	}
+	return checkSnapshot(ctx, s.Place, b, wholeBytes)
 }
 
 // findLoss returns backup_lost, or brings the inventory up to date (AU4).
