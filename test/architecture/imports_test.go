@@ -63,9 +63,10 @@ var allowed = map[string]string{
 	"drivers":                  "",
 	"drivers/drivertest":       "drivers",
 	"drivers/internal/ledger":  "drivers",
+	"drivers/internal/pace":    "drivers",
 	"drivers/memory":           "drivers",
-	"drivers/postgres":         "drivers drivers/internal/checksum drivers/internal/ledger",
-	"drivers/raft":             "drivers drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/storage/salvage",
+	"drivers/postgres":         "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/pace",
+	"drivers/raft":             "drivers drivers/internal/pace drivers/internal/wake drivers/sqlite drivers/raft/internal/copywatch drivers/raft/internal/wal internal/storage/salvage",
 	"drivers/sqlite":           "drivers drivers/internal/checksum drivers/internal/ledger drivers/internal/wake drivers/sqlite/internal/borrow drivers/sqlite/internal/memwal internal/storage/salvage",
 	"internal/storage/salvage": "drivers",
 

@@ -1,0 +1,88 @@
+package pace
+
+import (
+	"sync"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+const (
+	// near is the shortest round trip that is worth any overlap.
+	near = time.Millisecond
+	// A round trip is remembered for one to two periods.
+	period = 30 * time.Second
+
+	maxDepth = 32
+	minGap   = 500 * time.Microsecond
+	// smoothing is about the number of appends over which their work is averaged.
+	smoothing = 16
+)
+
+// Meter measures a log's network and disk. The zero value allows no overlap. It is safe for concurrent use.
+type Meter struct {
+	mu sync.Mutex
+	// shortest has the shortest round trips of this period and of the last. Longer ones have waited for something else than the network.
+	shortest [2]time.Duration
+	since    time.Time
+	work     time.Duration
+}
+
+// Trip records the duration of an exchange that needs no disk.
+func (m *Meter) Trip(d time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case m.since.IsZero():
+		m.shortest = [2]time.Duration{d, d}
+		m.since = time.Now()
+	case time.Since(m.since) >= period:
+		m.shortest = [2]time.Duration{d, m.shortest[0]}
+		m.since = time.Now()
+	default:
+		m.shortest[0] = min(m.shortest[0], d)
+	}
+}
+
+// Forget drops the round trips. It is called when the other side has changed.
+func (m *Meter) Forget() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.shortest = [2]time.Duration{}
+	m.since = time.Time{}
+}
+
+// Work records the part of an append that cannot overlap with another, such as its sync.
+func (m *Meter) Work(d time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	d = min(max(d, 0), 2*m.work+near) // a single stall must not end the overlap
+	m.work += (d - m.work) / smoothing
+}
+
+// Distance returns the round trip of the network, or 0 if it is not known.
+func (m *Meter) Distance() time.Duration {
+	distance, _ := m.read()
+	return distance
+}
+
+func (m *Meter) read() (distance, work time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return min(m.shortest[0], m.shortest[1]), m.work
+}
+
+// Appends returns the window for batches.
+func (m *Meter) Appends() drivers.Window { return window(m.read()) }
+
+// Reads returns the window for rounds of reads.
+func (m *Meter) Reads() drivers.Window { return window(m.Distance(), 0) }
+
+// window has room for one round trip. More would only queue up at the other side.
+func window(distance, work time.Duration) drivers.Window {
+	if distance < max(near, work) {
+		return drivers.Window{Depth: 1}
+	}
+	gap := max(work, minGap, distance/maxDepth)
+	return drivers.Window{Depth: min(int(distance/gap)+2, maxDepth), Gap: gap}
+}
