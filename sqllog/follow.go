@@ -15,9 +15,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// After an append conflict, the server locks the log for its next contendedBatches batches, to avoid more conflicts (see takeTurn).
-const contendedBatches = 32
-
 // doubt describes an append whose outcome is unknown. doubt.after is the end of the log before the append. If the next batch in the
 // log has the ID doubt.id, the append succeeded, and doubt.landed is set. The append failed if the next batch has another ID, or if
 // ReadIndex still reports the old end.
@@ -27,6 +24,24 @@ type doubt struct {
 	landed bool
 	// unknowable is set if the log was scrubbed past the batch's position, so the outcome can no longer be found out.
 	unknowable bool
+	cause      error // wraps drivers.ErrUncertain
+}
+
+// noteDoubt makes the next catchUp look for the batch of d. The cause may be nil.
+func (s *Store) noteDoubt(d *decision, cause error) {
+	d.doubt = &doubt{after: d.base.End, id: d.batch.ID, cause: cmp.Or(cause, drivers.ErrUncertain)}
+	s.doubts = append(s.doubts, d.doubt)
+}
+
+// outcome takes the result of that catchUp, and reports whether the batch is in the log. After an error the outcome is still unknown.
+func (d *doubt) outcome(unread error) (landed bool, err error) {
+	if unread == nil && d.unknowable {
+		unread = drivers.ErrScrubbed
+	}
+	if unread != nil {
+		return false, fmt.Errorf("%w; %w", d.cause, unread)
+	}
+	return d.landed, nil
 }
 
 // loadToServe builds the index that the store will serve. If a hold sets a limit, all superseded entries are left out of that index.
@@ -172,33 +187,6 @@ func (s *Store) applyKnown(ctx context.Context) error {
 // followAgain is how long Follow waits after an error.
 const followAgain = time.Second
 
-// takeTurn locks a shared log after a recent append conflict, so that only this server can append. It then brings the index to the end
-// of the log. If no lock is needed, takeTurn does nothing and returns nil.
-func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
-	if s.shared == nil || s.contended == 0 {
-		return nil, nil
-	}
-	t, err := s.shared.Hold(ctx)
-	if errors.Is(err, drivers.ErrUnresolved) {
-		if err = s.catchUp(ctx); err == nil {
-			t, err = s.shared.Hold(ctx)
-		}
-	}
-	if err != nil {
-		return nil, err
-	}
-	s.contended--
-	end := s.index.Load().End
-	if err := s.applyToEnd(ctx, t.Bounds().End); err != nil {
-		t.Release()
-		return nil, err
-	}
-	if s.index.Load().End != end {
-		s.contended = contendedBatches
-	}
-	return t, nil
-}
-
 // catchUp asks the log for its end, and applies the entries up to there.
 func (s *Store) catchUp(ctx context.Context) error {
 	bounds, err := s.log.ReadIndex(ctx)
@@ -218,8 +206,8 @@ func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	if err := s.applyUpTo(ctx, end.Position); err != nil {
 		return err
 	}
-	if s.doubt != nil {
-		s.doubt = nil
+	if len(s.doubts) > 0 {
+		s.doubts = nil
 		s.failure.Store(nil)
 	}
 	return nil
@@ -237,8 +225,10 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 		if err := b.Load(batch.Entries); err != nil {
 			return err
 		}
-		if d := s.doubt; d != nil && d.after == end {
-			d.landed = batch.ID == d.id
+		for _, d := range s.doubts {
+			if d.after == end {
+				d.landed = batch.ID == d.id
+			}
 		}
 		end = drivers.End{Position: end.Position + int64(len(batch.Entries)), Batch: batch.ID}
 		if end.Position >= position {
@@ -286,8 +276,8 @@ func (s *Store) reload(ctx context.Context) error {
 	if dropped {
 		s.scrubber.dropped.Add(1) // must happen before Prune can see the new index (rule SU3 in survey.go)
 	}
-	if s.doubt != nil {
-		s.doubt.unknowable = true
+	for _, d := range s.doubts {
+		d.unknowable = true
 	}
 	s.hashes.dropDue()
 	s.setIndex(ix)
@@ -316,19 +306,6 @@ func (s *Store) checkLost(alarms []mvcc.Alarm) error {
 		return s.markDiverged(err)
 	}
 	return nil
-}
-
-// resolve is called after an append with an unknown outcome. It reports whether the batch is in the log. If resolve returns an error,
-// the outcome is still unknown.
-func (s *Store) resolve(ctx context.Context) (landed bool, err error) {
-	d := s.doubt
-	switch err := s.catchUp(ctx); {
-	case err != nil:
-		return false, err
-	case d.unknowable:
-		return false, drivers.ErrScrubbed
-	}
-	return d.landed, nil
 }
 
 // markDiverged makes the store refuse all further requests, and returns the error that they get.

@@ -1,6 +1,9 @@
 package sqllog
 
-import "github.com/keelson-io/keelson/internal/storage/lineage"
+import (
+	"github.com/keelson-io/keelson/internal/storage/lineage"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
 
 // tenure is a stretch of time in which the log cannot have gone back behind this server. A restart begins another one too.
 type tenure struct {
@@ -8,11 +11,12 @@ type tenure struct {
 	term, epoch uint64
 }
 
-// keepLineage returns the part of mvcc.Env that implements rule LI1 of package lineage, and notes the tenure of the evaluation.
-func (s *Store) keepLineage(d *decision) (newGeneration func() uint64, begin bool) {
-	if !s.opts.Lineage {
-		return nil, false
+// keepLineage sets the part of env that implements rule LI1 of package lineage. It returns the tenure of the evaluation.
+func (s *Store) keepLineage(env *mvcc.Env, begunIn tenure) (now tenure) {
+	if s.opts.Lineage {
+		now = tenure{true, env.Term, s.epoch()}
+		env.NewGeneration = lineage.NewID
+		env.BeginGeneration = now != begunIn
 	}
-	d.tenure = tenure{true, d.term, s.epoch()}
-	return lineage.NewID, d.tenure != s.begunIn
+	return now
 }

@@ -2,7 +2,6 @@ package sqllog
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"runtime"
@@ -21,15 +20,17 @@ import (
 //
 //  1. Store.collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
 //     the requests that arrived during the last sync.
-//  2. Store.tryOnce evaluates the batch on a copy of the index.
+//  2. Store.evaluate evaluates the batch on a copy of the index.
 //  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, nothing is
 //     written, but proveCurrent still checks the end of the log, so that the results are not stale (I10).
 //  4. Store.publish replaces the index, and passes the events to the observers, such as the watch hub (I15).
-//  5. Store.commit wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
+//  5. Store.finish wakes the callers. Each caller fetches the values of its own response. Prune waits for these reads (fence.go).
 //
 // Step 3 fails if another server appended first. Store.decide then applies the new entries and returns to step 2. On a shared log,
 // Store.decide first locks the log ("takes a turn"), to prevent a second conflict. If the outcome of an append is unknown,
 // Store.decide looks for the batch in the log, and retries only if the batch is certainly missing.
+//
+// If the log is far away, the next batches begin during step 3 (pipeline.go).
 //
 // With Options.Relaxed, step 3 does not wait for the disk, and step 5 leaves the strict writes to the syncer (RELAXED.md).
 //
@@ -48,20 +49,21 @@ type edit struct {
 // to avoid a timer per request.
 type batchTimeout struct{ c chan struct{} }
 
-// withTimeout runs fn. If fn takes too long, the waiting callers get ErrTimeout and the health checks fail.
-func (s *Store) withTimeout(fn func()) {
+// startTimeout begins the wait for a batch. If the call of stop comes too late, the waiting callers get ErrTimeout and the health checks fail.
+func (s *Store) startTimeout() (stop func()) {
 	current := s.timedOut.Load()
 	timer := time.AfterFunc(s.opts.Timeout, func() {
 		s.notWritable(ErrTimeout)
 		close(current.c)
 	})
-	fn()
-	if !timer.Stop() {
-		s.timedOut.Store(&batchTimeout{make(chan struct{})})
+	return func() {
+		if !timer.Stop() {
+			s.timedOut.Store(&batchTimeout{make(chan struct{})})
+		}
 	}
 }
 
-// Run is the commit loop. When ctx ends, Run answers the current batch and returns.
+// Run is the commit loop. When ctx ends, Run answers the batches that it has sent, and returns.
 func (s *Store) Run(ctx context.Context) error {
 	defer close(s.stopped)
 	if s.buffer != nil {
@@ -73,15 +75,29 @@ func (s *Store) Run(ctx context.Context) error {
 	}
 	batch := make([]*call, 0, s.opts.MaxBatchRequests)
 	for ctx.Err() == nil { // check ctx here too: after ctx has ended, select may still pick another ready case
+		calls, gap := s.intake()
 		select {
 		case <-ctx.Done():
+		case <-gap:
+		case <-s.pipeline.oldestDone():
+			s.land()
 		case e := <-s.edits:
-			e.done <- s.runEdit(ctx, e)
-		case first := <-s.calls:
-			batch = s.commit(ctx, append(batch[:0], first))
-			clear(batch)
+			s.park(e)
+		case first := <-calls:
+			if s.overlaps() {
+				s.launch(ctx, first)
+			} else {
+				clear(s.commit(ctx, append(batch, first)))
+			}
+		}
+		if len(s.pipeline.flights) == 0 {
+			s.whenEmpty(ctx)
 		}
 	}
+	for len(s.pipeline.flights) > 0 {
+		s.land()
+	}
+	s.whenEmpty(ctx)
 	return nil
 }
 
@@ -106,8 +122,11 @@ func (s *Store) collect(batch []*call) []*call {
 		runtime.Gosched()
 	}
 	s.singles = min(s.singles+1, fewSingles)
-	size := batch[0].size
-	for len(batch) < s.opts.MaxBatchRequests && size < s.opts.MaxBatchBytes {
+	size := 0
+	for _, c := range batch {
+		size += c.size
+	}
+	for s.hasRoom(len(batch), size) {
 		select {
 		case c := <-s.calls:
 			batch = append(batch, c)
@@ -120,70 +139,25 @@ func (s *Store) collect(batch []*call) []*call {
 	return batch
 }
 
+// hasRoom reports whether a batch can take another request.
+func (s *Store) hasRoom(requests, bytes int) bool {
+	return requests == 0 || requests < s.opts.MaxBatchRequests && bytes < s.opts.MaxBatchBytes
+}
+
 // commit runs all steps for one batch. If the log must be locked (takeTurn), commit locks it before collecting the batch. So requests
 // that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
-	var results []mvcc.Result
-	var built *mvcc.Builder
-	var err error
-	s.withTimeout(func() {
-		var t drivers.Turn
-		if t, err = s.takeTurn(context.WithoutCancel(ctx)); err != nil {
-			err = s.writeFailed(err)
-		}
-		batch = s.collect(batch)
-		ctx := traceBatch(ctx, batch)
-		if err == nil {
-			d := &decision{requests: make([]any, len(batch)), turn: t, certificates: certificates(batch)}
-			for i, c := range batch {
-				d.requests[i] = c.request
-				if c.caller != nil && d.callers == nil {
-					d.callers = make([]*mvcc.Caller, len(batch))
-				}
-				if c.caller != nil {
-					d.callers[i] = c.caller
-				}
-			}
-			results, err = s.decide(ctx, d)
-			built = d.built
-		}
-	})
-	for i, c := range batch {
-		if err != nil {
-			c.result = mvcc.Result{Err: err}
-		} else {
-			c.result = results[i]
-		}
-		c.fence = s.scrubber.readers.enter()
+	stopTimeout := s.startTimeout()
+	turn, err := s.takeTurn(context.WithoutCancel(ctx))
+	d := newDecision(s.collect(batch))
+	if d.turn = turn; err != nil {
+		err = s.writeFailed(err)
+	} else {
+		err = s.decide(d.traced(ctx), d)
 	}
-	if s.buffer != nil && err == nil {
-		s.answerRelaxed(batch, built)
-		return batch
-	}
-	for _, c := range batch {
-		s.answer(c)
-	}
-	return batch
-}
-
-// answer wakes the caller, who then owns c again. It does not block.
-func (s *Store) answer(c *call) {
-	s.buffer.returnShare(c.share)
-	c.done <- struct{}{}
-}
-
-// decision holds the state that Store.decide keeps between its attempts to commit one batch.
-type decision struct {
-	requests []any
-	callers  []*mvcc.Caller // nil if no request has a caller
-	turn     drivers.Turn   // the lock on a shared log; nil if it is not held
-	term     uint64         // the term of the last evaluation
-	tenure   tenure
-	built    *mvcc.Builder // the changes of that evaluation
-	stale    int           // the number of attempts that needed a value that was already scrubbed
-	applying time.Duration // the time spent evaluating and publishing
-
-	certificates []string
+	stopTimeout()
+	s.finish(d, err)
+	return d.calls
 }
 
 // decide tries to commit a batch until the outcome is final, and releases the lock on the log (d.turn). The results reflect
@@ -191,18 +165,17 @@ type decision struct {
 //
 // ctx ends when the server stops. A running append still finishes. If its outcome is unknown, a stopping server does not look for the
 // batch in the log: if the cluster had no quorum, that search would delay the shutdown and then fail.
-func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) {
+func (s *Store) decide(ctx context.Context, d *decision) error {
 	serving := ctx
 	ctx = context.WithoutCancel(ctx)
 	for {
 		end := s.index.Load().End
-		var results []mvcc.Result
 		err := s.divergedErr()
-		if err == nil && s.doubt != nil {
+		if err == nil && len(s.doubts) > 0 {
 			err = s.catchUp(serving)
 		}
 		if err == nil {
-			results, err = s.tryOnce(ctx, d)
+			err = s.tryOnce(ctx, d)
 		}
 		if d.turn != nil {
 			d.turn.Release()
@@ -210,44 +183,45 @@ func (s *Store) decide(ctx context.Context, d *decision) ([]mvcc.Result, error) 
 		}
 		switch {
 		case err == nil:
-			s.notify(Update{Kind: Applied, Requests: d.requests, Results: results, Took: d.applying})
-			return results, nil
+			return nil
 		case errors.Is(err, drivers.ErrConflict):
 			if d.turn, err = s.afterConflict(ctx, end, err); err == nil {
 				continue
 			}
 		case errors.Is(err, drivers.ErrUnresolved), errors.Is(err, errStale):
 			// Catch up with the log and retry. The log returns ErrUnresolved if an earlier append or scrub has an unknown outcome.
-			// The catchUp call at the top of the loop handles only the append case, because a scrub does not set s.doubt.
+			// The catchUp call at the top of the loop handles only the append case, because a scrub adds nothing to s.doubts.
 			if err = s.catchUp(ctx); err == nil {
 				continue
 			}
-		case errors.Is(err, drivers.ErrUncertain):
-			switch landed, rerr := s.resolve(serving); {
-			case rerr != nil:
-				err = fmt.Errorf("%w; %w", err, rerr)
-			case landed:
-				s.notify(Update{Kind: Applied, Requests: d.requests, Results: results, Took: d.applying})
-				return results, nil
-			default:
+		case d.doubt != nil:
+			var landed bool
+			if landed, err = d.doubt.outcome(s.catchUp(serving)); landed {
+				return nil
+			}
+			if d.doubt = nil; err == nil {
 				continue // the batch is not in the log, and never will be
 			}
 		}
-		switch {
-		case serving.Err() == nil, !errors.Is(err, serving.Err()):
-			return nil, s.writeFailed(err)
-		case errors.Is(err, drivers.ErrUncertain):
-			return nil, err // a shutdown is not a failure of the log
-		default:
-			return nil, ErrStopped
-		}
+		return s.finalError(serving, err)
 	}
+}
+
+// finalError returns the error for the requests of a batch that is given up. ctx ends when the server stops.
+func (s *Store) finalError(ctx context.Context, err error) error {
+	switch {
+	case ctx.Err() == nil, !errors.Is(err, ctx.Err()):
+		return s.writeFailed(err)
+	case errors.Is(err, drivers.ErrUncertain):
+		return err // a shutdown is not a failure of the log
+	}
+	return ErrStopped
 }
 
 // afterConflict applies the entries of the server that appended first. It also locks a shared log, to prevent a second conflict.
 func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict error) (drivers.Turn, error) {
 	defer spans.Start(ctx).End(spans.CatchUp)
-	s.contended = contendedBatches
+	s.noteConflict()
 	t, err := s.takeTurn(ctx)
 	if err == nil && t == nil {
 		err = s.catchUp(ctx)
@@ -262,43 +236,16 @@ func (s *Store) afterConflict(ctx context.Context, end drivers.End, conflict err
 	return t, err
 }
 
-// errStale means that another server has scrubbed a value that the evaluation needs.
-var errStale = errors.New("the index is behind the log")
-
-// tryOnce evaluates the batch on the current index and commits the batch. If another server has scrubbed a needed value, tryOnce
-// returns errStale to ask for a retry. After readAttempts retries, the request that needs the value fails, and the
-// rest of the batch is committed.
-func (s *Store) tryOnce(ctx context.Context, d *decision) ([]mvcc.Result, error) {
-	var stale error
-	d.term = s.opts.Term()
-	env := mvcc.Env{
-		Callers: d.callers, MinLeaseTTL: s.opts.MinLeaseTTL, Term: d.term, Corrupt: s.opts.Corrupt, Later: true,
-		Certificates: d.certificates, CertificateInPuts: s.opts.CertificateInPuts,
-		Values: func(positions []int64) ([][]byte, error) {
-			got, err := s.fetch(ctx, positions)
-			if errors.Is(err, drivers.ErrScrubbed) {
-				stale = fmt.Errorf("%w: %w", errStale, err)
-			}
-			return got, err
-		},
+// tryOnce evaluates the batch on the current index, and commits it.
+func (s *Store) tryOnce(ctx context.Context, d *decision) error {
+	if err := s.evaluate(ctx, d, s.index.Load(), s.begunIn); err != nil {
+		return err
 	}
-	env.NewGeneration, env.BeginGeneration = s.keepLineage(d)
-	ix := s.index.Load()
-	start := time.Now()
-	evaluation := spans.Start(ctx)
-	b, results := mvcc.Evaluate(ix, env, d.requests)
-	evaluation.End(spans.Evaluate)
-	d.built = b
-	d.applying = time.Since(start)
-	switch {
-	case stale != nil && s.followed != nil && d.stale < readAttempts:
-		d.stale++
-		return nil, stale
-	case len(b.Entries()) > 0:
-		return results, s.append(ctx, ix, b, d)
+	if d.batch != nil {
+		return s.append(ctx, d)
 	}
 	// Check the end of the log even if d.turn is held: that lock may have expired before the last request arrived.
-	return results, s.proveCurrent(ctx, ix)
+	return s.proveCurrent(ctx, d.base)
 }
 
 // proveCurrent checks that the log still ends where ix ends. If the ends differ, it returns ErrConflict.
@@ -311,40 +258,23 @@ func (s *Store) proveCurrent(ctx context.Context, ix *mvcc.Index) error {
 	return err
 }
 
-// append adds the builder's entries to the log, and publishes its index.
-func (s *Store) append(ctx context.Context, ix *mvcc.Index, b *mvcc.Builder, d *decision) error {
-	batch := drivers.Batch{Time: s.opts.Now(), Server: s.opts.Server(), Term: d.term, Entries: b.Entries()}
-	s.steps.note(ix.End.Position, batch.Time)
-	if _, err := rand.Read(batch.ID[:]); err != nil {
-		return err
-	}
-	b.Stamp(&batch.ID)
-	start := time.Now()
+// append adds the batch to the log, and publishes its index.
+func (s *Store) append(ctx context.Context, d *decision) (err error) {
+	d.sent = time.Now()
 	commit := spans.Start(ctx)
-	var err error
 	if s.buffer != nil {
-		err = s.buffer.append(ctx, ix.End, &batch, b.Rev())
+		err = s.buffer.append(ctx, d.base.End, d.batch, d.built.Rev())
 	} else {
-		err = s.log.Append(ctx, ix.End, &batch)
+		err = s.log.Append(ctx, d.base.End, d.batch)
 	}
 	commit.End(spans.Commit)
-	if err != nil {
-		if errors.Is(err, drivers.ErrUncertain) {
-			s.doubt = &doubt{after: ix.End, id: batch.ID}
-		}
-		return err
+	switch {
+	case err == nil:
+		s.appended(d)
+	case errors.Is(err, drivers.ErrUncertain):
+		s.noteDoubt(d, err)
 	}
-	if b.BeganGeneration() {
-		s.begunIn = d.tenure
-	}
-	appended := time.Now()
-	defer spans.Start(ctx).End(spans.Publish)
-	s.notify(Update{Kind: Appended, Requests: d.requests, Entries: len(batch.Entries), Took: appended.Sub(start)})
-	s.failure.Store(nil)
-	end := drivers.End{Position: ix.End.Position + int64(len(batch.Entries)), Batch: batch.ID}
-	s.publish(b, end)
-	d.applying += time.Since(appended)
-	return nil
+	return err
 }
 
 // publish makes the builder's index visible to readers, and then tells the observers.
@@ -426,7 +356,7 @@ func (s *Store) edit(ctx context.Context, e edit) error {
 	}
 }
 
-// syncLoop waits until the commit loop has finished its current batch or edit. The loop then catches up with the log, which reveals
+// syncLoop waits until the commit loop has finished its current batches or edit. The loop then catches up with the log, which reveals
 // whether the log has lost entries. On a Raft replica, the loop catches up only if the outcome of its last append is unknown.
 func (s *Store) syncLoop(ctx context.Context) error {
 	return s.edit(ctx, edit{fn: func(*mvcc.Builder) {}})
@@ -445,7 +375,7 @@ func (s *Store) runEdit(ctx context.Context, e edit) error {
 		return nil
 	}
 	// A replica normally skips catchUp: the replica applies entries as they arrive, and pruning must not wait for other members.
-	if s.replica == nil || s.doubt != nil {
+	if s.replica == nil || len(s.doubts) > 0 {
 		if err := s.catchUp(ctx); err != nil {
 			return s.writeFailed(err)
 		}

@@ -68,6 +68,8 @@ type Update struct {
 	Results  []mvcc.Result
 	// Entries is the number of entries in the batch (Appended).
 	Entries int
+	// InFlight is the number of earlier batches that were unanswered when this one was sent (Appended).
+	InFlight int
 	// Took is a duration that the kind defines (Appended, Applied, Pruned).
 	Took time.Duration
 }

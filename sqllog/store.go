@@ -63,9 +63,10 @@ type Store struct {
 	diverged atomic.Pointer[error]
 	// Only the commit loop uses these fields.
 	begunIn   tenure // in which this server has last begun a generation
-	doubt     *doubt // the last append, while its outcome is unknown
-	contended int    // how many of the next batches must lock the log before they append (see takeTurn)
-	singles   int    // the number of consecutive batches with one request
+	pipeline  pipeline
+	doubts    []*doubt // the last appends, while their outcome is unknown
+	contended int      // batches lock the log while this is above 0 (turn.go)
+	singles   int      // the number of consecutive batches with one request
 
 	arrivals arrivals
 }
@@ -89,6 +90,9 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 	s.followed, _ = s.log.(drivers.Followed)
 	s.shared, _ = s.log.(drivers.Shared)
 	s.replica, _ = s.log.(drivers.Replica)
+	if opts.Relaxed == nil {
+		s.pipeline.log, _ = s.log.(drivers.Pipeliner)
+	}
 	s.scrubber = newScrubber(s)
 	if err := s.open(ctx); err != nil {
 		return nil, fmt.Errorf("load the log: %w", err)

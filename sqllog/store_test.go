@@ -193,7 +193,7 @@ func TestAnswerWithoutAppendSeesLatestWrites(t *testing.T) {
 	if _, err := s.do(&pb.LeaseRevokeRequest{ID: 7}); !errors.Is(err, ErrStorage) {
 		t.Errorf("Hold fails: got %v, want ErrStorage", err)
 	}
-	for range contendedBatches {
+	for range maxContended {
 		s.must(put("k", "newest"))
 	}
 	s.log.Inject(memory.OpReadIndex, memory.Fault{Err: errors.New("no answer")})

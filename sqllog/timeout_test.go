@@ -65,7 +65,9 @@ func TestAppendAsLongAsTheTimeout(t *testing.T) {
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	for range 20_000 {
 		before := s.timedOut.Load()
-		s.withTimeout(func() { time.Sleep(time.Microsecond) })
+		stop := s.startTimeout()
+		time.Sleep(time.Microsecond)
+		stop()
 		select {
 		case <-before.c:
 		default:

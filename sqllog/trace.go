@@ -7,14 +7,22 @@ import (
 	"github.com/keelson-io/keelson/internal/base/spans"
 )
 
-// traceBatch returns the context for the work on a batch. If a call of the batch is traced, the context collects the steps for it.
-func traceBatch(ctx context.Context, batch []*call) context.Context {
+// traceBatch returns the recorder for the work on a batch, or nil if none of its calls is traced.
+func traceBatch(batch []*call) spans.Recorder {
 	if !slices.ContainsFunc(batch, func(c *call) bool { return c.queued.Running() }) {
-		return ctx
+		return nil
 	}
 	steps := spans.NewBatch(len(batch))
 	for _, c := range batch {
 		c.steps = steps
 	}
-	return spans.With(ctx, steps)
+	return steps
+}
+
+// traced returns the context for the work on d.
+func (d *decision) traced(ctx context.Context) context.Context {
+	if d.steps == nil {
+		return ctx
+	}
+	return spans.With(ctx, d.steps)
 }

@@ -22,7 +22,7 @@ func contend(s *server) {
 	s.must(put("contended", "ours"))
 }
 
-// TestTurnsEnd: after a conflict, the next contendedBatches batches lock the log, even if they append nothing. Later batches do not.
+// TestTurnsEnd: batches lock the log after a conflict, even if they append nothing. They do so longer if others have kept writing.
 func TestTurnsEnd(t *testing.T) {
 	mem, r := memory.NewStore(), new(hookedLog)
 	s := start(t, mem, hook(r))
@@ -38,24 +38,17 @@ func TestTurnsEnd(t *testing.T) {
 	if n := r.holds.Load(); n != 0 {
 		t.Errorf("got %d turns without a conflict, want 0", n)
 	}
-	for _, meet := range []func(){
-		func() { contend(s) },
-		func() { // a request that appends nothing detects the conflict
-			foreign(t, mem, put("j", "theirs"))
-			some(2)
-		},
-		func() { // the server finds the other server's entry when it locks the log
+	for _, c := range []struct {
+		foreignWrites int
+		turns         int
+	}{{1, 2}, {5, 6}, {3 * maxContended, maxContended}} {
+		for range c.foreignWrites {
 			contend(s)
-			some(contendedBatches / 2)
-			foreign(t, mem, put("j", "theirs"))
-			s.must(put("k", "v"))
-		},
-	} {
-		meet()
+		}
 		before := r.holds.Load()
-		some(3 * contendedBatches)
-		if n := r.holds.Load() - before; n < contendedBatches-2 || n > contendedBatches {
-			t.Errorf("%d turns were taken", n)
+		some(3 * maxContended)
+		if n := int(r.holds.Load() - before); n != c.turns {
+			t.Errorf("got %d turns after %d writes of another server, want %d", n, c.foreignWrites, c.turns)
 		}
 		before = r.holds.Load()
 		some(10)
@@ -116,8 +109,8 @@ func TestTurnExpires(t *testing.T) {
 func TestTurnFails(t *testing.T) {
 	mem, r := memory.NewStore(), new(hookedLog)
 	s := start(t, mem, hook(r))
-	contend(s)
 	for _, err := range []error{errors.New("no connection"), drivers.ErrNoSpace, drivers.ErrReadOnly} {
+		contend(s)
 		s.log.Inject(memory.OpHold, memory.Fault{Err: err})
 		if _, got := s.do(put("k", "v")); !errors.Is(got, err) || !errors.Is(got, ErrStorage) || s.Failure() == nil {
 			t.Errorf("got %v, want %v", got, err)

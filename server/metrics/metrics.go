@@ -41,6 +41,7 @@ type Metrics struct {
 	scrubs    *histogram
 	slices    *histogram
 	pruned    *histogram // pauses for pruning the index
+	inFlight  *histogram
 	applies   applies
 	disk      disk
 	sends     sends
@@ -67,6 +68,7 @@ func New(opts Options) *Metrics {
 		disk:    newDisk(),
 		sends:   newSends(),
 
+		inFlight: newHistogram(1, 1, 6),
 		peers:    peers{known: map[uint64]*Peer{}},
 		promoted: promotions{failed: map[string]uint64{}},
 		isLeader: func() bool { return false },
@@ -80,6 +82,9 @@ func (m *Metrics) Appended(took time.Duration) (slow bool) {
 	}
 	return slow
 }
+
+// InFlight records how many batches were in flight when one was sent, including itself.
+func (m *Metrics) InFlight(batches int) { m.inFlight.observe(int64(batches)) }
 
 // Synced records the duration of a sync that makes writes durable. Committed records the duration of a database transaction.
 // Without Raft, both methods are called for each append to the log.

@@ -53,6 +53,7 @@ func (s *Store) count(u sqllog.Update) {
 		}
 	case sqllog.Appended:
 		s.appended(len(u.Requests), u.Entries, u.Took)
+		s.counted.InFlight(u.InFlight + 1)
 	case sqllog.Applied:
 		s.counted.Applied(u.Requests, u.Results, u.Took)
 	case sqllog.Pruned:
