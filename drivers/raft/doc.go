@@ -23,7 +23,7 @@
 // Append is called by sqllog's commit loop on the leader. Followers forward their clients' requests to the leader
 // (server/etcdv3/forward.go). For the path of a read, see reads.go.
 //
-//  1. Log.Append checks the batch, and node.append proposes it. If Batch.Term is set, the batch is proposed only in that term.
+//  1. Log.Append or Log.Submit checks the batch, and node.propose proposes it. If Batch.Term is set, the batch is proposed only in that term.
 //  2. node.persist syncs the command to the Raft log. Once a majority has done so, the command is committed and durable.
 //  3. node.applyCommand adds the batch to the tail if the log ends where the command expects. Otherwise the command is skipped. All
 //     members decide alike. Readers now see the batch, and Append returns. The very first batch is an exception: Append returns only
@@ -75,6 +75,10 @@
 //
 // R12. The note in committed.go names only committed entries. If another entry is committed in the place of one, the member records
 // the loss before it lowers the note. So a crash records nothing, and neither does a loss that the leader makes up for.
+//
+// R13. A command expects an end that the leader's log has, or the end of the previous command, if that one is sure. A command is sure if no
+// member can skip it: the leader had applied all earlier commands and an entry of its term, or it follows a sure command of the same term.
+// Raft commits an entry only with all earlier ones. So no member ever meets a command whose predecessor is missing.
 //
 // PAIR.md has the rules by which one of two members may go on alone.
 package raft

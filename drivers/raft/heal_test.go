@@ -105,6 +105,21 @@ func (c *cluster) expectHealed(id uint64, position int64) {
 	}
 }
 
+// commitSkipped gives a single server's Raft log a command that expects an earlier end.
+func (c *cluster) commitSkipped(after drivers.End) {
+	c.t.Helper()
+	n, batch, answer := c.log(1).node.Load(), newBatch(1, 10), make(chan error, 1)
+	n.work <- func() {
+		n.waiters[batch.ID] = answer
+		if err := n.rn.Propose(appendCommand(nil, after, batch)); err != nil {
+			answer <- err
+		}
+	}
+	if err := n.await(answer); !errors.Is(err, drivers.ErrConflict) {
+		c.t.Fatalf("got %v, want a conflict", err)
+	}
+}
+
 func TestSingleServerHealsFromRaftLog(t *testing.T) {
 	c := newCluster(t)
 	c.found(1)
@@ -112,10 +127,7 @@ func TestSingleServerHealsFromRaftLog(t *testing.T) {
 	before := c.put(10)
 	position := c.putPrecious()
 	// This command expects the same end as the one with the value, and is skipped.
-	n := c.log(1).node.Load()
-	if err := n.append(before, newBatch(1, 10), nil); !errors.Is(err, drivers.ErrConflict) {
-		t.Fatal(err)
-	}
+	c.commitSkipped(before)
 	c.put(10)
 	c.close(1)
 	c.spoil(1)
@@ -133,9 +145,7 @@ func TestSkippedCommandHealsNothing(t *testing.T) {
 	before := c.put(10)
 	position := c.putPrecious()
 	c.forget(1, c.put(10))
-	if err := c.log(1).node.Load().append(before, newBatch(1, 10), nil); !errors.Is(err, drivers.ErrConflict) {
-		t.Fatal(err)
-	}
+	c.commitSkipped(before)
 	last := c.putText("in the tail").Position
 	c.close(1)
 	c.spoil(1)

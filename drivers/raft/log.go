@@ -18,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft/internal/copywatch"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/spans"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -197,50 +196,6 @@ func (l *Log) saved() (end drivers.End, mark sqlite.Mark) {
 		return nil
 	})
 	return end, mark
-}
-
-// Append implements drivers.Log. On a follower it returns drivers.ErrNotLeader.
-//
-// Call Start first. Older programs append without Start, and Append then starts a single server for them (deprecated.go).
-func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
-	if err := errors.Join(batch.Validate(), l.usable(ctx)); err != nil {
-		return fmt.Errorf("append: %w", err)
-	}
-	if l.unresolved.Load() {
-		return fmt.Errorf("append after %d: %w", after.Position, drivers.ErrUnresolved)
-	}
-	if err := l.Sync(ctx); err != nil {
-		return fmt.Errorf("append after %d: %w", after.Position, err)
-	}
-	err := l.append(after, batch, spans.Of(ctx))
-	if errors.Is(err, drivers.ErrUncertain) {
-		l.unresolved.Store(true)
-	}
-	if err != nil {
-		return fmt.Errorf("append after %d: %w", after.Position, err)
-	}
-	return nil
-}
-
-func (l *Log) append(after drivers.End, batch *drivers.Batch, steps spans.Recorder) error {
-	if l.node.Load() == nil { // Keelson's server always calls Start first, but older programs do not
-		if err := l.startSingle(l.ctx); err != nil {
-			return err
-		}
-	}
-	l.legacyStart.RLock()
-	defer l.legacyStart.RUnlock()
-	n := l.node.Load()
-	if n == nil {
-		return drivers.ErrNotLeader
-	}
-	if end, _ := l.tail.ends(); end != after {
-		return fmt.Errorf("%w: it is at %d", drivers.ErrConflict, end.Position)
-	}
-	if err := l.unwritable(); err != nil {
-		return err
-	}
-	return n.append(after, batch, steps)
 }
 
 func (l *Log) usable(ctx context.Context) error {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,9 +13,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/pace"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
-	"github.com/keelson-io/keelson/internal/base/spans"
 )
 
 // Network carries messages to the other members of the cluster.
@@ -51,7 +50,10 @@ type node struct {
 	state   raft.StateType
 	waiters map[drivers.BatchID]chan error
 	reads   reads
-	timing  timing
+	timings timings
+	pace    pace.Meter
+	// lastSure is zero unless the last proposal was sure.
+	lastSure sureEnd
 	// conf is the applied configuration. Only setConf sets it. Any goroutine may read it, but must not modify it.
 	conf atomic.Pointer[raftpb.ConfState]
 	// confIndex is the index of the entry that produced conf.
@@ -350,67 +352,4 @@ func (n *node) setLeader(leader uint64, leading bool) {
 	n.leading.Store(leading)
 	n.leader.Store(leader)
 	n.changed.All()
-}
-
-// dropWaiters fails all pending appends with drivers.ErrUncertain.
-func (n *node) dropWaiters(why error) {
-	n.timing = timing{}
-	for id, w := range n.waiters {
-		delete(n.waiters, id)
-		w <- fmt.Errorf("%w: %w", drivers.ErrUncertain, why)
-	}
-}
-
-// commandBuffers holds the buffers in which commands are encoded. Raft copies each proposal, so a buffer can be reused after Propose.
-// TestRaftCopiesProposals fails if a new version of the Raft library stops copying.
-var commandBuffers = sync.Pool{New: func() any { return new([]byte) }}
-
-// append proposes a command and waits until this member has applied it. The recorder may be nil.
-func (n *node) append(after drivers.End, batch *drivers.Batch, steps spans.Recorder) error {
-	if !n.leading.Load() {
-		return n.notLeading()
-	}
-	data := commandBuffers.Get().(*[]byte)
-	*data = appendCommand((*data)[:0], after, batch)
-	id, answer := batch.ID, make(chan error, 1)
-	term := batch.Term
-	propose := func() {
-		defer commandBuffers.Put(data)
-		// Check the batch's term, because the member may have lost and regained the leadership. The check runs on the Raft loop,
-		// because elsewhere the term could change before the proposal.
-		if term != 0 && term != n.rn.BasicStatus().GetTerm() {
-			answer <- n.notLeading()
-			return
-		}
-		n.waiters[id] = answer
-		if err := n.rn.Propose(*data); err != nil {
-			delete(n.waiters, id)
-			answer <- n.notLeading()
-			return
-		}
-		n.timing = timing{to: steps}
-	}
-	select {
-	case n.work <- propose:
-	case <-n.done:
-		return n.ended() // not ErrUncertain, because the command was never proposed
-	}
-	select {
-	case err := <-answer:
-		return err
-	case <-n.done:
-		select {
-		case err := <-answer:
-			return err
-		default:
-			return fmt.Errorf("%w: %w", drivers.ErrUncertain, n.ended())
-		}
-	}
-}
-
-func (n *node) notLeading() error {
-	if err := n.failure.Load(); err != nil {
-		return *err
-	}
-	return drivers.ErrNotLeader
 }

@@ -23,10 +23,10 @@ import (
 // (Ongaro's thesis, 6.4):
 //
 //  1. The caller joins the queue for the next round (readIndex). The first caller in the queue wakes the loop.
-//  2. The loop starts a round: one request to the leader for all queued readers (reads.send). One round runs at a time. A later reader
-//     waits for the next round, because the running round may miss a write that this reader must see.
+//  2. The loop starts a round: one request to the leader for all queued readers (reads.begin). A later reader needs a later round,
+//     because a running round may miss a write that this reader must see. Rounds overlap if the members are far apart (package pace).
 //  3. The leader notes its commit index, confirms by heartbeats that it is still the leader, and returns the index.
-//  4. The loop records the index (reads.confirmed) and starts the next round. Under load a short pause comes first (scheduleNext).
+//  4. The loop records the index (reads.confirmed). It also serves all earlier rounds, whose answers may be lost.
 //  5. Once this member has applied that index, the round's readers get the bounds of the log (reads.applied).
 //
 // A round is repeated if it gets no answer or the leader changes (reads.retry). No step trusts a clock, so reads stay correct
@@ -42,15 +42,26 @@ type reads struct {
 	// next is the queue for the next round.
 	next []*reader
 
-	seq     uint64
-	current []*reader
-	id      []byte // identifies the current round's request
-	ticks   int    // age of the current round
-	began   time.Time
+	seq uint64
+	// running lists the rounds that wait for their read index, oldest first.
+	running []round
+	// began is the start of the last round, and crowd is the number of its readers.
+	began time.Time
+	crowd int
+	// probe is a round without readers, by which a leader measures the network. probeWanted is set by each append.
+	probe       round
+	probeWanted bool
 	// paused is set during the pause between two rounds.
 	paused bool
 	// answered lists the rounds that have received their read index, oldest first. They wait until this member has applied that index.
 	answered []answeredRound
+}
+
+type round struct {
+	id      []byte // identifies the request
+	began   time.Time
+	ticks   int // the round's age
+	waiters []*reader
 }
 
 type answeredRound struct {
@@ -72,7 +83,7 @@ type readAnswer struct {
 const retryTicks = 5
 
 // join queues a reader for the next round, and reports whether the queue was empty. If so, the caller must make the
-// Raft loop call beginIfIdle.
+// Raft loop call reads.begin.
 func (r *reads) join(w *reader) (first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -88,10 +99,10 @@ func (r *reads) takeAll() []*reader {
 	return next
 }
 
-func (r *reads) beginIfIdle(n *node) {
-	if len(r.current) == 0 && !r.paused {
-		r.begin(n)
-	}
+func (r *reads) queued() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.next) > 0
 }
 
 // These constants delay the next read round under load, so that more readers share the cost of one round. The delay is measured from the
@@ -103,38 +114,42 @@ const (
 	maxPause   = 2 * time.Millisecond
 )
 
-// scheduleNext starts the next round, now or after a pause. The last argument is the number of readers in the previous round.
-func (r *reads) scheduleNext(n *node, crowd int) {
-	pause := min(time.Duration(crowd/roundCrowd)*roundPause, maxPause) - time.Since(r.began)
-	if pause <= 0 {
-		r.begin(n)
+// begin starts a round for the queued readers: now, after a pause, or when a running round has its answer.
+func (r *reads) begin(n *node) {
+	window := n.pace.Reads()
+	if r.paused || len(r.running) >= window.Depth || !r.queued() {
 		return
 	}
-	r.paused = true
-	time.AfterFunc(pause, func() { n.post(func() { r.resume(n) }) })
+	gap := max(window.Gap, min(time.Duration(r.crowd/roundCrowd)*roundPause, maxPause))
+	if since := time.Since(r.began); since < gap {
+		r.paused = true
+		time.AfterFunc(gap-since, func() { n.post(func() { r.resume(n) }) })
+		return
+	}
+	r.send(n, r.takeAll())
 }
 
 func (r *reads) resume(n *node) {
 	r.paused = false
-	r.beginIfIdle(n)
+	r.begin(n)
 }
 
-func (r *reads) begin(n *node) {
-	r.current = append(r.current, r.takeAll()...)
-	if len(r.current) > 0 {
-		r.send(n)
-	}
+func (r *reads) send(n *node, readers []*reader) {
+	next := r.ask(n)
+	next.waiters = readers
+	r.running = append(r.running, next)
+	r.began, r.crowd = next.began, len(readers)
 }
 
-// send requests a read index under a new ID, which includes the term. Answers to older IDs are ignored.
-func (r *reads) send(n *node) {
+// ask requests a read index under a new ID, which includes the term.
+func (r *reads) ask(n *node) round {
 	r.seq++
-	r.ticks, r.began = 0, time.Now()
-	r.id = nil
+	asked := round{began: time.Now()}
 	for _, part := range []uint64{n.id ^ n.log.nonce, r.seq, n.rn.BasicStatus().GetTerm()} {
-		r.id = binary.BigEndian.AppendUint64(r.id, part)
+		asked.id = binary.BigEndian.AppendUint64(asked.id, part)
 	}
-	n.rn.ReadIndex(r.id)
+	n.rn.ReadIndex(asked.id)
+	return asked
 }
 
 // termAsked returns the term in the ID of a read request, or 0 if the ID has none.
@@ -160,40 +175,57 @@ func (n *node) answerDirectly(m *raftpb.Message) bool {
 }
 
 func (r *reads) tick(n *node) {
-	if r.paused {
-		// The timer normally ends the pause. End it here too, because node.post drops the timer's call if the work queue is full.
-		r.resume(n)
+	for i := range r.running {
+		r.running[i].ticks++
 	}
-	if len(r.current) == 0 {
-		r.begin(n) // readers may still be queued, if the first reader gave up before it woke the loop
-		return
-	}
-	if r.ticks++; r.ticks >= retryTicks {
+	if len(r.running) > 0 && r.running[0].ticks >= retryTicks {
 		n.counts.slowReads.Add(1)
 		r.retry(n)
 	}
+	// node.post drops the end of a pause if the work queue is full, and the first reader may have given up before it woke the loop.
+	r.resume(n)
+	if r.probeWanted && r.probe.id == nil && n.state == raft.StateLeader && !onlyVoter(n.conf.Load(), n.id) {
+		r.probe = r.ask(n) // Raft repeats it with each heartbeat
+		r.probeWanted = false
+	}
 }
 
-// retry repeats the current round, and adds the queued readers to it.
+// takeUnanswered gives up the running rounds, so their answers are ignored. It returns their readers, and the queued ones.
+func (r *reads) takeUnanswered() (readers []*reader) {
+	for _, round := range r.running {
+		readers = append(readers, round.waiters...)
+	}
+	r.running, r.probe = nil, round{}
+	return append(readers, r.takeAll()...)
+}
+
+// retry replaces the running rounds with a new one.
 func (r *reads) retry(n *node) {
-	r.current = slices.DeleteFunc(append(r.current, r.takeAll()...), func(w *reader) bool { return w.gone.Load() })
-	if len(r.current) > 0 {
-		r.send(n)
+	if readers := slices.DeleteFunc(r.takeUnanswered(), func(w *reader) bool { return w.gone.Load() }); len(readers) > 0 {
+		r.send(n, readers)
 	}
 }
 
 func (r *reads) confirmed(n *node, rs raft.ReadState) {
-	if len(r.current) == 0 || !bytes.Equal(rs.RequestCtx, r.id) {
+	isAnswered := func(asked round) bool { return bytes.Equal(rs.RequestCtx, asked.id) }
+	if isAnswered(r.probe) {
+		n.pace.Trip(time.Since(r.probe.began))
+		r.probe = round{}
+	}
+	i := slices.IndexFunc(r.running, isAnswered)
+	if i < 0 {
 		return
 	}
+	n.pace.Trip(time.Since(r.running[i].began))
 	if onlyVoter(n.conf.Load(), n.id) {
 		// Raft answers the only voter at once, even before it has committed the entries of its earlier terms.
 		rs.Index = max(rs.Index, n.hard.GetCommit())
 	}
-	crowd := len(r.current)
-	r.answered = append(r.answered, answeredRound{rs.Index, r.current})
-	r.current = nil
-	r.scheduleNext(n, crowd)
+	for _, round := range r.running[:i+1] {
+		r.answered = append(r.answered, answeredRound{rs.Index, round.waiters})
+	}
+	r.running = slices.Delete(r.running, 0, i+1)
+	r.begin(n)
 }
 
 // applied answers the readers of each round whose index has been applied.
@@ -216,14 +248,14 @@ func (r *reads) applied(n *node) {
 }
 
 func (r *reads) failAll(err error) {
-	readers := append(r.current, r.takeAll()...)
+	readers := r.takeUnanswered()
 	for _, round := range r.answered {
 		readers = append(readers, round.waiters...)
 	}
 	for _, w := range readers {
 		w.answer <- readAnswer{err: err}
 	}
-	r.current, r.answered = nil, nil
+	r.answered = nil
 }
 
 // readIndex waits until this member has applied all writes acknowledged before the call, and returns the bounds of the log.
@@ -240,7 +272,7 @@ func (n *node) readIndex(ctx context.Context) (drivers.Bounds, error) {
 	defer limit.Stop()
 	if n.reads.join(r) {
 		select {
-		case n.work <- func() { n.reads.beginIfIdle(n) }:
+		case n.work <- func() { n.reads.begin(n) }:
 		case <-stalled:
 			return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrNoLeader)
 		case <-limit.C: // the work queue stayed full, because the Raft loop waits for the disk

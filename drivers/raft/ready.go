@@ -51,20 +51,54 @@ func (n *node) ready(ctx context.Context) error {
 			return err
 		}
 	}
-	steps := n.timeReady(rd.Entries)
+	syncs := n.timeReady(rd.Entries)
 	if sendsFirst {
 		n.send(rd.Messages)
 	}
-	syncing := spans.StartFor(steps)
+	appliesFirst := n.mayApplyFirst(&rd)
+	if rd.HardState != nil {
+		n.hard, n.hardDirty = rd.HardState, true
+		n.counts.committed.Store(rd.HardState.GetCommit())
+	}
+	if appliesFirst {
+		if err := n.deliver(ctx, &rd); err != nil {
+			return err
+		}
+	}
 	if err := n.persist(ctx, &rd); err != nil {
 		return err
 	}
-	syncing.End(spans.Sync)
-	n.timing.committed(rd.CommittedEntries)
+	for _, s := range syncs {
+		s.End(spans.Sync)
+	}
 	n.progressed()
 	if !sendsFirst {
 		n.send(rd.Messages)
 	}
+	if !appliesFirst {
+		if err := n.deliver(ctx, &rd); err != nil {
+			return err
+		}
+	}
+	n.rn.Advance(rd)
+	return nil
+}
+
+// mayApplyFirst reports whether rd only adds entries behind the committed ones, which are then persisted already. Their clients need
+// not wait for the sync of later batches.
+func (n *node) mayApplyFirst(rd *raft.Ready) bool {
+	newTerm := rd.HardState != nil && rd.HardState.GetTerm() != n.hard.GetTerm()
+	if len(rd.Entries) == 0 || rd.Snapshot != nil || newTerm {
+		return false
+	}
+	return !slices.ContainsFunc(rd.CommittedEntries, func(e *raftpb.Entry) bool {
+		return changesMembers(e) || e.GetIndex() >= rd.Entries[0].GetIndex()
+	})
+}
+
+// deliver applies the committed entries of rd, and answers the appends and the reads that wait for them.
+func (n *node) deliver(ctx context.Context, rd *raft.Ready) error {
+	n.timings.committed(rd.CommittedEntries)
 	n.detectLoss(rd.CommittedEntries)
 	if err := n.applyAll(ctx, rd.CommittedEntries); err != nil {
 		return err
@@ -75,7 +109,6 @@ func (n *node) ready(ctx context.Context) error {
 	}
 	n.reads.applied(n)
 	n.noteCommitted(rd.CommittedEntries)
-	n.rn.Advance(rd)
 	return nil
 }
 
@@ -101,15 +134,12 @@ func (n *node) softState(s *raft.SoftState) {
 		n.counts.leaders.Add(1)
 	}
 	n.setLeader(s.Lead, leading)
+	n.pace.Forget()
 	n.reads.retry(n)
 }
 
 // persist writes rd to the Raft log, and retries while the disk is full. The other members continue without this one meanwhile.
 func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
-	if rd.HardState != nil {
-		n.hard, n.hardDirty = rd.HardState, true
-		n.counts.committed.Store(rd.HardState.GetCommit())
-	}
 	if rd.Snapshot != nil && !raft.IsEmptySnap(rd.Snapshot) {
 		if err := n.retryWrite(ctx, func() error { return n.install(rd.Snapshot) }); err != nil {
 			return err
@@ -125,7 +155,9 @@ func (n *node) persist(ctx context.Context, rd *raft.Ready) error {
 		if n.hardDirty {
 			hs = n.hard
 		}
+		start := time.Now()
 		err := n.writeRaftLog(hs, rd.Entries, rd.MustSync)
+		n.pace.Work(time.Since(start))
 		if n.retryable(err) && n.single() && len(n.log.tail.batchesAhead()) == 0 { // R10
 			// Record the failure first. Otherwise the refused caller's next append could pass Log.unwritable, and wait for this loop.
 			n.log.setDiskError(&n.log.raftLog, err)
@@ -297,6 +329,7 @@ func (n *node) applyConf(cc raftpb.ConfChangeI, index uint64) error {
 func (n *node) setConf(conf *raftpb.ConfState, index uint64) {
 	n.conf.Store(conf)
 	n.confIndex = index
+	n.pace.Forget()
 	n.pairConfChanged()
 	n.updateLocalReads()
 }

@@ -45,7 +45,7 @@ func (n *node) updateLocalReads() {
 // updateTicker stops the ticker while this member is the leader and alone. Otherwise it restarts the ticker.
 // A round of reads may still wait for a member that has just left. Only a tick repeats that round.
 func (n *node) updateTicker(tick *time.Ticker) {
-	idle := n.single() && n.state == raft.StateLeader && len(n.reads.current) == 0
+	idle := n.single() && n.state == raft.StateLeader && len(n.reads.running) == 0
 	if idle == n.tickless {
 		return
 	}
