@@ -64,7 +64,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	if err == nil {
 		a := appender{log: l, after: after, batch: batch, parts: parts(batch.Entries)}
 		if err = a.run(ctx, t); err == nil {
-			l.committed(drivers.End{Position: after.Position + int64(len(batch.Entries)), Batch: batch.ID})
+			l.committed(a.end())
 		}
 	} else if t != nil {
 		t.rollback()
@@ -95,16 +95,24 @@ type appender struct {
 	parts [][]drivers.Entry
 }
 
+// possible reports whether any log can end at a.after, and have room for the batch.
+func (a *appender) possible() bool {
+	return a.after == drivers.End{} || a.after.Position > 0 && a.after.Position <= math.MaxInt64-int64(len(a.batch.Entries))
+}
+
+func (a *appender) end() drivers.End {
+	return drivers.End{Position: a.after.Position + int64(len(a.batch.Entries)), Batch: a.batch.ID}
+}
+
 // run appends the batch. It retries only if the failed attempt certainly wrote nothing. The parameter t is the transaction that Hold
 // began, or nil.
 func (a *appender) run(ctx context.Context, t *turn) error {
 	l := a.log
-	if a.after.Position < 0 || a.after.Position == 0 && a.after.Batch != (drivers.BatchID{}) ||
-		a.after.Position > math.MaxInt64-int64(len(a.batch.Entries)) {
+	if !a.possible() {
 		if t != nil {
 			t.rollback()
 		}
-		return drivers.ErrConflict // no log can end at a.after
+		return drivers.ErrConflict
 	}
 	if t != nil {
 		return a.inTurn(ctx, t)
@@ -121,7 +129,10 @@ func (a *appender) run(ctx context.Context, t *turn) error {
 		fence := l.fence.Load()
 		var found int64
 		err = l.withConn(ctx, c, func(ctx context.Context, pc *pgconn.PgConn) (err error) {
-			found, err = a.withoutTurn(ctx, pc, fence)
+			start := time.Now()
+			if found, err = a.withoutTurn(ctx, pc, fence); err == nil {
+				l.pace.Work(time.Since(start) - l.pace.Distance())
+			}
 			return err
 		})
 		switch {
@@ -175,6 +186,13 @@ func (a *appender) inTurn(ctx context.Context, t *turn) error {
 
 // part returns the statements for part i of the batch: an INSERT, and also COMMIT if the part is the last.
 func (a *appender) part(i int, fence int64) []statement {
+	if i == len(a.parts)-1 {
+		return []statement{a.insert(i, fence), {sql: commitSQL}}
+	}
+	return []statement{a.insert(i, fence)}
+}
+
+func (a *appender) insert(i int, fence int64) statement {
 	base := a.after.Position
 	for _, p := range a.parts[:i] {
 		base += int64(len(p))
@@ -189,12 +207,8 @@ func (a *appender) part(i int, fence int64) []statement {
 		closing, closingBytes = int64(len(a.parts[i])), closingOf(a.batch)
 	}
 	e := entryParams(a.parts[i])
-	insert := statement{a.log.sql.Load().insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
+	return statement{a.log.sql.Load().insert, []param{int8Param(base), before, int8Param(closing), uuidParam(a.batch.ID), timeParam(a.batch.Time),
 		int8Param(int64(a.batch.Server)), e[0], e[1], e[2], int8Param(fence), sumsParam(base, a.parts[i], closingBytes)}}
-	if last {
-		return []statement{insert, {sql: commitSQL}}
-	}
-	return []statement{insert}
 }
 
 // finish checks the row count of the first part, and then inserts the remaining parts and commits the batch.

@@ -21,7 +21,7 @@ type tailCache struct {
 	// The field "end" is the newest known end of the log. The field "own" is the end of the last append by this Log.
 	end, own drivers.End
 	scrubbed int64
-	// version detects stale query results. It increases with each append by this log, and with each notification of a later end. If
+	// version detects stale query results. It increases with each append by this log, and whenever another end becomes known. If
 	// the version changed during a query, the query's result is used only if its end is beyond the cached end.
 	version uint64
 	// tail holds the consecutive whole batches from tailFrom to tailEnd.
@@ -96,11 +96,14 @@ func (s *tailCache) update(q *headQuery, batches []*drivers.Batch) {
 	end, before := q.bounds.End, s.end
 	current := q.version == s.version
 	if !current && end.Position <= s.end.Position {
-		return // a stale result
+		s.feed(q.known, batches) // only the bounds are stale
+		return
 	}
 	mark := s.scrubbed
 	s.scrubbed = max(s.scrubbed, q.bounds.Scrubbed)
-	s.end = end
+	if s.end = end; end != before {
+		s.version++
+	}
 	s.feed(q.known, batches)
 	if end.Position < s.tailEnd.Position || end.Position == s.tailEnd.Position && end.Batch != s.tailEnd.Batch || q.entries && !q.follows {
 		s.reset(end) // the log has diverged; Follow detects that when it queries the database

@@ -31,6 +31,9 @@
 // PG8. Older servers write no checksums and keep no ledger. In schema 2 they cannot append or scrub, because the database refuses their
 // statements. This does not depend on the list of servers.
 //
+// PG15. The appends that are in flight use one session, and each is a transaction under the rules PG1 to PG4. Their responses are read in
+// order. After a response that was not read to its end, the connection is closed, and all later outcomes are unknown.
+//
 // These rules apply to the logs that share a [Database]. SHARING.md explains them.
 //
 // PG9. Such a log has the tables, the channel and the list of servers of any other log. So a plain server can serve it at the same time.
@@ -48,8 +51,10 @@
 //
 // # Concurrency
 //
-// The rules of package drivers apply. At most [Options.Connections] connections are open. Append or Hold uses one, and all
+// The rules of package drivers apply. At most [Options.Connections] connections are open. Appends and Hold use one, and all
 // callers of ReadIndex share another. Two are reserved for housekeeping, and one for LISTEN. Values, Scan and Follow share
-// the rest, and always get at least one. Log.Run sends and receives notifications of appends, and polls the log's end. Without Run,
+// the rest, and always get at least one. ReadIndex borrows those that are free if the database is far away.
+//
+// Log.Run sends and receives notifications of appends, and polls the log's end. Without Run,
 // the log notices other servers' appends only during a read.
 package postgres

@@ -70,6 +70,11 @@ func newLanes(n int) *lanes {
 	return s
 }
 
+// crowded reports whether a call may have to wait for a connection that the lane uses.
+func (s *lanes) crowded(k lane) bool {
+	return len(s.all[k]) == cap(s.all[k]) || len(s.spare) == cap(s.spare)
+}
+
 // ticket is a place in a lane: the right to use one connection.
 type ticket struct {
 	lane lane

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/pace"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/storage/pgclient"
 )
@@ -52,6 +53,8 @@ type Log struct {
 	// appending is a semaphore. Each Append holds it. Hold also acquires it, and keeps it until Turn.Release or the end of the next Append.
 	appending chan struct{}
 	turn      atomic.Pointer[turn]
+	streaming streaming
+	pace      pace.Meter
 	// uncertainCount numbers the writes with an unknown outcome: 1, 2, 3, …
 	// The field "unresolved" holds the number given to the latest such write, or 0 once that write's outcome is known.
 	unresolved, uncertainCount atomic.Int64

@@ -3,13 +3,11 @@ package postgres
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/contain"
 )
 
 const (
@@ -119,7 +117,7 @@ func (q *headQuery) publish() {
 	l.cache.update(q, batches)
 }
 
-// ReadIndex implements drivers.Log. All callers that arrive while a query is running share the next query.
+// ReadIndex implements drivers.Log. Its callers share queries (flights.go).
 func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	if err := l.begin(ctx); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", err)
@@ -139,57 +137,6 @@ func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	return f.bounds, nil
 }
 
-// flights lets concurrent calls of ReadIndex share queries. While one query runs, new callers wait together for the next query.
-type flights struct {
-	mu      sync.Mutex
-	next    *flight
-	running bool
-}
-
-// flight is one query whose result several callers share.
-type flight struct {
-	done   chan struct{}
-	bounds drivers.Bounds
-	err    error
-}
-
-// join returns the next shared query, which has not started yet.
-func (f *flights) join(l *Log) *flight {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.next == nil {
-		f.next = &flight{done: make(chan struct{})}
-	}
-	joined := f.next
-	if !f.running {
-		f.running = true
-		l.calls.Add(1) // cannot race with Close's Wait, because the caller is still counted in l.calls
-		go f.run(l)
-	}
-	return joined
-}
-
-// run executes one shared query after another, until no caller is waiting.
-func (f *flights) run(l *Log) {
-	defer l.calls.Done()
-	ctx := l.guard()
-	for {
-		f.mu.Lock()
-		now := f.next
-		f.next = nil
-		f.running = now != nil
-		f.mu.Unlock()
-		if now == nil {
-			return
-		}
-		now.err = contain.Call(ctx, func() (err error) {
-			now.bounds, err = l.readBounds(ctx)
-			return err
-		})
-		close(now.done)
-	}
-}
-
 // readBounds resolves any uncertain write, and reads the log's bounds. It also caches new entries from other servers.
 func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error) {
 	in := laneQuick
@@ -202,10 +149,11 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 				return err
 			}
 		}
-		q := l.newHeadQuery(l.busy.Load())
+		q, start := l.newHeadQuery(l.expectsNews()), time.Now()
 		if err := q.run(ctx, c); err != nil {
 			return err
 		}
+		l.pace.Trip(time.Since(start))
 		q.publish()
 		bounds = q.bounds
 		if l.frozen != nil {
@@ -223,6 +171,12 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 		return nil
 	})
 	return bounds, err
+}
+
+// expectsNews reports whether a query for the bounds should also ask for new entries. That costs less than a second round trip to a
+// distant database. While appends are in flight, the new entries are this log's own.
+func (l *Log) expectsNews() bool {
+	return l.currentStream() == nil && (l.busy.Load() || l.hasPeers.Load() && l.pace.Reads().Depth > 1)
 }
 
 // resolve settles the outcome of all uncertain writes. It durably increments the fence in the head row, so that none of these writes can

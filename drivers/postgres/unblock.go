@@ -44,9 +44,14 @@ AND EXISTS (SELECT FROM pg_locks w WHERE w.locktype = 'transactionid' AND w.tran
 // Call watchLockHolder before any database call that waits for the lock. When that database call returns, call stop(), and cancel ctx
 // soon afterwards. stop() only keeps the probes from starting. If they have already started, they continue until ctx ends.
 func (l *Log) watchLockHolder(ctx context.Context, c *pgconn.PgConn) (stop func() bool) {
+	return l.watchLockHolderIn(ctx, sessionOf(c))
+}
+
+// watchLockHolderIn is for a caller that must not touch the connection.
+func (l *Log) watchLockHolderIn(ctx context.Context, session *prepared) (stop func() bool) {
 	after := stoppedAfter - probeInterval
 	if l.db != nil {
-		if sessionOf(c).brief {
+		if session.brief {
 			return func() bool { return true }
 		}
 		after = probeInterval // the call may have queued for its place, and unblockSQL itself checks how long the holder has stalled

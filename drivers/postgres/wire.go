@@ -156,6 +156,14 @@ func (p *prepared) wants(sql string) bool {
 	return p.used || p.shared && p.tuned && (sql == tuneBriefSQL || sql == tuneWriteSQL)
 }
 
+// tuneWrite returns the statement that applies the settings of a write. p may be nil.
+func (p *prepared) tuneWrite() string {
+	if p != nil && p.brief {
+		return tuneBriefSQL
+	}
+	return tuneWriteSQL
+}
+
 // preparedKey is the key in PgConn.CustomData for the connection's *prepared. A connection without this key prepares no statements.
 const preparedKey = "keelson.prepared"
 
@@ -204,10 +212,7 @@ func pipeline(ctx context.Context, c *pgconn.PgConn, statements []statement, fn 
 	case c.TxStatus() != 'I':
 	case writes:
 		tune = 1
-		statements = slices.Insert(slices.Clone(statements), tune, statement{sql: tuneWriteSQL})
-		if p != nil && p.brief {
-			statements[tune].sql = tuneBriefSQL
-		}
+		statements = slices.Insert(slices.Clone(statements), tune, statement{sql: p.tuneWrite()})
 	case p == nil || !p.tuned:
 		if tune = 0; statements[0].sql == beginReadSQL {
 			tune = 1

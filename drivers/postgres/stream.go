@@ -1,0 +1,311 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// This file implements drivers.Pipeliner (rule PG15). See DESIGN.md, "Several appends in flight".
+
+var _ drivers.Pipeliner = (*Log)(nil)
+
+// chainSQL commits, and begins the next transaction. A pooler thus never sees an idle session, which it could give to another client.
+const chainSQL = "COMMIT AND CHAIN"
+
+// A stream runs empty after this time, so that the pool can replace its connection. A pooler may need its session for other clients.
+const (
+	streamTime       = 10 * time.Second
+	pooledStreamTime = 250 * time.Millisecond
+)
+
+// stream is the connection of the appends that are in flight. It holds Log.appending, and ends with the last of them.
+//
+// pgconn cannot send while it waits for a result. So Submit writes to the socket itself. Only the oldest append uses pgconn.
+type stream struct {
+	log     *Log
+	conn    *conn
+	socket  net.Conn
+	pooled  bool // a pooler may share the session
+	until   time.Time
+	session *prepared
+	names   map[string]string // the prepared statements, by their SQL
+
+	last     chan struct{} // closed when the newest append has its outcome; only Submit uses the field
+	answered time.Time     // when the last outcome was read
+
+	// Log.streaming guards these fields.
+	pending int
+	failure error // the first one
+}
+
+// streaming holds a log's stream.
+type streaming struct {
+	sync.Mutex
+	current *stream // nil while nothing is in flight
+}
+
+func (l *Log) currentStream() *stream {
+	l.streaming.Lock()
+	defer l.streaming.Unlock()
+	return l.streaming.current
+}
+
+// Window implements drivers.Pipeliner. The logs of a Database take turns with single appends while connections are scarce.
+func (l *Log) Window() drivers.Window {
+	if s := l.currentStream(); s != nil && time.Now().After(s.until) || l.db != nil && l.db.lanes.crowded(laneWrites) {
+		return drivers.Window{Depth: 1}
+	}
+	return l.pace.Appends()
+}
+
+// Submit implements drivers.Pipeliner.
+func (l *Log) Submit(ctx context.Context, after drivers.End, batch *drivers.Batch) func() error {
+	outcome, err := l.submit(ctx, &appender{log: l, after: after, batch: batch, parts: parts(batch.Entries)})
+	return func() error {
+		if err == nil {
+			err = outcome()
+		}
+		if err != nil {
+			return fmt.Errorf("append after %d: %w", after.Position, classify(err))
+		}
+		return nil
+	}
+}
+
+func (l *Log) submit(ctx context.Context, a *appender) (outcome func() error, _ error) {
+	if err := cmp.Or(a.batch.Validate(), l.writable(ctx)); err != nil {
+		return nil, err
+	}
+	if !a.possible() {
+		return nil, drivers.ErrConflict
+	}
+	s, err := l.joinStream(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ctx = context.WithoutCancel(ctx)
+	sent := time.Now()
+	s.send(ctx, a)
+	earlier, done := s.last, make(chan struct{})
+	s.last = done
+	return func() (err error) {
+		defer close(done)
+		if earlier != nil {
+			<-earlier
+		}
+		defer func() { s.leave(err) }()
+		if err = s.receive(ctx, a); err == nil {
+			l.pace.Work(min(time.Since(sent)-l.pace.Distance(), time.Since(s.answered)))
+			s.answered = time.Now()
+			l.committed(a.end())
+		}
+		return err
+	}, nil
+}
+
+// joinStream counts an append in the stream, and opens the stream if there is none.
+func (l *Log) joinStream(ctx context.Context) (*stream, error) {
+	l.streaming.Lock()
+	if s := l.streaming.current; s != nil {
+		defer l.streaming.Unlock()
+		if s.failure != nil {
+			return nil, fmt.Errorf("%w: an earlier append has failed", errRefused)
+		}
+		s.pending++
+		return s, nil
+	}
+	l.streaming.Unlock()
+	s, err := l.openStream(ctx)
+	l.streaming.Lock()
+	defer l.streaming.Unlock()
+	l.streaming.current = s
+	return s, err
+}
+
+func (l *Log) openStream(ctx context.Context) (_ *stream, err error) {
+	if err := l.begin(ctx); err != nil {
+		return nil, err
+	}
+	if err := l.take(ctx, l.appending); err != nil {
+		l.end()
+		return nil, err
+	}
+	s := &stream{log: l, pending: 1}
+	if s.conn, err = l.acquire(ctx, laneWrites); err != nil {
+		<-l.appending
+		l.end()
+		return nil, err
+	}
+	if s.failure = s.setUp(ctx); s.failure != nil {
+		s.close()
+		return nil, s.failure
+	}
+	return s, nil
+}
+
+// setUp does everything that needs a round trip of its own.
+func (s *stream) setUp(ctx context.Context) (err error) {
+	l, c := s.log, s.conn.pg()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
+	defer cancel()
+	l.setUpSession(ctx, s.conn)
+	takeWarning(c)
+	s.socket = c.Conn()
+	s.session = sessionOf(c)
+	s.until = time.Now().Add(streamTime)
+	if s.pooled = !s.session.tuned; s.pooled {
+		s.until = time.Now().Add(pooledStreamTime)
+	}
+	s.names = make(map[string]string)
+	empty := appender{log: l, batch: new(drivers.Batch), parts: parts(nil)}
+	for _, st := range s.body(&empty) {
+		_, oids := st.split()
+		if s.names[st.sql], err = prepare(ctx, c, &st, oids); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// body returns an append's statements between BEGIN and COMMIT. If its first INSERT adds no row, neither do the others (rule PG2).
+func (s *stream) body(a *appender) []statement {
+	statements := []statement{{sql: s.session.tuneWrite()}, {sql: s.log.sql.Load().lock}}
+	fence := s.log.fence.Load()
+	for i := range a.parts {
+		statements = append(statements, a.insert(i, fence))
+	}
+	return statements
+}
+
+// send writes an append's transaction. After an error it closes the socket, and stream.receive then fails.
+func (s *stream) send(ctx context.Context, a *appender) {
+	first := s.last == nil
+	var statements []statement
+	if first || !s.pooled {
+		statements = append(statements, statement{sql: beginSQL})
+	}
+	commit := statement{sql: commitSQL}
+	if s.pooled {
+		commit.sql = chainSQL
+	}
+	out := pgproto3.NewFrontend(nil, s.socket)
+	for _, st := range append(append(statements, s.body(a)...), commit) {
+		values, oids := st.split()
+		name := s.names[st.sql]
+		if name == "" {
+			out.SendParse(&pgproto3.Parse{Query: st.sql, ParameterOIDs: oids})
+		}
+		out.SendBind(&pgproto3.Bind{PreparedStatement: name, ParameterFormatCodes: binaryFormat, Parameters: values})
+		out.SendExecute(new(pgproto3.Execute))
+	}
+	out.SendSync(new(pgproto3.Sync))
+
+	ctx, cancel := context.WithTimeout(ctx, a.timeout())
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = s.socket.Close() })()
+	defer s.log.watchLockHolderIn(ctx, s.session)() // the database reads nothing while it waits for the lock
+	if out.Flush() != nil {
+		_ = s.socket.Close()
+	}
+}
+
+// timeout gives each part of the batch Options.Answer.
+func (a *appender) timeout() time.Duration { return a.log.opts.Answer * time.Duration(len(a.parts)) }
+
+// receive reads the outcome of the oldest append.
+func (s *stream) receive(ctx context.Context, a *appender) error {
+	l, c := s.log, s.conn.pg()
+	ctx, cancel := context.WithTimeout(ctx, a.timeout())
+	defer cancel()
+	defer l.watchLockHolder(ctx, c)()
+	inserted, err := readTransaction(ctx, c)
+	warning := takeWarning(c)
+	switch {
+	case aborted(err):
+		return a.failed(err, 0)
+	case err != nil:
+		// The next append must not take the rest of this response for its own.
+		_ = s.socket.Close()
+		_ = c.Close(ctx)
+		return l.markUncertain(err)
+	case inserted == 0:
+		return drivers.ErrConflict
+	case inserted != int64(len(a.batch.Entries)):
+		return l.markUncertain(fmt.Errorf("%d rows of %d were inserted", inserted, len(a.batch.Entries)))
+	case warning != "":
+		return l.markUncertain(fmt.Errorf("warning from the database: %s", warning))
+	}
+	return nil
+}
+
+var errNoCommit = errors.New("the database has neither committed nor reported an error")
+
+// readTransaction reads the responses up to the next Sync. The error is nil only if the transaction has committed.
+func readTransaction(ctx context.Context, c *pgconn.PgConn) (inserted int64, _ error) {
+	outcome := errNoCommit
+	for {
+		message, err := c.ReceiveMessage(ctx)
+		if err != nil {
+			return 0, err
+		}
+		switch m := message.(type) {
+		case *pgproto3.CommandComplete:
+			if tag := pgconn.NewCommandTag(string(m.CommandTag)); tag.Insert() {
+				inserted += tag.RowsAffected()
+			} else if tag.String() == commitSQL {
+				outcome = nil
+			}
+		case *pgproto3.ErrorResponse:
+			failure := pgconn.ErrorResponseToPgError(m)
+			if outcome == nil {
+				return 0, fmt.Errorf("after the commit: %v", failure) // this must not count as aborted
+			}
+			if outcome = failure; !aborted(failure) {
+				return 0, failure
+			}
+		case *pgproto3.ReadyForQuery:
+			return inserted, outcome
+		}
+	}
+}
+
+// leave takes an append's outcome. The last append closes the stream.
+func (s *stream) leave(err error) {
+	all := &s.log.streaming
+	all.Lock()
+	s.failure = cmp.Or(s.failure, err)
+	s.pending--
+	empty := s.pending == 0
+	if empty {
+		all.current = nil
+	}
+	all.Unlock()
+	if empty {
+		s.close()
+	}
+}
+
+func (s *stream) close() {
+	l := s.log
+	l.recordResult(s.conn.pg(), s.failure)
+	<-l.appending
+	release := func() {
+		defer l.end()
+		l.abandon(s.conn)
+	}
+	if inTransaction(s.conn.pg()) {
+		go release() // the rollback takes a round trip, and the transaction holds no lock
+	} else {
+		release()
+	}
+}
