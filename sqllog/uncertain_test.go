@@ -239,9 +239,9 @@ func TestUnresolved(t *testing.T) {
 	for _, contended := range []bool{false, true} {
 		mem := memory.NewStore()
 		s := start(t, mem)
-		for i := range 3 {
+		for i := range maxContended {
 			s.must(put("k", "x"))
-			if i == 1 && contended {
+			if i < maxContended-1 && contended {
 				foreign(t, mem, put("k", "theirs"))
 			}
 		}
