@@ -2,14 +2,17 @@
 // Linux 5.5 but no privileges.
 //
 // A stand-in applies to the calling goroutine only, until its test ends. A test can have one stand-in; a subtest can have another.
+// SlowSyncs is the exception: it is meant for a child process.
 package standin
 
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"sync"
 	"testing"
 	"unsafe"
@@ -72,24 +75,13 @@ var errProceed = errors.New("the kernel runs the call")
 
 func intercept(t *testing.T, handlers map[uint32]handler) {
 	t.Helper()
-	runtime.LockOSThread()                                                       // never unlocked, so the thread and its filter end with the goroutine
-	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}} // loads the number of the call
-	for number := range handlers {
-		filter = append(filter,
-			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: number, Jf: 1},
-			unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF})
-	}
-	filter = append(filter, unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW})
-	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		t.Fatal(err)
-	}
-	program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
-	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_NEW_LISTENER, uintptr(unsafe.Pointer(program)))
-	if errno == unix.ENOSYS && os.Getenv("EMULATED_PROGRAM") != "" { // set by test/tools/qemu
+	runtime.LockOSThread() // never unlocked, so the thread and its filter end with the goroutine
+	listener, err := install(slices.Collect(maps.Keys(handlers)), 0)
+	if errors.Is(err, unix.ENOSYS) && os.Getenv("EMULATED_PROGRAM") != "" { // set by test/tools/qemu
 		t.Skip("qemu-user has no seccomp")
 	}
-	if errno != 0 {
-		t.Fatalf("seccomp: %v", errno)
+	if err != nil {
+		t.Fatalf("seccomp: %v", err)
 	}
 	var stop [2]int
 	if err := unix.Pipe2(stop[:], unix.O_CLOEXEC); err != nil {
@@ -105,31 +97,57 @@ func intercept(t *testing.T, handlers map[uint32]handler) {
 			case fds[0].Revents != 0:
 				return
 			case fds[1].Revents&unix.POLLIN != 0:
-				answer(listener, handlers)
+				if c, ok := receive(listener); ok {
+					c.respond(listener, handlers[c.number](c.args))
+				}
 			}
 		}
 	}()
 }
 
-// answer handles one intercepted call. If a signal interrupts the call, the ioctls fail and the kernel repeats the call.
-func answer(listener uintptr, handlers map[uint32]handler) {
-	var call struct { // struct seccomp_notif
-		id           uint64
-		_, _, number uint32
-		_            uint32
-		_            uint64
-		args         [6]uint64
+// install intercepts the given system calls of the calling thread. It returns the descriptor that receives them.
+func install(numbers []uint32, flags uintptr) (uintptr, error) {
+	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}} // loads the number of the call
+	for _, number := range numbers {
+		filter = append(filter,
+			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: number, Jf: 1},
+			unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF})
 	}
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno != 0 {
-		return
+	filter = append(filter, unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW})
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return 0, err
 	}
+	program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_NEW_LISTENER|flags, uintptr(unsafe.Pointer(program)))
+	if errno != 0 {
+		return 0, errno
+	}
+	return listener, nil
+}
+
+// call is an intercepted system call: struct seccomp_notif.
+type call struct {
+	id           uint64
+	_, _, number uint32
+	_            uint32
+	_            uint64
+	args         [6]uint64
+}
+
+// receive returns the next call. If a signal interrupts that call, receive or respond fails, and the kernel repeats the call.
+func receive(listener uintptr) (c call, ok bool) {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&c)))
+	return c, errno == 0
+}
+
+// respond ends the call with a handler's result.
+func (c call) respond(listener uintptr, err error) {
 	response := struct { // struct seccomp_notif_resp
 		id    uint64
 		_     int64
 		errno int32
 		flags uint32
-	}{id: call.id}
-	err := handlers[call.number](call.args)
+	}{id: c.id}
 	if errno, ok := errors.AsType[unix.Errno](err); ok {
 		response.errno = -int32(errno)
 	} else if err != nil {
