@@ -12,8 +12,9 @@
 //
 // The binary's size and anonymous memory are reported, and have no floor.
 //
-// There are eleven tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
-// the cost of durable writes, startup with an empty store, objects of real size, continuous backup, a host, and the wear of flash.
+// There are thirteen tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
+// the cost of durable writes, startup with an empty store, objects of real size, continuous backup, a host, the wear of flash,
+// and clusters and Postgres across a network.
 // Each has its own servers, loads and floors. Continuous backup and the host have pages of their own. The table "flash" needs root.
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
@@ -54,6 +55,7 @@
 //	report      defines the tables and floors; imports packages load, server and stats
 //	load        runs the loads; imports packages server and stats
 //	server      manages processes
+//	delay       imitates a network's latency
 //	stats       does the arithmetic
 //	nullserver  shows the upper limit of any server's speed
 package main

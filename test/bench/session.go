@@ -69,7 +69,7 @@ func newSession(ctx context.Context, opts options, table report.Table, log *slog
 func (s *session) describe(ctx context.Context) error {
 	dir := s.out
 	var err error
-	if s.table.Name == report.Postgres {
+	if s.table.Name == report.Postgres || s.table.Name == report.FarPostgres {
 		dir = os.TempDir() // test/pg creates the Postgres data directory there
 		if s.results.Software, err = server.DescribePostgres(ctx); err != nil {
 			return err

@@ -101,6 +101,9 @@ func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 	if err == nil {
 		err = n.await(ctx, k)
 	}
+	if err == nil && r.Spec.Pair() {
+		err = n.awaitPair(ctx)
+	}
 	if err == nil && r.Spec.Raft {
 		n.leadership, err = n.awaitLeader(ctx, n.all())
 	}
@@ -113,7 +116,7 @@ func (r *Run) start(ctx context.Context, dir string, k known) (*node, error) {
 
 // startAll starts the server processes. If it fails, n holds the processes that have started, so that the caller can stop them.
 func (r *Run) startAll(ctx context.Context, n *node, dir string) error {
-	opts := server.Options{Dir: dir, Log: r.LogFile, Pprof: r.Profile != ""}
+	opts := server.Options{Dir: dir, Log: r.LogFile, Pprof: r.Profile != "", Witness: dir + "-witness"}
 	if r.Spec.Raft {
 		var err error
 		if opts.Cluster, err = server.NewCluster(r.Spec); err != nil {
@@ -137,6 +140,12 @@ func (r *Run) startAll(ctx context.Context, n *node, dir string) error {
 			return err
 		}
 		n.procs, n.opts = append(n.procs, p), append(n.opts, opts)
+		if i == 0 && r.Spec.Postgres && r.Spec.RoundTrip > 0 {
+			// Let the first server create the schema alone.
+			if err := n.awaitOne(ctx, i, known{key: probe}); err != nil {
+				return err
+			}
+		}
 		opts.Dir, opts.Log = fmt.Sprintf("%s-%d", dir, i+2), fmt.Sprintf("%s-%d", r.LogFile, i+2)
 	}
 	return nil

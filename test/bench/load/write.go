@@ -81,6 +81,7 @@ type writes struct {
 	size    int
 	clients int
 	time    time.Duration // how long writeLoad measures; 0: writeTime
+	samples int           // how many values verify reads from each server; 0: 64
 }
 
 func (ws *writes) index(w *worker) int { return w.done*ws.clients + w.id }
@@ -152,7 +153,7 @@ func (ws *writes) verifyAt(ctx context.Context, c *clientv3.Client, v *Values, r
 		return fmt.Errorf("%w: the revision rose by %d in %d writes", ErrWrong, rise, written)
 	}
 	certain := res.out.least * ws.clients // every key below this index was written
-	for i := 0; i < certain; i += max(1, certain/64) {
+	for i := 0; i < certain; i += max(1, certain/cmp.Or(ws.samples, 64)) {
 		if err := checkValue(ctx, c, ws.keys.key(i), v.at(i, 0, ws.size)); err != nil {
 			return err
 		}

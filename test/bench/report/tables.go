@@ -22,6 +22,9 @@ const (
 	Host     = "host"
 	Flash    = "flash"
 	Millions = "millions"
+
+	FarRaft     = "far-raft"
+	FarPostgres = "far-postgres"
 )
 
 // Page returns the file that shows the table's excerpt, relative to the repository's root.
@@ -210,6 +213,8 @@ func Tables(bin, self string) []Table {
 				},
 			},
 		},
+		farRaftTable(bin),
+		farPostgresTable(bin),
 		{
 			Name: Millions, Marker: "bench-millions", Servers: server.LargeSpecs(bin), Loads: load.Millions(), Floors: millionsFloors(), OnRequest: true,
 			Ours: server.Keelson, Reference: server.Etcd,

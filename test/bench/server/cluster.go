@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 )
@@ -13,7 +14,7 @@ func NewCluster(spec Spec) (*Cluster, error) {
 	c := &Cluster{members: make([]ports, spec.Processes)}
 	for i := range c.members {
 		var err error
-		if c.members[i], err = freePorts(); err != nil {
+		if c.members[i], err = freePorts(spec); err != nil {
 			return nil, err
 		}
 	}
@@ -26,7 +27,7 @@ func memberName(i int) string { return "member-" + strconv.Itoa(i+1) }
 func (c *Cluster) initial() string {
 	var list []string
 	for i, m := range c.members {
-		list = append(list, memberName(i)+"=http://"+m.peer)
+		list = append(list, memberName(i)+"=http://"+cmp.Or(m.farPeer, m.peer))
 	}
 	return strings.Join(list, ",")
 }

@@ -33,6 +33,8 @@ type Options struct {
 	// Cluster is the process's cluster, or nil for a single server. Member is the process's index in the cluster.
 	Cluster *Cluster
 	Member  int
+	// Witness is the directory that the members of a pair share. Start creates it if needed.
+	Witness string
 }
 
 // Process is a running server. Its methods are safe for concurrent use, except that calls of Stop and Kill must not overlap.
@@ -48,17 +50,33 @@ type Process struct {
 }
 
 // Start starts the server and returns at once, usually before it serves.
-func Start(spec Spec, opts Options) (*Process, error) {
+func Start(spec Spec, opts Options) (_ *Process, err error) {
 	// Create ./db for kine. kine needs this directory, but creates it only when --endpoint has its default value.
 	// The other servers ignore the directory.
 	if err := os.MkdirAll(filepath.Join(opts.Dir, "db"), 0o700); err != nil {
 		return nil, fmt.Errorf("make the data directory of %s: %w", spec.Name, err)
 	}
-	p, err := opts.ports()
+	p, err := opts.ports(spec)
 	if err != nil {
 		return nil, err
 	}
+	proxies, stopProxies := context.WithCancel(context.Background())
+	defer func() {
+		if err != nil {
+			stopProxies()
+		}
+	}()
+	if spec.RoundTrip > 0 {
+		if opts.Database, err = spec.startProxies(proxies, p, opts.Database); err != nil {
+			return nil, err
+		}
+	}
 	args := spec.args(p, opts)
+	if spec.Pair() {
+		if args, err = pairArgs(args, opts.Witness); err != nil {
+			return nil, err
+		}
+	}
 	if spec.Backup {
 		args = append(args, "--backup-continuous="+BackupInterval.String(), "--backup-dir="+BackupDir(opts.Dir))
 	}
@@ -69,8 +87,14 @@ func Start(spec Spec, opts Options) (*Process, error) {
 	cmd.Dir = opts.Dir
 	cmd.Env = append(cmd.Environ(), spec.Env...)
 	proc := &Process{Client: p.client, Exec: time.Now()}
-	readIO := func(pid int) { proc.atExit, _ = ReadIO(pid) } // zero if the counters cannot be read
-	if proc.child, err = child.Start(cmd, child.Options{Log: opts.Log, OwnGroup: true, AtExit: readIO}); err != nil {
+	childOpts := child.Options{Log: opts.Log, OwnGroup: true, AtExit: func(pid int) {
+		proc.atExit, _ = ReadIO(pid) // zero if the counters cannot be read
+		stopProxies()
+	}}
+	if spec.SyncDelay > 0 {
+		childOpts.Enter = spec.slowSyncs
+	}
+	if proc.child, err = child.Start(cmd, childOpts); err != nil {
 		return nil, fmt.Errorf("%s: %w", spec.Name, err)
 	}
 	return proc, nil
@@ -109,22 +133,26 @@ func (p *Process) Kill() error {
 }
 
 // ports returns a cluster member's fixed ports, or free ports for a single server.
-func (o Options) ports() (ports, error) {
+func (o Options) ports(spec Spec) (ports, error) {
 	if o.Cluster != nil {
 		return o.Cluster.members[o.Member], nil
 	}
-	return freePorts()
+	return freePorts(spec)
 }
 
-// freePorts reserves two ports.
-func freePorts() (ports, error) {
-	var found [2]string
-	for i := range found {
+// freePorts reserves the ports of a server and its proxies.
+func freePorts(spec Spec) (ports, error) {
+	var p ports
+	wanted := []*string{&p.client, &p.peer}
+	if spec.RoundTrip > 0 {
+		wanted = append(wanted, &p.farClient, &p.farPeer)
+	}
+	for _, address := range wanted {
 		port, err := testports.Free()
 		if err != nil {
 			return ports{}, err
 		}
-		found[i] = testports.At(port)
+		*address = testports.At(port)
 	}
-	return ports{client: found[0], peer: found[1]}, nil
+	return p, nil
 }

@@ -73,9 +73,9 @@ func TestProcessThatEndsByItselfIsAnError(t *testing.T) {
 }
 
 func TestFreePortsDiffer(t *testing.T) {
-	p, err := freePorts()
+	p, err := freePorts(Spec{})
 	if err != nil || p.client == p.peer {
-		t.Errorf("freePorts() = %v, %v, want two different ports", p, err)
+		t.Errorf("freePorts(Spec{}) = %v, %v, want two different ports", p, err)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestClusterFlags(t *testing.T) {
 	seen := map[string]bool{}
 	for i, m := range c.members {
 		o := Options{Dir: "dir", Cluster: c, Member: i}
-		p, err := o.ports()
+		p, err := o.ports(spec)
 		if err != nil || p != m || seen[p.client] || seen[p.peer] || p.client == p.peer {
 			t.Errorf("member %d is at %v, %v, want a place of its own", i, p, err)
 		}

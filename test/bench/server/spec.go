@@ -1,9 +1,11 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/keelson-io/keelson/test/launch"
 )
@@ -16,7 +18,7 @@ const (
 	Keelson  = "keelson"
 	Null     = "null"
 	Before   = "before" // the released version of Keelson
-	Other    = "other"  // the executable of the flag -against
+	Other    = "other"  // the executable of the flag -against or -also
 
 	KineMemory    = "kine-memory"
 	KeelsonMemory = "keelson-memory"
@@ -59,6 +61,10 @@ type Spec struct {
 	Backup bool
 	// Relaxed means that the load "flash" starts the server with --sync=relaxed.
 	Relaxed bool
+	// RoundTrip is the network's latency between the processes, and to Postgres. 0: no proxies are used.
+	RoundTrip time.Duration
+	// SyncDelay is added to each fsync and fdatasync.
+	SyncDelay time.Duration
 	// Env is added to the server's environment.
 	Env []string
 	// args returns the command line. The process runs in its data directory.
@@ -66,7 +72,11 @@ type Spec struct {
 }
 
 // ports are a server's loopback addresses, as host:port.
-type ports struct{ client, peer string }
+type ports struct {
+	client, peer string
+	// farClient and farPeer are the proxies that the server advertises instead. They are empty without Spec.RoundTrip.
+	farClient, farPeer string
+}
 
 // Specs lists the standalone servers in table order. bin is the directory of their binaries.
 // self is the benchmark's executable, which acts as the null server when its first argument is "null".
@@ -99,6 +109,10 @@ func etcdArgs(p ports, o Options) []string {
 	server := launch.Options{Name: "bench", DataDir: filepath.Join(o.Dir, "bench.etcd"), Endpoint: p.client, PeerURL: "http://" + p.peer}
 	if o.Cluster != nil {
 		server.Name, server.InitialCluster = memberName(o.Member), o.Cluster.initial()
+	}
+	if p.farPeer != "" {
+		server.InitialCluster = cmp.Or(server.InitialCluster, server.Name+"=http://"+p.farPeer)
+		server.Flags = []string{"--initial-advertise-peer-urls=http://" + p.farPeer, "--advertise-client-urls=http://" + p.farClient}
 	}
 	return server.Args()
 }
