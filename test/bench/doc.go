@@ -27,6 +27,7 @@
 //	bench -root ../.. -only envtest -rounds 1            20 envtest control planes on each server
 //	bench -root ../.. -keelson /tmp/other -only list     with another build of keelson
 //	bench -root ../.. -table sqlite -only create-100,get-100 -keelson /tmp/new -against /tmp/old   two builds, in turns
+//	bench -root ../.. -table far-raft -only leader-10ms -keelson /tmp/new -also /tmp/old          two builds and etcd, in turns
 //	bench -root ../.. -scale 0.1 -rounds 1               a quick look
 //	bench -root ../.. -table disk -servers before,keelson   against the released version
 //	bench -root ../.. -only create-100 -servers etcd,keelson

@@ -57,6 +57,7 @@ func parse(args []string) (options, error) {
 	tables := flags.String("table", "", "comma-separated tables, of sqlite, postgres, raft, large, kube, disk, start, objects, backup, host, flash, far-raft, far-postgres and millions (default all but the last)")
 	keelson := flags.String("keelson", "", "another executable than .build/bin/keelson to measure as Keelson")
 	against := flags.String("against", "", "a second keelson executable: compare Keelson with it, and with no other server")
+	also := flags.String("also", "", "a second keelson executable: measure it beside the other servers")
 	only := flags.String("only", "", "comma-separated loads (default those of the page)")
 	servers := flags.String("servers", "", "comma-separated servers (default those of the page)")
 	if err := flags.Parse(args); err != nil {
@@ -108,9 +109,12 @@ func parse(args []string) (options, error) {
 	if err := o.narrow(*only, *servers); err != nil {
 		return o, err
 	}
+	if err := o.addOther(*also); err != nil {
+		return o, err
+	}
 	tooFew := slices.ContainsFunc(o.tables, func(t report.Table) bool { return o.roundsOf(t) < t.Rounds() })
 	o.complete = *only == "" && *servers == "" && o.scale == 1 && !tooFew && o.profile == "" &&
-		o.connections == load.Connections && o.flashTime == load.FlashTime && *keelson == "" && *against == ""
+		o.connections == load.Connections && o.flashTime == load.FlashTime && *keelson == "" && *against == "" && *also == ""
 	return o, nil
 }
 
@@ -149,6 +153,28 @@ func (o *options) compareWith(path string) error {
 		other := ours
 		other.Name, other.Title, other.Binary = server.Other, server.Other, path
 		t.Servers, t.Reference, t.Floors = []server.Spec{other, ours}, server.Other, nil
+	}
+	return nil
+}
+
+// addOther adds the executable at path to each table, with Keelson's flags. An empty path changes nothing.
+func (o *options) addOther(path string) error {
+	if path == "" {
+		return nil
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return fmt.Errorf("find the second executable: %w", err)
+	}
+	for i := range o.tables {
+		t := &o.tables[i]
+		ours := slices.IndexFunc(t.Servers, func(s server.Spec) bool { return s.Name == t.Ours })
+		if ours < 0 || t.Reference == server.Other {
+			return fmt.Errorf("%w: -also needs the server %s, and cannot be combined with -against", errUsage, t.Ours)
+		}
+		other := t.Servers[ours]
+		other.Name, other.Title, other.Binary = server.Other, server.Other, path
+		t.Servers = slices.Insert(t.Servers, ours, other)
 	}
 	return nil
 }

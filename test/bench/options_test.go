@@ -25,7 +25,7 @@ func TestParse(t *testing.T) {
 		chosen(o) != "raft: create-100 create-100-all create-1 get-100 get-100-follower watch-10 failover on etcd-raft keelson-raft; kube: kube-pods on etcd keelson;" {
 		t.Errorf("without -all: %s, %v, want what the page shows", chosen(o), err)
 	}
-	for _, args := range [][]string{{"-scale=0.1"}, {"-flash-time=2h"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}, {"-against=other"}} {
+	for _, args := range [][]string{{"-scale=0.1"}, {"-flash-time=2h"}, {"-rounds=1"}, {"-only=list"}, {"-servers=etcd"}, {"-profile=p"}, {"-connections=1"}, {"-keelson=other"}, {"-against=other"}, {"-also=other"}} {
 		if o, err := parse(args); err != nil || o.complete {
 			t.Errorf("%v: whole %v, %v, want a part", args, o.complete, err)
 		}
@@ -38,6 +38,7 @@ func TestParse(t *testing.T) {
 		{[]string{"-only=list"}, "sqlite: list on etcd kine-full kine keelson null; postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
 		{[]string{"-only=list", "-table=postgres"}, "postgres: list on kine-postgres kine-postgres-120 keelson-postgres keelson-postgres-two;"},
 		{[]string{"-only=get-8k,list-all"}, "objects: list-all get-8k on etcd keelson;"},
+		{[]string{"-only=leader-2ms", "-also=old"}, "far-raft: leader-2ms on etcd-raft other keelson-raft;"},
 		{[]string{"-only=failover"}, "raft: failover on etcd-raft before-raft keelson-raft;"},
 		{[]string{"-only=create-1", "-servers=etcd,keelson-raft"}, "sqlite: create-1 on etcd; raft: create-1 on keelson-raft; disk: create-1 on etcd; objects: create-1 on etcd;"},
 		{[]string{"-only=list", "-servers=etcd,keelson-postgres"}, "sqlite: list on etcd; postgres: list on keelson-postgres;"},
@@ -50,7 +51,7 @@ func TestParse(t *testing.T) {
 	if o, err := parse([]string{"-table=postgres"}); err != nil || !o.complete || len(o.tables) != 1 {
 		t.Errorf("one table: %+v, %v, want all of it", o, err)
 	}
-	for _, args := range [][]string{{"-only=none"}, {"-servers=etcd,"}, {"-rounds=0"}, {"-scale=0"}, {"-flash-time=0"}, {"-connections=0"}, {"more"},
+	for _, args := range [][]string{{"-only=none"}, {"-servers=etcd,"}, {"-rounds=0"}, {"-scale=0"}, {"-flash-time=0"}, {"-connections=0"}, {"more"}, {"-also=a", "-against=b"}, {"-also=a", "-servers=etcd"},
 		{"-table=mysql"}, {"-table=postgres", "-servers=etcd"}, {"-only=memory", "-servers=kine-postgres"}} {
 		if _, err := parse(args); !errors.Is(err, errUsage) {
 			t.Errorf("%v: %v, want errUsage", args, err)

@@ -56,14 +56,26 @@ func (r *Results) Excerpt() string {
 	return b.String()
 }
 
-// head returns the first two lines of a table with a column for each server, and one for the ratio.
+// head returns the first two lines of a table with a column for each server, and one for each ratio.
 func (r *Results) head(servers []server.Spec) (titles, rule string) {
 	titles = "| |"
 	for _, s := range servers {
 		titles += " " + s.Title + " |"
 	}
-	titles += fmt.Sprintf(" %s ÷ %s |", r.title(r.Table.Ours), r.title(r.Table.Reference))
-	return titles, "|---|" + strings.Repeat("---:|", len(servers)+1)
+	divisors := r.divisors()
+	for _, name := range divisors {
+		titles += fmt.Sprintf(" %s ÷ %s |", r.title(r.Table.Ours), r.title(name))
+	}
+	return titles, "|---|" + strings.Repeat("---:|", len(servers)+len(divisors))
+}
+
+// divisors returns the servers that have a ratio column: the reference, and a second build of Keelson if there is one.
+func (r *Results) divisors() []string {
+	names := []string{r.Table.Reference}
+	if r.Table.Reference != server.Other && slices.ContainsFunc(r.Table.Servers, func(s server.Spec) bool { return s.Name == server.Other }) {
+		names = append(names, server.Other)
+	}
+	return names
 }
 
 // line returns a row with the columns of head.
@@ -72,12 +84,15 @@ func (r *Results) line(row Row, servers []server.Spec) string {
 	for _, s := range servers {
 		line += " " + cell(row, s.Name) + " |"
 	}
-	ratio := none
-	ours, theirs := row.Values[r.Table.Ours], row.Values[r.Table.Reference]
-	if row.Unit != load.Running && ours.complete() && theirs.complete() {
-		ratio = spread(stats.Ratio(ours, theirs))
+	for _, name := range r.divisors() {
+		ratio := none
+		ours, theirs := row.Values[r.Table.Ours], row.Values[name]
+		if row.Unit != load.Running && ours.complete() && theirs.complete() {
+			ratio = spread(stats.Ratio(ours, theirs))
+		}
+		line += " " + ratio + " |"
 	}
-	return line + " " + ratio + " |"
+	return line
 }
 
 func cell(row Row, name string) string {
