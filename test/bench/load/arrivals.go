@@ -14,6 +14,10 @@ import (
 // arrivalRate is the mean number of requests a second, over all servers.
 const arrivalRate = 300
 
+// maxInFlight limits the unanswered requests. Further ones wait in the client, and that wait counts as latency. Without a limit, a stall
+// makes kine open connections until Postgres refuses them.
+const maxInFlight = 100
+
 // arrivals returns the times of a Poisson process, up to the first one after length. Every call returns the same times.
 func arrivals(length time.Duration) []time.Duration {
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -33,6 +37,7 @@ func (r *Run) driveOpen(ctx context.Context, n *node, p plan, op operation) (*ou
 	var mu sync.Mutex // guards out
 	rng := rand.New(rand.NewPCG(2, 2))
 	group, gctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxInFlight + 1) // one goroutine starts the others
 	begin := time.Now()
 	group.Go(func() error {
 		for i, at := range times {

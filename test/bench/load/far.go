@@ -106,11 +106,24 @@ func (f far) run(ctx context.Context, r *Run) (Figures, error) {
 		return nil, err
 	}
 	defer n.stop(ctx)
+	if r.Spec.Postgres {
+		if err := r.fillPools(ctx, n); err != nil {
+			return nil, err
+		}
+	}
 	out, err := f.measure(ctx, r, n)
 	if err != nil {
 		return nil, err
 	}
 	return Figures{f.name + ".rate": out.rate(), f.name + ".median": out.hist.Quantile(0.5).Seconds(), f.name + ".p99": out.p99()}, nil
+}
+
+// fillPools makes the servers open their connections to Postgres. Requests at a fixed rate would pile up behind an empty pool.
+func (r *Run) fillPools(ctx context.Context, n *node) error {
+	const perServer = 20 // kine needs two connections for each writer
+	ws := &writes{keys: keyspace{resource: "leases", namespaces: 1}, size: smallValue, clients: perServer * len(n.procs)}
+	_, err := r.drive(ctx, n, plan{clients: ws.clients, ops: 8}, ws.create(r.Values))
+	return err
 }
 
 func (f far) measure(ctx context.Context, r *Run, n *node) (*outcome, error) {
@@ -132,7 +145,7 @@ func (f far) measure(ctx context.Context, r *Run, n *node) (*outcome, error) {
 		}
 		op = ws.get(r.Values, farClients)
 	}
-	// The warm-up is not scaled, because opening connections to Postgres takes many round trips.
+	// The warm-up is not scaled, because it must last many round trips.
 	p := plan{clients: ws.clients, warm: warmTime, measure: r.time(writeTime)}
 	profiled := r.profile(ctx, n, p)
 	out, err := drive(ctx, n, p, op)
