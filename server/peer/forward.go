@@ -208,26 +208,64 @@ func (f *forwarder) endIdle() bool {
 	return true
 }
 
-// Forward handles each call in its own goroutine, and sends the answers in batches.
+// keptWorkers is how many goroutines a stream keeps for later calls. Growing the stacks of new ones would take a tenth of a leader's CPU time.
+const keptWorkers = 128
+
+// workers runs calls concurrently. Only one goroutine may call its methods.
+type workers struct {
+	handle  func(*peerpb.Call)
+	idle    chan *peerpb.Call
+	kept    int
+	running sync.WaitGroup
+}
+
+// start never waits for an earlier call.
+func (w *workers) start(c *peerpb.Call) {
+	select {
+	case w.idle <- c:
+		return
+	default:
+	}
+	if w.kept == keptWorkers {
+		w.running.Go(func() { w.handle(c) })
+		return
+	}
+	w.kept++
+	w.running.Go(func() {
+		for c := range w.idle {
+			w.handle(c)
+		}
+	})
+	w.idle <- c
+}
+
+// stop waits for the running calls. It must be called once.
+func (w *workers) stop() {
+	close(w.idle)
+	w.running.Wait()
+}
+
+// Forward handles the calls concurrently, and sends the answers in batches.
 func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.Answers]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
-	var running sync.WaitGroup
-	defer running.Wait()
-	defer cancel()
 	out := answers{wake: make(chan struct{}, 1)}
+	running := workers{idle: make(chan *peerpb.Call), handle: func(c *peerpb.Call) {
+		a, err := s.svc.Answer(ctx, c)
+		if err != nil {
+			a = &peerpb.Answer{Code: uint32(status.Code(err)), Text: status.Convert(err).Message()}
+		}
+		a.Id = c.GetId()
+		out.add(a)
+	}}
+	stop := sync.OnceFunc(running.stop)
+	defer stop()
+	defer cancel()
 	received, failed := readAhead(ctx, stream.Recv)
 	for {
 		select {
 		case calls := <-received:
 			for _, c := range calls.GetCalls() {
-				running.Go(func() {
-					a, err := s.svc.Answer(ctx, c)
-					if err != nil {
-						a = &peerpb.Answer{Code: uint32(status.Code(err)), Text: status.Convert(err).Message()}
-					}
-					a.Id = c.GetId()
-					out.add(a)
-				})
+				running.start(c)
 			}
 		case <-out.wake:
 			if err := out.flush(stream.Send); err != nil {
@@ -237,7 +275,7 @@ func (s *server) Forward(stream grpc.BidiStreamingServer[peerpb.Calls, peerpb.An
 			return nil
 		case <-s.stopping:
 			// Answer the running calls, but start no new ones.
-			running.Wait()
+			stop()
 			if err := out.flush(stream.Send); err != nil {
 				return err
 			}
