@@ -158,8 +158,9 @@ func (s *Store) scanAll(ctx context.Context, values bool, fn func([]drivers.Entr
 // Follow applies the entries that other servers append, until ctx ends. It returns at once if only this server can append.
 func (s *Store) Follow(ctx context.Context) error {
 	for s.followed != nil && ctx.Err() == nil {
-		err := s.followed.Moved(ctx, s.index.Load().End)
-		if err == nil {
+		end := s.index.Load().End
+		err := s.followed.Moved(ctx, end)
+		if err == nil && !s.movesAnyway(ctx, end) {
 			err = s.applyKnown(ctx)
 		}
 		if err != nil && ctx.Err() == nil {

@@ -68,7 +68,8 @@ type Store struct {
 	contended int      // batches lock the log while this is above 0 (turn.go)
 	singles   int      // the number of consecutive batches with one request
 
-	arrivals arrivals
+	arrivals   arrivals
+	awaitsTurn atomic.Bool // set during takeTurn
 }
 
 // Open loads the log and builds the index. Reads work at once. Writes wait until Run is called.

@@ -3,6 +3,7 @@ package sqllog
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
@@ -29,6 +30,8 @@ func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
 	if s.shared == nil || s.contended == 0 {
 		return nil, nil
 	}
+	s.awaitsTurn.Store(true)
+	defer s.awaitsTurn.Store(false)
 	end := s.index.Load().End
 	t, err := s.hold(ctx)
 	if errors.Is(err, drivers.ErrUnresolved) {
@@ -79,4 +82,18 @@ func (s *Store) hold(ctx context.Context) (drivers.Turn, error) {
 			}
 		}
 	}
+}
+
+// turnPatience is how long Store.Follow leaves new entries to a turn.
+const turnPatience = 50 * time.Millisecond
+
+// movesAnyway reports whether the index leaves an end without the help of Store.Follow. A turn reads all new entries, and a second
+// query for them would only slow it down.
+func (s *Store) movesAnyway(ctx context.Context, end drivers.End) bool {
+	if s.awaitsTurn.Load() {
+		ctx, cancel := context.WithTimeout(ctx, turnPatience)
+		defer cancel()
+		_ = s.Await(ctx, end.Position+1)
+	}
+	return s.index.Load().End != end
 }
