@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"math/bits"
 	"math/rand/v2"
 	"net"
 	"sync"
@@ -268,9 +269,14 @@ func (l *Log) abandon(c *conn) {
 	c.Release()
 }
 
-// The driver prepares statements only after the log has reached the position prepareThreshold. A statement prepared earlier would be
-// planned for a tiny table, and Postgres would keep that plan after the table has grown.
-const prepareThreshold = 10_000
+// Postgres keeps the plan of a prepared statement, and a plan for a tiny table may read all of it. So a session drops its plans whenever
+// the log's position has doubled, between these two.
+const tinyLog, largeLog = 1 << 7, 1 << 14
+
+// sizeClass rises when plans must be dropped.
+func (l *Log) sizeClass() int {
+	return bits.Len64(uint64(min(max(l.cache.position(), tinyLog), largeLog)))
+}
 
 // setUpSession applies the driver's settings to the whole session, and turns on prepared statements. Without prepared statements,
 // query planning takes a third of the time of an append. Both steps are skipped if a connection pooler may share the session.
@@ -278,7 +284,7 @@ func (l *Log) setUpSession(ctx context.Context, held *conn) {
 	c := held.pg()
 	p := sessionOf(c)
 	own := l.privateSessions.Load()
-	p.used = own && l.cache.position() >= prepareThreshold
+	p.used = own
 	if own && !p.tuned {
 		// Apply the settings only outside a transaction. If the connection is broken, the next statement reports the error.
 		own = c.TxStatus() == 'I' && run(ctx, c, tuneSessionSQL) == nil
@@ -286,6 +292,10 @@ func (l *Log) setUpSession(ctx context.Context, held *conn) {
 	p.tuned = own
 	if l.db != nil {
 		l.setUpShared(ctx, held)
+	} else if class := l.sizeClass(); own && p.sizeClass != class && !inTransaction(c) {
+		if len(p.names) == 0 || run(ctx, c, "DISCARD PLANS") == nil {
+			p.sizeClass = class
+		}
 	}
 }
 

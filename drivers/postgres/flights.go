@@ -11,7 +11,7 @@ import (
 // flights lets concurrent calls of ReadIndex share queries. A caller always waits for a query that has not begun yet.
 //
 // One connection runs one query after another. If the database is far away, further queries overlap with those. Each of them borrows a
-// free place of Log.reading, and they are spread evenly over a round trip.
+// free place of Log.reading, and from the third on they are spread over a round trip.
 type flights struct {
 	mu       sync.Mutex
 	next     *flight
@@ -78,7 +78,7 @@ func (f *flights) overlap(l *Log) {
 	if f.next == nil || f.paused || 1+f.borrowed >= depth || l.frozen != nil || l.unresolved.Load() != 0 {
 		return
 	}
-	if left := max(window.Gap, l.pace.Distance()/time.Duration(depth)) - time.Since(f.began); left > 0 {
+	if left := max(window.Gap, l.pace.Distance()/time.Duration(depth)) - time.Since(f.began); left > 0 && f.borrowed > 0 {
 		f.paused = true
 		time.AfterFunc(left, func() {
 			f.mu.Lock()

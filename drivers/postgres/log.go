@@ -74,9 +74,9 @@ type Log struct {
 	cache   tailCache
 	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.
 	busy atomic.Bool
-	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened.
-	answeredAt atomic.Int64
-	opened     time.Time
+	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened. newsAt is when one last had entries.
+	answeredAt, newsAt atomic.Int64
+	opened             time.Time
 	// hasPeers is set while this process knows of other servers that use the log. Only then does an append cause a notification.
 	hasPeers atomic.Bool
 	// A send on this channel asks Run to notify the other servers of an append.

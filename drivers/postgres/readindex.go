@@ -114,6 +114,9 @@ func (q *headQuery) publish() {
 	if q.entries && q.follows && q.bounds.Scrubbed <= q.known.Position {
 		batches = q.rows.batches
 	}
+	if len(batches) > 0 {
+		l.newsAt.Store(int64(time.Since(l.opened)))
+	}
 	l.cache.update(q, batches)
 }
 
@@ -176,7 +179,8 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 // expectsNews reports whether a query for the bounds should also ask for new entries. That costs less than a second round trip to a
 // distant database. While appends are in flight, the new entries are this log's own.
 func (l *Log) expectsNews() bool {
-	return l.currentStream() == nil && (l.busy.Load() || l.hasPeers.Load() && l.pace.Reads().Depth > 1)
+	recent := time.Since(l.opened)-time.Duration(l.newsAt.Load()) < time.Second
+	return l.currentStream() == nil && (l.busy.Load() || recent && l.pace.Reads().Depth > 1 || l.cache.lacks(l.cache.knownEnd()))
 }
 
 // resolve settles the outcome of all uncertain writes. It durably increments the fence in the head row, so that none of these writes can

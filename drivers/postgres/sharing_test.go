@@ -174,7 +174,7 @@ func TestManyLogs(t *testing.T) {
 		l.tenancy.mu.Lock()
 		l.tenancy.busyUntil = time.Now().Add(time.Hour)
 		l.tenancy.mu.Unlock()
-		l.cache.signal(drivers.End{Position: prepareThreshold})
+		l.cache.signal(drivers.End{Position: largeLog})
 		kt.OK(t, l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
 			if err := query(ctx, c, l.checkStatement(drivers.End{}), nil); err != nil {
 				return err

@@ -32,13 +32,14 @@ const (
 //
 // pgconn cannot send while it waits for a result. So Submit writes to the socket itself. Only the oldest append uses pgconn.
 type stream struct {
-	log     *Log
-	conn    *conn
-	socket  net.Conn
-	pooled  bool // a pooler may share the session
-	until   time.Time
-	session *prepared
-	names   map[string]string // the prepared statements, by their SQL
+	log       *Log
+	conn      *conn
+	socket    net.Conn
+	pooled    bool // a pooler may share the session
+	until     time.Time
+	session   *prepared
+	sizeClass int
+	names     map[string]string // the prepared statements, by their SQL
 
 	last     chan struct{} // closed when the newest append has its outcome; only Submit uses the field
 	answered time.Time     // when the last outcome was read
@@ -62,11 +63,14 @@ func (l *Log) currentStream() *stream {
 
 // Window implements drivers.Pipeliner. The logs of a Database take turns with single appends while connections are scarce.
 func (l *Log) Window() drivers.Window {
-	if s := l.currentStream(); s != nil && time.Now().After(s.until) || l.db != nil && l.db.lanes.crowded(laneWrites) {
+	if s := l.currentStream(); s != nil && s.expired() || l.db != nil && l.db.lanes.crowded(laneWrites) {
 		return drivers.Window{Depth: 1}
 	}
 	return l.pace.Appends()
 }
+
+// expired reports whether the stream should end, so that its connection is set up again.
+func (s *stream) expired() bool { return time.Now().After(s.until) || s.sizeClass != s.log.sizeClass() }
 
 // Submit implements drivers.Pipeliner.
 func (l *Log) Submit(ctx context.Context, after drivers.End, batch *drivers.Batch) func() error {
@@ -158,6 +162,7 @@ func (s *stream) setUp(ctx context.Context) (err error) {
 	l, c := s.log, s.conn.pg()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.opts.Answer)
 	defer cancel()
+	s.sizeClass = l.sizeClass()
 	l.setUpSession(ctx, s.conn)
 	takeWarning(c)
 	s.socket = c.Conn()

@@ -134,6 +134,8 @@ type prepared struct {
 	names map[string]string // statement names by SQL text
 	used  bool              // whether to use prepared statements; the map above is kept even while this is false
 	tuned bool              // the session is not shared, and tuneSessionSQL has run in it
+	// sizeClass is Log.sizeClass from when the session last had no plans.
+	sizeClass int
 
 	// The other fields are used only in a Database.
 	shared  bool
