@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"cmp"
 	"encoding/binary"
 	"hash/crc32"
 	"os"
@@ -20,9 +21,11 @@ import (
 //
 //	index (8), term (8), CRC-32 of both (4)
 //
-// The file needs no sync, and its errors are ignored: an old, damaged or missing note only proves less. Only the loop uses it.
+// The file needs no sync, and its errors are only logged: an old, damaged or missing note only proves less. Only the loop uses it.
 type commitNote struct {
 	file    *os.File // nil if it cannot be opened; the methods of os.File then return an error
+	failure error    // why it cannot be opened
+	warned  bool     // the last write has failed
 	entry   entryID  // the newest entry with data that is known to be committed
 	written entryID
 	lost    bool // a loss is proven, and is not recorded yet
@@ -38,7 +41,7 @@ func encodeCommitNote(e entryID) (b [commitNoteBytes]byte) {
 }
 
 func openCommitNote(dir string) (c commitNote) {
-	c.file, _ = os.OpenFile(datadir.Committed.Beside(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
+	c.file, c.failure = os.OpenFile(datadir.Committed.Beside(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
 	var b [commitNoteBytes]byte
 	_, _ = c.file.ReadAt(b[:], 0)
 	if e := (entryID{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}); encodeCommitNote(e) == b {
@@ -47,21 +50,31 @@ func openCommitNote(dir string) (c commitNote) {
 	return c
 }
 
-func (c *commitNote) write() {
+func (c *commitNote) write() error {
 	if c.entry == c.written {
-		return
+		return nil
 	}
 	b := encodeCommitNote(c.entry)
-	if _, err := c.file.WriteAt(b[:], 0); err == nil {
-		c.written = c.entry
+	if _, err := c.file.WriteAt(b[:], 0); err != nil {
+		return cmp.Or(c.failure, err)
 	}
+	c.written = c.entry
+	return nil
 }
 
 func (c *commitNote) close() {
 	if !c.lost {
-		c.write()
+		_ = c.write()
 	}
 	_ = c.file.Close()
+}
+
+func (n *node) writeCommitNote() {
+	err := n.commitNote.write()
+	if err != nil && !n.commitNote.warned {
+		n.logger.Warn("the last commit cannot be noted, so the next start could miss a loss at the end of the Raft log", "error", err)
+	}
+	n.commitNote.warned = err != nil
 }
 
 // displacesCommitted reports whether the committed entry e proves that the noted one is lost. Terms never fall along one history,
@@ -82,7 +95,7 @@ func (n *node) detectLoss(entries []*raftpb.Entry) {
 	}
 	if c.lost && len(entries) > 0 && datadir.NoteLoss(n.log.opts.Database.Path) == nil {
 		c.lost = false
-		c.write()
+		n.writeCommitNote()
 		_ = disk.SyncFile(c.file) // or a power cut could bring back a loss that the operator has accepted
 	}
 }
@@ -97,6 +110,6 @@ func (n *node) noteCommitted(entries []*raftpb.Entry) {
 	}
 	// A copy of the directory must not get a note that is newer than its Raft log.
 	if c.entry != c.written && !c.lost && !n.log.outsiders.Active() {
-		c.write()
+		n.writeCommitNote()
 	}
 }
