@@ -32,6 +32,7 @@
 //
 // All methods of a [Log] are safe for concurrent use, but only one Append may run at a time. In a server, only the commit loop calls
 // Append. Cancelling a context stops waits and reads, but does not cancel an Append that has begun to commit.
+// A [Pipeliner] can have several batches in flight.
 //
 // # Ownership of bytes
 //

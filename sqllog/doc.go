@@ -1,6 +1,6 @@
 // Package sqllog is the store: a log, an index over it, and a loop that commits.
 //
-// See loop.go for the commit loop, scrubber.go for scrubbing, and holds.go for what delays it. Other parts of a server learn of changes
+// See loop.go and pipeline.go for the commit loop, scrubber.go for scrubbing, and holds.go for what delays it. Other parts of a server learn of changes
 // through an [Observer]. [Store.Changes] and [Store.Rewound] read the history in the log, including compacted revisions. [Store.Extent]
 // returns the revision from which that history is complete.
 //
@@ -10,7 +10,7 @@
 //
 //	I10 An acknowledged write is durable. Each result was true at some moment while its request was in progress. The store responds
 //	    after it has appended the batch. If there is nothing to append, the store first checks with ReadIndex that the index is current.
-//	I13 The index changes only in the commit loop, and only as a result of entries in the log.
+//	I13 The published index changes only in the commit loop, and only as a result of entries in the log.
 //	I14 A scrub is invisible to clients. The rules HL1 to HL5 in holds.go and SU1 to SU3 in survey.go say what may be scrubbed, and when.
 //	I15 Each commit is published once, whole, and in order.
 //

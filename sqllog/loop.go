@@ -18,7 +18,7 @@ import (
 //
 // One goroutine, Run, makes all changes to the index. Store.Do queues a request and waits. Each batch goes through these steps:
 //
-//  1. Store.collect takes the queued requests. There is no timer. An idle server commits one request at once, and a busy server commits
+//  1. Store.collect takes the queued requests. An idle server commits one request at once, and a busy server commits
 //     the requests that arrived during the last sync.
 //  2. Store.evaluate evaluates the batch on a copy of the index.
 //  3. Store.append writes the entries, provided that the log still ends where the index does. If there are no entries, nothing is
