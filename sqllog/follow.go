@@ -214,6 +214,24 @@ func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	return nil
 }
 
+// seenPatience is how long applySeen waits for a position before it asks for the end of the log again.
+const seenPatience = 2 * time.Second
+
+// applySeen applies the log up to a position that a reader has seen. A failover may have taken that position from a shared log since,
+// and the wait for it would block the only goroutine that can append.
+func (s *Store) applySeen(ctx context.Context, position int64) error {
+	if s.shared == nil {
+		return s.applyUpTo(ctx, position)
+	}
+	bounded, cancel := context.WithTimeout(ctx, seenPatience)
+	defer cancel()
+	err := s.applyUpTo(bounded, position)
+	if err != nil && bounded.Err() != nil {
+		return s.catchUp(ctx)
+	}
+	return err
+}
+
 // applyUpTo applies the log to the index, at least up to a position.
 func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	ix := s.index.Load()

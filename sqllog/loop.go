@@ -49,18 +49,24 @@ type edit struct {
 // to avoid a timer per request.
 type batchTimeout struct{ c chan struct{} }
 
-// startTimeout begins the wait for a batch. If the call of stop comes too late, the waiting callers get ErrTimeout and the health checks fail.
-func (s *Store) startTimeout() (stop func()) {
+// startTimeout begins the wait for a batch, unless one has begun. If stopTimeout comes too late, the waiting callers get ErrTimeout and
+// the health checks fail.
+func (s *Store) startTimeout() {
+	if s.timeout != nil {
+		return
+	}
 	current := s.timedOut.Load()
-	timer := time.AfterFunc(s.opts.Timeout, func() {
+	s.timeout = time.AfterFunc(s.opts.Timeout, func() {
 		s.notWritable(ErrTimeout)
 		close(current.c)
 	})
-	return func() {
-		if !timer.Stop() {
-			s.timedOut.Store(&batchTimeout{make(chan struct{})})
-		}
+}
+
+func (s *Store) stopTimeout() {
+	if s.timeout != nil && !s.timeout.Stop() {
+		s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	}
+	s.timeout = nil
 }
 
 // Run is the commit loop. When ctx ends, Run answers the batches that it has sent, and returns.
@@ -147,7 +153,7 @@ func (s *Store) hasRoom(requests, bytes int) bool {
 // commit runs all steps for one batch. If the log must be locked (takeTurn), commit locks it before collecting the batch. So requests
 // that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
-	stopTimeout := s.startTimeout()
+	s.startTimeout()
 	turn, err := s.takeTurn(context.WithoutCancel(ctx))
 	d := newDecision(s.collect(batch))
 	if d.turn = turn; err != nil {
@@ -155,7 +161,7 @@ func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	} else {
 		err = s.decide(d.traced(ctx), d)
 	}
-	stopTimeout()
+	s.stopTimeout()
 	s.finish(d, err)
 	return d.calls
 }
@@ -369,7 +375,7 @@ func (s *Store) runEdit(ctx context.Context, e edit) error {
 	// Ignore cancellation. Otherwise a shutdown would interrupt the reads below, and be recorded as a storage failure.
 	ctx = context.WithoutCancel(ctx)
 	if e.fn == nil {
-		if err := s.applyUpTo(ctx, e.upTo); err != nil {
+		if err := s.applySeen(ctx, e.upTo); err != nil {
 			return s.writeFailed(err)
 		}
 		return nil

@@ -22,7 +22,7 @@ import (
 //	what readers see    oldest                    tip
 //
 // Store.launch does the steps 1 to 3, and Store.land does the steps 4 and 5 for the oldest flight. The pipeline handles only success.
-// After any failure it takes no new batch, and runs empty. Store.whenEmpty then gives the unfinished requests to Store.decide.
+// After any failure it takes no new batch, and drains. Store.whenEmpty then gives the unfinished requests to Store.decide.
 //
 //	FL1  Only the commit loop sees the index and the values of a flight. While there are flights, only a landing changes the published index.
 //	FL2  A flight lands only if it is durable, and if the published index ends where the flight began. So no result depends on a batch
@@ -54,8 +54,7 @@ type pipeline struct {
 	// failed has the batches that could not land, in their order.
 	failed []*decision
 	// parked has the edits that wait for a landing, or for an empty pipeline.
-	parked      []edit
-	stopTimeout func() // set while there are flights
+	parked []edit
 }
 
 func (p *pipeline) newest() *flight { return p.flights[len(p.flights)-1] }
@@ -98,9 +97,8 @@ func (s *Store) launch(ctx context.Context, first *call) {
 	f := &flight{decision: newDecision(s.collect([]*call{first})), published: base.End, done: make(chan struct{})}
 	if f.ahead = len(p.flights); f.ahead > 0 {
 		base, begunIn = p.newest().tip, p.newest().begunIn
-	} else {
-		p.stopTimeout = s.startTimeout()
 	}
+	s.startTimeout()
 	ctx = f.traced(context.WithoutCancel(ctx))
 	if s.divergedErr() != nil || s.evaluate(ctx, f.decision, base, begunIn) != nil {
 		p.failed = append(p.failed, f.decision)
@@ -153,8 +151,8 @@ func (s *Store) land() {
 		s.setAside(f)
 		return
 	}
-	p.stopTimeout()
-	p.stopTimeout = s.startTimeout()
+	s.stopTimeout()
+	s.startTimeout() // for the next flight
 	if f.batch != nil {
 		s.appended(f.decision)
 	}
@@ -200,13 +198,11 @@ func (s *Store) answerIfReached(e edit) bool {
 
 // whenEmpty does the work that has waited for an empty pipeline.
 func (s *Store) whenEmpty(ctx context.Context) {
-	p := &s.pipeline
 	again := s.resolveFailed(ctx)
-	if p.stopTimeout != nil {
-		p.stopTimeout()
-		p.stopTimeout = nil
+	if len(again) > 0 { // readers must not wait for the retry
+		s.runParked(ctx, func(e edit) bool { return e.fn == nil })
 	}
-	for len(again) > 0 && ctx.Err() == nil { // after a stop the callers get ErrStopped
+	for len(again) > 0 {
 		n, size := 0, 0
 		for ; n < len(again) && s.hasRoom(n, size); n++ {
 			size += again[n].size
@@ -214,12 +210,19 @@ func (s *Store) whenEmpty(ctx context.Context) {
 		s.commit(ctx, again[:n:n])
 		again = again[n:]
 	}
-	for _, e := range p.parked {
-		if ctx.Err() == nil {
-			e.done <- s.runEdit(ctx, e)
+	s.stopTimeout()
+	s.runParked(ctx, func(edit) bool { return true })
+}
+
+// runParked runs the parked edits that are due. After a stop it runs none, and their callers get ErrStopped.
+func (s *Store) runParked(ctx context.Context, due func(edit) bool) {
+	s.pipeline.parked = slices.DeleteFunc(s.pipeline.parked, func(e edit) bool {
+		if !due(e) || ctx.Err() != nil {
+			return false
 		}
-	}
-	p.parked = nil
+		e.done <- s.runEdit(ctx, e)
+		return true
+	})
 }
 
 // resolveFailed answers the failed batches that are in the log, or may be. It returns the calls of the others (FL4).

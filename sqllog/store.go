@@ -62,7 +62,8 @@ type Store struct {
 	// diverged is set when the log has lost or replaced entries that this server has served. It is never cleared.
 	diverged atomic.Pointer[error]
 	// Only the commit loop uses these fields.
-	begunIn   tenure // in which this server has last begun a generation
+	begunIn   tenure      // in which this server has last begun a generation
+	timeout   *time.Timer // runs while a batch is unanswered
 	pipeline  pipeline
 	doubts    []*doubt // the last appends, while their outcome is unknown
 	contended int      // batches lock the log while this is above 0 (turn.go)

@@ -65,9 +65,9 @@ func TestAppendAsLongAsTheTimeout(t *testing.T) {
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	for range 20_000 {
 		before := s.timedOut.Load()
-		stop := s.startTimeout()
+		s.startTimeout()
 		time.Sleep(time.Microsecond)
-		stop()
+		s.stopTimeout()
 		select {
 		case <-before.c:
 		default:

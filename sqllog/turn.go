@@ -11,7 +11,7 @@ import (
 
 // Turns on a shared log
 //
-// An append takes one round trip, a turn two, and a conflict with its turn three. So turns pay while more than half of the batches
+// An append takes one round trip, a turn two, and a conflict with its turn three or four. So turns pay while about half of the batches
 // would meet a conflict. Store.contended estimates that: a turn that finds entries of others raises it, and any other turn lowers it.
 
 // maxContended is the most turns that a server takes after the others have stopped writing.
