@@ -270,7 +270,7 @@ func (l *Log) abandon(c *conn) {
 }
 
 // Postgres keeps the plan of a prepared statement, and a plan for a tiny table may read all of it. So a session drops its plans whenever
-// the log's position has doubled, between these two.
+// the log's position has doubled, from tinyLog up to largeLog.
 const tinyLog, largeLog = 1 << 7, 1 << 14
 
 // sizeClass rises when plans must be dropped.

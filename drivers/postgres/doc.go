@@ -53,7 +53,7 @@
 //
 // The rules of package drivers apply. At most [Options.Connections] connections are open. Appends and Hold use one, and all
 // callers of ReadIndex share another. Two are reserved for housekeeping, and one for LISTEN. Values, Scan and Follow share
-// the rest, and always get at least one. ReadIndex borrows those that are free if the database is far away.
+// the rest, and always get at least one. ReadIndex borrows the others while they are free, if the database is far away.
 //
 // Log.Run sends and receives notifications of appends, and polls the log's end. Without Run,
 // the log notices other servers' appends only during a read.

@@ -71,7 +71,7 @@ func (f *flights) run(l *Log) {
 // overlap starts the next query beside the running ones, if it can. Otherwise flights.run takes it. The caller holds f.mu.
 func (f *flights) overlap(l *Log) {
 	window := l.pace.Reads()
-	depth := min(window.Depth, 1+cap(l.reading))
+	depth := min(window.Depth, cap(l.reading)) // one place stays for values
 	if l.db != nil {
 		depth = min(depth, cap(l.tenancy.places[laneQuick]))
 	}

@@ -95,7 +95,7 @@ func (t *tenancy) countCall() (busy bool) {
 func (l *Log) setUpShared(ctx context.Context, c *conn) {
 	p := sessionOf(c.pg())
 	p.shared, p.brief = true, c.place.lane.brief()
-	p.used = p.used && l.cache.position() >= largeLog && l.tenancy.countCall() // a small log would have to drop the plans of all
+	p.used = p.used && l.cache.position() >= largeLog && l.tenancy.countCall() // DISCARD PLANS for a growing log would hit the other logs too
 	if p.used && len(p.names) >= mostPrepared && time.Since(p.cleared) >= clearEvery && !inTransaction(c.pg()) {
 		// If the connection is broken, the next statement reports the error.
 		if run(ctx, c.pg(), "DEALLOCATE ALL") == nil {
