@@ -1,0 +1,579 @@
+package sqllog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+	"github.com/keelson-io/keelson/test/simtime"
+)
+
+// farLog is a drivers.Pipeliner that leaves each submitted batch to the test. Append works at once.
+type farLog struct {
+	hookedLog
+	t        *testing.T
+	window   drivers.Window
+	sent     chan *sentBatch
+	inFlight atomic.Int64
+}
+
+type sentBatch struct {
+	log     *farLog
+	after   drivers.End
+	batch   *drivers.Batch
+	outcome chan error
+}
+
+func (l *farLog) Window() drivers.Window { return l.window }
+
+func (l *farLog) Submit(_ context.Context, after drivers.End, batch *drivers.Batch) func() error {
+	b := &sentBatch{l, after, batch, make(chan error, 1)}
+	l.inFlight.Add(1)
+	l.sent <- b
+	return func() error {
+		defer l.inFlight.Add(-1)
+		select {
+		case err := <-b.outcome:
+			return err
+		case <-l.t.Context().Done():
+			return drivers.ErrUncertain
+		}
+	}
+}
+
+func (l *farLog) Append(ctx context.Context, after drivers.End, batch *drivers.Batch) error {
+	if l.inFlight.Load() > 0 {
+		l.t.Error("Append was called with batches in flight")
+	}
+	return l.hookedLog.Append(ctx, after, batch)
+}
+
+func (l *farLog) Hold(ctx context.Context) (drivers.Turn, error) {
+	if l.inFlight.Load() > 0 {
+		l.t.Error("Hold was called with batches in flight")
+	}
+	return l.hookedLog.Hold(ctx)
+}
+
+// arrive offers the batch to the log. The server learns nothing until answer is called.
+func (b *sentBatch) arrive() error {
+	return b.log.Shared.Append(context.Background(), b.after, b.batch)
+}
+
+func (b *sentBatch) answer(err error) {
+	b.outcome <- err
+	synctest.Wait()
+}
+
+func (b *sentBatch) complete() { b.answer(b.arrive()) }
+
+// farServer is a server on a farLog.
+type farServer struct {
+	*server
+	far *farLog
+}
+
+func startFar(t *testing.T, mem *memory.Store, change ...func(*Options)) farServer {
+	far := &farLog{t: t, window: drivers.Window{Depth: 8}, sent: make(chan *sentBatch, 64)}
+	wrap := func(o *Options) {
+		far.Shared = o.Log.(drivers.Shared)
+		o.Log = far
+	}
+	return farServer{start(t, mem, append([]func(*Options){wrap}, change...)...), far}
+}
+
+// onFar runs a test on simulated time. It then compares the server with one that loads the log.
+func onFar(t *testing.T, test func(*testing.T, farServer), change ...func(*Options)) {
+	simtime.Test(t, func(t *testing.T) {
+		s := startFar(t, memory.NewStore(), change...)
+		test(t, s)
+		s.checkSame(start(t, s.mem))
+		s.checkPublished()
+		checkLog(t, s.mem)
+	})
+}
+
+// pending is a call that runs in the background.
+type pending struct {
+	*sentBatch // set by farServer.fly
+	t          *testing.T
+	done       atomic.Bool
+	response   any
+	err        error
+}
+
+// begin returns when the call has ended, or is blocked.
+func (s farServer) begin(call func() (any, error)) *pending {
+	p := &pending{t: s.t}
+	go func() {
+		p.response, p.err = call()
+		p.done.Store(true)
+	}()
+	synctest.Wait()
+	return p
+}
+
+func (s farServer) ask(request any) *pending {
+	return s.begin(func() (any, error) { return s.do(request) })
+}
+
+func (s farServer) beginGet(key string) *pending {
+	return s.begin(func() (any, error) {
+		_, values, err := s.Range(s.t.Context(), &pb.RangeRequest{Key: []byte(key)})
+		return string(slices.Concat(values...)), err
+	})
+}
+
+// fly sends a request that must become a batch in flight.
+func (s farServer) fly(request any) *pending {
+	s.t.Helper()
+	p := s.ask(request)
+	p.sentBatch = s.nextBatch()
+	return p
+}
+
+func (s farServer) nextBatch() *sentBatch {
+	s.t.Helper()
+	s.wantSent(1)
+	return <-s.far.sent
+}
+
+func (s farServer) wantSent(want int) {
+	s.t.Helper()
+	if got := len(s.far.sent); got != want {
+		s.t.Fatalf("got %d new batches in flight, want %d", got, want)
+	}
+}
+
+// wantWritten checks the values of all published events.
+func (s farServer) wantWritten(want ...string) {
+	s.t.Helper()
+	if got := s.writtenValues(); !slices.Equal(got, want) {
+		s.t.Fatalf("published %q, want %q", got, want)
+	}
+}
+
+func (s farServer) writtenValues() (values []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, ev := range s.events {
+		values = append(values, string(ev.Value))
+	}
+	return values
+}
+
+func (p *pending) wantWaiting() {
+	p.t.Helper()
+	if synctest.Wait(); p.done.Load() {
+		p.t.Fatalf("the call has returned too early: %v, %v", p.response, p.err)
+	}
+}
+
+// want checks that the call has ended with this error, which may be nil. It returns the response.
+func (p *pending) want(err error) any {
+	p.t.Helper()
+	if synctest.Wait(); !p.done.Load() {
+		p.t.Fatal("the call still waits")
+	}
+	if !errors.Is(p.err, err) {
+		p.t.Fatalf("got the error %v, want %v", p.err, err)
+	}
+	return p.response
+}
+
+// wantFound checks the value that a get or a create has found. A create that succeeds finds "".
+func (p *pending) wantFound(want string) {
+	p.t.Helper()
+	got, _ := p.want(nil).(string)
+	if txn, ok := p.response.(*pb.TxnResponse); ok && !txn.Succeeded {
+		got = string(txn.Responses[0].GetResponseRange().Kvs[0].Value)
+	}
+	if got != want {
+		p.t.Fatalf("found %q, want %q", got, want)
+	}
+}
+
+// FL1, FL2: flights are invisible, and land in their order even if the acknowledgements come in another.
+func TestFlightsLandInOrder(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		a, b := s.fly(put("k", "a")), s.fly(put("k", "b"))
+		s.beginGet("k").wantFound("")
+		slow := a.arrive()
+		b.complete()
+		a.wantWaiting()
+		b.wantWaiting()
+		s.wantWritten()
+		a.answer(slow)
+		a.want(nil)
+		b.want(nil)
+		s.wantWritten("a", "b")
+	})
+}
+
+// FL2: a failed compare or an error that has seen a flight holds only if that flight lands.
+func TestFlightSeenByRefusals(t *testing.T) {
+	t.Run("the flight lands", func(t *testing.T) {
+		onFar(t, func(t *testing.T, s farServer) {
+			a, second := s.fly(put("k", "a")), s.ask(create("k", "b"))
+			second.wantWaiting()
+			a.complete()
+			second.wantFound("a")
+		})
+	})
+	t.Run("the flight is lost", func(t *testing.T) {
+		onFar(t, func(t *testing.T, s farServer) {
+			a, grant := s.fly(put("k", "a")), s.fly(&pb.LeaseGrantRequest{ID: 7, TTL: 60})
+			second, secondGrant := s.ask(create("k", "b")), s.ask(&pb.LeaseGrantRequest{ID: 7, TTL: 60})
+			s.log.Inject(memory.OpReadIndex, memory.Fault{Err: drivers.ErrNoQuorum})
+			a.answer(drivers.ErrUncertain)
+			grant.answer(drivers.ErrUncertain)
+			second.wantFound("")
+			secondGrant.want(nil)
+			s.wantWritten("b")
+		})
+	})
+}
+
+// FL3: another server deletes a key while the acknowledgement of its put is on the way. A later create must succeed.
+func TestFlightWithSlowAcknowledgement(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		a := s.fly(put("k", "a"))
+		slow := a.arrive()
+		foreign(t, s.mem, deleting("k"))
+		second := s.ask(create("k", "b"))
+		later := s.fly(put("j", "c")) // ends at the same position as the delete
+		a.answer(slow)
+		a.want(nil)
+		later.complete()
+		second.wantFound("")
+		s.wantWritten("a", "", "b", "c")
+	})
+}
+
+// FL3: a slow ReadIndex may see a later flight. That is no conflict.
+func TestFlightOvertakesReadIndex(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		s.fly(put("k", "a")).complete()
+		slow := make(chan struct{})
+		s.log.Inject(memory.OpReadIndex, memory.Fault{Hold: slow})
+		second := s.ask(create("k", "b"))
+		s.fly(put("k", "c")).complete()
+		close(slow)
+		second.wantFound("a")
+	})
+}
+
+// FL3: an end before the published one means that the log has lost entries.
+func TestFlightOnRewoundLog(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := startFar(t, memory.NewStore())
+		s.fly(put("j", "a")).complete()
+		kept := s.Index().End.Position
+		s.fly(put("k", "b")).complete()
+		if err := s.mem.Rewind(kept); err != nil {
+			t.Fatal(err)
+		}
+		s.ask(create("k", "c")).want(drivers.ErrDiverged)
+	})
+}
+
+// FL1: compares see the values in flight. Those values are forgotten if another server takes their positions.
+func TestFlightValues(t *testing.T) {
+	for _, lands := range []bool{true, false} {
+		t.Run(fmt.Sprint("lands=", lands), func(t *testing.T) {
+			onFar(t, func(t *testing.T, s farServer) {
+				s.fly(put("k2", "same")).complete()
+				a := s.fly(create("k1", "same"))
+				s.ask(create("k1", "no entries"))
+				b, c := s.fly(put("j", "other")), s.fly(put("k3", "same"))
+				all := valueIs("k1", "same")
+				all.RangeEnd = []byte("k4")
+				txn := s.fly(&pb.TxnRequest{Compare: []*pb.Compare{all, valueIs("j", "other")}, Success: create("l", "v").Success})
+				if !lands {
+					foreign(t, s.mem, put("k1", "theirs"))
+				}
+				for _, p := range []*pending{a, b, c, txn} {
+					p.complete()
+				}
+				if got := txn.want(nil).(*pb.TxnResponse).Succeeded; got != lands {
+					t.Errorf("the compare is %v, want %v", got, lands)
+				}
+			})
+		})
+	}
+}
+
+// FL4: of three flights, a prefix is in the log. Each request is done once, or its outcome stays unknown.
+func TestFlightsFail(t *testing.T) {
+	unknown, conflict := drivers.ErrUncertain, drivers.ErrConflict
+	for name, c := range map[string]struct {
+		arrived        int
+		outcomes, want [3]error
+		unreadable     bool // the search for the batches fails
+		written        string
+	}{
+		"none arrived":        {outcomes: [3]error{unknown, unknown, unknown}, written: "x a b c d"},
+		"one arrived":         {arrived: 1, outcomes: [3]error{unknown, unknown, unknown}, written: "a x b c d"},
+		"two arrived":         {arrived: 2, outcomes: [3]error{nil, unknown, conflict}, written: "a b x c d"},
+		"all arrived":         {arrived: 3, outcomes: [3]error{unknown, unknown, unknown}, written: "a b c x d"},
+		"success after doubt": {arrived: 3, outcomes: [3]error{unknown, nil, nil}, written: "a b c x d"},
+		"refused":             {arrived: 1, outcomes: [3]error{nil, drivers.ErrNoSpace, conflict}, written: "a x b c d"},
+		"unreadable": {
+			arrived: 1, outcomes: [3]error{unknown, unknown, conflict}, unreadable: true, want: [3]error{unknown, unknown, nil}, written: "a x c d",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFar(t, func(t *testing.T, s farServer) {
+				flights := []*pending{s.fly(put("k", "a")), s.fly(put("k", "b")), s.fly(put("k", "c"))}
+				for _, f := range flights[:c.arrived] {
+					if err := f.arrive(); err != nil {
+						t.Fatal(err)
+					}
+				}
+				foreign(t, s.mem, put("k", "x"))
+				if c.unreadable {
+					s.log.Inject(memory.OpReadIndex, memory.Fault{Err: errors.New("no connection")})
+				}
+				flights[0].answer(c.outcomes[0])
+				flights[1].answer(c.outcomes[1])
+				queued := s.ask(put("k", "d"))
+				s.wantSent(0)
+				flights[2].answer(c.outcomes[2])
+				if c.arrived == len(flights) { // there is no retry that the queued request could join
+					s.nextBatch().complete()
+				}
+				for i, f := range flights {
+					f.want(c.want[i])
+				}
+				queued.want(nil)
+				s.wantWritten(strings.Fields(c.written)...)
+			})
+		})
+	}
+}
+
+// FL4: the outcomes stay unknown if the log is scrubbed before the server can look for the batches.
+func TestFlightsScrubbed(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		s := startFar(t, memory.NewStore())
+		a, b := s.fly(put("k", "a")), s.fly(put("k", "b"))
+		if err := errors.Join(a.arrive(), b.arrive()); err != nil {
+			t.Fatal(err)
+		}
+		other := start(t, s.mem)
+		other.must(put("k", "theirs"))
+		overtake(other)
+		a.answer(drivers.ErrUncertain)
+		b.answer(drivers.ErrUncertain)
+		a.want(drivers.ErrUncertain)
+		b.want(drivers.ErrUncertain)
+		s.beginGet("k").wantFound("theirs")
+	})
+}
+
+// FL5: the bytes of entries count, and so do those of requests that append nothing.
+func TestFlightsAreBoundedInBytes(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		for range 3 {
+			a := s.fly(put("k", strings.Repeat("a", 600)))
+			s.begin(func() (any, error) { return s.Do(t.Context(), create("k", "b"), 600) })
+			queued := s.ask(put("k", "c"))
+			s.wantSent(0)
+			a.complete()
+			s.nextBatch().complete()
+			queued.want(nil)
+		}
+	}, func(o *Options) { o.MaxBatchBytes = 1000 })
+}
+
+func TestFlightsKeepToWindow(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		a := s.fly(put("k", "a"))
+		s.ask(put("k", "b"))
+		s.wantSent(0)
+		elapse(time.Second)
+		b := s.nextBatch()
+		s.ask(put("k", "c"))
+		elapse(time.Second)
+		s.wantSent(0)
+		a.complete()
+		c := s.nextBatch()
+		b.complete()
+		c.complete()
+		s.wantWritten("a", "b", "c")
+	}, func(o *Options) { o.Log.(*farLog).window = drivers.Window{Depth: 2, Gap: time.Second} })
+}
+
+// Each term begins one generation, even if the flight that began it is refused.
+func TestFlightsBeginOneGeneration(t *testing.T) {
+	var term atomic.Uint64
+	onFar(t, func(t *testing.T, s farServer) {
+		for i, refused := range []bool{false, true, false} {
+			term.Add(1)
+			a := s.fly(put("k", "a"))
+			s.ask(create("k", "no entries"))
+			b := s.fly(put("k", "b"))
+			if refused {
+				a.answer(drivers.ErrNoSpace)
+			} else {
+				a.complete()
+			}
+			b.complete()
+			s.fly(put("k", "c")).complete()
+			if got := s.Index().Lineage(); got == nil || len(got.Generations) != i+1 {
+				t.Fatalf("the lineage is %+v, want %d generations", got, i+1)
+			}
+		}
+	}, func(o *Options) { o.Lineage, o.Term = true, term.Load })
+}
+
+// FL1: Prune waits for an empty pipeline, and new writes cannot starve it.
+func TestFlightsAndPrune(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		s.fly(put("k", "a")).complete()
+		s.fly(put("k", "b")).complete()
+		s.fly(compact(s.Index().Rev)).complete()
+		c := s.fly(put("k", "c"))
+		pruned := s.begin(func() (any, error) { return s.Prune(t.Context(), context.Context.Err) })
+		pruned.wantWaiting()
+		s.ask(put("k", "d"))
+		s.wantSent(0)
+		c.complete()
+		s.nextBatch().complete()
+		if first, second := pruned.want(nil), s.prune(); first != 1 || second != 0 {
+			t.Errorf("pruned %d and then %d entries, want 1 and 0", first, second)
+		}
+	})
+}
+
+// A read waits only for the flights that are in the log. It holds up writes only if it needs the entries of another server.
+func TestFlightsAndReads(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		a := s.fly(put("k", "a"))
+		slow := a.arrive()
+		read := s.beginGet("k")
+		b := s.fly(put("k", "b"))
+		read.wantWaiting()
+		a.answer(slow)
+		read.wantFound("a")
+
+		slow = b.arrive()
+		foreign(t, s.mem, put("k", "theirs"))
+		read = s.beginGet("k")
+		s.ask(put("k", "c"))
+		s.wantSent(0)
+		b.answer(slow)
+		read.wantFound("theirs")
+
+		foreign(t, s.mem, put("j", "in the place of c"))
+		read = s.beginGet("j")
+		s.nextBatch().complete()
+		read.wantFound("in the place of c")
+	})
+}
+
+// A pipeline that is never empty does not time out. One that hangs does, and then recovers.
+func TestFlightsTimeOut(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		oldest := s.fly(put("k", "a"))
+		for _, value := range []string{"b", "c", "d", "e"} {
+			elapse(s.opts.Timeout / 3)
+			next := s.fly(put("k", value))
+			oldest.complete()
+			oldest.want(nil)
+			oldest = next
+		}
+		newest := s.fly(put("k", "f"))
+		elapse(s.opts.Timeout)
+		oldest.want(ErrTimeout)
+		newest.want(ErrTimeout)
+		if err := s.Failure(); !errors.Is(err, ErrTimeout) {
+			t.Errorf("Failure() = %v, want ErrTimeout", err)
+		}
+		oldest.complete()
+		newest.complete()
+		elapse(2 * s.opts.Timeout)
+		if err := s.Failure(); err != nil {
+			t.Errorf("Failure() = %v, want nil", err)
+		}
+		last := s.fly(put("k", "g"))
+		last.complete()
+		last.want(nil)
+		s.wantWritten("a", "b", "c", "d", "e", "f", "g")
+	})
+}
+
+// A stopping server answers its flights, and retries nothing.
+func TestFlightsAtStop(t *testing.T) {
+	t.Run("unknown", func(t *testing.T) { testFlightsAtStop(t, drivers.ErrUncertain, drivers.ErrUncertain) })
+	t.Run("refused", func(t *testing.T) { testFlightsAtStop(t, drivers.ErrNoSpace, ErrStopped) })
+}
+
+func testFlightsAtStop(t *testing.T, outcome, want error) {
+	onFar(t, func(t *testing.T, s farServer) {
+		a, b, c := s.fly(put("k", "a")), s.fly(put("k", "b")), s.fly(put("k", "c"))
+		stopped := s.begin(func() (any, error) { s.stop(); return nil, nil })
+		queued := s.ask(put("k", "d"))
+		a.complete()
+		b.answer(outcome)
+		stopped.wantWaiting()
+		c.complete()
+		stopped.want(nil)
+		a.want(nil)
+		b.want(want)
+		c.want(ErrStopped)
+		queued.want(ErrStopped)
+		s.wantWritten("a")
+		if err := s.Failure(); err != nil {
+			t.Errorf("Failure() = %v, want nil", err)
+		}
+	})
+}
+
+// A server applies entries for its readers while it waits for its turn. The bounds of an expired turn are then behind the index.
+func TestReadsWhileWaitingForTurn(t *testing.T) {
+	for _, expired := range []bool{false, true} {
+		t.Run(fmt.Sprint("expired=", expired), func(t *testing.T) {
+			onFar(t, func(t *testing.T, s farServer) {
+				granted := make(chan struct{})
+				grant := sync.OnceFunc(func() { close(granted) })
+				defer grant()
+				s.far.hold = func(ctx context.Context) (drivers.Turn, error) {
+					s.far.hold = nil
+					if !expired {
+						<-granted
+						return s.log.Hold(ctx)
+					}
+					turn, err := s.log.Hold(ctx)
+					turn.Release()
+					<-granted
+					return turn, err
+				}
+				write := s.fly(put("k", "ours"))
+				foreign(t, s.mem, put("k", "x"))
+				write.complete()
+				edited := s.begin(func() (any, error) { return nil, s.edit(t.Context(), edit{fn: func(*mvcc.Builder) {}}) })
+				foreign(t, s.mem, put("k", "y"))
+				s.beginGet("k").wantFound("y")
+				write.wantWaiting()
+				edited.wantWaiting()
+				grant()
+				write.want(nil)
+				edited.want(nil)
+				s.wantWritten("x", "y", "ours")
+			})
+		})
+	}
+}
