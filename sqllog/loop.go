@@ -155,7 +155,10 @@ func (s *Store) hasRoom(requests, bytes int) bool {
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	s.startTimeout()
 	turn, err := s.takeTurn(context.WithoutCancel(ctx))
-	d := newDecision(s.collect(batch))
+	if ctx.Err() == nil {
+		batch = s.collect(batch)
+	}
+	d := newDecision(batch)
 	if d.turn = turn; err != nil {
 		err = s.writeFailed(err)
 	} else {

@@ -33,7 +33,7 @@ type Options struct {
 	MaxBatchBytes    int
 	// MaxWaiting limits the queue of the commit loop. Store.Do blocks while the queue is full. Default 4,096.
 	MaxWaiting int
-	// Timeout is how long a batch may take. After that time, the batch's requests and all queued requests fail
+	// Timeout is how long the oldest batch may take. After that time, all unanswered requests fail
 	// with ErrTimeout. Default 7 s.
 	Timeout time.Duration
 	// Observers are told of the store's changes, in this order. Optional.

@@ -515,13 +515,53 @@ func TestFlightsTimeOut(t *testing.T) {
 	})
 }
 
-// A stopping server answers its flights, and retries nothing.
-func TestFlightsAtStop(t *testing.T) {
-	t.Run("unknown", func(t *testing.T) { testFlightsAtStop(t, drivers.ErrUncertain, drivers.ErrUncertain) })
-	t.Run("refused", func(t *testing.T) { testFlightsAtStop(t, drivers.ErrNoSpace, ErrStopped) })
+// The retry of a flight holds up no reader, and gets no new timeout.
+func TestFlightRetryWaitsForLock(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		write := s.fly(put("k", "ours"))
+		foreign(t, s.mem, put("k", "theirs"))
+		read := s.beginGet("k")
+		locked := make(chan struct{})
+		unlock := sync.OnceFunc(func() { close(locked) })
+		defer unlock()
+		s.log.Inject(memory.OpHold, memory.Fault{Hold: locked})
+		elapse(s.opts.Timeout / 2)
+		write.complete()
+		read.wantFound("theirs")
+		elapse(s.opts.Timeout / 2)
+		write.want(ErrTimeout)
+		unlock()
+		synctest.Wait()
+	})
 }
 
-func testFlightsAtStop(t *testing.T, outcome, want error) {
+// A reader has seen a flight in the log, which a failover then loses. The loop must not wait for that position.
+func TestFlightLostAfterReaderSawIt(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		s.fly(put("k", "a")).complete()
+		write := s.fly(put("k", "b"))
+		arrived := write.arrive()
+		read := s.beginGet("k")
+		if err := errors.Join(arrived, s.mem.Rewind(s.Index().End.Position)); err != nil {
+			t.Fatal(err)
+		}
+		write.answer(drivers.ErrUncertain)
+		elapse(seenPatience)
+		read.wantFound("a")
+		write.want(nil)
+		s.wantWritten("a", "b")
+	})
+}
+
+// A stopping server finishes its flights, unless their outcome is unknown. It takes no new request.
+func TestFlightsAtStop(t *testing.T) {
+	t.Run("unknown", func(t *testing.T) {
+		testFlightsAtStop(t, drivers.ErrUncertain, [2]error{drivers.ErrUncertain, ErrStopped}, "a")
+	})
+	t.Run("refused", func(t *testing.T) { testFlightsAtStop(t, drivers.ErrNoSpace, [2]error{}, "a", "b", "c") })
+}
+
+func testFlightsAtStop(t *testing.T, outcome error, want [2]error, written ...string) {
 	onFar(t, func(t *testing.T, s farServer) {
 		a, b, c := s.fly(put("k", "a")), s.fly(put("k", "b")), s.fly(put("k", "c"))
 		stopped := s.begin(func() (any, error) { s.stop(); return nil, nil })
@@ -532,10 +572,10 @@ func testFlightsAtStop(t *testing.T, outcome, want error) {
 		c.complete()
 		stopped.want(nil)
 		a.want(nil)
-		b.want(want)
-		c.want(ErrStopped)
+		b.want(want[0])
+		c.want(want[1])
 		queued.want(ErrStopped)
-		s.wantWritten("a")
+		s.wantWritten(written...)
 		if err := s.Failure(); err != nil {
 			t.Errorf("Failure() = %v, want nil", err)
 		}
