@@ -1,0 +1,91 @@
+package postgres
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/test/await"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+// lateConn calls a function before it passes on any response.
+type lateConn struct {
+	net.Conn
+	received func(response []byte)
+}
+
+func (c lateConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.received(b[:n])
+	return n, err
+}
+
+// Each ReadIndex sees the write before it, although older queries are still running. Their late results do not move the cache back.
+func TestOverlappingReadIndex(t *testing.T) {
+	t.Parallel()
+	bouncer, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{PoolSize: 1})
+	kt.OK(t, err)
+	defer bouncer.Close()
+	for name, target := range map[string]pg.Target{"direct": sharedServer(t), "pgbouncer": bouncer} {
+		t.Run(name, func(t *testing.T) {
+			o := place(t)
+			o.URL = target.URL("postgres")
+			overlapQueries(t, o)
+		})
+	}
+}
+
+func overlapQueries(t *testing.T, o Options) {
+	const queries = 3
+	writer := open(t, o)
+	var awaited atomic.Pointer[drivers.BatchID] // the first response with this ID is held back
+	held := make(chan func(), queries)
+	o.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+		c, err := new(net.Dialer).DialContext(ctx, network, address)
+		return lateConn{c, func(response []byte) {
+			if id := awaited.Load(); id != nil && bytes.Contains(response, id[:]) && awaited.CompareAndSwap(id, nil) {
+				released, release := context.WithCancel(t.Context())
+				held <- release
+				<-released.Done()
+			}
+		}}, err
+	}
+	l, err := Open(t.Context(), o) // without Run, which has queries of its own
+	kt.OK(t, err)
+	t.Cleanup(func() { kt.OK(t, l.Close()) })
+	l.pace.Forget()
+	l.pace.Trip(10 * time.Millisecond)
+
+	var finish []func()
+	var newest drivers.End
+	for i := range byte(queries) {
+		written := put(t, writer, 0xf0+i)
+		newest = written
+		awaited.Store(&written.Batch)
+		var got drivers.Bounds
+		done := make(chan error, 1)
+		go func() {
+			var err error
+			got, err = l.ReadIndex(t.Context())
+			done <- err
+		}()
+		release := await.Value(t, "a query that sees the write", held)
+		finish = append(finish, func() {
+			release()
+			kt.OK(t, await.Value(t, "ReadIndex", done))
+			kt.Equal(t, got.End, written)
+		})
+	}
+	for _, f := range slices.Backward(finish) {
+		f()
+		kt.Equal(t, l.cache.knownEnd(), newest)
+	}
+	awaitIdle(t, l)
+}
