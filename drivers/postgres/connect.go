@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/bits"
 	"math/rand/v2"
 	"net"
@@ -50,6 +51,8 @@ type connector struct {
 	// privateSessions means that no pooler shares the sessions with other clients. It is set while notifications are received.
 	// Their arrival proves that the sessions are private (rule PG6).
 	privateSessions atomic.Bool
+	// direct is prepared.direct of the session that was tuned last.
+	direct atomic.Bool
 	// serverAccepted is set once new connections need no check for a look-alike of Postgres. A read-only log makes none.
 	serverAccepted atomic.Bool
 }
@@ -287,7 +290,7 @@ func (l *Log) setUpSession(ctx context.Context, held *conn) {
 	p.used = own
 	if own && !p.tuned {
 		// Apply the settings only outside a transaction. If the connection is broken, the next statement reports the error.
-		own = c.TxStatus() == 'I' && run(ctx, c, tuneSessionSQL) == nil
+		own = c.TxStatus() == 'I' && l.tuneSession(ctx, c) == nil
 	}
 	p.tuned = own
 	if l.db != nil {
@@ -297,6 +300,18 @@ func (l *Log) setUpSession(ctx context.Context, held *conn) {
 			p.sizeClass = class
 		}
 	}
+}
+
+// tuneSession runs tuneSessionSQL. It also detects a pooler in session mode, which greets its clients with an invented process ID.
+func (l *Log) tuneSession(ctx context.Context, c *pgconn.PgConn) error {
+	row, err := queryRow(ctx, c, tuneSessionSQL+", pg_catalog.pg_backend_pid()")
+	if err != nil {
+		return err
+	}
+	direct := row[len(row)-1] == fmt.Sprint(c.PID())
+	sessionOf(c).direct = direct
+	l.direct.Store(direct)
+	return nil
 }
 
 // recordResult updates the outage and session state with the result of a database call.

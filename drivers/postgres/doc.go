@@ -33,6 +33,7 @@
 //
 // PG15. The appends that are in flight use one session, and each is a transaction under the rules PG1 to PG4. Their responses are read in
 // order. After a response that was not read to its end, the connection is closed, and all later outcomes are unknown.
+// Behind a pooler an append is sent only after the previous one has its outcome.
 //
 // These rules apply to the logs that share a [Database]. SHARING.md explains them.
 //

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,14 +20,8 @@ import (
 
 var _ drivers.Pipeliner = (*Log)(nil)
 
-// chainSQL commits, and begins the next transaction. A pooler thus never sees an idle session, which it could give to another client.
-const chainSQL = "COMMIT AND CHAIN"
-
-// A stream runs empty after this time, so that the pool can replace its connection. A pooler may need its session for other clients.
-const (
-	streamTime       = 10 * time.Second
-	pooledStreamTime = 250 * time.Millisecond
-)
+// A stream drains after streamTime, so that the pool can replace its connection.
+const streamTime = 10 * time.Second
 
 // stream is the connection of the appends that are in flight. It holds Log.appending, and ends with the last of them.
 //
@@ -35,7 +30,7 @@ type stream struct {
 	log       *Log
 	conn      *conn
 	socket    net.Conn
-	pooled    bool // a pooler may share the session
+	pooled    bool // the connection may pass through a pooler
 	until     time.Time
 	session   *prepared
 	sizeClass int
@@ -63,6 +58,9 @@ func (l *Log) currentStream() *stream {
 
 // Window implements drivers.Pipeliner. The logs of a Database take turns with single appends while connections are scarce.
 func (l *Log) Window() drivers.Window {
+	if !l.direct.Load() {
+		return drivers.Window{Depth: 1} // see Log.submit
+	}
 	if s := l.currentStream(); s != nil && s.expired() || l.db != nil && l.db.lanes.crowded(laneWrites) {
 		return drivers.Window{Depth: 1}
 	}
@@ -96,6 +94,11 @@ func (l *Log) submit(ctx context.Context, a *appender) (outcome func() error, _ 
 	s, err := l.joinStream(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if s.pooled && s.last != nil {
+		// If a client disconnects after a transaction, pgbouncer 1.18 reuses its session, in any pool mode. The next client would get
+		// the responses that are still to come.
+		<-s.last
 	}
 	ctx = context.WithoutCancel(ctx)
 	sent := time.Now()
@@ -168,9 +171,7 @@ func (s *stream) setUp(ctx context.Context) (err error) {
 	s.socket = c.Conn()
 	s.session = sessionOf(c)
 	s.until = time.Now().Add(streamTime)
-	if s.pooled = !s.session.tuned; s.pooled {
-		s.until = time.Now().Add(pooledStreamTime)
-	}
+	s.pooled = !s.session.direct
 	s.names = make(map[string]string)
 	empty := appender{log: l, batch: new(drivers.Batch), parts: parts(nil)}
 	for _, st := range s.body(&empty) {
@@ -194,17 +195,8 @@ func (s *stream) body(a *appender) []statement {
 
 // send writes an append's transaction. After an error it closes the socket, and stream.receive then fails.
 func (s *stream) send(ctx context.Context, a *appender) {
-	first := s.last == nil
-	var statements []statement
-	if first || !s.pooled {
-		statements = append(statements, statement{sql: beginSQL})
-	}
-	commit := statement{sql: commitSQL}
-	if s.pooled {
-		commit.sql = chainSQL
-	}
 	out := pgproto3.NewFrontend(nil, s.socket)
-	for _, st := range append(append(statements, s.body(a)...), commit) {
+	for _, st := range slices.Concat([]statement{{sql: beginSQL}}, s.body(a), []statement{{sql: commitSQL}}) {
 		values, oids := st.split()
 		name := s.names[st.sql]
 		if name == "" {

@@ -21,7 +21,8 @@ import (
 // route is a way to the database.
 type route struct {
 	name             string
-	pool             int // pgbouncer's sessions; 0 means no pgbouncer
+	pool             int    // pgbouncer's sessions; 0 means no pgbouncer
+	mode             string // pgbouncer's pool mode
 	prepared, hosted bool
 }
 
@@ -48,7 +49,7 @@ func newStreamRig(t *testing.T, o Options, via route) *streamRig {
 	t.Helper()
 	r := &streamRig{t: t, via: via, corked: make(chan *corkedConn, 1)}
 	if via.pool > 0 {
-		b, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{PoolSize: via.pool})
+		b, err := pg.StartBouncer(t.Context(), sharedServer(t), pg.BouncerOptions{PoolSize: via.pool, PoolMode: via.mode})
 		kt.OK(t, err)
 		t.Cleanup(func() { kt.OK(t, b.Close()) })
 		o.URL = b.URL("postgres")
@@ -64,12 +65,12 @@ func newStreamRig(t *testing.T, o Options, via route) *streamRig {
 		o = Options{Database: host(t, o), Name: o.Name}
 	}
 	r.Log = open(t, o).Log
-	if via.pool == 0 {
+	if via.pool == 0 || via.mode == "session" {
 		await.Until(t, "private sessions", r.privateSessions.Load)
 	}
 	first := r.batches(1)[0]
 	if via.prepared {
-		first.Entries = slices.Repeat(first.Entries, prepareThreshold)
+		first.Entries = slices.Repeat(first.Entries, largeLog)
 	}
 	kt.OK(t, r.Append(t.Context(), drivers.End{}, first))
 	return r
@@ -310,7 +311,7 @@ func streamConflict(t *testing.T, r *streamRig) {
 		rival := put(t, r, batches[3].ID[0])
 		shape(batches[0])
 		for i, err := range r.submitAll(stale, batches[:3]).wait() {
-			if !errors.Is(err, drivers.ErrConflict) {
+			if !errors.Is(err, drivers.ErrConflict) && (i == 0 || !errors.Is(err, errRefused)) {
 				t.Errorf("batch %d: got %v, want ErrConflict", i+1, err)
 			}
 		}

@@ -131,9 +131,10 @@ const commitSQL = "COMMIT"
 
 // prepared is the session state of a connection. See Log.privateSessions.
 type prepared struct {
-	names map[string]string // statement names by SQL text
-	used  bool              // whether to use prepared statements; the map above is kept even while this is false
-	tuned bool              // the session is not shared, and tuneSessionSQL has run in it
+	names  map[string]string // statement names by SQL text
+	used   bool              // whether to use prepared statements; the map above is kept even while this is false
+	tuned  bool              // the session is not shared, and tuneSessionSQL has run in it
+	direct bool              // the connection is known to pass through no pooler
 	// sizeClass is Log.sizeClass from when the session last had no plans.
 	sizeClass int
 
