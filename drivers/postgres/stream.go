@@ -129,6 +129,9 @@ func (l *Log) joinStream(ctx context.Context) (*stream, error) {
 			return nil, fmt.Errorf("%w: an earlier append has failed", errRefused)
 		}
 		s.pending++
+		if l.db != nil {
+			l.tenancy.countCall() // the next stream prepares its statements if the log is busy
+		}
 		return s, nil
 	}
 	l.streaming.Unlock()

@@ -403,3 +403,14 @@ func streamClose(t *testing.T, r *streamRig) {
 	awaitIdle(t, r.Log)
 	kt.Equal(t, end(t, open(t, Options{URL: sharedServer(t).URL("postgres"), Name: r.opts.Name})), s.ends[3])
 }
+
+// A Database prepares statements only for busy logs. So each append of a stream must count as a call.
+func TestStreamMakesLogBusy(t *testing.T) {
+	t.Parallel()
+	r := newStreamRig(t, place(t), route{hosted: true, prepared: true})
+	r.tenancy.mu.Lock()
+	r.tenancy.calls, r.tenancy.counted = 0, time.Now().Add(time.Hour) // the count does not start again
+	r.tenancy.mu.Unlock()
+	kt.Equal(t, r.settle(r.submitAll(end(t, r), r.batches(busyCalls))), busyCalls)
+	streamSuccess(t, r)
+}
