@@ -44,6 +44,7 @@ type proxied struct {
 
 	mu      sync.Mutex
 	asked   int      // number of answers that the client has requested, including the answer to its startup message
+	passed  int      // number of answers that were forwarded to the client
 	cutting *trigger // the scheduled cut, or nil
 	dropAt  int      // sequence number of the answer that the scheduled cut drops; the first answer is 1
 }
@@ -66,6 +67,13 @@ func (m message) body() []byte {
 func newProxied(p *Proxy, client net.Conn) *proxied {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &proxied{proxy: p, client: client, ctx: ctx, cancel: cancel, statements: map[string][]byte{}, asked: 1}
+}
+
+// overlaps reports whether the client is waiting for several answers.
+func (c *proxied) overlaps() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.asked-c.passed > 1
 }
 
 // cut resets the connections to the client and the server. It also cancels a dial that is in progress.
@@ -148,6 +156,11 @@ func (c *proxied) write(to net.Conn, queue <-chan message) error {
 		}
 		if _, err := w.Write(m.raw); err != nil {
 			return err
+		}
+		if to == c.client && m.kind == msgReady {
+			c.mu.Lock()
+			c.passed++
+			c.mu.Unlock()
 		}
 		if len(queue) > 0 {
 			continue

@@ -36,13 +36,14 @@ const (
 type Proxy struct {
 	port int
 
-	mu       sync.Mutex
-	target   Target
-	listener *net.TCPListener // nil while connections are refused
-	conns    map[*proxied]struct{}
-	gate     chan struct{} // forwarding waits until this is closed; BlackHole replaces it with an open channel
-	delay    time.Duration
-	trigger  *trigger // the pending cut, or nil
+	mu             sync.Mutex
+	target         Target
+	listener       *net.TCPListener // nil while connections are refused
+	conns          map[*proxied]struct{}
+	gate           chan struct{} // forwarding waits until this is closed; BlackHole replaces it with an open channel
+	delay          time.Duration
+	trigger        *trigger // the pending cut, or nil
+	brokenOverlaps int
 
 	work sync.WaitGroup // the goroutines that accept and forward
 }
@@ -150,6 +151,18 @@ func (p *Proxy) CutAt(pattern string, when Moment) <-chan struct{} {
 	defer p.mu.Unlock()
 	p.trigger = &trigger{pattern: []byte(pattern), when: when, fired: fired}
 	return fired
+}
+
+// Overlaps counts the connections with several unanswered requests: those that are open, and those that have ended in this state.
+func (p *Proxy) Overlaps() (open, broken int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.conns {
+		if c.overlaps() {
+			open++
+		}
+	}
+	return open, p.brokenOverlaps
 }
 
 // Heal removes all faults and accepts connections again. Connections that were cut stay closed.
@@ -263,4 +276,7 @@ func (p *Proxy) removeConn(c *proxied) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.conns, c)
+	if c.overlaps() {
+		p.brokenOverlaps++
+	}
 }

@@ -3,6 +3,7 @@ package shared
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/keelson-io/keelson/test/launch"
 	"github.com/keelson-io/keelson/test/pg"
@@ -35,14 +36,21 @@ func cluster(t *testing.T, members int) *deployment {
 func onPostgres(t *testing.T, servers int) *deployment {
 	t.Helper()
 	d := &deployment{database: pg.Run(t, pg.Options{Durable: true})}
+	d.startServers(t, servers, d.database, 0)
+	return d
+}
+
+// startServers starts Keelson servers. Each reaches the target through a proxy that delays both directions.
+func (d *deployment) startServers(t *testing.T, servers int, target pg.Target, delay time.Duration) {
+	t.Helper()
 	for i := range servers {
-		proxy, err := pg.StartProxy(d.database)
+		proxy, err := pg.StartProxy(target)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = proxy.Close() })
+		proxy.Delay(delay)
 		p := launch.Run(t, launch.Options{Name: fmt.Sprintf("s%d", i), Flags: []string{"--datastore=" + proxy.URL(database)}})
 		d.proxies, d.servers = append(d.proxies, proxy), append(d.servers, p)
 	}
-	return d
 }

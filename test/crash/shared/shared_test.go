@@ -97,6 +97,12 @@ func TestSingleServer(t *testing.T) {
 func run(t *testing.T, deployed *deployment, seed uint64, faults []fault) {
 	d := newDrill(t, deployed, seed)
 	d.record(faults)
+	d.report()
+}
+
+// report checks the history, and saves it if the test has failed.
+func (d *drill) report() {
+	t := d.t
 	inOrder, inAny := d.judge()
 	if inOrder != nil || inAny != nil {
 		t.Errorf("-seed=%d: in the order of the revisions: %v\nin any order: %v", d.seed, inOrder, inAny)
