@@ -20,16 +20,15 @@ import (
 
 // route is a way to the database.
 type route struct {
-	name             string
-	pool             int    // pgbouncer's sessions; 0 means no pgbouncer
-	mode             string // pgbouncer's pool mode
-	prepared, hosted bool
+	name          string
+	pool          int    // pgbouncer's sessions; 0 means no pgbouncer
+	mode          string // pgbouncer's pool mode
+	large, hosted bool
 }
 
 func onEachRoute(t *testing.T, test func(*testing.T, *streamRig)) {
 	for _, via := range []route{
 		{name: "direct"},
-		{name: "prepared", prepared: true},
 		{name: "Database", hosted: true},
 	} {
 		t.Run(via.name, func(t *testing.T) { test(t, newStreamRig(t, place(t), via)) })
@@ -69,7 +68,7 @@ func newStreamRig(t *testing.T, o Options, via route) *streamRig {
 		await.Until(t, "private sessions", r.privateSessions.Load)
 	}
 	first := r.batches(1)[0]
-	if via.prepared {
+	if via.large {
 		first.Entries = slices.Repeat(first.Entries, largeLog)
 	}
 	kt.OK(t, r.Append(t.Context(), drivers.End{}, first))
@@ -263,7 +262,7 @@ func streamSuccess(t *testing.T, r *streamRig) {
 	inParts(batches[2])
 	s := r.submitAll(end(t, r), batches)
 	if r.via.pool == 0 {
-		kt.Equal(t, r.currentStream().names[r.sql.Load().insert] != "", r.via.prepared)
+		kt.Equal(t, r.currentStream().names[r.sql.Load().insert] != "", r.privateSessions.Load() && !r.via.hosted)
 	}
 	kt.OK(t, errors.Join(s.wait()...))
 	kt.Equal(t, r.settle(s), len(batches))
@@ -407,7 +406,7 @@ func streamClose(t *testing.T, r *streamRig) {
 // A Database prepares statements only for busy logs. So each append of a stream must count as a call.
 func TestStreamMakesLogBusy(t *testing.T) {
 	t.Parallel()
-	r := newStreamRig(t, place(t), route{hosted: true, prepared: true})
+	r := newStreamRig(t, place(t), route{hosted: true, large: true})
 	r.tenancy.mu.Lock()
 	r.tenancy.calls, r.tenancy.counted = 0, time.Now().Add(time.Hour) // the count does not start again
 	r.tenancy.mu.Unlock()
