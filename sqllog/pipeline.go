@@ -59,6 +59,16 @@ type pipeline struct {
 
 func (p *pipeline) newest() *flight { return p.flights[len(p.flights)-1] }
 
+// BatchesInFlight returns the number of flights with entries. The simulator aims its faults by it.
+func (p *pipeline) BatchesInFlight() (n int) {
+	for _, f := range p.flights {
+		if f.batch != nil {
+			n++
+		}
+	}
+	return n
+}
+
 // oldestDone returns nil if there is no flight.
 func (p *pipeline) oldestDone() <-chan struct{} {
 	if len(p.flights) == 0 {
@@ -114,6 +124,7 @@ func (s *Store) launch(ctx context.Context, first *call) {
 	f.bytes = f.size()
 	p.bytes += f.bytes
 	p.flights = append(p.flights, f)
+	s.opts.Machine.Announce(p)
 }
 
 // send begins step 3, and returns the function that waits for its end.
@@ -144,6 +155,7 @@ func (s *Store) land() {
 	<-f.done
 	p.flights = slices.Delete(p.flights, 0, 1)
 	p.bytes -= f.bytes
+	s.opts.Machine.Announce(p)
 	if f.err == nil && f.batch == nil && !p.explains(f) {
 		f.err = drivers.ErrConflict
 	}

@@ -139,7 +139,11 @@ func (r *reads) send(n *node, readers []*reader) {
 	next.waiters = readers
 	r.running = append(r.running, next)
 	r.began, r.crowd = next.began, len(readers)
+	n.log.opts.Machine.Announce(r)
 }
+
+// RoundsInFlight returns the number of running rounds, for the simulator.
+func (r *reads) RoundsInFlight() int { return len(r.running) }
 
 // ask requests a read index under a new ID, which includes the term.
 func (r *reads) ask(n *node) round {
