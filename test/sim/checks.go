@@ -124,6 +124,10 @@ func (w *world) checkService() {
 	select {
 	case w.busy <- struct{}{}:
 		defer func() { <-w.busy }()
+		if distant(w.plan) && w.dice.chance(60) {
+			pick(w.dice, w.checkFlights, w.checkFlights, w.checkFlights, w.resizeInFlight)()
+			return
+		}
 		pick(w.dice, w.checkMajorityServes, w.checkOvertakenReads, w.checkHandOver, w.checkPlannedStop, w.checkShrinking, w.checkStopAfterCut)()
 	default:
 	}

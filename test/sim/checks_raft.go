@@ -28,10 +28,19 @@ func (l *life) Observe(fact any) {
 	switch fact := fact.(type) {
 	case *raftpb.Message:
 		err = n.word.give(fact)
+		n.raftID.Store(fact.GetFrom())
+		n.followChange(fact)
 		n.sendTrap.pass(fact)
 		defer l.pass(seamSend, fact.GetType().String())
 	case raft.Storage:
 		err = n.word.checkKept(fact)
+	case interface{ BatchesInFlight() int }:
+		n.flights.batches.Store(int64(fact.BatchesInFlight()))
+		n.flights.trap.pass(n)
+	case interface{ RoundsInFlight() int }:
+		if fact.RoundsInFlight() > 1 {
+			n.w.reach(pathReadRounds)
+		}
 	}
 	if err != nil && !n.damaged.Load() && !n.w.beyondFaultModel() {
 		n.w.fail(promiseRemembers, "%s %v", n, err)

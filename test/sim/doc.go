@@ -8,6 +8,7 @@
 // In an era the clients work, rounds of faults strike, and the operator does tasks. Between two rounds a check may bring about a fault of
 // its own, or resize the cluster. Then the faults end, and the store must get well.
 // Half of the runs also test the promises of keelson status, in the founding and after the last era (bluff.go).
+// Half of the clusters have distance between their members. Some faults then strike while several batches are in flight (flights.go).
 // A run that stalls or raises a false alarm fails, and first audits its data (stall.go). excuses.go has all that a run lets pass.
 //
 // # The fault model

@@ -35,6 +35,9 @@ var faults = []fault{
 	{kind{"leader sleeps through an election", clustered}, (*world).deposeInSleep},
 	silentLeader,
 	interruptedStop,
+	newLeaderInFlight,
+	powerCutInFlight,
+	fullDiskInFlight,
 	{kind{"restart", always}, func(_ *world, n *node) func() { return n.shutDown() }},
 	{kind{"kill", always}, (*world).kill},
 	{kind{"power cut", always}, (*world).cutPower},
@@ -281,10 +284,12 @@ func (w *world) fillDisk(n *node) func() {
 		w.tell("  overwriting needs room too, as on btrfs")
 		d.copyOnWrite.Store(true)
 	}
-	return func() {
-		d.copyOnWrite.Store(false)
-		n.setFree(d, simdisk.Plenty)
-	}
+	return func() { n.makeRoom(d) }
+}
+
+func (n *node) makeRoom(d *drive) {
+	d.copyOnWrite.Store(false)
+	n.setFree(d, simdisk.Plenty)
 }
 
 func (w *world) jumpClock(n *node) func() {

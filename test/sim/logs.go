@@ -37,6 +37,7 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 		values[a.Key] = a.Value.Resolve().String()
 		fmt.Fprintf(&line, " %s=%q", a.Key, values[a.Key])
 	}
+	r.node.countFlightPaths(record.Message, values["error"])
 	r.w.logf("%s %s %s%s", r.node, record.Level, record.Message, &line)
 	for _, path := range loggedPaths {
 		if strings.Contains(record.Message, path) {

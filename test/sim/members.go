@@ -11,9 +11,11 @@ import (
 
 // This file changes the members as docs/every-day/members.md says.
 
-func (w *world) resize() {
+func (w *world) resize() { pick(w.dice, w.resizeTo, w.resizeWithPowerCut)(w.otherSize()) }
+
+func (w *world) otherSize() int {
 	sizes := slices.DeleteFunc(w.plan.sizes(), func(size int) bool { return size == len(w.members()) })
-	pick(w.dice, w.resizeTo, w.resizeWithPowerCut)(pick(w.dice, sizes...))
+	return pick(w.dice, sizes...)
 }
 
 func (w *world) resizeWithPowerCut(size int) {

@@ -38,9 +38,11 @@ type node struct {
 	starved  atomic.Int64 // the longest wait for the processor, as a time.Duration
 	diskTrap trap[disk.Op]
 	sendTrap trap[*raftpb.Message]
-	damaged  atomic.Bool  // its files may be damaged or old
-	leaving  atomic.Bool  // the operator removes its member
-	exits    atomic.Int64 // how often the server has ended by itself
+	flights  flights
+	raftID   atomic.Uint64 // the sender of its last message
+	damaged  atomic.Bool   // its files may be damaged or old
+	leaving  atomic.Bool   // the operator removes its member
+	exits    atomic.Int64  // how often the server has ended by itself
 
 	mu       sync.Mutex
 	dir      string // each crash moves the disks to a new directory
@@ -136,6 +138,8 @@ func (n *node) start() {
 	l := &life{node: n, net: n.host.Start(), stop: stop, done: make(chan struct{})}
 	l.cramped.Store(slices.ContainsFunc(n.drives, func(d *drive) bool { return d.free != simdisk.Plenty }))
 	n.life = l
+	n.flights.batches.Store(0)
+	n.flights.change.Store(0)
 	n.attach()
 	opts, _, err := config.Load(config.Input{
 		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, n.w.dirFlags(filepath.Join(n.dir, dataMount, "data"))),
@@ -192,6 +196,7 @@ func (n *node) crash(how simdisk.Loss) (release func()) {
 				l.net.Kill()
 			} else {
 				l.net.CutPower()
+				n.reachInFlight(pathFlightsPower)
 			}
 		}
 		n.life, n.dir = nil, n.w.newDir()

@@ -20,13 +20,16 @@ const (
 	givesUpLog  = "changes that the continuous backup lacks are no longer kept"
 	founds      = "this server founds one"
 	findsDamage = "this server joins anew by itself"
+
+	leaderChanged = "the leader has changed"
+	unwritable    = "a disk cannot be written to"
 )
 
 // loggedPaths are parts of log messages that show a rare path. Faults like to strike right after them.
 var loggedPaths = []string{
 	beginsAgain,
 	findsDamage,
-	"the leader has changed",
+	leaderChanged,
 	"loaded the log",
 	"compacted Raft logs",
 	"fetching a copy of the database",
@@ -34,7 +37,7 @@ var loggedPaths = []string{
 	"installed a copy of the database",
 	"the end of the Raft log is uncertain",
 	"no leader has confirmed the end",
-	"a disk cannot be written to",
+	unwritable,
 	"deleting an unfinished segment",
 	"a write to the Raft log failed and was undone",
 	"the database could not be written",
@@ -103,5 +106,5 @@ func knownPaths() []string {
 	for _, kind := range simbucket.Kinds {
 		all = append(all, bucketPath(kind))
 	}
-	return all
+	return append(all, flightPaths()...)
 }

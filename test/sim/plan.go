@@ -28,6 +28,7 @@ type plan struct {
 	floodBytes   int           // the size of a value in a flood, or 0
 	smallQuota   bool
 	syncTime     time.Duration // the longest that a healthy disk takes
+	distance     time.Duration // the shortest round trip between members, or 0 if they are near
 	flags        []string      // more flags for all servers
 	features     []string      // the names of all these choices
 
@@ -77,6 +78,9 @@ func newPlan(seed uint64) *plan {
 		}
 	}
 	p.syncTime = pick(d, time.Millisecond, 5*time.Millisecond, 30*time.Millisecond)
+	if distant(p) {
+		p.syncTime = min(p.syncTime, p.distance) // a slower disk would end the overlap
+	}
 	pace := pick(d, time.Duration(1), 1, 1, 2, 2, 4)
 	if single(p) {
 		pace *= 2 // an idle single server costs next to nothing

@@ -37,6 +37,9 @@ func (w *world) build() {
 	for i := range w.plan.machines {
 		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i))))
 	}
+	if distant(w.plan) {
+		w.spreadOut()
+	}
 	w.writeFiles()
 	w.serveBucket()
 	for _, n := range w.nodes {

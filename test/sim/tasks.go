@@ -23,6 +23,7 @@ const (
 // if the cluster is whole before the next loss.
 var tasks = []event{
 	{kind{"resize", clustered}, (*world).resize},
+	{kind{"resize in flight", distant}, (*world).resizeInFlight},
 	{kind{"take a resize back", selfManaged}, (*world).takeResizeBack},
 	{kind{"remove a member", redundant}, (*world).removeMember},
 	{kind{"emptied disk", redundant}, (*world).emptyDisk},

@@ -40,7 +40,7 @@ func (e *Era) startClients(ctx context.Context, rng *rand.Rand) {
 	const roaming = -1
 	starter := func(g *group) func(int, step) {
 		ctx, cancel := context.WithCancel(ctx)
-		g.cancel = cancel
+		g.cancel, g.stopping = cancel, ctx.Done()
 		return func(conn int, do step) {
 			c := &client{Era: e, rng: rand.New(rand.NewPCG(rng.Uint64(), 0)), conn: conn}
 			g.Go(func() {
@@ -79,6 +79,7 @@ func (e *Era) startClients(ctx context.Context, rng *rand.Rand) {
 		watch(roaming, (*client).watchSome)
 		watch(roaming, (*client).watchSome)
 	}
+	write(roaming, (*client).serveBursts)
 }
 
 // hurriedPace is the longest pause in a hurry.

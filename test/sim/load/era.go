@@ -80,6 +80,7 @@ type Era struct {
 	writers, readers group
 	serial           atomic.Int64 // makes values and lease IDs unique
 	flooding         atomic.Bool
+	bursts           chan burst
 
 	mu sync.Mutex
 	Record
@@ -100,7 +101,8 @@ type Era struct {
 // group is some clients that stop together.
 type group struct {
 	sync.WaitGroup
-	cancel context.CancelFunc
+	cancel   context.CancelFunc
+	stopping <-chan struct{}
 }
 
 func (g *group) stop() {
@@ -125,6 +127,7 @@ func Begin(ctx context.Context, o Options) (*Era, error) {
 	e := &Era{
 		opts: o, Record: newRecord(base), cluster: base.Header.ClusterId, seen: base.Header.Revision, mayCompact: base.Header.Revision,
 		due: map[int64][]func(){}, leases: map[int64]*lease{}, watchers: map[*watcher]bool{}, hurried: make(chan struct{}),
+		bursts: make(chan burst),
 	}
 	rng := rand.New(rand.NewPCG(o.Seed, 0))
 	e.serial.Store(rng.Int64N(1e6) * 1e6)
