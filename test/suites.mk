@@ -100,6 +100,7 @@ test-versions: build released postgres ## Run each released version and this ver
 		$(GO) test -tags released $(TEST_FLAGS) -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
 		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
 	done
+	cd test/crash && $(GO) test -tags released $(TEST_FLAGS) -v -run '^TestReleasedFollowers$$' . -released $(BIN)/keelson-d69cb284
 
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
@@ -174,9 +175,10 @@ test-etcdctl-checks: build peers ## Run the checks of etcdctl, which take a minu
 test-snapshot-many: build peers ## Save and restore a snapshot of 1,000,000 keys, and print the memory used.
 	$(GO) test $(TEST_FLAGS) -v -run '^TestMany$$' ./test/conformance/snapshot -keys 1000000
 
-test-long: build peers postgres ## Run the faults of test-crash for ten minutes, and those of test-shared for 15. CRASH and SHARED take flags, as in SHARED="-seed 7 -histories 1".
+test-long: build peers postgres ## Run the faults of test-crash for ten minutes, those of test-shared for 15, and those of a distant Postgres. CRASH and SHARED take flags, as in SHARED="-seed 7 -histories 1".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestKill$$' . -rounds 200 $(CRASH)
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^TestEtcdCluster$$|$(HOSTED)' ./shared -rounds 14 -histories 6 $(SHARED)
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^Test(EtcdCluster|Far)$$|$(HOSTED)' ./shared -rounds 14 -histories 6 $(SHARED)
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestFar$$' ./shared -rounds 14 -histories 3 $(SHARED)
 	-cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestEtcdCluster$$' ./shared $(SHARED) # etcd itself fails this at times
 
 test-release: build nfpm image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.

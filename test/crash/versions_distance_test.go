@@ -108,9 +108,9 @@ func (s *server) lead(t *testing.T, id uint64, members []*server) {
 	})
 }
 
-// TestVersionsBatchesInFlight kills a leader of this version while it sends overlapping batches to distant followers of the released
+// TestReleasedFollowers kills a leader of this version while it sends overlapping batches to distant followers of the released
 // version. They elect a leader, and the killed member returns.
-func TestVersionsBatchesInFlight(t *testing.T) {
+func TestReleasedFollowers(t *testing.T) {
 	t.Parallel()
 	members, e := newCluster(t), expected{}
 	leader := members[0]
