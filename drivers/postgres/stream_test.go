@@ -262,7 +262,7 @@ func streamSuccess(t *testing.T, r *streamRig) {
 	inParts(batches[2])
 	s := r.submitAll(end(t, r), batches)
 	if r.via.pool == 0 {
-		kt.Equal(t, r.currentStream().names[r.sql.Load().insert] != "", r.privateSessions.Load() && !r.via.hosted)
+		kt.Equal(t, r.currentStream().names[r.sql.Load().insert] != "", r.privateSessions.Load() && (!r.via.hosted || r.via.large))
 	}
 	kt.OK(t, errors.Join(s.wait()...))
 	kt.Equal(t, r.settle(s), len(batches))
