@@ -78,6 +78,7 @@ func TestTable(t *testing.T) {
 		"keelson_answer_budget_waits_total": "counter", "keelson_answer_budget_cutoffs_total": "counter",
 		"keelson_damaged_entries": "gauge", "keelson_damaged_entries_found_total": "counter", "keelson_damaged_entries_healed_total": "counter",
 		"keelson_unchecked_position": "gauge", "keelson_patrol_interval_seconds": "gauge", "keelson_patrol_last_round_timestamp_seconds": "gauge",
+		"keelson_batches_in_flight": "histogram",
 	} {
 		if have[own] != kind {
 			t.Errorf("%s has type %q, want %s", own, have[own], kind)
