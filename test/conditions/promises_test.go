@@ -37,7 +37,8 @@ func TestMajorityLosesItsFiles(t *testing.T) {
 		other.start(peers)
 	}
 	st := s.awaitStatus(func(st status) bool {
-		return lacksLeader(st) && strings.Contains(st.find(condition.NoLeader).Remedy, "n2 has no data. n0 has the newest data")
+		says := func(text string) bool { return strings.Contains(st.find(condition.NoLeader).Remedy, text) }
+		return lacksLeader(st) && says("n1 has no data") && says("n2 has no data") && says("n0 has the newest data")
 	})
 	if strings.Contains(st.text, "that is down") || !strings.Contains(st.text, "member recover --local on n0") {
 		t.Errorf("the remedies are %s", st.text)
