@@ -97,9 +97,9 @@ func (f *flights) overlap(l *Log) {
 	now := f.take()
 	l.calls.Go(func() { // flights.run is counted in l.calls while a query waits
 		now.query(l)
-		<-l.reading
 		f.mu.Lock()
 		defer f.mu.Unlock()
+		<-l.reading
 		f.borrowed--
 		f.overlap(l)
 	})

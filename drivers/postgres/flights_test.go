@@ -83,6 +83,7 @@ func overlapQueries(t *testing.T, o Options) {
 			kt.Equal(t, got.End, written)
 		})
 	}
+	kt.Equal(t, l.Reading(), 0)
 	for _, f := range slices.Backward(finish) {
 		f()
 		kt.Equal(t, l.cache.knownEnd(), newest)

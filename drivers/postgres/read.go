@@ -30,8 +30,12 @@ func (l *Log) readIn(ctx context.Context, in lane, fn func(context.Context, *pgc
 	return l.exchangeIn(ctx, in, fn)
 }
 
-// Reading returns how many reads are in progress.
-func (l *Log) Reading() int { return len(l.reading) }
+// Reading returns how many reads are in progress. The queries of ReadIndex do not count.
+func (l *Log) Reading() int {
+	l.flights.mu.Lock()
+	defer l.flights.mu.Unlock()
+	return len(l.reading) - l.flights.borrowed
+}
 
 // Follow implements drivers.Log. It serves batches from the cache if possible, and otherwise queries the database, part by part.
 func (l *Log) Follow(ctx context.Context, after drivers.End, fn func(*drivers.Batch) error) error {
