@@ -22,7 +22,7 @@ import (
 //	what readers see    oldest                    tip
 //
 // Store.launch does the steps 1 to 3, and Store.land does the steps 4 and 5 for the oldest flight. The pipeline handles only success.
-// After any failure it takes no new batch, and drains. Store.whenEmpty then gives the unfinished requests to Store.decide.
+// After any failure the pipeline drains. Store.whenEmpty then retries the unfinished requests, one batch at a time.
 //
 //	FL1  Only the commit loop sees the index and the values of a flight. While there are flights, only a landing changes the published index.
 //	FL2  A flight lands only if it is durable, and if the published index ends where the flight began. So no result depends on a batch

@@ -219,7 +219,7 @@ func (s *stream) send(ctx context.Context, a *appender) {
 	}
 }
 
-// timeout gives each part of the batch Options.Answer.
+// timeout returns the time limit of the append: Options.Answer for each of its parts.
 func (a *appender) timeout() time.Duration { return a.log.opts.Answer * time.Duration(len(a.parts)) }
 
 // receive reads the outcome of the oldest append.
