@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -372,4 +373,29 @@ func TestCause(t *testing.T) {
 	} {
 		kt.Equal(t, audit.Cause(errors.New(text)), want)
 	}
+}
+
+// The retention removes a timeline because a later one has replaced it. That is no loss, even if the operator has given up the later one.
+func TestExpiryBehindAcceptedTimeline(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, continuous, "--backup-keep-for=10m", "--restore-if-empty")
+		for _, lifetime := range []time.Duration{time.Minute, 5 * time.Minute} {
+			s.write(1, lifetime)
+			s.want("kept")
+			s.restart(func() { kt.OK(t, os.RemoveAll(s.Dir[0])) })
+		}
+		s.want("kept")
+		store := func() *archive.Store {
+			catalog, err := archive.List(t.Context(), s.bucket)
+			kt.OK(t, err)
+			return catalog.Stores[0]
+		}
+		kt.Equal(t, len(store().Timelines), 3)
+		second := store().Timelines[1]
+		kt.OK(t, second.PutNote(t.Context(), s.bucket, store().NewNote(second, archive.Accepted)))
+		s.write(8, time.Minute)
+		kt.Equal(t, len(store().Timelines), 2)
+		s.want("kept")
+		s.NeverLogged("backup_lost", 0)
+	})
 }

@@ -243,7 +243,7 @@ func (c *continuous) findLoss(timelines []*archive.Timeline, v *ship.Survey) []c
 		}
 	}
 	had.extend(v.Timeline, v.Uploaded)
-	if lost := had.lostStretches(present, c.opts.KeepFor, c.Now()); len(lost) > 0 && !accepted {
+	if lost := had.lostStretches(present, v.Catalog.Store(c.id()), c.opts.KeepFor, c.Now()); len(lost) > 0 && !accepted {
 		return c.lost(fmt.Sprintf("moments between %s and %s", lost[len(lost)-1].First, lost[0].Last), "--backup-store="+c.id().String())
 	}
 	had.Loss = 0

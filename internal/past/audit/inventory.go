@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -151,19 +152,25 @@ func expired(m moment, keepFor time.Duration, now time.Time) bool {
 	return keepFor > 0 && now.Sub(time.UnixMilli(m.UnixMs)) >= keepFor-min(keepFor/slackPart, time.Hour)
 }
 
-// lostStretches returns the stretches with lost moments (AU3).
-func (v inventory) lostStretches(present []stretch, keepFor time.Duration, now time.Time) []stretch {
+// lostStretches returns the stretches with lost moments (AU3). The store is the whole listing, and may be nil. The retention lets any of
+// its timelines replace an older one, even a timeline that is damaged or given up, and thus not present.
+func (v inventory) lostStretches(present []stretch, store *archive.Store, keepFor time.Duration, now time.Time) []stretch {
+	var listed []*archive.Timeline
+	if store != nil {
+		listed = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Head() == nil })
+	}
 	for _, p := range present {
 		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs)) // the clock may have gone back since a removal
 	}
 	old := func(m moment) bool { return expired(m, keepFor, now) || expired(m, v.KeepFor, now) }
 	return slices.DeleteFunc(slices.Clone(v.Stretches), func(had stretch) bool {
-		return slices.ContainsFunc(present, func(p stretch) bool {
-			if p.Timeline != had.Timeline {
-				return p.Rank >= had.Rank && old(p.First) && old(had.Last)
-			}
-			return p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || old(p.First))
-		})
+		covers := func(p stretch) bool {
+			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || old(p.First))
+		}
+		replaces := func(t *archive.Timeline) bool {
+			return cmp.Or(t.Trunk, t).ID.String() != had.Timeline && t.Rank >= had.Rank && old(momentAt(t.Spans[0].First))
+		}
+		return slices.ContainsFunc(present, covers) || old(had.Last) && slices.ContainsFunc(listed, replaces)
 	})
 }
 
