@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/test/simtime"
 )
 
@@ -29,4 +31,24 @@ func TestFailuresAreLoggedAgain(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A log whose Submit always fails still serves through Append. Only the warning shows that each write takes two attempts.
+func TestFailedFlightsAreLogged(t *testing.T) {
+	var log bytes.Buffer
+	onFar(t, func(t *testing.T, s farServer) {
+		for _, cause := range []error{drivers.ErrNotLeader, errors.New("refused")} {
+			for range 4 {
+				first, second := s.fly(put("k", "a")), s.fly(put("k", "b"))
+				first.answer(cause)
+				second.answer(errors.New("an earlier append has failed"))
+				first.want(nil)
+				second.want(nil)
+				time.Sleep(reminder.Every / 2)
+			}
+		}
+	}, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	if text := log.String(); strings.Count(text, "WARN") != 2 || strings.Count(text, "error=refused") != 2 {
+		t.Errorf("want two warnings, both with the cause:\n%s", text)
+	}
 }

@@ -190,6 +190,11 @@ func (s *Store) setAside(f *flight) {
 	case errors.Is(f.err, drivers.ErrConflict) && len(p.failed) == 0:
 		s.noteConflict()
 	}
+	// A successful retry hides this failure from the clients. Later flights only fail because of the first.
+	usual := f.err == nil || errors.Is(f.err, drivers.ErrConflict) || isLeaderError(f.err)
+	if !usual && len(p.failed) == 0 && s.flightReminder.Due(f.err.Error()) {
+		s.opts.Logger.Warn("a batch in flight has failed, so its requests take longer or fail", "error", f.err)
+	}
 	p.failed = append(p.failed, f.decision)
 }
 

@@ -56,8 +56,8 @@ type Store struct {
 	failure  atomic.Pointer[error] // the error of the last append
 	// unreadable holds the latest storage error of a read from the log. The next successful read of values sets it to nil.
 	unreadable atomic.Pointer[error]
-	// writeReminder and readReminder limit how often a lasting failure is logged.
-	writeReminder, readReminder reminder.Reminder
+	// These limit how often a lasting failure is logged.
+	writeReminder, readReminder, flightReminder reminder.Reminder
 	timedOut                    atomic.Pointer[batchTimeout]
 	// diverged is set when the log has lost or replaced entries that this server has served. It is never cleared.
 	diverged atomic.Pointer[error]

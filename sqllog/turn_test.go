@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -153,4 +154,26 @@ func TestNobodyStarves(t *testing.T) {
 		s.checkPublished()
 		s.checkSame(servers[0])
 	}
+}
+
+// Store.Follow leaves new entries to a turn, but watchers still get them if the turn does not come.
+func TestFollowWhileWaitingForTurn(t *testing.T) {
+	onFar(t, func(t *testing.T, s farServer) {
+		granted, grant := context.WithCancel(t.Context())
+		defer grant()
+		s.far.hold = func(ctx context.Context) (drivers.Turn, error) {
+			<-granted.Done()
+			return s.log.Hold(ctx)
+		}
+		write := s.fly(put("k", "ours"))
+		foreign(t, s.mem, put("k", "x"))
+		write.complete()
+		s.begin(func() (any, error) { return nil, s.Follow(t.Context()) })
+		s.wantWritten()
+		time.Sleep(turnPatience)
+		write.wantWaiting()
+		s.wantWritten("x")
+		grant()
+		write.want(nil)
+	})
 }
