@@ -53,6 +53,8 @@ type connector struct {
 	privateSessions atomic.Bool
 	// direct is prepared.direct of the session that was tuned last.
 	direct atomic.Bool
+	// advisedDirect is set once Log.adviseDirect has warned.
+	advisedDirect atomic.Bool
 	// serverAccepted is set once new connections need no check for a look-alike of Postgres. A read-only log makes none.
 	serverAccepted atomic.Bool
 }

@@ -59,12 +59,25 @@ func (l *Log) currentStream() *stream {
 // Window implements drivers.Pipeliner. The logs of a Database take turns with single appends while connections are scarce.
 func (l *Log) Window() drivers.Window {
 	if !l.direct.Load() {
+		l.adviseDirect()
 		return drivers.Window{Depth: 1} // see Log.submit
 	}
 	if s := l.currentStream(); s != nil && s.expired() || l.db != nil && l.db.lanes.crowded(laneWrites) {
 		return drivers.Window{Depth: 1}
 	}
 	return l.pace.Appends()
+}
+
+// detectionTime is ample for a new log to find out that its connections are direct.
+const detectionTime = time.Minute
+
+// adviseDirect warns once if only a pooler keeps the appends from overlapping.
+func (l *Log) adviseDirect() {
+	if l.advisedDirect.Load() || time.Since(l.opened) < detectionTime || l.pace.Appends().Depth < 2 || l.advisedDirect.Swap(true) {
+		return
+	}
+	l.logger.Warn("the database is distant, and seems to be behind a pooler, so each write waits for the batch before it; "+
+		"a direct connection saves up to one round trip", "round_trip", l.pace.Distance())
 }
 
 // expired reports whether the stream should end, so that its connection is set up again.
