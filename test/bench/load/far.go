@@ -91,6 +91,9 @@ func (f far) loads(milliseconds ...int) []Load {
 			measures = []Measure{{one.name + ".rate", title, PerSecond}, {one.name + ".median", "the same, median", Seconds}}
 		}
 		measures = append(measures, Measure{one.name + ".p99", "the same, p99", Seconds})
+		if f.at == atLeader {
+			measures = append(measures, Measure{one.name + ".disk", "the same, written by a member for each create", Bytes})
+		}
 		loads = append(loads, Load{Name: one.name, Timeout: 2 * time.Minute, run: one.run, Measures: measures})
 	}
 	return loads
@@ -111,11 +114,23 @@ func (f far) run(ctx context.Context, r *Run) (Figures, error) {
 			return nil, err
 		}
 	}
+	before, err := n.ioCounters()
+	if err != nil {
+		return nil, err
+	}
 	out, err := f.measure(ctx, r, n)
 	if err != nil {
 		return nil, err
 	}
-	return Figures{f.name + ".rate": out.rate(), f.name + ".median": out.hist.Quantile(0.5).Seconds(), f.name + ".p99": out.p99()}, nil
+	figures := Figures{f.name + ".rate": out.rate(), f.name + ".median": out.hist.Quantile(0.5).Seconds(), f.name + ".p99": out.p99()}
+	if f.at == atLeader {
+		after, err := n.stop(ctx) // so deferred writes count too
+		if err != nil {
+			return nil, err
+		}
+		figures[f.name+".disk"] = float64(after.WriteBytes-before.WriteBytes) / float64(out.done*f.servers)
+	}
+	return figures, nil
 }
 
 // fillPools makes the servers open their connections to Postgres. Requests at a fixed rate would pile up behind an empty pool.
