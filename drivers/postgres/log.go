@@ -70,8 +70,8 @@ type Log struct {
 	// healed counts the values that MendValue has written.
 	healed atomic.Int64
 
-	flights flights
-	cache   tailCache
+	endQueries endQueries
+	cache      tailCache
 	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.
 	busy atomic.Bool
 	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened. newsAt is when one last had entries.

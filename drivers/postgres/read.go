@@ -32,9 +32,9 @@ func (l *Log) readIn(ctx context.Context, in lane, fn func(context.Context, *pgc
 
 // Reading returns how many reads are in progress. The queries of ReadIndex do not count.
 func (l *Log) Reading() int {
-	l.flights.mu.Lock()
-	defer l.flights.mu.Unlock()
-	return len(l.reading) - l.flights.borrowed
+	l.endQueries.mu.Lock()
+	defer l.endQueries.mu.Unlock()
+	return len(l.reading) - l.endQueries.borrowed
 }
 
 // Follow implements drivers.Log. It serves batches from the cache if possible, and otherwise queries the database, part by part.

@@ -120,24 +120,24 @@ func (q *headQuery) publish() {
 	l.cache.update(q, batches)
 }
 
-// ReadIndex implements drivers.Log. Its callers share queries (flights.go).
+// ReadIndex implements drivers.Log. Its callers share queries (endqueries.go).
 func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	if err := l.begin(ctx); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", err)
 	}
 	defer l.end()
-	f := l.flights.join(l)
+	q := l.endQueries.join(l)
 	select {
-	case <-f.done:
+	case <-q.done:
 	case <-ctx.Done():
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", ctx.Err())
 	case <-l.closed:
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", drivers.ErrClosed)
 	}
-	if f.err != nil {
-		return drivers.Bounds{}, fmt.Errorf("read index: %w", classify(f.err))
+	if q.err != nil {
+		return drivers.Bounds{}, fmt.Errorf("read index: %w", classify(q.err))
 	}
-	return f.bounds, nil
+	return q.bounds, nil
 }
 
 // readBounds resolves any uncertain write, and reads the log's bounds. It also caches new entries from other servers.
