@@ -12,7 +12,7 @@ EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 .PHONY: compile-own
 compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
 	$(EXPORT) ./...
-	$(EXPORT) -race ./internal/node/cluster $$(GO=$(GO) test/tools/packages race | grep -vE '$(SERVERS)')
+	$(EXPORT) -race ./internal/node/cluster
 	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear
 
 .PHONY: compile-others
@@ -22,7 +22,7 @@ compile-others: peers kube-components keelson-kube ## Compile etcd, kine, Kubern
 	cd test/kube && $(EXPORT) ./... && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' ./upstream
 
 .PHONY: compile-race
-compile-race: tools ## Compile the tests of test-race-servers ahead of it.
+compile-race: tools ## Compile the tests of test-race-engine and test-race-servers ahead of them.
 	$(EXPORT) -race $$(GO=$(GO) test/tools/packages race)
 
 .PHONY: compile-bench

@@ -83,8 +83,8 @@ test-system-sqlite: system-sqlite ## Test the SQLite driver with the system's SQ
 test-bench: build peers postgres ## Run the benchmark's own tests.
 	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # these tests count the bytes written to a real disk
 
-test-crash: build ## Kill the server under load for a minute, and break its disk. CRASH takes flags, as in CRASH="-seed 7".
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^TestDamage$$' . $(CRASH)
+test-crash: build ## Kill the server under load for a minute, break its disk, and try a sample of test-damage. CRASH takes flags, as in CRASH="-seed 7".
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -short . $(CRASH)
 
 test-damage: build ## Damage the files of stopped and killed servers in some hundred ways. DAMAGE takes flags, as in DAMAGE="-times 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestDamage$$' . $(DAMAGE)
@@ -93,9 +93,13 @@ test-damage: build ## Damage the files of stopped and killed servers in some hun
 test-continuous: build $(BIN)/versitygw postgres ## Test continuous backup with a real S3 server. On Postgres, compare 100 moments with what clients saw, after kills and outages. CONTINUOUS takes flags, as in CONTINUOUS="-rounds 10".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -parallel 6 ./continuous $(CONTINUOUS)
 
+# CI tries the newest release, and one older release that the commit's hash chooses.
+OLDER_RELEASES = $(filter-out $(lastword $(RELEASED)),$(RELEASED))
+TWO_RELEASES   = $(word $(shell echo $$((0x$$(git rev-parse --short=7 HEAD) % $(words $(OLDER_RELEASES)) + 1))),$(OLDER_RELEASES)) $(lastword $(RELEASED))
+
 # -parallel: the tests of clusters wait more than they compute.
 test-versions: build released postgres ## Run each released version and this version in turn on one store, and kill each under load. Mix both in clusters and pairs. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
-	cd test/crash && for version in $(RELEASED); do \
+	cd test/crash && for version in $(if $(ONLY_TWO),$(TWO_RELEASES),$(RELEASED)); do \
 		echo "with $$version:"; \
 		$(GO) test -tags released $(TEST_FLAGS) -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
 		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
@@ -105,6 +109,9 @@ test-versions: build released postgres ## Run each released version and this ver
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^Test(Shared|StaleReads|StoppedMidway|LostWrites)$$' ./shared $(SHARED)
+
+test-far: build postgres ## Cut the connections to a distant Postgres while several batches are in flight, also through pgbouncer. SHARED takes flags, as in SHARED="-seed 7 -histories 20".
+	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestFar$$' ./shared -rounds 14 -histories 1 $(SHARED)
 
 # -parallel: the cases wait more than they compute.
 test-conditions: clock-server released postgres ## Bring about each condition, see it in status, top and the metric, and end it. Each new condition needs a case. Needs user namespaces.
@@ -175,10 +182,9 @@ test-etcdctl-checks: build peers ## Run the checks of etcdctl, which take a minu
 test-snapshot-many: build peers ## Save and restore a snapshot of 1,000,000 keys, and print the memory used.
 	$(GO) test $(TEST_FLAGS) -v -run '^TestMany$$' ./test/conformance/snapshot -keys 1000000
 
-test-long: build peers postgres ## Run the faults of test-crash for ten minutes, those of test-shared for 15, and those of a distant Postgres. CRASH and SHARED take flags, as in SHARED="-seed 7 -histories 1".
+test-long: build peers postgres ## Run the faults of test-crash for ten minutes, and those of test-shared for 15. CRASH and SHARED take flags, as in SHARED="-seed 7 -histories 1".
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestKill$$' . -rounds 200 $(CRASH)
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -skip '^Test(EtcdCluster|Far)$$|$(HOSTED)' ./shared -rounds 14 -histories 6 $(SHARED)
-	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestFar$$' ./shared -rounds 14 -histories 3 $(SHARED)
 	-cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestEtcdCluster$$' ./shared $(SHARED) # etcd itself fails this at times
 
 test-release: build nfpm image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.

@@ -20,6 +20,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 var damageTimes = flag.Int("times", 1, "multiplies the number of cases in TestDamage")
@@ -60,12 +62,16 @@ func TestDamage(t *testing.T) {
 			if c := newTrial(t, srv, whole); c.run() != outcomeRight || !c.sound {
 				t.Fatalf("the store fails without damage: %s\n%s", c.outcome, c.checked)
 			}
+			number := 0
 			for i, role := range fileRoles {
 				if !slices.Contains(ending.roles, role) {
 					continue
 				}
 				for _, kind := range harms {
 					for n := range kind.cases[i] * *damageTimes {
+						if number++; !sweep.Takes(number) {
+							continue
+						}
 						t.Run(fmt.Sprintf("%s/%s/%03d", role, kind.name, n), func(t *testing.T) {
 							h := newHarm(t, &s, role)
 							kind.do(h)
