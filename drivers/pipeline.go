@@ -18,6 +18,7 @@ type Pipeliner interface {
 	// the rules DR3 and DR4. Until then the caller must not modify the batch, or call Append or Shared.Hold.
 	//
 	// Submit makes one attempt, and may refuse a batch that Append would take. Only one Submit may run at a time.
+	// It blocks while the log takes no more bytes.
 	Submit(ctx context.Context, after End, batch *Batch) (outcome func() error)
 }
 

@@ -89,6 +89,11 @@ func (s *Store) intake() (<-chan *call, <-chan time.Time) {
 	if len(p.flights) == 0 {
 		return s.calls, nil
 	}
+	select {
+	case <-p.oldestDone(): // a landing comes first, because a launch may have to wait for the network
+		return nil, nil
+	default:
+	}
 	newest, window := p.newest(), p.log.Window()
 	needsEmpty := func(e edit) bool { return e.fn != nil || e.upTo > newest.tip.End.Position }
 	if len(p.failed) > 0 || len(p.flights) >= window.Depth || p.bytes >= s.opts.MaxBatchBytes || slices.ContainsFunc(p.parked, needsEmpty) {

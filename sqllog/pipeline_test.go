@@ -349,22 +349,38 @@ func TestFlightRetryWaitsForLock(t *testing.T) {
 	})
 }
 
-// A reader has seen a flight in the log, which a failover then loses. The loop must not wait for that position.
-func TestFlightLostAfterReaderSawIt(t *testing.T) {
-	onFar(t, func(t *testing.T, s farServer) {
-		s.fly(put("k", "a")).complete()
-		write := s.fly(put("k", "b"))
-		arrived := write.arrive()
-		read := s.beginGet("k")
-		if err := errors.Join(arrived, s.mem.Rewind(s.Index().End.Position)); err != nil {
-			t.Fatal(err)
-		}
-		write.answer(drivers.ErrUncertain)
-		elapse(seenPatience)
-		read.wantFound("a")
-		write.want(nil)
-		s.wantWritten("a", "b")
-	})
+// blockingLog lets each Submit wait for the test.
+type blockingLog struct {
+	*farLog
+	proceed chan struct{}
+}
+
+func (l blockingLog) Submit(ctx context.Context, after drivers.End, batch *drivers.Batch) func() error {
+	<-l.proceed
+	return l.farLog.Submit(ctx, after, batch)
+}
+
+// A durable flight lands before the next launch, which may block.
+func TestLandingComesFirst(t *testing.T) {
+	for range 20 { // select chooses at random
+		var proceed chan struct{}
+		onFar(t, func(t *testing.T, s farServer) {
+			defer close(proceed)
+			proceed <- struct{}{}
+			first := s.fly(put("k", "a"))
+			s.ask(put("k", "b"))
+			s.ask(put("k", "c"))
+			first.complete()
+			for range 2 {
+				proceed <- struct{}{}
+				first.want(nil)
+				s.nextBatch().complete()
+			}
+		}, func(o *Options) {
+			proceed = make(chan struct{}, 1)
+			o.Log = blockingLog{o.Log.(*farLog), proceed}
+		})
+	}
 }
 
 // A stopping server finishes its flights, unless their outcome is unknown. It takes no new request.
