@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -190,11 +191,15 @@ const followAgain = time.Second
 
 // catchUp asks the log for its end, and applies the entries up to there.
 func (s *Store) catchUp(ctx context.Context) error {
+	number := s.catchUps.Add(1)
 	bounds, err := s.log.ReadIndex(ctx)
-	if err != nil {
-		return err
+	if err == nil {
+		err = s.applyToEnd(ctx, bounds.End)
 	}
-	return s.applyToEnd(ctx, bounds.End)
+	if err == nil {
+		s.caughtUp = max(s.caughtUp, number)
+	}
+	return err
 }
 
 // applyToEnd brings the index to the given end of the log. The caller must have read that end after this server's last append. If the
@@ -214,25 +219,36 @@ func (s *Store) applyToEnd(ctx context.Context, end drivers.End) error {
 	return nil
 }
 
-// seenPatience is how long applySeen waits for a position before it asks for the end of the log again.
+// seenPatience is how long the commit loop waits for a position before it asks for the end of the log again.
 const seenPatience = 2 * time.Second
 
-// applySeen applies the log up to a position that a reader has seen. A failover may have taken that position from a shared log since,
-// and the wait for it would block the only goroutine that can append.
-func (s *Store) applySeen(ctx context.Context, position int64) error {
+// errUnconfirmed means that a position was seen in the log, but a later ReadIndex has not shown it.
+var errUnconfirmed = errors.New("the log may have lost the position")
+
+// whileLogHas returns a context that ends with the cause errUnconfirmed. A failover can take a position from a shared log, and the
+// wait for it would block the only goroutine that can append. A read that is only slow goes on.
+func (s *Store) whileLogHas(ctx context.Context, position int64) (_ context.Context, stop func()) {
 	if s.shared == nil {
-		return s.applyUpTo(ctx, position)
+		return ctx, func() {}
 	}
-	bounded, cancel := context.WithTimeout(ctx, seenPatience)
-	defer cancel()
-	err := s.applyUpTo(bounded, position)
-	if err != nil && bounded.Err() != nil {
-		return s.catchUp(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
+	checks := time.AfterFunc(seenPatience, func() {
+		defer cancel(errUnconfirmed)
+		defer contain.Catch(ctx)
+		for ctx.Err() == nil {
+			if bounds, err := s.log.ReadIndex(ctx); err != nil || bounds.End.Position < position {
+				return
+			}
+			wait.Sleep(ctx, seenPatience)
+		}
+	})
+	return ctx, func() {
+		checks.Stop()
+		cancel(nil)
 	}
-	return err
 }
 
-// applyUpTo applies the log to the index, at least up to a position.
+// applyUpTo applies the log to the index, at least up to a position. If the log has lost that position, applyUpTo goes to its new end.
 func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	ix := s.index.Load()
 	if position <= ix.End.Position {
@@ -240,13 +256,15 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 	}
 	// Unlike log.Scan, log.Follow checks that the new entries continue the history in the index.
 	b, end := ix.Edit(true), ix.End
-	err := s.log.Follow(ctx, ix.End, func(batch *drivers.Batch) error {
+	var landed []*doubt
+	following, stop := s.whileLogHas(ctx, position)
+	err := s.log.Follow(following, ix.End, func(batch *drivers.Batch) error {
 		if err := b.Load(batch.Entries); err != nil {
 			return err
 		}
 		for _, d := range s.doubts {
-			if d.after == end {
-				d.landed = batch.ID == d.id
+			if d.after == end && d.id == batch.ID {
+				landed = append(landed, d)
 			}
 		}
 		end = drivers.End{Position: end.Position + int64(len(batch.Entries)), Batch: batch.ID}
@@ -255,6 +273,7 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 		}
 		return nil
 	})
+	stop()
 	_, damaged := errors.AsType[*drivers.DamagedValues](err)
 	switch {
 	case errors.Is(err, errEnough):
@@ -262,6 +281,9 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 			return err
 		}
 		s.publish(b, end)
+		for _, d := range landed { // not earlier, because a failover could lose an unpublished batch unnoticed
+			d.landed = true
+		}
 		return nil
 	case errors.Is(err, drivers.ErrScrubbed) && s.followed != nil:
 		s.opts.Logger.Warn("this server has fallen behind the scrub mark; reloading the log", "error", err)
@@ -276,6 +298,8 @@ func (s *Store) applyUpTo(ctx context.Context, position int64) error {
 		return nil
 	case errors.Is(err, drivers.ErrDiverged):
 		return s.markDiverged(err)
+	case errors.Is(context.Cause(following), errUnconfirmed):
+		return s.catchUp(ctx)
 	}
 	return err
 }

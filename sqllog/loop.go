@@ -42,7 +42,11 @@ type edit struct {
 	fn func(*mvcc.Builder)
 	// upTo is used if fn is nil: the loop applies the log at least up to this position.
 	upTo int64
-	done chan error
+
+	// Store.edit sets the other fields.
+	catchUps uint64       // Store.catchUps after the caller had seen upTo
+	gaveUp   func() error // returns an error once the caller has stopped waiting
+	done     chan error
 }
 
 // batchTimeout has a channel that is closed when a batch exceeds Options.Timeout. All requests share the channel,
@@ -347,6 +351,8 @@ func (s *Store) writeFailed(err error) error {
 
 // edit runs e in the commit loop, and waits for it.
 func (s *Store) edit(ctx context.Context, e edit) error {
+	e.catchUps = s.catchUps.Load()
+	e.gaveUp = ctx.Err
 	e.done = make(chan error, 1)
 	select {
 	case s.edits <- e:
@@ -378,7 +384,13 @@ func (s *Store) runEdit(ctx context.Context, e edit) error {
 	// Ignore cancellation. Otherwise a shutdown would interrupt the reads below, and be recorded as a storage failure.
 	ctx = context.WithoutCancel(ctx)
 	if e.fn == nil {
-		if err := s.applySeen(ctx, e.upTo); err != nil {
+		if err := e.gaveUp(); err != nil {
+			return err
+		}
+		if e.catchUps < s.caughtUp {
+			return nil // the index has reached an end that is newer than e.upTo, even if it is lower
+		}
+		if err := s.applyUpTo(ctx, e.upTo); err != nil {
 			return s.writeFailed(err)
 		}
 		return nil

@@ -56,9 +56,12 @@ type Store struct {
 	failure  atomic.Pointer[error] // the error of the last append
 	// unreadable holds the latest storage error of a read from the log. The next successful read of values sets it to nil.
 	unreadable atomic.Pointer[error]
+	// catchUps counts the calls of Store.catchUp. caughtUp is the number of the newest that has succeeded; only the commit loop uses it.
+	catchUps atomic.Uint64
+	caughtUp uint64
 	// These limit how often a lasting failure is logged.
 	writeReminder, readReminder, flightReminder reminder.Reminder
-	timedOut                    atomic.Pointer[batchTimeout]
+	timedOut                                    atomic.Pointer[batchTimeout]
 	// diverged is set when the log has lost or replaced entries that this server has served. It is never cleared.
 	diverged atomic.Pointer[error]
 	// Only the commit loop uses these fields.
