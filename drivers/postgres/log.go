@@ -71,7 +71,9 @@ type Log struct {
 	healed atomic.Int64
 
 	endQueries endQueries
-	cache      tailCache
+	// heldBack counts the batches for Log.adviseDirect.
+	heldBack atomic.Int64
+	cache    tailCache
 	// busy is set if the last headQuery found new entries. The next headQuery then fetches entries in the same round trip.
 	busy atomic.Bool
 	// answeredAt is when the last headQuery returned, in nanoseconds since the log was opened. newsAt is when one last had entries.

@@ -47,26 +47,25 @@ func TestMalformedNotificationIsIgnored(t *testing.T) {
 
 func TestDistantPoolerIsLogged(t *testing.T) {
 	for _, c := range []struct {
-		direct    bool
-		trip, age time.Duration
-		lines     int
+		direct         bool
+		trip           time.Duration
+		batches, lines int
 	}{
-		{trip: 10 * time.Millisecond, age: detectionTime, lines: 1},
-		{trip: 10 * time.Millisecond, age: detectionTime, direct: true},
-		{trip: 10 * time.Millisecond},
-		{trip: 100 * time.Microsecond, age: detectionTime},
+		{trip: 10 * time.Millisecond, batches: 3 * adviceAfter, lines: 1},
+		{trip: 10 * time.Millisecond, batches: adviceAfter, direct: true},
+		{trip: 10 * time.Millisecond, batches: adviceAfter - 1},
+		{trip: 100 * time.Microsecond, batches: adviceAfter},
 	} {
-		simtime.Test(t, func(t *testing.T) {
-			var log bytes.Buffer
-			l := newLog(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}.withDefaults())
-			l.direct.Store(c.direct)
-			l.pace.Trip(c.trip)
-			time.Sleep(c.age)
+		var log bytes.Buffer
+		l := newLog(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}.withDefaults())
+		l.privateSessions.Store(true)
+		l.direct.Store(c.direct)
+		l.pace.Trip(c.trip)
+		for range c.batches {
 			l.Window()
-			l.Window()
-			if got := strings.Count(log.String(), "behind a pooler"); got != c.lines {
-				t.Errorf("%+v: got %d lines", c, got)
-			}
-		})
+		}
+		if got := strings.Count(log.String(), "behind a pooler"); got != c.lines {
+			t.Errorf("%+v: got %d lines", c, got)
+		}
 	}
 }

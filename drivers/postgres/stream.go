@@ -58,22 +58,28 @@ func (l *Log) currentStream() *stream {
 
 // Window implements drivers.Pipeliner. The logs of a Database take turns with single appends while connections are scarce.
 func (l *Log) Window() drivers.Window {
-	if !l.direct.Load() {
+	if !l.direct.Load() || !l.privateSessions.Load() {
 		l.adviseDirect()
 		return drivers.Window{Depth: 1} // see Log.submit
 	}
-	if s := l.currentStream(); s != nil && s.expired() || l.db != nil && l.db.lanes.crowded(laneWrites) {
+	l.heldBack.Store(0)
+	if s := l.currentStream(); s != nil && (s.pooled || s.expired()) || l.db != nil && l.db.lanes.crowded(laneWrites) {
 		return drivers.Window{Depth: 1}
 	}
 	return l.pace.Appends()
 }
 
-// detectionTime is ample for a new log to find out that its connections are direct.
-const detectionTime = time.Minute
+// adviceAfter is how many batches in a row a pooler must have kept from overlapping. Fewer prove nothing: after a start or a failover,
+// the log needs some time to recognize a direct connection, and to measure the database's disk.
+const adviceAfter = 1000
 
-// adviseDirect warns once if only a pooler keeps the appends from overlapping.
+// adviseDirect counts such a batch, and warns once.
 func (l *Log) adviseDirect() {
-	if l.advisedDirect.Load() || time.Since(l.opened) < detectionTime || l.pace.Appends().Depth < 2 || l.advisedDirect.Swap(true) {
+	if l.pace.Appends().Depth < 2 {
+		l.heldBack.Store(0)
+		return
+	}
+	if l.heldBack.Add(1) < adviceAfter || l.advisedDirect.Swap(true) {
 		return
 	}
 	l.logger.Warn("the database is distant, and seems to be behind a pooler, so each write waits for the batch before it; "+

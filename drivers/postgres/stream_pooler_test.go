@@ -77,11 +77,31 @@ func TestLostStreamFreesPooler(t *testing.T) {
 	r.checkUsable()
 }
 
-func TestWindowNeedsDirectConnection(t *testing.T) {
-	l := newLog(Options{}.withDefaults())
-	l.pace.Trip(10 * time.Millisecond)
-	for _, direct := range []bool{false, true} {
-		l.direct.Store(direct)
-		kt.Equal(t, l.Window().Depth > 1, direct)
+func TestWindowCloses(t *testing.T) {
+	fill := func(places chan struct{}) {
+		for range cap(places) {
+			places <- struct{}{}
+		}
+	}
+	for name, change := range map[string]func(*Log){
+		"a pooler in session mode":  func(l *Log) { l.direct.Store(false) },
+		"a pooler has taken over":   func(l *Log) { l.privateSessions.Store(false) },
+		"the stream is not direct":  func(l *Log) { l.currentStream().pooled = true },
+		"the stream is old":         func(l *Log) { l.currentStream().until = time.Time{} },
+		"the log has grown":         func(l *Log) { l.currentStream().sizeClass-- },
+		"the writers' lane is full": func(l *Log) { fill(l.db.lanes.all[laneWrites]) },
+		"no connection is spare":    func(l *Log) { fill(l.db.lanes.spare) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newLog(Options{}.withDefaults())
+			l.db = &Database{lanes: newLanes(24)}
+			l.pace.Trip(10 * time.Millisecond)
+			l.direct.Store(true)
+			l.privateSessions.Store(true)
+			l.streaming.current = &stream{log: l, until: time.Now().Add(time.Hour), sizeClass: l.sizeClass()}
+			kt.Equal(t, l.Window().Depth > 1, true)
+			change(l)
+			kt.Equal(t, l.Window().Depth, 1)
+		})
 	}
 }
