@@ -36,3 +36,26 @@ func TestGiveUp(t *testing.T) {
 		t.Errorf("the next call: %v, %v", a, err)
 	}
 }
+
+// Calls that block, such as those of locks, never keep a later call from starting.
+func TestMoreCallsThanWorkers(t *testing.T) {
+	const calls = 2 * keptWorkers
+	started, release := make(chan struct{}, calls), make(chan struct{})
+	w := workers{idle: make(chan *peerpb.Call), handle: func(*peerpb.Call) {
+		started <- struct{}{}
+		<-release
+	}}
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for range calls {
+			w.start(new(peerpb.Call))
+		}
+		w.stop()
+	}()
+	for range calls {
+		await.Value(t, "a call", started)
+	}
+	close(release)
+	await.Value(t, "the end of the workers", stopped)
+}
