@@ -166,7 +166,7 @@ func (m *Metrics) storage(f *set, s Sources) {
 	f.histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Bucketed histogram of the duration of one step of a db compaction.", m.slices)
 	f.histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Bucketed histogram of db compaction total duration.", m.scrubs)
 	f.histogram("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Bucketed histogram of how long commits wait for one step of an index compaction.", m.pruned)
-	f.histogram("keelson_batches_in_flight", "The number of unanswered batches of writes, counted whenever one is sent. It exceeds 1 only if the other members or Postgres are far away.", m.inFlight)
+	f.histogram("keelson_batches_in_flight", "For each written batch, the number of unanswered batches when it was sent, itself included. It exceeds 1 only if the other members or Postgres are far away.", m.inFlight)
 	f.gauge("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.", func() float64 { return float64(s.Pending()) })
 	f.gauge("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.", func() float64 { return float64(s.Hub().Streams) })
 	f.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", func() float64 { return float64(s.Hub().Watchers) })
