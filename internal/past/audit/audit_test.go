@@ -377,25 +377,34 @@ func TestCause(t *testing.T) {
 
 // The retention removes a timeline because a later one has replaced it. That is no loss, even if the operator has given up the later one.
 func TestExpiryBehindAcceptedTimeline(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		s := newSite(t, 1, continuous, "--backup-keep-for=10m", "--restore-if-empty")
-		for _, lifetime := range []time.Duration{time.Minute, 5 * time.Minute} {
-			s.write(1, lifetime)
+	for _, fate := range []string{"kept", "deleted"} {
+		bubble.Run(t, fate, func(t *testing.T) {
+			s := newSite(t, 1, continuous, "--backup-keep-for=10m", "--restore-if-empty")
+			for _, lifetime := range []time.Duration{time.Minute, 5 * time.Minute} {
+				s.write(1, lifetime)
+				s.want("kept")
+				s.restart(func() { kt.OK(t, os.RemoveAll(s.Dir[0])) })
+			}
 			s.want("kept")
-			s.restart(func() { kt.OK(t, os.RemoveAll(s.Dir[0])) })
-		}
-		s.want("kept")
-		store := func() *archive.Store {
-			catalog, err := archive.List(t.Context(), s.bucket)
-			kt.OK(t, err)
-			return catalog.Stores[0]
-		}
-		kt.Equal(t, len(store().Timelines), 3)
-		second := store().Timelines[1]
-		kt.OK(t, second.PutNote(t.Context(), s.bucket, store().NewNote(second, archive.Accepted)))
-		s.write(8, time.Minute)
-		kt.Equal(t, len(store().Timelines), 2)
-		s.want("kept")
-		s.NeverLogged("backup_lost", 0)
-	})
+			kt.Equal(t, len(s.listed().Timelines), 3)
+			second := s.listed().Timelines[1]
+			kt.OK(t, second.PutNote(t.Context(), s.bucket, s.listed().NewNote(second, archive.Accepted)))
+			for i := 0; i < 32 && len(s.listed().Timelines) == 3; i++ {
+				s.write(1, 15*time.Second)
+			}
+			kt.Equal(t, len(s.listed().Timelines), 2)
+			if fate == "deleted" {
+				kt.OK(t, os.RemoveAll(filepath.Join(s.dir, filepath.Dir(second.Claims[0].Name()))))
+				kt.Equal(t, len(s.listed().Timelines), 1)
+			}
+			s.want("kept")
+			s.NeverLogged("backup_lost", 0)
+		})
+	}
+}
+
+func (s *site) listed() *archive.Store {
+	catalog, err := archive.List(s.t.Context(), s.bucket)
+	kt.OK(s.t, err)
+	return catalog.Stores[0]
 }

@@ -243,12 +243,19 @@ func (c *continuous) findLoss(timelines []*archive.Timeline, v *ship.Survey) []c
 		}
 	}
 	had.extend(v.Timeline, v.Uploaded)
-	if lost := had.lostStretches(present, v.Catalog.Store(c.id()), c.opts.KeepFor, c.Now()); len(lost) > 0 && !accepted {
+	now := c.Now()
+	for _, p := range present {
+		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs)) // the clock may have gone back since a removal
+	}
+	expiry := had.expiry(v.Catalog.Store(c.id()), c.opts.KeepFor, now)
+	if lost := had.lostStretches(present, expiry); len(lost) > 0 && !accepted {
 		return c.lost(fmt.Sprintf("moments between %s and %s", lost[len(lost)-1].First, lost[0].Last), "--backup-store="+c.id().String())
 	}
 	had.Loss = 0
 	had.KeepFor = c.opts.KeepFor
-	had.Stretches = bothEnds(present)
+	// A replaced timeline is forgotten at once, because the one that replaces it may be given up and deleted before the next look.
+	forgotten := func(s stretch) bool { return v.Own != nil && s.Rank < v.Own.Rank && expiry.replaced(s) }
+	had.Stretches = bothEnds(slices.DeleteFunc(present, forgotten))
 	return nil
 }
 

@@ -152,25 +152,36 @@ func expired(m moment, keepFor time.Duration, now time.Time) bool {
 	return keepFor > 0 && now.Sub(time.UnixMilli(m.UnixMs)) >= keepFor-min(keepFor/slackPart, time.Hour)
 }
 
-// lostStretches returns the stretches with lost moments (AU3). The store is the whole listing, and may be nil. The retention lets any of
-// its timelines replace an older one, even a timeline that is damaged or given up, and thus not present.
-func (v inventory) lostStretches(present []stretch, store *archive.Store, keepFor time.Duration, now time.Time) []stretch {
+// expiry says what the retention may remove from a continuous backup.
+type expiry struct {
+	old func(moment) bool
+	// replacing has the timelines with an old beginning. The retention also counts those that are damaged or given up.
+	replacing []*archive.Timeline
+}
+
+// expiry judges a listed store, which may be nil.
+func (v inventory) expiry(store *archive.Store, keepFor time.Duration, now time.Time) expiry {
 	var listed []*archive.Timeline
 	if store != nil {
 		listed = slices.DeleteFunc(slices.Clone(store.Timelines), func(t *archive.Timeline) bool { return t.Head() == nil })
 	}
-	for _, p := range present {
-		now = time.UnixMilli(max(now.UnixMilli(), p.Last.UnixMs)) // the clock may have gone back since a removal
-	}
 	old := func(m moment) bool { return expired(m, keepFor, now) || expired(m, v.KeepFor, now) }
+	return expiry{old, slices.DeleteFunc(listed, func(t *archive.Timeline) bool { return !old(momentAt(t.Spans[0].First)) })}
+}
+
+// replaced reports whether the whole stretch may go, because another timeline covers the retention.
+func (e expiry) replaced(s stretch) bool {
+	return e.old(s.Last) && slices.ContainsFunc(e.replacing, func(t *archive.Timeline) bool {
+		return cmp.Or(t.Trunk, t).ID.String() != s.Timeline && t.Rank >= s.Rank
+	})
+}
+
+// lostStretches returns the stretches with lost moments (AU3).
+func (v inventory) lostStretches(present []stretch, e expiry) []stretch {
 	return slices.DeleteFunc(slices.Clone(v.Stretches), func(had stretch) bool {
-		covers := func(p stretch) bool {
-			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || old(p.First))
-		}
-		replaces := func(t *archive.Timeline) bool {
-			return cmp.Or(t.Trunk, t).ID.String() != had.Timeline && t.Rank >= had.Rank && old(momentAt(t.Spans[0].First))
-		}
-		return slices.ContainsFunc(present, covers) || old(had.Last) && slices.ContainsFunc(listed, replaces)
+		return e.replaced(had) || slices.ContainsFunc(present, func(p stretch) bool {
+			return p.Timeline == had.Timeline && p.Last.Revision >= had.Last.Revision && (p.First.Revision <= had.First.Revision || e.old(p.First))
+		})
 	})
 }
 
