@@ -40,8 +40,8 @@ type stream struct {
 	answered time.Time     // when the last outcome was read
 
 	// Log.streaming guards these fields.
-	pending int
-	failure error // the first one
+	pending []time.Time // when each append without an outcome began
+	failure error       // the first one
 }
 
 // streaming holds a log's stream.
@@ -66,7 +66,17 @@ func (l *Log) Window() drivers.Window {
 	if s := l.currentStream(); s != nil && (s.pooled || s.expired()) || l.db != nil && l.db.lanes.crowded(laneWrites) {
 		return drivers.Window{Depth: 1}
 	}
-	return l.pace.Appends()
+	return l.pace.SerialAppends(l.oldestInFlight())
+}
+
+// oldestInFlight returns the age of the oldest append without an outcome, or 0.
+func (l *Log) oldestInFlight() time.Duration {
+	l.streaming.Lock()
+	defer l.streaming.Unlock()
+	if s := l.streaming.current; s != nil {
+		return time.Since(s.pending[0])
+	}
+	return 0
 }
 
 // adviceAfter is how many batches in a row a pooler must have kept from overlapping. Fewer prove nothing: after a start or a failover,
@@ -82,7 +92,7 @@ func (l *Log) adviseDirect() {
 	if l.heldBack.Add(1) < adviceAfter || l.advisedDirect.Swap(true) {
 		return
 	}
-	l.logger.Warn("the database is distant, and seems to be behind a pooler, so each write waits for the batch before it; "+
+	l.logger.Warn("each write waits for the batch before it, because the database is behind a pooler or its notifications do not arrive; "+
 		"a direct connection saves up to one round trip", "round_trip", l.pace.Distance())
 }
 
@@ -147,7 +157,7 @@ func (l *Log) joinStream(ctx context.Context) (*stream, error) {
 		if s.failure != nil {
 			return nil, fmt.Errorf("%w: an earlier append has failed", errRefused)
 		}
-		s.pending++
+		s.pending = append(s.pending, time.Now())
 		if l.db != nil {
 			l.tenancy.countCall() // the next stream prepares its statements if the log is busy
 		}
@@ -169,7 +179,7 @@ func (l *Log) openStream(ctx context.Context) (_ *stream, err error) {
 		l.end()
 		return nil, err
 	}
-	s := &stream{log: l, pending: 1}
+	s := &stream{log: l, pending: []time.Time{time.Now()}}
 	if s.conn, err = l.acquire(ctx, laneWrites); err != nil {
 		<-l.appending
 		l.end()
@@ -303,8 +313,8 @@ func (s *stream) leave(err error) {
 	all := &s.log.streaming
 	all.Lock()
 	s.failure = cmp.Or(s.failure, err)
-	s.pending--
-	empty := s.pending == 0
+	s.pending = s.pending[1:]
+	empty := len(s.pending) == 0
 	if empty {
 		all.current = nil
 	}

@@ -88,6 +88,7 @@ func TestWindowCloses(t *testing.T) {
 		"a pooler has taken over":   func(l *Log) { l.privateSessions.Store(false) },
 		"the stream is not direct":  func(l *Log) { l.currentStream().pooled = true },
 		"the stream is old":         func(l *Log) { l.currentStream().until = time.Time{} },
+		"an append is overdue":      func(l *Log) { l.currentStream().pending[0] = time.Now().Add(-time.Second) },
 		"the log has grown":         func(l *Log) { l.currentStream().sizeClass-- },
 		"the writers' lane is full": func(l *Log) { fill(l.db.lanes.all[laneWrites]) },
 		"no connection is spare":    func(l *Log) { fill(l.db.lanes.spare) },
@@ -98,7 +99,8 @@ func TestWindowCloses(t *testing.T) {
 			l.pace.Trip(10 * time.Millisecond)
 			l.direct.Store(true)
 			l.privateSessions.Store(true)
-			l.streaming.current = &stream{log: l, until: time.Now().Add(time.Hour), sizeClass: l.sizeClass()}
+			later := time.Now().Add(time.Hour)
+			l.streaming.current = &stream{log: l, until: later, pending: []time.Time{later}, sizeClass: l.sizeClass()}
 			kt.Equal(t, l.Window().Depth > 1, true)
 			change(l)
 			kt.Equal(t, l.Window().Depth, 1)

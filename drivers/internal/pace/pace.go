@@ -14,7 +14,9 @@ const (
 	period = 30 * time.Second
 
 	maxDepth = 32
-	minGap   = 500 * time.Microsecond
+	// maxSerialDepth is the most syncs that a write can find ahead of it. A shallow window costs 1/16 of a round trip on average.
+	maxSerialDepth = 8
+	minGap         = 500 * time.Microsecond
 	// smoothing is about the number of appends over which their work is averaged.
 	smoothing = 16
 )
@@ -25,7 +27,8 @@ type Meter struct {
 	// shortest has the shortest round trips of this period and of the last. Longer ones have waited for something else than the network.
 	shortest [2]time.Duration
 	since    time.Time
-	work     time.Duration
+	work     time.Duration // the average
+	lastWork time.Duration
 }
 
 // Trip records the duration of an exchange that needs no disk.
@@ -56,7 +59,13 @@ func (m *Meter) Forget() {
 func (m *Meter) Work(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	d = min(max(d, 0), 2*m.work+near) // a single stall must not end the overlap
+	usual, twice := 2*m.work+near, min(d, m.lastWork)
+	m.lastWork = d
+	if twice > max(usual, m.distance()) {
+		m.work = twice // the disk has become slow, and needs large batches at once
+		return
+	}
+	d = min(max(d, 0), usual) // a single stall must not end the overlap
 	m.work += (d - m.work) / smoothing
 }
 
@@ -69,11 +78,27 @@ func (m *Meter) Distance() time.Duration {
 func (m *Meter) read() (distance, work time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return min(m.shortest[0], m.shortest[1]), m.work
+	return m.distance(), m.work
 }
+
+func (m *Meter) distance() time.Duration { return min(m.shortest[0], m.shortest[1]) }
 
 // Appends returns the window for batches.
 func (m *Meter) Appends() drivers.Window { return window(m.read()) }
+
+// SerialAppends is like Appends, for a log that syncs each batch by itself. If its disk slows down, every batch in flight delays all
+// later writes. So the window is shallow, and is closed while the oldest batch is overdue. The parameter is that batch's age.
+func (m *Meter) SerialAppends(oldest time.Duration) drivers.Window {
+	w := m.Appends()
+	span := time.Duration(w.Depth) * w.Gap
+	switch {
+	case oldest > span+span/2:
+		return drivers.Window{Depth: 1}
+	case w.Depth > maxSerialDepth:
+		return drivers.Window{Depth: maxSerialDepth, Gap: span / maxSerialDepth}
+	}
+	return w
+}
 
 // Reads returns the window for rounds of reads.
 func (m *Meter) Reads() drivers.Window { return window(m.Distance(), 0) }

@@ -38,6 +38,7 @@ func TestMeter(t *testing.T) {
 			step()
 		}
 	}
+	slowDisk := func(m *Meter) { repeat(2, func() { m.Work(10 * far) }) }
 	movedAway := func(periods int) func(*Meter) {
 		return func(m *Meter) {
 			m.Trip(near / 2)
@@ -54,7 +55,9 @@ func TestMeter(t *testing.T) {
 		"short trip one period ago": {then: movedAway(1)},
 		"short trip long ago":       {movedAway(2), true, true},
 		"one stall":                 {func(m *Meter) { m.Work(time.Minute) }, true, true},
-		"slow disk":                 {func(m *Meter) { repeat(20*smoothing, func() { m.Work(10 * far) }) }, false, true},
+		"separate stalls":           {func(m *Meter) { repeat(smoothing, func() { m.Work(time.Minute); m.Work(0) }) }, true, true},
+		"slow disk":                 {slowDisk, false, true},
+		"the disk recovers":         {func(m *Meter) { slowDisk(m); repeat(4*smoothing, func() { m.Work(near) }) }, true, true},
 	} {
 		simtime.Test(t, func(t *testing.T) {
 			var m Meter
@@ -64,5 +67,16 @@ func TestMeter(t *testing.T) {
 				t.Errorf("%s: got %+v for appends and %+v for reads, want overlap: %v and %v", name, appends, reads, c.appends, c.reads)
 			}
 		})
+	}
+}
+
+func TestSerialAppends(t *testing.T) {
+	var m Meter
+	m.Trip(far)
+	if w := m.SerialAppends(far); w.Depth != maxSerialDepth || maxSerialDepth*w.Gap < far {
+		t.Errorf("%+v must be shallow, and cover a round trip", w)
+	}
+	if w := m.SerialAppends(2 * far); w.Depth != 1 {
+		t.Errorf("got %+v behind an overdue batch", w)
 	}
 }
