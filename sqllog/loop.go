@@ -55,12 +55,12 @@ type batchTimeout struct{ c chan struct{} }
 
 // startTimeout begins the wait for a batch, unless one has begun. If stopTimeout comes too late, the waiting callers get ErrTimeout and
 // the health checks fail.
-func (s *Store) startTimeout() {
+func (s *Store) startTimeout(began time.Time) {
 	if s.timeout != nil {
 		return
 	}
 	current := s.timedOut.Load()
-	s.timeout = time.AfterFunc(s.opts.Timeout, func() {
+	s.timeout = time.AfterFunc(s.opts.Timeout-time.Since(began), func() {
 		s.notWritable(ErrTimeout)
 		close(current.c)
 	})
@@ -157,7 +157,7 @@ func (s *Store) hasRoom(requests, bytes int) bool {
 // commit runs all steps for one batch. If the log must be locked (takeTurn), commit locks it before collecting the batch. So requests
 // that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
-	s.startTimeout()
+	s.startTimeout(time.Now())
 	turn, err := s.takeTurn(context.WithoutCancel(ctx))
 	if ctx.Err() == nil {
 		batch = s.collect(batch)

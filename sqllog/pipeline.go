@@ -113,7 +113,7 @@ func (s *Store) launch(ctx context.Context, first *call) {
 	if f.ahead = len(p.flights); f.ahead > 0 {
 		base, begunIn = p.newest().tip, p.newest().begunIn
 	}
-	s.startTimeout()
+	s.startTimeout(time.Now())
 	ctx = f.traced(context.WithoutCancel(ctx))
 	if s.divergedErr() != nil || s.evaluate(ctx, f.decision, base, begunIn) != nil {
 		p.failed = append(p.failed, f.decision)
@@ -168,12 +168,20 @@ func (s *Store) land() {
 		s.setAside(f)
 		return
 	}
-	s.stopTimeout()
-	s.startTimeout() // for the next flight
+	late := len(p.flights) > 0 && time.Since(p.flights[0].sent) >= s.opts.Timeout
+	if !late {
+		s.stopTimeout()
+	}
 	if f.batch != nil {
 		s.appended(f.decision)
 	}
+	if late {
+		s.notWritable(ErrTimeout) // this landing is no recovery
+	}
 	s.finish(f.decision, nil)
+	if len(p.flights) > 0 {
+		s.startTimeout(p.flights[0].sent)
+	}
 	p.parked = slices.DeleteFunc(p.parked, s.answerIfReached)
 }
 

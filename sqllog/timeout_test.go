@@ -65,7 +65,7 @@ func TestAppendAsLongAsTheTimeout(t *testing.T) {
 	s.timedOut.Store(&batchTimeout{make(chan struct{})})
 	for range 20_000 {
 		before := s.timedOut.Load()
-		s.startTimeout()
+		s.startTimeout(time.Now())
 		time.Sleep(time.Microsecond)
 		s.stopTimeout()
 		select {
