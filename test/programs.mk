@@ -51,7 +51,8 @@ RELEASED := 20a2900 26e47f8 f08451f0 d69cb284
 .PHONY: released
 released: $(RELEASED:%=$(BIN)/keelson-%) ## Build the released versions.
 
-$(RELEASED:%=$(BIN)/keelson-%): $(BIN)/keelson-%:
+# test-versions needs d69cb284, whatever RELEASED selects.
+$(patsubst %,$(BIN)/keelson-%,$(sort $(RELEASED) d69cb284)): $(BIN)/keelson-%:
 	test/tools/released $* $@
 
 .PHONY: clock-server
