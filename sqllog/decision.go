@@ -22,6 +22,7 @@ type decision struct {
 	certificates []string
 	steps        spans.Recorder // nil unless a call is traced
 	turn         drivers.Turn   // the lock on a shared log; nil if it is not held
+	beforeTurn   bool           // all calls had arrived when the lock was asked for
 	stale        int            // the number of attempts that needed a value that was already scrubbed
 	ahead        int            // the number of batches that were in flight when this one was sent
 
@@ -49,6 +50,13 @@ func newDecision(calls []*call) *decision {
 		d.callers[i] = c.caller
 	}
 	return d
+}
+
+func (d *decision) releaseTurn() {
+	if d.turn != nil {
+		d.turn.Release()
+		d.turn = nil
+	}
 }
 
 // end returns the end of the log after d.batch.

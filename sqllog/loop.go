@@ -158,11 +158,13 @@ func (s *Store) hasRoom(requests, bytes int) bool {
 // that arrive during the wait for the lock join the batch.
 func (s *Store) commit(ctx context.Context, batch []*call) []*call {
 	s.startTimeout(time.Now())
+	arrived := len(batch) + len(s.calls)
 	turn, err := s.takeTurn(context.WithoutCancel(ctx))
 	if ctx.Err() == nil {
 		batch = s.collect(batch)
 	}
 	d := newDecision(batch)
+	d.beforeTurn = len(batch) <= arrived
 	if d.turn = turn; err != nil {
 		err = s.writeFailed(err)
 	} else {
@@ -190,14 +192,12 @@ func (s *Store) decide(ctx context.Context, d *decision) error {
 		if err == nil {
 			err = s.tryOnce(ctx, d)
 		}
-		if d.turn != nil {
-			d.turn.Release()
-			d.turn = nil
-		}
+		d.releaseTurn()
 		switch {
 		case err == nil:
 			return nil
 		case errors.Is(err, drivers.ErrConflict):
+			d.beforeTurn = true
 			if d.turn, err = s.afterConflict(ctx, end, err); err == nil {
 				continue
 			}
@@ -257,7 +257,12 @@ func (s *Store) tryOnce(ctx context.Context, d *decision) error {
 	if d.batch != nil {
 		return s.append(ctx, d)
 	}
-	// Check the end of the log even if d.turn is held: that lock may have expired before the last request arrived.
+	if d.turn != nil && d.beforeTurn {
+		return nil // the turn's bounds are as good as a ReadIndex
+	}
+	// The lock proves nothing, because it may have expired before the last request arrived. It goes first: the servers that hold it
+	// or wait for it may occupy all sessions of a pooler.
+	d.releaseTurn()
 	return s.proveCurrent(ctx, d.base)
 }
 

@@ -177,3 +177,67 @@ func TestFollowWhileWaitingForTurn(t *testing.T) {
 		write.want(nil)
 	})
 }
+
+// oneSession is a log behind a pooler with a single session. Another server writes as soon as a turn is released.
+type oneSession struct {
+	*farLog
+	held     bool
+	granting func()
+	released func()
+}
+
+type sessionTurn struct {
+	drivers.Turn
+	log *oneSession
+}
+
+func (l *oneSession) Hold(ctx context.Context) (drivers.Turn, error) {
+	l.granting()
+	turn, err := l.farLog.Hold(ctx)
+	l.held = true
+	return sessionTurn{turn, l}, err
+}
+
+func (t sessionTurn) Release() {
+	t.Turn.Release()
+	t.log.held = false
+	t.log.released()
+}
+
+func (l *oneSession) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
+	if l.held {
+		l.t.Error("ReadIndex has to wait for the server's own turn to expire")
+	}
+	return l.farLog.ReadIndex(ctx)
+}
+
+// A batch without entries needs no second connection during a turn. It ends even if other servers never stop writing.
+func TestRefusalsInTurn(t *testing.T) {
+	for late, wantTurns := range map[bool]int{false: 1, true: 2} {
+		log := &oneSession{granting: func() {}, released: func() {}}
+		onFar(t, func(t *testing.T, s farServer) {
+			s.far.window.Depth = 1
+			contend(s.server)
+			granted, turns := make(chan struct{}), 0
+			log.granting = func() { <-granted }
+			log.released = func() {
+				if turns++; turns < 10 {
+					foreign(t, s.mem, put("k", "theirs"))
+				}
+			}
+			refused := s.ask(&pb.LeaseRevokeRequest{ID: 7})
+			if late {
+				refused = s.ask(&pb.LeaseRevokeRequest{ID: 8})
+			}
+			close(granted)
+			refused.want(mvcc.ErrLeaseNotFound)
+			if turns != wantTurns {
+				t.Errorf("with a late request: %v; got %d turns, want %d", late, turns, wantTurns)
+			}
+			s.beginGet("k").wantFound("theirs")
+		}, func(o *Options) {
+			log.farLog = o.Log.(*farLog)
+			o.Log = log
+		})
+	}
+}
