@@ -62,6 +62,7 @@ func (l *Log) Append(ctx context.Context, after drivers.End, batch *drivers.Batc
 	defer func() { <-l.appending }()
 	err := l.writable(ctx)
 	if err == nil {
+		l.lastAppend.Store(new(batch.ID))
 		a := appender{log: l, after: after, batch: batch, parts: parts(batch.Entries)}
 		if err = a.run(ctx, t); err == nil {
 			l.committed(a.end())

@@ -90,3 +90,17 @@ func overlapQueries(t *testing.T, o Options) {
 	}
 	awaitIdle(t, l)
 }
+
+// ReadIndex brings the entries of other servers along, even during an append or the wait for a turn. So Follow needs no connection.
+func TestReadIndexCachesNewsDuringAppend(t *testing.T) {
+	t.Parallel()
+	o := place(t)
+	other := open(t, o)
+	l, err := Open(t.Context(), o) // without Run, no notification announces the entries
+	kt.OK(t, err)
+	defer l.Close()
+	kt.OK(t, other.Append(t.Context(), drivers.End{}, batch(1)))
+	l.appending <- struct{}{}
+	defer func() { <-l.appending }()
+	kt.Equal(t, l.cache.lacks(end(t, l)), false)
+}

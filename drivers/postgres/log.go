@@ -71,6 +71,8 @@ type Log struct {
 	healed atomic.Int64
 
 	endQueries endQueries
+	// lastAppend is the batch of the last Append that has begun.
+	lastAppend atomic.Pointer[drivers.BatchID]
 	// heldBack counts the batches for Log.adviseDirect.
 	heldBack atomic.Int64
 	cache    tailCache

@@ -163,7 +163,7 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 			return nil // read no entries, because an unreadable one would end the snapshot
 		}
 		news := l.cache.lacks(q.bounds.End)
-		if l.busy.Store(news || len(q.rows.batches) > 0); !news || q.entries || len(l.appending) > 0 {
+		if l.busy.Store(news || len(q.rows.batches) > 0); !news || q.entries || l.mayBeOwn(bounds.End) {
 			return nil
 		}
 		more := l.newHeadQuery(true)
@@ -174,6 +174,13 @@ func (l *Log) readBounds(ctx context.Context) (bounds drivers.Bounds, err error)
 		return nil
 	})
 	return bounds, err
+}
+
+// mayBeOwn reports whether an end may be that of this log's running append. Entries of other servers must be read with the bounds.
+// Otherwise the store would read them while it waits for a turn, and that turn may take the last session of a pooler.
+func (l *Log) mayBeOwn(end drivers.End) bool {
+	id := l.lastAppend.Load()
+	return id != nil && *id == end.Batch || l.currentStream() != nil
 }
 
 // expectsNews reports whether a query for the bounds should also ask for new entries. That costs less than a second round trip to a
