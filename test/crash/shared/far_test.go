@@ -126,23 +126,33 @@ func (d *drill) breakSingle(f fault) error {
 
 // breakOverlap repeats a fault until it has broken a connection with several unanswered requests. Only appends overlap on a connection.
 func (d *drill) breakOverlap(f fault) error {
-	ctx, cancel := context.WithTimeout(d.t.Context(), await.Limit)
-	defer cancel()
-	for try := 1; ; try++ {
-		time.Sleep(d.randomMillis(50, 300))
-		open, before := d.proxies[0].Overlaps()
-		for ; open == 0 && ctx.Err() == nil; open, before = d.proxies[0].Overlaps() {
-			time.Sleep(time.Millisecond)
+	const attempts = 100 // on a busy machine, about one in six succeeds
+	for try := 1; try <= attempts; try++ {
+		met, err := d.aimAtOverlap(f)
+		if err != nil {
+			return fmt.Errorf("attempt %d: %w", try, err)
 		}
-		if ctx.Err() != nil {
-			return fmt.Errorf("%d attempts have not met several batches in flight", try-1)
-		}
-		if err := errors.Join(f.inject(ctx, d), d.awaitRecovery()); err != nil {
-			return err
-		}
-		if _, broken := d.proxies[0].Overlaps(); broken > before {
+		if met {
 			d.t.Logf("%s: attempt %d has met several batches in flight", f.name, try)
 			return nil
 		}
 	}
+	return fmt.Errorf("%d attempts have not met several batches in flight", attempts)
+}
+
+// aimAtOverlap injects a fault as soon as appends overlap. They may all have their responses before it takes effect.
+func (d *drill) aimAtOverlap(f fault) (met bool, err error) {
+	ctx, cancel := context.WithTimeout(d.t.Context(), await.Limit)
+	defer cancel()
+	time.Sleep(d.randomMillis(50, 300))
+	open, before := d.proxies[0].Overlaps()
+	for ; open == 0 && ctx.Err() == nil; open, before = d.proxies[0].Overlaps() {
+		time.Sleep(time.Millisecond)
+	}
+	if ctx.Err() != nil {
+		return false, errors.New("the appends do not overlap")
+	}
+	err = errors.Join(f.inject(ctx, d), d.awaitRecovery())
+	_, broken := d.proxies[0].Overlaps()
+	return broken > before, err
 }
