@@ -15,7 +15,10 @@ import (
 
 // This file implements P10: a member stops if the witness has records of a pair that came after its data.
 
-var errBeforePair = errors.New("this member runs on an old copy of its disk, and its cluster has been a pair since")
+var (
+	errBeforePair = errors.New("this member runs on an old copy of its disk, and its cluster has been a pair since")
+	errBeforeFork = errors.New("this member's data are from before a recovery or a forced start of its cluster")
+)
 
 func (p *pair) stageOf(ix *mvcc.Index) witness.Stage {
 	added, removed := len(ix.Members())+len(ix.RemovedMembers()), len(ix.RemovedMembers())
@@ -80,9 +83,13 @@ func (p *pair) judgeStages(ctx context.Context, stages []witness.Stage) error {
 			}
 		}
 	}
-	note.Why = fmt.Sprintf("%v: the witness says that the pair has reached revision %d or more", errBeforePair, note.Revision)
+	cause := errBeforePair
+	if len(note.Forks) > 0 {
+		cause = errBeforeFork
+	}
+	note.Why = fmt.Sprintf("%v: the witness says that the cluster has reached revision %d or more", cause, note.Revision)
 	p.supersedeWith(ctx, note)
-	return errBeforePair
+	return cause
 }
 
 // endOverruled ends the pacts of the histories that would give way to a recovery of this one (H2). Their members may never reach it.

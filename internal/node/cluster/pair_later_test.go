@@ -155,6 +155,7 @@ func TestCopyFromBeforeALaterPair(t *testing.T) {
 			copyDir(t, s.Dir[0]+".image", s.Dir[0])
 			s.Start(0)
 			awaitSuperseded(t, s, 0)
+			s.AwaitLog(0, "from before a recovery")
 			order(t, s, datadir.RecoverWithLoss, 0)
 			s.WantKeys("first", 0)
 			s.Start(1)
