@@ -132,7 +132,7 @@ func (w *world) majorityReturns() {
 		w.tell("%v return, but do not reach %s", l.lost, l.survivor)
 		meet := w.separate(l.lost...)
 		w.enableAll(l.lost)
-		l.last = w.mark(l.lost...)
+		w.markApart(l)
 		w.tell("both sides meet")
 		meet()
 	} else {
@@ -156,6 +156,21 @@ func (w *world) majorityReturns() {
 	}
 	w.settle()
 	w.checkKept(promiseDurable, l.kept, recovered)
+}
+
+// markApart demands that the old majority writes, unless the witness tells it of the recovery (P10 in drivers/raft/PAIR.md).
+func (w *world) markApart(l *loss) {
+	w.await(fmt.Sprint("a write by ", l.lost), func() error {
+		if w.plan.witness && slices.ContainsFunc(l.lost, func(n *node) bool { return n.reports(condition.Superseded) }) {
+			return nil
+		}
+		m, err := w.tryMark(pick(w.dice, l.lost...))
+		if err == nil {
+			w.tell("%v acknowledge %s at revision %d", l.lost, m.key, m.revision)
+			l.last = m
+		}
+		return err
+	})
 }
 
 // checkNoneLacks demands that each server that answers has the mark.
