@@ -170,7 +170,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s := grownPair(t)
 			s.Start(0)
 			awaitSuperseded(t, s, 0)
-			s.AwaitLog(0, "the pair has reached revision 3 or more")
+			s.AwaitLog(0, "the cluster has reached revision 3 or more")
 			s.NeverLogged("ready to serve", 0)
 			order(t, s, datadir.RecoverWithLoss, 0)
 			s.Put(0, "recovered")
@@ -185,7 +185,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 			copyDir(t, s.Dir[0]+".image", s.Dir[0])
 			s.Start(0)
 			awaitSuperseded(t, s, 0)
-			s.AwaitLog(0, "the pair has reached revision 2 or more")
+			s.AwaitLog(0, "the cluster has reached revision 2 or more")
 			s.NeverLogged("ready to serve", 0)
 		},
 		"a new store has the cluster ID of an earlier pair": func(t *testing.T) {
