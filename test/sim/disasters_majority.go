@@ -160,8 +160,12 @@ func (w *world) majorityReturns() {
 
 // markApart demands that the old majority writes, unless the witness tells it of the recovery (P10 in drivers/raft/PAIR.md).
 func (w *world) markApart(l *loss) {
+	if !w.plan.witness {
+		l.last = w.mark(l.lost...)
+		return
+	}
 	w.await(fmt.Sprint("a write by ", l.lost), func() error {
-		if w.plan.witness && slices.ContainsFunc(l.lost, func(n *node) bool { return n.reports(condition.Superseded) }) {
+		if slices.ContainsFunc(l.lost, func(n *node) bool { return n.reports(condition.Superseded) }) {
 			return nil
 		}
 		m, err := w.tryMark(pick(w.dice, l.lost...))
