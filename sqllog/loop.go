@@ -257,7 +257,7 @@ func (s *Store) tryOnce(ctx context.Context, d *decision) error {
 	if d.batch != nil {
 		return s.append(ctx, d)
 	}
-	if d.turn != nil && d.beforeTurn {
+	if d.turn != nil && d.beforeTurn && d.turn.Bounds().End == d.base.End {
 		return nil // the turn's bounds are as good as a ReadIndex
 	}
 	// The lock proves nothing, because it may have expired before the last request arrived. It goes first: the servers that hold it

@@ -94,18 +94,18 @@ func (s *tailCache) update(q *headQuery, batches []*drivers.Batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	end, before := q.bounds.End, s.end
-	current := q.version == s.version
-	if !current && end.Position <= s.end.Position {
-		s.feed(q.known, batches) // only the bounds are stale
-		return
-	}
 	mark := s.scrubbed
-	s.scrubbed = max(s.scrubbed, q.bounds.Scrubbed)
-	if s.end = end; end != before {
-		s.version++
+	current := q.version == s.version || end.Position > s.end.Position
+	if current {
+		s.scrubbed = max(s.scrubbed, q.bounds.Scrubbed)
+		if s.end = end; end != before {
+			s.version++
+		}
 	}
 	s.feed(q.known, batches)
-	if end.Position < s.tailEnd.Position || end.Position == s.tailEnd.Position && end.Batch != s.tailEnd.Batch || q.entries && !q.follows {
+	// Even stale bounds can show that a failover has replaced the cached batches.
+	replaced := end.Position == s.tailEnd.Position && end.Batch != s.tailEnd.Batch || q.entries && !q.follows
+	if replaced || current && end.Position < s.tailEnd.Position {
 		s.reset(end) // the log has diverged; Follow detects that when it queries the database
 	}
 	if s.end != before || s.scrubbed != mark {

@@ -45,3 +45,23 @@ func TestMovedAfterOwnAppendsAreLost(t *testing.T) {
 		t.Error("the loss does not count as a move")
 	}
 }
+
+// A failover replaces a cached batch. A notification overtakes the query that shows this.
+func TestStaleQueryDropsReplacedBatch(t *testing.T) {
+	s := tailCache{changed: make(chan struct{})}
+	endsWith := func(id byte) drivers.Bounds {
+		return drivers.Bounds{End: drivers.End{Position: 1, Batch: drivers.BatchID{id}}}
+	}
+	lost := &drivers.Batch{ID: drivers.BatchID{1}, Entries: []drivers.Entry{{Position: 1}}}
+	s.update(&headQuery{bounds: endsWith(1), entries: true, follows: true}, []*drivers.Batch{lost})
+	if b, _, _ := s.next(drivers.End{}); b != lost {
+		t.Fatal("the batch is not cached")
+	}
+	q := &headQuery{bounds: endsWith(2)}
+	q.known, q.version = s.snapshot()
+	s.signal(drivers.End{Position: 2, Batch: drivers.BatchID{3}})
+	s.update(q, nil)
+	if b, _, news := s.next(drivers.End{}); b != nil || !news {
+		t.Errorf("got the batch %v and news %v, want a query of the database", b, news)
+	}
+}
