@@ -168,15 +168,11 @@ func (s *Store) land() {
 		s.setAside(f)
 		return
 	}
-	late := len(p.flights) > 0 && time.Since(p.flights[0].sent) >= s.opts.Timeout
-	if !late {
+	if len(p.failed) == 0 && !slices.ContainsFunc(p.flights, s.isLate) {
 		s.stopTimeout()
 	}
 	if f.batch != nil {
 		s.appended(f.decision)
-	}
-	if late {
-		s.notWritable(ErrTimeout) // this landing is no recovery
 	}
 	s.finish(f.decision, nil)
 	if len(p.flights) > 0 {
@@ -184,6 +180,9 @@ func (s *Store) land() {
 	}
 	p.parked = slices.DeleteFunc(p.parked, s.answerIfReached)
 }
+
+// isLate reports whether the callers of a flight have timed out.
+func (s *Store) isLate(f *flight) bool { return time.Since(f.sent) >= s.opts.Timeout }
 
 // explains reports whether the end that a flight without entries has seen is this server's own (FL3). An earlier end is its own if the
 // earlier flights land. A later flight was sent after the requests had arrived.

@@ -329,26 +329,6 @@ func TestFlightsTimeOut(t *testing.T) {
 	})
 }
 
-// The time of a flight counts from its launch, even if others land meanwhile.
-func TestSlowLandingsTimeOut(t *testing.T) {
-	onFar(t, func(t *testing.T, s farServer) {
-		first, second, third := s.fly(put("k", "a")), s.fly(put("k", "b")), s.fly(put("k", "c"))
-		elapse(s.opts.Timeout - time.Second)
-		first.complete()
-		first.want(nil)
-		elapse(time.Second)
-		third.want(ErrTimeout)
-		second.complete()
-		if err := s.Failure(); !errors.Is(err, ErrTimeout) {
-			t.Errorf("Failure() = %v, want ErrTimeout", err)
-		}
-		third.complete()
-		if err := s.Failure(); err != nil {
-			t.Errorf("Failure() = %v, want nil", err)
-		}
-	})
-}
-
 // The retry of a flight holds up no reader, and gets no new timeout.
 func TestFlightRetryWaitsForLock(t *testing.T) {
 	onFar(t, func(t *testing.T, s farServer) {

@@ -202,7 +202,12 @@ func (s *Store) Failure() error {
 			return *p
 		}
 	}
-	return nil
+	select {
+	case <-s.timedOut.Load().c: // a flight may have landed, but writes fail until the last late one is answered
+		return ErrTimeout
+	default:
+		return nil
+	}
 }
 
 // readFailed records a read error for the health checks. It returns the error that the request should get, or nil if err is nil.
