@@ -74,6 +74,7 @@ func FarPostgres() []Load {
 		far{name: "one", title: "creates at one server", servers: 1}.loads(2, 10),
 		far{name: "writes", title: "creates at three servers", servers: 3}.loads(2, 10),
 		far{name: "gets", title: "gets at three servers", servers: 3, traffic: randomGets}.loads(2, 10),
+		far{name: "busy-one", title: "100 writers at one server", servers: 1, traffic: busyCreates}.loads(10),
 		far{name: "busy", title: "100 writers at three servers", servers: 3, traffic: busyCreates}.loads(2, 10),
 	)
 }

@@ -37,7 +37,7 @@ func farPostgresTable(bin string) Table {
 		"gets-2ms": 1, "gets-10ms": 1,
 		"busy-2ms": 1, "busy-10ms": 3,
 	})
-	t.Excerpt = t.farExcerpt()
+	t.Excerpt = t.farExcerpt("busy-one-10ms")
 	return t
 }
 
