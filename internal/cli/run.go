@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cli/servecmd"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/server/config"
@@ -35,6 +36,8 @@ func Main() {
 	os.Args = config.ShownArguments(os.Args)
 	p := &command.Program{Name: filepath.Base(os.Args[0]), Args: args, Environ: os.Environ(), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
 	p.Proc = "/proc"
+	p.Root = "/"
+	p.Systemctl = installed.Systemctl
 	code := Run(ctx, p)
 	stop()
 	os.Exit(code)

@@ -163,7 +163,7 @@ var allowed = map[string]string{
 
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
-		internal/cli/servecmd internal/cli/storecmd internal/past/source server/config`,
+		internal/cli/installed internal/cli/servecmd internal/cli/storecmd internal/past/source server/config`,
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
@@ -171,7 +171,10 @@ var allowed = map[string]string{
 		server/config sqllog/mvcc sqllog/verify`,
 	"internal/cli/display": "internal/past/source internal/service/quota internal/protocol/quotapb",
 	"internal/cli/local":   "",
-	"internal/cli/mangen":  "internal/cli internal/cli/command",
+
+	"internal/cli/installed": "internal/cli/command server/config",
+
+	"internal/cli/mangen": "internal/cli internal/cli/command",
 	"internal/cli/flaggroup": `internal/cli/local internal/datastore
 		internal/client/top internal/protocol/sizepb backup etcdfile internal/cli/command internal/cli/display internal/protocol/adminpb
 		internal/past/history internal/past/restore internal/past/source internal/client/etcdclient server

@@ -25,6 +25,10 @@ type Program struct {
 	Stdout, Stderr io.Writer
 	// Proc is the directory in which commands look for the servers of this machine: /proc. If it is empty, they do not look.
 	Proc string
+	// Root is the directory below which commands look for the files of the package: /. If it is empty, there is no package.
+	Root string
+	// Systemctl runs systemctl, and returns its standard output. If it is nil, there is no package.
+	Systemctl func(ctx context.Context, args ...string) (string, error)
 	// Machine has the network and the wall clock.
 	Machine machine.Machine
 	// Flags are those of the running command.

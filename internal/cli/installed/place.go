@@ -1,0 +1,137 @@
+package installed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"syscall"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/service/condition"
+)
+
+var (
+	// ErrNotInstalled says that the machine has no keelson.service, or that systemd does not run.
+	ErrNotInstalled = errors.New("keelson.service is not installed")
+	// ErrNoSettings says that a place has no file of settings.
+	ErrNoSettings = errors.New("there are no settings")
+)
+
+// Place is the layout of one server. Its paths are absolute, and say where "keelson init" puts things. Settings that somebody has
+// edited may name other paths: see Options.
+type Place struct {
+	// SettingsDir has ConfigFile and EnvFile.
+	SettingsDir string
+	ConfigFile  string
+	// EnvFile has the variables of the service. It is "" with --dir.
+	EnvFile string
+	// StateDir has DataDir and PKIDir.
+	StateDir string
+	DataDir  string
+	PKIDir   string
+	// UnderSystemd is false with --dir.
+	UnderSystemd bool
+
+	program *command.Program
+}
+
+// DefineDir defines --dir.
+func DefineDir(f *command.Flags, dir *string) {
+	f.Own("--dir DIR", "the directory with the server's settings, certificates and data, instead of the package's places. "+
+		"It needs neither root nor systemd", func(value string) error {
+		if value == "" { // an unset shell variable must not select the package's server
+			return errors.New("--dir must not be empty")
+		}
+		*dir = value
+		return nil
+	})
+}
+
+// At returns the layout of --dir, or that of the package if dir is "". It reads no file, and does not ask systemd.
+func At(p *command.Program, dir string) (*Place, error) {
+	if dir != "" {
+		dir, err := filepath.Abs(dir)
+		if err != nil {
+			return nil, err
+		}
+		return layout(p, dir, dir), nil
+	}
+	if p.Root == "" || p.Systemctl == nil {
+		return nil, fmt.Errorf("%w: install the package, or give --dir", ErrNotInstalled)
+	}
+	place := layout(p, filepath.Join(p.Root, "etc/keelson"), filepath.Join(p.Root, "var/lib/keelson"))
+	place.EnvFile = filepath.Join(place.SettingsDir, "keelson.env")
+	place.UnderSystemd = true
+	return place, nil
+}
+
+func layout(p *command.Program, settings, state string) *Place {
+	return &Place{
+		SettingsDir: settings, ConfigFile: filepath.Join(settings, "keelson.yaml"),
+		StateDir: state, DataDir: filepath.Join(state, "data"), PKIDir: filepath.Join(state, "pki"),
+		program: p,
+	}
+}
+
+// StartCommand returns the line with which a user starts the server.
+func (p *Place) StartCommand() string {
+	if p.UnderSystemd {
+		return "systemctl start keelson"
+	}
+	return condition.Command("keelson", "--config-file", p.ConfigFile)
+}
+
+// Owner returns the user and the group that the server runs as. With --dir they are the directory's, or the caller's if it is missing.
+func (p *Place) Owner() (uid, gid int, err error) {
+	if !p.UnderSystemd {
+		info, err := os.Stat(p.StateDir)
+		if errors.Is(err, os.ErrNotExist) {
+			return os.Geteuid(), os.Getegid(), nil
+		}
+		if err != nil {
+			return 0, 0, err
+		}
+		uid, gid = ownerOf(info)
+		return uid, gid, nil
+	}
+	u, err := p.show(context.Background())
+	if err != nil {
+		return 0, 0, err
+	}
+	return lookUpOwner(cmp.Or(u.one("User"), "0"), u.one("Group"))
+}
+
+// lookUpOwner takes names or numbers. Without a group it returns the user's own.
+func lookUpOwner(name, group string) (uid, gid int, err error) {
+	if _, err := strconv.Atoi(name); err != nil || group == "" {
+		lookUp := user.Lookup
+		if err == nil {
+			lookUp = user.LookupId
+		}
+		u, err := lookUp(name)
+		if err != nil {
+			return 0, 0, fmt.Errorf("keelson.service runs as the user %s: %w. Create the user with: systemd-sysusers keelson.conf", name, err)
+		}
+		name, group = u.Uid, cmp.Or(group, u.Gid)
+	}
+	if _, err := strconv.Atoi(group); err != nil {
+		g, err := user.LookupGroup(group)
+		if err != nil {
+			return 0, 0, fmt.Errorf("keelson.service runs in the group %s: %w. Create the group with: systemd-sysusers keelson.conf", group, err)
+		}
+		group = g.Gid
+	}
+	uid, err = strconv.Atoi(name)
+	gid, groupErr := strconv.Atoi(group)
+	return uid, gid, errors.Join(err, groupErr)
+}
+
+func ownerOf(info os.FileInfo) (uid, gid int) {
+	stat := info.Sys().(*syscall.Stat_t)
+	return int(stat.Uid), int(stat.Gid)
+}

@@ -1,0 +1,142 @@
+package installed
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+const (
+	unitName = "keelson.service"
+	// showTimeout bounds a question to systemd.
+	showTimeout = time.Minute
+	properties  = "LoadState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment"
+)
+
+var errNoService = errors.New("with --dir there is no service")
+
+// Systemctl runs the machine's systemctl. It is Program.Systemctl outside of tests.
+func Systemctl(ctx context.Context, args ...string) (string, error) {
+	cmd := exec.CommandContext(ctx, "systemctl", append([]string{"--no-ask-password"}, args...)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // the caller decides what Ctrl-C ends
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if text := strings.Join(strings.Fields(stderr.String()), " "); err != nil && text != "" {
+		err = errors.New(strings.TrimSuffix(text, "."))
+	}
+	return string(out), err
+}
+
+func (p *Place) systemctl(ctx context.Context, args ...string) (string, error) {
+	if !p.UnderSystemd {
+		return "", errNoService
+	}
+	out, err := p.program.Systemctl(ctx, append(args, unitName)...)
+	if err != nil && ctx.Err() != nil {
+		err = ctx.Err()
+	}
+	if err != nil {
+		return "", fmt.Errorf("systemctl %s keelson: %w", args[0], err)
+	}
+	return out, nil
+}
+
+// unit has the output of "systemctl show". Some properties have several lines.
+type unit map[string][]string
+
+func (u unit) one(name string) string { return strings.Join(u[name], " ") }
+
+func (p *Place) show(ctx context.Context) (unit, error) {
+	ctx, cancel := context.WithTimeout(ctx, showTimeout)
+	defer cancel()
+	out, err := p.systemctl(ctx, "show", "--property="+properties)
+	switch {
+	case err != nil && (ctx.Err() != nil || !p.UnderSystemd):
+		return nil, err
+	case err != nil:
+		return nil, fmt.Errorf("%w, or systemd does not run (%v). Without systemd, give --dir", ErrNotInstalled, err)
+	}
+	u := unit{}
+	for line := range strings.Lines(out) {
+		if name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "="); value != "" {
+			u[name] = append(u[name], value)
+		}
+	}
+	switch state := u.one("LoadState"); state {
+	case "loaded":
+		return u, nil
+	case "not-found", "": // in a chroot, systemctl prints nothing
+		return nil, fmt.Errorf("%w: install the package, or give --dir", ErrNotInstalled)
+	case "masked":
+		return nil, errors.New("keelson.service is masked. Run: systemctl unmask keelson")
+	default:
+		return nil, fmt.Errorf("systemd cannot load keelson.service (%s). See: systemctl status keelson", state)
+	}
+}
+
+// State is what systemd knows of the service.
+type State struct {
+	// Active and Sub are systemd's ActiveState and SubState, such as "activating" and "auto-restart".
+	Active, Sub string
+	// PID is the server's process, or 0.
+	PID int
+	// Status is what the server has last told systemd, such as what it waits for.
+	Status string
+	// Restarts counts how often systemd has started the server again after a failure.
+	Restarts int
+}
+
+// Stopped reports whether no server runs, and systemd will start none by itself.
+func (s State) Stopped() bool { return s.Active == "inactive" || s.Active == "failed" }
+
+// Failed reports whether the server has exited with an error. systemd may be about to start it again.
+func (s State) Failed() bool { return s.Active == "failed" || strings.HasPrefix(s.Sub, "auto-restart") }
+
+// State asks systemd. It returns ErrNotInstalled if there is no service.
+func (p *Place) State(ctx context.Context) (State, error) {
+	u, err := p.show(ctx)
+	if err != nil {
+		return State{}, err
+	}
+	s := State{Active: u.one("ActiveState"), Sub: u.one("SubState"), Status: u.one("StatusText")}
+	s.PID, _ = strconv.Atoi(u.one("MainPID")) // a missing number is 0
+	s.Restarts, _ = strconv.Atoi(u.one("NRestarts"))
+	return s, nil
+}
+
+// Active reports whether the service runs, starts, stops, or waits for a restart. It is false with --dir.
+func (p *Place) Active(ctx context.Context) (bool, error) {
+	if !p.UnderSystemd {
+		return false, nil
+	}
+	s, err := p.State(ctx)
+	return err == nil && !s.Stopped(), err
+}
+
+// Start enables the service and starts it. It does not wait for the server, which may wait for others without end: poll State.
+func (p *Place) Start(ctx context.Context) error {
+	if _, err := p.systemctl(ctx, "enable"); err != nil {
+		return err
+	}
+	return p.Resume(ctx)
+}
+
+// Resume is Start for a service that must stay enabled or disabled, as it is.
+func (p *Place) Resume(ctx context.Context) error {
+	_, _ = p.systemctl(ctx, "reset-failed") // lifts the limit on starts. It fails if systemd has not loaded the unit
+	_, err := p.systemctl(ctx, "start", "--no-block")
+	return err
+}
+
+// Stop stops the service, and returns when the server has exited.
+func (p *Place) Stop(ctx context.Context) error {
+	_, err := p.systemctl(ctx, "stop")
+	return err
+}

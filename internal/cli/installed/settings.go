@@ -1,0 +1,204 @@
+package installed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// packaged has the variables that keelson.env sets as it comes in the package. All releases have set the same.
+var packaged = variables{
+	"ETCD_LISTEN_CLIENT_URLS":    "http://127.0.0.1:2379",
+	"ETCD_ADVERTISE_CLIENT_URLS": "http://127.0.0.1:2379",
+}
+
+// Launch is how the server is started.
+type Launch struct {
+	// Args lacks the name of the binary.
+	Args []string
+	// Environ has NAME=VALUE, sorted. It is empty with --dir, where the variables are those of the user's shell.
+	Environ []string
+
+	found  bool // a file of settings exists, or the unit has settings
+	edited bool
+}
+
+// Getenv returns the value of one of the server's variables, or "".
+func (l Launch) Getenv(name string) string {
+	for _, entry := range l.Environ {
+		if value, ok := strings.CutPrefix(entry, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
+
+// Options returns the settings with which the server would start now, completed and checked. The package's unedited keelson.env is a
+// valid file of settings here: see Edited. The error may be ErrNotInstalled or ErrNoSettings.
+func (p *Place) Options() (config.Options, error) {
+	l, err := p.Launch()
+	if err != nil {
+		return config.Options{}, err
+	}
+	if !l.found {
+		return config.Options{}, fmt.Errorf("%w in %s", ErrNoSettings, p.SettingsDir)
+	}
+	o, _, err := config.Load(config.Input{Args: l.Args, Environ: l.Environ, Machine: p.program.Machine}) // the server logs the warnings
+	if err != nil {
+		return o, fmt.Errorf("the server would not start with the settings in %s: %v", p.SettingsDir, err) // not the caller's wrong usage
+	}
+	return o, nil
+}
+
+// Edited reports whether the server has other settings than the package gave it, also if "keelson init" wrote them. Comments, order
+// and quotes do not count. A keelson.yaml counts only once the service uses it. With --dir, Edited reports whether that file exists.
+func (p *Place) Edited() (bool, error) {
+	l, err := p.Launch()
+	return l.edited, err
+}
+
+// Launch returns the arguments and the variables with which the server would start now.
+func (p *Place) Launch() (Launch, error) {
+	if !p.UnderSystemd {
+		_, err := os.Stat(p.ConfigFile)
+		l := Launch{Args: []string{"--config-file", p.ConfigFile}, found: err == nil, edited: err == nil}
+		if errors.Is(err, fs.ErrNotExist) {
+			err = nil
+		}
+		return l, err
+	}
+	u, err := p.show(context.Background())
+	if err != nil {
+		return Launch{}, err
+	}
+	var l Launch
+	if l.Args, err = u.arguments(); err != nil {
+		return Launch{}, err
+	}
+	env := variables{}
+	for _, entry := range splitQuoted(u.one("Environment")) {
+		name, value, _ := strings.Cut(entry, "=")
+		env[name] = value
+		stock := name == "ETCD_NAME" || name == "ETCD_DATA_DIR" && value == p.DataDir
+		l.edited = l.edited || ofServer(name) && !stock
+	}
+	for _, entry := range u["EnvironmentFiles"] {
+		if err := p.addFiles(&l, env, entry); err != nil {
+			return Launch{}, err
+		}
+	}
+	for _, entry := range splitQuoted(u.one("UnsetEnvironment")) {
+		if name, value, exact := strings.Cut(entry, "="); !exact || env[name] == value {
+			delete(env, name)
+			l.edited = l.edited || ofServer(name)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		l.Environ = append(l.Environ, name+"="+env[name])
+	}
+	l.edited = l.edited || len(l.Args) > 0
+	l.found = l.found || l.edited
+	return l, nil
+}
+
+func ofServer(variable string) bool {
+	return strings.HasPrefix(variable, "ETCD_") || strings.HasPrefix(variable, "KEELSON_")
+}
+
+// addFiles adds the variables of one EnvironmentFile to env. systemctl prints it as "PATTERN (ignore_errors=yes)".
+func (p *Place) addFiles(l *Launch, env variables, entry string) error {
+	pattern, optional := strings.CutSuffix(entry, " (ignore_errors=yes)")
+	pattern = strings.TrimSuffix(pattern, " (ignore_errors=no)")
+	paths := []string{pattern}
+	if strings.ContainsAny(pattern, "*?[") {
+		var err error
+		if paths, err = filepath.Glob(pattern); err != nil {
+			return fmt.Errorf("keelson.service has EnvironmentFile=%s: %w", pattern, err)
+		}
+	}
+	for _, path := range paths {
+		data, err := os.ReadFile(path)
+		switch {
+		case errors.Is(err, fs.ErrNotExist) && optional:
+			continue
+		case errors.Is(err, fs.ErrPermission):
+			return fmt.Errorf("read the settings of keelson.service: %w. Run the command as root", err)
+		case err != nil:
+			return fmt.Errorf("read the settings of keelson.service: %w", err)
+		}
+		inFile, err := parseEnvFile(string(data))
+		if err != nil {
+			return fmt.Errorf("%s: %w", path, err)
+		}
+		l.found = true
+		for name, value := range inFile {
+			env[name] = value
+			if stock, ok := packaged[name]; !ok || value != stock {
+				l.edited = l.edited || path == p.EnvFile || ofServer(name)
+			}
+		}
+	}
+	return nil
+}
+
+// arguments returns the server's arguments in ExecStart, which systemctl prints as "{ path=P ; argv[]=A B ; ignore_errors=no ; … }".
+// The words have lost their quotes there. So only flags are accepted, each with at most one value, and without variables.
+func (u unit) arguments() ([]string, error) {
+	path, rest, _ := strings.Cut(strings.TrimPrefix(u.one("ExecStart"), "{ path="), " ; argv[]=")
+	line, _, ok := strings.Cut(rest, " ; ignore_errors=")
+	refuse := func(why string) error {
+		return fmt.Errorf("the settings of keelson.service are unknown, because its ExecStart (%s) %s. "+
+			"Let it run keelson without arguments, and put the settings into /etc/keelson/keelson.env. See: systemctl cat keelson", printable.Escape(line), why)
+	}
+	args := strings.Fields(line)
+	if !ok || len(u["ExecStart"]) != 1 || len(args) == 0 || filepath.Base(path) != "keelson" {
+		return nil, refuse("does not run keelson itself")
+	}
+	if args = args[1:]; len(args) > 0 && args[0] == "serve" {
+		args = args[1:]
+	}
+	for i, arg := range args {
+		isValue := i > 0 && strings.HasPrefix(args[i-1], "-") && !strings.Contains(args[i-1], "=")
+		switch {
+		case strings.ContainsAny(arg, `$"'\`):
+			return nil, refuse("has variables or quotes")
+		case !strings.HasPrefix(arg, "-") && !isValue:
+			return nil, refuse("has the word " + printable.Escape(arg) + ", which is not a flag of the server")
+		}
+	}
+	return args, nil
+}
+
+// splitQuoted splits a list as systemctl prints it. An entry with special characters is in double quotes, and has backslashes.
+func splitQuoted(list string) (entries []string) {
+	var entry []byte
+	quoted := false
+	for i := 0; i < len(list); i++ {
+		switch c := list[i]; {
+		case c == '"':
+			quoted = !quoted
+		case c == '\\' && quoted && i+1 < len(list):
+			i++
+			c = list[i]
+			if control := strings.IndexByte("abfnrtv", c); control >= 0 {
+				c = "\a\b\f\n\r\t\v"[control]
+			}
+			entry = append(entry, c)
+		case c == ' ' && !quoted:
+			entries = append(entries, string(entry))
+			entry = nil
+		default:
+			entry = append(entry, c)
+		}
+	}
+	return slices.DeleteFunc(append(entries, string(entry)), func(e string) bool { return e == "" })
+}
