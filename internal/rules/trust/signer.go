@@ -1,0 +1,166 @@
+package trust
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/walltime"
+)
+
+// MemberName is the only name in a peer certificate (KY1).
+const MemberName = "keelson-member"
+
+// ServerLifetime is how long a machine's certificates for the client port are valid (CE2).
+const ServerLifetime = 365 * 24 * time.Hour
+
+var (
+	// always is a day before a clock that was never set (CE1).
+	always = time.Unix(0, 0).UTC().AddDate(0, 0, -1)
+	// never is the end that RFC 5280 reserves for a certificate that does not expire.
+	never = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+)
+
+// NewKey returns a key for a machine, a CA or a client.
+func NewKey() (crypto.Signer, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
+
+// PeerCertificate returns a machine's self-signed certificate, in DER.
+func PeerCertificate(key crypto.Signer) ([]byte, error) {
+	self := &x509.Certificate{
+		Subject: pkix.Name{CommonName: MemberName + "-" + randomSuffix()}, DNSNames: []string{MemberName}, NotBefore: always, NotAfter: never,
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		BasicConstraintsValid: true,
+	}
+	return x509.CreateCertificate(rand.Reader, self, self, key.Public(), key)
+}
+
+// randomSuffix makes subjects differ, because verifiers look an issuer up by its subject.
+func randomSuffix() string { return strings.ToLower(rand.Text()[:8]) }
+
+// Signer is a CA with its key.
+type Signer struct {
+	Cert *x509.Certificate
+	// Chain is Authority.Chain.
+	Chain [][]byte
+	Key   crypto.Signer
+}
+
+// NewSigner makes a CA.
+func NewSigner() (*Signer, error) {
+	key, err := NewKey()
+	if err != nil {
+		return nil, err
+	}
+	self := caTemplate(pkix.Name{CommonName: "keelson-ca-" + randomSuffix()})
+	der, err := x509.CreateCertificate(rand.Reader, self, self, key.Public(), key)
+	if err != nil {
+		return nil, err
+	}
+	return SignerOf([][]byte{der}, key)
+}
+
+func caTemplate(subject pkix.Name) *x509.Certificate {
+	return &x509.Certificate{
+		Subject: subject, NotBefore: always, NotAfter: never, IsCA: true, BasicConstraintsValid: true, MaxPathLen: -1,
+		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
+	}
+}
+
+// SignerOf checks that a key belongs to the first of the certificates, and that this one can serve as a CA. The others are its chain.
+func SignerOf(certs [][]byte, key any) (*Signer, error) {
+	cert, err := x509.ParseCertificate(certs[0])
+	if err != nil {
+		return nil, err
+	}
+	private, _ := key.(crypto.Signer)
+	public, _ := cert.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
+	switch {
+	case private == nil || public == nil || !public.Equal(private.Public()):
+		return nil, errors.New("the key does not belong to the CA's certificate")
+	case !cert.IsCA || cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0:
+		return nil, fmt.Errorf("the certificate of %q is not that of a CA", cert.Subject.CommonName)
+	case cert.MaxPathLenZero:
+		return nil, errors.New("the CA has the path length 0, so it could not sign its successor in a rotation")
+	}
+	return &Signer{Cert: cert, Chain: certs[1:], Key: private}, nil
+}
+
+// ID returns the CA's fingerprint.
+func (s *Signer) ID() string { return Fingerprint(s.Cert.Raw) }
+
+// successor makes a CA whose chain leads to s (CE4).
+func (s *Signer) successor() (*Signer, error) {
+	next, err := NewSigner()
+	if err != nil {
+		return nil, err
+	}
+	same := caTemplate(next.Cert.Subject)
+	same.SubjectKeyId = next.Cert.SubjectKeyId
+	cross, err := x509.CreateCertificate(rand.Reader, same, s.Cert, next.Key.Public(), s.Key)
+	next.Chain = append([][]byte{cross}, s.Chain[:min(len(s.Chain), maxChain-1)]...)
+	return next, err
+}
+
+// Leaf describes a certificate to sign.
+type Leaf struct {
+	Name string
+	Key  crypto.PublicKey
+	// Hosts are the names and IP addresses of a server. Without any, the certificate is a client's.
+	Hosts   []string
+	Expires time.Time
+}
+
+func (l Leaf) template() *x509.Certificate {
+	t := &x509.Certificate{
+		Subject: pkix.Name{CommonName: l.Name}, NotBefore: always, NotAfter: stamp(l.Expires), BasicConstraintsValid: true,
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	for _, host := range l.Hosts {
+		t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+		if ip := net.ParseIP(host); ip != nil {
+			t.IPAddresses = append(t.IPAddresses, ip)
+		} else {
+			t.DNSNames = append(t.DNSNames, strings.TrimSuffix(host, "."))
+		}
+	}
+	return t
+}
+
+// Sign returns a new certificate.
+func (s *Signer) Sign(l Leaf) (*x509.Certificate, error) {
+	der, err := x509.CreateCertificate(rand.Reader, l.template(), s.Cert, l.Key, s.Key)
+	if err != nil {
+		return nil, fmt.Errorf("sign the certificate of %s: %w", l.Name, err)
+	}
+	return x509.ParseCertificate(der)
+}
+
+// OwnExpiry returns the end of a certificate that a machine signs for itself now (CE2).
+func OwnExpiry(now time.Time) time.Time {
+	if walltime.Unset(now.UnixMilli()) {
+		return never
+	}
+	return now.Add(ServerLifetime)
+}
+
+// Outdated reports whether a machine must replace its certificate by the wanted one, whose end comes from OwnExpiry.
+// A clock that has gone back shortens no certificate, because the clients may know the real date.
+func (s *Signer) Outdated(has *x509.Certificate, wanted Leaf) bool {
+	t := wanted.template()
+	key, _ := has.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
+	same := key != nil && key.Equal(wanted.Key) && has.Subject.CommonName == wanted.Name && slices.Equal(has.ExtKeyUsage, t.ExtKeyUsage) &&
+		slices.Equal(has.DNSNames, t.DNSNames) && slices.EqualFunc(has.IPAddresses, t.IPAddresses, net.IP.Equal)
+	if !same || has.CheckSignatureFrom(s.Cert) != nil || has.NotAfter.Equal(never) != t.NotAfter.Equal(never) {
+		return true
+	}
+	return has.NotAfter.Before(t.NotAfter.Add(-ServerLifetime / 2))
+}

@@ -1,0 +1,110 @@
+package trust
+
+import (
+	"encoding/base32"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"net"
+	"regexp"
+	"strings"
+	"unicode"
+)
+
+// A token is tokenPrefix, and then these bytes in base 32:
+//
+//	secret (16) | for each member: its key's fingerprint (16), the address's length (1), host:port | CRC-32 of all that (4)
+//
+// It has only letters and digits, so that a double click selects it, and no shell changes it.
+const (
+	tokenPrefix = "keelson1"
+	secretBytes = 16
+	maxAddress  = 255
+	// MaxTokenText limits the text in which ParseToken looks for a token.
+	MaxTokenText = 64 << 10
+)
+
+var (
+	tokenEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+	// tokenStart finds the version of a token. The run of letters after it tells a token from a name such as keelson1.
+	tokenStart = regexp.MustCompile(`keelson([0-9])[a-z2-7]{16}`)
+)
+
+// Token is an invitation as the newcomer gets it.
+type Token struct {
+	Secret [secretBytes]byte
+	// Members has the inviting member first.
+	Members []Contact
+}
+
+// Contact says where a machine answers, and with which key.
+type Contact struct{ Address, KeyID string }
+
+// Encode returns the token as text. The type has no method String, so that no log line shows a secret by accident.
+func (t Token) Encode() string {
+	data := t.Secret[:]
+	for _, m := range t.Members {
+		data, _ = hex.AppendDecode(data, []byte(m.KeyID))
+		data = append(append(data, byte(len(m.Address))), m.Address...)
+	}
+	return tokenPrefix + tokenEncoding.EncodeToString(binary.BigEndian.AppendUint32(data, crc32.ChecksumIEEE(data)))
+}
+
+var errDamagedToken = errors.New("the token is cut off or mistyped: copy the whole line that keelson member invite has printed")
+
+// ParseToken finds a token in a text, such as the pasted line "keelson join TOKEN" or the content of a file. It accepts either case,
+// wrapped lines and UTF-16. No error quotes the text.
+func ParseToken(text string) (Token, error) {
+	if len(text) > MaxTokenText {
+		return Token{}, fmt.Errorf("the text has more than %d bytes, so it is no token", MaxTokenText)
+	}
+	text = strings.ToLower(strings.ReplaceAll(text, "\x00", "")) // UTF-16 has a zero byte beside each of our characters
+	found := tokenStart.FindAllStringSubmatchIndex(text, -1)
+	switch {
+	case len(found) == 0:
+		return Token{}, errors.New("this is no token: a token begins with " + tokenPrefix + ", and keelson member invite prints one on a member")
+	case !strings.HasPrefix(text[found[0][0]:], tokenPrefix):
+		return Token{}, errors.New("the token is of another release: install the same version of Keelson as on the members")
+	}
+	for _, other := range found[1:] {
+		if strings.HasPrefix(text[other[0]:], tokenPrefix) && text[other[0]:other[1]] != text[found[0][0]:found[0][1]] {
+			return Token{}, errors.New("the text has several tokens: give only one")
+		}
+	}
+	// The token may be wrapped, and words may follow it. So it ends at the first gap at which the checksum holds.
+	var letters string
+	isGap := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`"'\`+"`.,", r) }
+	for part := range strings.FieldsFuncSeq(text[found[0][3]:], isGap) {
+		if letters += part; tokenEncoding.DecodedLen(len(letters)) > secretBytes+tokenMembers*(fingerprintBytes+1+maxAddress)+crc32.Size {
+			break
+		}
+		if t, ok := decodeToken(letters); ok {
+			return t, nil
+		}
+	}
+	return Token{}, errDamagedToken
+}
+
+func decodeToken(letters string) (t Token, ok bool) {
+	data, err := tokenEncoding.DecodeString(letters)
+	end := len(data) - crc32.Size
+	if err != nil || end < secretBytes || crc32.ChecksumIEEE(data[:end]) != binary.BigEndian.Uint32(data[end:]) {
+		return t, false
+	}
+	copy(t.Secret[:], data)
+	for rest := data[secretBytes:end]; len(rest) > 0; {
+		const head = fingerprintBytes + 1
+		if len(rest) < head || len(rest) < head+int(rest[head-1]) {
+			return t, false
+		}
+		next := head + int(rest[head-1])
+		m := Contact{Address: string(rest[head:next]), KeyID: hex.EncodeToString(rest[:fingerprintBytes])}
+		if _, _, err := net.SplitHostPort(m.Address); err != nil || (Address{ClientURL: "https://" + m.Address}).Check() != nil {
+			return t, false
+		}
+		t.Members, rest = append(t.Members, m), rest[next:]
+	}
+	return t, len(t.Members) > 0
+}
