@@ -143,7 +143,7 @@ func (b *Builder) load(e *drivers.Entry) error {
 			b.applyRest(rest, e.Position)
 			break
 		}
-		if b.applyDescent(e.Meta, e.Position) || b.applyInventory(e.Meta, e.Position) {
+		if b.applyDescent(e.Meta, e.Position) || b.applyInventory(e.Meta, e.Position) || b.applyTrust(e.Meta, e.Position) {
 			break
 		}
 		if len(e.Meta) == 1 && e.Meta[0] == restoredMeta {

@@ -29,7 +29,7 @@ const (
 	// KindBarrier changes no data. Appending a barrier proves that the log is writable, and confirms where the log ends. If a barrier's
 	// Meta is the byte 1, the log was restored from a snapshot. Such a log lacks the history up to the snapshot's compact revision.
 	// A Meta that starts with the byte 2 holds the store's Identity, and one that starts with 3 the cluster's WantedSize.
-	// One that starts with 4 holds a Rest. Those that start with 5 and 6 hold the lineage, and 7 an Inventory.
+	// One that starts with 4 holds a Rest. Those that start with 5 and 6 hold the lineage, 7 an Inventory, and 8 the text of a SwapTrust.
 	KindBarrier uint8 = 7
 	// KindMember holds the whole state of the founder, the log's first member. A single server's log has no other member.
 	KindMember uint8 = 8

@@ -99,7 +99,7 @@ type Result struct {
 //   - From etcdserverpb: PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
 //     AlarmRequest, and the changes of users and roles. A lease's id must already be chosen, and passwords must already be hashed.
 //   - Internal requests: *Checkpoint, *Expire, *Renew, *Barrier, *Bump, *Identity, *Quota, *EnableAuth, *DisableAuth,
-//     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive, *Inventory and the membership requests.
+//     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive, *Inventory, *SwapTrust and the membership requests.
 //
 // Requests must have passed the checks of package etcdv3, and must not be modified afterwards.
 func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
@@ -216,6 +216,8 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 	case *Inventory:
 		ev.b.writeInventory(r)
 		return nil, nil
+	case *SwapTrust:
+		return ev.b.swapTrust(r), nil
 	case *Waive:
 		ev.b.waive(r)
 		return nil, nil

@@ -55,7 +55,8 @@ type Index struct {
 	size    WantedSize
 	sizePos int64
 	// inventories has one element for each BackupKind.
-	inventories [backupKinds]loggedInventory
+	inventories [backupKinds]loggedText
+	trust       loggedText
 	// restPos is the position of the entry that holds rest.
 	rest    *Rest
 	restPos int64

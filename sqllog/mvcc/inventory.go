@@ -21,7 +21,8 @@ type Inventory struct {
 // inventoryMeta is the first byte of the Entry.Meta of such an entry. The kind and the text follow.
 const inventoryMeta = 7
 
-type loggedInventory struct {
+// loggedText is an opaque text, with the position of its entry.
+type loggedText struct {
 	text     string
 	position int64
 }
@@ -41,10 +42,13 @@ func (b *Builder) applyInventory(meta []byte, position int64) bool {
 	if len(meta) < 2 || meta[0] != inventoryMeta || BackupKind(meta[1]) >= backupKinds {
 		return false
 	}
-	logged := &b.ix.inventories[meta[1]]
+	b.replaceText(&b.ix.inventories[meta[1]], loggedText{string(meta[2:]), position})
+	return true
+}
+
+func (b *Builder) replaceText(logged *loggedText, next loggedText) {
 	if logged.position != 0 {
 		b.discard(logged.position)
 	}
-	*logged = loggedInventory{string(meta[2:]), position}
-	return true
+	*logged = next
 }
