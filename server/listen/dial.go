@@ -61,6 +61,7 @@ func (t *ClientTLS) Flaw() error {
 func (o TLSOptions) clientConfig(files tlsFiles, unverified bool) (*tls.Config, error) {
 	config := o.baseConfig()
 	config.InsecureSkipVerify = unverified
+	config.ServerName = o.ServerName
 	if o.CertFile != "" {
 		pair, err := pemfile.KeyPair(files[certFile], files[keyFile])
 		if err != nil {

@@ -279,7 +279,9 @@ func (s *Server) receive(ctx context.Context, l *Listener, c *conn, identified f
 	}
 	s.removePending(c)
 	if err != nil {
-		c.Close()
+		if c.Close(); known != nil {
+			known.Close() // tells the gate
+		}
 		return
 	}
 	if to.dispatch(ctx, known, kind) != nil {
@@ -367,17 +369,27 @@ func (s *Server) kindOf(c *conn) (traffic, error) {
 }
 
 func (s *Server) handshake(ctx context.Context, l *Listener, c *conn) (*conn, error) {
-	secured := tls.Server(c, l.tls.ServerConfig())
+	gate, aside := l.tls.options.Gate, false
+	secured := tls.Server(c, l.tls.withSide(&aside))
 	err := secured.HandshakeContext(ctx)
+	if err == nil && aside {
+		gate.ServeSide(ctx, secured)
+		secured.Close()
+		return nil, errServedAside
+	}
 	state := secured.ConnectionState()
 	if err == nil && l.tls.options.CheckRemoteSAN && len(state.PeerCertificates) > 0 {
 		err = checkRemote(ctx, l.tls.options.Machine.Net(), state.PeerCertificates[0], c.RemoteAddr())
+	}
+	closed := func() {}
+	if err == nil && gate != nil {
+		closed, err = gate.Watch(state, c.RemoteAddr(), func() { c.Close() })
 	}
 	if err != nil {
 		s.logRejected(c.RemoteAddr(), state, err)
 		return nil, err
 	}
-	return &conn{Conn: secured, state: &state, release: func() {}}, nil
+	return &conn{Conn: secured, state: &state, release: closed}, nil
 }
 
 func (s *Server) addPending(c net.Conn) bool {

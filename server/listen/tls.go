@@ -47,6 +47,10 @@ type TLSOptions struct {
 	MinVersion, MaxVersion uint16
 	// Purpose, if set, keeps the files in use when changed ones would no longer serve it.
 	Purpose *Purpose
+	// Gate, if set, also judges the clients of a listener that verifies them.
+	Gate Gate
+	// ServerName, if set, is the name that a dialed server's certificate must have, instead of its host.
+	ServerName string
 	// Log records successful and failed reloads of the files. It may be nil.
 	Log *slog.Logger
 }
@@ -160,6 +164,8 @@ func (o *TLSOptions) admit(state tls.ConnectionState, revoked pemfile.Revoked) e
 		return ErrClientRejected
 	case len(o.AllowedHostnames) > 0 && !slices.ContainsFunc(o.AllowedHostnames, named):
 		return ErrClientRejected
+	case o.Gate != nil:
+		return o.Gate.Admit(state)
 	}
 	return nil
 }
