@@ -169,8 +169,23 @@ var Kinds = []Kind{
 	},
 	{
 		Name: CertificateUnusable, Severity: Warning,
-		Meaning: "A TLS file cannot be read, a renewed certificate cannot work, or one member refuses the certificate of another",
+		Meaning: "A TLS file cannot be read, a renewed certificate cannot work, one member refuses the certificate of another, or the `--pki-dir` cannot be kept up to date",
 		Cure:    "[Fix the file](../every-day/security.md#renew-certificates) before any server restarts",
+	},
+	{
+		Name: ClientExpiring, Severity: Warning, OfStore: true,
+		Meaning: "A client's certificate from `keelson cert issue` expires soon, or has expired",
+		Cure:    "[Issue a new one](../every-day/certificates.md#give-a-client-a-certificate), or revoke it if the client is gone",
+	},
+	{
+		Name: RotationUnfinished, Severity: Advice, OfStore: true,
+		Meaning: "A rotation of the CA has begun, and the old CA is still trusted",
+		Cure:    "[Finish the rotation](../every-day/certificates.md#rotate-the-ca)",
+	},
+	{
+		Name: Evicted, Severity: Critical,
+		Meaning: "This machine was evicted, or another one has joined under its name. It serves nobody",
+		Cure:    "Stop the server, or [join again](../set-up/cluster.md#replace-a-machine)",
 	},
 	{
 		Name: URLUnusable, Severity: Warning,

@@ -114,4 +114,7 @@ const (
 	BackupLost          Name = "backup_lost"
 	CertificateExpiring Name = "certificate_expiring"
 	CertificateUnusable Name = "certificate_unusable"
+	ClientExpiring      Name = "client_expiring"
+	RotationUnfinished  Name = "rotation_unfinished"
+	Evicted             Name = "evicted"
 )
