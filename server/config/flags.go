@@ -66,6 +66,7 @@ func newFlags(o *Options) *flags {
 	f.compaction(o)
 	f.unsafe(o)
 	f.ours(o)
+	f.pki(o)
 	f.selfManaged(o)
 	f.firstRoot(o)
 	f.backups(o)

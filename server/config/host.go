@@ -62,6 +62,7 @@ func (o *Options) validateHost() error {
 		given     bool
 		flag, why string
 	}{
+		{o.PKIDir != "", pkiDirFlag, "each store has certificates of its own"},
 		{o.Witness != "", witnessFlag, alone},
 		{o.Peers != "", peersFlag, alone},
 		{len(others) > 0 || o.ClusterState != usual.ClusterState || o.InitialClusterToken != usual.InitialClusterToken, "initial-cluster and its like", alone},

@@ -113,6 +113,8 @@ type Options struct {
 	// Peers lists all servers of a cluster whose members manage themselves, as name=url[,name=url...]. EnsureDefaults then derives
 	// ListenPeerURLs, AdvertisePeerURLs and AdvertiseClientURLs if they are nil. The option exists only in Keelson.
 	Peers string `json:"peers"`
+	// PKIDir has the certificates and the list of machines, which the server keeps itself.
+	PKIDir string `json:"pki-dir"`
 	// InitialSize is the number of members that a new cluster of Peers has; 0 means all of them.
 	InitialSize uint `json:"initial-size"`
 	// Witness is a directory or s3://BUCKET/PREFIX that lets one of two members go on alone. It needs Peers. A bucket is reached with
@@ -384,6 +386,7 @@ func (o *Options) RequestTimeout() time.Duration {
 // If the server listens on all addresses, EnsureDefaults also chooses the host to advertise.
 func (o *Options) EnsureDefaults() {
 	o.resolveBackupTo()
+	o.pkiDefaults()
 	if o.Peers != "" {
 		o.peersDefaults()
 	} else {

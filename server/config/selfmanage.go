@@ -59,7 +59,7 @@ func (doc document) peersToText() error {
 
 // leaveToPeers clears the options that --peers derives, unless they were given. The argument is what o was before the parsing.
 func (o *Options) leaveToPeers(before *Options) error {
-	if o.Peers == "" {
+	if o.leaveToPKI(before); o.Peers == "" {
 		return nil
 	}
 	if o.InitialCluster != defaultInitialCluster && o.InitialCluster != "" {

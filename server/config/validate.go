@@ -38,7 +38,7 @@ const (
 // Validate rejects invalid or conflicting options, with etcd's messages and in etcd's order.
 func (o *Options) Validate() error {
 	for _, check := range []func() error{
-		o.validateLogging, o.ValidateDatastore, o.validateSync, o.validatePeers, o.validateWitness, o.validateURLs, o.validateBootstrap, o.validateRaft,
+		o.validateLogging, o.ValidateDatastore, o.validatePKI, o.validateSync, o.validatePeers, o.validateWitness, o.validateURLs, o.validateBootstrap, o.validateRaft,
 		o.validateAdvertise, o.validateCompaction, o.validateTracing, o.validateFeatures, o.validateTLS, o.validateListeners, o.validateBackups,
 		o.validateFirstRoot,
 	} {

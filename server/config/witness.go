@@ -26,7 +26,7 @@ func (o *Options) validateWitness() error {
 		return errors.New("--witness is not possible with --datastore: only servers with a data directory are members. Remove one of the two")
 	case o.Peers == "":
 		return errors.New("--witness is given without --peers: list both servers in --peers, or remove --witness")
-	case len(peers) < 2:
+	case len(peers) < 2 && o.PKIDir == "":
 		return errors.New("--witness needs two servers, but --peers lists only one: list both, or remove --witness")
 	case o.witnessInBucket():
 		return o.validateSSE()

@@ -88,7 +88,7 @@ func (m *manager) state(ctx context.Context, caller *peerspb.HelloRequest) (*pee
 		if x.Id == id.Member {
 			// A URL of the log is no longer this server's if it was left behind, or if --peers gives it to another.
 			state.PeerUrls = append(state.PeerUrls, slices.DeleteFunc(m.currentURLs(x.PeerUrls), func(url string) bool {
-				return m.lists(url) && m.flags.Peers.Rank(m.flags.Name) >= 0
+				return m.lists(url) && m.flags.Peers().Rank(m.flags.Name) >= 0
 			})...)
 		}
 		state.Members = append(state.Members, x)

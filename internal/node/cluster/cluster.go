@@ -122,7 +122,7 @@ func useSmallCaches(o *raft.Options) {
 func Open(ctx context.Context, o Options, step start.Step, dir *datadir.Contents) (*Cluster, error) {
 	r := &replica{
 		flags: o.Flags, logger: o.Logger, counted: o.Metrics, conditions: o.Conditions, dialing: o.Dialing,
-		forcing: newForcing(&o.Flags, step), witnessed: o.Witness != nil, mayPair: len(o.Flags.Peers) > 0 || dir.Has(datadir.Pact),
+		forcing: newForcing(&o.Flags, step), witnessed: o.Witness != nil, mayPair: len(o.Flags.Peers()) > 0 || dir.Has(datadir.Pact),
 	}
 	c := &Cluster{
 		replica: r, links: newLinks(r), port: peerPort{listen: o.Listen, needed: make(chan struct{})},
@@ -247,7 +247,7 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 // needsPeerPort reports whether to open the peer port. A server that never had other members keeps the port closed,
 // unless --force-new-cluster or --peers is set.
 func (c *Cluster) needsPeerPort(ix *mvcc.Index) bool {
-	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.forcing != nil || len(c.flags.Peers) > 0
+	return !c.log.Alone() || len(ix.Members()) > 1 || len(ix.RemovedMembers()) > 0 || c.forcing != nil || len(c.flags.Peers()) > 0
 }
 
 // end stops this server.

@@ -31,9 +31,12 @@ type Flags struct {
 	// HasPeerCA is set with --peer-trusted-ca-file.
 	HasPeerCA bool
 
-	// Peers turns on the rules of package selfmanage.
-	Peers       selfmanage.Peers
+	// peers turns on the rules of package selfmanage. Read it through the method Peers.
+	peers       selfmanage.Peers
 	InitialSize uint
+	// Roll is set with --pki-dir. It returns the present list of machines.
+	Roll       func() selfmanage.Roll
+	hasWitness bool
 }
 
 // Founding says who this member is, and with which others it begins.
@@ -93,17 +96,40 @@ func FlagsOf(o *config.Options) Flags {
 		ForceNewCluster:     o.ForceNewCluster,
 		ForceNewClusterBump: o.ForceNewClusterBump,
 		HasPeerCA:           o.PeerTLS.TrustedCAFile != "",
-		Peers:               peers,
+		peers:               peers,
+		hasWitness:          o.Witness != "",
 		InitialSize:         o.InitialSize,
 	}
 }
 
-func (f *Flags) initialSize() int { return cmp.Or(int(f.InitialSize), len(f.Peers)) }
+// Peers returns --peers, or the list of machines. That list may change between two calls, but never becomes empty.
+func (f *Flags) Peers() selfmanage.Peers {
+	if f.Roll != nil && len(f.peers) > 0 {
+		return f.Roll().Peers
+	}
+	return f.peers
+}
+
+// listedURL returns the URL that Peers has for a name, or "".
+func (f *Flags) listedURL(name string) string {
+	all := f.Peers()
+	if rank := all.Rank(name); rank >= 0 {
+		return all[rank].URL
+	}
+	return ""
+}
+
+func (f *Flags) initialSize() int {
+	if f.Roll != nil {
+		return selfmanage.SizeFor(f.Roll().Staying, f.hasWitness)
+	}
+	return cmp.Or(int(f.InitialSize), len(f.peers))
+}
 
 // ownURLs returns this server's peer URLs by the flags.
 func (f *Flags) ownURLs() []string {
-	if rank := f.Peers.Rank(f.Name); rank >= 0 {
-		return []string{f.Peers[rank].URL}
+	if url := f.listedURL(f.Name); url != "" {
+		return []string{url}
 	}
 	return f.AdvertisePeerURLs.Strings()
 }
@@ -111,12 +137,17 @@ func (f *Flags) ownURLs() []string {
 // Settings returns the flags that decide a start.
 func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 	others, _ := f.asConfig().Others() // the caller has checked them
-	return start.Settings{
+	peers := f.Peers()
+	s := start.Settings{
 		Name: f.Name, DataDir: f.DataDir, DataDirFlag: dataDirFlag(f.DataDir), PeerURLs: f.ownURLs(), AdvertisedURLs: f.AdvertisePeerURLs.Strings(),
-		Peers: f.Peers, Terms: fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", f.Peers, f.initialSize(), restoreIfEmpty),
+		Peers: peers, Terms: fmt.Sprintf("--peers=%v --initial-size=%d --restore-if-empty=%t", peers, f.initialSize(), restoreIfEmpty),
 		Others: len(others), Existing: f.ClusterState != config.ClusterStateNew, Discovers: f.asConfig().Discovers() && f.InitialCluster == "",
 		Force: f.ForceNewCluster, RestoreIfEmpty: restoreIfEmpty,
 	}
+	if f.Roll != nil {
+		s.RollSize, s.Evicted = f.initialSize(), f.Roll().Evicted
+	}
+	return s
 }
 
 // dataDirFlag returns the flag that leads an order to this member, for a shell.

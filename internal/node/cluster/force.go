@@ -145,7 +145,7 @@ func (c *Cluster) urlsOfOthers(self uint64, ix *mvcc.Index) []string {
 	}
 	delete(all, self)
 	urls := slices.Concat(slices.Collect(maps.Values(all))...)
-	for _, p := range c.flags.Peers { // an old copy does not know the later members
+	for _, p := range c.flags.Peers() { // an old copy does not know the later members
 		if p.Name != c.flags.Name {
 			urls = append(urls, p.URL)
 		}

@@ -101,7 +101,7 @@ const (
 )
 
 func newKind(c *Cluster, o Options, dir *datadir.Contents) kind {
-	if len(o.Flags.Peers) == 0 {
+	if len(o.Flags.Peers()) == 0 {
 		return &static{replica: c.replica, member: c, rivalry: c.rivalry, reports: c.reports}
 	}
 	m := newManager(c, o, dir.Has(datadir.Alone))

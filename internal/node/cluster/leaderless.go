@@ -34,7 +34,7 @@ func (m *manager) surveyAll(ctx context.Context) (selfmanage.Survey, *peerspb.St
 
 // allServers returns the peers, this server, and the members that --peers lacks.
 func (m *manager) allServers() selfmanage.Peers {
-	all := slices.Clone(m.flags.Peers)
+	all := slices.Clone(m.flags.Peers())
 	add := func(name string, urls []string) {
 		if len(urls) > 0 && !slices.ContainsFunc(all, func(p selfmanage.Peer) bool { return slices.Contains(urls, p.URL) }) {
 			all = append(all, selfmanage.Peer{Name: name, URL: urls[0]})
@@ -164,7 +164,7 @@ func (m *manager) announceRecovery(ctx context.Context, survey selfmanage.Survey
 func (m *manager) fetchMembers(ctx context.Context) (*peer.ClusterView, error) {
 	id := m.Self()
 	var newest *peerspb.State
-	for _, a := range m.surveyor().ask(ctx, m.flags.Peers, &peerspb.State{PeerUrls: m.flags.ownURLs()}) {
+	for _, a := range m.surveyor().ask(ctx, m.flags.Peers(), &peerspb.State{PeerUrls: m.flags.ownURLs()}) {
 		if s := a.State; s.GetCluster() == id.Cluster && len(s.Members) > 0 && s.Term >= newest.GetTerm() {
 			newest = s
 		}

@@ -115,7 +115,12 @@ func (*manager) findRivals(context.Context) {} // watchPeers does that
 func (m *manager) WantedMembers() int       { return m.store.Index().WantedSize().Members }
 
 // RefusesAdd returns an error, because the leader would remove the new member again.
-func (*manager) RefusesAdd() error { return errManaged }
+func (m *manager) RefusesAdd() error {
+	if m.flags.Roll != nil {
+		return errSizeOfRoll
+	}
+	return errManaged
+}
 
 // role implements rule F4.
 func (m *manager) role() role {
@@ -179,9 +184,8 @@ func (m *manager) run(ctx context.Context) error {
 // callFirstPeer keeps calling the first peer while that is no member. The calls keep it from founding, even if its --peers lacks this
 // member (A2). Raft's own calls do the same for a first peer that is a member.
 func (m *manager) callFirstPeer(ctx context.Context) error {
-	first := m.flags.Peers[0].URL
 	for {
-		all := m.store.Index().Members()
+		first, all := m.flags.Peers()[0].URL, m.store.Index().Members()
 		if len(all) > 0 && !slices.ContainsFunc(all, func(x *mvcc.Member) bool { return slices.Contains(x.PeerURLs, first) }) {
 			_, _ = m.surveyor().hello(ctx, first) // only the call counts
 		}
@@ -207,6 +211,9 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 			return err
 		}
 		if err := m.updateMovedURLs(stepping); err != nil {
+			return err
+		}
+		if err := m.followRoll(stepping, ix); err != nil {
 			return err
 		}
 		// A cluster at rest is judged from memory, and sends nothing.
@@ -319,6 +326,9 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	if s.Leader != s.ID {
 		return nil, drivers.ErrNotLeader
 	}
+	if err := m.checkRoll(ix); err != nil {
+		return nil, err
+	}
 	now := time.Now()
 	if s.Term != m.term {
 		m.term = s.Term
@@ -329,7 +339,7 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	size := ix.WantedSize()
 	absent := m.absent(ix)
 	seen := map[uint64]time.Time{}
-	v := &selfmanage.View{Peers: m.flags.Peers, Wanted: size.Members, Founding: size.Founding, Self: s.ID}
+	v := &selfmanage.View{Peers: m.flags.Peers(), Wanted: size.Members, Founding: size.Founding, Self: s.ID}
 	for _, x := range ix.Members() {
 		p := s.Progress[x.ID]
 		connected := x.ID == s.ID || p.Active && !m.links.ActiveSince(x.ID).IsZero()
@@ -373,7 +383,7 @@ func (m *manager) warn(text string) {
 func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) string {
 	text := fmt.Sprintf("the cluster has %d of its %d voters", v.Size().Voters, v.Wanted)
 	if v.Founding {
-		text += ", and serves no clients until it has had all. Start the other peers, or run keelson member resize with a smaller size"
+		text += ", and serves no clients until it has had all. Start the other peers, or " + m.howToShrink()
 	}
 	if len(v.Peers) < v.Wanted {
 		text += fmt.Sprintf(". --peers lists only %d servers", len(v.Peers))
@@ -383,7 +393,7 @@ func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) strin
 	if err != nil || len(missing) == 0 {
 		return text
 	}
-	absent := slices.DeleteFunc(slices.Clone(m.flags.Peers), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
+	absent := slices.DeleteFunc(slices.Clone(m.flags.Peers()), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
 	return fmt.Sprintf("%s. This is cluster %x; %v. Each waiting server logs why it does not join", text, own.Cluster, m.surveyor().ask(ctx, absent, own))
 }
 
@@ -404,6 +414,9 @@ func (m *manager) resize(ctx context.Context, members int) (size selfmanage.Size
 			return err
 		}
 		if members != 0 && members != v.Wanted {
+			if m.flags.Roll != nil {
+				return errSizeOfRoll
+			}
 			if _, err := m.store.Do(ctx, &mvcc.Resize{Members: members}, 0); err != nil {
 				return err
 			}

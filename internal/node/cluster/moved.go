@@ -35,13 +35,13 @@ type router struct {
 }
 
 func (r *router) lists(url string) bool {
-	return slices.ContainsFunc(r.flags.Peers, func(p selfmanage.Peer) bool { return p.URL == url })
+	return slices.ContainsFunc(r.flags.Peers(), func(p selfmanage.Peer) bool { return p.URL == url })
 }
 
 // hasMoved reports whether --peers has another URL for this member than the log.
 func (r *router) hasMoved(ix *mvcc.Index) bool {
 	self := ix.MemberByID(r.Self().Member)
-	return self != nil && r.flags.Peers.Rank(r.flags.Name) >= 0 && !slices.Contains(self.PeerURLs, r.flags.ownURLs()[0])
+	return self != nil && r.flags.Peers().Rank(r.flags.Name) >= 0 && !slices.Contains(self.PeerURLs, r.flags.ownURLs()[0])
 }
 
 // noteMove implements rule M1. It must run before the first connection.
@@ -125,9 +125,7 @@ func (r *router) newURL(id uint64, urls []string) string {
 		return url
 	}
 	if x := r.store.Index().MemberByID(id); x != nil && len(urls) > 0 && len(r.currentURLs(urls)) == 0 {
-		if rank := r.flags.Peers.Rank(x.Name); rank >= 0 {
-			return r.flags.Peers[rank].URL
-		}
+		return r.flags.listedURL(x.Name)
 	}
 	return ""
 }

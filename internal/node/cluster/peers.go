@@ -108,6 +108,11 @@ func (s service) Answer(ctx context.Context, c *peerpb.Call) (*peerpb.Answer, er
 		st := status.Convert(store.AddFirstRoot(ctx, s.store, c.GetRequest()))
 		return &peerpb.Answer{Code: uint32(st.Code()), Text: st.Message(), Position: s.store.Index().End.Position}, nil
 	}
+	if c.GetMethod() == store.SwapTrustMethod {
+		response, err := store.AnswerSwapTrust(ctx, s.store, c.GetRequest())
+		st := status.Convert(err)
+		return &peerpb.Answer{Response: response, Code: uint32(st.Code()), Text: st.Message(), Position: s.store.Index().End.Position}, nil
+	}
 	if caller := c.GetCaller(); caller != nil {
 		ctx = sqllog.WithCaller(ctx, &mvcc.Caller{User: caller.GetUser(), Password: caller.GetPassword(), LoginRev: caller.GetLoginRevision()})
 	}

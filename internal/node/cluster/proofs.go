@@ -106,12 +106,12 @@ func (m *manager) checkFlags() []condition.Condition {
 			"Give all servers --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")
 	}
 	for _, x := range ix.Members() {
-		switch rank := m.flags.Peers.Rank(x.Name); {
-		case x.Name == "" || wanted == 0:
+		switch rank := m.flags.peers.Rank(x.Name); {
+		case x.Name == "" || wanted == 0 || m.flags.Roll != nil: // the list of machines follows the cluster
 		case rank < 0:
 			return found("--peers does not list the member "+x.Name,
 				"Unless that member is being replaced, add it and restart this server: if this server loses its data, it must ask all members")
-		case !slices.Contains(x.PeerURLs, m.flags.Peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
+		case !slices.Contains(x.PeerURLs, m.flags.peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
 			return found(fmt.Sprintf("--peers has another URL for the member %s than the cluster, which uses %v", x.Name, x.PeerURLs),
 				"Correct the flag, and restart this server. To move a member, give all servers its new URL in --peers, and restart them")
 		case rank >= wanted && wanted > 1 && len(ix.Members()) == wanted:
@@ -133,7 +133,7 @@ func (m *manager) Absence() store.Absence {
 	}
 	waiting := slices.DeleteFunc(slices.Clone(*survey), func(x selfmanage.Answer) bool {
 		own := x.State.GetPhase() == peerspb.State_MEMBER && x.State.Cluster == m.Self().Cluster
-		return x.State == nil || own || m.flags.Peers.Rank(x.Name) >= m.WantedMembers()
+		return x.State == nil || own || m.flags.Peers().Rank(x.Name) >= m.WantedMembers()
 	})
 	var names []string
 	for _, x := range waiting {

@@ -54,7 +54,7 @@ func (l *findingStreak) note(found bool, enough time.Duration) bool {
 
 // started gives way to a history that the rules rank higher, before this member serves or hears from a leader. It returns a Transition then.
 func (m *manager) started(ctx context.Context) error {
-	if m.role() == unlisted || m.forcing != nil || len(m.flags.Peers) < 2 {
+	if m.role() == unlisted || m.forcing != nil || len(m.flags.Peers()) < 2 {
 		return nil
 	}
 	asking, cancel := context.WithTimeout(ctx, startTimeout)
@@ -65,7 +65,7 @@ func (m *manager) started(ctx context.Context) error {
 	}
 	if h, err := m.history(ctx, survey); err == nil {
 		h.StartingPair = m.isPair()
-		if v := h.Judge(survey, m.flags.Peers); v.Ranked || v.BeforeServing {
+		if v := h.Judge(survey, m.flags.Peers()); v.Ranked || v.BeforeServing {
 			m.giveWay(v.Yield, h.State)
 		}
 	}
@@ -105,7 +105,7 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 		}
 		l.learned = l.learned || h.Leader != 0 && slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetMember() == h.Leader })
 		l.relocate(h, survey)
-		v = h.Judge(survey, l.flags.Peers)
+		v = h.Judge(survey, l.flags.Peers())
 		if lasted := l.yields.note(v.Yield != nil, l.leaderTimeout()); lasted || v.Ranked {
 			l.giveWay(v.Yield, h.State)
 			return
@@ -189,7 +189,7 @@ func (m *manager) leaveUnlessForked(ctx context.Context, survey selfmanage.Surve
 	if err != nil {
 		return
 	}
-	if v := h.Judge(survey, m.flags.Peers); m.role() == unlisted || !v.Forked && v.Yield == nil {
+	if v := h.Judge(survey, m.flags.Peers()); m.role() == unlisted || !v.Forked && v.Yield == nil {
 		m.leave()
 	}
 }

@@ -129,7 +129,7 @@ func (w *Waiter) AskToJoin(ctx context.Context, o Options, step start.Step) (*pe
 	defer cancel()
 	f := &o.Flags
 	admission, err := peerspb.NewPeersClient(conn).Join(ctx, &peerspb.JoinRequest{
-		Cluster: step.Cluster, Name: f.Name, PeerUrl: f.ownURLs()[0], Rank: uint32(f.Peers.Rank(f.Name)), Nonce: w.setJoining(true),
+		Cluster: step.Cluster, Name: f.Name, PeerUrl: f.ownURLs()[0], Rank: uint32(f.Peers().Rank(f.Name)), Nonce: w.setJoining(true),
 	})
 	if err == nil {
 		return admission, nil
@@ -144,7 +144,7 @@ func (w *Waiter) AskToJoin(ctx context.Context, o Options, step start.Step) (*pe
 // AskPeers surveys --peers for a server that is no running member. own is its state, and end is that of damaged data. Both may be nil.
 func AskPeers(ctx context.Context, o Options, own *peerspb.State, end *peerspb.End) selfmanage.Survey {
 	f := &o.Flags
-	all := f.Peers
+	all := f.Peers()
 	if all.Rank(f.Name) < 0 {
 		all = append(slices.Clone(all), selfmanage.Peer{Name: f.Name, URL: f.ownURLs()[0]})
 	}

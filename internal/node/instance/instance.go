@@ -70,6 +70,9 @@ func Configure(o *config.Options, address string) error {
 	if !o.ClientTLS.Empty() {
 		u.Scheme += "s"
 	}
+	if o.PKIDir != "" {
+		return errors.New("this server cannot keep its own certificates: remove --pki-dir and KEELSON_PKI_DIR, or run keelson as a server of its own")
+	}
 	if o.Witness != "" {
 		return errors.New("this server cannot be one of a pair: remove --witness and KEELSON_WITNESS, or run keelson as a server of its own")
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/internal/service/token"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/metrics"
@@ -31,6 +32,9 @@ type assembly struct {
 	hosted bool
 	// remedies are those for writes that only a backup has.
 	remedies restore.Remedies
+
+	// openKeeper sets this field.
+	keeper *pki.Keeper
 
 	// configure sets these fields.
 	tokens       token.Provider
@@ -111,6 +115,9 @@ func (a *assembly) Close() error {
 	}
 	if a.closer != nil {
 		errs = append(errs, a.closer.Close())
+	}
+	if a.keeper != nil {
+		a.keeper.Close()
 	}
 	if a.walDir != nil {
 		errs = append(errs, a.walDir.Close())

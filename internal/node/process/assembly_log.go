@@ -41,10 +41,11 @@ func (a *assembly) openSharedLog(ctx context.Context, equal equals.Options) erro
 
 // clusterOptions returns the options that the members of all roles have.
 func (a *assembly) clusterOptions() (o cluster.Options, err error) {
-	if a.peerTLS, err = peerTLSOf(&a.opts, a.logger).forPeers(); err != nil {
+	if a.peerTLS, err = a.peerTLSSettings().forPeers(); err != nil {
 		return o, err
 	}
 	o, err = clusterOptionsOf(&a.opts, a.peerTLS, a.logger)
+	o.Flags = a.memberFlags()
 	o.Conditions = a.conditions
 	o.Metrics = a.counted
 	o.ClientURLs = a.ClientURLs

@@ -78,6 +78,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		o.Dirs = append(o.Dirs, restore.Absolute(f.WALDir))
 	}
 	a.watchCertificates(&o)
+	a.watchKeeper(&o)
 	if !f.InMemory() {
 		o.PatrolInterval = f.PatrolInterval
 	}
@@ -133,6 +134,9 @@ func (a *assembly) openStore(ctx context.Context, o store.Options) (err error) {
 		enableGateway:   a.opts.EnableGRPCGateway,
 		maxRequestBytes: int(min(a.opts.MaxRequestBytes, math.MaxInt)),
 		bugReport:       a.bugReport(&o),
+	}
+	if a.keeper != nil {
+		a.front.tasks = append(a.front.tasks, a.followRecord)
 	}
 	if a.schedule != nil {
 		a.front.backups = &scheduledBackups{

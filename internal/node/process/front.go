@@ -27,6 +27,7 @@ type front struct {
 	enableGateway   bool
 	maxRequestBytes int
 	bugReport       bugreportpb.BugReportServer
+	tasks           []store.Task // run while the store serves
 
 	// The role sets these fields. Only the first is required.
 	endpoints endpoints
@@ -53,6 +54,7 @@ func (f *front) run(ctx context.Context) error {
 
 func (f *front) Attach(g *grpc.Server) (tasks []store.Task, err error) {
 	bugreportpb.RegisterBugReportServer(g, f.bugReport)
+	tasks = f.tasks
 	if f.backups != nil {
 		runner := f.backups.newRunner()
 		if err := f.metrics.Register(runner); err != nil {

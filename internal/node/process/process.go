@@ -66,6 +66,9 @@ func (p *Process) prepare(ctx context.Context) error {
 	if err := refuseOthers(p.opts); err != nil {
 		return err
 	}
+	if err := p.openKeeper(); err != nil {
+		return err
+	}
 	if p.mayWait() {
 		if err := p.beginWaiting(ctx); err != nil {
 			return err
@@ -107,11 +110,13 @@ func (p *Process) otherNames() (names []string) {
 
 // mayWait reports whether the flags can make the server wait without a limit, or a loss of writes has done so.
 func (p *Process) mayWait() bool {
-	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.begun
+	return p.opts.Peers != "" || p.opts.RestoreIfEmpty || p.waiting.begun || p.keeper != nil && p.keeper.Roll().Evicted
 }
 
 func (p *Process) beginWaiting(ctx context.Context) error {
-	return p.waiting.begin(ctx, probeSettingsOf(&p.opts, p.host), p.conditions)
+	settings := probeSettingsOf(&p.opts, p.host)
+	settings.sockets = p.socketSettings()
+	return p.waiting.begin(ctx, settings, p.conditions)
 }
 
 func (p *Process) checkWitness(ctx context.Context) error {
@@ -128,7 +133,7 @@ func (p *Process) checkWitness(ctx context.Context) error {
 // memberOptions adds what only a server with --peers has to the options of a member.
 func (p *Process) memberOptions() (cluster.Options, error) {
 	o, err := p.clusterOptions()
-	if err != nil || len(o.Flags.Peers) == 0 {
+	if err != nil || len(o.Flags.Peers()) == 0 {
 		return o, err
 	}
 	if o.Witness, err = witnessOf(&p.opts, p.host); err != nil {
@@ -140,7 +145,7 @@ func (p *Process) memberOptions() (cluster.Options, error) {
 			continuous:     p.opts.BackupContinuous != 0,
 			storeID:        p.opts.BackupStore,
 			restoreIfEmpty: p.opts.RestoreIfEmpty,
-			firstPeer:      o.Flags.Peers[0].Name,
+			firstPeer:      o.Flags.Peers()[0].Name,
 		}
 		o.CompareBackup = comparer.compare
 	}

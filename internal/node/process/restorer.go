@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -56,10 +55,23 @@ func (s *starter) useRestoreFlags() error {
 	}
 }
 
+// followRoll takes up a changed list of machines. Answers and terms that were about the old list no longer count.
+func (s *starter) followRoll() {
+	if s.keeper == nil || s.cluster != nil {
+		return
+	}
+	f := &s.facts
+	if now := new(s.memberFlags()).Settings(s.restorer != nil); now.Terms != f.Terms || now.Evicted != f.Evicted {
+		s.useFlags()
+		s.leaveState()
+		f.Heard = start.Heard{}
+	}
+}
+
 // useFlags translates the flags for package start.
 func (s *starter) useFlags() {
 	o, f := &s.opts, &s.facts
-	f.Settings = new(cluster.FlagsOf(o)).Settings(s.restorer != nil)
+	f.Settings = new(s.memberFlags()).Settings(s.restorer != nil)
 	f.NoFiles, f.NoMember = !hasFiles(o), !hasFiles(o)
 	hasOwnURL := len(o.ListenPeerURLs) > 0 && o.AdvertisePeerURLs.String() != config.Default().AdvertisePeerURLs.String()
 	f.AsksFounders = hasFiles(o) && o.Peers == "" && (f.Others > 0 || hasOwnURL)

@@ -145,7 +145,6 @@ func clusterOptionsOf(o *config.Options, tls peerTLS, logger *slog.Logger) (clus
 	}
 	sockets := binder{machine: o.Machine, options: o.SocketOptions, logger: logger}
 	return cluster.Options{
-		Flags:       cluster.FlagsOf(o),
 		Logger:      logger,
 		ChecksPeers: !o.PeerTLS.Empty() && (o.PeerTLS.ClientCertAuth || o.PeerTLS.TrustedCAFile != ""),
 		Listen:      func() ([]*listen.Listener, error) { return sockets.listen(o.ListenPeerURLs, tls.server) },

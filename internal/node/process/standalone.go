@@ -42,7 +42,7 @@ func (s *standalone) lossRemedy() string {
 
 // bind opens the sockets, and gives them to the store's front.
 func (s *standalone) bind(ctx context.Context) error {
-	if err := s.endpoints.bind(ctx, socketSettingsOf(&s.opts, s.logger), s.waiting.probes); err != nil {
+	if err := s.endpoints.bind(ctx, s.socketSettings(), s.waiting.probes); err != nil {
 		return err
 	}
 	if s.host.SocketMode != 0 {

@@ -67,6 +67,7 @@ func (s *starter) run(ctx context.Context) error {
 	defer s.leaveState()
 	for ctx.Err() == nil {
 		var err error
+		s.followRoll()
 		switch step := start.Next(&s.facts); step.Action {
 		case start.Serve:
 			return nil
@@ -242,7 +243,7 @@ func (s *starter) open(ctx context.Context, step start.Step) (err error) {
 func (s *starter) examine(ctx context.Context) (err error) {
 	f := &s.facts
 	if f.State() == start.Superseded {
-		f.Kept, err = cluster.ExamineSuperseded(ctx, cluster.FlagsOf(&s.opts), f.Dir)
+		f.Kept, err = cluster.ExamineSuperseded(ctx, s.memberFlags(), f.Dir)
 		return err
 	}
 	err = datastore.AwaitUnused(ctx, s.logger, "the data directory "+f.DataDir, func() (err error) {

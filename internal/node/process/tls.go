@@ -22,8 +22,11 @@ type tlsSettings struct {
 	minVersion, maxVersion string
 	// checkClientSAN makes forClients demand that a certificate matches the address that the client connects from.
 	checkClientSAN bool
-	machine        machine.Machine
-	logger         *slog.Logger
+	// gate and serverName are set with --pki-dir.
+	gate       listen.Gate
+	serverName string
+	machine    machine.Machine
+	logger     *slog.Logger
 }
 
 // selfSignedSettings describes the certificate of --auto-tls or --peer-auto-tls.
@@ -76,7 +79,7 @@ func certifiedHost(u url.URL) string {
 
 // serving returns the purpose of the certificate for the advertised URLs. It is nil for a certificate that nobody verifies.
 func (s tlsSettings) serving() *listen.Purpose {
-	if s.files.Empty() {
+	if s.files.Empty() || s.gate != nil { // the server's own files need no second opinion
 		return nil
 	}
 	p := &listen.Purpose{Serves: true}
@@ -154,7 +157,7 @@ func (s tlsSettings) options(t config.TLS) (listen.TLSOptions, error) {
 	}
 	highest, err := config.TLSVersion(s.maxVersion)
 	return listen.TLSOptions{
-		CertFile: t.CertFile, KeyFile: t.KeyFile, Purpose: s.serving(),
+		CertFile: t.CertFile, KeyFile: t.KeyFile, Purpose: s.serving(), Gate: s.gate, ServerName: s.serverName,
 		TrustedCAFile: t.TrustedCAFile, ClientCertAuth: t.ClientCertAuth, CRLFile: t.CRLFile,
 		AllowedCNs: t.AllowedCNs, AllowedHostnames: t.AllowedHostnames,
 		CipherSuites: suites, MinVersion: lowest, MaxVersion: highest, Log: s.logger, Machine: s.machine,

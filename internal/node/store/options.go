@@ -49,6 +49,8 @@ type Options struct {
 	Checks []condition.Check
 	// Proofs have the evidence that the store cannot gather itself. Optional.
 	Proofs []Proof
+	// Observer hears of each commit. Optional.
+	Observer sqllog.Observer
 	// Dirs are the directories whose disks must have room for the store. Optional.
 	Dirs []string
 	// Database is the file with the log. The history gives way to free space on its disk. Optional.

@@ -116,6 +116,9 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		s.root = s.newFirstRoot()
 		data.Observers = append(data.Observers, s.root.observe)
 	}
+	if o.Observer != nil {
+		data.Observers = append(data.Observers, o.Observer)
+	}
 	data.Lineage, data.PendingLineage = true, o.PendingLineage
 	s.Lessor = lessor.New(leases)
 	var err error

@@ -46,6 +46,9 @@ type Settings struct {
 	// Peers is --peers. Terms has the flags on which all peers must agree before one founds.
 	Peers selfmanage.Peers
 	Terms string
+	// RollSize is set if Peers is the list of --pki-dir. It is the size for that many machines. Evicted is set if this one was removed.
+	RollSize int
+	Evicted  bool
 	// Others is the number of other servers in --initial-cluster, and Existing is --initial-cluster-state=existing.
 	Others   int
 	Existing bool

@@ -90,6 +90,8 @@ func (f *Facts) State() State {
 	managed := len(f.Peers) > 0
 	needsData := !f.HasData && f.Admission == nil && !f.MayBeEmpty
 	switch {
+	case f.Evicted:
+		return Member // it opens no port, and asks nobody
 	case f.Ended.To == Misplaced:
 		return Misplaced
 	case managed && f.Dir.Has(datadir.Removed):
@@ -115,6 +117,8 @@ func Next(f *Facts) Step {
 		return do(Inspect)
 	case f.Store != nil: // the last phase: the log is open, and the store is loaded
 		return f.checkStore()
+	case f.Evicted:
+		return wait(evicted)
 	}
 	switch state := f.State(); {
 	case state == Empty, state == Former, state == Damaged:
@@ -135,6 +139,11 @@ func Next(f *Facts) Step {
 		return f.resumeRecovery()
 	}
 	return f.openLog()
+}
+
+var evicted = condition.Condition{
+	Name: condition.Evicted, Text: "this machine was evicted from its cluster, or another one has joined under its name. It keeps its data, and serves nobody",
+	Remedy: "Stop the server. To use the machine again, run keelson join with a new invitation: it says which files to move away first",
 }
 
 func do(a Action) Step    { return Step{Action: a} }
@@ -193,7 +202,12 @@ func (f *Facts) findCluster() Step {
 
 // askToJoin turns to the leader that a member knows. A spare, which --peers lists after the cluster's wanted size, waits.
 func (f *Facts) askToJoin(led *peerspb.State) Step {
-	if err := selfmanage.CheckWanted(f.Name, f.Peers.Rank(f.Name), int(led.Wanted)); err != nil && led.Wanted > 0 {
+	rank := f.Peers.Rank(f.Name)
+	switch err := selfmanage.CheckWanted(f.Name, rank, int(led.Wanted)); {
+	case err == nil || led.Wanted == 0:
+	case f.RollSize > 0:
+		return wait(Transient{f.Surveys[0].Spare(rank, f.RollSize)})
+	default:
 		return wait(err)
 	}
 	urls := led.PeerUrls

@@ -1,0 +1,96 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/keelson-io/keelson/internal/node/cluster"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/rules/start"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/sqllog"
+)
+
+// This file connects the keeper of --pki-dir. Without that flag assembly.keeper is nil.
+
+// openKeeper must be called before anything reads the TLS files.
+func (a *assembly) openKeeper() (err error) {
+	f := &a.opts
+	if f.PKIDir == "" {
+		return nil
+	}
+	o := pki.KeeperOptions{
+		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[0].String()}},
+		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
+	}
+	if f.Peers != "" {
+		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()
+	}
+	for _, u := range f.AdvertiseClientURLs {
+		if host := certifiedHost(u); host != "" {
+			o.Hosts = append(o.Hosts, host)
+		}
+	}
+	if a.keeper, err = pki.OpenKeeper(o); err != nil {
+		return fmt.Errorf("--pki-dir: %w", err)
+	}
+	return nil
+}
+
+// memberFlags returns the flags of a member, with the list of machines if there is one.
+func (a *assembly) memberFlags() cluster.Flags {
+	f := cluster.FlagsOf(&a.opts)
+	if a.keeper != nil {
+		f.Roll = a.keeper.Roll
+	}
+	return f
+}
+
+func (a *assembly) peerTLSSettings() tlsSettings {
+	s := peerTLSOf(&a.opts, a.logger)
+	if a.keeper != nil {
+		s.gate, s.serverName = a.keeper.PeerGate(), trust.MemberName
+	}
+	return s
+}
+
+func (a *assembly) socketSettings() socketSettings {
+	s := socketSettingsOf(&a.opts, a.logger)
+	if a.keeper != nil {
+		s.clientTLS.gate, s.metricsTLS.gate = a.keeper.ClientGate(), a.keeper.ClientGate()
+	}
+	return s
+}
+
+// watchKeeper lets the keeper hear of changes in the log, and adds its evidence for a restart.
+func (a *assembly) watchKeeper(o *store.Options) {
+	k := a.keeper
+	if k == nil {
+		return
+	}
+	var last string
+	o.Observer = func(u sqllog.Update) {
+		if text := u.Index.Trust(); u.Members || text != last {
+			last = text
+			k.Changed()
+		}
+	}
+	o.Proofs = append(o.Proofs, store.Proof{Promise: condition.Restart, Subject: "the --pki-dir", Run: func(context.Context, condition.Effort) condition.Evidence {
+		if c, failing := k.Failure(); failing {
+			return condition.KeptUnless(c)
+		}
+		return condition.KeptUnless()
+	}})
+}
+
+// followRecord is a task of the store. An evicted server begins again, and then waits.
+func (a *assembly) followRecord(ctx context.Context) error {
+	err := a.keeper.Follow(ctx, store.TrustLog{Store: a.store})
+	if errors.Is(err, pki.ErrEvicted) {
+		return &start.Transition{To: start.Member, Why: err.Error()}
+	}
+	return err
+}

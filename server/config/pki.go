@@ -1,0 +1,91 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"reflect"
+
+	"github.com/keelson-io/keelson/internal/rules/trust"
+)
+
+// This file has --pki-dir. EnsureDefaults derives the TLS files from it. For a server that can have other members it also sets Peers,
+// to this server alone. The process adds the other machines from the directory.
+
+const pkiDirFlag = "pki-dir"
+
+func (f *flags) pki(o *Options) {
+	g := f.begin("Keelson's own: certificates that renew themselves")
+	g.own, g.security = true, true
+	f.text(&o.PKIDir, pkiDirFlag, "A directory that 'keelson init' or 'keelson join' has made, outside the data directory. The server keeps its "+
+		"certificates and the list of the cluster's machines there. It takes the place of --peers, and of all flags for TLS files.")
+}
+
+// pkiMember reports whether a server with --pki-dir can have other members.
+func (o *Options) pkiMember() bool { return o.PKIDir != "" && o.Datastore == "" && !o.Relaxed() }
+
+func (o *Options) pkiTLS() (client, peer TLS) {
+	in := func(name string) string { return filepath.Join(o.PKIDir, name) }
+	key := in(trust.KeyFile)
+	client = TLS{
+		CertFile: in(trust.ServerFile), KeyFile: key, ClientCertFile: in(trust.AdminFile), ClientKeyFile: key,
+		ClientCertAuth: true, TrustedCAFile: in(trust.CAFile),
+	}
+	if o.pkiMember() {
+		peer = TLS{CertFile: in(trust.PeerFile), KeyFile: key, ClientCertAuth: true, TrustedCAFile: in(trust.MembersFile), SkipClientSANVerify: true}
+	}
+	return client, peer
+}
+
+func (o *Options) pkiPeers() string {
+	if !o.pkiMember() {
+		return ""
+	}
+	return o.Name + "=" + o.AdvertisePeerURLs.String()
+}
+
+// leaveToPKI clears the default of the listening peer URL, which then follows from the advertised one.
+func (o *Options) leaveToPKI(before *Options) {
+	if o.pkiMember() && o.ListenPeerURLs.String() == before.ListenPeerURLs.String() {
+		o.ListenPeerURLs = nil
+	}
+}
+
+// pkiDefaults leaves settings that were given to validatePKI.
+func (o *Options) pkiDefaults() {
+	if o.PKIDir == "" {
+		return
+	}
+	if reflect.ValueOf(o.ClientTLS).IsZero() && reflect.ValueOf(o.PeerTLS).IsZero() {
+		o.ClientTLS, o.PeerTLS = o.pkiTLS()
+	}
+	if o.Peers == "" {
+		o.Peers = o.pkiPeers()
+	}
+}
+
+func (o *Options) validatePKI() error {
+	if o.PKIDir == "" {
+		return nil
+	}
+	switch client, peer := o.pkiTLS(); {
+	case !reflect.DeepEqual(o.ClientTLS, client) || !reflect.DeepEqual(o.PeerTLS, peer):
+		return errors.New("--pki-dir has the certificates of both ports, so other settings for TLS files would have no effect: remove them, or remove --pki-dir")
+	case o.Peers != o.pkiPeers() || o.InitialSize != 0:
+		return errors.New("--pki-dir has the list of machines, so --peers and --initial-size would have no effect: remove them. Add machines with keelson member invite")
+	case o.InMemory():
+		return errors.New("--pki-dir is not possible with a store in memory")
+	case o.Datastore == "" && within(o.DataDir, o.PKIDir), o.WALDir != "" && within(o.WALDir, o.PKIDir):
+		return fmt.Errorf("--pki-dir %s is inside the directory of the data: an emptied member must still know the other machines", o.PKIDir)
+	case o.pkiMember() && (len(o.AdvertisePeerURLs) != 1 || o.AdvertisePeerURLs[0].Scheme != "https"):
+		return errors.New("--pki-dir needs one URL with https as --initial-advertise-peer-urls, such as https://10.0.0.1:2380")
+	case len(o.AdvertiseClientURLs) == 0 || o.AdvertiseClientURLs[0].Scheme != "https":
+		return errors.New("--pki-dir needs a URL with https as the first of --advertise-client-urls, such as https://10.0.0.1:2379")
+	}
+	for _, u := range o.ListenPeerURLs {
+		if o.pkiMember() && !secure(u) {
+			return fmt.Errorf("--listen-peer-urls has %s, which would let anybody join without a certificate: use https with --pki-dir", u.String())
+		}
+	}
+	return nil
+}
