@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/cli/certcmd"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/datacmd"
 	"github.com/keelson-io/keelson/internal/cli/healthcmd"
@@ -36,7 +37,8 @@ func table() []group {
 			keycmd.Size,
 			keycmd.Quota, keycmd.QuotaSet, keycmd.QuotaList, keycmd.QuotaRemove,
 			membercmd.Member, membercmd.MemberList, membercmd.MemberAdd, membercmd.MemberRemove, membercmd.MemberPromote,
-			membercmd.MemberResize, membercmd.MemberRecover, membercmd.MemberAccept,
+			membercmd.MemberResize, membercmd.MemberRecover, membercmd.MemberAccept, certcmd.MemberInvite, certcmd.MemberEvict,
+			certcmd.Cert, certcmd.CertIssue, certcmd.CertList, certcmd.CertRevoke, certcmd.CertRotateCA,
 			storecmd.Store, storecmd.StoreCreate, storecmd.StoreList, storecmd.StoreShow, storecmd.StoreSet, storecmd.StoreSuspend, storecmd.StoreResume,
 			storecmd.StoreDelete, storecmd.StoreRestore, storecmd.StoreAccept, storecmd.StoreRecover,
 			storecmd.StoreReclaim,

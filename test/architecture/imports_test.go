@@ -92,6 +92,8 @@ var allowed = map[string]string{
 	"internal/client/reclaim":           "internal/service/health internal/client/top internal/protocol/usagepb server/history/historypb",
 	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/rules/selfmanage":         "internal/protocol/peerspb",
+	"internal/rules/trust":              "internal/rules/selfmanage",
+	"internal/service/pki":              "internal/rules/selfmanage internal/rules/trust",
 	"internal/rules/start":              "drivers drivers/raft internal/protocol/peerspb internal/rules/selfmanage server/config server/membership server/peer sqllog/mvcc",
 	"internal/past/source/snapshotfile": "etcdfile",
 	"internal/past/restore":             "backup internal/rules/selfmanage internal/past/source internal/past/source/snapshotlog drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/archive internal/datastore server/config sqllog/mvcc",
@@ -101,7 +103,7 @@ var allowed = map[string]string{
 	"internal/client/bundle":            "internal/service/bugreport internal/protocol/bugreportpb internal/client/top internal/protocol/usagepb",
 	"internal/service/health":           "internal/protocol/usagepb",
 	"internal/service/usage":            "internal/service/health internal/protocol/usagepb sqllog sqllog/mvcc",
-	"server/config":                     "internal/rules/selfmanage server/membership",
+	"server/config":                     "internal/rules/selfmanage internal/rules/trust server/membership",
 	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/usagepb drivers etcdfile internal/service/quota internal/protocol/quotapb internal/rules/selfmanage internal/protocol/sizepb internal/service/token internal/service/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
 	"server/history":                    "server/history/historypb sqllog sqllog/mvcc",
 	"server/httpapi":                    "",
@@ -129,7 +131,7 @@ var allowed = map[string]string{
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
 		internal/past/audit internal/past/heal
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/rules/selfmanage internal/protocol/peerspb
-		internal/service/bugreport internal/protocol/bugreportpb
+		internal/service/bugreport internal/protocol/bugreportpb internal/service/pki internal/rules/trust
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
 	"internal/node/host":     "internal/past/audit internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
@@ -162,8 +164,9 @@ var allowed = map[string]string{
 	"internal/past/proof":   "backup etcdfile internal/past/archive internal/past/source internal/client/etcdclient sqllog/mvcc",
 
 	// The packages of commands do not import each other.
-	"internal/cli": `internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
+	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
 		internal/cli/installed internal/cli/servecmd internal/cli/storecmd internal/past/source server/config`,
+	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/rules/selfmanage internal/rules/trust internal/service/pki",
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore

@@ -139,7 +139,7 @@ func (c *memberRemoveCommand) Run(ctx context.Context, p *command.Program, args 
 		hint := ""
 		if size != nil && !slices.Contains(size.Leaving, m.Name) {
 			hint = fmt.Sprintf("\nthe wanted size stays %d. If its server runs and is among the first %[1]d of --peers, it joins anew. "+
-				"To shrink the cluster, use keelson member resize", size.Wanted)
+				"To shrink the cluster, use keelson member resize, or keelson member evict if keelson init has made it", size.Wanted)
 		}
 		if c.dryRun {
 			text, err := previewRemoval(l, m)

@@ -1,0 +1,79 @@
+package certcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/pki"
+)
+
+const onAMachine = "Run the command as root on any machine of a cluster that keelson init has made, or give its --dir."
+
+// machine is what the commands have in common.
+type machine struct {
+	dir string
+	*pki.Admin
+	witness bool
+}
+
+func (m *machine) define(f *command.Flags) { installed.DefineDir(f, &m.dir) }
+
+// open reads this machine's settings and keys.
+func (m *machine) open(p *command.Program) error {
+	place, err := installed.At(p, m.dir)
+	if err != nil {
+		return fmt.Errorf("%w. %s", err, onAMachine)
+	}
+	o, err := place.Options()
+	switch {
+	case errors.Is(err, installed.ErrNoSettings), errors.Is(err, installed.ErrNotInstalled), errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf("%w. %s", err, onAMachine)
+	case err != nil:
+		return err
+	case o.PKIDir == "":
+		return errors.New("this server was not set up by keelson init or keelson join, and Keelson does not touch certificates from elsewhere. " + onAMachine)
+	}
+	dir, err := pki.Open(o.PKIDir, p.Machine)
+	if errors.Is(err, fs.ErrPermission) {
+		return fmt.Errorf("%w. %s", err, onAMachine)
+	}
+	m.Admin, m.witness = &pki.Admin{Dir: dir}, o.Witness != ""
+	return err
+}
+
+// command returns the line of another command on this machine.
+func (m *machine) command(words ...string) string {
+	if m.dir != "" {
+		words = append(words, "--dir", m.dir)
+	}
+	return condition.Command(append([]string{"keelson"}, words...)...)
+}
+
+// unconfirmed returns a line for each machine that may not use the newest record.
+func unconfirmed(answers []pki.Answer) (lines []string) {
+	for _, a := range answers {
+		switch {
+		case a.Err != nil:
+			lines = append(lines, fmt.Sprintf("  %s does not answer: %v", a.Name, a.Err))
+		case a.Failure != "":
+			lines = append(lines, fmt.Sprintf("  %s: %s", a.Name, printable.Escape(a.Failure)))
+		}
+	}
+	return lines
+}
+
+// spread gives the record to all machines. It returns a paragraph about those that have not confirmed it, or "".
+func (m *machine) spread(ctx context.Context) (warning string) {
+	lines := unconfirmed(m.Survey(ctx))
+	if len(lines) == 0 {
+		return ""
+	}
+	return "These machines have not confirmed the change. Each takes it up as soon as it reaches the others:\n" + strings.Join(lines, "\n") + "\n"
+}

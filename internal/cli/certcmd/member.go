@@ -1,0 +1,154 @@
+package certcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+)
+
+// MemberInvite is "keelson member invite".
+var MemberInvite = &command.Command{
+	Name:    "member invite",
+	Summary: "Print the command with which one more machine joins the cluster.",
+	Examples: [2]string{
+		"keelson member invite",
+		"keelson member invite --valid-for 10m -w json",
+	},
+	Usage: []string{"[flags]"},
+	Details: `The token works once, and for at most an hour. Keep it secret: the machine that uses it gets all data, and the CA's key.
+Run the command as root on any machine of a cluster that keelson init has made.`,
+	Synonyms:  []string{"invite", "token"},
+	NewRunner: func() command.Runner { return new(inviteCommand) },
+}
+
+type inviteCommand struct {
+	machine
+	holds time.Duration
+}
+
+func (c *inviteCommand) Define(f *command.Flags) {
+	c.holds = trust.MaxInvitationTime
+	f.Own("--valid-for DURATION", "how long the token holds; 1h if not given, which is also the limit", &c.holds)
+	f.Output("the token, and when it expires")
+	c.define(f)
+}
+
+func (c *inviteCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if c.holds < time.Second || c.holds > trust.MaxInvitationTime {
+		return command.UsageError("--valid-for must be from 1s to 1h")
+	}
+	if err := c.open(p); err != nil {
+		return err
+	}
+	var token trust.Token
+	var now time.Time
+	err := c.Change(ctx, func(r *trust.Record) (err error) {
+		now = p.Machine.Now()
+		token, err = r.Invite(c.KeyID(), now, c.holds)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	p.Note(fmt.Sprintf("Run this as root on the new machine, within %s. It works once:", units.Roughly(c.holds)))
+	return p.Result(map[string]any{"token": token.Encode(), "expires": now.Add(c.holds).UTC().Truncate(time.Second)}, "keelson join "+token.Encode())
+}
+
+// MemberEvict is "keelson member evict".
+var MemberEvict = &command.Command{
+	Name:    "member evict",
+	Summary: "Remove a machine for good, and refuse its key.",
+	Examples: [2]string{
+		"keelson member evict c --dry-run",
+		"keelson member evict c --yes",
+	},
+	Usage: []string{"NAME [flags]"},
+	Details: `The command is for a machine that is retired or stolen, in a cluster that keelson init has made. It waits until the machine has
+left. To replace a lost machine, let the new one join under the same name instead. After a theft, also run 'keelson cert rotate-ca'.`,
+	Needs:     "the NAME",
+	MaxArgs:   1,
+	Synonyms:  []string{"evict", "leave"},
+	NewRunner: func() command.Runner { return new(evictCommand) },
+}
+
+const evictPoll = 200 * time.Millisecond
+
+type evictCommand struct {
+	machine
+	patience    time.Duration
+	dryRun, yes bool
+}
+
+func (c *evictCommand) Define(f *command.Flags) {
+	c.patience = 5 * time.Minute
+	f.Own("--timeout DURATION", "how long to wait; 5m if not given", &c.patience)
+	f.Own("--yes", "do not ask", &c.yes)
+	f.DryRun("name the machines that would stay", &c.dryRun)
+	f.Output("the names of the machine, and of those that stay")
+	c.define(f)
+}
+
+func (c *evictCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	if err := c.open(p); err != nil {
+		return err
+	}
+	r, err := c.Read(ctx)
+	if err != nil {
+		return err
+	}
+	gone, _ := r.Named(args[0])
+	if err := r.Evict(args[0]); err != nil {
+		return err
+	}
+	if gone.ID() == c.KeyID() { // this command could not see the end
+		return fmt.Errorf("%s is this machine. Run the command on one that stays: %s", gone.Name, trust.Names(r.Staying()))
+	}
+	stay := trust.Names(r.Staying())
+	result := map[string]any{"changed": !c.dryRun, "name": gone.Name, "staying": strings.Split(stay, ", ")}
+	plan := fmt.Sprintf("This evicts %s at %s for good. These machines stay: %s.", gone.Name, gone.ForMachines(), stay)
+	switch {
+	case c.dryRun:
+		return p.Result(result, plan+"\nNothing was changed.")
+	case !c.yes && !strings.EqualFold(p.Ask(ctx, plan+"\nType its name to go on: "), gone.Name):
+		return errors.New("nothing was changed. Confirm on a terminal, or give --yes")
+	}
+	if err := c.evict(ctx, gone); err != nil {
+		return err
+	}
+	text := fmt.Sprintf("The machine %s is evicted, and the cluster refuses its key. These machines stay: %s.\n%s", gone.Name, stay, c.spread(ctx))
+	if len(r.Staying()) == 2 && !c.witness && gone.PeerURL != "" {
+		text += "Two machines without a witness survive no failure. Add a third with: " + c.command("member", "invite") + "\n"
+	}
+	text += "It still has the data and the CA's key. If it was stolen, or its disk leaves your hands, run: " + c.command("cert", "rotate-ca") + "\n"
+	return p.Result(result, text+"Also change the passwords and keys that it had for the backup or the database.")
+}
+
+// evict waits until the leader has removed the member. The servers go on with that if the command ends.
+func (c *evictCommand) evict(ctx context.Context, gone trust.Machine) error {
+	err := c.Change(ctx, func(r *trust.Record) error {
+		if !r.Trusts(gone.ID()) {
+			return nil
+		}
+		return r.Evict(gone.Name)
+	})
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.patience)
+	defer cancel()
+	for c.Record().Trusts(gone.ID()) {
+		if !wait.Sleep(ctx, evictPoll) {
+			return fmt.Errorf("%s has not left yet, and is still trusted. It leaves as soon as a majority of the other members runs: "+
+				"keelson member list --local says what is in the way. Keep its server running, and run this command again", gone.Name)
+		}
+		_, _ = c.Read(ctx) // the leader may be changing
+	}
+	return nil
+}
