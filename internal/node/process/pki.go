@@ -73,8 +73,8 @@ func (a *assembly) watchKeeper(o *store.Options) {
 	}
 	var last string
 	o.Observer = func(u sqllog.Update) {
-		if text := u.Index.Trust(); u.Members || text != last {
-			last = text
+		if u.Index != nil && (u.Members || u.Index.Trust() != last) {
+			last = u.Index.Trust()
 			k.Changed()
 		}
 	}
