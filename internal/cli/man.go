@@ -41,7 +41,9 @@ func manOverview() string {
 	}
 	r.section("Files")
 	r.item("/etc/keelson/keelson.env", "The settings of keelson.service.")
+	r.item("/etc/keelson/keelson.yaml", "Its settings after keelson init or keelson join.")
 	r.item("/var/lib/keelson/data", "Its data.")
+	r.item("/var/lib/keelson/pki", "The keys and certificates that those commands make.")
 	r.item("/usr/share/doc/keelson", "The manual.")
 	r.section("Exit status")
 	r.text("0 after success, 1 after a failure, and 2 after wrong usage.")
