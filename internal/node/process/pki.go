@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/store"
@@ -11,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/service/sharedsettings"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -25,6 +27,7 @@ func (a *assembly) openKeeper() (err error) {
 	o := pki.KeeperOptions{
 		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[0].String()}},
 		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
+		Settings: func() ([]byte, error) { return sharedsettings.Encode(*f, os.Getenv) },
 	}
 	if f.Peers != "" {
 		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()

@@ -1,0 +1,165 @@
+package sharedsettings
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// own lists the options that stay on their machine.
+var own = strings.Fields(`
+	name data-dir wal-dir pki-dir snapshot-dir no-direct-io answer-budget-bytes socket-options
+	listen-client-urls listen-client-http-urls listen-peer-urls listen-metrics-urls advertise-client-urls initial-advertise-peer-urls
+	client-transport-security peer-transport-security self-signed-cert-validity
+	distributed-tracing-instance-id log-outputs enable-log-rotation log-rotation-config-json
+
+	initial-cluster initial-cluster-state initial-cluster-token peers initial-size discovery-srv discovery-srv-name discovery-config
+	force-new-cluster force-new-cluster-bump-revision
+
+	datastore datastore-name datastore-password-file datastore-connections sync sync-interval sync-relaxed-prefixes
+	admin-socket admin-ca-file idle-time
+
+	raft-read-timeout raft-write-timeout compaction-batch-limit compaction-sleep-interval unsafe-no-fsync logger`)
+
+func TestEveryOptionIsClassified(t *testing.T) {
+	inBackupTo := []string{"backup-dir", "backup-s3-bucket", "backup-s3-prefix"}
+	known := slices.Concat(shared, own, inBackupTo, []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword})
+	fields := fieldsOf(new(config.Options))
+	for key := range fields {
+		if !slices.Contains(known, key) {
+			t.Errorf("%s is new. If all members should have the same value, add it to shared or FileKeys, and otherwise to own", key)
+		}
+	}
+	for i, key := range known {
+		if _, ok := fields[key]; !ok || slices.Index(known, key) != i {
+			t.Errorf("%s is no option, or is listed twice", key)
+		}
+	}
+	for _, key := range shared {
+		if strings.HasSuffix(key, "-file") || strings.HasSuffix(key, "-dir") {
+			t.Errorf("%s is a path of the member's machine", key)
+		}
+	}
+}
+
+func load(t *testing.T, args ...string) config.Options {
+	t.Helper()
+	o, _, err := config.Load(config.Input{Args: args})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return o
+}
+
+func write(t *testing.T, text string) string {
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func send(t *testing.T, o config.Options, environ map[string]string) Settings {
+	t.Helper()
+	data, err := Encode(o, func(name string) string { return environ[name] })
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := Decode(data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func TestDefaultsAndOwnOptionsStayBehind(t *testing.T) {
+	if s := send(t, load(t, "--name=a", "--data-dir=/a", "--log-outputs=/a.log"), nil); len(s.Values)+len(s.Files) != 0 {
+		t.Errorf("got %v, want nothing", s)
+	}
+}
+
+func TestValuesArrive(t *testing.T) {
+	member := load(t, "--backup-to=s3://bucket/prod", "--backup-continuous=5s", "--backup-keep-for=30d", "--restore-if-empty", "--pre-vote=false",
+		"--quota-backend-bytes=9007199254740993", "--cors=https://a.example,https://b.example", "--feature-gates=CompactHashCheck=true",
+		"--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "--patrol-interval=0", "--auto-compaction-retention=12")
+	file := map[string]any{}
+	for _, v := range send(t, member, map[string]string{"AWS_ENDPOINT_URL": "https://s3.example"}).Values {
+		file[v.Key] = v.Value
+	}
+	text, _ := json.Marshal(file)
+	newcomer := load(t, "--config-file", write(t, string(text)))
+	member.BackupS3Endpoint = "https://s3.example"
+	got := fieldsOf(&newcomer)
+	for key, want := range fieldsOf(&member) {
+		if !reflect.DeepEqual(got[key], want) {
+			t.Errorf("%s: got %v, want %v", key, got[key], want)
+		}
+	}
+}
+
+func TestFilesArrive(t *testing.T) {
+	o := load(t)
+	o.BackupS3CredentialsFile, o.BackupS3CAFile = write(t, BucketCredentials), write(t, BucketCA)
+	o.BackupIdentityFile, o.InitialRootPasswordFile = write(t, BackupIdentity), write(t, RootPassword)
+	o.AuthToken = "jwt,pub-key=" + write(t, JWTPublicKey) + ",sign-method=RS256,priv-key=" + write(t, JWTPrivateKey)
+	s := send(t, o, nil)
+	for _, key := range FileKeys {
+		if string(s.Files[key]) != key {
+			t.Errorf("%s: got %q", key, s.Files[key])
+		}
+	}
+	if got := fmt.Sprint(s.Values); got != "[{auth-token jwt,sign-method=RS256}]" {
+		t.Errorf("got the values %s", got)
+	}
+	o.BackupS3CredentialsFile = write(t, "[default]\ncredential_process = /opt/keys\n")
+	if got, ok := send(t, o, nil).Files[BucketCredentials]; ok {
+		t.Errorf("credentials that need the member's machine have travelled: %s", got)
+	}
+	o.BackupIdentityFile += ".missing"
+	if _, err := Encode(o, os.Getenv); err == nil || !strings.Contains(err.Error(), BackupIdentity) {
+		t.Errorf("a missing file: got %v", err)
+	}
+}
+
+var refused = map[string]string{
+	``:                        "cannot be read",
+	`{}`:                      "cannot be read",
+	`{"version":2,"files":1}`: "too new",
+	`{"version":1,"values":{"data-dir":"/"}}`:                                         `"data-dir"`,
+	`{"version":1,"values":{"backup-identity-file":"/a"}}`:                            `"backup-identity-file"`,
+	`{"version":1,"values":{"auth-token":"jwt,priv-key=/a"}}`:                         "value for auth-token",
+	`{"version":1,"values":{"witness":"../a"}}`:                                       "value for witness",
+	`{"version":1,"values":{"max-txn-ops":"1\nname: b"}}`:                             "value for max-txn-ops",
+	`{"version":1,"files":{"../a":""}}`:                                               `"../a"`,
+	`{"version":1,"files":{"backup-s3-credentials-file":"Q3JlZGVudGlhbF9Qcm9jZXNz"}}`: "run a program",
+}
+
+func TestRefusals(t *testing.T) {
+	for text, want := range refused {
+		if _, err := Decode([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %s", text, err, want)
+		}
+	}
+}
+
+func FuzzDecode(f *testing.F) {
+	for text := range refused {
+		f.Add([]byte(text))
+	}
+	f.Add([]byte(`{"version":1,"values":{"backup-to":"/a","backup-recipient":["b"]},"files":{"pub-key":"YQ=="}}`))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		s, _ := Decode(data)
+		for _, v := range s.Values {
+			if slices.Contains(own, v.Key) || !isAllowed(v.Key, v.Value) {
+				t.Errorf("got %v", v)
+			}
+		}
+	})
+}
