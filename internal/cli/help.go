@@ -57,12 +57,12 @@ func overview() string {
 	groups := table()
 	left, right := listGroups(groups[:len(groups)/2]), listGroups(groups[len(groups)/2:])
 	var b strings.Builder
-	b.WriteString("Keelson is an etcd v3 server that keeps its data in SQL.\n")
+	b.WriteString("Keelson is an etcd v3 server on SQL. For details, run: keelson COMMAND --help\n")
 	for i := range max(len(left), len(right)) {
 		left, right = append(left, ""), append(right, "")
 		b.WriteString(strings.TrimRight(fmt.Sprintf("%-*s%s", overviewColumn, left[i], right[i]), " ") + "\n")
 	}
-	return b.String() + "\n'keelson COMMAND --help' describes a command.\n"
+	return b.String()
 }
 
 func listGroups(groups []group) (lines []string) {

@@ -90,7 +90,7 @@ func TestEveryCommandWithSettingsHasLocal(t *testing.T) {
 	serve, _ := lookup([]string{"serve"})
 	settings := append(serve.FlagNames(), "endpoints", "admin-socket")
 	for _, c := range allCommands() {
-		if c.Foreign != nil || c.Name == "migrate" { // a migration has two stores, and --local could mean either
+		if c.Foreign != nil || slices.Contains([]string{"migrate", "init", "join"}, c.Name) { // migrate has two stores, and the others have none yet
 			continue
 		}
 		names := c.FlagNames()

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/membercmd"
 	"github.com/keelson-io/keelson/internal/cli/pastcmd"
 	"github.com/keelson-io/keelson/internal/cli/servecmd"
+	"github.com/keelson-io/keelson/internal/cli/setupcmd"
 	"github.com/keelson-io/keelson/internal/cli/storecmd"
 )
 
@@ -21,10 +22,17 @@ type group struct {
 	commands []*command.Command
 }
 
+// The commands that run others get them here, because their packages do not know each other.
+var (
+	setupTools       = setupcmd.Tools{Restore: pastcmd.Restore, Migrate: datacmd.Migrate, Status: healthcmd.Status}
+	cmdInit, cmdJoin = setupcmd.Init(setupTools), setupcmd.Join(setupTools)
+)
+
 // table returns all commands. A new command needs its own file, and an entry here.
 func table() []group {
 	return []group{
 		{"Run a server", []*command.Command{
+			cmdInit, cmdJoin,
 			servecmd.Serve,
 			servecmd.Kine, servecmd.KineRelease, servecmd.KineDrop, servecmd.KineAccept,
 			servecmd.Host,
@@ -32,7 +40,6 @@ func table() []group {
 		{"Read and write keys", []*command.Command{keycmd.Get, keycmd.Put, keycmd.Del, keycmd.Watch}},
 		{"Manage", []*command.Command{
 			healthcmd.Status,
-			healthcmd.Reclaim,
 			keycmd.Top,
 			keycmd.Size,
 			keycmd.Quota, keycmd.QuotaSet, keycmd.QuotaList, keycmd.QuotaRemove,
@@ -56,6 +63,7 @@ func table() []group {
 			datacmd.Migrate,
 			datacmd.Check,
 			datacmd.Repair,
+			healthcmd.Reclaim,
 			datacmd.Datastore, datacmd.DatastoreAccept,
 			datacmd.Downgrade,
 		}},

@@ -18,6 +18,15 @@ func LoadMembers(ctx context.Context, log drivers.Log) (*mvcc.Index, error) {
 	return ix, nil
 }
 
+// LoadTrust returns the record of the machines and certificates in a log, as mvcc.Index.Trust does.
+func LoadTrust(ctx context.Context, log drivers.Log) (string, error) {
+	ix, _, err := loadKinds(ctx, log, mvcc.KindBarrier)
+	if err != nil {
+		return "", fmt.Errorf("read the record of the certificates: %w", err)
+	}
+	return ix.Trust(), nil
+}
+
 // Absent returns the members that vote by the log, but that Raft's only voter does without. Such a member has failed or stopped,
 // or has just joined.
 func Absent(log *raft.Log, ix *mvcc.Index) (ids []uint64) {

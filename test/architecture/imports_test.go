@@ -114,6 +114,8 @@ var allowed = map[string]string{
 	"server/restore":                    "drivers etcdfile internal/past/restore server/config sqllog/mvcc",
 	"server/snapshot":                   "etcdfile sqllog/mvcc",
 
+	"internal/service/sharedsettings": "server/config",
+
 	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
 
 	"internal/client/top": "internal/service/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
@@ -131,7 +133,7 @@ var allowed = map[string]string{
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
 		internal/past/audit internal/past/heal
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/rules/selfmanage internal/protocol/peerspb
-		internal/service/bugreport internal/protocol/bugreportpb internal/service/pki internal/rules/trust
+		internal/service/bugreport internal/protocol/bugreportpb internal/service/sharedsettings internal/service/pki internal/rules/trust
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,
 	"internal/node/host":     "internal/past/audit internal/protocol/healpb internal/service/health internal/client/reclaim internal/protocol/usagepb drivers drivers/postgres etcdfile internal/datastore/loss sqllog internal/node/host/admin internal/protocol/adminpb internal/past/archive internal/past/restore internal/past/source sqllog/mvcc internal/node/host/catalog internal/node/host/catalogbackup internal/datastore internal/node/process server/config server/listen",
 	"internal/node/instance": "backup internal/node/process server/config",
@@ -165,7 +167,7 @@ var allowed = map[string]string{
 
 	// The packages of commands do not import each other.
 	"internal/cli": `internal/cli/certcmd internal/cli/healthcmd internal/cli/display internal/cli/command internal/cli/datacmd internal/cli/keycmd internal/cli/membercmd internal/cli/pastcmd
-		internal/cli/installed internal/cli/servecmd internal/cli/storecmd internal/past/source server/config`,
+		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/past/source server/config`,
 	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/rules/selfmanage internal/rules/trust internal/service/pki",
 	"internal/cli/command": "internal/cli/display server/config",
 	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover
@@ -199,6 +201,9 @@ var allowed = map[string]string{
 		internal/client/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host
 		internal/node/process server server/config server/restore`,
+	"internal/cli/setupcmd": `backup drivers/postgres internal/cli/command internal/cli/flaggroup internal/cli/installed internal/datastore
+		internal/node/cluster/witness internal/past/archive internal/past/restore internal/past/source internal/rules/trust
+		internal/service/pki internal/service/sharedsettings migrate server server/config`,
 	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/past/archive internal/past/source internal/service/quota internal/client/reclaim internal/client/top`,
 

@@ -34,6 +34,19 @@ func Free() (int, error) {
 	return 0, fmt.Errorf("no port is free between %d and %d", first, last)
 }
 
+// Pair is like Free, but reserves the next port too.
+func Pair() (int, error) {
+	for {
+		port, err := Free()
+		if err != nil {
+			return 0, err
+		}
+		if err = reserve(port + 1); !errors.Is(err, syscall.EADDRINUSE) {
+			return port, err
+		}
+	}
+}
+
 // reserve binds a socket to the port, and leaves it open. The bind has no SO_REUSEADDR, so it fails if any other socket has the port.
 // The option is set afterwards. Linux then lets a server bind the port too, because this socket never listens.
 func reserve(port int) error {

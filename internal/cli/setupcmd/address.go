@@ -1,0 +1,228 @@
+package setupcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+const (
+	defaultPort = 2379
+	loopback    = "127.0.0.1"
+	lookupTime  = 5 * time.Second
+)
+
+// address is the value of --address. The port is that of the clients.
+type address struct {
+	host string
+	port int
+}
+
+var hostName = regexp.MustCompile(`^([a-z0-9_][a-z0-9_-]*\.)*[a-z0-9_-]*[a-z][a-z0-9_-]*$`)
+
+func parseAddress(text string) (address, error) {
+	a := address{host: text, port: defaultPort}
+	if strings.Contains(text, "/") {
+		return a, errors.New("give only a host and perhaps a port, such as 10.0.0.1 or a.example:2379")
+	}
+	if host, port, err := net.SplitHostPort(text); err == nil {
+		a.host = host
+		if a.port, err = strconv.Atoi(port); err != nil || a.port < 1 || a.port >= math.MaxUint16 {
+			return a, fmt.Errorf("the port must be from 1 to 65534, not %q", port)
+		}
+	}
+	a.host = strings.ToLower(a.host)
+	ip, err := netip.ParseAddr(strings.TrimSuffix(strings.TrimPrefix(a.host, "["), "]"))
+	switch ip = ip.Unmap(); {
+	case err != nil && !hostName.MatchString(a.host):
+		return a, fmt.Errorf("%q is neither an IP address nor a host name", a.host)
+	case err != nil:
+	case ip.IsUnspecified(), ip.IsMulticast(), ip.Zone() != "":
+		return a, fmt.Errorf("no other machine can connect to %s: give an address of this machine. The server listens on all of them anyway", ip)
+	default:
+		a.host = ip.String()
+	}
+	return a, nil
+}
+
+func (a address) clientAddress() string { return net.JoinHostPort(a.host, strconv.Itoa(a.port)) }
+func (a address) peerAddress() string   { return net.JoinHostPort(a.host, strconv.Itoa(a.port+1)) }
+func (a address) clientURL() string     { return "https://" + a.clientAddress() }
+func (a address) peerURL() string       { return "https://" + a.peerAddress() }
+
+// ip is invalid for a name.
+func (a address) ip() netip.Addr {
+	ip, _ := netip.ParseAddr(a.host)
+	return ip
+}
+
+func (a address) isLoopback() bool { return a.host == "localhost" || a.ip().IsLoopback() }
+
+// listening returns the address to bind. With all addresses, the server still starts after DHCP has changed its own.
+func (a address) listening() address {
+	switch {
+	case a.host == "localhost":
+		a.host = loopback
+	case a.isLoopback():
+	case a.ip().Is6():
+		a.host = "::"
+	default:
+		a.host = "0.0.0.0"
+	}
+	return a
+}
+
+// fromHere returns the address at which this machine reaches its server, also behind NAT.
+func (a address) fromHere() address {
+	if !a.isLoopback() {
+		a.host = loopback
+	}
+	return a
+}
+
+// defaultRouteAddress returns the address of the default route's interface, or "". It reads the kernel's tables, and opens no connection.
+func defaultRouteAddress(proc string) string {
+	for _, table := range []routeTable{routes4, routes6} {
+		data, _ := os.ReadFile(filepath.Join(proc, "net", table.file)) // a missing table has no route
+		name := table.defaultInterface(string(data))
+		device, err := net.InterfaceByName(name)
+		if proc == "" || err != nil {
+			continue
+		}
+		for _, network := range networks(device.Addrs()) {
+			if ip := network.Addr(); ip.IsGlobalUnicast() && ip.Is6() == (table == routes6) {
+				return ip.String()
+			}
+		}
+	}
+	return ""
+}
+
+// routeTable describes a file in /proc/net by its columns.
+type routeTable struct {
+	file                             string
+	device, mask, metric, metricBase int
+}
+
+var (
+	routes4 = routeTable{file: "route", device: 0, mask: 7, metric: 6, metricBase: 10}
+	routes6 = routeTable{file: "ipv6_route", device: 9, mask: 1, metric: 5, metricBase: 16}
+)
+
+// defaultInterface returns the interface of the default route with the lowest metric. Routes that reject have "lo" or "*" there.
+func (t routeTable) defaultInterface(text string) (name string) {
+	lowest := uint64(math.MaxUint64)
+	for line := range strings.Lines(text) {
+		f := strings.Fields(line)
+		if len(f) <= max(t.device, t.mask) || strings.Trim(f[t.mask], "0") != "" || f[t.device] == "lo" || f[t.device] == "*" {
+			continue
+		}
+		if metric, err := strconv.ParseUint(f[t.metric], t.metricBase, 64); err == nil && metric < lowest {
+			name, lowest = f[t.device], metric
+		}
+	}
+	return name
+}
+
+// networks returns the addresses of interfaces with the lengths of their networks. It returns none after an error.
+func networks(addrs []net.Addr, _ error) (all []netip.Prefix) {
+	for _, a := range addrs {
+		if network, err := netip.ParsePrefix(a.String()); err == nil {
+			all = append(all, network)
+		}
+	}
+	return all
+}
+
+// addressTowards returns the local address that leads to host:port. Connecting a UDP socket sends nothing.
+func (s *setup) addressTowards(ctx context.Context, target string) (string, error) {
+	conn, err := s.p.Machine.Net().Dial(ctx, &net.Dialer{Timeout: lookupTime}, "udp", target)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	host, _, err := net.SplitHostPort(conn.LocalAddr().String())
+	return host, err
+}
+
+// checkAddress refuses an address that is another machine's.
+func (s *setup) checkAddress(ctx context.Context) error {
+	if s.at.isLoopback() {
+		return nil
+	}
+	own := networks(net.InterfaceAddrs())
+	if ip := s.at.ip(); ip.IsValid() {
+		note, err := judgeAddress(ip, own)
+		if note != "" {
+			s.p.Note(note)
+		}
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTime)
+	defer cancel()
+	found, err := s.p.Machine.Net().LookupHost(ctx, s.at.host)
+	switch {
+	case err != nil:
+		s.p.Note(fmt.Sprintf("The name %s cannot be resolved here. Clients and members need it to lead to this machine.", s.at.host))
+	case !slices.ContainsFunc(found, func(host string) bool { return hasAddress(own, address{host: host}.ip()) }):
+		s.p.Note(fmt.Sprintf("The name %s stands for %s, which is no address of this machine. That is right only behind NAT.", s.at.host, found[0]))
+	}
+	return nil
+}
+
+func hasAddress(own []netip.Prefix, ip netip.Addr) bool {
+	return ip.IsLoopback() || slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Addr() == ip })
+}
+
+// judgeAddress takes a public address for that of NAT, unless it is in one of the machine's own networks.
+func judgeAddress(ip netip.Addr, own []netip.Prefix) (note string, _ error) {
+	if hasAddress(own, ip) {
+		return "", nil
+	}
+	if !ip.IsPrivate() && !slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Contains(ip) }) {
+		return fmt.Sprintf("%s is no address of this machine. That is right only behind NAT.", ip), nil
+	}
+	all := []string{loopback}
+	for _, n := range own {
+		if n.Addr().IsGlobalUnicast() {
+			all = append(all, n.Addr().String())
+		}
+	}
+	return "", fmt.Errorf("%s is no address of this machine, which has %s: give one of those as --address. Behind NAT in a private network, give a host name",
+		ip, strings.Join(all, ", "))
+}
+
+func (s *setup) checkPorts(ctx context.Context) error {
+	addresses := []string{s.at.listening().clientAddress()}
+	if s.self.PeerURL != "" {
+		addresses = append(addresses, s.at.listening().peerAddress())
+	}
+	for _, a := range addresses {
+		var l net.Listener
+		err := s.service.act(func() (err error) { // the service has no right to low ports
+			l, err = s.p.Machine.Net().Listen(ctx, new(net.ListenConfig), "tcp", a)
+			return err
+		})
+		switch {
+		case errors.Is(err, syscall.EADDRINUSE):
+			return fmt.Errorf("%s is in use: stop the program that listens there, such as an etcd, or give another port as --address HOST:PORT", a)
+		case err != nil:
+			return fmt.Errorf("the server could not listen on %s: give another --address: %w", a, err)
+		}
+		if err := l.Close(); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,65 @@
+package setupcmd_test
+
+import (
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/test/launch"
+	"github.com/keelson-io/keelson/test/pg"
+	"github.com/keelson-io/keelson/test/s3"
+)
+
+func TestBucket(t *testing.T) {
+	server, err := s3.Start(t.Context(), s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: t.TempDir()})
+	must(t, err)
+	t.Cleanup(func() { server.Kill() })
+	must(t, server.MakeBucket(t.Context(), "bucket"))
+	a, b := withPackage(t, "a"), withPackage(t, "b")
+	try := func(environ ...string) output {
+		a.environ = append(environ, "AWS_ENDPOINT_URL="+server.URL())
+		return a.init("--backup-to=s3://bucket/prod", "--witness=s3://bucket/prod")
+	}
+	a.unchanged(func() output { return try() }).want(t, 1, "no credentials")
+	a.unchanged(func() output { return try(append(s3.Environ(), "AWS_SECRET_ACCESS_KEY=wrong")...) }).want(t, 1, "cannot be used")
+	a.unchanged(func() output { return try(append(s3.Environ(), "AWS_SESSION_TOKEN=brief")...) }).want(t, 1, "expire")
+
+	write(t, a.path("root/.aws/credentials"), "[other]\naws_access_key_id=no\naws_secret_access_key=unrelated\n"+
+		"[prod]\naws_access_key_id="+s3.AccessKey+"\naws_secret_access_key="+s3.SecretKey+"\n")
+	first := try("HOME="+a.path("root"), "AWS_PROFILE=prod").want(t, 0, "All is well")
+	second := b.join(a.invite()).want(t, 0, "makes a pair", "All is well")
+	for m, o := range map[*machine]output{a: first, b: second} {
+		if strings.Contains(o.stdout+o.stderr+read(t, m.settings+"/keelson.yaml"), s3.SecretKey) {
+			t.Errorf("%s shows the secret key", m.name)
+		}
+		if keys := read(t, m.settings+"/s3-credentials"); !strings.Contains(keys, s3.SecretKey) || strings.Contains(keys, "unrelated") {
+			t.Errorf("%s has the credentials %q", m.name, keys)
+		}
+	}
+}
+
+func TestPostgres(t *testing.T) {
+	u, err := url.Parse(pg.Database(t, pg.Run(t, pg.Options{}), "kube"))
+	must(t, err)
+	password, set := u.User.Password()
+	if !set {
+		password = "p@ss w/rd"
+	}
+	u.User = url.User(u.User.Username())
+	plain := u.String()
+	u.User = url.UserPassword(u.User.Username(), password)
+
+	a, b := withPackage(t, "a"), withPackage(t, "b")
+	a.unchanged(func() output { return a.init("--datastore", strings.Replace(plain, "/kube", "/missing", 1)) }).want(t, 1, "database cannot be used")
+	a.init("--datastore", u.String(), "--from", "snapshot:"+snapshot(t)).want(t, 0, "All is well", "--ca")
+	b.environ = []string{"PGPASSWORD=" + password}
+	b.unchanged(func() output { return b.init("--datastore", plain) }).want(t, 1, "--ca")
+	b.init("--datastore", plain, "--ca", a.state+"/pki/ca-and-key.pem").want(t, 0, "All is well")
+	for _, m := range []*machine{a, b} {
+		m.wantGreeting()
+		settings := read(t, m.settings+"/keelson.yaml")
+		if !strings.Contains(settings, "//"+u.User.Username()+"@") || strings.Contains(settings, "peer") || read(t, m.settings+"/datastore-password") != password+"\n" {
+			t.Errorf("%s has the settings\n%s", m.name, settings)
+		}
+	}
+}

@@ -1,0 +1,168 @@
+package setupcmd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// This file finds out what the machine has already.
+
+// earlierRun is what an earlier init or join has left.
+type earlierRun struct {
+	// text is that of keelson.yaml, or of its draft. It is "" on a new machine.
+	text string
+	// exists is set if there is such a file, and finished if it is keelson.yaml.
+	exists, finished bool
+	// enrolled is set if the directory of the certificates is complete.
+	enrolled bool
+}
+
+func (s *setup) draftFile() string { return s.place.ConfigFile + ".unfinished" }
+
+// usesConfigFile reports whether the service starts with keelson.yaml.
+func (s *setup) usesConfigFile() bool {
+	return !s.place.UnderSystemd || s.launch.Getenv("ETCD_CONFIG_FILE") == s.place.ConfigFile
+}
+
+func (s *setup) findEarlierRun() error {
+	for _, path := range []string{s.place.ConfigFile, s.draftFile()} {
+		data, err := os.ReadFile(path)
+		if err == nil {
+			s.earlier = earlierRun{text: string(data), exists: true, finished: path == s.place.ConfigFile}
+			break
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if edited, err := s.place.Edited(); err != nil {
+		return err
+	} else if edited && !s.usesConfigFile() {
+		return fmt.Errorf("keelson.service has settings of its own, in %s or in a drop-in (see: systemctl cat keelson), and they are never overwritten. "+
+			"To set the server up anew, stop it and move them away. keelson init --from then takes over its data", s.place.EnvFile)
+	}
+	switch dir, err := pki.Open(s.place.PKIDir, s.p.Machine); {
+	case errors.Is(err, pki.ErrNotSetUp) && s.earlier.finished:
+		return fmt.Errorf("%s exists, and is never overwritten, but %s has no certificates for it. To set this machine up anew%s",
+			s.place.ConfigFile, s.place.PKIDir, s.setAside())
+	case errors.Is(err, pki.ErrNotSetUp):
+	case err != nil:
+		return fmt.Errorf("%w\nTo set this machine up anew%s", err, s.setAside())
+	case dir.Evicted():
+		return fmt.Errorf("this machine was evicted from its cluster, and its keys are void. To set it up anew%s", s.setAside())
+	default:
+		s.earlier.enrolled = true
+	}
+	return nil
+}
+
+// setAside ends a sentence with the commands that move all files of the server away.
+func (s *setup) setAside() string {
+	aside := filepath.Join(s.place.StateDir, s.p.Machine.Now().UTC().Format("old-20060102-150405"))
+	paths := []string{s.place.ConfigFile, s.draftFile(), s.place.DataDir, s.place.PKIDir}
+	for _, name := range slices.Sorted(maps.Values(secretNames)) {
+		path := filepath.Join(s.place.SettingsDir, name)
+		if strings.Contains(s.earlier.text, path) {
+			paths = append(paths, path)
+		}
+	}
+	paths = slices.DeleteFunc(paths, func(path string) bool {
+		_, err := os.Lstat(path)
+		return err != nil
+	})
+	first := ", stop its server, and set its files aside:\n"
+	if s.place.UnderSystemd {
+		first = ", set its files aside:\n  systemctl stop keelson\n"
+	}
+	return first + "  " + condition.Command("mkdir", "-p", aside) + "\n  " + condition.Command(slices.Concat([]string{"mv"}, paths, []string{aside})...) +
+		"\nThen run this command again"
+}
+
+// refuseOther is the error for a run that would write another text than the earlier one.
+func (s *setup) refuseOther(text string) error {
+	var b strings.Builder
+	if s.earlier.finished {
+		fmt.Fprintf(&b, "this machine is set up already, and %s is never overwritten. Edit that file to change a setting. ", s.place.ConfigFile)
+	} else {
+		fmt.Fprintf(&b, "an earlier run with other flags is unfinished, and has left %s. Repeat that command to finish it. ", s.draftFile())
+	}
+	b.WriteString("These lines differ:\n")
+	had, wanted := strings.Split(s.earlier.text, "\n"), strings.Split(text, "\n")
+	for _, line := range wanted {
+		if !slices.Contains(had, line) {
+			b.WriteString("  this command would write  " + line + "\n")
+		}
+	}
+	for i, line := range had {
+		if !slices.Contains(wanted, line) { // an edited line may have a secret
+			key, _, _ := strings.Cut(line, ":")
+			fmt.Fprintf(&b, "  the file has in line %d    %s\n", i+1, printable.Escape(key))
+		}
+	}
+	return errors.New(b.String() + "To set this machine up anew" + s.setAside())
+}
+
+// checkSecrets refuses to replace a file of credentials.
+func (s *setup) checkSecrets() error {
+	for _, name := range slices.Sorted(maps.Keys(s.secrets)) {
+		path := filepath.Join(s.place.SettingsDir, name)
+		switch had, err := os.ReadFile(path); {
+		case errors.Is(err, fs.ErrNotExist):
+		case err != nil:
+			return err
+		case !bytes.Equal(had, s.secrets[name]):
+			return fmt.Errorf("%s exists with another content than the server should get, and is never overwritten: move it away, or give the same credentials", path)
+		}
+	}
+	return nil
+}
+
+// checkMachine makes the checks that need no shared settings. It is not for a finished run, whose server may be running.
+func (s *setup) checkMachine(ctx context.Context) error {
+	// An earlier run may have left a service that fails again and again, because keelson.yaml is missing.
+	if active, err := s.place.Active(ctx); err != nil {
+		return err
+	} else if active && !(s.earlier.exists && s.usesConfigFile()) {
+		return errors.New("keelson.service is running, so the machine may have data and clients. Stop it first: systemctl stop keelson")
+	}
+	if err := checkText(append([]string{s.place.SettingsDir}, s.p.Flags.Line...)...); err != nil {
+		return err
+	}
+	if err := s.checkAddress(ctx); err != nil {
+		return err
+	}
+	if err := s.checkPorts(ctx); err != nil {
+		return err
+	}
+	for _, dir := range []string{s.place.SettingsDir, s.place.StateDir} {
+		if err := mayCreateIn(nearestExisting(dir), nil); err != nil {
+			return fmt.Errorf("%s cannot be written: %w", dir, err)
+		}
+	}
+	return s.checkReach(s.place.SettingsDir)
+}
+
+// checkNoData refuses a data directory that is not empty. The advice follows the move of that directory.
+func (s *setup) checkNoData(advice func(moved string) string) error {
+	err := restore.Vacant(&config.Options{DataDir: s.place.DataDir})
+	if err == nil {
+		return nil
+	}
+	moved := s.place.DataDir + s.p.Machine.Now().UTC().Format(".old-20060102-150405")
+	return fmt.Errorf("this machine may have data, which are never overwritten (%w). Move them away:\n  %s\n%s",
+		err, condition.Command("mv", s.place.DataDir, moved), advice(moved))
+}

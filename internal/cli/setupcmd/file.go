@@ -1,0 +1,79 @@
+package setupcmd
+
+import (
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"sigs.k8s.io/yaml"
+)
+
+// settingsFile is the future keelson.yaml.
+type settingsFile struct {
+	lines []located
+}
+
+// located is a text that names files in the directory of the secrets. The checks use another directory than the server.
+type located func(dir string) string
+
+func fixed(text string) located { return func(string) string { return text } }
+
+func secretPath(name string) located {
+	return func(dir string) string { return filepath.Join(dir, name) }
+}
+
+// comment adds a line of comment. Text from the user must go through strconv.Quote.
+func (f *settingsFile) comment(text string) { f.lines = append(f.lines, fixed("# "+text)) }
+
+func (f *settingsFile) section(comment string) {
+	f.lines = append(f.lines, fixed(""))
+	f.comment(comment)
+}
+
+// set adds a setting. The value is a string, a located, a []string, a bool or an integer.
+func (f *settingsFile) set(key string, value any) {
+	f.lines = append(f.lines, func(dir string) string {
+		switch v := value.(type) {
+		case string:
+			return key + ": " + asText(v)
+		case located:
+			return key + ": " + asText(v(dir))
+		case []string:
+			items := make([]string, len(v))
+			for i := range v {
+				items[i] = strconv.Quote(v[i])
+			}
+			return key + ": [" + strings.Join(items, ", ") + "]"
+		}
+		return fmt.Sprintf("%s: %v", key, value)
+	})
+}
+
+// setIfAny adds a text unless it is empty.
+func (f *settingsFile) setIfAny(key, value string) {
+	if value != "" {
+		f.set(key, value)
+	}
+}
+
+func (f *settingsFile) text(dir string) string {
+	var b strings.Builder
+	for _, line := range f.lines {
+		b.WriteString(line(dir) + "\n")
+	}
+	return b.String()
+}
+
+var plainText = regexp.MustCompile(`^[A-Za-z0-9/][\w./:@=\[\]-]*$`)
+
+// asText returns YAML for a string. It has quotes unless the parser reads the bare word as that string: "no" and "1e3" need them.
+func asText(text string) string {
+	if plainText.MatchString(text) {
+		if read, err := yaml.YAMLToJSON([]byte("k: " + text)); err == nil && string(read) == `{"k":"`+text+`"}` {
+			return text
+		}
+	}
+	return strconv.Quote(text) // YAML has all of Go's escapes
+}

@@ -1,0 +1,280 @@
+package setupcmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/migrate"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// sourceFlag is a flag that init passes on to restore or to migrate.
+type sourceFlag struct{ syntax, text string }
+
+var (
+	restoreFlags = []sourceFlag{
+		{"--to MOMENT", "for a backup: a revision or a time, as for keelson restore; the newest if not given"},
+		{"--backup-store ID", "for a backup: the store, if it has several"},
+		{"--timeline ID", "for a backup: the timeline"},
+		{"--skip-hash-check", "for a snapshot without a sha256, such as member/snap/db"},
+	}
+	migrateFlags = []sourceFlag{
+		{"--yes", "continue although the copy cannot keep something"},
+		{"--from-password-file FILE", "a file with the password of the source's database, or of its user"},
+		{"--lost-quorum", "for a running server: copy although it lags or has no leader"},
+		{"--wal-dir DIR", "for a data directory: the --wal-dir that its server had"},
+		{"--ignore-wal", "for a data directory whose server was not stopped cleanly: copy what its database has"},
+		{"--renumber", "for kine: give new revisions to changes that share one"},
+		{"--quiet-time DURATION", "how long to watch a running source for writes"},
+		{"--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given"},
+	}
+	// clientFlags go to migrate too.
+	clientFlags = []sourceFlag{
+		{"--cacert FILE", "the CA that signed the source's certificate"},
+		{"--cert FILE", "a client's certificate"},
+		{"--key FILE", "that client's key"},
+		{"--insecure-skip-tls-verify", "do not verify the source's certificate. For tests only"},
+		{"--user NAME[:PASSWORD]", "the user, if authentication is enabled"},
+		{"--password PASSWORD", "the user's password, if --user has none"},
+		{"--password-file FILE", "a file with that password"},
+		{"--dial-timeout DURATION", "how long to wait for a connection"},
+		{"--command-timeout DURATION", "how long to wait for a response"},
+		{"--keepalive-time DURATION", "the interval of pings on an idle connection"},
+		{"--keepalive-timeout DURATION", "how long to wait for the response to a ping"},
+	}
+)
+
+func (f sourceFlag) name() string { return strings.Fields(f.syntax)[0][len("--"):] }
+
+// dataSource is --from with its flags.
+type dataSource struct {
+	from string
+	args []string
+
+	// title names the source without a password. restores is set if restore reads it, and not migrate.
+	title    string
+	restores bool
+}
+
+func (d *dataSource) define(f *command.Flags) {
+	f.Own("--from SOURCE", "begin with the data of a backup, a snapshot, a data directory, a running etcd or kine", &d.from)
+	f.Under("Flags for --from", func() { d.pass(f, slices.Concat(restoreFlags, migrateFlags)) })
+	f.Under("Flags for a running server as --from", func() { d.pass(f, clientFlags) })
+}
+
+// pass defines flags that only collect their arguments.
+func (d *dataSource) pass(f *command.Flags, flags []sourceFlag) {
+	for _, flag := range flags {
+		collect := func(value string) error {
+			d.args = append(d.args, "--"+flag.name()+"="+value)
+			return nil
+		}
+		if strings.Contains(flag.syntax, " ") {
+			f.Own(flag.syntax, flag.text, collect)
+		} else {
+			f.Own(flag.syntax, flag.text, command.SwitchFunc(collect))
+		}
+	}
+}
+
+// complete finds out which command reads the source. restore gets all that it can read, because it raises the revision.
+func (d *dataSource) complete(f *command.Flags) error {
+	unusable, reason := slices.Concat(restoreFlags, migrateFlags, clientFlags), "needs --from"
+	if f.Given("from") {
+		if d.from == "" {
+			return command.UsageError("--from must not be empty")
+		}
+		from, err := migrate.ParseSource(d.from)
+		if err != nil {
+			return fmt.Errorf("--from: %w", err)
+		}
+		d.restores = (from.Kind == migrate.Backup || from.Kind == migrate.Snapshot) && from.Where == d.from
+		if !from.Database() && !strings.Contains(from.Where, "://") {
+			if from.Where, err = filepath.Abs(from.Where); err != nil {
+				return err
+			}
+		}
+		d.title = from.String()
+		unusable, reason = restoreFlags, "is not for "+d.title
+		if d.restores {
+			unusable = slices.Concat(migrateFlags, clientFlags)
+		}
+	}
+	for _, flag := range unusable {
+		if f.Given(flag.name()) {
+			return command.UsageError("--%s %s", flag.name(), reason)
+		}
+	}
+	return nil
+}
+
+// identity describes the data for rule 3.
+func (d *dataSource) identity() string {
+	choices := slices.DeleteFunc(slices.Clone(d.args), func(arg string) bool {
+		name, _, _ := strings.Cut(arg, "=")
+		return !slices.Contains([]string{"--to", "--backup-store", "--timeline"}, name)
+	})
+	slices.Sort(choices)
+	return strings.Join(append([]string{d.title}, choices...), " ")
+}
+
+// accessArgs returns the flags with which restore reads a backup.
+func accessArgs(o *config.Options, from string) (args []string) {
+	add := func(name, value string) {
+		if value != "" {
+			args = append(args, "--"+name+"="+value)
+		}
+	}
+	add("from", from)
+	add("backup-identity-file", o.BackupIdentityFile)
+	if (place{name: from}).inBucket() {
+		add("backup-s3-endpoint", o.BackupS3Endpoint)
+		add("backup-s3-region", o.BackupS3Region)
+		add("backup-s3-addressing", o.BackupS3Addressing)
+		add("backup-s3-credentials-file", o.BackupS3CredentialsFile)
+		add("backup-s3-trusted-ca-file", o.BackupS3CAFile)
+	}
+	return args
+}
+
+// copyArgs returns the arguments that bring the source to the new server.
+func (c *initCommand) copyArgs() []string {
+	o := &c.opts
+	args := append([]string{"--name=" + o.Name}, c.source.args...)
+	if o.Peers != "" {
+		args = append(args, "--peers="+o.Peers)
+	}
+	if o.DatastorePasswordFile != "" {
+		args = append(args, "--datastore-password-file="+o.DatastorePasswordFile)
+	}
+	switch {
+	case c.source.restores && o.Datastore != "":
+		return slices.Concat(args, accessArgs(c.sourceAccess(), c.source.from), []string{"--datastore=" + o.Datastore, "--datastore-name=" + o.DatastoreName})
+	case c.source.restores:
+		return slices.Concat(args, accessArgs(c.sourceAccess(), c.source.from), []string{"--data-dir=" + o.DataDir})
+	case o.Datastore == "":
+		return append(args, "--from="+c.source.from, "--to=dir:"+o.DataDir)
+	}
+	separator := "?"
+	if strings.Contains(o.Datastore, "?") {
+		separator = "&"
+	}
+	return append(args, "--from="+c.source.from, "--to="+o.Datastore+separator+"datastore-name="+url.QueryEscape(o.DatastoreName))
+}
+
+// sourceAccess returns the flags for a backup. It prefers the server's copies of files, because a pipe can be read only once.
+func (c *initCommand) sourceAccess() *config.Options {
+	o := c.backup.Server
+	if c.opts.BackupIdentityFile != "" {
+		o.BackupIdentityFile = c.opts.BackupIdentityFile
+	}
+	if c.opts.BackupS3CAFile != "" {
+		o.BackupS3CAFile = c.opts.BackupS3CAFile
+	}
+	if o.BackupS3CredentialsFile != "" && c.opts.BackupS3CredentialsFile != "" && c.p.Getenv("AWS_PROFILE") == "" {
+		o.BackupS3CredentialsFile = c.opts.BackupS3CredentialsFile
+	}
+	return &o
+}
+
+// restore runs "keelson restore", and describes what it has found.
+func (s *setup) restore(ctx context.Context, args ...string) (string, error) {
+	var out strings.Builder
+	if err := s.run(ctx, s.tools.Restore, &out, append(args, "--json")...); err != nil {
+		return "", err
+	}
+	var r struct {
+		Keys     int64
+		Revision int64 `json:"source_revision"`
+		Obstacle string
+	}
+	if err := json.Unmarshal([]byte(out.String()), &r); err != nil {
+		return "", err
+	}
+	if r.Obstacle != "" {
+		return "", errors.New(r.Obstacle)
+	}
+	return fmt.Sprintf("%s at revision %d", units.Count(r.Keys, "key"), r.Revision), nil
+}
+
+// checkSource reads the source in a dry run.
+func (c *initCommand) checkSource(ctx context.Context) error {
+	args := append(c.copyArgs(), "--dry-run")
+	if c.source.restores {
+		found, err := c.restore(ctx, args...)
+		if err == nil {
+			c.p.Note(fmt.Sprintf("The data come from %s: %s.", c.source.title, found))
+		}
+		return err
+	}
+	var out strings.Builder
+	if err := c.run(ctx, c.tools.Migrate, &out, append(args, "--json")...); err != nil {
+		return err
+	}
+	var first struct {
+		Plan struct {
+			Source      struct{ Keys, Revision int64 }
+			Lost, Notes []string
+		}
+	}
+	if err := json.NewDecoder(strings.NewReader(out.String())).Decode(&first); err != nil {
+		return err
+	}
+	plan := first.Plan
+	if len(plan.Lost) > 0 && !slices.Contains(c.source.args, "--yes=true") {
+		return fmt.Errorf("%w (--yes accepts this): %s", migrate.ErrLoss, strings.Join(plan.Lost, "; "))
+	}
+	if c.dryRun { // the real copy prints its plan
+		c.p.Note(fmt.Sprintf("The data come from %s: %s at revision %d.", c.source.title, units.Count(plan.Source.Keys, "key"), plan.Source.Revision))
+		c.p.Note(slices.Concat(plan.Lost, plan.Notes)...)
+	}
+	return nil
+}
+
+// hasCopy reports whether an unfinished run has written the data.
+func (c *initCommand) hasCopy(ctx context.Context) (bool, error) {
+	if !c.earlier.exists {
+		return false, nil
+	}
+	return restore.Destination{Flags: &c.opts, Logger: slog.New(slog.DiscardHandler)}.HasData(ctx)
+}
+
+// copyData writes the new server's data.
+func (c *initCommand) copyData(ctx context.Context) error {
+	if c.opts.Datastore == "" {
+		if err := c.makeDir(c.place.DataDir); err != nil { // the files get the owner of this directory
+			return err
+		}
+	}
+	switch {
+	case c.source.restores && c.copied: // a restore proves its data before they appear
+		return nil
+	case c.source.restores:
+		_, err := c.restore(ctx, c.copyArgs()...)
+		return err
+	case c.copied: // a migration proves them afterwards, and may not have got that far
+		args := slices.DeleteFunc(c.copyArgs(), func(arg string) bool { return strings.HasPrefix(arg, "--peers=") })
+		if err := c.run(ctx, c.tools.Migrate, c.p.Stderr, append(args, "--check")...); err != nil {
+			return fmt.Errorf("an unfinished run has copied the data, but the copy does not match the source: %w\n%s", err, c.copyAnew())
+		}
+		return nil
+	}
+	return c.run(ctx, c.tools.Migrate, c.p.Stderr, c.copyArgs()...)
+}
+
+func (c *initCommand) copyAnew() string {
+	if c.opts.Datastore != "" {
+		return "To copy them again, stop the source's clients, drop the schema " + c.opts.DatastoreName + ", and run this command again"
+	}
+	return "To copy them again, stop the source's clients, move " + c.place.DataDir + " away, and run this command again"
+}

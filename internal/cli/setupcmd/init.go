@@ -1,0 +1,341 @@
+package setupcmd
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/service/sharedsettings"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Init returns "keelson init".
+func Init(tools Tools) *command.Command {
+	return &command.Command{
+		Name:    "init",
+		Brief:   "set up the first server",
+		Summary: "Set up a server with TLS and a backup, and start it.",
+		Examples: [2]string{
+			"keelson init --backup-to s3://bucket/prod",
+			"keelson init --dir demo --address 127.0.0.1 --from snapshot.db --dry-run",
+		},
+		Usage: []string{"[--backup-to BACKUP] [--from SOURCE] [flags]"},
+		Details: `The command makes the certificates and /etc/keelson/keelson.yaml, starts the package's service, and shows the status.
+Run it as root. With --dir it needs neither root nor systemd, and prints the line that starts the server.
+
+It checks everything before it changes anything, and never overwrites data or settings. After an interruption, run it again with the
+same flags. The service cannot start until the work is complete.
+
+With --backup-to the server has a continuous backup, keeps it for 30 days, and restores it if its data are lost. Credentials that only
+you have, such as AWS_SECRET_ACCESS_KEY or PGPASSWORD, are written into files that only the service can read.
+
+--from takes each source of keelson restore and keelson migrate. A backup or a snapshot is restored, which raises the revision. Any
+other source is migrated with its revisions, and so is snapshot:FILE.
+
+After the loss of all machines, give the old --backup-to, and the ca-and-key.pem that you have kept as --ca. The clients' certificates
+then stay valid. Further machines come with keelson join. On Postgres each one runs init, with the same --datastore and --ca.`,
+		Synonyms:  []string{"setup", "bootstrap"},
+		NewRunner: func() command.Runner { return &initCommand{tools: tools} },
+	}
+}
+
+type initCommand struct {
+	*setup
+	tools  Tools
+	flags  machineFlags
+	backup flaggroup.Place // its Server has all flags that are the server's
+	source dataSource
+	caFile string
+
+	founder pki.Founder
+	// copied is set if an unfinished run has written the data of --from, and restores if the server will restore its backup.
+	copied, restores bool
+}
+
+func (c *initCommand) Define(f *command.Flags) {
+	o := &c.backup.Server
+	o.DatastoreName = config.Default().DatastoreName
+	f.Server("--backup-to BACKUP", "keep a continuous backup in a directory on another disk, or in s3://BUCKET/PREFIX", &o.BackupTo)
+	f.Server("--witness PLACE", "let two machines make a pair: a directory on a share, or s3://BUCKET/PREFIX", &o.Witness)
+	c.source.define(f)
+	f.Own("--ca FILE", "use this CA for the clients instead of a new one: a ca-and-key.pem, or a directory with ca.crt and ca.key", &c.caFile)
+	f.Server("--sync MODE", "strict, or relaxed for a single server on an SD card; strict if not given", &o.Sync)
+	c.flags.define(f, "the address of the default route's interface")
+	f.Under("Flags for Postgres", func() {
+		f.Server("--datastore URL", "keep the data in this database", &o.Datastore)
+		f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
+		f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
+	})
+	f.Under("Flags for encryption", func() {
+		f.Own("--backup-recipient KEY", "encrypt the backup to this public key of age. Repeat the flag for more keys", func(key string) error {
+			o.BackupRecipients = append(o.BackupRecipients, key) // package flag would print a refused value, which may be a secret key
+			return nil
+		})
+		c.backup.DefineIdentity(f)
+		f.Server("--backup-unencrypted", "make a plain backup although the last one is encrypted", &o.BackupUnencrypted)
+		c.backup.DefineSSE(f)
+	})
+	c.backup.DefineBucket(f)
+}
+
+func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (err error) {
+	if err := c.checkFlags(p); err != nil {
+		return err
+	}
+	if c.setup, err = begin(p, c.tools, c.flags); err != nil {
+		return err
+	}
+	defer c.close()
+	if err := c.plan(ctx); err != nil {
+		return err
+	}
+	if err := c.check(ctx); err != nil {
+		return err
+	}
+	if c.dryRun {
+		return c.preview(c.result(), "")
+	}
+	if !c.earlier.finished {
+		if err := c.write(ctx); err != nil {
+			return err
+		}
+	}
+	return c.finish(ctx, c.ending())
+}
+
+// bucket returns the URL of the first place that is in a bucket, or "".
+func (c *initCommand) bucket() string {
+	for _, name := range []string{c.backup.Server.BackupTo, c.backup.Server.Witness} {
+		if source.InBucket(name) {
+			return name
+		}
+	}
+	return ""
+}
+
+// checkFlags refuses flags that are empty or would have no effect.
+func (c *initCommand) checkFlags(p *command.Program) error {
+	f, o := p.Flags, &c.backup.Server
+	for _, name := range []string{"backup-to", "witness", "ca", "datastore", "backup-identity-file"} {
+		if f.Given(name) && f.Text(name) == "" { // an unset shell variable must not turn a protection off
+			return command.UsageError("--%s must not be empty", name)
+		}
+	}
+	if err := c.source.complete(f); err != nil {
+		return err
+	}
+	for _, rule := range []struct {
+		flags  []string
+		useful bool
+		needs  string
+	}{
+		{flaggroup.BucketFlags, c.bucket() != "" || source.InBucket(c.source.from), "a bucket in --backup-to, --witness or --from"},
+		{[]string{"backup-s3-sse", "backup-s3-sse-kms-key-id"}, c.bucket() != "", "a bucket in --backup-to or --witness"},
+		{[]string{"backup-recipient", "backup-unencrypted"}, o.BackupTo != "", "--backup-to"},
+		{[]string{"backup-identity-file"}, o.BackupTo != "" || c.source.restores, "--backup-to, or a backup as --from"},
+		{[]string{"datastore-name", "datastore-password-file"}, o.Datastore != "", "--datastore"},
+		{[]string{"witness"}, o.Datastore == "" && !o.Relaxed(), "a server that can have members, which --datastore and --sync=relaxed rule out"},
+	} {
+		if name := f.FirstGiven(rule.flags...); name != "" && !rule.useful {
+			return command.UsageError("--%s needs %s", name, rule.needs)
+		}
+	}
+	for _, variable := range config.Variables("backup-recipient") {
+		if keys := p.Getenv(variable); keys != "" && len(o.BackupRecipients) == 0 {
+			o.BackupRecipients = []string{keys}
+		}
+	}
+	if _, err := agekeys.Recipients(o.BackupRecipients); err != nil {
+		return command.UsageError("--backup-recipient: %v", err)
+	}
+	if err := agekeys.CheckPath(o.BackupIdentityFile); err != nil {
+		return command.AsUsage(err)
+	}
+	for _, name := range []*string{&o.BackupTo, &o.Witness} {
+		err := new(config.Options).SetBackupPlace(*name)
+		if err == nil && *name != "" && !source.InBucket(*name) {
+			*name, err = filepath.Abs(*name)
+		}
+		if err != nil {
+			return command.AsUsage(err)
+		}
+	}
+	return nil
+}
+
+// plan makes the file of settings.
+func (c *initCommand) plan(ctx context.Context) (err error) {
+	o := &c.backup.Server
+	if c.at.host == "" {
+		if c.at = (address{defaultRouteAddress(c.p.Proc), defaultPort}); c.at.host == "" {
+			c.at.host = loopback
+			c.p.Note("This machine has no default route, so the server uses " + loopback + ", where no other machine can reach it. --address names another.")
+		}
+	}
+	c.describeMachine()
+	if o.Datastore == "" && !o.Relaxed() {
+		c.describeMember()
+	}
+	if o.Sync != "" && o.Sync != config.SyncStrict {
+		c.file.section("A crash may lose the last heartbeats and events of Kubernetes. No other machine can join.")
+		c.file.set("sync", o.Sync)
+	}
+	if o.Datastore != "" {
+		if err := c.describeDatastore(o); err != nil {
+			return err
+		}
+	}
+	if o.Witness != "" {
+		c.file.section("The witness lets one of two machines take over when the other fails.")
+		c.file.set("witness", o.Witness)
+	}
+	if err := c.describeBackup(); err != nil {
+		return err
+	}
+	if err := c.describeBucket(ctx); err != nil {
+		return err
+	}
+	c.founder = pki.Founder{Dir: c.place.PKIDir, Self: c.self, Machine: c.p.Machine}
+	if c.caFile != "" {
+		if c.founder.CA, err = pki.ReadCA(c.caFile); err != nil {
+			return fmt.Errorf("--ca: %w", err)
+		}
+		if c.caFile, err = filepath.Abs(c.caFile); err != nil {
+			return err
+		}
+		c.file.section("keelson init took the CA from " + strconv.Quote(c.caFile) + ".")
+	}
+	if c.source.from != "" {
+		c.file.section("keelson init took the data from " + strconv.Quote(c.source.identity()) + ".")
+	}
+	return c.loadSettings()
+}
+
+func (c *initCommand) describeBackup() error {
+	o := &c.backup.Server
+	if o.BackupTo == "" {
+		return nil
+	}
+	c.file.section("The continuous backup.")
+	c.file.set("backup-to", o.BackupTo)
+	c.file.set("backup-continuous", "5s")
+	c.file.set("backup-keep-for", "30d")
+	if len(o.BackupRecipients) > 0 && o.BackupIdentityFile == "" {
+		c.p.Note("Without --backup-identity-file the server cannot decrypt its backup, so it will not restore it by itself.")
+	} else {
+		c.file.set("restore-if-empty", true)
+	}
+	if len(o.BackupRecipients) > 0 {
+		c.file.set("backup-recipient", o.BackupRecipients)
+	}
+	if o.BackupUnencrypted {
+		c.file.set("backup-unencrypted", true)
+	}
+	return c.setFile(sharedsettings.BackupIdentity, o.BackupIdentityFile)
+}
+
+func (c *initCommand) describeBucket(ctx context.Context) error {
+	if c.bucket() == "" {
+		return nil
+	}
+	o, err := bucketOptions(c.backup.Server, c.bucket())
+	if err != nil {
+		return err
+	}
+	// A file that the caller names is used as it is, since it may name a role. But the service would read its default profile.
+	named := o.BackupS3CredentialsFile != "" && c.p.Getenv("AWS_PROFILE") == ""
+	if named {
+		err = c.setFile(sharedsettings.BucketCredentials, o.BackupS3CredentialsFile)
+	} else {
+		err = c.useCallerKeys(ctx, o)
+	}
+	if err != nil {
+		return err
+	}
+	endpoint, region := sharedsettings.BucketService(&o, c.p.Getenv)
+	if strings.Contains(endpoint, "@") {
+		return command.UsageError("the bucket's endpoint takes no credentials: give them as --backup-s3-credentials-file")
+	}
+	c.file.setIfAny("backup-s3-endpoint", endpoint)
+	c.file.setIfAny("backup-s3-region", region)
+	c.file.setIfAny("backup-s3-addressing", o.BackupS3Addressing)
+	c.file.setIfAny("backup-s3-sse", o.BackupS3SSE)
+	c.file.setIfAny("backup-s3-sse-kms-key-id", o.BackupS3SSEKMSKeyID)
+	return c.setFile(sharedsettings.BucketCA, o.BackupS3CAFile)
+}
+
+func (c *initCommand) write(ctx context.Context) error {
+	unlock, err := c.lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err := c.writeDraft(); err != nil {
+		return err
+	}
+	for _, p := range slices.DeleteFunc(c.places(), place.inBucket) {
+		if err := c.makeDir(p.name); err != nil {
+			return err
+		}
+	}
+	if err := c.founder.Found(ctx); err != nil {
+		return err
+	}
+	if c.source.from != "" {
+		if err := c.copyData(ctx); err != nil {
+			return fmt.Errorf("--from: %w\nThe server cannot start until the same command has finished", err)
+		}
+	}
+	return c.commit()
+}
+
+func (c *initCommand) ending() ending {
+	e := ending{result: c.result()}
+	e.before = fmt.Sprintf("The server %s is set up. Clients reach it at %s.\n", c.self.Name, c.self.ClientURL)
+	if c.restores {
+		e.before += "It restores " + c.backupPlace().String() + " at its first start.\n"
+	}
+	var b strings.Builder
+	b.WriteString("\nKeep a copy of these files on another machine:\n")
+	keep := func(path, why string) {
+		e.Keep = append(e.Keep, path)
+		fmt.Fprintf(&b, "  %s\n      %s\n", printable.Escape(path), why)
+	}
+	keep(filepath.Join(c.place.PKIDir, trust.SignerFile), "The CA, which is secret. With it, the clients still work after all machines are lost.")
+	if path := c.opts.BackupIdentityFile; path != "" {
+		keep(strings.Replace(path, c.stage, c.place.SettingsDir, 1), "The backup's secret key. Nobody can restore without it.")
+	}
+	keep(c.place.ConfigFile, "The settings.")
+	if len(c.opts.BackupRecipients) > 0 && c.opts.BackupIdentityFile == "" {
+		b.WriteString("Keep the secret key of --backup-recipient too. Nobody can restore without it.\n")
+	}
+	if c.backupPlace().name == "" {
+		b.WriteString("The server has no backup, because --backup-to was not given.\n")
+	}
+	next := func(why string, words ...string) {
+		if !c.place.UnderSystemd {
+			words = append(words, "--dir", c.place.StateDir)
+		}
+		fmt.Fprintf(&b, "\n%s:\n  %s\n", why, condition.Command(append([]string{"keelson"}, words...)...))
+	}
+	next("To make a certificate for a client", "cert", "issue", "NAME", "--out", "DIR")
+	switch {
+	case c.opts.Datastore != "":
+		b.WriteString("\nTo add a server, copy ca-and-key.pem to its machine. Run keelson init there with the same flags for the database, and --ca FILE.\n")
+	case c.self.PeerURL != "":
+		next("To add a machine", "member", "invite")
+	}
+	e.after = b.String()
+	return e
+}

@@ -1,0 +1,111 @@
+package setupcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/service/condition"
+)
+
+// check changes nothing.
+func (c *initCommand) check(ctx context.Context) (err error) {
+	if text := c.file.text(c.place.SettingsDir); c.earlier.exists && c.earlier.text != text {
+		return c.refuseOther(text)
+	}
+	if err := c.checkSecrets(); err != nil || c.earlier.finished {
+		return err
+	}
+	if c.earlier.enrolled && !c.earlier.exists {
+		return fmt.Errorf("%s has the keys of an earlier server, and its settings are gone. To set this machine up anew%s", c.place.PKIDir, c.setAside())
+	}
+	if err := c.checkMachine(ctx); err != nil {
+		return err
+	}
+	hasStore, err := c.checkStore(ctx)
+	if err != nil {
+		return err
+	}
+	if err := c.founder.Check(ctx); err != nil {
+		return err
+	}
+	if err := c.checkKey(); err != nil {
+		return err
+	}
+	for _, p := range c.places() {
+		if err := c.checkPlace(ctx, p); err != nil {
+			return err
+		}
+	}
+	switch {
+	case c.source.from != "" && !c.copied:
+		if err := c.checkSource(ctx); err != nil {
+			return fmt.Errorf("--from: %w", err)
+		}
+	case c.source.from == "" && !hasStore && c.backupPlace().name != "":
+		return c.checkOldBackup(ctx)
+	}
+	return nil
+}
+
+// checkStore refuses data that are in the way. It reports whether the server will share a store in Postgres.
+func (c *initCommand) checkStore(ctx context.Context) (shares bool, err error) {
+	if c.opts.Datastore != "" {
+		if shares, c.founder.Existing, err = c.inspectDatastore(ctx); err != nil {
+			return false, err
+		}
+	}
+	if c.source.from != "" {
+		if c.copied, err = c.hasCopy(ctx); err != nil || c.copied {
+			return false, err
+		}
+		if shares {
+			return false, errors.New("the database has a store already, which is never overwritten: leave --from out to serve that store, or give another --datastore-name")
+		}
+	}
+	return shares, c.checkNoData(func(moved string) string {
+		return "To keep them in the new server, then add " + condition.Command("--from", moved) + " to this command"
+	})
+}
+
+// checkKey proves that the server can decrypt its own backup.
+func (c *initCommand) checkKey() error {
+	keys, err := agekeys.Identities(c.opts.BackupIdentityFile)
+	if err != nil || len(keys) == 0 {
+		return err
+	}
+	return agekeys.CheckPair(keys, c.opts.BackupRecipients)
+}
+
+// checkOldBackup is for a server that begins without data. It would restore a backup in its place, which only --ca asks for.
+func (c *initCommand) checkOldBackup(ctx context.Context) error {
+	found, err := c.hasBackup(ctx)
+	if err != nil || !found {
+		return err
+	}
+	p := c.backupPlace()
+	if c.founder.CA == nil {
+		return fmt.Errorf(`%s holds a backup already.
+  If its cluster still runs, add this machine with keelson member invite and keelson join.
+  If all its machines are lost, add --ca with their ca-and-key.pem. Without that file, add %s and issue new certificates.
+  For a new store, give another place as --backup-to`, p.name, condition.Command("--from", p.name))
+	}
+	if !c.opts.RestoreIfEmpty {
+		return fmt.Errorf("%s holds a backup, which the server cannot restore without its secret key: add --backup-identity-file", p.name)
+	}
+	// --backup-dir and --backup-s3-bucket stand only for the continuous backup, as the server's own restore does.
+	args := append(accessArgs(&c.opts, p.name)[1:], "--dry-run")
+	if p.inBucket() {
+		args = append(args, "--backup-s3-bucket="+c.opts.BackupS3Bucket, "--backup-s3-prefix="+c.opts.BackupS3Prefix)
+	} else {
+		args = append(args, "--backup-dir="+p.name)
+	}
+	content, err := c.restore(ctx, args...)
+	if err != nil {
+		return fmt.Errorf("the server could not restore %v by itself: %w\nChoose what to restore with --from", p, err)
+	}
+	c.restores = true
+	c.p.Note(fmt.Sprintf("The server will restore %v: %s. No machine of the old cluster may run again.", p, content))
+	return nil
+}

@@ -1,0 +1,286 @@
+package setupcmd
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/service/sharedsettings"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Join returns "keelson join".
+func Join(tools Tools) *command.Command {
+	return &command.Command{
+		Name:    "join",
+		Brief:   "add this machine",
+		Summary: "Set up this machine as a member of a cluster, and start its server.",
+		Examples: [2]string{
+			"keelson join TOKEN --dry-run",
+			"keelson join --token-file invitation --address 10.0.0.2",
+		},
+		Usage: []string{"TOKEN [flags]", "--token-file FILE [flags]"},
+		Details: `keelson member invite prints the token on a member. It works for one machine, and expires within an hour. The command gets
+the certificates and the shared settings from that member, starts the package's service, and waits until the server votes.
+Run it as root. With --dir it needs neither root nor systemd, and prints the line that starts the server.
+
+A second machine makes a pair if the cluster has a witness. Otherwise a machine that would make the number even waits without a vote,
+until another one joins. A machine that joins under the name of a lost member replaces that member.
+
+A directory for the backup or the witness must be mounted here first, at the same path. The command never overwrites data or
+settings. After an interruption, run it again with the same flags. A dry run does not use the token up, and so cannot see or check the
+shared settings.`,
+		MaxArgs:   1,
+		NewRunner: func() command.Runner { return &joinCommand{tools: tools} },
+	}
+}
+
+type joinCommand struct {
+	*setup
+	tools     Tools
+	flags     machineFlags
+	tokenFile string
+	newcomer  pki.Newcomer
+}
+
+func (c *joinCommand) Define(f *command.Flags) {
+	f.Own("--token-file FILE", "read the token from a file, or from standard input with -. That keeps it out of the list of processes", &c.tokenFile)
+	c.flags.define(f, "the local address that leads to the inviting member")
+}
+
+func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string) error {
+	token, err := c.readToken(p, args)
+	if err != nil {
+		return err
+	}
+	if c.setup, err = begin(p, c.tools, c.flags); err != nil {
+		return err
+	}
+	defer c.close()
+	if err := c.plan(ctx, token); err != nil {
+		return err
+	}
+	if c.earlier.enrolled {
+		return c.repeat(ctx)
+	}
+	if err := c.checkMachine(ctx); err != nil {
+		return err
+	}
+	if err := c.checkNoData(func(string) string { return "Then run this command again. A new member gets its data from the others" }); err != nil {
+		return err
+	}
+	outlook, err := c.newcomer.Check(ctx)
+	if err != nil {
+		return err
+	}
+	if c.dryRun {
+		c.file.comment("They follow here. Only a run that uses the token gets them.")
+		return c.preview(c.resultWith(outlook), c.describe(outlook))
+	}
+	if outlook, err = c.write(ctx); err != nil {
+		return err
+	}
+	return c.finish(ctx, ending{result: c.resultWith(outlook), before: c.self.Name + " has joined the cluster.\n" + c.describe(outlook), spare: !outlook.Votes})
+}
+
+func (c *joinCommand) readToken(p *command.Program, args []string) (_ trust.Token, err error) {
+	var text []byte
+	switch {
+	case len(args) == 1 == (c.tokenFile != ""):
+		return trust.Token{}, command.UsageError("give either the TOKEN or --token-file. keelson member invite prints a token on a member")
+	case len(args) == 1:
+		text = []byte(args[0])
+	case c.tokenFile == "-":
+		text, err = io.ReadAll(io.LimitReader(p.Stdin, trust.MaxTokenText+1))
+	default:
+		if _, err := trust.ParseToken(c.tokenFile); err == nil { // the next error would show it
+			return trust.Token{}, command.UsageError("--token-file names a file: give the token itself without that flag")
+		}
+		text, err = readLimited(c.tokenFile, trust.MaxTokenText)
+	}
+	if err != nil {
+		return trust.Token{}, fmt.Errorf("--token-file: %w", err)
+	}
+	return trust.ParseToken(string(text))
+}
+
+// plan makes the part of the file that the flags decide, and compares it with that of an earlier run.
+func (c *joinCommand) plan(ctx context.Context, token trust.Token) error {
+	if c.at.host == "" {
+		member := token.Members[0].Address
+		host, err := c.addressTowards(ctx, member)
+		if err == nil {
+			c.at, err = parseAddress(host)
+		}
+		if err != nil {
+			return fmt.Errorf("no address of this machine leads to the member at %s. Check the network, or give --address: %w", member, err)
+		}
+	}
+	c.describeMachine()
+	c.describeMember()
+	c.newcomer = pki.Newcomer{Dir: c.place.PKIDir, Self: c.self, Token: token, Machine: c.p.Machine}
+	own := c.file.text(c.place.SettingsDir) + "\n# " + sharedComment
+	c.file.section(fmt.Sprintf("%s%.4x.", sharedComment, sha256.Sum256([]byte(token.Encode()))))
+	switch {
+	case c.earlier.enrolled && !strings.HasPrefix(c.earlier.text, c.file.text(c.place.SettingsDir)):
+		return fmt.Errorf("this machine belongs to a cluster already, with another token or other flags, and its files are never overwritten. "+
+			"To let it join anew%s", c.setAside())
+	case c.earlier.exists && !strings.HasPrefix(c.earlier.text, own): // the token may be another, since the first may have expired
+		return c.refuseOther(c.file.text(c.place.SettingsDir))
+	}
+	return nil
+}
+
+const sharedComment = "The settings that all members share. keelson join got them with the invitation "
+
+// repeat is for a machine that an earlier run has enrolled. That needs no member, and no valid token.
+func (c *joinCommand) repeat(ctx context.Context) error {
+	dir, err := pki.Open(c.place.PKIDir, c.p.Machine)
+	if err != nil {
+		return err
+	}
+	path := c.place.ConfigFile
+	if !c.earlier.finished {
+		path = c.draftFile()
+	}
+	if c.opts, _, err = config.Load(config.Input{Args: []string{"--config-file", path}, Machine: c.p.Machine}); err != nil {
+		return err
+	}
+	peers := dir.Peers()
+	size := len(peers)
+	if size%2 == 0 && (size > 2 || c.opts.Witness == "") {
+		size--
+	}
+	outlook := pki.Outlook{Votes: peers.Rank(c.self.Name) < size, Machines: len(peers)}
+	r := c.resultWith(outlook)
+	r.Settings, r.Replaces = "", nil // somebody may have put a secret into the file
+	if c.dryRun {
+		return c.p.Result(r, "This machine has joined already.\nNothing was changed.")
+	}
+	if !c.earlier.finished {
+		if err := c.commit(); err != nil {
+			return err
+		}
+	}
+	return c.finish(ctx, ending{result: r, before: c.self.Name + " has joined the cluster already.\n" + c.describe(outlook), spare: !outlook.Votes})
+}
+
+func (c *joinCommand) write(ctx context.Context) (none pki.Outlook, _ error) {
+	unlock, err := c.lock()
+	if err != nil {
+		return none, err
+	}
+	defer unlock()
+	shared, _, err := c.newcomer.Claim(ctx)
+	if err != nil {
+		return none, err
+	}
+	if err := c.adopt(ctx, shared); err != nil {
+		return none, fmt.Errorf("%w\nThis machine has not joined. The token stays valid for it until it expires, so you can run the same command again", err)
+	}
+	if err := c.writeDraft(); err != nil {
+		return none, err
+	}
+	outlook, err := c.newcomer.Enroll(ctx)
+	if err != nil {
+		return none, err
+	}
+	return outlook, c.commit()
+}
+
+// adopt adds the cluster's settings to the file, and checks that they work on this machine.
+func (c *joinCommand) adopt(ctx context.Context, data []byte) error {
+	shared, err := sharedsettings.Decode(data)
+	if err != nil {
+		return err
+	}
+	if err := c.describeShared(ctx, shared); err != nil {
+		return err
+	}
+	if err := c.loadSettings(); err != nil {
+		return err
+	}
+	if err := c.checkSecrets(); err != nil {
+		return err
+	}
+	for _, p := range c.places() {
+		if err := c.checkShared(ctx, p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *joinCommand) describeShared(ctx context.Context, shared sharedsettings.Settings) error {
+	texts := map[string]string{}
+	for _, v := range shared.Values {
+		if texts[v.Key], _ = v.Value.(string); v.Key != "auth-token" {
+			c.file.set(v.Key, v.Value)
+		}
+	}
+	token := fixed(texts["auth-token"])
+	for _, key := range sharedsettings.FileKeys {
+		switch content, ok := shared.Files[key]; {
+		case !ok:
+		case key == sharedsettings.JWTPublicKey, key == sharedsettings.JWTPrivateKey:
+			before, path := token, c.addSecret(key, content)
+			token = func(dir string) string { return before(dir) + "," + key + "=" + path(dir) }
+		default:
+			c.file.set(key, c.addSecret(key, content))
+		}
+	}
+	if token("") != "" {
+		c.file.set("auth-token", token)
+	}
+	for _, p := range []place{{name: texts["backup-to"]}, {name: texts["witness"]}} {
+		if _, has := shared.Files[sharedsettings.BucketCredentials]; p.inBucket() && !has {
+			o, err := bucketOptions(config.Options{BackupS3Endpoint: texts["backup-s3-endpoint"], BackupS3Region: texts["backup-s3-region"]}, p.name)
+			return cmp.Or(err, c.useCallerKeys(ctx, o))
+		}
+	}
+	return nil
+}
+
+// checkShared proves that the service can use the same place as the other members. It implements rule 6.
+func (c *joinCommand) checkShared(ctx context.Context, p place) error {
+	const mount = "Mount the members' share at the same path. A directory on each machine's own disk would split it"
+	if !p.inBucket() && nearestExisting(p.name) != p.name {
+		return fmt.Errorf("%v is missing on this machine, and join does not create it. %s", p, mount)
+	}
+	if err := c.checkPlace(ctx, p); err != nil || p.inBucket() || p.witness || c.opts.BackupContinuous == 0 {
+		return err
+	}
+	found, err := c.hasBackup(ctx)
+	if err == nil && !found {
+		err = errors.New(p.String() + " is empty on this machine. " + mount + ". If it is mounted, check the backup with keelson status on a member")
+	}
+	return err
+}
+
+func (c *joinCommand) resultWith(o pki.Outlook) result {
+	r := c.result()
+	r.Votes, r.Replaces, r.Machines = &o.Votes, &o.Replaces, o.Machines
+	return r
+}
+
+// describe says what becomes of the machine.
+func (c *joinCommand) describe(o pki.Outlook) (text string) {
+	if o.Replaces {
+		text = "It replaces the lost member " + c.self.Name + ", whose old keys are then void.\n"
+	}
+	switch {
+	case !o.Votes:
+		return text + fmt.Sprintf("It waits without a vote, data or a client port until another machine joins, because %d members survive no more "+
+			"failures than %d.\n", o.Machines, o.Machines-1)
+	case o.Machines == 2:
+		return text + "It votes, and makes a pair with the other machine. The witness lets either one take over.\n"
+	}
+	return text + fmt.Sprintf("It votes in a cluster of %d machines.\n", o.Machines)
+}

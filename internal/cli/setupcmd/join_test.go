@@ -1,0 +1,74 @@
+package setupcmd_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestJoinWaitsForAThird(t *testing.T) {
+	a, b, c := withPackage(t, "a"), withPackage(t, "b"), withPackage(t, "c")
+	a.init().want(t, 0, "All is well")
+	a.client("put", "greeting", "hello")
+
+	token := a.invite()
+	b.unchanged(func() output { return b.join(token, "--dry-run") }).want(t, 0, "without a vote", "name: b", "Nothing was changed")
+	got := b.join(token).want(t, 0, "without a vote")
+	if strings.Contains(got.stdout+got.stderr+read(t, b.settings+"/keelson.yaml"), token) {
+		t.Error("the token is shown")
+	}
+	b.join(token).want(t, 0, "already", "without a vote")
+	b.join(token, "--name=other").want(t, 1, "never overwritten")
+	c.unchanged(func() output { return c.join(token) }).want(t, 1, "used")
+
+	c.stdin = "keelson join " + a.invite() + "\r\n"
+	c.join("--token-file=-").want(t, 0, "3 machines", "All is well")
+	b.wantGreeting()
+	b.join(token).want(t, 0, "All is well")
+}
+
+func TestJoinMakesAPair(t *testing.T) {
+	a, b := inDir(t, "a"), withPackage(t, "b")
+	mount := filepath.Join(t.TempDir(), "share")
+	a.init("--witness", mount+"/witness", "--backup-to", mount+"/backups").want(t, 0)
+	write(t, a.settings+"/keelson.yaml", read(t, a.settings+"/keelson.yaml")+"history-retention: 2d\n"+
+		"auth-token: jwt,sign-method=HS256,priv-key="+write(t, a.settings+"/jwt", strings.Repeat("secret", 10))+"\n")
+	a.serve()
+	a.client("put", "greeting", "hello")
+	a.client("status")
+	file := write(t, filepath.Join(t.TempDir(), "token"), a.invite())
+
+	must(t, os.Rename(mount, mount+".away"))
+	b.join("--token-file", file).want(t, 1, "does not create it", "same command")
+	if _, err := os.Stat(mount); err == nil {
+		t.Fatal("the share was created")
+	}
+	must(t, os.Rename(mount+".away", mount))
+
+	b.join("--token-file", file).want(t, 0, "makes a pair", "All is well")
+	b.wantGreeting()
+	settings := read(t, b.settings+"/keelson.yaml")
+	if !strings.Contains(settings, "history-retention: 2d\n") || !strings.Contains(settings, "priv-key="+b.settings+"/jwt.key") ||
+		read(t, b.settings+"/jwt.key") != read(t, a.settings+"/jwt") {
+		t.Errorf("b has the settings\n%s", settings)
+	}
+}
+
+func TestJoinAfterEviction(t *testing.T) {
+	a, b := inDir(t, "a"), inDir(t, "b")
+	a.init().want(t, 0)
+	a.serve()
+	b.join(a.invite()).want(t, 0, "keelson --config-file")
+	a.here("member", "evict", "b", "--yes").want(t, 0)
+	token := a.invite()
+	b.join(token).want(t, 1, "set its files aside").moveFiles(t)
+	b.insist(func() output { return b.join(token) })
+}
+
+func TestJoinNeedsOneToken(t *testing.T) {
+	m := inDir(t, "b")
+	m.join().want(t, 2, "either")
+	m.join("x", "--token-file=y").want(t, 2, "either")
+	m.unchanged(func() output { return m.join("nonsense") }).want(t, 1, "no token")
+}

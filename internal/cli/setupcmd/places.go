@@ -1,0 +1,217 @@
+package setupcmd
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// This file checks the places of the backup and the witness.
+
+// placeTime bounds the check of one place, or of the database.
+const placeTime = time.Minute
+
+// place is the directory or the bucket of the backup or of the witness.
+type place struct {
+	// name is a path or an s3:// URL.
+	name    string
+	witness bool
+}
+
+func (p place) String() string {
+	if p.witness {
+		return "the witness " + p.name
+	}
+	return "the backup " + p.name
+}
+
+func (p place) inBucket() bool { return source.InBucket(p.name) }
+
+func (s *setup) backupPlace() place {
+	if o := &s.opts; o.BackupS3Bucket != "" {
+		return place{name: backup.Scheme + o.BackupS3Bucket + "/" + o.BackupS3Prefix}
+	}
+	return place{name: s.opts.BackupDir}
+}
+
+func (s *setup) places() []place {
+	return slices.DeleteFunc([]place{s.backupPlace(), {s.opts.Witness, true}}, func(p place) bool { return p.name == "" })
+}
+
+// checkPlace proves that the service can use a place. A directory may be missing.
+func (s *setup) checkPlace(ctx context.Context, p place) error {
+	ctx, cancel := context.WithTimeout(ctx, placeTime)
+	defer cancel()
+	check := s.checkDir
+	if p.inBucket() {
+		check = s.checkBucket
+	}
+	if err := check(ctx, p); err != nil {
+		return fmt.Errorf("%v cannot be used: %w", p, err)
+	}
+	return nil
+}
+
+func (s *setup) checkDir(ctx context.Context, p place) error {
+	const elsewhere = "Use a directory elsewhere, such as in /mnt, /srv or /var/backups"
+	if dir := s.sandboxed(p.name, hiddenDirs); dir != "" {
+		return fmt.Errorf("the service's sandbox hides %s. %s", dir, elsewhere)
+	}
+	if dir := s.sandboxed(p.name, readOnlyDirs); dir != "" {
+		return fmt.Errorf("%s is read-only in the service's sandbox. %s", dir, elsewhere)
+	}
+	if within(s.place.DataDir, p.name) || within(s.place.PKIDir, p.name) {
+		return errors.New("it is inside one of the server's own directories. " + elsewhere)
+	}
+	var probe func(dir string) error
+	existing := nearestExisting(p.name)
+	if p.witness {
+		probe = func(dir string) error { return witness.Probe(ctx, witness.NewDir(dir)) }
+		if s.place.UnderSystemd && !mounts.Differ(existing, nearestExisting(s.place.StateDir)) {
+			s.p.Warn(p.name, "the witness is on the disk of the data. It belongs on a share that both machines mount")
+		}
+	}
+	if err := s.checkReach(p.name); err != nil {
+		return err
+	}
+	if existing != p.name {
+		return mayCreateIn(existing, probe)
+	}
+	err := s.service.act(func() error { return mayCreateIn(p.name, probe) })
+	if errors.Is(err, fs.ErrPermission) {
+		return s.explainDenial(p.name, "write to")
+	}
+	return err
+}
+
+// checkReach proves that the service can enter a directory, or its nearest parent that exists.
+func (s *setup) checkReach(dir string) error {
+	dir = nearestExisting(dir)
+	err := s.service.act(func() error {
+		_, err := os.Stat(dir + "/.")
+		return err
+	})
+	if errors.Is(err, fs.ErrPermission) {
+		return s.explainDenial(dir, "enter")
+	}
+	return err
+}
+
+func (s *setup) explainDenial(dir, verb string) error {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return fmt.Errorf("%v may not %s it: %w. Export a share with no_root_squash", s.service, verb, err)
+	}
+	owner := account{uid: int(info.Sys().(*syscall.Stat_t).Uid)}
+	text := fmt.Sprintf("%v may not %s %s, which belongs to %v and has the mode %#o. ", s.service, verb, dir, owner, info.Mode().Perm())
+	switch owner.uid {
+	case s.service.uid:
+		return errors.New(text + "Check its permissions, and those of the directories above it")
+	case 0:
+		return errors.New(text + "Give that user access to it and a way through the directories above. keelson init creates a missing directory with the right owner")
+	}
+	return errors.New(text + "Machines that share a directory need the same user ID for the service: change it on this machine, with usermod --uid")
+}
+
+// mayCreateIn creates a temporary directory, calls probe with it unless that is nil, and removes it.
+func mayCreateIn(dir string, probe func(dir string) error) error {
+	temp, err := os.MkdirTemp(dir, ".keelson-probe-")
+	if err != nil {
+		return err
+	}
+	if probe != nil {
+		err = probe(temp)
+	}
+	return errors.Join(err, os.RemoveAll(temp))
+}
+
+// bucketOptions returns o with an s3:// URL as its place.
+func bucketOptions(o config.Options, url string) (config.Options, error) {
+	o.BackupDir, o.BackupS3Bucket, o.BackupS3Prefix = "", "", ""
+	err := o.SetBackupPlace(url)
+	return o, err
+}
+
+// openAsService calls fn with a place, as the service would open it.
+func (s *setup) openAsService(p place, fn func(source.Place) error) error {
+	return s.service.act(func() error {
+		if !p.inBucket() {
+			return fn(backup.NewReadDir(p.name))
+		}
+		o, err := bucketOptions(s.opts, p.name)
+		if err != nil {
+			return err
+		}
+		bucket, err := backup.OpenS3(server.BackupS3(o, s.launch.Getenv))
+		if err != nil {
+			return err
+		}
+		return fn(bucket)
+	})
+}
+
+func (s *setup) checkBucket(ctx context.Context, p place) error {
+	for _, name := range []string{"HTTPS_PROXY", "https_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"} {
+		if s.place.UnderSystemd && s.p.Getenv(name) != "" && s.launch.Getenv(name) == "" {
+			s.p.Warn(name, "the service lacks this variable, so it may fail to reach "+p.name+". Set the variable with: systemctl edit keelson")
+		}
+	}
+	return s.openAsService(p, func(opened source.Place) error {
+		bucket := opened.(*backup.S3)
+		probe := "keelson-probe-" + rand.Text()
+		if err := bucket.ListObjects(ctx, probe, func(string, int64) {}); err != nil {
+			return err
+		}
+		switch {
+		case s.dryRun:
+			s.p.Note(fmt.Sprintf("The service can list %v. A dry run does not try to write there.", p))
+			return nil
+		case p.witness:
+			return witness.NewProof(witness.NewBucket(bucket)).Renew(ctx)
+		}
+		if err := bucket.PutObject(ctx, probe, []byte("keelson has tested that it can write here\n")); err != nil {
+			return err
+		}
+		if err := bucket.RemoveObject(ctx, probe); err != nil {
+			s.p.Warn(p.name, "the object "+probe+" stays there, and old backups may stay too: "+err.Error())
+		}
+		return nil
+	})
+}
+
+// hasBackup reports whether the place for backups holds one of any kind, or the rest of one.
+func (s *setup) hasBackup(ctx context.Context) (found bool, err error) {
+	p := s.backupPlace()
+	if !p.inBucket() && nearestExisting(p.name) != p.name {
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, placeTime)
+	defer cancel()
+	err = s.openAsService(p, func(opened source.Place) error {
+		catalog, err := archive.List(ctx, opened)
+		if err != nil {
+			return err
+		}
+		snapshots, err := source.Snapshots(ctx, opened)
+		found = len(catalog.Stores)+len(catalog.Strays)+len(snapshots) > 0
+		return err
+	})
+	if err != nil {
+		return false, fmt.Errorf("%v cannot be read: %w", p, err)
+	}
+	return found, nil
+}

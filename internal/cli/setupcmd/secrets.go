@@ -1,0 +1,152 @@
+package setupcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"unicode/utf8"
+
+	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/service/sharedsettings"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+const maxSecret = 1 << 20
+
+// secretNames has the names of the files in the directory of the settings, by the settings and parameters that name them.
+var secretNames = map[string]string{
+	sharedsettings.BucketCredentials: "s3-credentials",
+	sharedsettings.BucketCA:          "s3-ca.crt",
+	sharedsettings.BackupIdentity:    "backup-identity",
+	sharedsettings.RootPassword:      "root-password",
+	sharedsettings.JWTPublicKey:      "jwt.pub",
+	sharedsettings.JWTPrivateKey:     "jwt.key",
+
+	passwordKey:   "datastore-password",
+	"sslrootcert": "datastore-ca.crt",
+	"sslcert":     "datastore-client.crt",
+	"sslkey":      "datastore-client.key",
+	"sslcrl":      "datastore.crl",
+}
+
+// addSecret plans a file for the service, and returns its path.
+func (s *setup) addSecret(key string, content []byte) located {
+	s.secrets[secretNames[key]] = content
+	return secretPath(secretNames[key])
+}
+
+// shareFile returns the path at which the service finds a file of the caller. That is a copy, unless the service can read the original.
+func (s *setup) shareFile(key, path string) (located, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return nil, err
+	}
+	if s.serviceCanRead(path) {
+		return fixed(path), nil
+	}
+	content, err := readLimited(path, maxSecret)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", key, err)
+	}
+	if target := filepath.Join(s.place.SettingsDir, secretNames[key]); target != path {
+		s.p.Note(fmt.Sprintf("The service cannot read %s, so it gets a copy: %s.", path, target))
+	}
+	return s.addSecret(key, content), nil
+}
+
+// setFile adds a setting that names a file, unless the path is empty.
+func (s *setup) setFile(key, path string) error {
+	if path == "" {
+		return nil
+	}
+	shared, err := s.shareFile(key, path)
+	if err == nil {
+		s.file.set(key, shared)
+	}
+	return err
+}
+
+func readLimited(path string, limit int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	content, err := io.ReadAll(io.LimitReader(f, limit+1))
+	if int64(len(content)) > limit {
+		return nil, fmt.Errorf("%s has more than %d bytes, so it is the wrong file", path, limit)
+	}
+	return content, err
+}
+
+// useCallerKeys gives the service the caller's credentials for the bucket of o. If there are none, the service may have its own.
+func (s *setup) useCallerKeys(ctx context.Context, o config.Options) error {
+	o.Machine, o.BackupS3CAFile = s.p.Machine, "" // that file may be a pipe
+	bucket, err := backup.OpenS3(server.BackupS3(o, s.p.Getenv))
+	if errors.Is(err, backup.ErrNoCredentials) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	keys, err := bucket.ExportCredentials(ctx)
+	if keys == nil {
+		return err
+	}
+	path := s.addSecret(sharedsettings.BucketCredentials, keys)
+	s.file.set(sharedsettings.BucketCredentials, path)
+	s.p.Note("The server gets your keys for the bucket, in " + path(s.place.SettingsDir) + ".")
+	return nil
+}
+
+// loadSettings checks the planned file as the server will, and sets s.stage and s.opts.
+func (s *setup) loadSettings() (err error) {
+	parent := ""
+	if s.service.isOther() {
+		parent = "/tmp" // root's TMPDIR may be private
+	}
+	if s.stage, err = os.MkdirTemp(parent, "keelson-setup-"); err != nil {
+		return err
+	}
+	for name, content := range s.secrets {
+		if err := writeFile(filepath.Join(s.stage, name), content, s.service); err != nil {
+			return err
+		}
+	}
+	_, warnings, err := s.load(s.place.SettingsDir)
+	if err != nil {
+		return fmt.Errorf("the server would not start with these settings: %w", err)
+	}
+	for _, w := range warnings {
+		if w.Flag != "name" {
+			s.p.Warn(w.Flag, w.Text)
+		}
+	}
+	if s.opts, _, err = s.load(s.stage); err != nil {
+		return err
+	}
+	return s.service.give(s.stage)
+}
+
+func (s *setup) load(dir string) (config.Options, []config.Warning, error) {
+	path := filepath.Join(s.stage, "keelson.yaml")
+	if err := os.WriteFile(path, []byte(s.file.text(dir)), 0o600); err != nil {
+		return config.Options{}, nil, err
+	}
+	return config.Load(config.Input{Args: []string{"--config-file", path}, Machine: s.p.Machine})
+}
+
+// checkText refuses what YAML cannot hold.
+func checkText(texts ...string) error {
+	for _, text := range texts {
+		if !utf8.ValidString(text) {
+			return command.UsageError("an argument or a path is not valid UTF-8, so a file of settings cannot hold it")
+		}
+	}
+	return nil
+}

@@ -1,0 +1,116 @@
+package setupcmd
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// This file knows what the service may do.
+
+// account is the user and the group of the server.
+type account struct{ uid, gid int }
+
+func (a account) String() string {
+	id := strconv.Itoa(a.uid)
+	if u, err := user.LookupId(id); err == nil {
+		return fmt.Sprintf("the user %s (ID %s)", u.Username, id)
+	}
+	return "the user with ID " + id
+}
+
+// isOther reports whether the caller is root, and the server is not.
+func (a account) isOther() bool { return a.uid != os.Geteuid() }
+
+// act calls fn with the permissions of the account. So access lists and file servers decide as they will for the service.
+func (a account) act(fn func() error) (err error) {
+	if !a.isOther() {
+		return fn()
+	}
+	uid, gid := os.Geteuid(), os.Getegid()
+	groups, err := syscall.Getgroups()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, syscall.Seteuid(uid), syscall.Setegid(gid), syscall.Setgroups(groups)) }()
+	if err := errors.Join(syscall.Setgroups(a.groups()), syscall.Setegid(a.gid), syscall.Seteuid(a.uid)); err != nil {
+		return fmt.Errorf("act as %v: %w", a, err)
+	}
+	return fn()
+}
+
+func (a account) groups() []int {
+	groups := []int{a.gid}
+	if u, err := user.LookupId(strconv.Itoa(a.uid)); err == nil {
+		ids, _ := u.GroupIds() // the user's own group remains
+		for _, id := range ids {
+			if n, err := strconv.Atoi(id); err == nil {
+				groups = append(groups, n)
+			}
+		}
+	}
+	return groups
+}
+
+// give makes the account the owner of a path.
+func (a account) give(path string) error {
+	if !a.isOther() {
+		return nil
+	}
+	return os.Lchown(path, a.uid, a.gid)
+}
+
+// These directories follow from ProtectHome, PrivateTmp, PrivateDevices and ProtectSystem in deploy/systemd/keelson.service.
+var (
+	hiddenDirs   = []string{"/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc"}
+	readOnlyDirs = []string{"/etc", "/usr", "/boot", "/efi"}
+)
+
+// sandboxed returns the one of dirs that has a path, or that its links lead to. It returns "" with --dir, where no sandbox exists.
+func (s *setup) sandboxed(path string, dirs []string) string {
+	if !s.place.UnderSystemd {
+		return ""
+	}
+	target, _ := filepath.EvalSymlinks(nearestExisting(path)) // the caller's next step reports the error
+	i := slices.IndexFunc(dirs, func(dir string) bool {
+		dir = filepath.Join(s.p.Root, dir)
+		return within(dir, path) || within(dir, target)
+	})
+	if i < 0 {
+		return ""
+	}
+	return dirs[i]
+}
+
+func within(dir, path string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+
+// nearestExisting returns an absolute path, or its nearest parent that is not missing.
+func nearestExisting(path string) string {
+	for ; path != filepath.Dir(path); path = filepath.Dir(path) {
+		if _, err := os.Lstat(path); !errors.Is(err, os.ErrNotExist) {
+			break
+		}
+	}
+	return path
+}
+
+// serviceCanRead reports whether the service can read a file for as long as it runs.
+func (s *setup) serviceCanRead(path string) bool {
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() || within("/dev", path) || within("/proc", path) || s.sandboxed(path, hiddenDirs) != "" {
+		return false
+	}
+	return s.service.act(func() error {
+		f, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		return f.Close()
+	}) == nil
+}

@@ -1,0 +1,140 @@
+package setupcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// Tools are the commands that init and join run.
+type Tools struct {
+	Restore, Migrate, Status *command.Command
+}
+
+// machineFlags are the flags of both commands.
+type machineFlags struct {
+	dir, address, name string
+	dryRun             bool
+}
+
+func (m *machineFlags) define(f *command.Flags, usualAddress string) {
+	f.Own("--address HOST[:PORT]", "where clients and members reach this machine; "+usualAddress+" if not given. "+
+		"Clients use PORT, which is 2379 if not given, and members the next port", &m.address)
+	f.Own("--name NAME", "this machine's name in the cluster; its short host name if not given", &m.name)
+	installed.DefineDir(f, &m.dir)
+	f.DryRun("check everything, show the settings", &m.dryRun)
+	f.Output("one object, with the status")
+}
+
+// setup is one run of init or join.
+type setup struct {
+	machineFlags
+	p     *command.Program
+	tools Tools
+
+	place   *installed.Place
+	launch  installed.Launch // before this run has changed it
+	service account
+	self    pki.Self
+	at      address
+
+	file settingsFile
+	// secrets has the contents of the files that go into the directory of the settings, by their names.
+	secrets map[string][]byte
+	// stage is a temporary directory with the secrets. opts are the server's options, but name the files there.
+	stage string
+	opts  config.Options
+
+	earlier earlierRun
+}
+
+// begin finds the place, the service's user and the name. The caller must call close.
+func begin(p *command.Program, tools Tools, flags machineFlags) (s *setup, err error) {
+	s = &setup{machineFlags: flags, p: p, tools: tools, secrets: map[string][]byte{}}
+	if s.self.Name, err = chooseName(p.Flags, flags.name); err != nil {
+		return nil, err
+	}
+	if p.Flags.Given("address") {
+		if s.at, err = parseAddress(flags.address); err != nil {
+			return nil, command.UsageError("--address: %v", err)
+		}
+	}
+	if s.place, err = installed.At(p, flags.dir); err != nil {
+		return nil, err
+	}
+	if s.service.uid, s.service.gid, err = s.place.Owner(); err != nil {
+		return nil, err
+	}
+	if me := os.Geteuid(); me != 0 && me != s.service.uid {
+		return nil, fmt.Errorf("the server will run as %v, so only root can set it up: use sudo, or give --dir with a directory of your own", s.service)
+	}
+	if s.launch, err = s.place.Launch(); err != nil {
+		return nil, err
+	}
+	return s, s.findEarlierRun()
+}
+
+func (s *setup) close() {
+	if s.stage == "" {
+		return
+	}
+	if err := os.RemoveAll(s.stage); err != nil {
+		s.p.Warn(s.stage, "delete this directory, which may have credentials: "+err.Error())
+	}
+}
+
+func chooseName(f *command.Flags, given string) (string, error) {
+	if f.Given("name") {
+		if err := trust.CheckName(given); err != nil {
+			return "", command.UsageError("--name: %v", err)
+		}
+		return given, nil
+	}
+	host, err := os.Hostname()
+	name, _, _ := strings.Cut(host, ".")
+	if err = errors.Join(err, trust.CheckName(name)); err != nil {
+		return "", fmt.Errorf("the host name does not do as a name, so give --name: %w", err)
+	}
+	return name, nil
+}
+
+// describeMachine begins the file with the settings that are this machine's own.
+func (s *setup) describeMachine() {
+	s.self.ClientURL = s.at.clientURL()
+	s.file.comment("The settings of this Keelson server. Each flag of \"keelson serve --help\" can be a key here.")
+	s.file.comment("Restart the server after a change.")
+	s.file.set("name", s.self.Name)
+	s.file.set("data-dir", s.place.DataDir)
+	s.file.section("The keys and certificates. The server renews them, and demands a certificate of each client and member.")
+	s.file.set("pki-dir", s.place.PKIDir)
+	s.file.section("Where the server listens, and where others reach it.")
+	s.file.set("listen-client-urls", s.at.listening().clientURL())
+	s.file.set("advertise-client-urls", s.self.ClientURL)
+}
+
+// describeMember adds the peer port.
+func (s *setup) describeMember() {
+	s.self.PeerURL = s.at.peerURL()
+	s.file.set("listen-peer-urls", s.at.listening().peerURL())
+	s.file.set("initial-advertise-peer-urls", s.self.PeerURL)
+}
+
+// run runs another command. That command sees none of the server's variables, so its arguments say everything.
+func (s *setup) run(ctx context.Context, c *command.Command, stdout io.Writer, args ...string) error {
+	p := *s.p
+	p.Stdout = stdout
+	p.Environ = slices.DeleteFunc(slices.Clone(p.Environ), func(entry string) bool {
+		return strings.HasPrefix(entry, "KEELSON_") || strings.HasPrefix(entry, "ETCD_") || c == s.tools.Status && strings.HasPrefix(entry, "ETCDCTL_")
+	})
+	return c.Run(ctx, &p, args)
+}

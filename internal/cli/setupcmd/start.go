@@ -1,0 +1,186 @@
+package setupcmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+)
+
+const (
+	pollInterval = 250 * time.Millisecond
+	// The wait ends if a server that does not vote tells nothing new for startTime, or if one that votes is not well for settleTime.
+	startTime, settleTime = 5 * time.Minute, time.Minute
+	// quietTime passes before the reasons for a wait are printed. Most starts are over by then.
+	quietTime = 5 * time.Second
+	logLines  = 20
+)
+
+// result is the JSON of both commands.
+type result struct {
+	Changed    bool   `json:"changed"`
+	Name       string `json:"name"`
+	ClientURL  string `json:"client_url"`
+	PeerURL    string `json:"peer_url,omitempty"`
+	ConfigFile string `json:"config_file"`
+	// Settings is the text of that file.
+	Settings string `json:"settings"`
+	// StartCommand is set with --dir.
+	StartCommand string `json:"start_command,omitempty"`
+	// Keep lists the files that belong on another machine too.
+	Keep []string `json:"keep,omitempty"`
+	// Votes, Replaces and Machines are set by join, unless an earlier run has joined.
+	Votes    *bool `json:"votes,omitempty"`
+	Replaces *bool `json:"replaces,omitempty"`
+	Machines int   `json:"machines,omitempty"`
+	// Status is the output of "keelson status".
+	Status json.RawMessage `json:"status,omitempty"`
+}
+
+func (s *setup) result() result {
+	r := result{
+		Changed: !s.dryRun && !s.earlier.finished, Name: s.self.Name, ClientURL: s.self.ClientURL, PeerURL: s.self.PeerURL,
+		ConfigFile: s.place.ConfigFile, Settings: s.file.text(s.place.SettingsDir),
+	}
+	if !s.place.UnderSystemd {
+		r.StartCommand = s.place.StartCommand()
+	}
+	return r
+}
+
+// preview ends a dry run.
+func (s *setup) preview(r result, outlook string) error {
+	lead := "The checks have passed. This would be written to "
+	if s.earlier.finished {
+		lead = "This machine is set up already, with these settings in "
+	}
+	return s.p.Result(r, lead+s.place.ConfigFile+":\n\n"+r.Settings+"\n"+outlook+"Nothing was changed.")
+}
+
+// ending is what a run says after its changes.
+type ending struct {
+	result
+	// before and after surround the status. Each has whole lines.
+	before, after string
+	// spare is set if the server will not serve yet.
+	spare bool
+}
+
+// finish starts the service, waits for it, and prints the result.
+func (s *setup) finish(ctx context.Context, e ending) error {
+	if !s.place.UnderSystemd {
+		return s.p.Result(e.result, e.before+"\nStart the server:\n  "+e.StartCommand+"\n"+e.after)
+	}
+	if err := s.pointService(); err != nil { // keelson.env may have been lost since an earlier run
+		return err
+	}
+	began := time.Now()
+	err := s.place.Start(ctx)
+	if err == nil {
+		err = s.await(ctx, began, e.spare)
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nThe settings and certificates are complete. The same command starts the server again, and waits for it", err)
+	}
+	if e.spare {
+		return s.p.Result(e.result, e.before+e.after)
+	}
+	text, err := s.status(ctx, s.p.Flags.Format)
+	if text == "" {
+		return err
+	}
+	if err != nil {
+		e.after += "\nThe server is set up, but the status is not well yet. To see it again, run: keelson status --local\n"
+	}
+	e.Status = json.RawMessage(text)
+	if printed := s.p.Result(e.result, e.before+"\n"+text+e.after); printed != nil {
+		return printed
+	}
+	return err
+}
+
+// status runs "keelson status". It returns a text and command.ErrReported for a store that is not well.
+func (s *setup) status(ctx context.Context, format string) (string, error) {
+	var out strings.Builder
+	in := func(name string) string { return filepath.Join(s.place.PKIDir, name) }
+	err := s.run(ctx, s.tools.Status, &out, "--endpoints="+s.at.fromHere().clientURL(),
+		"--cacert="+in(trust.CAFile), "--cert="+in(trust.AdminFile), "--key="+in(trust.KeyFile), "--write-out="+format)
+	return out.String(), err
+}
+
+// statusJSON has the parts of the status that end the wait.
+type statusJSON struct {
+	Well    bool
+	Members []struct{ Name, Role, Error string }
+}
+
+func (j *statusJSON) votes(name string) bool {
+	for _, m := range j.Members {
+		if m.Name == name && m.Error == "" && (m.Role == "leader" || m.Role == "voter") {
+			return true
+		}
+	}
+	return false
+}
+
+// await returns when the status is well, or when waiting longer is of no use. A spare only has to start.
+func (s *setup) await(ctx context.Context, began time.Time, spare bool) error {
+	defer s.p.Progress().Clear()
+	s.p.Progress().Set("waiting for the server")
+	var told []string
+	var voting bool
+	for deadline := began.Add(startTime); ; {
+		state, err := s.place.State(ctx)
+		switch {
+		case ctx.Err() != nil:
+			return errors.New("interrupted while waiting for the server, which keeps running")
+		case err != nil:
+			return err
+		case state.Failed(), state.Stopped() && time.Since(began) > quietTime: // until then the start may wait for other units
+			return errors.New("keelson.service has stopped. " + s.lastLog(ctx, began))
+		case spare && state.Active == "active" && time.Since(began) > time.Second: // a server that fails usually does so at once
+			return nil
+		}
+		var status statusJSON
+		if !spare && state.Active == "active" {
+			text, _ := s.status(ctx, command.FormatJSON) // finish reports an error that lasts
+			_ = json.Unmarshal([]byte(text), &status)
+		}
+		switch votes := status.votes(s.self.Name); {
+		case votes && status.Well:
+			return nil
+		case votes && !voting:
+			voting, deadline = true, time.Now().Add(settleTime)
+		case !voting && state.Status != "" && !slices.Contains(told, state.Status) && time.Since(began) > quietTime:
+			told, deadline = append(told, state.Status), time.Now().Add(startTime)
+			s.p.Note("Waiting: " + state.Status)
+		case time.Now().Before(deadline):
+		case voting:
+			return nil
+		default:
+			return fmt.Errorf("the server has neither served nor voted within %v. It keeps trying: see keelson status --local. %s", startTime, s.lastLog(ctx, began))
+		}
+		wait.Sleep(ctx, pollInterval)
+	}
+}
+
+// lastLog returns a sentence with the end of the service's log.
+func (s *setup) lastLog(ctx context.Context, since time.Time) string {
+	out, err := exec.CommandContext(ctx, "journalctl", "--unit=keelson.service", "--since=@"+strconv.FormatInt(since.Unix(), 10),
+		"--lines="+strconv.Itoa(logLines), "--output=cat", "--no-pager", "--quiet").Output()
+	if text := strings.TrimSpace(string(out)); err == nil && text != "" {
+		return "Its log ends with:\n  " + strings.ReplaceAll(printable.Escape(text), "\n", "\n  ")
+	}
+	return "Its log is not at hand. See: journalctl -u keelson"
+}
