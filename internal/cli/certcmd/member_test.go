@@ -1,0 +1,203 @@
+package certcmd
+
+import (
+	"crypto/tls"
+	"errors"
+	"os"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/credential/pemfile"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
+	kt "github.com/keelson-io/keelson/test/kinetest"
+	"github.com/keelson-io/keelson/test/nodetest"
+)
+
+func TestMachines(t *testing.T) {
+	bubble.Each(t, map[string]func(*testing.T){
+		"the second waits for a third":        secondWaits,
+		"a pair":                              pair,
+		"refused tokens":                      refusedTokens,
+		"only machines reach the peer port":   onlyMachinesReachThePeerPort,
+		"an emptied first machine waits":      emptiedFirstMachineWaits,
+		"a replaced machine serves nobody":    replacedMachine,
+		"a spare follows an evicted leader":   evictedLeader,
+		"a member that was down learns a key": absentMemberLearns,
+		"a new address":                       newAddress,
+	})
+}
+
+func secondWaits(t *testing.T) {
+	s := newSite(t, "")
+	a, b, c := s.machine("a").found(), s.machine("b"), s.machine("c")
+	kt.Equal(t, b.join(a), pki.Outlook{Machines: 2})
+	b.awaitLog("is a spare")
+	a.awaitVoters("a")
+
+	b.stop()
+	kt.Equal(t, c.join(a), pki.Outlook{Votes: true, Machines: 3})
+	c.awaitLog("once these machines run too: b")
+	a.awaitVoters("a") // two voters would both be needed
+	b.start().awaitVoters("a b c")
+}
+
+func pair(t *testing.T) {
+	s := newSite(t, "witness: "+t.TempDir())
+	a, b := s.machine("a").found(), s.machine("b")
+	kt.Equal(t, b.join(a), pki.Outlook{Votes: true, Machines: 2})
+	b.awaitVoters("a b")
+	a.awaitLog("the pair is whole")
+	a.stop()
+	fresh := s.machine("a")
+	kt.Equal(t, fresh.join(b), pki.Outlook{Replaces: true, Votes: true, Machines: 2})
+	fresh.awaitVoters("a b")
+}
+
+func refusedTokens(t *testing.T) {
+	s := newSite(t, "")
+	a, stranger := s.machine("a").found(), s.machine("x").found()
+	refused := func(name string, token trust.Token, want string) {
+		t.Helper()
+		settings, _, err := s.machine(name).newcomer(token).Claim(t.Context())
+		kt.Fails(t, err, want)
+		kt.Equal(t, len(settings), 0)
+	}
+	token := a.invite()
+	wrong, misled := token, token
+	wrong.Secret[0]++
+	misled.Members = []trust.Contact{{Address: stranger.ForMachines(), KeyID: token.Members[0].KeyID}}
+	refused("b", wrong, "does not know this token")
+	refused("b", misled, "another key")
+	if stranger.log.Has("a request to join") == nil {
+		t.Fatal("a server with another key has got the request")
+	}
+	refused("a", token, "still runs")
+
+	b := s.machine("b")
+	nodetest.Must[pki.Outlook](t)(s.machine("dry").newcomer(token).Check(t.Context()))
+	for range 2 {
+		nodetest.Must[pki.Outlook](t)(b.newcomer(token).Enroll(t.Context()))
+	}
+	refused("c", token, "only once")
+
+	late := a.invite()
+	s.ahead.Store(int64(time.Hour))
+	refused("c", late, "has expired")
+}
+
+func onlyMachinesReachThePeerPort(t *testing.T) {
+	s := newSite(t, "")
+	a := s.machine("a").found()
+	members := func(c *tls.Config) error {
+		c.InsecureSkipVerify = true
+		conn := s.connect(a.PeerURL, c)
+		defer conn.Close()
+		_, err := pb.NewClusterClient(conn).MemberList(t.Context(), new(pb.MemberListRequest))
+		return err
+	}
+	own := nodetest.Must[tls.Certificate](t)(pemfile.LoadKeyPair(a.path("pki", trust.PeerFile), a.path("pki", trust.KeyFile)))
+	kt.OK(t, members(&tls.Config{Certificates: []tls.Certificate{own}}))
+	for name, c := range map[string]*tls.Config{
+		"no certificate":       {},
+		"a client named root":  a.issue("root", t.TempDir()),
+		"the call's protocol":  {NextProtos: []string{pki.Protocol}},
+		"a client with either": func() *tls.Config { c := a.issue("x", t.TempDir()); c.NextProtos = []string{pki.Protocol}; return c }(),
+	} {
+		if members(c) == nil {
+			t.Errorf("%s reaches gRPC on the peer port", name)
+		}
+	}
+
+	// A machine of another cluster has the record, and with it the addresses and the fingerprints. It still cannot read or invite.
+	x := s.machine("x")
+	kt.OK(t, pki.Founder{Dir: x.path("pki"), Self: x.Self, Machine: s.system, Existing: a.record(),
+		CA: nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki")))}.Found(t.Context()))
+	_, err := x.run(MemberInvite)
+	kt.Fails(t, err, "does not know the caller's key")
+}
+
+func (m *server) record() *trust.Record {
+	return (&pki.Admin{Dir: nodetest.Must[*pki.Dir](m.t)(pki.Open(m.path("pki"), m.system))}).Record()
+}
+
+func emptiedFirstMachineWaits(t *testing.T) {
+	a, b, c := newSite(t, "").three()
+	for _, m := range []*server{a, b, c} {
+		m.stop()
+	}
+	kt.OK(t, os.RemoveAll(a.path("data")))
+	a.start().awaitLog("none is founded until all")
+	b.start()
+	c.start()
+	a.awaitVoters("a b c")
+	if a.log.Has("founds one") == nil {
+		t.Fatal("the first machine has founded a second cluster")
+	}
+}
+
+func replacedMachine(t *testing.T) {
+	s := newSite(t, "")
+	a, b, lost := s.three()
+	client := a.issue("app", t.TempDir())
+	lost.stop()
+	c := s.machine("c")
+	kt.Equal(t, c.join(b), pki.Outlook{Replaces: true, Votes: true, Machines: 3})
+	c.awaitVoters("a b c")
+	kt.OK(t, c.try(client))
+
+	lost.start().awaitLog("condition=evicted")
+	kt.Fails(t, lost.try(client), "refused")
+	if _, err := lost.run(MemberInvite); !errors.Is(err, pki.ErrEvicted) {
+		t.Fatalf("an evicted machine invites: %v", err)
+	}
+	_, err := os.Stat(lost.path("data", "member", "keelson.db"))
+	kt.OK(t, err)
+}
+
+func evictedLeader(t *testing.T) {
+	s := newSite(t, "")
+	a, b, c := s.three()
+	d := s.machine("d")
+	kt.Equal(t, d.join(c).Votes, false)
+	_, err := b.run(MemberEvict, "a")
+	kt.Fails(t, err, "--yes")
+	contains(t, d.must(MemberEvict, "a", "--yes"), "These machines stay: b, c, d")
+	d.awaitVoters("b c d")
+	a.awaitLog("condition=evicted")
+
+	c.stop()
+	contains(t, b.must(MemberEvict, "c", "--yes"), "survive no failure")
+	d.awaitVoters("b d")
+}
+
+func absentMemberLearns(t *testing.T) {
+	s := newSite(t, "")
+	a, b, c := s.three()
+	c.stop()
+	d, e := s.machine("d"), s.machine("e")
+	d.join(a)
+	e.join(a)
+	e.awaitVoters("a b c d e")
+	// The only majority is c, d and e. Of the machines that c knows, only the emptied a runs, and that has no log to send.
+	b.stop()
+	a.stop()
+	kt.OK(t, os.RemoveAll(a.path("data")))
+	a.start()
+	c.start().awaitVoters("a b c d e")
+}
+
+func newAddress(t *testing.T) {
+	s := newSite(t, "")
+	a, _, c := s.three()
+	c.stop()
+	c.Address = s.machine("unused").Address
+	c.configure()
+	c.start().awaitVoters("a b c")
+	kt.OK(t, c.try(a.issue("app", t.TempDir())))
+	await.Until(t, "the others have the address", func() bool { m, _ := a.record().Named("c"); return m.Address == c.Address })
+}
