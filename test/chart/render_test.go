@@ -140,10 +140,14 @@ func TestRenderFlags(t *testing.T) {
 	}
 }
 
+// The server reads the limit from its cgroup. A GOMEMLIMIT of the chart would hide a later resize of the pod.
 func TestRenderMemoryLimit(t *testing.T) {
-	for limit, want := range map[string]string{"1.25Gi": "1073741824", "500M": "400000000", "640Mi": "536870912"} {
-		if _, environ := render(t, name, "resources: {limits: {memory: "+limit+"}}").options(t); !slices.Contains(environ, "GOMEMLIMIT="+want) {
-			t.Errorf("the limit %s gives %q, want GOMEMLIMIT=%s", limit, environ, want)
+	const limit = "resources: {limits: {memory: 1Gi}}"
+	for values, want := range map[string][]string{limit: nil, limit + "\nextraEnv: [{name: GOMEMLIMIT, value: 900MiB}]": {"GOMEMLIMIT=900MiB"}} {
+		_, environ := render(t, name, values).options(t)
+		got := slices.DeleteFunc(environ, func(e string) bool { return !strings.HasPrefix(e, "GOMEMLIMIT=") })
+		if !slices.Equal(got, want) {
+			t.Errorf("%s gives %q, want %q", values, got, want)
 		}
 	}
 }

@@ -125,7 +125,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# GOMEMLIMIT is 80 % of limits.memory.
+# The server keeps Go's memory below 80 % of limits.memory. GOMEMLIMIT in extraEnv overrides that.
 resources:
   requests:
     cpu: 100m

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/kine/kineserver"
 	"github.com/keelson-io/keelson/internal/node/process"
@@ -78,14 +79,17 @@ func kineLine(word string) *command.ForeignLine {
 }
 
 func runKine(ctx context.Context, p *command.Program, args []string) error {
+	stopFollowing := func() {}
 	err := kineserver.Program{
 		Host:    process.Host{OwnsProcess: true, OpenBucket: server.BackupTarget},
 		Environ: p.Environ, Stdout: p.Stdout, Stderr: p.Stderr, Version: version(), OwnHelp: true,
 		Starting: func(logger *slog.Logger) {
 			LogGRPC(logger)
 			spareProcessor(p.Environ)
+			stopFollowing = memlimit.Follow(logger)
 		},
 	}.Run(ctx, args)
+	stopFollowing()
 	if errors.As(err, new(kineserver.UsageError)) {
 		return command.AsUsage(err)
 	}

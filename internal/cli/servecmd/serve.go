@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	_ "github.com/keelson-io/keelson/embed/tracing"
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
@@ -85,6 +86,7 @@ func runServer(ctx context.Context, p *command.Program, in config.Input, open fu
 	logger.Info("starting", "version", version(), "etcd_version", config.EtcdVersion(), "name", opts.Name, "data_dir", opts.DataDir)
 	logSettings(logger, &opts)
 	spareProcessor(p.Environ)
+	defer memlimit.Follow(logger)()
 	if !opts.Pprof() {
 		runtime.MemProfileRate = 0 // without pprof, nothing reads the allocation samples
 	}

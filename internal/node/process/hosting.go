@@ -5,12 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path"
 	"path/filepath"
 	"runtime"
-	"runtime/debug"
 
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -52,7 +51,7 @@ const (
 
 // NewHosting returns a Hosting that holds no resources. On Postgres, host.Postgres.Database must be set.
 func NewHosting(opts config.Options, host Host) *Hosting {
-	memory := memoryLimit(debug.SetMemoryLimit(-1), os.DirFS("/"))
+	memory := memlimit.Available()
 	shared := store.Shared{
 		Cache:     sqllog.NewCache(int(min(max(memory/cachePart, minCache), maxCache))),
 		Answers:   host.newBudget(opts.AnswerBudgetBytes),

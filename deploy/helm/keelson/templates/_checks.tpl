@@ -65,8 +65,7 @@
 {{- if has $flag $taken }}{{ fail (printf "extraArgs must not have --%s: the chart decides it, so use the chart's values" $flag) }}{{ end -}}
 {{- end -}}
 {{- range $v.extraEnv -}}
-{{- if or (has (regexReplaceAll "^(ETCD|KEELSON)_" .name "-" | lower | replace "_" "-" | trimPrefix "-") $taken | and (regexMatch "^(ETCD|KEELSON)_" .name))
-  (and (eq .name "GOMEMLIMIT") (include "keelson.memoryEnv" $)) -}}
+{{- if has (regexReplaceAll "^(ETCD|KEELSON)_" .name "-" | lower | replace "_" "-" | trimPrefix "-") $taken | and (regexMatch "^(ETCD|KEELSON)_" .name) -}}
 {{- fail (printf "extraEnv must not have %s: the chart decides it, so use the chart's values" .name) -}}
 {{- end -}}
 {{- end -}}

@@ -122,13 +122,6 @@ resources:
 {{- end }}
 {{- end }}
 
-{{/* keelson.memoryEnv sets GOMEMLIMIT. The rest of the limit is for SQLite, whose memory Go does not count. */}}
-{{- define "keelson.memoryEnv" -}}
-{{- with dig "limits" "memory" "" .Values.resources -}}
-- {name: GOMEMLIMIT, value: {{ mulf (include "keelson.bytes" .) 0.8 | int64 | quote }}}
-{{- end }}
-{{- end }}
-
 {{/* keelson.bytes converts a quantity. Kubernetes rewrites those that it stores: 1.5Gi becomes 1536Mi, and 1.1Gi ends in "m". */}}
 {{- define "keelson.bytes" -}}
 {{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}

@@ -96,7 +96,6 @@ spec:
         {{- end }}
         {{- include "keelson.fileEnv" . | indent 8 }}
         {{- include "keelson.backupEnv" . | indent 8 }}
-        {{- include "keelson.memoryEnv" . | nindent 8 }}
         {{- with .Values.extraEnv }}{{ toYaml . | nindent 8 }}{{ end }}
       ports:
         - {name: client, containerPort: 2379}

@@ -41,12 +41,11 @@ spec:
             {{- end }}
             - --name={{ $name }}-0
             - --peers={{ $name }}-0={{ include "keelson.peerURL" (list . 0) }}
+          {{- if $restore }}
           env:
-            {{- include "keelson.memoryEnv" . | nindent 12 }}
-            {{- if $restore }}
             {{- include "keelson.backupEnv" . | indent 12 }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
-            {{- end }}
+          {{- end }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             {{- include "keelson.clientMounts" . | nindent 12 }}

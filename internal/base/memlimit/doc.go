@@ -1,0 +1,13 @@
+// Package memlimit finds out how much memory the process may use, and tells Go's garbage collector. It knows nothing of the project.
+//
+// # Invariants
+//
+// ML1. The cgroup's limit is the lowest one of the process's cgroup and of the ancestors that the process can see. memory.high counts like
+// memory.max, because the kernel stalls a process above it.
+//
+// ML2. Follow changes nothing if GOMEMLIMIT is set, even to "off", or if the program has set a limit.
+//
+// ML3. Go gets four fifths of the cgroup's limit. The rest is for SQLite, whose memory Go does not count, and for the kernel.
+//
+// All functions are safe for concurrent use.
+package memlimit
