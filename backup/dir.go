@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -55,7 +56,7 @@ func NewWriteDir(path string) *Dir {
 func (d *Dir) GiveFilesTo(uid int) { d.owner = &uid }
 
 func (d *Dir) createTemp(dir, pattern string) (*os.File, error) {
-	f, err := os.CreateTemp(dir, pattern)
+	f, err := owner.CreateTemp(dir, pattern)
 	if err == nil && d.owner != nil {
 		_ = f.Chown(*d.owner, -1) // a share may have no owners; the server reports a file that it cannot read
 	}
@@ -77,7 +78,7 @@ func (d *Dir) ready() error {
 	if err := syncdir.Mkdir(d.path); err != nil {
 		return fmt.Errorf("backup: the directory does not exist and cannot be created: %w", err)
 	}
-	probe, err := os.CreateTemp(d.path, probePrefix+"*"+partSuffix)
+	probe, err := owner.CreateTemp(d.path, probePrefix+"*"+partSuffix)
 	if err == nil {
 		err = errors.Join(probe.Close(), os.Remove(probe.Name()))
 	}

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
 
@@ -41,7 +42,7 @@ func encodeCommitNote(e entryID) (b [commitNoteBytes]byte) {
 }
 
 func openCommitNote(dir string) (c commitNote) {
-	c.file, c.failure = os.OpenFile(datadir.Committed.Beside(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
+	c.file, c.failure = owner.OpenFile(datadir.Committed.Beside(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
 	var b [commitNoteBytes]byte
 	_, _ = c.file.ReadAt(b[:], 0)
 	if e := (entryID{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}); encodeCommitNote(e) == b {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -13,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/base/memlimit"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/rpctext"
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -38,6 +41,9 @@ func Main() {
 	p.Proc = "/proc"
 	p.Root = "/"
 	p.Systemctl = installed.Systemctl
+	if c, _ := lookup(args); !isServer(c, args) { // a server does this when it has a log
+		memlimit.Follow(slog.New(slog.DiscardHandler))
+	}
 	code := Run(ctx, p)
 	stop()
 	os.Exit(code)
@@ -52,12 +58,12 @@ func Run(ctx context.Context, p *command.Program) int {
 	switch {
 	case c != nil && c.NewRunner == nil && c.Foreign == nil:
 		err = refuseGroup(p, c, rest)
+	case isServer(c, args):
+		err = cmp.Or(c, servecmd.Serve).Run(ctx, p, rest)
 	case c != nil:
-		err = c.Run(ctx, p, rest)
-	case len(args) > 0 && !strings.HasPrefix(args[0], "-"):
-		err = command.UsageError("there is no command %q", args[0])
+		err = runCommand(ctx, p, c, rest)
 	default:
-		err = servecmd.Serve.Run(ctx, p, args)
+		err = command.UsageError("there is no command %q", args[0])
 	}
 	if errors.Is(err, flag.ErrHelp) {
 		err = writeHelp(p.Stdout, c)
@@ -76,6 +82,25 @@ func Run(ctx context.Context, p *command.Program) int {
 		return 2
 	}
 	return 1
+}
+
+// isServer reports whether a command line starts a server. c is its command, or nil.
+func isServer(c *command.Command, args []string) bool {
+	if c == nil {
+		return len(args) == 0 || strings.HasPrefix(args[0], "-")
+	}
+	return c == servecmd.Serve || c == servecmd.Kine || c == servecmd.Host
+}
+
+// runCommand runs a command that is not a server. What root creates in it gets the owner of its directory (rule OW1).
+func runCommand(ctx context.Context, p *command.Program, c *command.Command, args []string) error {
+	end := owner.BeginCommand()
+	defer func() {
+		if warning := end(); warning != "" {
+			p.Warn(c.Name, printable.Escape(warning))
+		}
+	}()
+	return c.Run(ctx, p, args)
 }
 
 // refuseGroup is called when no valid word follows a command that only holds others.

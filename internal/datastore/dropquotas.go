@@ -3,16 +3,11 @@ package datastore
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
-	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/storage/datadir"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -68,44 +63,13 @@ func dropQuotas(ctx context.Context, o config.Options, logger *slog.Logger) erro
 	if err = errors.Join(err, log.Close()); err != nil || len(positions) == 0 {
 		return err
 	}
-	restoreOwner, err := noteOwner(o)
-	if err != nil {
-		return err
-	}
 	if log, err = Open(ctx, o, logger, false); err != nil {
-		return errors.Join(err, restoreOwner())
+		return err
 	}
 	for some := range slices.Chunk(positions, 1000) {
 		if err = log.Scrub(ctx, some); err != nil {
 			break
 		}
 	}
-	return errors.Join(err, log.Close(), restoreOwner())
-}
-
-// noteOwner returns a function that gives the store's files to the present owner of its database. Otherwise root could leave a new
-// file behind that the server cannot open.
-func noteOwner(o config.Options) (restore func() error, _ error) {
-	if o.Datastore != "" || os.Geteuid() != 0 {
-		return func() error { return nil }, nil
-	}
-	info, err := os.Stat(datadir.Database.In(o.DataDir))
-	if err != nil {
-		return nil, err
-	}
-	raftDir, err := Dirs(&o).FindRaftDir()
-	owner := info.Sys().(*syscall.Stat_t)
-	return func() (err error) {
-		for _, dir := range []string{datadir.MemberDir(o.DataDir), raftDir} {
-			err = errors.Join(err, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-				if errors.Is(err, fs.ErrNotExist) || err == nil && !d.Type().IsRegular() {
-					return nil
-				} else if err != nil {
-					return err
-				}
-				return os.Lchown(path, int(owner.Uid), int(owner.Gid))
-			}))
-		}
-		return err
-	}, err
+	return errors.Join(err, log.Close())
 }

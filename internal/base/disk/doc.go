@@ -4,7 +4,8 @@
 //
 // # Invariants
 //
-// DK1. Without a device, each function makes the same system calls as its namesake in package os. The look-up costs one atomic load.
+// DK1. Without a device, each function makes the same system calls as its namesake in package os, or in package owner if it creates a file.
+// The look-up costs one atomic load.
 //
 // DK2. Every sync goes through this package. A device takes all other data for unsynced, and may lose them.
 //

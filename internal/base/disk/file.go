@@ -3,6 +3,8 @@ package disk
 import (
 	"io/fs"
 	"os"
+
+	"github.com/keelson-io/keelson/internal/base/owner"
 )
 
 // A File is an open file whose device sees each change. Its methods are like those of os.File.
@@ -15,7 +17,7 @@ type File struct {
 func OpenFile(path string, flag int, perm fs.FileMode) (*File, error) {
 	var f *os.File
 	open := func() (err error) {
-		f, err = os.OpenFile(path, flag, perm)
+		f, err = owner.OpenFile(path, flag, perm)
 		return err
 	}
 	var err error

@@ -3,11 +3,13 @@ package disk
 import (
 	"io/fs"
 	"os"
+
+	"github.com/keelson-io/keelson/internal/base/owner"
 )
 
 // MakeDir is like os.Mkdir.
 func MakeDir(path string, perm fs.FileMode) error {
-	return onPath(Mkdir, path, func() error { return os.Mkdir(path, perm) })
+	return onPath(Mkdir, path, func() error { return owner.Mkdir(path, perm) })
 }
 
 // RenameFile is like os.Rename.

@@ -5,11 +5,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/keelson-io/keelson/internal/base/owner"
 )
 
 // Mkdir creates a private directory, and syncs it into its parent. It does nothing if the path exists.
 func Mkdir(dir string) error {
-	err := os.Mkdir(dir, 0o700)
+	err := owner.Mkdir(dir, 0o700)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}
@@ -23,15 +25,27 @@ func Mkdir(dir string) error {
 }
 
 // MkdirAll is like os.MkdirAll with mode 0700, but syncs each directory that it creates into its parent.
-func MkdirAll(dir string) error {
+func MkdirAll(dir string) error { return mkdirAll(dir, Mkdir) }
+
+// MkdirAllLike is like MkdirAll, but root gives each new directory the owner of the directory model.
+func MkdirAllLike(dir, model string) error {
+	return mkdirAll(dir, func(dir string) error {
+		if err := Mkdir(dir); err != nil {
+			return err
+		}
+		return owner.GiveEmptyLike(dir, model)
+	})
+}
+
+func mkdirAll(dir string, mkdir func(string) error) error {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) && dir != "" {
 		// Split, unlike Dir, leaves ".." to the kernel, which follows symbolic links first.
 		if parent, _ := filepath.Split(trimSlashes(dir)); parent != "" {
-			if err := MkdirAll(parent); err != nil {
+			if err := mkdirAll(parent, mkdir); err != nil {
 				return err
 			}
 		}
-		if err := Mkdir(dir); err != nil {
+		if err := mkdir(dir); err != nil {
 			return err
 		}
 	}

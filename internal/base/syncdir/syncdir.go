@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 )
 
 // Strict syncs a directory or a file. It fails if the file system cannot sync. Use it for stores, which must be durable.
@@ -44,7 +45,7 @@ func RenameNoReplace(work, path string) error {
 // renameLocked checks that path is free, and renames work to it. A lock file keeps other callers from coming between the two steps.
 // The lock file is removed only once path exists. From then on the check fails for every caller, whichever file it has locked.
 func renameLocked(work, path string) error {
-	lock, err := os.OpenFile(path+".new-lock", os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := owner.OpenFile(path+".new-lock", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}

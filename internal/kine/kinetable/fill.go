@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -144,7 +145,7 @@ func fillFile(ctx context.Context, path string, fill func(add func(*Change) erro
 		return fmt.Errorf("kine: %w", err)
 	}
 	// The file holds all values, so only its owner may read it.
-	file, err := os.OpenFile(work, os.O_CREATE|os.O_EXCL, 0o600)
+	file, err := owner.OpenFile(work, os.O_CREATE|os.O_EXCL, 0o600)
 	if err == nil {
 		err = file.Close()
 	}

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"syscall"
+	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
@@ -80,16 +81,10 @@ func (o Options) replaceDamaged(ctx context.Context) error {
 
 // writeEmptyFile creates the replacement for kine's file, with the same owner and mode.
 func (s *tableAndStore) writeEmptyFile(ctx context.Context, path string) error {
-	info, err := os.Stat(s.File)
-	if err != nil {
+	if err := owner.WriteFile(path, nil, 0o600); err != nil {
 		return err
 	}
-	if err := os.WriteFile(path, nil, 0o600); err != nil {
-		return err
-	}
-	owner := info.Sys().(*syscall.Stat_t)
-	_ = os.Lchown(path, int(owner.Uid), int(owner.Gid)) // only root can do that, and only root needs to
-	_ = os.Chmod(path, info.Mode().Perm())              // some file systems have no modes
+	_ = owner.Replace(path, filepath.Base(s.File)) // only root can change the owner, and some file systems have no modes
 	table, err := kinetable.OpenFile(ctx, path)
 	if err != nil {
 		return err

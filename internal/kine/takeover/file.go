@@ -13,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
@@ -49,14 +50,12 @@ func (s *tableAndStore) lockFile(ctx context.Context) (unlock func(), err error)
 	if _, err := os.Stat(lockPath); s.DryRun && errors.Is(err, fs.ErrNotExist) { // nobody holds the lock, and a dry run leaves no file
 		return func() {}, nil
 	}
-	lock, err := os.OpenFile(lockPath, os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := owner.OpenFile(lockPath, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, errors.Join(err, s.checkMount())
 	}
 	// The lock file gets the same owner as kine's file. Otherwise running as root would leave a lock file that the server cannot open.
-	if info, err := os.Stat(s.File); err == nil {
-		_ = lock.Chown(int(info.Sys().(*syscall.Stat_t).Uid), -1)
-	}
+	_ = owner.Match(lockPath, filepath.Base(s.File)) // only root can do that, and only root needs to
 	err = s.await(ctx, otherServer, func() (bool, error) {
 		err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -90,7 +89,7 @@ func (s *tableAndStore) findFile() (string, error) {
 		if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
 			return "", err
 		}
-		f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+		f, err := owner.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 		if err != nil {
 			return "", err
 		}

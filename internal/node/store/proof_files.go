@@ -101,7 +101,7 @@ func (s *Store) altered(err error) []condition.Condition {
 		"keelson", "snapshot", "save", "snapshot.db", "--lost-quorum")
 }
 
-const permissionRemedy = "Give the server's user access to that path again, with chown and chmod"
+const permissionRemedy = "Give the server's user access to that path again"
 
 // Obstacle returns the condition for a stray file, a missing permission or a read-only mount. It returns nil for any other error.
 func Obstacle(err error) []condition.Condition {

@@ -8,11 +8,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -151,10 +151,7 @@ func (p *plan) build(ctx context.Context) error {
 
 func (p *plan) buildRaftLog(ctx context.Context, database, dir string) error {
 	if parent := filepath.Dir(dir); !exists(parent) {
-		if err := syncdir.MkdirAll(parent); err != nil {
-			return err
-		}
-		if err := p.inherit(parent, filepath.Dir(p.note)); err != nil {
+		if err := owned(parent, syncdir.MkdirAllLike(parent, filepath.Dir(p.note))); err != nil {
 			return err
 		}
 	}
@@ -165,33 +162,34 @@ func (p *plan) buildRaftLog(ctx context.Context, database, dir string) error {
 	if err := errors.Join(log.Adopt(ctx, *p.newRaftLog, ""), log.Close()); err != nil {
 		return err
 	}
-	segments, err := os.ReadDir(dir)
-	old, _ := os.ReadDir(p.raftDir) // may be missing
-	model := p.database
-	if len(old) > 0 {
-		model = filepath.Join(p.raftDir, old[0].Name())
-	}
-	for _, s := range segments {
-		err = errors.Join(err, p.inherit(filepath.Join(dir, s.Name()), model))
-	}
-	return errors.Join(err, p.inherit(dir, p.raftDir))
-}
-
-// inherit gives path the owner and the mode of model. If model is missing, path gets the owner of the directory "member". A repair
-// often runs as root, and the server does not.
-func (f files) inherit(path, model string) error {
-	info, err := os.Stat(model)
-	if err == nil {
-		err = os.Chmod(path, info.Mode())
-	} else if errors.Is(err, fs.ErrNotExist) {
-		info, err = os.Stat(filepath.Dir(f.note))
-	}
-	if err != nil {
+	if err := p.inherit(dir, p.raftDir); err != nil {
 		return err
 	}
-	owner := info.Sys().(*syscall.Stat_t)
-	if err := os.Chown(path, int(owner.Uid), int(owner.Gid)); err != nil {
+	segments, err := os.ReadDir(dir)
+	for _, s := range segments {
+		path := filepath.Join(dir, s.Name())
+		err = errors.Join(err, owned(path, owner.Give(path)))
+	}
+	return err
+}
+
+// inherit gives path the owner and the mode of the sibling that it will replace. If that is missing, path gets the owner of the directory
+// "member". A repair often runs as root, and the server does not.
+func (f files) inherit(path, sibling string) (err error) {
+	if exists(sibling) {
+		err = owner.Replace(path, filepath.Base(sibling))
+	} else {
+		err = owner.GiveLike(path, filepath.Dir(f.note))
+	}
+	return owned(path, err)
+}
+
+// owned makes a change of the owner durable, or explains its error.
+func owned(path string, err error) error {
+	if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("%w. Run the repair as root, or as the owner of the files", err)
+	} else if err != nil {
+		return err
 	}
 	return syncdir.Strict(path)
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
@@ -49,7 +50,7 @@ func (f files) folders(n note) []string {
 // begin makes the folders, and writes the note.
 func (f files) begin(n note) error {
 	for _, folder := range f.folders(n) {
-		if err := errors.Join(os.Mkdir(folder, 0o700), f.inherit(folder, filepath.Dir(folder)), syncdir.Strict(filepath.Dir(folder))); err != nil {
+		if err := errors.Join(owner.Mkdir(folder, 0o700), owned(folder, owner.Give(folder)), syncdir.Strict(filepath.Dir(folder))); err != nil {
 			return err
 		}
 	}

@@ -123,7 +123,7 @@ func lockChecked(opts *config.Options, check func(*target) error) (*lockedDirs, 
 		return nil, err
 	}
 	if t.wal != "" {
-		s.wal, err = lockDestDir(t.wal)
+		s.wal, err = lockWALDir(t.wal, t.data)
 	}
 	// Check again, because a server may have started meanwhile. A server creates the directory "member" and then looks for "restoring".
 	// A restore creates "restoring" and then looks for "member". So the server or the restore notices the conflict.
@@ -259,6 +259,7 @@ func (s *lockedDirs) place() error {
 	if err := s.sync(s.data.dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnsynced, err)
 	}
+	s.data.warnIfLeftToRoot()
 	_ = empty(s.data.work("")) // removes placedWAL, which is now obsolete
 	return nil
 }

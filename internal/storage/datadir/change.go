@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -20,9 +21,7 @@ func WriteFile(path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	if dir, err := os.Stat(filepath.Dir(path)); err == nil {
-		_ = syscall.Fchown(int(f.Fd()), int(dir.Sys().(*syscall.Stat_t).Uid), -1) // only root can do that, and only root needs to
-	}
+	_ = owner.Give(draft) // for a server and a library. A command has done it above, or warns
 	_, err = f.WriteAt(data, 0)
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = disk.RenameFile(draft, path)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -110,7 +111,7 @@ this file is where it wants a directory, so it does not start. To go back to etc
 // Guard keeps etcd from starting with an empty store in this directory, for example after a rollback of the container image.
 // At startup, etcd first creates the directory member/snap. This function creates a regular file with that name, so etcd fails.
 func Guard(dataDir string) error {
-	f, err := os.OpenFile(etcdGuard.In(dataDir), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	f, err := owner.OpenFile(etcdGuard.In(dataDir), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}

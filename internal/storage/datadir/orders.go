@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -149,7 +150,7 @@ func (o Order) exchange(ctx context.Context, dataDir string) (string, error) {
 // writeWhole makes a file appear with all of its text.
 func writeWhole(path, text string) error {
 	draft := fmt.Sprintf("%s.%d", path, os.Getpid())
-	err := os.WriteFile(draft, []byte(text), 0o644) // the server may be another user. The directory keeps others out
+	err := owner.WriteFile(draft, []byte(text), 0o644) // the server may be another user. The directory keeps others out
 	if err == nil {
 		err = disk.RenameFile(draft, path)
 	}
@@ -193,7 +194,7 @@ func AnswerOrder(dataDir string, refusal error) error {
 	if refusal != nil {
 		text = refusal.Error()
 	}
-	return os.WriteFile(orderPath(dataDir, answerName), []byte(text+"\n"), 0o600)
+	return owner.WriteFile(orderPath(dataDir, answerName), []byte(text+"\n"), 0o600)
 }
 
 // AnswerPreview tells the command why its order would be refused, or else the state of the data at stake.

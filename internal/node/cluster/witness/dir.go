@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -122,7 +123,7 @@ func (d *Dir) create(ctx context.Context, name string, data []byte) error {
 }
 
 func writeDraft(path string, data []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	f, err := owner.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if err != nil {
 		return err
 	}
@@ -299,7 +300,7 @@ func accessOf(dir string) (access, error) {
 // mkdir creates a durable directory with this access. It also finishes one that exists, because its creator may have died.
 func (a access) mkdir(dir string) error {
 	mode := a.mode | 0o700
-	if err := os.Mkdir(dir, mode.Perm()); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := owner.Mkdir(dir, mode.Perm()); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	// Open the directory, so that the changes follow no link. They fail for another user's directory, and on shares without owners.
