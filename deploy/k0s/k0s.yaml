@@ -9,6 +9,6 @@ spec:
       externalCluster:
         endpoints: ["https://127.0.0.1:2379"]
         etcdPrefix: /registry
-        caFile: /etc/keelson/pki/ca.crt
-        clientCertFile: /etc/keelson/pki/client.crt
-        clientKeyFile: /etc/keelson/pki/client.key
+        caFile: /etc/k0s/keelson/ca.crt
+        clientCertFile: /etc/k0s/keelson/client.crt
+        clientKeyFile: /etc/k0s/keelson/client.key

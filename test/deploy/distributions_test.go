@@ -44,7 +44,7 @@ func checkRestoreSource(t *testing.T, page, backup string) {
 // TestDistributionPages checks that the recipes show the files of deploy/ as they are.
 func TestDistributionPages(t *testing.T) {
 	for _, name := range []string{
-		"kubeadm/patches/etcd-keelson.yaml", "k3s/config.yaml", "k3s/single-server.yaml", "k3s/keelson.env", "k0s/k0s.yaml", "talos/keelson.yaml",
+		"kubeadm/patches/etcd-keelson.yaml", "k3s/config.yaml", "k3s/single-server.yaml", "k0s/k0s.yaml", "talos/keelson.yaml",
 	} {
 		page, _, _ := strings.Cut(name, "/")
 		if want := withoutComments(t, name); !strings.Contains(setUpPage(t, page), want) {
@@ -77,38 +77,38 @@ func TestDistributionKubeadm(t *testing.T) {
 	checkRestoreSource(t, "kubeadm", opts.BackupDir)
 }
 
-// TestDistributionService checks that the service for k3s and k0s demands certificates, and may write its backup.
-func TestDistributionService(t *testing.T) {
-	opts := load(t, config.Input{Environ: strings.Fields("ETCD_NAME=node1 " + withoutComments(t, "k3s/keelson.env"))})
-	url := opts.ListenClientURLs.String()
-	if strings.Contains(url, "http://") || !opts.ClientTLS.ClientCertAuth {
-		t.Errorf("%s lets in clients without a certificate", url)
-	}
+// TestDistributionClients checks that k3s and k0s read the files that their recipes issue.
+func TestDistributionClients(t *testing.T) {
 	for _, name := range []string{"k3s/config.yaml", "k0s/k0s.yaml"} {
-		for _, want := range []string{`"` + url + `"`, ": " + opts.ClientTLS.TrustedCAFile + "\n"} {
-			if !strings.Contains(withoutComments(t, name), want) {
-				t.Errorf("%s lacks %q", name, want)
+		out := regexp.MustCompile(`keelson cert issue \w+ --out ([\w/]+)`).FindStringSubmatch(setUpPage(t, path.Dir(name)))
+		for _, file := range []string{"ca.crt", "client.crt", "client.key"} {
+			if out == nil || !strings.Contains(withoutComments(t, name), ": "+out[1]+"/"+file+"\n") {
+				t.Errorf("%s does not read %s from the directory of %q", name, file, out)
 			}
 		}
-		checkRestoreSource(t, path.Dir(name), opts.BackupDir)
 	}
 }
 
-// TestRecipeSettings checks that each recipe for systemd has TLS, and a backup that expires and notices a missing mount.
-func TestRecipeSettings(t *testing.T) {
-	variable := regexp.MustCompile(`(?m)^(ETCD|KEELSON)_\w+=[^"\n]*`)
-	expand := strings.NewReplacer("$ADDRESS", "10.0.0.1", "$ip", "10.0.0.1")
-	for _, page := range []string{"systemd", "two-machines", "postgres", "k3s"} {
-		t.Run(page, func(t *testing.T) {
-			opts := load(t, config.Input{Environ: variable.FindAllString("ETCD_NAME=a\n"+expand.Replace(setUpPage(t, page)), -1)})
-			if !opts.ClientTLS.ClientCertAuth || opts.BackupContinuous == 0 || opts.BackupKeepFor == 0 {
-				t.Errorf("got %+v, want client certificates, and a continuous backup that expires", opts)
-			}
-			if path.Dir(path.Dir(opts.BackupDir)) != "/var/backups/keelson" {
-				t.Errorf("the backup is in %s, want it two levels below the mount", opts.BackupDir)
-			}
-			checkRestoreSource(t, page, opts.BackupDir)
-		})
+// TestRecipesUseInit checks that each recipe for systemd has a backup that notices a missing mount, and needs no work on files.
+func TestRecipesUseInit(t *testing.T) {
+	setUp := regexp.MustCompile(`keelson init .*--backup-to (s3://|/var/backups/keelson/\w+/\w+\s)`)
+	for _, page := range []string{"systemd", "two-machines", "cluster", "postgres", "k3s", "k0s"} {
+		text := setUpPage(t, page)
+		if !setUp.MatchString(text) {
+			t.Errorf("%s.md has no keelson init with a bucket, or with a backup two levels below the mount", page)
+		}
+		if strings.Contains(text, "openssl") || strings.Contains(text, "chown") {
+			t.Errorf("%s.md has openssl or chown", page)
+		}
+	}
+}
+
+// TestSettingsByHand checks that the server accepts the variables of that page.
+func TestSettingsByHand(t *testing.T) {
+	variables := regexp.MustCompile(`(?m)^(ETCD|KEELSON)_\w+=.*`).FindAllString(read(t, "../docs/advanced/by-hand.md"), -1)
+	opts := load(t, config.Input{Environ: variables})
+	if !opts.ClientTLS.ClientCertAuth || opts.PeerTLS.TrustedCAFile == opts.ClientTLS.TrustedCAFile || opts.BackupContinuous == 0 || opts.BackupKeepFor == 0 {
+		t.Errorf("got %+v, want client certificates, a CA for the peers, and a continuous backup that expires", opts)
 	}
 }
 

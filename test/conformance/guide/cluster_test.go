@@ -15,10 +15,10 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// TestCluster runs the code block of docs/set-up/cluster.md that starts three members on one machine. All three must serve.
+// TestCluster runs the code block of docs/advanced/by-hand.md that starts three members on one machine. All three must serve.
 func TestCluster(t *testing.T) {
 	bin := filepath.Dir(launch.Binary(t, "keelson"))
-	all := blocks(t, "../../../docs/set-up/cluster.md")
+	all := blocks(t, "../../../docs/advanced/by-hand.md")
 	if len(all) != 1 {
 		t.Fatalf("the page has %d blocks to run, want 1", len(all))
 	}

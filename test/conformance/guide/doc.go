@@ -2,6 +2,6 @@
 //
 //   - docs/start.md
 //   - docs/advanced/etcd-tools.md, on servers with the certificates and flags that kubeadm gives etcd
-//   - docs/set-up/cluster.md
+//   - docs/advanced/by-hand.md
 //   - docs/every-day/backups.md and docs/every-day/undo.md
 package guide
