@@ -22,6 +22,8 @@ type Destination struct {
 	Logger   *slog.Logger
 	// AtStart is set by the server itself. Its directories then need not be empty: it is enough that they hold no store.
 	AtStart bool
+
+	old *Aside // set by Replace and Vacate
 }
 
 // ErrHasData means that a store has appeared since Destination.HasData said no.
@@ -60,6 +62,9 @@ func (t *target) noStore() error {
 }
 
 func (s Destination) lock(opts *config.Options) (*lockedDirs, error) {
+	if s.old != nil {
+		return lockChecked(opts, func(*target) error { return nil })
+	}
 	if !s.AtStart {
 		return lockVacant(opts)
 	}

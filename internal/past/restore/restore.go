@@ -254,10 +254,19 @@ func (s Destination) write(ctx context.Context, r *restoration) error {
 		if err := m.write(ctx, fill); err != nil {
 			return err
 		}
-		if err := writePendingLineage(work.DataDir, r.pending); err != nil || !r.Alone {
+		if err := writePendingLineage(work.DataDir, r.pending); err != nil {
 			return err
 		}
-		return datadir.WriteFile(datadir.Alone.In(work.DataDir), []byte("This member was restored with --alone, and serves without its peers.\n"))
+		if r.Alone {
+			const note = "This member was restored with --alone, and serves without its peers.\n"
+			if err := datadir.WriteFile(datadir.Alone.In(work.DataDir), []byte(note)); err != nil {
+				return err
+			}
+		}
+		if s.old != nil {
+			return s.setAside()
+		}
+		return nil
 	})
 }
 
