@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
@@ -24,10 +25,12 @@ var Restore = &command.Command{
 	Brief:   "make a store from a backup",
 	Summary: "Make a server's data from a backup or a snapshot.",
 	Examples: [2]string{
-		"keelson restore --from s3://backups/shop --to 14:02 --dry-run",
+		"keelson restore --local --to 14:02 --dry-run",
 		"keelson restore --from /mnt/backups --data-dir /var/lib/keelson",
 	},
 	Usage: []string{
+		"--local [--to MOMENT] [--from SOURCE] [--yes] [flags]",
+		"--local --rejoin [--yes]",
 		"--from SOURCE --data-dir DIR [--to MOMENT] [flags]",
 		"--from SOURCE --datastore URL [--to MOMENT] [flags]",
 	},
@@ -48,7 +51,12 @@ terminal it exits with 1. --to or --timeline accepts that loss.
 For a cluster, restore one member first. The command prints the flags for the others. With --peers, restore only the first
 peer, which serves once all have joined. If a machine is lost, give --alone on any one peer: it serves at once.
 Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.
---local takes only the backup of a running server: use it with --dry-run, or with another --data-dir for a copy.`,
+
+--local restores the server that is installed on this machine, and --dir the one in a directory. Its settings say where the
+backup, the keys and the data are. The command shows its plan, and asks. It then saves a snapshot of the running server,
+stops the service, restores, sets the old data aside, and starts the service. With --dir you stop and start the server.
+In a cluster, stop the other members first, restore any one, and then run --rejoin on each of the others.
+With --data-dir or --datastore, --local takes only the backup's settings, and makes a copy.`,
 	MaxArgs:   command.AnyNumber,
 	Synonyms:  []string{"backup restore"},
 	NewRunner: func() command.Runner { return new(restoreCommand) },
@@ -61,6 +69,9 @@ type restoreCommand struct {
 	dryRun  bool
 	others  []string // the names of the other members
 	peers   string   // all of --peers; see keepOwnPeer
+	dir     string
+	yes     bool
+	rejoins bool
 }
 
 func (c *restoreCommand) Define(f *command.Flags) {
@@ -71,16 +82,32 @@ func (c *restoreCommand) Define(f *command.Flags) {
 	f.Output("one object")
 	c.source.Define(f)
 	flaggroup.DefineDestination(f, &c.opts)
+	f.Under("Flags on the machine of a server", func() {
+		installed.DefineDir(f, &c.dir)
+		f.Own("--yes", "with --local or --dir: do not ask", &c.yes)
+		f.Own("--rejoin", "with --local or --dir: restore nothing, but set the data aside, and join the member that was restored", &c.rejoins)
+	})
 }
 
 func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []string) error {
 	if len(args) > 0 {
 		return command.UsageError("unexpected argument %q: give the backup as --from, a moment as --to, and the new store as --data-dir", args[0])
 	}
-	if !c.dryRun {
-		if err := flaggroup.RefuseRunning(p.Flags); err != nil {
-			return err
-		}
+	in, err := c.chooseInstallation(ctx, p)
+	switch {
+	case err != nil:
+	case in == nil && !c.dryRun:
+		err = flaggroup.RefuseRunning(p.Flags)
+	case in == nil:
+	case c.rejoins:
+		return c.rejoin(ctx, in)
+	case isCopy(p.Flags):
+		_, err = c.source.UseSettings(&in.opts, in.getenv)
+	default:
+		return c.replace(ctx, in)
+	}
+	if err != nil {
+		return err
 	}
 	r := &c.request
 	o, err := c.source.Options(r.At)
@@ -100,7 +127,7 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 	}
 	result, err := restoreTo(ctx, p, &c.opts, *r)
 	if source.PassesOver(err) {
-		r.At.Timeline = p.Ask(ctx, printable.Escape(err.Error())+".\nType the timeline to restore, or nothing to stop: ")
+		r.At.Timeline = askTimeline(ctx, p, err)
 		if r.At.Timeline != "" {
 			result, err = restoreTo(ctx, p, &c.opts, *r)
 		}
@@ -109,6 +136,11 @@ func (c *restoreCommand) Run(ctx context.Context, p *command.Program, args []str
 		return err
 	}
 	return p.Result(restoredAsJSON(r.From, result), c.report(result))
+}
+
+// askTimeline is called with an error for which source.PassesOver holds.
+func askTimeline(ctx context.Context, p *command.Program, err error) string {
+	return p.Ask(ctx, printable.Escape(err.Error())+".\nType the timeline to restore, or nothing to stop: ")
 }
 
 func (c *restoreCommand) check(f *command.Flags) (err error) {
@@ -175,31 +207,49 @@ func (c *restoreCommand) announce(p *command.Program, s *source.State) {
 }
 
 func (c *restoreCommand) preview(ctx context.Context, p *command.Program) error {
-	from := c.request.From
 	r, err := restore.Preview(ctx, c.request)
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf("This would restore %s of the %s %s: %s, %s.\n%s\nThe new store would be at revision %d.\n", display.Point(r.At),
+	var obstacle error
+	if isCopy(p.Flags) {
+		obstacle = destinationOf(&c.opts).CheckVacant(ctx)
+	}
+	return c.showPreview(p, r, obstacle)
+}
+
+func (c *restoreCommand) describePreview(r restore.Result) string {
+	from := c.request.From
+	return fmt.Sprintf("This would restore %s of the %s %s: %s, %s.\n%s\nThe new store would be at revision %d.\n", display.Point(r.At),
 		from.Noun, printable.Name(from.Name), units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"), display.DescribeAge(r.At.Time), r.Revision)
-	j := restoredAsJSON(from, r)
+}
+
+// showPreview prints the result of --dry-run. obstacle may be nil.
+func (c *restoreCommand) showPreview(p *command.Program, r restore.Result, obstacle error) error {
+	text := c.describePreview(r)
+	j := restoredAsJSON(c.request.From, r)
 	j.Changed = false
-	if p.Flags.FirstGiven("data-dir", "datastore") != "" {
-		if err := destinationOf(&c.opts).CheckVacant(ctx); err != nil {
-			j.Obstacle = err.Error()
-			text += "The restore would be refused now: " + j.Obstacle + ".\n"
+	if obstacle != nil {
+		j.Obstacle = obstacle.Error()
+		text += "The restore would be refused now: " + j.Obstacle + "\n"
+		if !strings.Contains(j.Obstacle, "\n") { // otherwise it ends with a command
+			text = strings.TrimSuffix(text, "\n") + ".\n"
 		}
 	}
 	return p.Result(j, text+"Nothing was changed.")
+}
+
+func describeRestored(r restore.Result, from *source.Source, to *config.Options) string {
+	return fmt.Sprintf("Restored %s to %s: %s, %s. All was read back and is equal to the %s.\n%s\n",
+		display.Point(r.At), describeDestination(to), units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"), from.Noun, display.DescribeAge(r.At.Time)) +
+		fmt.Sprintf("The new store is at revision %d, and compacted there. So clients that watched list again.\n", r.Revision)
 }
 
 // report says what was restored, and gives the user's next steps.
 func (c *restoreCommand) report(r restore.Result) string {
 	var b strings.Builder
 	from := c.request.From
-	fmt.Fprintf(&b, "Restored %s to %s: %s, %s. All was read back and is equal to the %s.\n%s\n",
-		display.Point(r.At), describeDestination(&c.opts), units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"), from.Noun, display.DescribeAge(r.At.Time))
-	fmt.Fprintf(&b, "The new store is at revision %d, and compacted there. So clients that watched list again.\n", r.Revision)
+	b.WriteString(describeRestored(r, from, &c.opts))
 	moment := fmt.Sprintf("--backup-store=%s --timeline=%s --to=%d", r.Store, r.Timeline, r.At.Revision)
 	if r.Timeline == "" {
 		moment = condition.Command("--from=" + from.Name)

@@ -42,6 +42,11 @@ func (s surveyor) ask(ctx context.Context, all selfmanage.Peers, own *peerspb.St
 	return answers
 }
 
+// Survey asks all the servers, for a caller that is not one of them.
+func Survey(ctx context.Context, dialing peer.Dialing, all selfmanage.Peers) selfmanage.Survey {
+	return surveyor{dialing: dialing, request: new(peerspb.HelloRequest)}.ask(ctx, all, new(peerspb.State))
+}
+
 var errNoPeersFlag = errors.New("it runs without --peers")
 
 // hello calls one server. Each call has a connection of its own, and so resolves the name anew.

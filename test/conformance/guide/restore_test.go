@@ -25,7 +25,8 @@ func TestRestoresSaveFirst(t *testing.T) {
 	for _, page := range []string{"emergencies/data-lost", "set-up/kubeadm", "set-up/k3s", "set-up/k0s", "set-up/systemd", "set-up/two-machines"} {
 		_, section, _ := strings.Cut(read(t, root+"/docs/"+page+".md"), "\n## Restore\n")
 		stop := stopsClients.FindStringIndex(section)
-		if stop == nil || !strings.Contains(section[:stop[0]], "keelson snapshot save --local --lost-quorum") {
+		byItself := strings.Contains(section, "keelson restore --local") // it saves the snapshot before it stops the server
+		if stop == nil || !byItself && !strings.Contains(section[:stop[0]], "keelson snapshot save --local --lost-quorum") {
 			t.Errorf("%s: the restore does not save a snapshot, and then stop kube-apiserver", page)
 		}
 	}

@@ -1,0 +1,258 @@
+package pastcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/cli/local"
+	"github.com/keelson-io/keelson/internal/datastore"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/server/config"
+)
+
+// installation is the installed server on which "restore --local" works.
+type installation struct {
+	*installed.Place
+	p      *command.Program
+	opts   config.Options
+	getenv func(string) string // the server's variables
+	// running is the server's process when the command began, or nil. active is set if systemd then ran the service, or tried to.
+	running *local.Server
+	active  bool
+	// foreign is set if another server runs on this machine, and this one does not.
+	foreign bool
+	// label is part of the names of what the command keeps.
+	label string
+}
+
+const labelPrefix = "before-restore-"
+
+func findInstallation(ctx context.Context, p *command.Program, dir string) (_ *installation, err error) {
+	in := &installation{p: p, getenv: p.Getenv, label: labelPrefix + p.Machine.Now().UTC().Format("20060102-150405")}
+	if in.Place, err = installed.At(p, dir); err != nil {
+		return nil, err
+	}
+	if in.opts, err = in.Options(); err != nil {
+		return nil, err
+	}
+	if in.UnderSystemd {
+		launch, err := in.Launch()
+		if err != nil {
+			return nil, err
+		}
+		in.getenv = launch.Getenv
+	}
+	if in.active, err = in.Active(ctx); err != nil {
+		return nil, err
+	}
+	in.running, in.foreign, err = in.search()
+	return in, err
+}
+
+// search returns the process that uses the store of the settings, or nil. It then reports whether other servers run.
+func (in *installation) search() (_ *local.Server, others bool, _ error) {
+	if in.p.Proc == "" {
+		return nil, false, nil
+	}
+	m, err := local.Search(in.p.Proc)
+	if err != nil {
+		return nil, false, err
+	}
+	o := &in.opts
+	for _, s := range m.Servers {
+		switch its := s.Settings; {
+		case its == nil:
+		case o.Datastore == "" && its.DataDir == restore.Absolute(o.DataDir),
+			its.Database != nil && its.Database.URL == datastore.PublicURL(o.Datastore) && its.Database.Name == o.DatastoreName && s.Name == o.Name:
+			return s, false, nil
+		}
+	}
+	return nil, len(m.Servers) > 0, nil
+}
+
+// checkPaths refuses a relative path, whose meaning depends on the directory in which the server is started.
+func (in *installation) checkPaths() error {
+	o := &in.opts
+	paths := [][2]string{{"backup-to", o.BackupDir}}
+	if o.Datastore == "" {
+		paths = append(paths, [2]string{"data-dir", o.DataDir}, [2]string{"wal-dir", o.WALDir})
+	}
+	for _, p := range paths {
+		if p[1] != "" && !filepath.IsAbs(p[1]) {
+			return fmt.Errorf("the server's %s is the relative path %s: make it absolute in %s", p[0], p[1], cmp.Or(o.ConfigFile, in.EnvFile))
+		}
+	}
+	return nil
+}
+
+// command returns a command line that works on this installation.
+func (in *installation) command(words ...string) string {
+	flag := "--local"
+	if !in.UnderSystemd {
+		flag = "--dir=" + in.StateDir
+	}
+	return condition.Command(append([]string{"keelson", "restore", flag}, words...)...)
+}
+
+// confirm asks the user, unless --yes has answered.
+func (c *restoreCommand) confirm(ctx context.Context, p *command.Program) error {
+	switch {
+	case c.yes:
+		return nil
+	case !command.IsTerminal(p.Stdin) || !command.IsTerminal(p.Stderr):
+		return errors.New("nothing was changed, because there is no terminal to ask on: give --yes")
+	}
+	if answer := strings.ToLower(p.Ask(ctx, "Go on? Type yes: ")); answer != "yes" && answer != "y" {
+		return errors.New("nothing was changed")
+	}
+	return nil
+}
+
+// stop stops the service, and fails if the server still runs then. An interruption does not end the wait: the caller must know the state.
+func (in *installation) stop(ctx context.Context) error {
+	if in.UnderSystemd {
+		in.p.Note("Stopping keelson.service.")
+		if err := in.Stop(context.WithoutCancel(ctx)); err != nil {
+			return fmt.Errorf("%w. The data were not changed", err)
+		}
+	}
+	s, _, err := in.search()
+	if s != nil {
+		return fmt.Errorf("%v still runs. Stop it, and run the command again. Its data were not changed", s)
+	}
+	return err
+}
+
+// makeDirs creates the missing directories for the server's user. Their parents may be root's, and then pass on no owner.
+func (in *installation) makeDirs() error {
+	uid, gid, err := in.Owner()
+	if err != nil {
+		return err
+	}
+	for _, dir := range []string{in.StateDir, in.opts.DataDir, in.opts.WALDir} {
+		if _, err := os.Lstat(dir); dir == "" || err == nil {
+			continue
+		}
+		err := errors.Join(os.MkdirAll(filepath.Dir(filepath.Clean(dir)), 0o755), os.Mkdir(dir, 0o700))
+		if err == nil && os.Geteuid() == 0 {
+			err = os.Lchown(dir, uid, gid)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// giveUp is called after a failure that followed the stop. It starts the service again if the old data are in place, and says so.
+func (in *installation) giveUp(ctx context.Context, cause error) error {
+	ctx = context.WithoutCancel(ctx)
+	if errors.Is(cause, restore.ErrUnsynced) || errors.Is(cause, restore.ErrDisplaced) {
+		return fmt.Errorf("%w\nThe server is stopped. Do not start it as it is. You can run the command again", cause)
+	}
+	has, err := destinationOf(&in.opts).HasData(ctx)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w\nThe server is stopped, and its data were not changed. You can run the command again", cause)
+	case !has && in.opts.RestoreIfEmpty:
+		return fmt.Errorf("%w\nThe server is stopped, and has no data. Run the command again: a start, also at a boot, restores the newest moment", cause)
+	case !has:
+		return fmt.Errorf("%w\nThe server is stopped, and has no data. Run the command again: a start, also at a boot, may begin an empty store", cause)
+	case !in.active:
+		return fmt.Errorf("%w\nThe old data are in place, and the server is still stopped. You can run the command again", cause)
+	}
+	if err := in.Resume(ctx); err != nil {
+		return fmt.Errorf("%w\nThe old data are in place, but the service is stopped: %w", cause, err)
+	}
+	return fmt.Errorf("%w\nThe old data are in place, and the service was started on them again. You can run the command again", cause)
+}
+
+const (
+	pollInterval = 100 * time.Millisecond
+	// patience is how long a server may wait for something before the command says so. startLimit is for one that only takes long.
+	patience, startLimit = 5 * time.Second, 10 * time.Minute
+)
+
+// start starts the service, and returns a sentence on its state. With --dir it returns the line that starts the server.
+// It waits until the server serves, unless others must join first.
+func (in *installation) start(ctx context.Context, needsOthers bool) (text string, serves bool, _ error) {
+	if !in.UnderSystemd {
+		return "Start the server:\n  " + in.StartCommand(), false, nil
+	}
+	in.p.Note("Starting keelson.service.")
+	begin := in.Start
+	if in.active {
+		begin = in.Resume
+	}
+	if err := begin(context.WithoutCancel(ctx)); err != nil {
+		return "", false, fmt.Errorf("%w. Then run: %s", err, in.StartCommand())
+	}
+	defer in.p.Progress().Clear()
+	var waitsSince time.Time
+	for began := time.Now(); wait.Sleep(ctx, pollInterval) && time.Since(began) < startLimit; {
+		state, err := in.State(ctx)
+		if err != nil && ctx.Err() == nil {
+			return "", false, err
+		}
+		if state.Failed() || state.Stopped() && time.Since(began) > patience {
+			return "", false, errors.New("the server does not start. See why with: journalctl -u keelson -e")
+		}
+		serves, reason := in.observe(ctx, state)
+		in.p.Progress().Set("waiting for the server")
+		switch {
+		case serves:
+			return "The server serves.", true, nil
+		case reason == "":
+			waitsSince = time.Time{}
+		case waitsSince.IsZero():
+			waitsSince = time.Now()
+		case needsOthers, time.Since(waitsSince) > patience:
+			return "The server runs, and waits: " + printable.Escape(strings.TrimSuffix(reason, ".")) + ".", false, nil
+		}
+	}
+	return "The service was started, and does not serve yet. Watch it with: keelson status --local", false, nil
+}
+
+// observe reports whether the server serves. Otherwise it returns what the server waits for, if that is known.
+func (in *installation) observe(ctx context.Context, state installed.State) (serves bool, reason string) {
+	s, _, _ := in.search() // the next round tries again
+	switch {
+	case s == nil:
+		return state.Active == "active" && in.p.Proc == "", ""
+	case s.Waits():
+		return false, s.Reason
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	conn, status, err := flaggroup.ConnectTo(ctx, in.p, s)
+	if err != nil { // the command may only lack a login. Without peers, systemd knows
+		return state.Active == "active" && in.opts.Peers == "", cmp.Or(state.Status, "it does not answer yet")
+	}
+	defer conn.Close()
+	if in.opts.Peers != "" && status.Leader != 0 {
+		size, err := sizepb.NewMembershipClient(conn).Size(ctx, new(sizepb.SizeRequest))
+		if code := grpcstatus.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+			return false, "it has no quorum yet"
+		}
+		if size.GetFounding() {
+			return false, fmt.Sprintf("the cluster has %d of its %d members, and serves once all have joined", size.Voters, size.Wanted)
+		}
+	}
+	return status.Leader != 0, "it has no leader yet"
+}

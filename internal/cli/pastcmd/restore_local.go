@@ -1,0 +1,396 @@
+package pastcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/keelson-io/keelson/drivers/postgres"
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
+	"github.com/keelson-io/keelson/internal/cli/flaggroup"
+	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/nameplate"
+	"github.com/keelson-io/keelson/server"
+)
+
+// "restore --local" replaces the store of the installed server. These rules hold:
+//
+//  1. Nothing changes before the source is checked, the plan is shown, and the user has agreed.
+//  2. Nothing is deleted. A server that serves gives a snapshot before it stops, and the old store is set aside.
+//  3. The old store stays in place until the new one is verified. After a failure the service runs only if it has its old data.
+//  4. A named moment is the one that was shown. The newest moment includes what the server adds to its backup when it stops.
+//  5. The new revision lies above those of the old store, of the saved snapshots, and of the server's backup, as far as they can be read.
+
+// memberFlags describe the new store. For the installed server its settings do that.
+var memberFlags = []string{
+	"name", "peers", "wal-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls", "datastore-name", "datastore-password-file",
+}
+
+func isCopy(f *command.Flags) bool { return f.FirstGiven("data-dir", "datastore") != "" }
+
+// chooseInstallation returns nil if the command has no use for installed settings. --local then stands for the server that runs.
+func (c *restoreCommand) chooseInstallation(ctx context.Context, p *command.Program) (*installation, error) {
+	f := p.Flags
+	switch {
+	case c.rejoins && (isCopy(f) || c.dir == "" && !flaggroup.Local(f)):
+		return nil, command.UsageError("--rejoin is for the installed server: give --local or --dir, and neither --data-dir nor --datastore")
+	case c.dir == "" && !flaggroup.Local(f):
+		return nil, nil
+	}
+	in, err := findInstallation(ctx, p, c.dir)
+	member := f.FirstGiven(memberFlags...)
+	if c.dir == "" && !c.rejoins {
+		switch {
+		case errors.Is(err, installed.ErrNotInstalled), errors.Is(err, installed.ErrNoSettings):
+			return nil, nil
+		case err != nil && (c.dryRun || isCopy(f)): // the server's own user may not read the settings
+			p.Note(fmt.Sprintf("Going on without the installed settings: %v.", err))
+			return nil, nil
+		case err == nil && (in.foreign || isCopy(f) && in.running != nil || c.dryRun && !isCopy(f) && member != ""):
+			return nil, nil
+		}
+	}
+	if err == nil && member != "" && !isCopy(f) {
+		return nil, command.UsageError("the installed settings describe the server: remove --%s, or give --data-dir for a copy", member)
+	}
+	return in, err
+}
+
+// replacement is one run of "restore --local".
+type replacement struct {
+	*restoreCommand
+	in          *installation
+	own, others selfmanage.Peers
+	from        source.Options
+	ownBackup   bool // the source is the server's --backup-to
+	guessed     bool // the running server has named the store, though the place has several
+	present     restore.Present
+	shown       restore.Result
+}
+
+func (c *restoreCommand) replace(ctx context.Context, in *installation) (err error) {
+	r := &replacement{restoreCommand: c, in: in}
+	p := in.p
+	if err := r.findSource(ctx); err != nil {
+		return err
+	}
+	defer func() { c.request.From.Close() }()
+	if err := r.plan(ctx); err != nil {
+		return err
+	}
+	obstacle := r.obstacle(ctx)
+	if c.dryRun {
+		if obstacle == nil {
+			p.Note(r.describePlan()...)
+		}
+		return c.showPreview(p, r.shown, obstacle)
+	}
+	if obstacle != nil {
+		return obstacle
+	}
+	p.Note(strings.Split(strings.TrimSpace(c.describePreview(r.shown)), "\n")...)
+	p.Note(r.describePlan()...)
+	if err := c.confirm(ctx, p); err != nil {
+		return err
+	}
+	saved, err := in.rescue(ctx)
+	if err != nil {
+		return err
+	}
+	if !in.UnderSystemd && in.running != nil {
+		return r.askToStop()
+	}
+	if err := in.stop(ctx); err != nil {
+		return err
+	}
+	old := restore.Aside{Label: in.label}
+	result, err := r.restore(ctx, &old)
+	if err != nil {
+		return in.giveUp(ctx, err)
+	}
+	state, serves, err := in.start(ctx, len(r.others) > 0 && !c.request.Alone)
+	j := replacedJSON{restoredAsJSON(c.request.From, result), saved.path, old.Dirs, serves}
+	return errors.Join(p.Result(j, r.report(result, saved, old)+state), err)
+}
+
+type replacedJSON struct {
+	restoredJSON
+	Snapshot string   `json:"saved_snapshot,omitempty"`
+	OldData  []string `json:"old_data,omitempty"`
+	Serves   bool     `json:"serves"`
+}
+
+func (r *replacement) findSource(ctx context.Context) (err error) {
+	in := r.in
+	if r.own, r.others, err = in.peers(); err != nil {
+		return err
+	}
+	if r.request.Alone && len(r.own) == 0 {
+		return command.UsageError("--alone is for members that manage themselves, and the settings have no peers")
+	}
+	if err := flaggroup.CheckNewRevision(in.p.Flags, r.request.Revision); err != nil {
+		return err
+	}
+	settings := in.opts
+	if s := in.running; s != nil && s.Settings.Backup.Store != "" {
+		settings.BackupStore = s.Settings.Backup.Store
+		r.guessed = r.source.Store == "" && in.opts.BackupStore == "" &&
+			slices.ContainsFunc(s.Conditions, func(c nameplate.Condition) bool { return c.Name == string(condition.SeveralStores) })
+	}
+	if r.ownBackup, err = r.source.UseSettings(&settings, in.getenv); err != nil {
+		return err
+	}
+	if r.from, err = r.source.Options(r.request.At); err != nil {
+		return err
+	}
+	r.from.Neighbours = true
+	r.request.From, err = flaggroup.FindSource(ctx, in.p, r.from)
+	return err
+}
+
+// plan checks the source, and sets what the user is shown.
+func (r *replacement) plan(ctx context.Context) (err error) {
+	p := r.in.p
+	if r.present, err = r.in.look(ctx); err != nil {
+		p.Note(fmt.Sprintf("The server's present revision is unknown: %v.", err))
+	}
+	r.request.Seen = max(r.present.Revision, r.in.newestRescued().revision, r.reachedInBackup(ctx))
+	r.request.AcceptLoss = p.Flags.Given("to")
+	preview := r.request
+	preview.Opened = func(s *source.State) { p.Note(s.Notes...) }
+	r.shown, err = restore.Preview(ctx, preview)
+	if source.PassesOver(err) && !r.dryRun && !r.yes {
+		if r.request.At.Timeline = askTimeline(ctx, p, err); r.request.At.Timeline != "" {
+			preview.At = r.request.At
+			r.shown, err = restore.Preview(ctx, preview)
+		}
+	}
+	return err
+}
+
+// reachedInBackup returns the highest revision in the server's backup, if the source is another. That backup may be what was lost.
+func (r *replacement) reachedInBackup(ctx context.Context) (reached int64) {
+	o := &r.in.opts
+	name := flaggroup.BackupPlace(o)
+	if r.ownBackup || name == "" {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	place, err := source.OpenPlace(source.Options{Name: name, S3: server.BackupS3(*o, r.in.getenv), Machine: o.Machine})
+	var listed *archive.Catalog
+	if err == nil {
+		listed, err = archive.List(ctx, place)
+	}
+	if err == nil {
+		reached, err = source.ReachedIn(ctx, listed)
+	}
+	if err != nil {
+		r.in.p.Note(fmt.Sprintf("The server's backups in %s may have higher revisions, and cannot be listed: %v.", name, err))
+	}
+	return reached
+}
+
+// obstacle returns why the server cannot be restored now, or nil.
+func (r *replacement) obstacle(ctx context.Context) error {
+	in, o := r.in, &r.in.opts
+	if err := in.checkPaths(); err != nil {
+		return err
+	}
+	if r.guessed && r.ownBackup {
+		return fmt.Errorf("the backup has several stores, and the server may have begun the store %s empty. "+
+			"Choose one from 'keelson backup list --local', and give it as --backup-store", r.shown.Store)
+	}
+	if o.Datastore != "" {
+		err := destinationOf(o).CheckVacant(ctx)
+		if errors.Is(err, postgres.ErrExists) {
+			err = fmt.Errorf("the database has the schema %s, which is never overwritten.\n"+
+				"  1. Save what it has: keelson snapshot save --local --lost-quorum FILE\n  2. Stop every server that uses it.\n"+
+				"  3. In the database, run: ALTER SCHEMA %q RENAME TO %q\n  4. Run this command again, and then start the other servers",
+				o.DatastoreName, o.DatastoreName, "old_"+strings.ReplaceAll(strings.TrimPrefix(in.label, labelPrefix), "-", "_"))
+		}
+		return err
+	}
+	founders, _ := o.Others() // with discovery there is no list
+	if o.Peers == "" && (len(founders) > 0 || o.Discovers() || r.present.Members > 1) {
+		flags := slices.Concat([]string{"keelson", "restore"}, restore.SourceFlags(o), restore.DataFlags(o), []string{"--name=" + o.Name,
+			"--initial-advertise-peer-urls=" + o.AdvertisePeerURLs.String(), "--initial-cluster=ALL_MEMBERS", "--initial-cluster-token=NEW_TOKEN"})
+		if !r.ownBackup {
+			flags = slices.Replace(flags, 2, 2+len(restore.SourceFlags(o)), "--from="+r.from.Name)
+		}
+		return fmt.Errorf("this cluster's members do not manage themselves, so each is restored by hand.\n"+
+			"  1. Stop all servers, and move their data away.\n  2. Run here: %s\n"+
+			"  3. Repeat that on each member, with the flags that it prints. Then start all servers", condition.Command(flags...))
+	}
+	return in.checkOthersStopped(ctx, r.others)
+}
+
+// steps lists what will be done to the server. from is "" if nothing is restored.
+func (in *installation) steps(from string) []string {
+	lines := []string{"The steps:"}
+	add := func(due bool, text string) {
+		if due {
+			lines = append(lines, fmt.Sprintf("  %d. %s.", len(lines), text))
+		}
+	}
+	byHand := !in.UnderSystemd && in.running != nil
+	add(in.serves(), "Save a snapshot of the running server beside "+in.rescueStem())
+	add(in.active, "Stop keelson.service")
+	add(byHand, "End here, so that you can stop the server and run the command again")
+	add(from != "", "Restore "+from+" to "+describeDestination(&in.opts))
+	add(in.opts.Datastore == "", "Set the old data of "+in.opts.DataDir+" aside, if there are any")
+	add(in.active, "Start keelson.service")
+	add(in.UnderSystemd && !in.active, "Enable and start keelson.service")
+	return lines
+}
+
+func (r *replacement) describePlan() []string {
+	lines := r.in.steps(r.request.From.Name)
+	if newest := r.request.At.Revision == 0 && r.request.At.Time.IsZero(); r.present.Revision > r.shown.At.Revision {
+		line := fmt.Sprintf("The server's own data are newer: they reach revision %d.", r.present.Revision)
+		if newest && r.in.serves() && r.ownBackup && r.in.opts.BackupContinuous != 0 {
+			line += " Writes that it adds to the backup when it stops are restored too."
+		}
+		lines = append(lines, line)
+	}
+	if text := r.describeNewer(r.shown); text != "" {
+		lines = append(lines, strings.Split(text, "\n")...)
+	}
+	if len(r.others) > 0 {
+		lines = append(lines, fmt.Sprintf("Afterwards %s must give up their data, with: %s", namesOf(r.others), r.in.rejoinCommand()))
+	}
+	if r.in.opts.Datastore != "" {
+		lines = append(lines, "Stop all other servers of this database first.")
+	}
+	return append(lines, "Stop every kube-apiserver and other client first.")
+}
+
+// describeNewer points out a saved snapshot with writes that the restore lacks. It returns "" if there is none.
+func (r *replacement) describeNewer(result restore.Result) string {
+	saved := r.in.newestRescued()
+	if saved.revision <= result.At.Revision {
+		return ""
+	}
+	return fmt.Sprintf("The saved snapshot is newer than the restored revision %d: it reaches revision %d. To restore it instead, run:\n  %s",
+		result.At.Revision, saved.revision, r.in.command("--from="+saved.path))
+}
+
+// askToStop ends a run with --dir while the server runs.
+func (r *replacement) askToStop() error {
+	text := fmt.Sprintf("%v still runs. Stop it, and run the command again", r.in.running)
+	if at := r.request.At.Time; !at.IsZero() {
+		text += ", with --to=" + at.UTC().Format(time.RFC3339Nano) + " for the same moment"
+	}
+	return errors.New(text + ". Its data were not changed")
+}
+
+// restore is called when the server has stopped.
+func (r *replacement) restore(ctx context.Context, old *restore.Aside) (result restore.Result, err error) {
+	in := r.in
+	defer func() {
+		if err != nil && ctx.Err() != nil && !errors.Is(err, restore.ErrUnsynced) && !errors.Is(err, restore.ErrDisplaced) {
+			err = errors.New("interrupted: nothing was restored")
+		}
+	}()
+	if err := errors.Join(in.checkOthersStopped(ctx, r.others), in.makeDirs()); err != nil {
+		return result, err
+	}
+	opts := in.opts
+	opts.Peers = r.own.String() // any peer may get the data
+	to := destinationOf(&opts)
+	if in.running != nil || in.active {
+		last, _ := to.Look(ctx) // damaged data leave the revision that the server has told
+		r.request.Seen = max(r.request.Seen, last.Revision, in.newestRescued().revision)
+	}
+	if err := r.reopen(ctx); err != nil {
+		return result, err
+	}
+	request := r.request
+	if bar := in.p.Progress(); bar.Terminal() {
+		request.Progress = bar.Meter(display.Rows)
+		defer bar.Clear()
+	}
+	in.p.Note("Restoring.")
+	if result, err = to.Replace(ctx, request, old); err != nil {
+		err = fmt.Errorf("restore to %s: %w", describeDestination(&opts), err)
+	}
+	return result, err
+}
+
+// reopen lists a continuous backup again, because a stop adds the last writes to it. It implements rule 4.
+func (r *replacement) reopen(ctx context.Context) error {
+	if r.shown.Timeline == "" {
+		return nil
+	}
+	o := r.from
+	o.Store = r.shown.Store.String()
+	from, err := source.Find(ctx, o)
+	if err != nil {
+		return err
+	}
+	_ = r.request.From.Close() // it was only read
+	r.request.From = from
+	at := &r.request.At
+	if at.Revision == 0 && at.Time.IsZero() {
+		return nil
+	}
+	at.Timeline = r.shown.Timeline
+	if at.Revision != 0 {
+		return nil
+	}
+	state, err := from.Open(ctx, *at)
+	if err != nil {
+		return err
+	}
+	if state.At.Revision != r.shown.At.Revision { // the time lay beyond the end of the backup
+		*at = source.Moment{Revision: r.shown.At.Revision, Timeline: r.shown.Timeline}
+	}
+	return state.Close()
+}
+
+func describeAside(old restore.Aside) string {
+	if len(old.Dirs) == 0 {
+		return ""
+	}
+	return "The old data are in " + printable.Escape(strings.Join(old.Dirs, " and ")) + ". Remove them when you no longer need them.\n"
+}
+
+func (r *replacement) report(result restore.Result, saved rescued, old restore.Aside) string {
+	in := r.in
+	var b strings.Builder
+	b.WriteString(describeRestored(result, r.request.From, &in.opts))
+	if result.Alarms > 0 {
+		fmt.Fprintf(&b, "The old store had %s. The new one has none.\n", units.Count(result.Alarms, "alarm"))
+	}
+	b.WriteString(describeAside(old))
+	if saved.path != "" {
+		b.WriteString("A snapshot of the old server is in " + printable.Escape(saved.path) + ".\n")
+	}
+	if text := r.describeNewer(result); text != "" {
+		b.WriteString(text + "\n")
+	}
+	switch {
+	case in.opts.Datastore != "":
+		b.WriteString("Start the other servers of this database again.\n")
+	case len(r.others) == 0:
+	case r.request.Alone:
+		fmt.Fprintf(&b, "\nThis member serves at once. Its writes are on one disk until another has joined. The old data of %s must not run again. Run there:\n  %s\n",
+			namesOf(r.others), in.rejoinCommand())
+	default:
+		fmt.Fprintf(&b, "\nThis member serves once the others have joined. If a machine is lost, restore again with --alone. When this server runs, run on %s:\n  %s\n",
+			namesOf(r.others), in.rejoinCommand())
+	}
+	b.WriteString("\nKeep every kube-apiserver stopped until the server serves.\n")
+	return b.String()
+}
