@@ -198,6 +198,7 @@ var allowed = map[string]string{
 		internal/past/audit internal/past/heal internal/client/top internal/protocol/usagepb
 		internal/protocol/adminpb internal/node/host/catalogbackup
 		drivers/postgres internal/cli/installed internal/cli/local internal/datastore internal/node/process internal/protocol/peerspb internal/protocol/sizepb
+		internal/service/pki
 		internal/past/proof internal/past/restore internal/past/rewind internal/past/source
 		internal/client/etcdclient migrate server server/config server/history/historypb sqllog/mvcc`,
 	"internal/cli/servecmd": `drivers embed/tracing internal/cli/command internal/cli/display internal/kine/kineserver internal/node/host

@@ -16,7 +16,7 @@ import (
 // wiring lists the files of internal/node and internal/kine that may name config.Options. They wire the parts, or call a package
 // that takes nothing smaller.
 var wiring = map[string]string{
-	"node/process":           "assembly.go assembly_store.go host.go hosting.go past.go process.go proof_settings.go restorer.go settings.go standalone.go tracing.go",
+	"node/process":           "assembly.go assembly_store.go host.go hosting.go past.go process.go proof_settings.go restorer.go settings.go standalone.go survey.go tracing.go",
 	"node/cluster":           "flags.go",
 	"node/cluster/discovery": "options.go",
 	"node/host":              "host.go settings.go",

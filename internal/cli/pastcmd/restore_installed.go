@@ -89,7 +89,7 @@ func (in *installation) search() (_ *local.Server, others bool, _ error) {
 // checkPaths refuses a relative path, whose meaning depends on the directory in which the server is started.
 func (in *installation) checkPaths() error {
 	o := &in.opts
-	paths := [][2]string{{"backup-to", o.BackupDir}}
+	paths := [][2]string{{"backup-to", o.BackupDir}, {"pki-dir", o.PKIDir}}
 	if o.Datastore == "" {
 		paths = append(paths, [2]string{"data-dir", o.DataDir}, [2]string{"wal-dir", o.WALDir})
 	}

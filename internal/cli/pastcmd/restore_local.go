@@ -380,6 +380,9 @@ func (r *replacement) report(result restore.Result, saved rescued, old restore.A
 	if text := r.describeNewer(result); text != "" {
 		b.WriteString(text + "\n")
 	}
+	if in.opts.PKIDir != "" {
+		b.WriteString("All invitations are void. Revocations and evictions that this machine had not heard of may be undone: check with 'keelson cert list'.\n")
+	}
 	switch {
 	case in.opts.Datastore != "":
 		b.WriteString("Start the other servers of this database again.\n")
@@ -387,6 +390,8 @@ func (r *replacement) report(result restore.Result, saved rescued, old restore.A
 	case r.request.Alone:
 		fmt.Fprintf(&b, "\nThis member serves at once. Its writes are on one disk until another has joined. The old data of %s must not run again. Run there:\n  %s\n",
 			namesOf(r.others), in.rejoinCommand())
+	case in.opts.PKIDir != "" && selfmanage.SizeFor(len(r.others)+1, in.opts.Witness != "") == 1:
+		fmt.Fprintf(&b, "\nThe old data of %s must not run again. When this server runs, run there:\n  %s\n", namesOf(r.others), in.rejoinCommand())
 	default:
 		fmt.Fprintf(&b, "\nThis member serves once the others have joined. If a machine is lost, restore again with --alone. When this server runs, run on %s:\n  %s\n",
 			namesOf(r.others), in.rejoinCommand())

@@ -21,6 +21,8 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/fakesystemd"
 	"github.com/keelson-io/keelson/test/nodetest"
@@ -33,6 +35,7 @@ type box struct {
 	*testing.T
 	*fakesystemd.Machine
 	proc, url, data string
+	tls             string // the flags of a client
 	ctx             context.Context
 }
 
@@ -92,7 +95,7 @@ func (b *box) run(line string, code int, texts ...string) string {
 func (b *box) client(line string) (stdout string) {
 	b.Helper()
 	await.Success(b, line, func(context.Context) error {
-		code, out, all := b.try(line + " --endpoints " + b.url)
+		code, out, all := b.try(line + " --endpoints " + b.url + b.tls)
 		if stdout = out; code != 0 {
 			return errors.New(all)
 		}
@@ -389,5 +392,48 @@ func TestRestoreLocalOnPostgres(t *testing.T) {
 	_, err := db.Query(t.Context(), statement)
 	b.must(err)
 	b.run("restore --local --yes", 0, "Start the other servers", "The server serves.")
+	b.wantKeys("/a")
+}
+
+// withPKI returns a machine with the settings of init or join, but without their certificates.
+func withPKI(t *testing.T, name, shared string) (_ *box, dir string, _ pki.Self) {
+	b := newBox(t)
+	b.url, dir = strings.Replace(b.url, "http", "https", 1), b.Root+"/var/lib/keelson/pki"
+	b.tls = fmt.Sprintf(" --cacert %s/ca.crt --cert %[1]s/admin.crt --key %[1]s/machine.key", dir)
+	self := pki.Self{Name: name, Address: trust.Address{ClientURL: b.url, PeerURL: "https://" + ports.Address(t)}}
+	file := b.Root + "/etc/keelson/keelson.yaml"
+	b.must(os.MkdirAll(dir, 0o700))
+	b.must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\ndata-dir: %s\npki-dir: %s\nlisten-client-urls: %s\nadvertise-client-urls: %[4]s\n"+
+		"initial-advertise-peer-urls: %s\nheartbeat-interval: 20\nelection-timeout: 300\n%s", name, b.data, dir, b.url, self.PeerURL, shared), 0o600))
+	b.must(os.WriteFile(b.Root+"/etc/keelson/keelson.env", []byte("ETCD_NAME=\nETCD_DATA_DIR=\nETCD_CONFIG_FILE="+file), 0o600))
+	return b, dir, self
+}
+
+func TestRestoreLocalWithPKI(t *testing.T) {
+	place := t.TempDir()
+	shared := "backup-to: " + place + "\nbackup-continuous: 10ms\nrestore-if-empty: true\nwitness: " + t.TempDir()
+	a, dir, self := withPKI(t, "a", shared)
+	a.must(pki.Founder{Dir: dir, Self: self}.Found(t.Context()))
+	a.systemctl("start")
+	a.client("put /a 1")
+	nodetest.AwaitBackup(t, place, 2)
+	a.run("restore --local --yes", 0, "Saved what the server has", "invitations are void", "The server serves.")
+
+	token, err := trust.ParseToken(a.run("member invite", 0))
+	a.must(err)
+	b, dir, self := withPKI(t, "b", shared)
+	newcomer := pki.Newcomer{Dir: dir, Self: self, Token: token}
+	_, _, err = newcomer.Claim(t.Context())
+	a.must(err)
+	_, err = newcomer.Enroll(t.Context())
+	a.must(err)
+	b.systemctl("start")
+	b.client("put /b 1")
+	b.run("restore --local --yes --to 2", 1, "a is a member of cluster", "On a, run: systemctl stop keelson")
+	b.systemctl("stop")
+	a.systemctl("stop")
+	b.run("restore --local --yes --to 2", 0, "the cluster has 1 of its 2 members")
+	a.run("restore --local --yes --rejoin", 0, "The old data are in")
+	a.wantKeys("/a")
 	b.wantKeys("/a")
 }

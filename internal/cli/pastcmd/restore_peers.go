@@ -14,17 +14,15 @@ import (
 	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/service/pki"
 )
 
 // This file has the part of "restore --local" for members that manage themselves.
 
-// peers returns this server and the others. Both are empty without --peers.
+// peers returns this server and the others. Both are empty unless the members manage themselves.
 func (in *installation) peers() (own, others selfmanage.Peers, err error) {
-	if in.opts.Peers == "" {
-		return nil, nil, nil
-	}
-	all, err := selfmanage.ParsePeers(in.opts.Peers)
-	if err != nil {
+	all, err := in.allPeers()
+	if err != nil || len(all) == 0 {
 		return nil, nil, err
 	}
 	rank := all.Rank(in.opts.Name)
@@ -32,6 +30,24 @@ func (in *installation) peers() (own, others selfmanage.Peers, err error) {
 		return nil, nil, selfmanage.NotListed(in.opts.Name)
 	}
 	return all[rank : rank+1], slices.Concat(all[:rank], all[rank+1:]), nil
+}
+
+func (in *installation) allPeers() (selfmanage.Peers, error) {
+	o := &in.opts
+	switch {
+	case o.PKIDir != "":
+		dir, err := pki.Open(o.PKIDir, o.Machine)
+		if err != nil {
+			return nil, fmt.Errorf("the server would not start with its pki-dir: %w", err)
+		}
+		if dir.Evicted() {
+			return nil, errors.New("this machine was evicted from its cluster, and serves nobody: run the command on another machine")
+		}
+		return dir.Peers(), nil
+	case o.Peers != "":
+		return selfmanage.ParsePeers(o.Peers)
+	}
+	return nil, nil
 }
 
 func namesOf(peers selfmanage.Peers) string {
@@ -55,13 +71,9 @@ func (in *installation) checkOthersStopped(ctx context.Context, others selfmanag
 	if len(others) == 0 {
 		return nil
 	}
-	survey, err := process.Survey(ctx, &in.opts, others)
-	if err != nil {
-		return err
-	}
 	var running selfmanage.Peers
 	var states []string
-	for _, a := range survey {
+	for _, a := range process.Survey(ctx, &in.opts, others) {
 		switch {
 		case a.State == nil && in.listens(ctx, a.URL): // a certificate may have expired
 			states = append(states, fmt.Sprintf("%s listens, but does not say whether it has data (%v)", a.Name, a.Err))
@@ -103,10 +115,7 @@ func (in *installation) listens(ctx context.Context, peerURL string) bool {
 
 // findCluster returns the state of another member that has a leader. Without one, this server may have the last copy, or the newest.
 func (in *installation) findCluster(ctx context.Context, others selfmanage.Peers) (*peerspb.State, error) {
-	survey, err := process.Survey(ctx, &in.opts, others)
-	if err != nil {
-		return nil, err
-	}
+	survey := process.Survey(ctx, &in.opts, others)
 	switch led, err := survey.Led(); {
 	case err != nil || led != nil:
 		return led, err
@@ -141,7 +150,7 @@ func (c *restoreCommand) rejoin(ctx context.Context, in *installation) error {
 	if err != nil {
 		return err
 	}
-	if self, err := process.Survey(ctx, &in.opts, own); err == nil && self.HasMember() && self[0].State.Cluster == led.Cluster {
+	if self := process.Survey(ctx, &in.opts, own); self.HasMember() && self[0].State.Cluster == led.Cluster {
 		return p.Result(rejoinedJSON{Serves: in.serves()}, fmt.Sprintf("This server is already a member of the same cluster as %s. Nothing was changed.\n"+
 			"To replace its data all the same, stop it first.", led.Name))
 	}

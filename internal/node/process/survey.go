@@ -3,26 +3,35 @@ package process
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"log/slog"
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
+	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/peer"
 )
 
 // Survey asks servers for their state, with the peer certificates of o. It is for a command, and changes no file.
-func Survey(ctx context.Context, o *config.Options, peers selfmanage.Peers) (selfmanage.Survey, error) {
+// If the certificates are unusable, all servers are silent.
+func Survey(ctx context.Context, o *config.Options, peers selfmanage.Peers) selfmanage.Survey {
 	dialing := peer.Dialing{Machine: o.Machine}
 	if selfSigns(o.PeerTLS) { // such members verify nothing, and loading would create their certificate
 		dialing.TLS = func() *tls.Config { return &tls.Config{InsecureSkipVerify: true} }
-		return cluster.Survey(ctx, dialing, peers), nil
+		return cluster.Survey(ctx, dialing, peers)
 	}
-	files, err := peerTLSOf(o, slog.New(slog.DiscardHandler)).forPeers()
+	settings := peerTLSOf(o, slog.New(slog.DiscardHandler))
+	if o.PKIDir != "" {
+		settings.serverName = trust.MemberName
+	}
+	files, err := settings.forPeers()
 	if err != nil {
-		return nil, fmt.Errorf("ask the other members: %w", err)
+		silent := make(selfmanage.Survey, len(peers))
+		for i, p := range peers {
+			silent[i] = selfmanage.Answer{Peer: p, Err: err}
+		}
+		return silent
 	}
 	dialing.TLS = files.client.Config
-	return cluster.Survey(ctx, dialing, peers), nil
+	return cluster.Survey(ctx, dialing, peers)
 }
