@@ -1,6 +1,7 @@
 package pastcmd_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -202,7 +203,18 @@ func TestRestoreLocalOnNewMachine(t *testing.T) {
 	b.run("restore --local --data-dir "+t.TempDir(), 0, "1 key")
 
 	b.Before = func(verb string) error { return map[string]error{"start": errors.New("no bus")}[verb] }
-	b.run("restore --local --yes", 1, "Restored revision 2", "no bus. Then run: systemctl start keelson")
+	uid := cmp.Or(os.Geteuid(), 65534) // root's files must go to the service's user
+	b.Unit["User"] = fmt.Sprint(uid)
+	b.must(errors.Join(os.Chmod(b.Root, 0o755), os.Chmod(filepath.Dir(b.Root), 0o755)))
+	for range 2 { // the second run sets data aside
+		b.run("restore --local --yes", 1, "Restored revision 2", "no bus. Then run: systemctl start keelson")
+	}
+	b.must(filepath.Walk(filepath.Dir(b.data), func(path string, info os.FileInfo, err error) error {
+		if err == nil && int(info.Sys().(*syscall.Stat_t).Uid) != uid {
+			t.Errorf("%s does not belong to the user %d", path, uid)
+		}
+		return err
+	}))
 	b.Before = nil
 	b.restore("--local --yes")
 	b.wantKeys("/a")
