@@ -213,46 +213,57 @@ func (in *installation) start(ctx context.Context, needsOthers bool) (text strin
 		if state.Failed() || state.Stopped() && time.Since(began) > patience {
 			return "", false, errors.New("the server does not start. See why with: journalctl -u keelson -e")
 		}
-		serves, reason := in.observe(ctx, state)
+		seen := in.observe(ctx, state)
 		in.p.Progress().Set("waiting for the server")
 		switch {
-		case serves:
+		case seen.serves:
 			return "The server serves.", true, nil
-		case reason == "":
+		case seen.reason == "":
 			waitsSince = time.Time{}
 		case waitsSince.IsZero():
 			waitsSince = time.Now()
-		case needsOthers, time.Since(waitsSince) > patience:
-			return "The server runs, and waits: " + printable.Escape(strings.TrimSuffix(reason, ".")) + ".", false, nil
+		case needsOthers && seen.founding, time.Since(waitsSince) > patience:
+			return "The server runs, and waits: " + printable.Escape(strings.TrimSuffix(seen.reason, ".")) + ".", false, nil
 		}
 	}
 	return "The service was started, and does not serve yet. Watch it with: keelson status --local", false, nil
 }
 
-// observe reports whether the server serves. Otherwise it returns what the server waits for, if that is known.
-func (in *installation) observe(ctx context.Context, state installed.State) (serves bool, reason string) {
-	s, _, _ := in.search() // the next round tries again
+// sighting is the state of a server that was started.
+type sighting struct {
+	serves bool
+	// reason says what the server waits for. It is empty while the server only takes long to start.
+	reason   string
+	founding bool // it waits for the other members to join
+}
+
+func (in *installation) observe(ctx context.Context, state installed.State) sighting {
+	ready := state.Active == "active" // a server with peers is also ready once it waits for them
+	s, _, _ := in.search()            // the next round tries again
 	switch {
 	case s == nil:
-		return state.Active == "active" && in.p.Proc == "", ""
+		return sighting{serves: ready && in.p.Proc == ""}
+	case s.Waits() && (ready || s.WaitsFor != ""):
+		return sighting{reason: s.Reason}
 	case s.Waits():
-		return false, s.Reason
+		return sighting{}
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	conn, status, err := flaggroup.ConnectTo(ctx, in.p, s)
 	if err != nil { // the command may only lack a login. Without peers, systemd knows
-		return state.Active == "active" && in.opts.Peers == "", cmp.Or(state.Status, "it does not answer yet")
+		return sighting{serves: ready && in.opts.Peers == "", reason: cmp.Or(state.Status, "it does not answer yet")}
 	}
 	defer conn.Close()
-	if in.opts.Peers != "" && status.Leader != 0 {
-		size, err := sizepb.NewMembershipClient(conn).Size(ctx, new(sizepb.SizeRequest))
-		if code := grpcstatus.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
-			return false, "it has no quorum yet"
-		}
-		if size.GetFounding() {
-			return false, fmt.Sprintf("the cluster has %d of its %d members, and serves once all have joined", size.Voters, size.Wanted)
-		}
+	if in.opts.Peers == "" || status.Leader == 0 {
+		return sighting{serves: status.Leader != 0, reason: "it has no leader yet"}
 	}
-	return status.Leader != 0, "it has no leader yet"
+	size, err := sizepb.NewMembershipClient(conn).Size(ctx, new(sizepb.SizeRequest))
+	switch code := grpcstatus.Code(err); {
+	case code == codes.Unavailable, code == codes.DeadlineExceeded:
+		return sighting{reason: "it has no quorum yet"}
+	case size.GetFounding():
+		return sighting{founding: true, reason: fmt.Sprintf("the cluster has %d of its %d members, and serves once all have joined", size.Voters, size.Wanted)}
+	}
+	return sighting{serves: true}
 }
