@@ -11,6 +11,7 @@ import (
 )
 
 func TestBucket(t *testing.T) {
+	t.Parallel()
 	server, err := s3.Start(t.Context(), s3.Options{Binary: launch.Binary(t, "versitygw"), Dir: t.TempDir()})
 	must(t, err)
 	t.Cleanup(func() { server.Kill() })
@@ -39,6 +40,7 @@ func TestBucket(t *testing.T) {
 }
 
 func TestPostgres(t *testing.T) {
+	t.Parallel()
 	u, err := url.Parse(pg.Database(t, pg.Run(t, pg.Options{}), "kube"))
 	must(t, err)
 	password, set := u.User.Password()

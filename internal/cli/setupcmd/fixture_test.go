@@ -20,7 +20,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// No test here is parallel, because the checks change the user of the process.
+// A test whose service has another user must not be parallel, because the checks change the user of the process.
 
 // machine runs commands and one server. It has either a directory or the package.
 type machine struct {

@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
+	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -288,6 +289,11 @@ func (c *initCommand) write(ctx context.Context) error {
 		if err := c.makeDir(p.name); err != nil {
 			return err
 		}
+		if p.witness { // the probe stays, and shows join that the share is mounted
+			if err := c.service.act(func() error { return witness.Probe(ctx, witness.NewDir(p.name)) }); err != nil {
+				return fmt.Errorf("%v cannot be used: %w", p, err)
+			}
+		}
 	}
 	if err := c.founder.Found(ctx); err != nil {
 		return err
@@ -301,7 +307,7 @@ func (c *initCommand) write(ctx context.Context) error {
 }
 
 func (c *initCommand) ending() ending {
-	e := ending{result: c.result()}
+	e := ending{result: c.result(), voters: 1}
 	e.before = fmt.Sprintf("The server %s is set up. Clients reach it at %s.\n", c.self.Name, c.self.ClientURL)
 	if c.restores {
 		e.before += "It restores " + c.backupPlace().String() + " at its first start.\n"

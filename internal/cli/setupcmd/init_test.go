@@ -14,6 +14,7 @@ import (
 )
 
 func TestInitWithPackage(t *testing.T) {
+	t.Parallel()
 	m := withPackage(t, "a")
 	key, err := age.GenerateX25519Identity()
 	must(t, err)
@@ -23,9 +24,9 @@ func TestInitWithPackage(t *testing.T) {
 	}
 	m.unchanged(func() output { return m.init(append(flags, "--dry-run")...) }).want(t, 0, "backup-continuous: 5s", "Nothing was changed")
 
-	got := m.init(flags...).want(t, 0, "All is well", "It can be restored", "ca-and-key.pem", m.settings+"/backup-identity", "keelson member invite")
+	got := m.init(flags...).want(t, 0, "All is well", "kept, to ", "ca-and-key.pem", m.settings+"/backup-identity", "keelson member invite")
 	settings := read(t, m.settings+"/keelson.yaml")
-	if strings.Contains(got.stdout+got.stderr+settings, key.String()) || strings.Contains(got.stdout, "not set up (no backup") {
+	if strings.Contains(got.stdout+got.stderr+settings, key.String()) {
 		t.Errorf("got %+v and %s", got, settings)
 	}
 	if info, err := os.Stat(m.settings + "/backup-identity"); err != nil || info.Mode() != 0o600 {
@@ -49,6 +50,7 @@ func TestInitWithPackage(t *testing.T) {
 }
 
 func TestInitRefusals(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		prepare func(m *machine) (flags []string)
 		code    int
@@ -103,20 +105,20 @@ func TestInitChecksAsTheService(t *testing.T) {
 	m.init("--witness", m.path("share")).want(t, 1, "ID 777", "same user ID")
 	m.init("--backup-to", m.path("share/below")).want(t, 1, "may not enter")
 
-	m.init("--backup-to", m.path("srv/new/prod")).want(t, 1, "not now")
+	m.init("--backup-to", m.path("srv/new/prod"), "--witness", m.path("srv/new/prod"), "--from", snapshot(t)).want(t, 1, "not now")
 	for path := range m.files() {
 		info, err := os.Stat(path)
 		must(t, err)
-		if uid := info.Sys().(*syscall.Stat_t).Uid; (uid == service) != (strings.HasPrefix(path, m.state) || path == m.path("srv/new/prod")) {
+		if uid := info.Sys().(*syscall.Stat_t).Uid; (uid == service) != (strings.HasPrefix(path, m.state) || strings.HasPrefix(path, m.path("srv/new/prod"))) {
 			t.Errorf("%s belongs to %d", path, uid)
 		}
 	}
 }
 
-// snapshot returns a file with the greeting.
+// snapshot returns a file with the greeting. A relaxed server starts faster, because it listens for no other members first.
 func snapshot(t *testing.T) string {
 	old := inDir(t, "old")
-	old.init().want(t, 0, "keelson --config-file "+old.settings+"/keelson.yaml", "no backup")
+	old.init("--sync=relaxed").want(t, 0, "keelson --config-file "+old.settings+"/keelson.yaml", "no backup")
 	defer old.serve()()
 	old.client("put", "greeting", "hello")
 	file := filepath.Join(t.TempDir(), "snapshot.db")
@@ -125,6 +127,7 @@ func snapshot(t *testing.T) string {
 }
 
 func TestInitFrom(t *testing.T) {
+	t.Parallel()
 	old := inDir(t, "old")
 	backups := filepath.Join(t.TempDir(), "backups")
 	old.init("--backup-to", backups).want(t, 0)
@@ -148,6 +151,7 @@ func TestInitFrom(t *testing.T) {
 }
 
 func TestInitAfterLossOfAllMachines(t *testing.T) {
+	t.Parallel()
 	old := inDir(t, "old")
 	backups := filepath.Join(t.TempDir(), "backups")
 	old.init("--backup-to", backups).want(t, 0)
@@ -161,15 +165,13 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 	if read(t, m.state+"/pki/ca.crt") != read(t, old.state+"/pki/ca.crt") {
 		t.Error("the CA has changed")
 	}
-	if testing.Short() { // the server first watches the backup for some seconds
-		return
-	}
 	m.serve()
 	m.wantGreeting()
 }
 
 // An obstacle in place of a file stops the run at that step.
 func TestInitContinuesAfterEachStep(t *testing.T) {
+	t.Parallel()
 	file := snapshot(t)
 	for _, step := range []string{"etc/keelson/keelson.env.new/x", "etc/keelson/backup-identity.new/x", "restored", "migrated"} {
 		t.Run(step, func(t *testing.T) {

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -87,7 +87,23 @@ func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string
 	if outlook, err = c.write(ctx); err != nil {
 		return err
 	}
-	return c.finish(ctx, ending{result: c.resultWith(outlook), before: c.self.Name + " has joined the cluster.\n" + c.describe(outlook), spare: !outlook.Votes})
+	return c.finish(ctx, c.ending(c.resultWith(outlook), outlook, c.self.Name+" has joined the cluster.\n"))
+}
+
+func (c *joinCommand) ending(r result, o pki.Outlook, first string) ending {
+	e := ending{result: r, before: first + c.describe(o)}
+	if o.Votes {
+		e.voters = c.sizeFor(o.Machines)
+	}
+	return e
+}
+
+// sizeFor returns how many of the machines vote.
+func (c *joinCommand) sizeFor(machines int) int {
+	if machines%2 == 0 && (machines > 2 || c.opts.Witness == "") {
+		return machines - 1
+	}
+	return machines
 }
 
 func (c *joinCommand) readToken(p *command.Program, args []string) (_ trust.Token, err error) {
@@ -154,11 +170,7 @@ func (c *joinCommand) repeat(ctx context.Context) error {
 		return err
 	}
 	peers := dir.Peers()
-	size := len(peers)
-	if size%2 == 0 && (size > 2 || c.opts.Witness == "") {
-		size--
-	}
-	outlook := pki.Outlook{Votes: peers.Rank(c.self.Name) < size, Machines: len(peers)}
+	outlook := pki.Outlook{Votes: peers.Rank(c.self.Name) < c.sizeFor(len(peers)), Machines: len(peers)}
 	r := c.resultWith(outlook)
 	r.Settings, r.Replaces = "", nil // somebody may have put a secret into the file
 	if c.dryRun {
@@ -169,7 +181,7 @@ func (c *joinCommand) repeat(ctx context.Context) error {
 			return err
 		}
 	}
-	return c.finish(ctx, ending{result: r, before: c.self.Name + " has joined the cluster already.\n" + c.describe(outlook), spare: !outlook.Votes})
+	return c.finish(ctx, c.ending(r, outlook, c.self.Name+" has joined the cluster already.\n"))
 }
 
 func (c *joinCommand) write(ctx context.Context) (none pki.Outlook, _ error) {
@@ -251,17 +263,20 @@ func (c *joinCommand) describeShared(ctx context.Context, shared sharedsettings.
 // checkShared proves that the service can use the same place as the other members. It implements rule 6.
 func (c *joinCommand) checkShared(ctx context.Context, p place) error {
 	const mount = "Mount the members' share at the same path. A directory on each machine's own disk would split it"
-	if !p.inBucket() && nearestExisting(p.name) != p.name {
+	if p.inBucket() {
+		return c.checkPlace(ctx, p)
+	}
+	if nearestExisting(p.name) != p.name {
 		return fmt.Errorf("%v is missing on this machine, and join does not create it. %s", p, mount)
 	}
-	if err := c.checkPlace(ctx, p); err != nil || p.inBucket() || p.witness || c.opts.BackupContinuous == 0 {
-		return err
+	if entries, err := os.ReadDir(p.name); err == nil && len(entries) == 0 && (p.witness || c.opts.BackupContinuous != 0) {
+		remedy := "check the backup with keelson status on a member"
+		if p.witness { // init leaves a file there, but somebody may have added the witness later
+			remedy = "create any file in that directory on a member"
+		}
+		return fmt.Errorf("%v is empty on this machine, so it may be a bare mount point. %s. If it is mounted, %s", p, mount, remedy)
 	}
-	found, err := c.hasBackup(ctx)
-	if err == nil && !found {
-		err = errors.New(p.String() + " is empty on this machine. " + mount + ". If it is mounted, check the backup with keelson status on a member")
-	}
-	return err
+	return c.checkPlace(ctx, p)
 }
 
 func (c *joinCommand) resultWith(o pki.Outlook) result {

@@ -1,6 +1,7 @@
 package setupcmd_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,6 +9,7 @@ import (
 )
 
 func TestJoinWaitsForAThird(t *testing.T) {
+	t.Parallel()
 	a, b, c := withPackage(t, "a"), withPackage(t, "b"), withPackage(t, "c")
 	a.init().want(t, 0, "All is well")
 	a.client("put", "greeting", "hello")
@@ -26,9 +28,18 @@ func TestJoinWaitsForAThird(t *testing.T) {
 	c.join("--token-file=-").want(t, 0, "3 machines", "All is well")
 	b.wantGreeting()
 	b.join(token).want(t, 0, "All is well")
+
+	_, err := b.systemd.Systemctl(t.Context(), "stop")
+	must(t, err)
+	next := withPackage(t, "b")
+	token = a.invite()
+	next.insist(func() output { return next.join(token, "--dry-run") })
+	next.join(token).want(t, 0, "replaces the lost member b", "All is well")
+	next.wantGreeting()
 }
 
 func TestJoinMakesAPair(t *testing.T) {
+	t.Parallel()
 	a, b := inDir(t, "a"), withPackage(t, "b")
 	mount := filepath.Join(t.TempDir(), "share")
 	a.init("--witness", mount+"/witness", "--backup-to", mount+"/backups").want(t, 0)
@@ -44,7 +55,11 @@ func TestJoinMakesAPair(t *testing.T) {
 	if _, err := os.Stat(mount); err == nil {
 		t.Fatal("the share was created")
 	}
-	must(t, os.Rename(mount+".away", mount))
+	must(t, errors.Join(os.MkdirAll(mount+"/witness", 0o700), os.MkdirAll(mount+"/backups", 0o700)))
+	b.join("--token-file", file).want(t, 1, "backups is empty")
+	write(t, mount+"/backups/something", "")
+	b.join("--token-file", file).want(t, 1, "witness is empty")
+	must(t, errors.Join(os.RemoveAll(mount), os.Rename(mount+".away", mount)))
 
 	b.join("--token-file", file).want(t, 0, "makes a pair", "All is well")
 	b.wantGreeting()
@@ -56,6 +71,7 @@ func TestJoinMakesAPair(t *testing.T) {
 }
 
 func TestJoinAfterEviction(t *testing.T) {
+	t.Parallel()
 	a, b := inDir(t, "a"), inDir(t, "b")
 	a.init().want(t, 0)
 	a.serve()
@@ -67,6 +83,7 @@ func TestJoinAfterEviction(t *testing.T) {
 }
 
 func TestJoinNeedsOneToken(t *testing.T) {
+	t.Parallel()
 	m := inDir(t, "b")
 	m.join().want(t, 2, "either")
 	m.join("x", "--token-file=y").want(t, 2, "either")

@@ -23,7 +23,7 @@ const (
 	// The wait ends if a server that does not vote tells nothing new for startTime, or if one that votes is not well for settleTime.
 	startTime, settleTime = 5 * time.Minute, time.Minute
 	// quietTime passes before the reasons for a wait are printed. Most starts are over by then.
-	quietTime = 5 * time.Second
+	quietTime = 10 * time.Second
 	logLines  = 20
 )
 
@@ -73,8 +73,8 @@ type ending struct {
 	result
 	// before and after surround the status. Each has whole lines.
 	before, after string
-	// spare is set if the server will not serve yet.
-	spare bool
+	// voters is how many members must vote in the end. It is 0 for a spare, which will not serve yet.
+	voters int
 }
 
 // finish starts the service, waits for it, and prints the result.
@@ -86,14 +86,14 @@ func (s *setup) finish(ctx context.Context, e ending) error {
 		return err
 	}
 	began := time.Now()
-	err := s.place.Start(ctx)
+	err := s.start(ctx)
 	if err == nil {
-		err = s.await(ctx, began, e.spare)
+		err = s.await(ctx, began, e.voters)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nThe settings and certificates are complete. The same command starts the server again, and waits for it", err)
 	}
-	if e.spare {
+	if e.voters == 0 {
 		return s.p.Result(e.result, e.before+e.after)
 	}
 	text, err := s.status(ctx, s.p.Flags.Format)
@@ -108,6 +108,18 @@ func (s *setup) finish(ctx context.Context, e ending) error {
 		return printed
 	}
 	return err
+}
+
+// start first ends a loop of failing starts, such as those without keelson.yaml. Its state would pass for a failure of this start.
+func (s *setup) start(ctx context.Context) error {
+	state, err := s.place.State(ctx)
+	if err == nil && !state.Stopped() && (state.Failed() || !s.earlier.finished) {
+		err = s.place.Stop(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return s.place.Start(ctx)
 }
 
 // status runs "keelson status". It returns a text and command.ErrReported for a store that is not well.
@@ -125,17 +137,19 @@ type statusJSON struct {
 	Members []struct{ Name, Role, Error string }
 }
 
-func (j *statusJSON) votes(name string) bool {
+// voters returns the names of the voting members that have responded.
+func (j *statusJSON) voters() (names []string) {
 	for _, m := range j.Members {
-		if m.Name == name && m.Error == "" && (m.Role == "leader" || m.Role == "voter") {
-			return true
+		if m.Error == "" && (m.Role == "leader" || m.Role == "voter") {
+			names = append(names, m.Name)
 		}
 	}
-	return false
+	return names
 }
 
 // await returns when the status is well, or when waiting longer is of no use. A spare only has to start.
-func (s *setup) await(ctx context.Context, began time.Time, spare bool) error {
+func (s *setup) await(ctx context.Context, began time.Time, voters int) error {
+	spare := voters == 0
 	defer s.p.Progress().Clear()
 	s.p.Progress().Set("waiting for the server")
 	var told []string
@@ -157,8 +171,8 @@ func (s *setup) await(ctx context.Context, began time.Time, spare bool) error {
 			text, _ := s.status(ctx, command.FormatJSON) // finish reports an error that lasts
 			_ = json.Unmarshal([]byte(text), &status)
 		}
-		switch votes := status.votes(s.self.Name); {
-		case votes && status.Well:
+		switch votes := slices.Contains(status.voters(), s.self.Name); {
+		case votes && status.Well && len(status.voters()) >= voters:
 			return nil
 		case votes && !voting:
 			voting, deadline = true, time.Now().Add(settleTime)
