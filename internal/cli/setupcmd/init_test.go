@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"filippo.io/age"
+
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 )
 
 func TestInitWithPackage(t *testing.T) {
@@ -165,6 +167,7 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 	if read(t, m.state+"/pki/ca.crt") != read(t, old.state+"/pki/ca.crt") {
 		t.Error("the CA has changed")
 	}
+	sweep.Repeats(t, "the tests of --restore-if-empty")
 	m.serve()
 	m.wantGreeting()
 }
@@ -173,7 +176,10 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 func TestInitContinuesAfterEachStep(t *testing.T) {
 	t.Parallel()
 	file := snapshot(t)
-	for _, step := range []string{"etc/keelson/keelson.env.new/x", "etc/keelson/backup-identity.new/x", "restored", "migrated"} {
+	for i, step := range []string{"etc/keelson/keelson.env.new/x", "etc/keelson/backup-identity.new/x", "restored", "migrated", "founded"} {
+		if !sweep.Takes(i) {
+			continue
+		}
 		t.Run(step, func(t *testing.T) {
 			m := withPackage(t, "a")
 			key, err := age.GenerateX25519Identity()
@@ -189,6 +195,9 @@ func TestInitContinuesAfterEachStep(t *testing.T) {
 				m.init(flags...).want(t, 1, "not now", "The same command")
 				m.systemd.Before = nil
 				must(t, os.Rename(m.settings+"/keelson.yaml", m.settings+"/keelson.yaml.unfinished"))
+			}
+			if step == "founded" {
+				must(t, os.RemoveAll(m.state+"/data"))
 			}
 			if !strings.Contains(step, "keelson.env") {
 				env := strings.Split(read(t, m.settings+"/keelson.env"), "\n")

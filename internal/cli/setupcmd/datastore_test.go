@@ -1,0 +1,36 @@
+package setupcmd_test
+
+import (
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/keelson-io/keelson/test/pg"
+)
+
+func TestPostgres(t *testing.T) {
+	t.Parallel()
+	u, err := url.Parse(pg.Database(t, pg.Run(t, pg.Options{}), "kube"))
+	must(t, err)
+	password, set := u.User.Password()
+	if !set {
+		password = "p@ss w/rd"
+	}
+	u.User = url.User(u.User.Username())
+	plain := u.String()
+	u.User = url.UserPassword(u.User.Username(), password)
+
+	a, b := withPackage(t, "a"), withPackage(t, "b")
+	a.unchanged(func() output { return a.init("--datastore", strings.Replace(plain, "/kube", "/missing", 1)) }).want(t, 1, "database cannot be used")
+	a.init("--datastore", u.String(), "--from", "snapshot:"+snapshot(t)).want(t, 0, "All is well", "--ca")
+	b.environ = []string{"PGPASSWORD=" + password}
+	b.unchanged(func() output { return b.init("--datastore", plain) }).want(t, 1, "--ca")
+	b.init("--datastore", plain, "--ca", a.state+"/pki/ca-and-key.pem").want(t, 0, "All is well")
+	for _, m := range []*machine{a, b} {
+		m.wantGreeting()
+		settings := read(t, m.settings+"/keelson.yaml")
+		if !strings.Contains(settings, "//"+u.User.Username()+"@") || strings.Contains(settings, "peer") || read(t, m.settings+"/datastore-password") != password+"\n" {
+			t.Errorf("%s has the settings\n%s", m.name, settings)
+		}
+	}
+}
