@@ -87,7 +87,7 @@ func TestDefaultsAndOwnOptionsStayBehind(t *testing.T) {
 
 func TestValuesArrive(t *testing.T) {
 	member := load(t, "--backup-to=s3://bucket/prod", "--backup-continuous=5s", "--backup-keep-for=30d", "--restore-if-empty", "--pre-vote=false",
-		"--quota-backend-bytes=9007199254740993", "--cors=https://a.example,https://b.example", "--feature-gates=CompactHashCheck=true",
+		"--quota-backend-bytes=9007199254740993", "--cors=https://a.example:1,https://b.example:1", "--feature-gates=CompactHashCheck=true",
 		"--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "--patrol-interval=0", "--auto-compaction-retention=12")
 	file := map[string]any{}
 	for _, v := range send(t, member, map[string]string{"AWS_ENDPOINT_URL": "https://s3.example"}).Values {
