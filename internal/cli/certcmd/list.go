@@ -36,10 +36,11 @@ type certificate struct {
 	trust.Client
 	OldCA bool `json:"old_ca"`
 	// Recorded is false if only a connection has shown the certificate.
-	Recorded    bool      `json:"recorded"`
-	Connections int       `json:"connections"`
-	UsedFrom    []string  `json:"used_from"`
-	LastUsed    time.Time `json:"last_used,omitzero"`
+	Recorded    bool `json:"recorded"`
+	Connections int  `json:"connections"`
+	// UsedFrom has the addresses of the open connections. Without any, it has those of the closed ones.
+	UsedFrom []string  `json:"used_from"`
+	LastUsed time.Time `json:"last_used,omitzero"`
 }
 
 // certificatesOf joins the record and the machines' answers. The result is sorted by name, and then by expiry.
@@ -52,8 +53,12 @@ func certificatesOf(r *trust.Record, answers []pki.Answer) []*certificate {
 		for _, u := range a.Uses {
 			c := cmp.Or(all[u.Serial], &certificate{Serial: u.Serial, Client: u.Client})
 			all[u.Serial] = c
-			c.Connections += u.Open
-			c.UsedFrom = append(c.UsedFrom, u.From)
+			if u.Open > 0 && c.Connections == 0 {
+				c.UsedFrom = nil
+			}
+			if c.Connections += u.Open; u.Open > 0 || c.Connections == 0 {
+				c.UsedFrom = append(c.UsedFrom, u.From)
+			}
 			if u.Last.After(c.LastUsed) {
 				c.LastUsed = u.Last
 			}

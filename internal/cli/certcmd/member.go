@@ -123,11 +123,12 @@ func (c *evictCommand) Run(ctx context.Context, p *command.Program, args []strin
 		return err
 	}
 	text := fmt.Sprintf("The machine %s is evicted, and the cluster refuses its key. These machines stay: %s.\n%s", gone.Name, stay, c.spread(ctx))
+	text += gone.Name + " still has the data, the CA's key, and the credentials of the backup or the database. If it was stolen, or its disk " +
+		"leaves your hands, change those credentials, and run: " + c.command("cert", "rotate-ca") + "\n"
 	if len(r.Staying()) == 2 && !c.witness && gone.PeerURL != "" {
 		text += "Two machines without a witness survive no failure. Add a third with: " + c.command("member", "invite") + "\n"
 	}
-	text += "It still has the data and the CA's key. If it was stolen, or its disk leaves your hands, run: " + c.command("cert", "rotate-ca") + "\n"
-	return p.Result(result, text+"Also change the passwords and keys that it had for the backup or the database.")
+	return p.Result(result, text)
 }
 
 // evict waits until the leader has removed the member. The servers go on with that if the command ends.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/credential/pemfile"
 	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
@@ -43,6 +44,7 @@ func secondWaits(t *testing.T) {
 	kt.Equal(t, c.join(a), pki.Outlook{Votes: true, Machines: 3})
 	c.awaitLog("once these machines run too: b")
 	a.awaitVoters("a") // two voters would both be needed
+	contains(t, a.condition(condition.MemberAway), "only 1 of its 3 members")
 	b.start().awaitVoters("a b c")
 }
 

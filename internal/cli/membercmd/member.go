@@ -69,7 +69,8 @@ func (c *memberAddCommand) Run(ctx context.Context, p *command.Program, args []s
 	return c.change(ctx, func(ctx context.Context, l *memberLink) error {
 		// The server refuses this too, but its other checks come first, and their advice would mislead.
 		if size, _ := l.size(ctx); size != nil {
-			return errors.New("this cluster runs with --peers: list the new server there, start it, and run keelson member resize")
+			return errors.New("this cluster runs with --peers: list the new server there, start it, and run keelson member resize. " +
+				"If keelson init has made the cluster, run keelson member invite instead")
 		}
 		if i := slices.IndexFunc(l.members, func(m *pb.Member) bool { return m.Name == name }); i >= 0 {
 			return fmt.Errorf("the member %s has this name: choose another one, or remove that member first", memberName(l.members[i]))

@@ -112,7 +112,15 @@ func (m *manager) tasks() []store.Task {
 func (m *manager) register(g *grpc.Server)  { peerspb.RegisterPeersServer(g, admissionService{m: m}) }
 func (*manager) handOver(context.Context)   {}
 func (*manager) findRivals(context.Context) {} // watchPeers does that
-func (m *manager) WantedMembers() int       { return m.store.Index().WantedSize().Members }
+
+// WantedMembers also counts the machines that have joined, but cannot get their votes yet (LS3). So the status misses them.
+func (m *manager) WantedMembers() int {
+	wanted := m.store.Index().WantedSize().Members
+	if m.flags.Roll != nil && wanted > 0 {
+		return max(wanted, m.flags.initialSize())
+	}
+	return wanted
+}
 
 // RefusesAdd returns an error, because the leader would remove the new member again.
 func (m *manager) RefusesAdd() error {

@@ -43,7 +43,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		all = append(all, condition.Condition{Name: name, Text: text, Remedy: remedy})
 	}
 	if !p.isPair() {
-		add(condition.WitnessUnused, "--witness decides no failover, because the cluster's size is not two", "Remove the flag, or run keelson member resize 2")
+		add(condition.WitnessUnused, "--witness decides no failover, because the cluster's size is not two", p.howToPair())
 		return all
 	}
 	f := p.findings()
@@ -127,4 +127,14 @@ func (p *pair) waitingRemedy() string {
 	}
 	return "Start the other member on its newest data, or mend the network or the witness, and nothing is lost. " +
 		"Only if those data are gone for good, " + recovery
+}
+
+func (p *pair) howToPair() string {
+	switch {
+	case p.flags.Roll == nil:
+		return "Remove the flag, or run keelson member resize 2"
+	case p.flags.Roll().Staying < 2:
+		return "Add the second machine with keelson member invite"
+	}
+	return "Remove the setting witness from each machine, unless the cluster will shrink to two"
 }

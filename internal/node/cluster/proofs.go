@@ -123,7 +123,7 @@ func (m *manager) checkFlags() []condition.Condition {
 }
 
 func (m *manager) Absence() store.Absence {
-	a := store.Absence{Founding: m.role() == founding}
+	a := store.Absence{Founding: m.role() == founding, ByInvitation: m.flags.Roll != nil}
 	if advice := m.outageAdvice.Load(); advice != nil {
 		a.OfLeader = *advice
 	}

@@ -174,6 +174,9 @@ func (s *Store) memberAway(text, usual string) []condition.Condition {
 		return one(condition.MemberAway, text, "Follow the remedy of no_leader first")
 	case a.OfMembers != "":
 		return one(condition.MemberAway, text, a.OfMembers)
+	case a.ByInvitation:
+		return one(condition.MemberAway, text, "Start each machine that is down, or fix the network: keelson cert list shows which answer. "+
+			"Let a new machine join under the name of one that is gone for good, or remove that one with keelson member evict")
 	}
 	return one(condition.MemberAway, text, usual)
 }

@@ -117,6 +117,8 @@ type Absence struct {
 	OfLeader, OfMembers string
 	// Founding is set while the cluster has never had all its members.
 	Founding bool
+	// ByInvitation is set if machines come with "keelson join".
+	ByInvitation bool
 }
 
 // Equals is a group whose servers share one log. Each of them may append. An in-memory server is such a group with one server.

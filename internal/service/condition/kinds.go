@@ -145,7 +145,7 @@ var Kinds = []Kind{
 	{
 		Name: WitnessUnused, Severity: Advice, OfStore: true,
 		Meaning: "The server has `--witness`, but the cluster's size is not two",
-		Cure:    "Remove the flag, or run `keelson member resize 2`",
+		Cure:    "Remove the flag, or add the second member: `keelson member invite`, or `keelson member resize 2` with `--peers`",
 	},
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true,

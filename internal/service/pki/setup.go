@@ -211,10 +211,20 @@ func (n Newcomer) ask(ctx context.Context, id *identity, step string) (*response
 			}
 		}
 		if !slices.ContainsFunc(failures, mayPass) || time.Since(began) > joinPatience || !wait.Sleep(ctx, retryPause) {
-			return nil, fmt.Errorf("no member that the token names could take the request:\n%w", errors.Join(failures...))
+			return nil, fmt.Errorf("no member that the token names could take the request:\n%w\n%s", errors.Join(failures...), adviceFor(failures))
 		}
 	}
 }
 
 // mayPass reports whether the right server has been reached, and could not help at the moment.
 func mayPass(err error) bool { return errors.As(err, new(busy)) || errors.Is(err, errNoAnswer) }
+
+func adviceFor(failures []error) string {
+	switch all := errors.Join(failures...); {
+	case slices.ContainsFunc(failures, mayPass):
+		return "Run keelson status on a member, and try again when the cluster has a leader"
+	case errors.Is(all, errOtherKey), errors.Is(all, errNotKeeper):
+		return "The token is of another cluster, or that machine has been replaced. Run keelson member invite on a member for a new one"
+	}
+	return "Check that those servers run, and that the firewall lets this machine reach their ports"
+}
