@@ -197,6 +197,8 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	c.file.section("Idle watches hear of the store's progress this often, as under kubeadm.")
+	c.file.set("watch-progress-notify-interval", "5s")
 	if o.Witness != "" {
 		c.file.section("The witness lets one of two machines take over when the other fails.")
 		c.file.set("witness", o.Witness)
