@@ -110,7 +110,7 @@ func TestSameWordsEverywhere(t *testing.T) {
 		"get", "put", "watch", "top", "size", "quota set", "quota list", "member list", "member add", "member promote",
 		"store create", "store list", "store show", "store set", "store suspend", "store resume", "backup list", "backup verify",
 		"history", "at", "snapshot save", "snapshot status", "snapshot restore", "check", "version",
-		"status", "backup heal", "store heal",
+		"status", "backup heal", "store heal", "member invite", "cert issue", "cert list",
 	}, printNoResult...)
 	for _, c := range allCommands() {
 		names, want := c.FlagNames(), []string{}

@@ -22,6 +22,7 @@ type backupComparer struct {
 	storeID        string // --backup-store
 	restoreIfEmpty bool
 	firstPeer      string // the first name in --peers
+	installed      bool   // keelson init or join has set the server up
 }
 
 // compare implements cluster.Options.CompareBackup.
@@ -47,8 +48,6 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 	if err != nil {
 		return nil, err
 	}
-	const stop = "To go on from the backup, stop all servers, and move their data directories away. "
-	restore := fmt.Sprintf(" with the --name, --data-dir and --peers of %s. Then start all servers", c.firstPeer)
 	found := new(peerspb.Backup)
 	newest := own.Revision
 	if t := furthestNewer(s, own); t != nil {
@@ -59,18 +58,27 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 		}
 		lacked := lackedBy(s, t)
 		found.Newer += lacked
-		found.Steps = fmt.Sprintf("%sRun keelson restore --backup-store %s --timeline %s --from that destination,%s", stop, s.ID, t.ID, restore)
-		if c.restoreIfEmpty && t == s.Timelines[0] && lacked == "" {
-			found.Steps = stop + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
+		found.Steps = c.restoreSteps(fmt.Sprintf("--backup-store %s --timeline %s --from that destination", s.ID, t.ID))
+		if c.restoreIfEmpty && !c.installed && t == s.Timelines[0] && lacked == "" {
+			found.Steps = stopForBackup + "Then start them again: they restore it (in Kubernetes: delete all of the release's volume claims, and then its pods)"
 		}
 	}
 	snapshots = slices.DeleteFunc(snapshots, func(b backup.Backup) bool { return !isNewerSnapshot(b, s, own, newest) })
 	if len(snapshots) > 0 {
 		b := slices.MaxFunc(snapshots, func(a, b backup.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
 		found.Newer = fmt.Sprintf("the snapshot %s%s has revision %d", target, b.Name(), b.Revision)
-		found.Steps = fmt.Sprintf("%sRun keelson restore --from that snapshot,%s", stop, restore)
+		found.Steps = c.restoreSteps("--from that snapshot")
 	}
 	return found, nil
+}
+
+const stopForBackup = "To go on from the backup, stop all servers, and move their data directories away. "
+
+func (c backupComparer) restoreSteps(source string) string {
+	if c.installed {
+		return "To go on from the backup, stop the other servers. Run keelson restore --local " + source + " here, and give --alone if a machine is lost"
+	}
+	return fmt.Sprintf("%sRun keelson restore %s, with the --name, --data-dir and --peers of %s. Then start all servers", stopForBackup, source, c.firstPeer)
 }
 
 // ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.

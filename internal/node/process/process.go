@@ -146,6 +146,7 @@ func (p *Process) memberOptions() (cluster.Options, error) {
 			storeID:        p.opts.BackupStore,
 			restoreIfEmpty: p.opts.RestoreIfEmpty,
 			firstPeer:      o.Flags.Peers()[0].Name,
+			installed:      p.keeper != nil,
 		}
 		o.CompareBackup = comparer.compare
 	}
