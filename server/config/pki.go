@@ -3,8 +3,10 @@ package config
 import (
 	"errors"
 	"fmt"
+	"net/url"
 	"path/filepath"
 	"reflect"
+	"slices"
 
 	"github.com/keelson-io/keelson/internal/rules/trust"
 )
@@ -79,8 +81,8 @@ func (o *Options) validatePKI() error {
 		return fmt.Errorf("--pki-dir %s is inside the directory of the data: an emptied member must still know the other machines", o.PKIDir)
 	case o.pkiMember() && (len(o.AdvertisePeerURLs) != 1 || o.AdvertisePeerURLs[0].Scheme != "https"):
 		return errors.New("--pki-dir needs one URL with https as --initial-advertise-peer-urls, such as https://10.0.0.1:2380")
-	case len(o.AdvertiseClientURLs) == 0 || o.AdvertiseClientURLs[0].Scheme != "https":
-		return errors.New("--pki-dir needs a URL with https as the first of --advertise-client-urls, such as https://10.0.0.1:2379")
+	case !slices.ContainsFunc(o.AdvertiseClientURLs, func(u url.URL) bool { return u.Scheme == "https" }):
+		return errors.New("--pki-dir needs a URL with https among --advertise-client-urls, such as https://10.0.0.1:2379")
 	}
 	for _, u := range o.ListenPeerURLs {
 		if o.pkiMember() && !secure(u) {

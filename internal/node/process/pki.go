@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
+	"slices"
 	"os"
 
 	"github.com/keelson-io/keelson/internal/node/cluster"
@@ -24,8 +26,10 @@ func (a *assembly) openKeeper() (err error) {
 	if f.PKIDir == "" {
 		return nil
 	}
+	// The URLs are sorted, so one with http comes first. Validate has seen one with https.
+	secure := slices.IndexFunc(f.AdvertiseClientURLs, func(u url.URL) bool { return u.Scheme == "https" })
 	o := pki.KeeperOptions{
-		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[0].String()}},
+		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
 		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
 		Settings: func() ([]byte, error) { return sharedsettings.Encode(*f, os.Getenv) },
 	}
