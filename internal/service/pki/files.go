@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
@@ -25,6 +26,8 @@ type writer struct {
 	signed func(file string, cert *x509.Certificate)
 
 	ca *trust.Signer // the last one that was unsealed
+	// durable is set while the record's file is known to be synced.
+	durable bool
 }
 
 // adminName makes the commands with --local work when authentication is on. The machine has the CA's key in any case.
@@ -49,8 +52,16 @@ func (w *writer) writeAll(r *trust.Record) error {
 	return w.writeDerived(r)
 }
 
+// writeRecord returns nil only if the record is durable (LS1). A failed or killed write may have left the right file without its sync.
 func (w *writer) writeRecord(r *trust.Record) error {
-	return w.write(trust.RecordFile, []byte(r.Encode()+"\n"))
+	err := w.write(trust.RecordFile, []byte(r.Encode()+"\n"))
+	if err == nil && !w.durable {
+		if err = syncdir.Sync(w.dir); err != nil {
+			err = fmt.Errorf("sync %s: %w", w.dir, err)
+		}
+	}
+	w.durable = err == nil
+	return err
 }
 
 // writeDerived writes the CAs before the certificates that they sign.

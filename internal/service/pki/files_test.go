@@ -1,0 +1,38 @@
+package pki
+
+import (
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/rules/trust"
+	"github.com/keelson-io/keelson/test/sim/simdisk"
+)
+
+// The file has the new record once it is renamed. A second attempt must not take that for the success of the first (LS1).
+func TestRecordCountsOnlyAfterItsSync(t *testing.T) {
+	d := simdisk.New(t.TempDir(), 1)
+	defer d.Close()
+	var failing atomic.Bool
+	d.OnOp(func(op disk.Op) error {
+		if op.Kind == disk.SyncDir && failing.Load() {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+	w, r := &writer{dir: d.Dir()}, &trust.Record{Version: 1}
+	if err := w.writeRecord(new(trust.Record)); err != nil {
+		t.Fatal(err)
+	}
+	failing.Store(true)
+	for attempt, w := range []*writer{w, w, {dir: d.Dir()}} { // the last is that of a restarted server
+		if w.writeRecord(r) == nil {
+			t.Errorf("attempt %d has succeeded, although the directory cannot be synced", attempt+1)
+		}
+	}
+	failing.Store(false)
+	if err := w.writeRecord(r); err != nil {
+		t.Error(err)
+	}
+}
