@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TrustLog reads and replaces the record of machines and certificates in the store's log. It implements pki.Log.
+// TrustLog reads and replaces the record of machines and certificates in the store's log. It has most of pki.Log.
 type TrustLog struct{ Store *Store }
 
 // Latest returns the record and the members' names, from one index.

@@ -20,6 +20,8 @@ type Log interface {
 	// Swap replaces the record, unless it differs from old.
 	Swap(ctx context.Context, old, next string) (bool, error)
 	HasLeader() bool
+	// Removing reports whether Raft still counts a member that the log no longer has. That removal may need the member's vote.
+	Removing() bool
 }
 
 // Changed tells the keeper that the log's record or the members have changed. It does not block.
@@ -59,7 +61,8 @@ func (k *Keeper) reconcile(ctx context.Context, log Log) bool {
 	if !r.Trusts(k.keyID) {
 		return false // Follow waits until the disk has the eviction
 	}
-	if logged != nil { // only the log's own copy is in step with its members (LS4)
+	removing := log.Removing()
+	if logged != nil && !removing { // only the log's own copy is in step with its members (LS4)
 		for _, m := range logged.List() {
 			if m.State == trust.Leaving && !slices.Contains(members, m.Name) {
 				r.Advance(m.ID(), trust.Evicted)
@@ -74,7 +77,7 @@ func (k *Keeper) reconcile(ctx context.Context, log Log) bool {
 	}
 	next := r.Encode()
 	if next == text {
-		return true
+		return !removing // Raft does not report the end
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
