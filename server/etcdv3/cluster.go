@@ -155,6 +155,9 @@ func (s *clusterServer) update(ctx context.Context, r *pb.MemberUpdateRequest) (
 	if _, ok := peerURLs(r.PeerURLs); !ok && s.known(r.ID) {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
+	if m, ok := s.opts.Members.(interface{ RefusesUpdate() error }); ok && m.RefusesUpdate() != nil {
+		return nil, m.RefusesUpdate()
+	}
 	members, err := s.opts.Members.Change(ctx, &mvcc.UpdateMember{ID: r.ID, PeerURLs: r.PeerURLs})
 	if err != nil {
 		return nil, grpcError(err)

@@ -63,9 +63,10 @@ var scenes = map[condition.Name]scene{
 
 // elsewhere has the conditions that need another rig, by the file that tests them.
 var elsewhere = map[string][]condition.Name{
-	"internal/cli/heal_test.go":         {condition.DamagedValue},
-	"internal/cli/certcmd/cert_test.go": {condition.ClientExpiring, condition.RotationUnfinished, condition.Evicted},
-	"test/hosted/back_test.go":          {condition.CatalogWentBack},
+	"internal/cli/heal_test.go":           {condition.DamagedValue},
+	"internal/cli/certcmd/cert_test.go":   {condition.ClientExpiring, condition.RotationUnfinished},
+	"internal/cli/certcmd/member_test.go": {condition.EvictionUnfinished, condition.Evicted},
+	"test/hosted/back_test.go":            {condition.CatalogWentBack},
 	"test/hosted/conditions_test.go": {
 		condition.BackupBehind, condition.CatalogUnsaved, condition.NewerCatalog, condition.ServerKeyMissing,
 		condition.StoreFailed, condition.DamagedEntry,

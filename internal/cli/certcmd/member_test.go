@@ -29,6 +29,14 @@ func TestMachines(t *testing.T) {
 		"a replaced machine serves nobody":    replacedMachine,
 		"a spare follows an evicted leader":   evictedLeader,
 		"a member that was down learns a key": absentMemberLearns,
+		"evictions down to one machine":       downToOne,
+		"a single server moves":               singleServerMoves,
+		"an eviction that cannot end":         unfinishedEviction,
+		"an old directory founds nothing":     oldDirectory,
+		"all known machines were replaced":    longAbsence,
+		"a spare cannot begin its own store":  spareStaysAMember,
+		"a client cannot move a member":       clientMovesNoMember,
+		"new addresses for all":               allMove,
 		"a new address":                       newAddress,
 	})
 }
@@ -202,4 +210,111 @@ func newAddress(t *testing.T) {
 	c.start().awaitVoters("a b c")
 	kt.OK(t, c.try(a.issue("app", t.TempDir())))
 	await.Until(t, "the others have the address", func() bool { m, _ := a.record().Named("c"); return m.Address == c.Address })
+}
+
+// Raft needs the vote of the second machine to remove it.
+func downToOne(t *testing.T) {
+	a, _, _ := newSite(t, "").three()
+	for _, name := range []string{"c", "b"} {
+		a.must(MemberEvict, name, "--yes")
+	}
+	a.awaitVoters("a")
+	kt.OK(t, a.try(a.issue("app", t.TempDir())))
+}
+
+func singleServerMoves(t *testing.T) {
+	s := newSite(t, "")
+	a, b := s.machine("a").found(), s.machine("b")
+	b.join(a)
+	b.must(MemberEvict, "a", "--yes")
+	b.awaitVoters("b")
+	kt.OK(t, b.try(b.issue("app", t.TempDir())))
+}
+
+func unfinishedEviction(t *testing.T) {
+	a, b, c := newSite(t, "").three()
+	b.stop()
+	await.Until(t, "a misses b", func() bool { return a.condition(condition.MemberAway) != "" })
+	_, err := a.run(MemberEvict, "c", "--yes", "--timeout=3s")
+	kt.Fails(t, err, "is still trusted")
+	contains(t, a.condition("eviction_unfinished"), "the eviction of c")
+	_, err = c.run(MemberInvite)
+	kt.Fails(t, err, "is leaving")
+	token := a.invite() // c could have written this one into the log
+	b.start().awaitVoters("a b")
+	c.awaitLog("condition=evicted")
+	_, err = a.machine("d").newcomer(token).Check(t.Context())
+	kt.Fails(t, err, "is void")
+}
+
+func oldDirectory(t *testing.T) {
+	s := newSite(t, "")
+	a, b, c := s.machine("a").found(), s.machine("b"), s.machine("c")
+	old := nodetest.Must[[]byte](t)(os.ReadFile(a.path("pki", trust.RecordFile)))
+	b.join(a)
+	c.join(a)
+	c.awaitVoters("a b c")
+	a.stop()
+	kt.OK(t, errors.Join(os.RemoveAll(a.path("data")), os.WriteFile(a.path("pki", trust.RecordFile), old, 0o600)))
+	a.start().awaitVoters("a b c")
+	if a.log.Has("founds one") == nil {
+		t.Fatal("the first machine has founded a second cluster")
+	}
+}
+
+func longAbsence(t *testing.T) {
+	s := newSite(t, "")
+	a, b, c := s.three()
+	c.stop()
+	d, e := s.machine("d"), s.machine("e")
+	d.join(a)
+	e.join(b)
+	d.awaitVoters("a b c d e")
+	for _, old := range []*server{a, b} {
+		old.stop()
+		fresh := s.machine(old.Name)
+		fresh.join(d)
+		fresh.awaitVoters("a b c d e")
+	}
+	c.start().awaitVoters("a b c d e")
+}
+
+func spareStaysAMember(t *testing.T) {
+	s := newSite(t, "")
+	a, b := s.machine("a").found(), s.machine("b")
+	b.join(a)
+	b.stop()
+	s.settings, b.PeerURL = "sync: relaxed", ""
+	b.configure()
+	b.start().awaitLog("would begin one of its own")
+}
+
+func clientMovesNoMember(t *testing.T) {
+	s := newSite(t, "")
+	a := s.machine("a").found()
+	members := pb.NewClusterClient(s.connect(a.ClientURL, a.issue("app", t.TempDir())))
+	_, err := members.MemberUpdate(t.Context(), &pb.MemberUpdateRequest{ID: a.running.Load().Store().MemberID(), PeerURLs: []string{"http://127.0.0.1:2999"}})
+	kt.Fails(t, err, "announces its own address")
+}
+
+// allMove follows docs/set-up/cluster.md.
+func allMove(t *testing.T) {
+	s := newSite(t, "")
+	a, b, c := s.three()
+	client := a.issue("app", t.TempDir())
+	for _, m := range []*server{a, b, c} {
+		m.stop()
+		m.Address = s.machine("unused").Address
+		m.configure()
+	}
+	a.start()
+	await.Until(t, "a has its new address", func() bool { m, _ := a.record().Named("a"); return m.Address == a.Address })
+	for _, m := range []*server{b, c} {
+		kt.OK(t, os.WriteFile(m.path("pki", trust.RecordFile), []byte(a.record().Encode()), 0o600))
+		m.start()
+	}
+	for _, m := range []*server{a, b, c} {
+		m.awaitVoters("a b c")
+		kt.OK(t, m.try(client))
+	}
 }

@@ -123,5 +123,5 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 	return p.Result(map[string]any{"changed": true},
 		"the member has accepted the order, and the recovery has begun. It becomes the only member, and raises the revision by 1,000,000,000.\n"+
 			"Start the other servers empty, and they join. Follow that in its log, or with keelson member list.\n"+
-			"If these data are from before a resize, run keelson member resize again")
+			"If these data are from before a resize, run keelson member resize again. After keelson init, replace or evict the lost machines instead")
 }

@@ -57,3 +57,11 @@ func (m *manager) howToShrink() string {
 	}
 	return "run keelson member resize with a smaller size"
 }
+
+// RefusesUpdate keeps a client from changing a peer URL. A URL without TLS would lead the Raft log past the members' keys (KY1).
+func (c *Cluster) RefusesUpdate() error {
+	if c.flags.Roll == nil {
+		return nil
+	}
+	return status.Error(codes.FailedPrecondition, "keelson: each machine of this cluster announces its own address: change it in that machine's settings, and restart it")
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 
 	"google.golang.org/grpc/status"
 
@@ -36,6 +37,13 @@ func (t TrustLog) Current(ctx context.Context) (string, error) {
 
 // HasLeader reports whether the store can be expected to write.
 func (t TrustLog) HasLeader() bool { return t.Store.Group.HasLeader() }
+
+// Reaches reports whether the member of that name is connected.
+func (t TrustLog) Reaches(name string) bool {
+	return t.Store.raft != nil && slices.ContainsFunc(t.Store.Data.Index().Members(), func(m *mvcc.Member) bool {
+		return m.Name == name && !t.Store.raft.ActiveSince(m.ID).IsZero()
+	})
+}
 
 // SwapTrustMethod names the call with which a follower asks the leader for AnswerSwapTrust.
 const SwapTrustMethod = "/keelson.peer.v1.Peer/SwapTrust"

@@ -101,7 +101,7 @@ func shrinkAdvice(newest Answer, voters int) string {
 	if newest.inKubernetes() {
 		return fmt.Sprintf("After kubectl scale, scale back to %d. To shrink a cluster, run helm upgrade --set replicas=N", max(int(newest.State.Wanted), voters))
 	}
-	return "To shrink a cluster, run keelson member resize first"
+	return "To shrink a cluster, run keelson member resize first, or keelson member evict after keelson init"
 }
 
 // byAge orders the members of one history. The last one has the newest data.

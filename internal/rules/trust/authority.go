@@ -128,8 +128,8 @@ func (r *Record) Unseal(machine string, identity age.Identity) (*Signer, error) 
 
 // Rotate takes the first step of a rotation (CE3). old must be the newest CA.
 func (r *Record) Rotate(old *Signer) error {
-	if i := slices.IndexFunc(r.List(), func(m Machine) bool { return m.State == Leaving }); i >= 0 {
-		return fmt.Errorf("the machine %s is still leaving the cluster, and could read the record: run keelson member evict %[1]s until it succeeds", r.List()[i].Name)
+	if leaving := r.Leaving(); len(leaving) > 0 {
+		return fmt.Errorf("the machine %s is still leaving the cluster, and could read the record: run keelson member evict %[1]s until it succeeds", leaving[0].Name)
 	}
 	next, err := old.successor()
 	if err != nil {

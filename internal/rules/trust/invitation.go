@@ -79,7 +79,7 @@ func (r *Record) Claim(secret []byte, newcomer string, now time.Time) error {
 		return ErrUsedToken
 	case in.Void:
 		return ErrVoidToken
-	case !now.Before(in.Expires):
+	case !now.Before(in.Expires), !now.Before(in.Made.Add(MaxInvitationTime)):
 		return ErrExpiredToken
 	case now.Before(in.Made.Add(-clockSlack)):
 		return fmt.Errorf("the token was made at %s, but the member's clock shows %s: set the clocks of the members",

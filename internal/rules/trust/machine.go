@@ -62,6 +62,9 @@ type Machine struct {
 	// Cert is the self-signed peer certificate, in DER. Recipient is the public key for which CAs are sealed.
 	Cert      []byte `json:"cert"`
 	Recipient string `json:"recipient"`
+	// Sponsor is the KeyID of the machine that has enrolled this one, and Signature is its Voucher. A founder has neither.
+	Sponsor   string `json:"sponsor,omitempty"`
+	Signature []byte `json:"signature,omitempty"`
 	// Number counts the machines in the order in which they came. Place orders the list. A replacement inherits it.
 	Number int `json:"number"`
 	Place  int `json:"place"`
@@ -85,7 +88,8 @@ func (m Machine) check(id string) error {
 	if err != nil || KeyID(cert) != id || cert.IsCA || cert.Version != 3 { // a CA could sign further members (KY1)
 		return fmt.Errorf("the machine %.64q has a wrong certificate", m.Name)
 	}
-	if _, err := age.ParseX25519Recipient(m.Recipient); err != nil {
+	signed := cert.Subject.CommonName == m.Recipient && cert.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
+	if _, err := age.ParseX25519Recipient(m.Recipient); err != nil || !signed {
 		return fmt.Errorf("the machine %.64q has a wrong key for sealing", m.Name)
 	}
 	return cmp.Or(CheckName(m.Name), m.Address.Check())
@@ -135,6 +139,9 @@ func (r *Record) List() []Machine {
 func (r *Record) Staying() []Machine {
 	return slices.DeleteFunc(r.List(), func(m Machine) bool { return m.State != Active })
 }
+
+// Leaving returns the machines whose eviction has begun, and not ended.
+func (r *Record) Leaving() []Machine { return r.List()[len(r.Staying()):] }
 
 // Named returns the listed machine of that name.
 func (r *Record) Named(name string) (Machine, bool) {
@@ -215,6 +222,9 @@ func (r *Record) Move(id string, to Address) error {
 	if m.Address == to {
 		return nil
 	}
+	if (m.PeerURL == "") != (to.PeerURL == "") && len(r.List()) > 1 {
+		return fmt.Errorf("the server shares its store with other machines (%s), and would begin one of its own: undo the change of datastore or sync", Names(r.List()))
+	}
 	if err := cmp.Or(to.Check(), r.checkFree(m.Name, to)); err != nil {
 		return err
 	}
@@ -237,15 +247,15 @@ func (r *Record) Evict(name string) error {
 	default:
 		r.Advance(m.ID(), Leaving)
 	}
-	r.voidInvitations()
 	return nil
 }
 
-// Advance raises the state of a recorded machine.
+// Advance raises the state of a recorded machine. Each step voids the invitations, because a leaving machine can still write to the log.
 func (r *Record) Advance(id string, to State) {
 	m := r.Machines[id]
 	m.State = max(m.State, to)
 	r.Machines[id] = m
+	r.voidInvitations()
 	r.settle()
 }
 

@@ -1,6 +1,7 @@
 package trust
 
 import (
+	"crypto"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -41,7 +42,7 @@ func fails(t *testing.T, err error, text string) {
 func newMachine(name, host string) (Machine, *age.X25519Identity) {
 	seal := must(age.GenerateX25519Identity())
 	return Machine{
-		Name: name, Cert: must(PeerCertificate(must(NewKey()))), Recipient: seal.Recipient().String(),
+		Name: name, Cert: must(PeerCertificate(must(NewKey()), seal.Recipient().String())), Recipient: seal.Recipient().String(),
 		Address: Address{ClientURL: "https://" + host + ":2379", PeerURL: "https://" + host + ":2380"},
 	}, seal
 }
@@ -314,4 +315,41 @@ func FuzzDecode(f *testing.F) {
 			t.Fatalf("a record changes when it merges with itself: %s", text)
 		}
 	})
+}
+
+func TestNobodyChangesAnotherMachinesRecipient(t *testing.T) {
+	c := newCluster(t, "a", "b")
+	victim, _ := c.Named("a")
+	thief, _ := c.Named("b")
+	victim.Recipient = thief.Recipient
+	c.Machines[victim.ID()] = victim
+	_, err := Decode(c.Encode())
+	fails(t, err, "wrong key for sealing")
+}
+
+func TestIntroductions(t *testing.T) {
+	var all []Machine
+	var r, stale *Record
+	var sponsor crypto.Signer
+	for i, name := range []string{"a", "b", "c"} { // each enrolls the next
+		m, _ := newMachine(name, name)
+		key := must(NewKey())
+		if m.Cert = must(PeerCertificate(key, m.Recipient)); i == 0 {
+			r = must(New(m, must(NewSigner())))
+			stale = r.Clone()
+		} else {
+			ok(t, errors.Join(m.VouchedBy(all[i-1].ID(), sponsor), r.Add(m)))
+		}
+		all, sponsor = append(all, m), key
+	}
+	last := all[2].ID()
+	chain := r.Introduce(last)
+	stranger, _ := newMachine("x", "x")
+	if !stale.Accepts(last, chain) || stale.Accepts(last, chain[:1]) || stale.Accepts(stranger.ID(), chain) {
+		t.Fatal("only the whole chain must introduce its own machine")
+	}
+	ok(t, stale.Add(all[1]))
+	if stale.Advance(all[1].ID(), Evicted); stale.Accepts(last, chain) {
+		t.Fatal("an evicted machine has introduced another")
+	}
 }

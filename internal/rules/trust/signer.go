@@ -33,10 +33,10 @@ var (
 // NewKey returns a key for a machine, a CA or a client.
 func NewKey() (crypto.Signer, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
 
-// PeerCertificate returns a machine's self-signed certificate, in DER.
-func PeerCertificate(key crypto.Signer) ([]byte, error) {
+// PeerCertificate returns a machine's self-signed certificate, in DER. It names the machine's Recipient, so no other machine can change that.
+func PeerCertificate(key crypto.Signer, recipient string) ([]byte, error) {
 	self := &x509.Certificate{
-		Subject: pkix.Name{CommonName: MemberName + "-" + randomSuffix()}, DNSNames: []string{MemberName}, NotBefore: always, NotAfter: never,
+		Subject: pkix.Name{CommonName: recipient}, DNSNames: []string{MemberName}, NotBefore: always, NotAfter: never,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}

@@ -183,6 +183,11 @@ var Kinds = []Kind{
 		Cure:    "[Finish the rotation](../every-day/certificates.md#rotate-the-ca)",
 	},
 	{
+		Name: EvictionUnfinished, Severity: Warning, OfStore: true,
+		Meaning: "`keelson member evict` has begun, but the machine is still a member, and its key is still trusted",
+		Cure:    "Start the machines that stay. The eviction then ends by itself",
+	},
+	{
 		Name: Evicted, Severity: Critical,
 		Meaning: "This machine was evicted, or another one has joined under its name. It serves nobody",
 		Cure:    "Stop the server, or [join again](../set-up/cluster.md#replace-a-machine)",

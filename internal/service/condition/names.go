@@ -116,5 +116,6 @@ const (
 	CertificateUnusable Name = "certificate_unusable"
 	ClientExpiring      Name = "client_expiring"
 	RotationUnfinished  Name = "rotation_unfinished"
+	EvictionUnfinished  Name = "eviction_unfinished"
 	Evicted             Name = "evicted"
 )

@@ -33,24 +33,22 @@ func (g Gate) ServeSide(ctx context.Context, conn *tls.Conn) {
 	defer cancel()
 	_ = conn.SetDeadline(time.Now().Add(callTimeout)) // a failure shows in the read
 	cert := conn.ConnectionState().PeerCertificates[0]
-	caller, limit := trust.KeyID(cert), int64(maxStrangerMessage)
-	if k.known.Load().Trusts(caller) {
-		limit = maxMessage
-	}
-	var r request
-	if json.NewDecoder(io.LimitReader(conn, limit)).Decode(&r) != nil {
+	caller := trust.KeyID(cert)
+	r, introduced, err := k.readRequest(conn, caller)
+	if err != nil {
 		return
 	}
 	var resp response
-	var err error
 	switch known := k.known.Load(); {
 	case known.Machines[caller].State >= trust.Evicted:
 		err = ErrEvicted
 	case r.Join != nil && bytes.Equal(r.Join.Machine.Cert, cert.Raw):
 		resp, err = k.answerNewcomer(ctx, r.Join)
 		k.logRefusal(conn, err)
-	case !known.Trusts(caller): // KY2, JN2
+	case !known.Trusts(caller) && !(introduced && r.Exchange != nil): // KY2, JN2
 		err = unavailable{errors.New("the server does not know the caller's key")}
+	case known.Machines[caller].State == trust.Leaving && r.Swap != nil:
+		err = errors.New("this machine is leaving the cluster: run the command on another")
 	default:
 		resp, err = k.answerMachine(ctx, r)
 	}
@@ -58,6 +56,24 @@ func (g Gate) ServeSide(ctx context.Context, conn *tls.Conn) {
 		resp = response{Error: err.Error(), Unavailable: isUnavailable(err), Evicted: errors.Is(err, ErrEvicted)}
 	}
 	_ = json.NewEncoder(conn).Encode(resp) // the caller notices
+}
+
+// readRequest reads much only from a machine that is recorded, or that has introduced itself.
+func (k *Keeper) readRequest(conn io.Reader, caller string) (r request, introduced bool, _ error) {
+	limited := &io.LimitedReader{R: conn, N: maxStrangerMessage}
+	if k.known.Load().Trusts(caller) {
+		limited.N = maxMessage
+	}
+	messages := json.NewDecoder(limited)
+	if err := messages.Decode(&r); err != nil || r.Introduction == nil {
+		return r, false, err
+	}
+	if introduced = k.known.Load().Accepts(caller, r.Introduction); introduced {
+		limited.N = maxMessage
+	}
+	r = request{}
+	err := messages.Decode(&r)
+	return r, introduced, err
 }
 
 // The server logs at most maxRefusals refused newcomers in refusalPeriod, because anyone who reaches the port can cause them.
@@ -169,6 +185,9 @@ func (k *Keeper) withNewcomer(ctx context.Context, r *trust.Record, m trust.Mach
 	}
 	if old, replaces := r.Named(m.Name); replaces && k.answers(ctx, old) {
 		return nil, fmt.Errorf("the machine %s still runs at %s. Choose another name with --name, or stop that machine first", old.Name, old.ForMachines())
+	}
+	if err := m.VouchedBy(k.keyID, k.key); err != nil {
+		return nil, err
 	}
 	after := r.Clone()
 	if err := after.Add(m); err != nil {

@@ -61,7 +61,7 @@ type connection struct {
 func (c *callers) refusedBy(r *trust.Record, logger *slog.Logger) (hangUps []func()) {
 	for conn := range c.open {
 		if err := conn.admit(r); err != nil {
-			logger.Info("closing a connection", "remote-addr", conn.remote.String(), "name", conn.leaf.Subject.CommonName, "why", err.Error())
+			logger.Info("closing a connection", "remote-addr", conn.remote.String(), "serial", trust.Serial(conn.leaf), "why", err.Error())
 			hangUps = append(hangUps, conn.hangUp)
 			delete(c.open, conn)
 		}

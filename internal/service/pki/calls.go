@@ -21,11 +21,13 @@ const (
 	// connectTimeout limits a connection and its handshake. callTimeout limits a whole call, which may wait for an election.
 	connectTimeout, callTimeout = 3 * time.Second, 20 * time.Second
 	// maxMessage limits a message between machines, and maxStrangerMessage the request of a newcomer.
-	maxMessage, maxStrangerMessage = 16 << 20, 16 << 10
+	maxMessage, maxStrangerMessage = 16 << 20, 128 << 10
 )
 
-// request has exactly one field.
+// request has exactly one field. A request with an Introduction is followed by another.
 type request struct {
+	Introduction []trust.Voucher `json:"introduction,omitempty"`
+
 	Join     *joinRequest     `json:"join,omitempty"`
 	Exchange *exchangeRequest `json:"exchange,omitempty"`
 	Read     bool             `json:"read,omitempty"`
@@ -94,7 +96,7 @@ var (
 )
 
 // call makes one call. It sends the request only to a server that has proved the contact's key (JN1).
-func (id *identity) call(ctx context.Context, to trust.Contact, r request) (*response, error) {
+func (id *identity) call(ctx context.Context, to trust.Contact, requests ...request) (*response, error) {
 	conn, err := id.connect(ctx, to)
 	if err != nil {
 		return nil, unavailable{fmt.Errorf("%s: %w", to.Address, err)}
@@ -104,7 +106,10 @@ func (id *identity) call(ctx context.Context, to trust.Contact, r request) (*res
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	resp := new(response)
-	if err = json.NewEncoder(conn).Encode(r); err == nil {
+	for _, r := range requests {
+		err = errors.Join(err, json.NewEncoder(conn).Encode(r))
+	}
+	if err == nil {
 		err = json.NewDecoder(io.LimitReader(conn, maxMessage)).Decode(resp)
 	}
 	switch refusal := errors.New(printable.Escape(resp.Error)); {

@@ -55,7 +55,7 @@ func newIdentity(m machine.Machine) (*identity, error) {
 
 // certify makes a peer certificate. Once the machine is in a record, that record has the one that counts.
 func (id *identity) certify() (err error) {
-	id.cert, err = trust.PeerCertificate(id.key)
+	id.cert, err = trust.PeerCertificate(id.key, id.seal.Recipient().String())
 	id.keyID = trust.Machine{Cert: id.cert}.ID()
 	return err
 }
@@ -141,6 +141,9 @@ func Open(path string, m machine.Machine) (*Dir, error) {
 	own, listed := d.record.Machines[d.keyID]
 	if !listed {
 		return nil, fmt.Errorf("%s does not list the key in %s: the two files are of different machines or clusters", file, trust.KeyFile)
+	}
+	if own.Recipient != d.seal.Recipient().String() {
+		return nil, fmt.Errorf("%s and %s are of different machines", d.Path(trust.KeyFile), trust.SealFile)
 	}
 	d.cert = own.Cert
 	return d, nil

@@ -22,6 +22,8 @@ type Log interface {
 	HasLeader() bool
 	// Removing reports whether Raft still counts a member that the log no longer has. That removal may need the member's vote.
 	Removing() bool
+	// Reaches reports whether the member of that name is connected.
+	Reaches(name string) bool
 }
 
 // Changed tells the keeper that the log's record or the members have changed. It does not block.

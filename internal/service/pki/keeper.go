@@ -19,12 +19,8 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-const (
-	// checkInterval is how often a keeper looks at its files and the clock. A clock that has just been set may need a renewal at once.
-	checkInterval = 5 * time.Second
-	// exchangeInterval is how often a server without a leader asks the other machines for their copies.
-	exchangeInterval = 2 * time.Second
-)
+// checkInterval is how often a keeper looks at its files and the clock. A clock that has just been set may need a renewal at once.
+const checkInterval = 5 * time.Second
 
 // KeeperOptions configures a Keeper.
 type KeeperOptions struct {
@@ -78,7 +74,7 @@ func OpenKeeper(o KeeperOptions) (*Keeper, error) {
 	}
 	r := d.record.Clone()
 	if err := r.Move(d.keyID, o.Self.Address); err != nil {
-		return nil, fmt.Errorf("the advertised URLs cannot be used: %w", err)
+		return nil, fmt.Errorf("the settings cannot be used: %w", err)
 	}
 	k := &Keeper{identity: d.identity, o: o, stored: d.record, changed: make(chan struct{}, 1)}
 	k.files = writer{identity: d.identity, dir: o.Dir, hosts: o.Hosts, signed: func(file string, cert *x509.Certificate) {
@@ -98,7 +94,7 @@ func OpenKeeper(o KeeperOptions) (*Keeper, error) {
 			_ = k.save() // check reports the failure
 		}
 	})
-	running.Go(func() { k.exchangeWhileAlone(ctx) })
+	running.Go(func() { k.keepExchanging(ctx) })
 	k.stop = func() {
 		cancel()
 		running.Wait()
@@ -181,44 +177,6 @@ func (k *Keeper) logChanges(old, r *trust.Record) {
 	}
 }
 
-// exchangeWhileAlone implements the second half of rule MG3.
-func (k *Keeper) exchangeWhileAlone(ctx context.Context) {
-	for wait.Sleep(ctx, exchangeInterval) {
-		r := k.known.Load()
-		if log := k.log.Load(); log != nil && (*log).HasLeader() || k.o.Self.PeerURL == "" || !r.Trusts(k.keyID) {
-			continue
-		}
-		var asking sync.WaitGroup
-		for _, m := range r.List() {
-			if m.ID() != k.keyID {
-				asking.Go(func() { k.exchange(ctx, contactOf(m)) })
-			}
-		}
-		asking.Wait()
-	}
-}
-
-// exchange drops its errors. A server without a leader reports by itself which machines are silent.
-func (k *Keeper) exchange(ctx context.Context, to trust.Contact) {
-	ctx, cancel := context.WithTimeout(ctx, 2*connectTimeout)
-	defer cancel()
-	resp, err := k.call(ctx, to, request{Exchange: &exchangeRequest{Fingerprint: trust.Fingerprint([]byte(k.known.Load().Encode()))}})
-	if errors.Is(err, ErrEvicted) {
-		r := k.known.Load().Clone()
-		r.Advance(k.keyID, trust.Evicted)
-		_ = k.learn(r)
-	}
-	if err != nil || resp.Record == "" {
-		return
-	}
-	if other, err := trust.Decode(resp.Record); err != nil || k.learn(other) != nil {
-		return
-	}
-	if own := k.known.Load().Encode(); own != resp.Record {
-		_, _ = k.call(ctx, to, request{Exchange: &exchangeRequest{Record: own}})
-	}
-}
-
 // check is a condition.Check.
 func (k *Keeper) check(context.Context) (found []condition.Condition) {
 	if c, failing := k.Failure(); failing {
@@ -229,6 +187,12 @@ func (k *Keeper) check(context.Context) (found []condition.Condition) {
 		found = append(found, condition.Condition{
 			Name: condition.RotationUnfinished, Text: "a rotation of the CA has begun, and the old CA is still trusted",
 			Remedy: "Give each client a new certificate with keelson cert issue. Then run keelson cert rotate-ca --finish on a member",
+		})
+	}
+	if leaving := r.Leaving(); len(leaving) > 0 {
+		found = append(found, condition.Condition{
+			Name: condition.EvictionUnfinished, Text: "the eviction of " + trust.Names(leaving) + " has not ended, so that key is still trusted",
+			Remedy: "Start the machines that stay. The eviction needs a majority of them, and then ends by itself",
 		})
 	}
 	if text := k.endingClients(r); text != "" {
@@ -248,6 +212,9 @@ func (k *Keeper) Failure() (_ condition.Condition, failing bool) {
 	case unreadable != nil:
 		c.Text = "this machine's keys cannot be read, so the next start would fail: " + unreadable.Error()
 		c.Remedy = "Put the file back. If it is lost, stop the server, move its settings and directories away, and join again under the same name"
+	case k.known.Load().Machines[k.keyID].Address != k.o.Self.Address:
+		c.Text = "the cluster has another address for this machine than its settings: " + k.known.Load().Machines[k.keyID].ForMachines()
+		c.Remedy = "If a copy of this machine runs there, stop it. Then restart this server"
 	case errors.Is(unsaved, trust.ErrNoKey):
 		c.Text = unsaved.Error() + ", so it cannot renew its certificate"
 		c.Remedy = "Start the other machines. One that has the key passes it on"
