@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/trust"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/pki"
+	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
@@ -21,23 +22,29 @@ import (
 
 func TestMachines(t *testing.T) {
 	bubble.Each(t, map[string]func(*testing.T){
-		"the second waits for a third":        secondWaits,
-		"a pair":                              pair,
-		"refused tokens":                      refusedTokens,
-		"only machines reach the peer port":   onlyMachinesReachThePeerPort,
-		"an emptied first machine waits":      emptiedFirstMachineWaits,
-		"a replaced machine serves nobody":    replacedMachine,
-		"a spare follows an evicted leader":   evictedLeader,
+		"the second waits for a third":       secondWaits,
+		"a pair":                             pair,
+		"refused tokens":                     refusedTokens,
+		"only machines reach the peer port":  onlyMachinesReachThePeerPort,
+		"a replaced machine serves nobody":   replacedMachine,
+		"evictions down to one machine":      downToOne,
+		"an eviction that cannot end":        unfinishedEviction,
+		"an old directory founds nothing":    oldDirectory,
+		"a spare cannot begin its own store": spareStaysAMember,
+		"a client cannot move a member":      clientMovesNoMember,
+	})
+}
+
+func TestLongerStories(t *testing.T) {
+	sweep.Repeats(t, "TestMachines")
+	bubble.Each(t, map[string]func(*testing.T){
 		"a member that was down learns a key": absentMemberLearns,
-		"evictions down to one machine":       downToOne,
-		"a single server moves":               singleServerMoves,
-		"an eviction that cannot end":         unfinishedEviction,
-		"an old directory founds nothing":     oldDirectory,
 		"all known machines were replaced":    longAbsence,
-		"a spare cannot begin its own store":  spareStaysAMember,
-		"a client cannot move a member":       clientMovesNoMember,
 		"new addresses for all":               allMove,
 		"a new address":                       newAddress,
+		"a single server moves":               singleServerMoves,
+		"a spare follows an evicted leader":   evictedLeader,
+		"an emptied first machine waits":      emptiedFirstMachineWaits,
 	})
 }
 

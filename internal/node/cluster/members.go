@@ -33,6 +33,12 @@ func (c *Cluster) Members() []*pb.Member {
 	return all
 }
 
+// Removing implements store.Replicated.
+func (c *Cluster) Removing() bool {
+	ix := c.store.Index()
+	return slices.ContainsFunc(c.log.Members(), func(m raft.Member) bool { return ix.Removed(m.ID) })
+}
+
 // Progress implements etcdv3.Members.
 func (c *Cluster) Progress(id uint64) (etcdv3.Progress, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.flags.RequestTimeout)

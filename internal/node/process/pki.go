@@ -8,7 +8,6 @@ import (
 	"slices"
 	"os"
 
-	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/rules/start"
@@ -94,18 +93,9 @@ func (a *assembly) watchKeeper(o *store.Options) {
 	}})
 }
 
-// trustLog implements pki.Log.
-type trustLog struct{ store.TrustLog }
-
-func (t trustLog) Removing() bool {
-	c, replicated := t.Store.Group.(*cluster.Cluster)
-	ix := t.Store.Data.Index()
-	return replicated && slices.ContainsFunc(c.Log().Members(), func(m raft.Member) bool { return ix.Removed(m.ID) })
-}
-
 // followRecord is a task of the store. An evicted server begins again, and then waits.
 func (a *assembly) followRecord(ctx context.Context) error {
-	err := a.keeper.Follow(ctx, trustLog{store.TrustLog{Store: a.store}})
+	err := a.keeper.Follow(ctx, store.TrustLog{Store: a.store})
 	if errors.Is(err, pki.ErrEvicted) {
 		return &start.Transition{To: start.Member, Why: err.Error()}
 	}

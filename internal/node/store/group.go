@@ -66,6 +66,8 @@ type Replicated interface {
 	selfmanage.Sizer
 	// WantedMembers returns the size that the cluster should have, or 0 if its members are changed by hand.
 	WantedMembers() int
+	// Removing reports whether Raft still counts a member that the log no longer has.
+	Removing() bool
 	// Observe is an sqllog.Observer.
 	Observe(sqllog.Update)
 	// AwaitStop returns when stop is closed, ctx ends, or the group stops the server. An error says why the group has failed.

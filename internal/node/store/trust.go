@@ -12,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// TrustLog reads and replaces the record of machines and certificates in the store's log. It has most of pki.Log.
+// TrustLog reads and replaces the record of machines and certificates in the store's log. It implements pki.Log.
 type TrustLog struct{ Store *Store }
 
 // Latest returns the record and the members' names, from one index.
@@ -37,6 +37,9 @@ func (t TrustLog) Current(ctx context.Context) (string, error) {
 
 // HasLeader reports whether the store can be expected to write.
 func (t TrustLog) HasLeader() bool { return t.Store.Group.HasLeader() }
+
+// Removing reports whether Raft still counts a member that the log no longer has.
+func (t TrustLog) Removing() bool { return t.Store.raft != nil && t.Store.raft.Removing() }
 
 // Reaches reports whether the member of that name is connected.
 func (t TrustLog) Reaches(name string) bool {
