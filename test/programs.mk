@@ -149,6 +149,11 @@ package-readers: ## Install ip, rpm and mandoc for test-release, if they are mis
 	@command -v ip >/dev/null || .ci/packages
 	@for program in rpm mandoc; do command -v $$program >/dev/null || .ci/packages $$program || exit; done
 
+.PHONY: systemd
+systemd: ## Install ip and systemd for test-machines, if they are missing.
+	@command -v ip >/dev/null || .ci/packages
+	@[ -x /lib/systemd/systemd ] || .ci/packages systemd
+
 .PHONY: image-readers
 image-readers: $(BIN)/containerd $(BIN)/ctr $(BIN)/umoci ## Get containerd and umoci from the distribution's packages, for test-release.
 

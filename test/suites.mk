@@ -190,6 +190,10 @@ test-long: build peers postgres ## Run the faults of test-crash for ten minutes,
 test-release: build nfpm image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.
 	$(GO) test $(TEST_FLAGS) -v -tags image -run '^Test(Image|Package)' ./test/deploy
 
+# -parallel: the tests wait more than they compute.
+test-machines: build nfpm systemd $(BIN)/kube-apiserver ## Set up three machines and a pair from the .deb, under systemd. Renew, replace a machine and rotate the CA under a kube-apiserver. Needs root, and Debian or Ubuntu. MACHINES takes flags: see test/machines/doc.go.
+	GO=$(GO) $(GO) test $(TEST_FLAGS) -v -parallel 2 -tags machines ./test/machines $(MACHINES)
+
 CROSS ?= $(firstword $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES)))
 
 test-release-cross: tools nfpm ## Check that the release and its archive build for one other architecture. CROSS names it.

@@ -33,6 +33,7 @@ var ownProcesses = map[string]string{
 	"kube/cluster/harness_test.go":      "keelson at, and the commands that it prints",
 	"kube/process/process_test.go":      "a busy loop",
 	"kube/storage/datastore.go":         "Postgres",
+	"machines/machine_test.go":          "systemd",
 	"otlp/otlp_test.go":                 "kube-apiserver",
 }
 
