@@ -106,6 +106,23 @@ func (p *Place) Owner() (uid, gid int, err error) {
 	return lookUpOwner(cmp.Or(u.one("User"), "0"), u.one("Group"))
 }
 
+// CheckLinks keeps root from writing where a user's symbolic link leads, unless that place is the same user's.
+func CheckLinks(dirs ...string) error {
+	for _, dir := range dirs {
+		link, linkErr := os.Lstat(filepath.Clean(dir))
+		target, err := os.Stat(dir)
+		if os.Geteuid() != 0 || linkErr != nil || err != nil { // the caller's next step reports an error
+			continue
+		}
+		maker, _ := ownerOf(link)
+		if holder, _ := ownerOf(target); maker != 0 && maker != holder {
+			return fmt.Errorf("%s is a link of the user with ID %d, and leads to a directory that is not that user's: remove the link, or check where it leads "+
+				"and give that directory to the user", dir, maker)
+		}
+	}
+	return nil
+}
+
 // lookUpOwner takes names or numbers. Without a group it returns the user's own.
 func lookUpOwner(name, group string) (uid, gid int, err error) {
 	if _, err := strconv.Atoi(name); err != nil || group == "" {

@@ -86,7 +86,8 @@ func (in *installation) search() (_ *local.Server, others bool, _ error) {
 	return nil, len(m.Servers) > 0, nil
 }
 
-// checkPaths refuses a relative path, whose meaning depends on the directory in which the server is started.
+// checkPaths refuses a relative path, whose meaning depends on the directory in which the server is started, and a link that root
+// must not follow.
 func (in *installation) checkPaths() error {
 	o := &in.opts
 	paths := [][2]string{{"backup-to", o.BackupDir}, {"pki-dir", o.PKIDir}}
@@ -98,7 +99,7 @@ func (in *installation) checkPaths() error {
 			return fmt.Errorf("the server's %s is the relative path %s: make it absolute in %s", p[0], p[1], cmp.Or(o.ConfigFile, in.EnvFile))
 		}
 	}
-	return nil
+	return installed.CheckLinks(o.DataDir, o.WALDir, o.PKIDir)
 }
 
 // command returns a command line that works on this installation.

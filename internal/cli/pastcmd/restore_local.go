@@ -262,7 +262,7 @@ func (r *replacement) describePlan() []string {
 		if newest && r.in.serves() && r.ownBackup && r.in.opts.BackupContinuous != 0 {
 			line += " Writes that it adds to the backup when it stops are restored too."
 		}
-		lines = append(lines, line)
+		lines = append(lines, line, "Users, roles and whether authentication is enabled go back too.")
 	}
 	if text := r.describeNewer(r.shown); text != "" {
 		lines = append(lines, strings.Split(text, "\n")...)

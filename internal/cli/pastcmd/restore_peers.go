@@ -117,14 +117,31 @@ func (in *installation) listens(ctx context.Context, peerURL string) bool {
 func (in *installation) findCluster(ctx context.Context, others selfmanage.Peers) (*peerspb.State, error) {
 	survey := process.Survey(ctx, &in.opts, others)
 	switch led, err := survey.Led(); {
-	case err != nil || led != nil:
+	case err != nil, led != nil && (in.opts.Witness != "" || hasMajority(survey, led)): // in a pair the witness stands in
 		return led, err
+	case led != nil:
+		return nil, fmt.Errorf("the others have no majority without this server, so it may have the newest writes: %v. See: keelson status --local", survey)
 	case survey.HasMember():
 		return nil, fmt.Errorf("no other member has a leader, so there is no cluster to join: %v. "+
 			"If a restore has just finished, try again. Otherwise see: keelson status --local", survey)
 	}
 	return nil, fmt.Errorf("no other member runs with data, so this server may have the last copy: %v. Start the restored member first, or restore here: %s",
 		survey, in.command())
+}
+
+// hasMajority reports whether most voters of a cluster have answered. Members still name a leader for a while after the majority is lost.
+func hasMajority(survey selfmanage.Survey, of *peerspb.State) bool {
+	lead := 0
+	for _, m := range of.Members {
+		switch {
+		case m.Learner:
+		case slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetCluster() == of.Cluster && a.State.GetMember() == m.Id }):
+			lead++
+		default:
+			lead--
+		}
+	}
+	return lead > 0
 }
 
 type rejoinedJSON struct {

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/past/restore"
+	"github.com/keelson-io/keelson/internal/storage/headroom"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -154,6 +155,9 @@ func (c *initCommand) copyArgs() []string {
 	if o.Peers != "" {
 		args = append(args, "--peers="+o.Peers)
 	}
+	if c.newRevision != 0 {
+		args = append(args, fmt.Sprint("--new-revision=", c.newRevision))
+	}
 	if o.DatastorePasswordFile != "" {
 		args = append(args, "--datastore-password-file="+o.DatastorePasswordFile)
 	}
@@ -187,36 +191,52 @@ func (c *initCommand) sourceAccess() *config.Options {
 	return &o
 }
 
-// restore runs "keelson restore", and describes what it has found.
-func (s *setup) restore(ctx context.Context, args ...string) (string, error) {
+// restored is what "keelson restore" reports.
+type restored struct {
+	Keys           int64
+	Revision       int64
+	SourceRevision int64 `json:"source_revision"`
+	Obstacle       string
+}
+
+func (r restored) String() string {
+	return fmt.Sprintf("%s at revision %d", units.Count(r.Keys, "key"), r.SourceRevision)
+}
+
+func (s *setup) restore(ctx context.Context, args ...string) (r restored, err error) {
 	var out strings.Builder
 	if err := s.run(ctx, s.tools.Restore, &out, append(args, "--json")...); err != nil {
-		return "", err
+		return r, err
 	}
-	var r struct {
-		Keys     int64
-		Revision int64 `json:"source_revision"`
-		Obstacle string
+	if err = json.Unmarshal([]byte(out.String()), &r); err == nil && r.Obstacle != "" {
+		err = errors.New(r.Obstacle)
 	}
-	if err := json.Unmarshal([]byte(out.String()), &r); err != nil {
-		return "", err
-	}
-	if r.Obstacle != "" {
-		return "", errors.New(r.Obstacle)
-	}
-	return fmt.Sprintf("%s at revision %d", units.Count(r.Keys, "key"), r.Revision), nil
+	return r, err
 }
 
 // checkSource reads the source in a dry run.
 func (c *initCommand) checkSource(ctx context.Context) error {
 	args := append(c.copyArgs(), "--dry-run")
-	if c.source.restores {
-		found, err := c.restore(ctx, args...)
-		if err == nil {
-			c.p.Note(fmt.Sprintf("The data come from %s: %s.", c.source.title, found))
+	if !c.source.restores {
+		if err := c.checkMigration(ctx, args); err != nil {
+			return err
 		}
+		_, err := c.takeOverBackup(ctx)
 		return err
 	}
+	found, err := c.restore(ctx, args...)
+	if err != nil {
+		return err
+	}
+	c.p.Note(fmt.Sprintf("The data come from %s: %v.", c.source.title, found))
+	reached, err := c.takeOverBackup(ctx)
+	if least := reached + headroom.Revisions; reached > 0 && least > found.Revision { // clients may have seen the backup's revisions
+		c.newRevision = least
+	}
+	return err
+}
+
+func (c *initCommand) checkMigration(ctx context.Context, args []string) error {
 	var out strings.Builder
 	if err := c.run(ctx, c.tools.Migrate, &out, append(args, "--json")...); err != nil {
 		return err
@@ -239,6 +259,19 @@ func (c *initCommand) checkSource(ctx context.Context) error {
 		c.p.Note(slices.Concat(plan.Lost, plan.Notes)...)
 	}
 	return nil
+}
+
+// reportNoCopy ends a repeated run. It fails for a source that can change, so that a script does not go on to remove that source.
+func (c *initCommand) reportNoCopy() error {
+	if c.source.from == "" {
+		return nil
+	}
+	text := "An earlier run has taken the data from " + c.source.title + ", and this run has copied nothing."
+	if c.source.restores {
+		c.p.Note(text)
+		return nil
+	}
+	return fmt.Errorf("the server lacks any later writes to the source. %s If the source has had none, go on. Otherwise%s", text, c.setAside())
 }
 
 // hasCopy reports whether an unfinished run has written the data.

@@ -58,10 +58,13 @@ type initCommand struct {
 	backup flaggroup.Place // its Server has all flags that are the server's
 	source dataSource
 	caFile string
+	empty  bool
 
 	founder pki.Founder
 	// copied is set if an unfinished run has written the data of --from, and restores if the server will restore its backup.
 	copied, restores bool
+	// newRevision is that of a restored store, or 0 if restore chooses it.
+	newRevision int64
 }
 
 func (c *initCommand) Define(f *command.Flags) {
@@ -71,6 +74,7 @@ func (c *initCommand) Define(f *command.Flags) {
 	f.Server("--witness PLACE", "let two machines make a pair: a directory on a share, or s3://BUCKET/PREFIX", &o.Witness)
 	c.source.define(f)
 	f.Own("--ca FILE", "use this CA for the clients instead of a new one: a ca-and-key.pem, or a directory with ca.crt and ca.key", &c.caFile)
+	f.Own("--empty", "begin without data, although --ca belongs to an earlier cluster, whose clients will find nothing", &c.empty)
 	f.Server("--sync MODE", "strict, or relaxed for a single server on an SD card; strict if not given", &o.Sync)
 	c.flags.define(f, "the address of the default route's interface")
 	f.Under("Flags for Postgres", func() {
@@ -112,7 +116,10 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 			return err
 		}
 	}
-	return c.finish(ctx, c.ending())
+	if err := c.finish(ctx, c.ending()); err != nil || !c.earlier.finished {
+		return err
+	}
+	return c.reportNoCopy()
 }
 
 // bucket returns the URL of the first place that is in a bucket, or "".
@@ -146,6 +153,7 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 		{[]string{"backup-recipient", "backup-unencrypted"}, o.BackupTo != "", "--backup-to"},
 		{[]string{"backup-identity-file"}, o.BackupTo != "" || c.source.restores, "--backup-to, or a backup as --from"},
 		{[]string{"datastore-name", "datastore-password-file"}, o.Datastore != "", "--datastore"},
+		{[]string{"empty"}, c.caFile != "" && c.source.from == "", "--ca, and rules --from out"},
 		{[]string{"witness"}, o.Datastore == "" && !o.Relaxed(), "a server that can have members, which --datastore and --sync=relaxed rule out"},
 	} {
 		if name := f.FirstGiven(rule.flags...); name != "" && !rule.useful {
@@ -166,6 +174,9 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 	for _, name := range []*string{&o.BackupTo, &o.Witness} {
 		err := new(config.Options).SetBackupPlace(*name)
 		if err == nil && *name != "" && !source.InBucket(*name) {
+			if first, _, _ := strings.Cut(*name, "/"); strings.HasPrefix(first, "~") || strings.Contains(first, ":") {
+				return command.UsageError("%q is no directory of this machine: mount a share first, and give the full path", *name)
+			}
 			*name, err = filepath.Abs(*name)
 		}
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -33,8 +34,12 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 	if err := c.checkKey(); err != nil {
 		return err
 	}
+	checkPlace := c.checkPlace
+	if c.founder.Existing != nil {
+		checkPlace = c.checkShared
+	}
 	for _, p := range c.places() {
-		if err := c.checkPlace(ctx, p); err != nil {
+		if err := checkPlace(ctx, p); err != nil {
 			return err
 		}
 	}
@@ -43,8 +48,8 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 		if err := c.checkSource(ctx); err != nil {
 			return fmt.Errorf("--from: %w", err)
 		}
-	case c.source.from == "" && !hasStore && c.backupPlace().name != "":
-		return c.checkOldBackup(ctx)
+	case c.source.from == "" && !hasStore:
+		return c.checkEmptyStart(ctx)
 	}
 	return nil
 }
@@ -78,18 +83,40 @@ func (c *initCommand) checkKey() error {
 	return agekeys.CheckPair(keys, c.opts.BackupRecipients)
 }
 
-// checkOldBackup is for a server that begins without data. It would restore a backup in its place, which only --ca asks for.
-func (c *initCommand) checkOldBackup(ctx context.Context) error {
-	found, err := c.hasBackup(ctx)
-	if err != nil || !found {
-		return err
+// checkEmptyStart is for a server that gets no data from init. The clients of an earlier cluster would trust it, so a mistyped place or a
+// share that is not mounted must not give them an empty store.
+func (c *initCommand) checkEmptyStart(ctx context.Context) error {
+	var missing []string
+	if c.opts.Datastore != "" {
+		missing = append(missing, "the database has no store named "+c.opts.DatastoreName)
 	}
+	if p := c.backupPlace(); p.name == "" {
+		missing = append(missing, "--backup-to is not given")
+	} else if found, err := c.hasBackup(ctx); err != nil {
+		return err
+	} else if found {
+		return c.checkOldBackup(ctx)
+	} else {
+		missing = append(missing, p.name+" holds no backup")
+	}
+	if c.empty || c.founder.CA == nil || !c.founder.CA.IsOwn() {
+		return nil
+	}
+	return fmt.Errorf("--ca belongs to an earlier cluster, whose clients would find an empty store here: %s. "+
+		"Check the names, and that a share is mounted. To begin without data, add --empty", strings.Join(missing, ", and "))
+}
+
+// checkOldBackup is for a place that holds a backup. The server would restore it, which only --ca asks for.
+func (c *initCommand) checkOldBackup(ctx context.Context) error {
 	p := c.backupPlace()
 	if c.founder.CA == nil {
 		return fmt.Errorf(`%s holds a backup already.
   If its cluster still runs, add this machine with keelson member invite and keelson join.
   If all its machines are lost, add --ca with their ca-and-key.pem. Without that file, add %s and issue new certificates.
   For a new store, give another place as --backup-to`, p.name, condition.Command("--from", p.name))
+	}
+	if c.empty {
+		return fmt.Errorf("%s holds a backup, which the server would restore: leave --empty out, or give another place as --backup-to", p.name)
 	}
 	if !c.opts.RestoreIfEmpty {
 		return fmt.Errorf("%s holds a backup, which the server cannot restore without its secret key: add --backup-identity-file", p.name)
@@ -106,6 +133,6 @@ func (c *initCommand) checkOldBackup(ctx context.Context) error {
 		return fmt.Errorf("the server could not restore %v by itself: %w\nChoose what to restore with --from", p, err)
 	}
 	c.restores = true
-	c.p.Note(fmt.Sprintf("The server will restore %v: %s. No machine of the old cluster may run again.", p, content))
+	c.p.Note(fmt.Sprintf("The server will restore %v: %v. It first waits until the backup stands still. %s", p, content, staysOff))
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 
@@ -81,6 +82,9 @@ func TestInitRefusals(t *testing.T) {
 		"no from":  {func(*machine) []string { return []string{"--to=5"} }, 2, "needs --from"},
 		"relaxed":  {func(*machine) []string { return []string{"--sync=relaxed", "--witness=/w"} }, 2, "--witness needs"},
 		"sync":     {func(*machine) []string { return []string{"--sync=fast"} }, 1, "strict or relaxed"},
+		"remote":   {func(*machine) []string { return []string{"--backup-to=nas:/backups"} }, 2, "mount a share"},
+		"tilde":    {func(*machine) []string { return []string{"--witness=~/w"} }, 2, "full path"},
+		"no ca":    {func(*machine) []string { return []string{"--empty"} }, 2, "--empty needs --ca"},
 		"wildcard": {func(*machine) []string { return []string{"--address=0.0.0.0"} }, 2, "no other machine"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -106,6 +110,10 @@ func TestInitChecksAsTheService(t *testing.T) {
 	must(t, errors.Join(os.Mkdir(m.path("share"), 0o700), os.Chown(m.path("share"), 777, 777)))
 	m.init("--witness", m.path("share")).want(t, 1, "ID 777", "same user ID")
 	m.init("--backup-to", m.path("share/below")).want(t, 1, "may not enter")
+	link := m.state + "/pki"
+	must(t, errors.Join(os.MkdirAll(m.state, 0o755), os.Symlink(m.settings, link), os.Lchown(link, service, service)))
+	m.init().want(t, 1, "is a link of the user")
+	must(t, os.Remove(link))
 
 	m.init("--backup-to", m.path("srv/new/prod"), "--witness", m.path("srv/new/prod"), "--from", snapshot(t)).want(t, 1, "not now")
 	for path := range m.files() {
@@ -141,6 +149,7 @@ func TestInitFrom(t *testing.T) {
 			m := inDir(t, "new")
 			m.unchanged(func() output { return m.init(append(flags, "--dry-run")...) }).want(t, 0, "1 key")
 			m.init(flags...).want(t, 0)
+			m.init(flags...).want(t, map[string]int{"server": 1, "directory": 1}[name], "has copied nothing")
 			m.serve()
 			m.wantGreeting()
 		})
@@ -163,6 +172,11 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 
 	m := inDir(t, "new")
 	m.unchanged(func() output { return m.init("--backup-to", backups) }).want(t, 1, "keelson join", "--ca", "--from", "another place")
+	ca := "--ca=" + old.state + "/pki/ca-and-key.pem"
+	m.unchanged(func() output { return m.init(ca, "--backup-to", backups+"-typo") }).want(t, 1, "holds no backup", "--empty")
+	m.unchanged(func() output { return m.init(ca) }).want(t, 1, "--backup-to is not given")
+	m.unchanged(func() output { return m.init(ca, "--backup-to", backups, "--empty") }).want(t, 1, "leave --empty out")
+	m.init(ca, "--empty", "--dry-run").want(t, 0)
 	m.init("--backup-to", backups, "--ca", old.state+"/pki/ca-and-key.pem").want(t, 0, "will restore")
 	if read(t, m.state+"/pki/ca.crt") != read(t, old.state+"/pki/ca.crt") {
 		t.Error("the CA has changed")
@@ -170,6 +184,38 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 	sweep.Repeats(t, "the tests of --restore-if-empty")
 	m.serve()
 	m.wantGreeting()
+}
+
+func TestInitFromTakesOverBackup(t *testing.T) {
+	t.Parallel()
+	file, backups := snapshot(t), filepath.Join(t.TempDir(), "backups")
+	flags := []string{"--from", file, "--backup-to", backups, "--sync=relaxed"}
+	revision := func(m *machine) int64 {
+		var got struct{ Header struct{ Revision int64 } }
+		must(t, json.Unmarshal([]byte(m.client("get", "greeting", "-w", "json")), &got))
+		return got.Header.Revision
+	}
+	old, m := inDir(t, "old"), inDir(t, "new")
+	old.init(flags...).want(t, 0)
+	stop := old.serve()
+	for !strings.Contains(old.client("status"), "kept, to ") {
+		time.Sleep(100 * time.Millisecond)
+	}
+	refusal := make(chan output, 1)
+	go func() { refusal <- m.init(flags...) }()
+	for len(refusal) == 0 {
+		old.client("put", "later", "write")
+		time.Sleep(200 * time.Millisecond)
+	}
+	(<-refusal).want(t, 1, "still writes")
+	seen := revision(old)
+	stop()
+
+	m.init(flags...).want(t, 0, "holds a backup already")
+	m.serve()
+	if got := revision(m); got <= seen {
+		t.Errorf("the new store has revision %d, and the old one had reached %d", got, seen)
+	}
 }
 
 // An obstacle in place of a file stops the run at that step.

@@ -116,7 +116,7 @@ func (c *joinCommand) readToken(p *command.Program, args []string) (_ trust.Toke
 	case c.tokenFile == "-":
 		text, err = io.ReadAll(io.LimitReader(p.Stdin, trust.MaxTokenText+1))
 	default:
-		if _, err := trust.ParseToken(c.tokenFile); err == nil { // the next error would show it
+		if _, err := os.Stat(c.tokenFile); err != nil && strings.Contains(c.tokenFile, "keelson1") { // the next error would show it
 			return trust.Token{}, command.UsageError("--token-file names a file: give the token itself without that flag")
 		}
 		text, err = readLimited(c.tokenFile, trust.MaxTokenText)
@@ -258,25 +258,6 @@ func (c *joinCommand) describeShared(ctx context.Context, shared sharedsettings.
 		}
 	}
 	return nil
-}
-
-// checkShared proves that the service can use the same place as the other members. It implements rule 6.
-func (c *joinCommand) checkShared(ctx context.Context, p place) error {
-	const mount = "Mount the members' share at the same path. A directory on each machine's own disk would split it"
-	if p.inBucket() {
-		return c.checkPlace(ctx, p)
-	}
-	if nearestExisting(p.name) != p.name {
-		return fmt.Errorf("%v is missing on this machine, and join does not create it. %s", p, mount)
-	}
-	if entries, err := os.ReadDir(p.name); err == nil && len(entries) == 0 && (p.witness || c.opts.BackupContinuous != 0) {
-		remedy := "check the backup with keelson status on a member"
-		if p.witness { // init leaves a file there, but somebody may have added the witness later
-			remedy = "create any file in that directory on a member"
-		}
-		return fmt.Errorf("%v is empty on this machine, so it may be a bare mount point. %s. If it is mounted, %s", p, mount, remedy)
-	}
-	return c.checkPlace(ctx, p)
 }
 
 func (c *joinCommand) resultWith(o pki.Outlook) result {

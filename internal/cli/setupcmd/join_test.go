@@ -51,7 +51,7 @@ func TestJoinMakesAPair(t *testing.T) {
 	file := write(t, filepath.Join(t.TempDir(), "token"), a.invite())
 
 	must(t, os.Rename(mount, mount+".away"))
-	b.join("--token-file", file).want(t, 1, "does not create it", "same command")
+	b.join("--token-file", file).want(t, 1, "is missing on this machine", "same command")
 	if _, err := os.Stat(mount); err == nil {
 		t.Fatal("the share was created")
 	}

@@ -1,6 +1,7 @@
 package setupcmd
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -13,8 +14,10 @@ import (
 
 	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/cluster/witness"
 	"github.com/keelson-io/keelson/internal/past/archive"
+	"github.com/keelson-io/keelson/internal/past/restore"
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
@@ -64,6 +67,25 @@ func (s *setup) checkPlace(ctx context.Context, p place) error {
 		return fmt.Errorf("%v cannot be used: %w", p, err)
 	}
 	return nil
+}
+
+// checkShared proves that the service can use the same place as the other members. It implements rule 6.
+func (s *setup) checkShared(ctx context.Context, p place) error {
+	const mount = "Mount the members' share at the same path. A directory on each machine's own disk would split it"
+	if p.inBucket() {
+		return s.checkPlace(ctx, p)
+	}
+	if nearestExisting(p.name) != p.name {
+		return fmt.Errorf("%v is missing on this machine. %s", p, mount)
+	}
+	if entries, err := os.ReadDir(p.name); err == nil && len(entries) == 0 && (p.witness || s.opts.BackupContinuous != 0) {
+		remedy := "check the backup with keelson status on a member"
+		if p.witness { // init leaves a file there, but somebody may have added the witness later
+			remedy = "create any file in that directory on a member"
+		}
+		return fmt.Errorf("%v is empty on this machine, so it may be a bare mount point. %s. If it is mounted, %s", p, mount, remedy)
+	}
+	return s.checkPlace(ctx, p)
 }
 
 func (s *setup) checkDir(ctx context.Context, p place) error {
@@ -193,25 +215,67 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 	})
 }
 
-// hasBackup reports whether the place for backups holds one of any kind, or the rest of one.
-func (s *setup) hasBackup(ctx context.Context) (found bool, err error) {
+// listBackups calls fn with the catalog of the place for backups, unless there is no such place.
+func (s *setup) listBackups(ctx context.Context, fn func(context.Context, source.Place, *archive.Catalog) error) error {
 	p := s.backupPlace()
-	if !p.inBucket() && nearestExisting(p.name) != p.name {
-		return false, nil
+	if p.name == "" || !p.inBucket() && nearestExisting(p.name) != p.name {
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
-	err = s.openAsService(p, func(opened source.Place) error {
+	err := s.openAsService(p, func(opened source.Place) error {
 		catalog, err := archive.List(ctx, opened)
 		if err != nil {
 			return err
 		}
+		return fn(ctx, opened, catalog)
+	})
+	if err != nil {
+		return fmt.Errorf("%v cannot be read: %w", p, err)
+	}
+	return nil
+}
+
+// hasBackup reports whether the place for backups holds one of any kind, or the rest of one.
+func (s *setup) hasBackup(ctx context.Context) (found bool, err error) {
+	err = s.listBackups(ctx, func(ctx context.Context, opened source.Place, catalog *archive.Catalog) error {
 		snapshots, err := source.Snapshots(ctx, opened)
 		found = len(catalog.Stores)+len(catalog.Strays)+len(snapshots) > 0
 		return err
 	})
-	if err != nil {
-		return false, fmt.Errorf("%v cannot be read: %w", p, err)
+	return found, err
+}
+
+const staysOff = "No machine of the old cluster may run again."
+
+// takeOverBackup returns the highest revision in the place for backups, or 0. It refuses a place that another server still writes to.
+func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
+	var quiet time.Duration
+	look := func() (extents []restore.Extent, err error) {
+		err = s.listBackups(ctx, func(ctx context.Context, _ source.Place, catalog *archive.Catalog) (err error) {
+			for _, store := range catalog.Stores {
+				extents, quiet = append(extents, restore.ExtentOf(store)), max(quiet, restore.QuietTime(store, s.opts.BackupContinuous))
+			}
+			reached, err = source.ReachedIn(ctx, catalog)
+			return err
+		})
+		return extents, err
 	}
-	return found, nil
+	before, err := look()
+	if err != nil || reached == 0 {
+		return 0, err
+	}
+	p := s.backupPlace()
+	s.p.Note(fmt.Sprintf("%s holds a backup already, which reaches revision %d. %s", p.name, reached, staysOff))
+	if s.dryRun || quiet == 0 {
+		return reached, nil
+	}
+	s.p.Note(fmt.Sprintf("Watching it for %v, to see whether a server still writes to it.", quiet))
+	wait.Sleep(ctx, quiet)
+	after, err := look()
+	if err = cmp.Or(ctx.Err(), err); err == nil && !slices.Equal(before, after) {
+		err = fmt.Errorf("a server still writes to %v. Stop it for good, or give another place as --backup-to. "+
+			"To add this machine to that server's cluster, use keelson member invite and keelson join", p)
+	}
+	return reached, err
 }

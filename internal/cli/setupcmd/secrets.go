@@ -47,6 +47,9 @@ func (s *setup) shareFile(key, path string) (located, error) {
 		return nil, err
 	}
 	if s.serviceCanRead(path) {
+		if !within(s.place.SettingsDir, path) {
+			s.p.Note("The server reads " + path + " at each start, so keep that file there.")
+		}
 		return fixed(path), nil
 	}
 	content, err := readLimited(path, maxSecret)

@@ -78,6 +78,9 @@ func begin(p *command.Program, tools Tools, flags machineFlags) (s *setup, err e
 	if me := os.Geteuid(); me != 0 && me != s.service.uid {
 		return nil, fmt.Errorf("the server will run as %v, so only root can set it up: use sudo, or give --dir with a directory of your own", s.service)
 	}
+	if err := installed.CheckLinks(s.place.DataDir, s.place.PKIDir); err != nil {
+		return nil, err
+	}
 	if s.launch, err = s.place.Launch(); err != nil {
 		return nil, err
 	}

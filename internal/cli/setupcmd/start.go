@@ -178,7 +178,7 @@ func (s *setup) await(ctx context.Context, began time.Time, voters int) error {
 			voting, deadline = true, time.Now().Add(settleTime)
 		case !voting && state.Status != "" && !slices.Contains(told, state.Status) && time.Since(began) > quietTime:
 			told, deadline = append(told, state.Status), time.Now().Add(startTime)
-			s.p.Note("Waiting: " + state.Status)
+			s.p.Note("Waiting: " + strings.TrimPrefix(state.Status, "waiting: "))
 		case time.Now().Before(deadline):
 		case voting:
 			return nil

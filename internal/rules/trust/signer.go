@@ -54,13 +54,18 @@ type Signer struct {
 	Key   crypto.Signer
 }
 
+const ownPrefix = "keelson-ca-"
+
+// IsOwn reports whether NewSigner has made the CA, so that it belongs to a cluster.
+func (s *Signer) IsOwn() bool { return strings.HasPrefix(s.Cert.Subject.CommonName, ownPrefix) }
+
 // NewSigner makes a CA.
 func NewSigner() (*Signer, error) {
 	key, err := NewKey()
 	if err != nil {
 		return nil, err
 	}
-	self := caTemplate(pkix.Name{CommonName: "keelson-ca-" + randomSuffix()})
+	self := caTemplate(pkix.Name{CommonName: ownPrefix + randomSuffix()})
 	der, err := x509.CreateCertificate(rand.Reader, self, self, key.Public(), key)
 	if err != nil {
 		return nil, err
