@@ -44,7 +44,7 @@ func revocation(t *testing.T) {
 	a, b, c := newSite(t, "").three()
 	alice, bob := a.issue("alice", t.TempDir()), b.issue("bob", t.TempDir())
 	alices, bobs := b.watch(alice), b.watch(bob)
-	contains(t, c.must(CertList), "alice", "now, from ")
+	contains(t, c.must(CertList), "alice", "now; lately from ")
 	c.stop()
 	out, err := a.run(CertRevoke, "alice")
 	kt.Fails(t, err, "failed")
@@ -79,7 +79,7 @@ func rotation(t *testing.T) {
 
 	out, err := b.run(CertRotateCA, "--finish")
 	kt.Fails(t, err, "failed")
-	contains(t, out, "apiserver", "now, from", "forgotten", "Nothing was changed")
+	contains(t, out, "apiserver", "now; lately from", "forgotten", "Nothing was changed")
 	kt.Equal(t, wait.Closed(watch), false)
 	b.must(CertRotateCA, "--finish", "--force")
 	await.Value(t, "the end of the old connection", watch)

@@ -95,7 +95,7 @@ func (c *certificate) state(now time.Time) string {
 func (c *certificate) use() string {
 	switch from := printable.List(c.UsedFrom, ", "); {
 	case c.Connections > 0:
-		return "now, from " + from
+		return "now; lately from " + from
 	case len(c.UsedFrom) > 0:
 		return "lately, from " + from
 	}

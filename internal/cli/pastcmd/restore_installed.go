@@ -128,7 +128,9 @@ func (c *restoreCommand) confirm(ctx context.Context, p *command.Program) error 
 // stop stops the service, and fails if the server still runs then. An interruption does not end the wait: the caller must know the state.
 func (in *installation) stop(ctx context.Context) error {
 	if in.UnderSystemd {
-		in.p.Note("Stopping keelson.service.")
+		if in.active {
+			in.p.Note("Stopping keelson.service.")
+		}
 		if err := in.Stop(context.WithoutCancel(ctx)); err != nil {
 			return fmt.Errorf("%w. The data were not changed", err)
 		}

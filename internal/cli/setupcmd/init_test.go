@@ -266,3 +266,12 @@ func TestInitReportsFailedStart(t *testing.T) {
 	m.systemd.Before = func(string) error { return os.WriteFile(m.settings+"/keelson.yaml", []byte("sync: broken"), 0o644) }
 	m.init().want(t, 1, "has stopped", "the cause")
 }
+
+func TestInitNamesIgnoredVariables(t *testing.T) {
+	t.Parallel()
+	m := inDir(t, "a")
+	m.environ = []string{"ETCD_QUOTA_BACKEND_BYTES=8000000000", "KEELSON_SYNC=relaxed"}
+	if got := m.init("--dry-run").want(t, 0, "ETCD_QUOTA_BACKEND_BYTES", "sync: relaxed"); strings.Contains(got.stderr, "KEELSON_SYNC") {
+		t.Errorf("a variable that was read has a warning: %s", got.stderr)
+	}
+}

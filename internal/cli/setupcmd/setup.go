@@ -78,6 +78,7 @@ func begin(p *command.Program, tools Tools, flags machineFlags) (s *setup, err e
 	if me := os.Geteuid(); me != 0 && me != s.service.uid {
 		return nil, fmt.Errorf("the server will run as %v, so only root can set it up: use sudo, or give --dir with a directory of your own", s.service)
 	}
+	warnOfVariables(p)
 	if err := installed.CheckLinks(s.place.DataDir, s.place.PKIDir); err != nil {
 		return nil, err
 	}
@@ -85,6 +86,17 @@ func begin(p *command.Program, tools Tools, flags machineFlags) (s *setup, err e
 		return nil, err
 	}
 	return s, s.findEarlierRun()
+}
+
+// warnOfVariables names the server's settings in the environment that do not reach the file.
+func warnOfVariables(p *command.Program) {
+	for _, name := range config.FlagNames() {
+		for _, variable := range config.Variables(name) {
+			if p.Getenv(variable) != "" && !p.Flags.InEnviron(name) && (name != "backup-recipient" || p.Flags.Value(name) == nil) {
+				p.Warn(variable, "this command does not read the variable: give the setting as a flag, or add it to keelson.yaml afterwards")
+			}
+		}
+	}
 }
 
 func (s *setup) close() {
