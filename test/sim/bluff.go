@@ -94,7 +94,7 @@ func (w *world) callBluff() {
 	switch moment := w.dice.intN(5); {
 	case moment == 0:
 		w.round(2 * time.Second)
-	case moment == 1 && w.plan.peers:
+	case moment == 1 && w.plan.peers && !w.plan.invitations:
 		size := pick(w.dice, sizes...)
 		w.insist(fmt.Sprint("member resize ", size))
 		w.size.Store(int64(size))

@@ -28,8 +28,9 @@ var disasters = []event{
 	{kind{"the majority goes back", selfManaged}, (*world).majorityGoesBack},
 	{kind{"two volumes are swapped", selfManaged}, (*world).swapVolumes},
 	{kind{"the image of a lone member returns", witnessed}, (*world).loneImageReturns},
-	{kind{"copies from before the pair return", witnessed}, (*world).unpairedCopiesReturn},
+	{kind{"copies from before the pair return", func(p *plan) bool { return witnessed(p) && !invited(p) }}, (*world).unpairedCopiesReturn},
 	{kind{"the lone member is lost", witnessed}, (*world).loseLoneMember},
+	{kind{"the first machine is emptied in a join", invited}, (*world).emptyFirstInJoin},
 }
 
 func selfManaged(p *plan) bool { return p.peers && redundant(p) }
@@ -89,7 +90,7 @@ func (w *world) restoreEarlier() {
 // restore makes the data of a cluster whose servers are all disabled.
 func (w *world) restore(flags ...string) {
 	if w.plan.peers {
-		w.restoreOn(w.nodes[0], flags...)
+		w.restoreOn(w.firstPeer(), flags...)
 		return
 	}
 	for _, n := range w.members() {
@@ -183,7 +184,7 @@ func (w *world) allGoBack() {
 		w.awaitReport(promiseNoSilentLoss, w.nodes, condition.NewerBackup)
 		w.wipeAll()
 	}
-	if w.tryRestore(w.nodes[0]) == nil {
+	if w.tryRestore(w.firstPeer()) == nil {
 		w.fail(promiseNoSilentLoss, "a restore has chosen between %s and %s without a word", buried.key, last.key)
 	}
 	w.restore("--timeline=" + timeline)
@@ -194,7 +195,7 @@ func (w *world) allGoBack() {
 
 // runCopy starts a second server with the flags of production: an empty one, a restored one, or a clone.
 func (w *world) runCopy() {
-	twin := w.newNode(-1, "copy")
+	twin := w.newNode(-1, "copy", false)
 	defer twin.wipe()
 	if w.plan.restoreIfEmpty && w.dice.chance(40) {
 		defer background(func() { _, _ = w.tryMark(w.nodes[0]) }, w.plan.interval)()

@@ -73,6 +73,9 @@ func (c *copies) note(text string) {
 }
 
 func (w *world) putCopiesBack() {
+	if w.plan.invitations && w.plan.witness {
+		w.pairUp() // a later resize would bring machines that have no copies
+	}
 	w.mark(w.members()...)
 	c := &copies{world: w, earlier: map[*node][]diskCopy{}, pacts: map[*node]string{}, oldNames: w.bucket.Names()}
 	if backedUp(w.plan) {
@@ -143,7 +146,7 @@ func (c *copies) liveOn() {
 		func() { pick(c.dice, c.members()...).shutDown()() },
 		func() { c.inject(pick(c.dice, suddenPowerCut, suddenKill), c.oftenLeader(c.members()), func() {}) },
 	}
-	if c.plan.peers && len(c.plan.sizes()) > 1 {
+	if c.plan.peers && !c.plan.invitations && len(c.plan.sizes()) > 1 {
 		steps = append(steps, c.resize)
 	}
 	if c.plan.witness {

@@ -9,6 +9,7 @@
 // its own, or resize the cluster. Then the faults end, and the store must get well.
 // Half of the runs also test the promises of keelson status, in the founding and after the last era (bluff.go).
 // Half of the clusters have distance between their members. Some faults then strike while several batches are in flight (flights.go).
+// Some clusters have --pki-dir, and grow by invitations (joining.go). That directory has a disk of its own, which outlasts a loss of the data.
 // A run that stalls or raises a false alarm fails, and first audits its data (stall.go). excuses.go has all that a run lets pass.
 //
 // # The fault model
@@ -42,5 +43,6 @@
 //   - The rollback of SQLite's journal is never torn. Reads fail only in the Raft log and in an open database, and never for one sector alone.
 //   - A deadlock on a lock of package sync stops the time for all servers. That fails the run, but no audit can follow.
 //   - Backups and the witness are always in the bucket, which stores an object whole or not at all.
+//   - Of keelson init and keelson join only the part in package pki runs. The clients of an era use no TLS.
 //   - Postgres, keelson host and kine's takeover are not simulated.
 package sim

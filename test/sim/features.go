@@ -19,7 +19,8 @@ const (
 
 var features = []feature{
 	{kind{"--peers", clustered}, 65, func(p *plan, _ *dice) { p.peers = true }},
-	{kind{"peer TLS", clustered}, 12, func(p *plan, _ *dice) { p.peerTLS = true }},
+	{kind{"invitations", func(p *plan) bool { return p.peers }}, 30, func(p *plan, _ *dice) { p.invitations = true }},
+	{kind{"peer TLS", func(p *plan) bool { return clustered(p) && !invited(p) }}, 12, func(p *plan, _ *dice) { p.peerTLS = true }},
 	{kind{"distance", clustered}, 50, func(p *plan, d *dice) { p.distance = pick[time.Duration](d, 3, 10, 10, 40) * time.Millisecond }},
 	{kind{"--wal-dir", always}, 35, func(p *plan, _ *dice) { p.walDir = true }},
 	{kind{"relaxed", single}, 55, func(p *plan, d *dice) { p.syncInterval = pick(d, 2*time.Second, 20*time.Second, 3*time.Minute) }},

@@ -28,6 +28,10 @@ func (w *world) found() {
 		}, 300*time.Millisecond))
 	}
 	w.amidFaults(func() {
+		if w.plan.invitations {
+			w.initAndJoin()
+			return
+		}
 		w.enableAll(w.servers())
 		if w.plan.peers && w.plan.size > 2 && w.dice.chance(30) {
 			// The first write is as safe as any other.

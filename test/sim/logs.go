@@ -63,6 +63,7 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 	case strings.Contains(record.Message, givesUpLog):
 		r.w.noteGivenUpLog(r.life)
 	case strings.Contains(record.Message, joins):
+		r.node.admitted.Store(true)
 		r.node.word.release()
 	case name == "":
 	case record.Level == slog.LevelInfo:

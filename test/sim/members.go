@@ -52,7 +52,9 @@ func (w *world) growToThree() {
 
 func (w *world) resizeTo(size int) {
 	w.awaitWhole()
-	if w.plan.peers {
+	if w.plan.invitations {
+		w.changeMachines(size)
+	} else if w.plan.peers {
 		w.insist(fmt.Sprint("member resize ", size))
 		w.size.Store(int64(size))
 	}

@@ -25,7 +25,7 @@ type mistake struct {
 var mistakes = []mistake{
 	{"a bad renewal", hasPeerTLS, condition.Restart, (*bluff).renewBadly},
 	{"a wrong advertised URL", func(*world) bool { return true }, condition.Serves, (*bluff).advertiseWrongly},
-	{"--peers lacks a member", func(w *world) bool { return w.plan.peers && w.size.Load() > 2 }, condition.Failover, (*bluff).forgetPeer},
+	{"--peers lacks a member", func(w *world) bool { return w.plan.peers && !invited(w.plan) && w.size.Load() > 2 }, condition.Failover, (*bluff).forgetPeer},
 	{"another witness", (*world).isPair, condition.Failover, (*bluff).useOtherWitness},
 	{"a full witness", (*world).isPair, condition.Failover, (*bluff).fillBucket},
 	{"a full destination", makesBackups, condition.Restore, (*bluff).fillBucket},
@@ -81,7 +81,11 @@ func (b *bluff) restartWith(n *node, flags ...string) (correct func()) {
 }
 
 func (b *bluff) advertiseWrongly(n *node) func() {
-	return b.restartWith(n, "--advertise-client-urls="+pick(b.dice, "http://typo:2379", "http://"+n.name+":2397"))
+	urls := pick(b.dice, "http://typo:2379", "http://"+n.name+":2397")
+	if n.invited {
+		urls = "https://typo:2381," + urls
+	}
+	return b.restartWith(n, "--advertise-client-urls="+urls)
 }
 
 func (b *bluff) forgetPeer(n *node) func() {

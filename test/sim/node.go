@@ -32,6 +32,8 @@ type node struct {
 	host  *simnet.Host
 	conn  *grpc.ClientConn // from the clients
 	clock clock
+	// invited is set if the server runs with --pki-dir.
+	invited bool
 
 	drives   []*drive
 	word     word
@@ -42,11 +44,13 @@ type node struct {
 	raftID   atomic.Uint64 // the sender of its last message
 	damaged  atomic.Bool   // its files may be damaged or old
 	leaving  atomic.Bool   // the operator removes its member
+	admitted atomic.Bool   // a leader has let it join
 	exits    atomic.Int64  // how often the server has ended by itself
 
 	mu       sync.Mutex
-	dir      string // each crash moves the disks to a new directory
-	life     *life  // nil while the server is down
+	dir      string            // each crash moves the disks to a new directory
+	life     *life             // nil while the server is down
+	shells   []*simnet.Process // of the commands that have run on the machine since its last crash
 	holds    int
 	disabled bool     // the operator's own hold
 	flags    []string // those that only this server has
@@ -77,9 +81,12 @@ const (
 	stopTimeout = 90 * time.Second
 )
 
-func (w *world) newNode(index int, name string) *node {
-	n := &node{w: w, index: index, name: name, host: w.net.Host(name), disabled: true}
-	if n.drives = []*drive{{name: dataMount, free: simdisk.Plenty}}; w.plan.walDir {
+func (w *world) newNode(index int, name string, invited bool) *node {
+	n := &node{w: w, index: index, name: name, host: w.net.Host(name), invited: invited, disabled: true}
+	if invited {
+		n.drives = []*drive{{name: pkiMount, free: simdisk.Plenty}}
+	}
+	if n.drives = append(n.drives, &drive{name: dataMount, free: simdisk.Plenty}); w.plan.walDir {
 		n.drives = append(n.drives, &drive{name: walMount, free: simdisk.Plenty})
 	}
 	n.conn = w.connect(n)
@@ -141,8 +148,12 @@ func (n *node) start() {
 	n.flights.batches.Store(0)
 	n.flights.change.Store(0)
 	n.attach()
+	dirs := n.w.dirFlags(filepath.Join(n.dir, dataMount, "data"))
+	if n.invited {
+		dirs = append(dirs, "--pki-dir="+pkiBelow(n.dir))
+	}
 	opts, _, err := config.Load(config.Input{
-		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, n.w.dirFlags(filepath.Join(n.dir, dataMount, "data"))),
+		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs),
 		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: l, Observer: l, Shrink: n.w.plan.shrink},
 	})
 	n.w.must(err)
@@ -199,7 +210,10 @@ func (n *node) crash(how simdisk.Loss) (release func()) {
 				n.reachInFlight(pathFlightsPower)
 			}
 		}
-		n.life, n.dir = nil, n.w.newDir()
+		for _, shell := range n.shells {
+			shell.Kill()
+		}
+		n.life, n.shells, n.dir = nil, nil, n.w.newDir()
 		var old ends
 		for _, d := range n.drives {
 			old = append(old, d.disk.Close)

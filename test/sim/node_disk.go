@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -14,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
 
-// These are the mount points below a node's directory. The second is only for --wal-dir.
-const dataMount, walMount = "first", "second"
+// These are the mount points below a node's directory. The second is only for --wal-dir, and the last for --pki-dir.
+const dataMount, walMount, pkiMount = "first", "second", "system"
 
 // A drive is a mount point of a node, with its faults. They outlast a crash and a new disk.
 type drive struct {
@@ -35,9 +36,19 @@ type drive struct {
 func (d *drive) hangs() bool { return d.stall.isShut() }
 
 // anyDrive chooses the drive for a fault.
-func (n *node) anyDrive() *drive {
-	d := pick(n.w.dice, n.drives...)
-	if len(n.drives) > 1 {
+func (n *node) anyDrive() *drive { return n.oneOf(n.drives) }
+
+// dataDrives leaves out the drive of --pki-dir, which is the first.
+func (n *node) dataDrives() []*drive {
+	if n.invited {
+		return n.drives[1:]
+	}
+	return n.drives
+}
+
+func (n *node) oneOf(drives []*drive) *drive {
+	d := pick(n.w.dice, drives...)
+	if len(drives) > 1 {
 		n.w.tell("  on the %s disk", d.name)
 	}
 	return d
@@ -119,10 +130,21 @@ func kindOfFile(path string) string {
 	return strings.TrimRight(name, "0123456789")
 }
 
-// insert replaces the disks by new ones with the files of dir. The server must be down.
-func (n *node) insert(dir string) {
+// insert replaces the disks of the data by new ones with the files of dir. The server must be down.
+func (n *node) insert(dir string) { n.insertInto(n.dataDrives(), dir) }
+
+// insertAll is like insert, but also replaces the disk of --pki-dir.
+func (n *node) insertAll(dir string) { n.insertInto(n.drives, dir) }
+
+func (n *node) insertInto(replaced []*drive, dir string) {
 	n.change(func() {
 		for _, d := range n.drives {
+			if old := d.disk; old != nil && !slices.Contains(replaced, d) {
+				n.w.must(os.RemoveAll(filepath.Join(dir, d.name)))
+				d.disk = old.Crash(simdisk.Kill, filepath.Join(dir, d.name))
+				old.Close()
+				continue
+			}
 			if d.disk != nil {
 				d.disk.Close()
 			}
@@ -138,18 +160,24 @@ func (n *node) insert(dir string) {
 
 // insertOne is like insert, but replaces only one of two disks.
 func (n *node) insertOne(dir string) {
-	mixed, name := n.image(), n.anyDrive().name
+	mixed, name := n.image(), n.oneOf(n.dataDrives()).name
 	n.w.must(os.MkdirAll(filepath.Join(dir, name), 0o700))
 	n.w.must(os.RemoveAll(filepath.Join(mixed, name)))
 	n.w.must(os.Rename(filepath.Join(dir, name), filepath.Join(mixed, name)))
 	n.insert(mixed)
 }
 
-// wipe disables the server, and gives it empty disks.
+// wipe disables the server, and gives it empty disks for its data.
 func (n *node) wipe() {
 	n.disable()
 	n.insert(n.w.newDir())
 	n.damaged.Store(false)
+}
+
+// destroy is like wipe, but the machine also loses its keys.
+func (n *node) destroy() {
+	n.wipe()
+	n.insertAll(n.w.newDir())
 }
 
 // image returns a directory with a snapshot of the disks.

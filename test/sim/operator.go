@@ -33,11 +33,15 @@ func (w *world) keelson(args ...string) (string, error) {
 	}
 	shell := w.net.Host(clientHost).Start()
 	defer shell.Kill()
+	return w.runCommand(machine.Machine{Network: shell}, environ, args)
+}
+
+func (w *world) runCommand(on machine.Machine, environ, args []string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute) // then the operator presses Ctrl-C
 	defer cancel()
 	var stdout, stderr bytes.Buffer
 	code := cli.Run(ctx, &command.Program{
-		Name: "keelson", Args: args, Environ: environ, Machine: machine.Machine{Network: shell},
+		Name: "keelson", Args: args, Environ: environ, Machine: on,
 		Stdin: strings.NewReader(""), Stdout: &stdout, Stderr: &stderr,
 	})
 	line := "keelson " + strings.Join(args, " ")

@@ -69,12 +69,20 @@ var loggedPaths = []string{
 	"a new timeline begins",
 	"the continuous backup works again",
 	"made a backup",
+	"a machine has joined",
+	"a machine was evicted",
+	"a request to join was refused",
+	"the wanted size has changed",
+	"the trusted CAs have changed",
+	"the server has renewed its certificate",
+	"the directory of the certificates cannot be kept up to date",
 }
 
 // ailments are the conditions that faults and tasks bring about.
 var ailments = []condition.Name{
 	condition.DiskFull, condition.StorageFailing, condition.NoSpace, condition.NoLeader, condition.MemberAway, condition.BackupFailing,
-	condition.OneDisk, condition.NoFailover, condition.WitnessFailing, condition.AwaitsPartner,
+	condition.OneDisk, condition.NoFailover, condition.WitnessFailing, condition.AwaitsPartner, condition.Evicted,
+	condition.CertificateUnusable,
 }
 
 func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + string(kind) }
@@ -82,7 +90,7 @@ func bucketPath(kind simbucket.Kind) string { return "bucket: a fault in " + str
 // knownPaths lists the paths that some seed should reach.
 func knownPaths() []string {
 	all := []string{pathCrashInAppend, pathCrashInOtherWrite, pathMajorityServes, pathFailover, pathOvertaken, pathRemedy, pathRelaxedLost,
-		pathLossShown, pathNothingLost}
+		pathLossShown, pathNothingLost, pathJoinRepeated, pathTokenUsed, pathFirstWaits, pathFirstFounds}
 	for group, names := range map[string][]string{
 		"seam": namesOf(seams), "fault": namesOf(faults), "task": namesOf(tasks), "disaster": namesOf(disasters),
 		"log": loggedPaths, "clients": load.Paths, "backup": moments.Paths,

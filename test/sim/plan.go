@@ -15,6 +15,8 @@ type plan struct {
 	peers    bool // the members manage themselves
 	peerTLS  bool
 	witness  bool // the cluster begins as a pair
+	// invitations puts --pki-dir in the place of --peers. The field peers is set too.
+	invitations bool
 
 	interval       time.Duration // of the continuous backup, or 0
 	keepFor        time.Duration

@@ -35,7 +35,7 @@ func (f files) path(name string) string { return filepath.Join(f.dir, name) }
 func (w *world) build() {
 	w.size.Store(int64(w.plan.size))
 	for i := range w.plan.machines {
-		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i))))
+		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i)), w.plan.invitations))
 	}
 	if distant(w.plan) {
 		w.spreadOut()
@@ -92,10 +92,11 @@ func (w *world) serveBucket() {
 }
 
 func (n *node) clientURL() string { return "http://" + n.name + ":2379" }
+func (n *node) secureURL() string { return "https://" + n.name + ":2381" }
 func (n *node) peerURL() string   { return n.w.peerScheme() + n.name + ":2380" }
 
 func (w *world) peerScheme() string {
-	if w.plan.peerTLS {
+	if w.plan.peerTLS || w.plan.invitations {
 		return "https://"
 	}
 	return "http://"
@@ -112,18 +113,22 @@ func peerList(nodes []*node) string {
 // serverFlags returns a server's usual command line, without its data directory.
 func (w *world) serverFlags(n *node) []string {
 	flags := []string{"--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=" + n.clientURL(), "--bcrypt-cost=4"}
-	flags = slices.Concat(flags, w.identityFlags(n), w.backupFlags(), w.plan.flags)
+	identity := w.identityFlags
+	if n.invited {
+		identity = invitedFlags
+	}
+	flags = slices.Concat(flags, identity(n), w.backupFlags(), w.plan.flags)
 	if w.plan.smallQuota {
 		flags = append(flags, fmt.Sprint("--quota-backend-bytes=", max(40*w.plan.floodBytes, 1_000_000)))
 	}
 	if relaxed(w.plan) && !w.strict.Load() {
 		flags = append(flags, "--sync=relaxed", "--sync-interval="+w.plan.syncInterval.String())
 	}
-	if !slices.Contains(w.nodes, n) {
+	if !slices.Contains(w.nodes, n) && !n.invited {
 		return flags
 	}
 	flags = append(flags, "--listen-peer-urls="+w.peerScheme()+"0.0.0.0:2380")
-	if w.plan.peers {
+	if w.plan.peers && !n.invited {
 		flags = append(flags, fmt.Sprint("--initial-size=", w.size.Load()))
 	}
 	if w.plan.witness {
@@ -139,11 +144,21 @@ func (w *world) serverFlags(n *node) []string {
 	return flags
 }
 
+// invitedFlags replace the usual client URLs. --pki-dir needs one with TLS, and the clients keep using the other.
+func invitedFlags(n *node) []string {
+	return []string{
+		"--name=" + n.name, "--initial-advertise-peer-urls=" + n.peerURL(),
+		"--listen-client-urls=https://0.0.0.0:2381,http://0.0.0.0:2379", "--advertise-client-urls=" + n.secureURL() + "," + n.clientURL(),
+	}
+}
+
 // identityFlags are those that a restore needs too.
 func (w *world) identityFlags(n *node) []string {
 	switch name := "--name=" + n.name; {
 	case !slices.Contains(w.nodes, n):
 		return []string{name}
+	case n.invited:
+		return []string{name, "--peers=" + w.directory(n).Peers().String()}
 	case w.plan.peers:
 		return []string{name, "--peers=" + peerList(w.nodes)}
 	default:

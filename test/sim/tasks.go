@@ -24,7 +24,7 @@ const (
 var tasks = []event{
 	{kind{"resize", clustered}, (*world).resize},
 	{kind{"resize in flight", distant}, (*world).resizeInFlight},
-	{kind{"take a resize back", selfManaged}, (*world).takeResizeBack},
+	{kind{"take a resize back", func(p *plan) bool { return selfManaged(p) && !invited(p) }}, (*world).takeResizeBack},
 	{kind{"remove a member", redundant}, (*world).removeMember},
 	{kind{"emptied disk", redundant}, (*world).emptyDisk},
 	{kind{oldImage, clustered}, (*world).putImageBack},
@@ -34,11 +34,15 @@ var tasks = []event{
 	{kind{manyFailovers, witnessed}, (*world).failOften},
 	{kind{"emptied disk of a pair", witnessed}, (*world).emptyDiskOfPair},
 	{kind{"a pair returns in the wrong order", witnessed}, (*world).returnInWrongOrder},
+	{kind{"evict a machine", invited}, (*world).evictAndRejoin},
+	{kind{"replace a machine", invited}, (*world).replaceMachine},
+	{kind{"a member misses a change", func(p *plan) bool { return invited(p) && redundant(p) }}, (*world).missChange},
+	{kind{"rotate the CA", invited}, (*world).rotateCA},
 	{kind{"rolling restart", always}, (*world).restartAll},
 	{kind{"move the leader", clustered}, (*world).moveLeader},
 	{kind{"defragment", always}, (*world).defragment},
 	{kind{setQuota, always}, (*world).setQuota},
-	{kind{"turn authentication on", func(p *plan) bool { return !p.peers || p.peerTLS }}, (*world).enableAuth},
+	{kind{"turn authentication on", func(p *plan) bool { return !p.peers || p.peerTLS || invited(p) }}, (*world).enableAuth},
 	{kind{"paste the remedies", always}, func(w *world) { _ = w.attend() }}, // faults may keep the store unwell
 }
 

@@ -30,6 +30,7 @@ type world struct {
 	bucket        *simbucket.Bucket
 	bucketTrouble atomic.Pointer[bucketTrouble]
 	login         login
+	granted       granted
 
 	// size is the number of members that the operator wants. They are the first nodes.
 	size atomic.Int64
@@ -63,6 +64,7 @@ func simulate(seed uint64, j *journal) {
 		journal: j, seed: seed, plan: newPlan(seed), dice: newDice(seed, 1), net: simnet.New(seed),
 		news: make(chan *node), busy: make(chan struct{}, 1),
 		ambush: ambush{visited: map[site]visits{}}, ongoing: ongoing{names: map[string]int{}},
+		granted: granted{claimedBy: map[string]string{}},
 	}
 	go j.keepTime(func() { go w.failAndAudit(promiseProgress, "the run does not end") })
 	w.tell("seed %d: %v", seed, w.plan)
@@ -70,7 +72,7 @@ func simulate(seed uint64, j *journal) {
 	if w.plan.smallQuota {
 		background(w.answerAlert, 5*time.Second)
 	}
-	if w.plan.has(callsBluff) && w.dice.chance(50) {
+	if w.plan.has(callsBluff) && !w.plan.invitations && w.dice.chance(50) {
 		w.bluffInFounding()
 	} else {
 		w.found()
@@ -141,6 +143,7 @@ func (w *world) runEra(length time.Duration) {
 	w.checkScrubbed()
 	w.strikeAfterLastWrite()
 	w.checkLoginIsNeeded()
+	w.checkTrust()
 	w.checkHashes()
 	w.checkMoments()
 	w.era.Store(nil)
@@ -160,9 +163,9 @@ func (w *world) strikeAfterLastWrite() {
 
 func (w *world) members() []*node { return slices.Clone(w.nodes[:w.size.Load()]) }
 
-// servers returns the nodes that should run. Only --peers has spares.
+// servers returns the nodes that should run. Only --peers has lasting spares.
 func (w *world) servers() []*node {
-	if w.plan.peers {
+	if w.plan.peers && !w.plan.invitations {
 		return slices.Clone(w.nodes)
 	}
 	return w.members()
