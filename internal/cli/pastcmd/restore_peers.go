@@ -135,7 +135,9 @@ func hasMajority(survey selfmanage.Survey, of *peerspb.State) bool {
 	for _, m := range of.Members {
 		switch {
 		case m.Learner:
-		case slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.State.GetCluster() == of.Cluster && a.State.GetMember() == m.Id }):
+		case slices.ContainsFunc(survey, func(a selfmanage.Answer) bool {
+			return a.State.GetCluster() == of.Cluster && a.State.GetMember() == m.Id
+		}):
 			lead++
 		default:
 			lead--
