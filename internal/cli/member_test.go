@@ -87,7 +87,7 @@ the cluster cannot shrink now: start b
 			`"size":{"founding":true,"leaving":["x\u001b"],"missing":["b"],"obstacle":"start b","voters":1,"wanted":2}}` + "\n",
 		"remove 2": `removed the member "x\x1b" (2)` + "\n",
 		"remove a": "removed the member a (1)\nthe wanted size stays 2. If its server runs and is among the first 2 of --peers, it joins anew. " +
-			"To shrink the cluster, use keelson member resize\n",
+			"To shrink the cluster, use keelson member resize, or keelson member evict if keelson init has made it\n",
 	} {
 		if got := run(t, environ, strings.Fields("member "+args)...); got != (output{0, want, ""}) {
 			t.Errorf("%s: got %+v, want\n%s", args, got, want)

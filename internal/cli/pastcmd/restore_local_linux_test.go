@@ -130,14 +130,21 @@ func started(t *testing.T, interval string, variables ...string) (_ *box, place 
 	place = t.TempDir()
 	b := newBox(t, append(variables, backupTo(place, "10ms"))...)
 	b.systemctl("start")
-	b.client("put /a 1")
-	nodetest.AwaitBackup(t, place, 2)
-	if interval != "10ms" {
-		b.systemctl("stop")
-		b.set(backupTo(place, interval))
-		b.systemctl("start")
+	if interval == "10ms" {
+		b.client("put /a 1")
+	} else { // a server uploads at its start. The key shows when that is over
+		restart := func(settings string) {
+			b.systemctl("stop")
+			b.set(settings)
+			b.systemctl("start")
+		}
+		nodetest.AwaitBackup(t, place, 1)
+		restart(backupTo("", ""))
+		b.client("put /a 1")
+		restart(backupTo(place, interval))
 		b.wantKeys("/a")
 	}
+	nodetest.AwaitBackup(t, place, 2)
 	return b, place
 }
 
