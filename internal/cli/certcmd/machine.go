@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/pki"
 )
 
-const onAMachine = "Run the command as root on any machine of a cluster that keelson init has made, or give its --dir."
+const onAMachine = "Run the command as root on any machine of a cluster that keelson init has made, or give its --dir"
 
 // machine is what the commands have in common.
 type machine struct {

@@ -189,7 +189,7 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 func TestInitFromTakesOverBackup(t *testing.T) {
 	t.Parallel()
 	file, backups := snapshot(t), filepath.Join(t.TempDir(), "backups")
-	flags := []string{"--from", file, "--backup-to", backups, "--sync=relaxed"}
+	flags := []string{"--from", file, "--backup-to", backups}
 	revision := func(m *machine) int64 {
 		var got struct{ Header struct{ Revision int64 } }
 		must(t, json.Unmarshal([]byte(m.client("get", "greeting", "-w", "json")), &got))
