@@ -203,6 +203,7 @@ func TestBadConfigs(t *testing.T) {
 		{embed.Config{Dir: dir, Flags: []string{"--initial-root-password-file=" + cert}}, "has no password"},
 		{embed.Config{Dir: dir, Flags: []string{"--initial-advertise-peer-urls=" + peer, "--initial-cluster=default=" + peer + ",b=http://" + ports.Address(t)}}, "other members"},
 		{embed.Config{Dir: dir, Flags: []string{"--peers=default=" + peer}}, "remove --peers"},
+		{embed.Config{Dir: dir, Flags: []string{"--standby-of=" + peer}}, "cannot be a standby"},
 		{embed.Config{Dir: dir, Flags: []string{"--initial-size=1"}}, "without --peers"},
 		{embed.Config{Dir: dir, Flags: []string{"--backup-schedule=1h", "--backup-s3-bucket=backups", "--backup-s3-endpoint=" + peer}}, "S3"},
 		{embed.Config{Dir: dir, TLS: embed.TLS{CAFile: cert, CertFile: cert, KeyFile: "missing"}}, "missing"},

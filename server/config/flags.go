@@ -70,6 +70,7 @@ func newFlags(o *Options) *flags {
 	f.selfManaged(o)
 	f.firstRoot(o)
 	f.backups(o)
+	f.standby(o)
 	f.host(o)
 	f.inert()
 	f.aliases()

@@ -25,7 +25,7 @@ var guards = []string{
 	"client-cert-auth", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname", initialRootPassword,
 	"peer-client-cert-auth", "peer-trusted-ca-file", "peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname",
 	backupContinuous, backupSchedule, backupRecipient, backupSSE, backupKMSKey, restoreIfEmpty,
-	"datastore", "datastore-name", "history-retention", witnessFlag, pkiDirFlag,
+	"datastore", "datastore-name", "history-retention", witnessFlag, pkiDirFlag, standbyOf,
 }
 
 // guessedNames are names that people guess for a guard. They differ from it by a whole word, which is too much for a check of spelling.

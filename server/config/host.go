@@ -72,6 +72,7 @@ func (o *Options) validateHost() error {
 		{o.ForceNewCluster, "force-new-cluster", "suspend the store, and run a plain keelson on its directory"},
 		{o.InMemory(), "datastore=memory:", "an unloaded store would be lost"},
 		{o.Relaxed(), "sync=relaxed", "it is only for a single server"},
+		{o.StandbyOf != "", standbyOf, "a host's store cannot be a standby. Copy the source with keelson migrate instead"},
 		{o.WALDir != "", "wal-dir", "each store keeps its Raft log in its own directory"},
 		{o.RestoreIfEmpty, restoreIfEmpty, "restore each store with keelson store restore"},
 		{o.InitialRootPasswordFile != "", initialRootPassword, "each store has users of its own"},

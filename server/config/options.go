@@ -91,6 +91,14 @@ type Options struct {
 	// BackupStore is the ID of the store to restore, if the directory or bucket has the continuous backups of several.
 	BackupStore string `json:"backup-store"`
 
+	// StandbyOf has the client URLs of the source that this store copies and follows, as they were typed. Use StandbyEndpoints to
+	// connect. The Standby options exist only in Keelson.
+	StandbyOf string `json:"standby-of"`
+	// StandbyCAFile holds the CAs that verify the source. StandbyCertFile and StandbyKeyFile are the client's key pair for it.
+	StandbyCAFile   string `json:"standby-cacert"`
+	StandbyCertFile string `json:"standby-cert"`
+	StandbyKeyFile  string `json:"standby-key"`
+
 	// ListenClientURLs serve gRPC and HTTP. If ListenClientHTTPURLs is set, they serve only gRPC.
 	ListenClientURLs URLs `json:"listen-client-urls"`
 	// ListenClientHTTPURLs serve only HTTP. If they are set, ListenClientURLs serve only gRPC.

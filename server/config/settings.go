@@ -35,6 +35,10 @@ func redacted(name string, v flag.Value) any {
 	switch name {
 	case "datastore", "backup-s3-endpoint":
 		return withoutSecrets(v.String())
+	case standbyOf:
+		if strings.ContainsAny(v.String(), "@?#") {
+			return "(not shown)"
+		}
 	case backupIdentity:
 		if agekeys.HasSecret(v.String()) {
 			return "(not shown)"

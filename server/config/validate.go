@@ -40,7 +40,7 @@ func (o *Options) Validate() error {
 	for _, check := range []func() error{
 		o.validateLogging, o.ValidateDatastore, o.validatePKI, o.validateSync, o.validatePeers, o.validateWitness, o.validateURLs, o.validateBootstrap, o.validateRaft,
 		o.validateAdvertise, o.validateCompaction, o.validateTracing, o.validateFeatures, o.validateTLS, o.validateListeners, o.validateBackups,
-		o.validateFirstRoot,
+		o.ValidateStandby, o.validateFirstRoot,
 	} {
 		if err := check(); err != nil {
 			return err

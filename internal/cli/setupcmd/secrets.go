@@ -24,6 +24,9 @@ var secretNames = map[string]string{
 	sharedsettings.BucketCA:          "s3-ca.crt",
 	sharedsettings.BackupIdentity:    "backup-identity",
 	sharedsettings.RootPassword:      "root-password",
+	sharedsettings.StandbyCA:         "standby-ca.crt",
+	sharedsettings.StandbyCert:       "standby.crt",
+	sharedsettings.StandbyKey:        "standby.key",
 	sharedsettings.JWTPublicKey:      "jwt.pub",
 	sharedsettings.JWTPrivateKey:     "jwt.key",
 

@@ -73,6 +73,10 @@ func Configure(o *config.Options, address string) error {
 	if o.PKIDir != "" {
 		return errors.New("this server cannot keep its own certificates: remove --pki-dir and KEELSON_PKI_DIR, or run keelson as a server of its own")
 	}
+	if o.StandbyOf != "" {
+		return errors.New("this server cannot be a standby: remove --standby-of and KEELSON_STANDBY_OF, and copy the source with keelson migrate, " +
+			"or run keelson as a server of its own")
+	}
 	if o.Witness != "" {
 		return errors.New("this server cannot be one of a pair: remove --witness and KEELSON_WITNESS, or run keelson as a server of its own")
 	}

@@ -79,7 +79,10 @@ func makePortable(o *config.Options, getenv func(string) string) (paths map[stri
 			}
 		}
 	}
-	paths = map[string]string{BucketCA: o.BackupS3CAFile, BackupIdentity: o.BackupIdentityFile, RootPassword: o.InitialRootPasswordFile}
+	paths = map[string]string{
+		BucketCA: o.BackupS3CAFile, BackupIdentity: o.BackupIdentityFile, RootPassword: o.InitialRootPasswordFile,
+		StandbyCA: o.StandbyCAFile, StandbyCert: o.StandbyCertFile, StandbyKey: o.StandbyKeyFile,
+	}
 	if getenv("AWS_PROFILE") == "" { // the newcomer would read another profile
 		paths[BucketCredentials] = o.BackupS3CredentialsFile
 	}

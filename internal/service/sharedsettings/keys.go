@@ -8,16 +8,19 @@ const (
 	BucketCA          = "backup-s3-trusted-ca-file"
 	BackupIdentity    = "backup-identity-file"
 	RootPassword      = "initial-root-password-file"
+	StandbyCA         = "standby-cacert"
+	StandbyCert       = "standby-cert"
+	StandbyKey        = "standby-key"
 	JWTPublicKey      = "pub-key"
 	JWTPrivateKey     = "priv-key"
 )
 
 // FileKeys lists the keys of Settings.Files.
-var FileKeys = []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword, JWTPublicKey, JWTPrivateKey}
+var FileKeys = []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword, StandbyCA, StandbyCert, StandbyKey, JWTPublicKey, JWTPrivateKey}
 
 // shared lists the options that travel as values, in the order of the newcomer's file.
 var shared = strings.Fields(`
-	witness
+	witness standby-of
 	backup-to backup-continuous backup-schedule backup-keep backup-keep-for restore-if-empty backup-store backup-recipient backup-unencrypted
 	backup-s3-endpoint backup-s3-region backup-s3-addressing backup-s3-sse backup-s3-sse-kms-key-id
 	history-retention history-certificate-names patrol-interval

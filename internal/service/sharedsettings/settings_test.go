@@ -30,7 +30,7 @@ var own = strings.Fields(`
 
 func TestEveryOptionIsClassified(t *testing.T) {
 	inBackupTo := []string{"backup-dir", "backup-s3-bucket", "backup-s3-prefix"}
-	known := slices.Concat(shared, own, inBackupTo, []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword})
+	known := slices.Concat(shared, own, inBackupTo, []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword, StandbyCA, StandbyCert, StandbyKey})
 	fields := fieldsOf(new(config.Options))
 	for key := range fields {
 		if !slices.Contains(known, key) {
@@ -108,6 +108,7 @@ func TestFilesArrive(t *testing.T) {
 	o := load(t)
 	o.BackupS3CredentialsFile, o.BackupS3CAFile = write(t, BucketCredentials), write(t, BucketCA)
 	o.BackupIdentityFile, o.InitialRootPasswordFile = write(t, BackupIdentity), write(t, RootPassword)
+	o.StandbyCAFile, o.StandbyCertFile, o.StandbyKeyFile = write(t, StandbyCA), write(t, StandbyCert), write(t, StandbyKey)
 	o.AuthToken = "jwt,pub-key=" + write(t, JWTPublicKey) + ",sign-method=RS256,priv-key=" + write(t, JWTPrivateKey)
 	s := send(t, o, nil)
 	for _, key := range FileKeys {
