@@ -168,6 +168,9 @@ func (c *Compactor) interval() time.Duration {
 // compact runs an automatic compaction. It returns false if the compaction failed or there was nothing to compact yet. In Periodic
 // mode, Run then retries at its next tick, as etcd does.
 func (c *Compactor) compact(ctx context.Context, seen *history) bool {
+	if ix := c.opts.Store.Index(); ix.Standby().Active() || ix.Fenced() {
+		return false // the other store decides
+	}
 	rev := seen.before(time.Now())
 	if c.opts.Mode == Revision {
 		rev = c.opts.Store.Index().Rev - c.opts.Revisions

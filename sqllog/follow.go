@@ -325,7 +325,7 @@ func (s *Store) reload(ctx context.Context) error {
 	s.hashes.dropDue()
 	s.setIndex(ix)
 	s.arrivals.arrived(ix.End.Position)
-	s.notify(Update{Kind: Reloaded, Index: ix, AuthAt: old.Rev, Members: true, Alarms: true, Compacted: true})
+	s.notify(Update{Kind: Reloaded, Index: ix, AuthAt: old.Rev, Members: true, Alarms: true, Standby: true, Compacted: true})
 	return nil
 }
 

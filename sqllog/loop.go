@@ -319,6 +319,7 @@ func (s *Store) publish(b *mvcc.Builder, end drivers.End) {
 		Kind: Committed, Index: ix, Events: events, Leases: b.Leases(), AuthAt: at,
 		Watchable: len(events) > 0 || at > 0 || ix.Rev != old.Rev, // mvcc.Bump raises the revision without an event
 		Members:   !ix.SameMembers(old), Alarms: !ix.SameAlarms(old), Compacted: ix.Compact != old.Compact,
+		Standby: ix.Standby() != old.Standby(),
 	})
 }
 

@@ -27,7 +27,7 @@ const (
 	// Committed: the index has applied one or more batches, of this server or of others.
 	Committed UpdateKind = iota + 1
 	// Reloaded: the store has loaded the log again, because entries were scrubbed or damaged before this server read them. The commits between the
-	// old index and the new one are not reported. Anything may have changed, so AuthAt, Members, Alarms and Compacted are all set.
+	// old index and the new one are not reported. Anything may have changed, so AuthAt, Members, Alarms, Standby and Compacted are all set.
 	Reloaded
 	// Diverged: the log has lost or replaced entries that this server has served. It is reported once.
 	Diverged
@@ -57,6 +57,8 @@ type Update struct {
 	Watchable bool
 	// Members is set if the cluster's members changed, and Alarms if an alarm was raised or disarmed (Committed, Reloaded).
 	Members, Alarms bool
+	// Standby is set if the store's mvcc.Standby record changed (Committed, Reloaded).
+	Standby bool
 	// Compacted is set if the compact revision moved, so that Prune has work (Committed, Reloaded).
 	Compacted bool
 

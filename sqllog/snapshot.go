@@ -70,6 +70,9 @@ func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.
 		return nil, err
 	}
 	ix := s.index.Load()
+	if err := ix.CheckWhole(); err != nil {
+		return nil, err
+	}
 	var d *mvcc.Dump
 	var row func(*mvcc.Row) error
 	var ended error

@@ -88,6 +88,8 @@ type Lessor struct {
 	// Lessor.idle is set while another server counts down the leases. Lessor.term is the term of this server's latest countdown.
 	idle bool
 	term uint64
+	// standby is set while the store is a standby. Its source counts the leases down.
+	standby bool
 	// termEnded is closed when this server stops counting down. Blocked renewals then fail, so they can be sent to the new leader.
 	termEnded chan struct{}
 }
@@ -186,8 +188,11 @@ func (l *Lessor) Counting() bool {
 // countingLocked implements Counting. The caller must hold mu. Both l.idle and Options.Leadership are checked, because l.idle may be stale.
 // Demote sets l.idle, but that call can come late. If the leadership was lost only briefly, the call might never come.
 func (l *Lessor) countingLocked() bool {
-	if l.idle || l.opts.Leadership == nil {
-		return !l.idle
+	if l.idle || l.standby {
+		return false
+	}
+	if l.opts.Leadership == nil {
+		return true
 	}
 	term, leads := l.opts.Leadership()
 	return leads && term == l.term
@@ -195,15 +200,18 @@ func (l *Lessor) countingLocked() bool {
 
 func (l *Lessor) shared() bool { return l.opts.Keeper != nil }
 
-// Changed is called with the IDs of leases that were granted, renewed, checkpointed or revoked.
+// Changed is called with the IDs of leases that were granted, renewed, checkpointed or revoked. It must also be called when
+// the store's standby record has changed.
 func (l *Lessor) Changed(ix *mvcc.Index, ids []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.standby = ix.Standby().Active()
 	for _, id := range ids {
 		le, known := l.leases[id]
 		granted := ix.Lease(id)
-		if known && (granted == nil || granted.Grant != le.grant) {
+		if known && (granted == nil || granted.Grant != le.grant || seconds(granted.TTL) != le.ttl) {
 			// Forget the revoked lease. If the same commit granted a new lease with this ID, the switch below adds the new lease.
+			// It does the same for a lease whose TTL a standby has corrected.
 			heap.Remove(&l.queue, le.at)
 			delete(l.leases, id)
 			close(le.gone)
@@ -323,7 +331,9 @@ func (l *Lessor) Run(ctx context.Context) error {
 		case <-timer.C:
 		}
 		if err := l.expire(ctx); err != nil && ctx.Err() == nil {
-			l.opts.Logger.Warn("expired leases could not be revoked, trying again", "error", err)
+			if !l.store.Index().Fenced() {
+				l.opts.Logger.Warn("expired leases could not be revoked, trying again", "error", err)
+			}
 			timer.Reset(retryAfter)
 			continue
 		}

@@ -130,6 +130,8 @@ func (b *Builder) load(e *drivers.Entry) error {
 		b.applyQuota(*r.Quota, e.Position)
 	case KindMarker:
 		b.applyMarker(r.Marker, e.Position)
+	case KindStandby:
+		b.applyStandby(e.Meta, e.Position)
 	case KindBarrier:
 		if id, ok := decodeIdentity(e.Meta); ok {
 			b.applyIdentity(id, e.Position)
@@ -143,7 +145,8 @@ func (b *Builder) load(e *drivers.Entry) error {
 			b.applyRest(rest, e.Position)
 			break
 		}
-		if b.applyDescent(e.Meta, e.Position) || b.applyInventory(e.Meta, e.Position) || b.applyTrust(e.Meta, e.Position) {
+		if b.applyDescent(e.Meta, e.Position) || b.applyInventory(e.Meta, e.Position) || b.applyTrust(e.Meta, e.Position) ||
+			b.applyStandby(e.Meta, e.Position) {
 			break
 		}
 		if len(e.Meta) == 1 && e.Meta[0] == restoredMeta {

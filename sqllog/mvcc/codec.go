@@ -29,7 +29,8 @@ const (
 	// KindBarrier changes no data. Appending a barrier proves that the log is writable, and confirms where the log ends. If a barrier's
 	// Meta is the byte 1, the log was restored from a snapshot. Such a log lacks the history up to the snapshot's compact revision.
 	// A Meta that starts with the byte 2 holds the store's Identity, and one that starts with 3 the cluster's WantedSize.
-	// One that starts with 4 holds a Rest. Those that start with 5 and 6 hold the lineage, 7 an Inventory, and 8 the text of a SwapTrust.
+	// One that starts with 4 holds a Rest. Those that start with 5 and 6 hold the lineage, 7 an Inventory, 8 the text of a SwapTrust,
+	// and 9 the Standby record of an Owner.
 	KindBarrier uint8 = 7
 	// KindMember holds the whole state of the founder, the log's first member. A single server's log has no other member.
 	KindMember uint8 = 8
@@ -53,6 +54,9 @@ const (
 	// KindQuota holds all limits of a quota. An entry without limits removes the quota. Keelson versions without quotas do not know
 	// this kind, so they refuse the log. Otherwise they would ignore the limits.
 	KindQuota uint8 = 16
+	// KindStandby holds the record of a store that copies another one. Keelson versions without standbys do not know this kind, so they
+	// refuse the log. Otherwise they would serve the copy as if it were the store.
+	KindStandby uint8 = 17
 )
 
 // maxDeleteMeta limits the size of a KindDelete entry, so that every driver can store it.

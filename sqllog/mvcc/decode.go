@@ -105,6 +105,10 @@ func (r *Record) decode(e *drivers.Entry) error {
 		*r.Quota, err = DecodeQuota(e.Meta)
 	case KindMarker:
 		err = decodeInts(e.Meta, &r.Marker)
+	case KindStandby:
+		if _, ok := decodeStandby(e.Meta); !ok {
+			err = fmt.Errorf("%w: standby", ErrBadEntry)
+		}
 	case KindBarrier:
 	default:
 		err = fmt.Errorf("%w: unknown kind %d", ErrBadEntry, e.Kind)

@@ -99,7 +99,7 @@ type Result struct {
 //   - From etcdserverpb: PutRequest, DeleteRangeRequest, TxnRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
 //     AlarmRequest, and the changes of users and roles. A lease's id must already be chosen, and passwords must already be hashed.
 //   - Internal requests: *Checkpoint, *Expire, *Renew, *Barrier, *Bump, *Identity, *Quota, *EnableAuth, *DisableAuth,
-//     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive, *Inventory, *SwapTrust and the membership requests.
+//     *FirstRoot, *WantedSize, *Resize, *Rest, *Waive, *Inventory, *SwapTrust, *Mirror and the membership requests.
 //
 // Requests must have passed the checks of package etcdv3, and must not be modified afterwards.
 func Evaluate(ix *Index, env Env, requests []any) (*Builder, []Result) {
@@ -162,7 +162,10 @@ type evaluator struct {
 }
 
 func (ev *evaluator) evaluate(request any) (any, error) {
-	if ev.corrupt() {
+	if ev.b.ix.standby.Active() && !standbyTakes(request) {
+		return nil, ErrStandby
+	}
+	if ev.corrupt() || ev.b.ix.Fenced() {
 		switch request.(type) {
 		case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.CompactionRequest,
 			*pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *Expire:
@@ -201,7 +204,13 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 	case *Checkpoint:
 		return ev.checkpoint(r)
 	case *Bump:
+		if ev.b.ix.standby.Active() {
+			ev.b.bumpStandby()
+			return nil, nil
+		}
 		return nil, ev.bump(r)
+	case *Mirror:
+		return nil, ev.mirror(r)
 	case *Identity:
 		return ev.identify(r), nil
 	case *WantedSize:

@@ -57,6 +57,9 @@ type Index struct {
 	// inventories has one element for each BackupKind.
 	inventories [backupKinds]loggedText
 	trust       loggedText
+	// standbyPos is the position of the entry that holds standby.
+	standby    Standby
+	standbyPos int64
 	// restPos is the position of the entry that holds rest.
 	rest    *Rest
 	restPos int64
@@ -294,9 +297,9 @@ func (ix *Index) Kept(key string, main int64, sub int32) bool {
 // Alarms returns the raised alarms. The caller must not modify the slice.
 func (ix *Index) Alarms() []Alarm { return ix.alarms }
 
-// Alarmed reports whether any member has raised an alarm of this type.
+// Alarmed reports whether any member has raised an alarm of this type. A fence does not count: see Fenced.
 func (ix *Index) Alarmed(alarm int32) bool {
-	return slices.ContainsFunc(ix.alarms, func(a Alarm) bool { return a.Type == alarm })
+	return slices.ContainsFunc(ix.alarms, func(a Alarm) bool { return a.Type == alarm && !ix.isFence(a) })
 }
 
 // findAlarm returns the index in ix.alarms of the alarm with the same member and type as a, or -1.

@@ -44,7 +44,7 @@ func (ev *evaluator) permit(request any) error {
 			return ix.CheckCaller(ev.caller)
 		}
 		return ix.CheckRoot(ev.caller)
-	case *Checkpoint, *Expire, *Renew, *Barrier, *Identity, *Inventory, *SwapTrust, *WantedSize, *Resize, *Rest,
+	case *Checkpoint, *Expire, *Renew, *Barrier, *Identity, *Inventory, *SwapTrust, *WantedSize, *Resize, *Rest, *Mirror,
 		*Member, *Founding, *Bootstrap, *AddMember, *RemoveMember, *PromoteMember, *UpdateMember, *PublishMember:
 		return nil
 	}

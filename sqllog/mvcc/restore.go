@@ -110,9 +110,11 @@ type Metadata struct {
 	AuthRev int64 // 1 if no user or role was ever changed
 	// AuthEnabled says that users must log in.
 	AuthEnabled bool
+	// Standby is zero unless the store is a standby, or has been one. A snapshot does not have it.
+	Standby Standby
 }
 
-// Finish emits the leases, alarms, quotas, users and roles. Call it after the last row.
+// Finish emits the leases, alarms, quotas, the standby's record, users and roles. Call it after the last row.
 func (r *Restorer) Finish(s *Metadata) error {
 	if err := r.compacted(); err != nil {
 		return err
@@ -129,6 +131,11 @@ func (r *Restorer) Finish(s *Metadata) error {
 	}
 	if err := r.quotas(s.Quotas); err != nil {
 		return err
+	}
+	if s.Standby.Phase != 0 {
+		if err := r.emit(s.Standby.entry()); err != nil {
+			return err
+		}
 	}
 	return r.auth(s)
 }
@@ -170,7 +177,7 @@ func (r *Restorer) change(kind uint8, c AuthChange, m proto.Message) error {
 
 // Metadata returns the index's state other than keys and members.
 func (ix *Index) Metadata() *Metadata {
-	s := &Metadata{Alarms: slices.Clone(ix.alarms), Quotas: ix.Quotas(), AuthRev: ix.AuthRev, AuthEnabled: ix.AuthEnabled()}
+	s := &Metadata{Alarms: slices.Clone(ix.alarms), Quotas: ix.Quotas(), AuthRev: ix.AuthRev, AuthEnabled: ix.AuthEnabled(), Standby: ix.standby}
 	for l := range ix.Leases() {
 		s.Leases = append(s.Leases, *l)
 	}

@@ -98,7 +98,7 @@ func (w *walk) change(e *drivers.Entry, c *mvcc.Event) {
 
 // revision checks the order of main revisions and sub-revisions (rules I2 and I3).
 func (w *walk) revision(c *mvcc.Event) {
-	whole := c.Main > w.index.Compact // the revision is not compacted, so it must be complete
+	whole := c.Main > w.exactAfter() // the revision is not compacted, so it must be complete
 	switch {
 	case c.Main < 2:
 		w.report("I2", c.Position, "a change has revision %d, but the first possible one is 2", c.Main)
@@ -121,7 +121,7 @@ func (w *walk) revision(c *mvcc.Event) {
 // next checks the first change of a revision.
 func (w *walk) next(c *mvcc.Event, whole bool) {
 	// An uncompacted revision must directly follow the previous revision or the compact revision. An empty store is at revision 1.
-	if before := max(w.main, w.index.Compact, 1); whole && c.Main != before+1 {
+	if before := max(w.main, w.exactAfter(), 1); whole && c.Main != before+1 {
 		w.report("I2", c.Position, "revision %d follows revision %d", c.Main, before)
 	}
 	if whole && c.Sub != 0 {
@@ -131,7 +131,7 @@ func (w *walk) next(c *mvcc.Event, whole bool) {
 
 // tombstone checks that the deleted key existed (rule I4).
 func (w *walk) tombstone(c *mvcc.Event) {
-	if _, exists := w.keys[c.Key]; !exists && c.Main > w.index.Compact {
+	if _, exists := w.keys[c.Key]; !exists && c.Main > w.exactAfter() {
 		w.report("I4", c.Position, "key %q is deleted at revision %d, but did not exist then", c.Key, c.Main)
 	}
 	delete(w.keys, c.Key)
@@ -143,9 +143,9 @@ func (w *walk) generation(c *mvcc.Event) {
 	ok := c.Create >= 2 && c.Create <= c.Main && c.Count >= 1 && (c.Count == 1) == (c.Create == c.Main)
 	switch {
 	case !ok:
-	case c.Main > w.index.Compact && exists:
+	case c.Main > w.exactAfter() && exists:
 		ok = c.Create == prev.Create && c.Count == prev.Count+1
-	case c.Main > w.index.Compact:
+	case c.Main > w.exactAfter():
 		ok = c.Count == 1
 	case exists && c.Create == prev.Create:
 		ok = c.Count > prev.Count
@@ -161,4 +161,12 @@ func (w *walk) generation(c *mvcc.Event) {
 		return
 	}
 	w.report("I4", c.Position, "key %q at revision %d has create_revision %d and version %d, but did not exist before", c.Key, c.Main, c.Create, c.Count)
+}
+
+// exactAfter returns the revision after which the log must have every change. A standby leaves gaps while it copies.
+func (w *walk) exactAfter() int64 {
+	if w.index.Standby().Phase == mvcc.Copying {
+		return w.index.Rev
+	}
+	return w.index.Compact
 }

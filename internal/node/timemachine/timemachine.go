@@ -109,13 +109,14 @@ func Open(ctx context.Context, past drivers.Log, o Options, logger *slog.Logger)
 
 var errIdentity = errors.New("the backup holds a member or a token key, so its server could be taken for the real one: restore the backup instead")
 
-// loadSettings returns an index that has only the alarms, the quotas and the authentication of the past.
+// loadSettings returns an index that has only the alarms, the quotas, the authentication and the standby's record of the past.
 func loadSettings(ctx context.Context, past drivers.Log) (*mvcc.Index, error) {
 	b := mvcc.NewIndex().Edit(false)
 	err := past.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
 		for i := range entries {
 			switch entries[i].Kind {
-			case mvcc.KindAlarm, mvcc.KindQuota, mvcc.KindAuth, mvcc.KindUser, mvcc.KindRole, mvcc.KindMember, mvcc.KindJoined:
+			case mvcc.KindAlarm, mvcc.KindQuota, mvcc.KindAuth, mvcc.KindUser, mvcc.KindRole, mvcc.KindMember, mvcc.KindJoined,
+				mvcc.KindStandby, mvcc.KindBarrier:
 				if err := b.Load(entries[i : i+1]); err != nil {
 					return err
 				}
@@ -127,12 +128,18 @@ func loadSettings(ctx context.Context, past drivers.Log) (*mvcc.Index, error) {
 	if err == nil && (len(ix.Members()) > 0 || len(ix.TokenKey()) > 0) {
 		err = errIdentity
 	}
+	if copying := ix.CheckWhole(); err == nil && copying != nil {
+		err = fmt.Errorf("at this moment %w. Choose another moment", copying)
+	}
 	return ix, err
 }
 
 // liftRestrictions appends the entries that disarm the alarms and remove the quotas of the past, and that turn its authentication off if a says so.
 func liftRestrictions(ctx context.Context, log *overlay, settings *mvcc.Index, a Access) error {
 	var requests []any
+	if record := settings.Standby(); record.Active() {
+		requests = append(requests, &mvcc.Mirror{Expect: record, Next: new(mvcc.Standby)}) // the past of a standby serves its copy
+	}
 	for _, alarm := range settings.Alarms() {
 		requests = append(requests, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: alarm.Member, Alarm: pb.AlarmType(alarm.Type)})
 	}

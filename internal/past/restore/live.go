@@ -88,6 +88,9 @@ func (c *copier) write(ctx context.Context, log drivers.Log) (drivers.End, error
 	}
 	m := c.source.Metadata()
 	m.Alarms = nil
+	if m.Standby.Active() {
+		m.Standby = mvcc.Standby{} // the raised revision makes the copy a store of its own
+	}
 	for _, step := range []func() error{
 		func() error { return r.Add(&mvcc.Row{Main: c.Revision}) },
 		func() error { return r.Finish(m) },

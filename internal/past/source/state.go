@@ -61,9 +61,14 @@ func (s *State) NoSpill() {
 // Index returns the keys, leases and users at the moment.
 func (s *State) Index(ctx context.Context) (_ *mvcc.Index, err error) {
 	if s.index == nil {
-		s.index, err = s.loadIndex(ctx)
+		if s.index, err = s.loadIndex(ctx); err != nil {
+			return nil, err
+		}
 	}
-	return s.index, err
+	if err := s.index.CheckWhole(); err != nil {
+		return nil, fmt.Errorf("at this moment %w. Choose another moment", err)
+	}
+	return s.index, nil
 }
 
 func (s *State) loadIndex(ctx context.Context) (*mvcc.Index, error) {

@@ -1,0 +1,159 @@
+package mvcc
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/drivers"
+)
+
+// Phase says how far a standby has come.
+type Phase uint8
+
+// The phases are stored on disk. The zero Phase belongs to a store that has never been a standby.
+const (
+	// Copying means that the keys are a mix of two states. Only a read at Standby.Whole is of use.
+	Copying Phase = 1
+	// Following means that the store is equal to its source at the store's revision.
+	Following Phase = 2
+	// Cutting is like Following, while an attempt at a cutover runs.
+	Cutting Phase = 3
+	// Owner means that the store has taken over from its source, and is an ordinary store.
+	Owner Phase = 4
+)
+
+// Standby is the record of a store that copies another one. internal/node/standby/DESIGN.md has its rules. Only a Mirror changes it.
+//
+// A KindStandby entry holds the record, so versions without standbys refuse the log. A barrier holds the record of an Owner, so those
+// versions can open the store again once the earlier records are scrubbed.
+type Standby struct {
+	Phase Phase
+	// ID is a random number that tells this standby's fences from those of others.
+	ID uint32
+	// Attempt numbers the attempts at a cutover, from 1.
+	Attempt uint16
+	// Source is the cluster ID of the source.
+	Source uint64
+	// Whole is the revision of the last whole copy, or 0 if there was none. It is set only while Copying.
+	Whole int64
+	// Unfenced is set in an Owner that has taken over without its source, until it has fenced the source.
+	Unfenced bool
+	// Diverged says why the store no longer follows its source.
+	Diverged string
+}
+
+// Active reports whether the source still owns the store.
+func (s Standby) Active() bool { return s.Phase != 0 && s.Phase != Owner }
+
+// Standby returns the store's record. It is zero if there is none.
+func (ix *Index) Standby() Standby { return ix.standby }
+
+// Empty reports whether no client has changed the store.
+func (ix *Index) Empty() bool {
+	return ix.Rev == 1 && ix.AuthRev == 1 && ix.QuotaCount() == 0 && ix.leases.total() == 0
+}
+
+// CheckWhole returns an error if the keys are a mix of two states.
+func (ix *Index) CheckWhole() error {
+	switch s := ix.standby; {
+	case s.Phase != Copying:
+		return nil
+	case s.Whole == 0:
+		return fmt.Errorf("%w, and has no whole copy yet", ErrCopying)
+	default:
+		return fmt.Errorf("%w again: its last whole copy is at revision %d", ErrCopying, s.Whole)
+	}
+}
+
+// The Meta of a record, in both kinds of entries: standbyMeta, standbyVersion, the numbers, and the text of Diverged.
+const (
+	standbyMeta    = 9
+	standbyVersion = 1
+)
+
+func (s Standby) entry() drivers.Entry {
+	meta := appendInts([]byte{standbyMeta, standbyVersion}, int64(s.Phase), int64(s.ID), int64(s.Attempt), int64(s.Source), s.Whole, flag(s.Unfenced))
+	e := drivers.Entry{Kind: KindBarrier, Meta: append(meta, s.Diverged...)}
+	if s.Active() {
+		e.Kind = KindStandby
+	}
+	return e
+}
+
+// decodeStandby returns false if meta holds no record of this version.
+func decodeStandby(meta []byte) (_ Standby, ok bool) {
+	if len(meta) < 2 || meta[0] != standbyMeta || meta[1] != standbyVersion {
+		return Standby{}, false
+	}
+	d := decoder{buf: meta[2:]}
+	s := Standby{Phase: Phase(d.int()), ID: uint32(d.int()), Attempt: uint16(d.int()), Source: uint64(d.int()), Whole: d.int(), Unfenced: d.int() == 1}
+	s.Diverged = string(d.buf)
+	return s, !d.bad && s.Phase <= Owner
+}
+
+// applyStandby reports whether an entry holds a record.
+func (b *Builder) applyStandby(meta []byte, position int64) bool {
+	s, ok := decodeStandby(meta)
+	if !ok {
+		return false
+	}
+	if b.ix.standbyPos != 0 {
+		b.discard(b.ix.standbyPos)
+	}
+	b.ix.standby, b.ix.standbyPos = s, position
+	return true
+}
+
+func (b *Builder) writeStandby(s Standby) {
+	if s != b.ix.standby {
+		e := s.entry()
+		b.applyStandby(e.Meta, b.emit(e.Kind, e.Meta, nil))
+	}
+}
+
+// A fence stops the writes and the expiries of a source at all its members. Reads go on. A fence is a CORRUPT alarm, because etcd has
+// no other. Its member ID is a mark: a tag of 16 bits, Standby.ID and Standby.Attempt. Another format needs another tag.
+const (
+	fenceTag  = 0x4631 // "F1"
+	attemptOf = math.MaxUint16
+)
+
+// Fence returns the mark of the record's last attempt.
+func (s Standby) Fence() uint64 { return fenceTag<<48 | uint64(s.ID)<<16 | uint64(s.Attempt) }
+
+// AttemptOf returns the attempt of this standby that a mark belongs to. It returns false for any other member ID.
+func (s Standby) AttemptOf(mark uint64) (attempt uint16, ok bool) {
+	return uint16(mark), mark|attemptOf == s.Fence()|attemptOf
+}
+
+// IsFence reports whether a member ID has the form of a mark. So does the ID of one real member in 65,536.
+func IsFence(member uint64) bool { return member>>48 == fenceTag }
+
+// Fenced reports whether a standby has fenced this store.
+func (ix *Index) Fenced() bool { return slices.ContainsFunc(ix.alarms, ix.isFence) }
+
+func (ix *Index) isFence(a Alarm) bool {
+	return a.Type == int32(pb.AlarmType_CORRUPT) && IsFence(a.Member) && ix.MemberByID(a.Member) == nil && !ix.Removed(a.Member)
+}
+
+// standbyTakes reports whether a standby evaluates a request. It takes only those that concern its own servers.
+func standbyTakes(request any) bool {
+	switch request.(type) {
+	case *Mirror, *Bump, *pb.AlarmRequest, *Barrier, *Identity, *Inventory, *SwapTrust, *WantedSize, *Resize, *Rest, *Waive,
+		*Member, *Founding, *Bootstrap, *AddMember, *RemoveMember, *PromoteMember, *UpdateMember, *PublishMember:
+		return true
+	}
+	return false
+}
+
+// bumpStandby takes the place of a Bump, which follows a loss of the end of the log. A copy needs no higher revision, because no
+// client has read it. But the lost end may have had the cutover, so the fence of an attempt must stay until an operator decides.
+func (b *Builder) bumpStandby() {
+	if s := b.ix.standby; s.Phase == Cutting {
+		s.Diverged = "the standby has lost the end of its log during a cutover, so it may have been the owner already"
+		b.writeStandby(s)
+	}
+}
