@@ -61,7 +61,6 @@ func table() []group {
 		}},
 		{"Move and mend a store", []*command.Command{
 			datacmd.Migrate,
-			datacmd.Cutover,
 			datacmd.Check,
 			datacmd.Repair,
 			healthcmd.Reclaim,

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
+	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -67,6 +68,8 @@ func accessTo(method string) access {
 		pb.Maintenance_Defragment_FullMethodName, pb.Maintenance_Hash_FullMethodName, pb.Maintenance_HashKV_FullMethodName,
 		pb.Maintenance_Snapshot_FullMethodName, pb.Maintenance_MoveLeader_FullMethodName, pb.Maintenance_Downgrade_FullMethodName,
 		bugreportpb.BugReport_Files_FullMethodName,
+		standbypb.Standby_State_FullMethodName, standbypb.Standby_Survey_FullMethodName, standbypb.Standby_Passed_FullMethodName,
+		standbypb.Standby_Prove_FullMethodName, standbypb.Standby_Cutover_FullMethodName,
 		pb.Auth_AuthEnable_FullMethodName, pb.Auth_AuthDisable_FullMethodName,
 		pb.Auth_UserAdd_FullMethodName, pb.Auth_UserDelete_FullMethodName, pb.Auth_UserList_FullMethodName,
 		pb.Auth_UserChangePassword_FullMethodName, pb.Auth_UserGrantRole_FullMethodName, pb.Auth_UserRevokeRole_FullMethodName,

@@ -45,9 +45,9 @@ func (s *Server) routeUnlessCorrupt(ctx context.Context, req any, method string,
 }
 
 // refusal returns the error with which a corrupt server answers another member. Usually the error makes that member retry with the
-// next leader. If the CORRUPT alarm names all members, no leader can help, so the error is ErrGRPCCorrupt.
+// next leader. If the CORRUPT alarm names all members, or is a fence, no leader can help, so the error is ErrGRPCCorrupt.
 func (s *Server) refusal() error {
-	if s.opts.Store.Index().Corrupt(0) {
+	if ix := s.opts.Store.Index(); ix.Corrupt(0) || ix.Fenced() {
 		return rpctypes.ErrGRPCCorrupt
 	}
 	return errNotLeading

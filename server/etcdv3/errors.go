@@ -30,6 +30,7 @@ var errorTable = []struct{ is, answer error }{
 	{mvcc.ErrTooManyQuotas, status.Error(codes.FailedPrecondition, "keelson: a store can have at most 10000 quotas: remove one, or cover many prefixes with one quota and --each")},
 	{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 	{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
+	{mvcc.ErrStandby, status.Error(codes.FailedPrecondition, "keelson: this store is a standby: change its users, roles and quotas after the cutover")},
 	{mvcc.ErrMemberExists, rpctypes.ErrGRPCMemberExist},
 	{mvcc.ErrMemberNotFound, rpctypes.ErrGRPCMemberNotFound},
 	{mvcc.ErrMemberRemoved, rpctypes.ErrGRPCMemberNotFound},

@@ -124,6 +124,9 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		}
 	}
 	resp, err := s.routeWhenReady(ctx, claim, req, func(ctx context.Context, req any) (any, error) {
+		if resp, passed, err := s.relay(ctx, info.FullMethod, req); passed {
+			return resp, err
+		}
 		return s.routeAndLog(ctx, req, info.FullMethod, s.admitting(info.FullMethod, handler))
 	})
 	took := time.Since(start)
@@ -151,6 +154,9 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	s.opts.Observe.Started("stream", info.FullMethod, version)
 	serve := serveStream(func(ss grpc.ServerStream) error {
 		if err := s.awaitData(ss.Context(), info.FullMethod); err != nil {
+			return err
+		}
+		if passed, err := s.relayStream(info.FullMethod, ss); passed {
 			return err
 		}
 		ctx, err := s.admit(ss.Context(), info.FullMethod)

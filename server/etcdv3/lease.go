@@ -116,6 +116,15 @@ func (s *leaseServer) keepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 		if err != nil {
 			return err
 		}
+		if resp, passed, err := s.relay(stream.Context(), pb.Lease_LeaseKeepAlive_FullMethodName, r); passed {
+			if err == nil {
+				err = stream.SendMsg(resp)
+			}
+			if err != nil {
+				return err
+			}
+			continue
+		}
 		// Build the header first. If the renewal then succeeds, the lease was certainly alive at the header's revision.
 		resp := &pb.LeaseKeepAliveResponse{ID: r.ID, Header: s.fill(nil)}
 		if err := s.mayRenew(stream.Context(), r.ID); err != nil {

@@ -1,6 +1,7 @@
 package etcdv3
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,6 +52,9 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	}
 	if c.Raft != nil {
 		resp.RaftIndex, resp.RaftAppliedIndex = c.Raft()
+	}
+	if s.relays() {
+		resp.Version = cmp.Or(s.opts.Relay.Version(), resp.Version)
 	}
 	resp.IsLearner = s.learner()
 	if resp.Leader == 0 {

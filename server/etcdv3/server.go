@@ -111,7 +111,9 @@ type Options struct {
 	// Corrupted returns a channel that is closed while a CORRUPT alarm names this server. Requests for keys are then refused. If the
 	// field is nil, this package does not check that alarm, but the store still does.
 	Corrupted func() <-chan struct{}
-	Logger    *slog.Logger
+	// Relay answers the calls of a standby's clients from its source. Optional.
+	Relay  Relay
+	Logger *slog.Logger
 	// MaxTxnOps and MaxRequestBytes bound requests: --max-txn-ops, --max-request-bytes.
 	MaxTxnOps       int
 	MaxRequestBytes int

@@ -113,10 +113,16 @@ func (in *installation) command(words ...string) string {
 
 // confirm asks the user, unless --yes has answered.
 func (c *restoreCommand) confirm(ctx context.Context, p *command.Program) error {
-	if c.yes {
+	switch {
+	case c.yes:
 		return nil
+	case !command.IsTerminal(p.Stdin) || !command.IsTerminal(p.Stderr):
+		return errors.New("nothing was changed, because there is no terminal to ask on: give --yes")
 	}
-	return p.Confirm(ctx)
+	if answer := strings.ToLower(p.Ask(ctx, "Go on? Type yes: ")); answer != "yes" && answer != "y" {
+		return errors.New("nothing was changed")
+	}
+	return nil
 }
 
 // stop stops the service, and fails if the server still runs then. An interruption does not end the wait: the caller must know the state.

@@ -63,6 +63,7 @@ func (c *Cluster) serve(ctx context.Context, api etcdv3.Options) error {
 	// write with NotLeader. The member that sent the write then looks for the leader again.
 	api.LeaderFinder = nil
 	api.Learner = nil
+	api.Relay = nil
 	api.ForMembers = true
 	api.Stopping = ctx.Done()
 	api.Observe = c.counted.Forwarded() // a forwarded request is counted by the member that received it from the client

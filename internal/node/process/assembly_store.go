@@ -53,6 +53,7 @@ func (a *assembly) storeOptions(shared *store.Shared) (store.Options, error) {
 		},
 		ProgressInterval: f.WatchProgressNotifyInterval,
 		SnapshotDir:      snapshotDirsOf(f, a.logger).choose,
+		StandbyOf:        standbyOf(f),
 		Tracer:           a.tracer,
 		GRPC:             a.grpcOptions(shared.Answers),
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/credential/agekeys"
 	"github.com/keelson-io/keelson/internal/datastore"
 	"github.com/keelson-io/keelson/internal/node/cluster"
@@ -161,6 +162,16 @@ func tokensOf(o *config.Options, t token.Options) (token.Provider, error) {
 		return nil, fmt.Errorf("--auth-token: %w", err)
 	}
 	return tokens, nil
+}
+
+// standbyOf returns how the source of --standby-of is reached, or nil.
+func standbyOf(o *config.Options) *etcdclient.Options {
+	if o.StandbyOf == "" {
+		return nil
+	}
+	return &etcdclient.Options{
+		Endpoints: o.StandbyEndpoints(), CAFile: o.StandbyCAFile, CertFile: o.StandbyCertFile, KeyFile: o.StandbyKeyFile, Machine: o.Machine,
+	}
 }
 
 func snapshotDirsOf(o *config.Options, logger *slog.Logger) snapshotDirs {

@@ -46,6 +46,7 @@ func (s *Store) apiOptions() etcdv3.Options {
 		Answers:              o.Shared.Answers,
 		Observe:              s.counted,
 		Usage:                s.usage,
+		Relay:                s.standby,
 		Failure:              s.failure,
 		Healthy:              s.healthy,
 		Tokens:               o.Auth.Tokens,

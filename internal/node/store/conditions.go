@@ -44,7 +44,7 @@ const (
 // watchConditions registers the checks. The result ends their conditions.
 func (s *Store) watchConditions(ctx context.Context) (stop func()) {
 	stops := s.registerProofs(ctx)
-	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas, s.healer.Check}, s.opts.Checks...) {
+	for _, check := range append([]condition.Check{s.checkStorage, s.checkRoom, s.checkMembers, s.checkQuotas, s.healer.Check, s.standby.Check}, s.opts.Checks...) {
 		stops = append(stops, s.opts.Conditions.Watch(ctx, check))
 	}
 	return func() {

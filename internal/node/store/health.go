@@ -15,12 +15,12 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Alarms implements httpapi.Health. It lists a CORRUPT alarm only if the alarm applies to this server.
+// Alarms implements httpapi.Health. It lists a CORRUPT alarm only if the alarm applies to this server, as a fence does.
 func (s *Store) Alarms() []pb.AlarmType {
 	var types []pb.AlarmType
 	ix := s.Data.Index()
 	for _, a := range ix.Alarms() {
-		if t := pb.AlarmType(a.Type); t != pb.AlarmType_CORRUPT || s.corrupt(ix) {
+		if t := pb.AlarmType(a.Type); t != pb.AlarmType_CORRUPT || s.corrupt(ix) || ix.Fenced() {
 			types = append(types, t)
 		}
 	}
@@ -49,6 +49,9 @@ func (s *Store) LinearizableRead(ctx context.Context) error {
 	}
 	if err == nil {
 		err = s.healthy(ctx)
+	}
+	if err == nil {
+		return s.standby.Serves()
 	}
 	return explainForOperator(err)
 }

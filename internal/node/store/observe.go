@@ -25,10 +25,10 @@ func (s *Store) tellWatchers(u sqllog.Update) {
 // notifyBackgroundTasks passes an update to the lessor, the compactor and the other servers.
 func (s *Store) notifyBackgroundTasks(u sqllog.Update) {
 	switch {
-	case len(u.Leases) > 0:
-		s.Lessor.Changed(u.Index, u.Leases)
 	case u.Kind == sqllog.Reloaded:
 		s.Lessor.Reloaded(u.Index)
+	case len(u.Leases) > 0, u.Standby:
+		s.Lessor.Changed(u.Index, u.Leases)
 	case u.Kind == sqllog.Diverged:
 		s.reportDiverged(u.Err)
 	}

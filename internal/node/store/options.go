@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/past/archive/ship"
 	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/service/budget"
@@ -86,6 +87,8 @@ type Options struct {
 	BackedUpNote string
 	// Continuous configures the continuous backup. Default: none.
 	Continuous *ship.Options
+	// StandbyOf says how the source of a standby is reached. Default: there is none.
+	StandbyOf *etcdclient.Options
 	// Healing says where damaged values can be found, and where damage is noted.
 	Healing heal.Options
 	// Tracer makes the spans of requests. Default: no tracing.

@@ -129,8 +129,9 @@ func (s *Store) serve(ctx context.Context, front Front, spawn func(Task)) error 
 		g.Go(contain.Task(ctx, func() error { return s.giveWay(gctx) }))
 	}
 	s.Group.Launch(gctx, api, spawn)
+	g.Go(contain.Task(ctx, func() error { return s.standby.Run(gctx) }))
 	if s.backup != nil {
-		close(s.backup.launched)
+		s.launchBackup(gctx, g)
 	}
 	g.Go(contain.Task(ctx, func() error { return s.serveClients(gctx, api, front) }))
 	return g.Wait()
@@ -144,6 +145,7 @@ func (s *Store) serveClients(ctx context.Context, api etcdv3.Options, front Fron
 	api.Stopping = streams.Done()
 	g := etcdv3.Register(api, s.grpcOptions()...)
 	s.healer.Register(g)
+	s.standby.Register(g)
 	healthpb.RegisterHealthServer(g, health.NewServer())
 	historypb.RegisterHistoryServer(g, history.New(history.Options{Store: s.Data, Cluster: api.Cluster.ID, Member: api.Cluster.Member}))
 	usageOptions := s.usageOptions()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/compact"
+	"github.com/keelson-io/keelson/internal/node/standby"
 	"github.com/keelson-io/keelson/internal/past/audit"
 	"github.com/keelson-io/keelson/internal/past/heal"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -49,6 +50,7 @@ type Store struct {
 	log     Log
 	hub     *watch.Hub
 	healer  *heal.Healer
+	standby *standby.Standby
 	passes  token.Passes
 	backup  *continuous // nil without Options.Continuous
 	root    *firstRoot  // nil without Auth.InitialRootPassword
@@ -79,6 +81,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	s.usage = usage.NewCounters(o.Machine)
 	s.Clock.machine = o.Machine
+	s.standby = s.newStandby()
 	leases := lessor.Options{Logger: s.logger, Frozen: o.Past}
 	data := sqllog.Options{
 		Log: s.log, Logger: s.logger, Server: s.member.Load, MinLeaseTTL: o.Limits.MinLeaseTTL, Timeout: o.Limits.Timeout,
@@ -87,7 +90,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		Now:               o.Machine.Now,
 		Machine:           o.Machine,
 		Relaxed:           o.Relaxed,
-		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks},
+		Observers:         []sqllog.Observer{s.tellWatchers, s.count, s.usage.Observe, s.notifyBackgroundTasks, s.standby.Observe},
 	}
 	switch g := o.Group.(type) {
 	case Replicated:
@@ -128,6 +131,10 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if o.Relaxed != nil && len(s.Data.Index().Members()) > 1 {
 		s.Close()
 		return nil, errRelaxedMember
+	}
+	if err := s.standby.Attach(s.Data); err != nil {
+		s.Close()
+		return nil, err
 	}
 	s.healer = s.newHealer()
 	s.hub.Attach(s.Data)

@@ -131,7 +131,9 @@ type StateResponse struct {
 	// diverged says why the copy has stopped for good.
 	Diverged string `protobuf:"bytes,9,opt,name=diverged,proto3" json:"diverged,omitempty"`
 	// uptime_ms limits SurveyRequest.window_ms: a server does not know what it has passed on before a restart.
-	UptimeMs      int64 `protobuf:"varint,10,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	UptimeMs int64 `protobuf:"varint,10,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	// relaxed is set on a server with --sync=relaxed, which cannot be a source.
+	Relaxed       bool `protobuf:"varint,11,opt,name=relaxed,proto3" json:"relaxed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +236,13 @@ func (x *StateResponse) GetUptimeMs() int64 {
 		return x.UptimeMs
 	}
 	return 0
+}
+
+func (x *StateResponse) GetRelaxed() bool {
+	if x != nil {
+		return x.Relaxed
+	}
+	return false
 }
 
 type SurveyRequest struct {
@@ -756,7 +765,7 @@ const file_standby_proto_rawDesc = "" +
 	"\n" +
 	"\rstandby.proto\x12\n" +
 	"keelson.v1\"\x0e\n" +
-	"\fStateRequest\"\xca\x02\n" +
+	"\fStateRequest\"\xe4\x02\n" +
 	"\rStateResponse\x12'\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x11.keelson.v1.PhaseR\x05phase\x12\x1b\n" +
 	"\tin_charge\x18\x02 \x01(\bR\binCharge\x12\x16\n" +
@@ -768,7 +777,8 @@ const file_standby_proto_rawDesc = "" +
 	"\x0esource_trouble\x18\b \x01(\tR\rsourceTrouble\x12\x1a\n" +
 	"\bdiverged\x18\t \x01(\tR\bdiverged\x12\x1b\n" +
 	"\tuptime_ms\x18\n" +
-	" \x01(\x03R\buptimeMs\",\n" +
+	" \x01(\x03R\buptimeMs\x12\x18\n" +
+	"\arelaxed\x18\v \x01(\bR\arelaxed\",\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\twindow_ms\x18\x01 \x01(\x03R\bwindowMs\"\xf7\x01\n" +
 	"\x0eSurveyResponse\x12\x1c\n" +

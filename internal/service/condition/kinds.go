@@ -208,6 +208,41 @@ var Kinds = []Kind{
 		Cure:    "Mend the disk, mount or database that does not answer. `keelson status --report` shows where the check waits",
 	},
 	{
+		Name: SourceUnusable, Severity: Critical,
+		Meaning: "A server of a standby cannot use its source, so its clients' requests fail",
+		Cure:    "Start the source, or fix the network or the flags. If the source is lost, `keelson cutover --accept-loss`",
+	},
+	{
+		Name: SourceChanged, Severity: Critical, OfStore: true,
+		Meaning: "The source of a standby has gone back in time, or was replaced. The standby keeps its copy, and no longer follows",
+		Cure:    "`keelson cutover --accept-loss` goes on with the copy. An empty standby copies the source as it is now",
+	},
+	{
+		Name: StandbyBehind, Severity: Warning, OfStore: true,
+		Meaning: "A standby is taking a snapshot in, or its copy is ten seconds behind the source",
+		Cure:    "Wait, or fix the cause that the message names",
+	},
+	{
+		Name: Standby, Severity: Advice, OfStore: true,
+		Meaning: "The store is a standby, and passes its clients' requests to its source",
+		Cure:    "`keelson cutover` makes it the owner",
+	},
+	{
+		Name: SourceUnfenced, Severity: Critical, OfStore: true,
+		Meaning: "The store has taken over, but its old source takes writes too",
+		Cure:    "Stop the old source, and point its clients at this store",
+	},
+	{
+		Name: OldSource, Severity: Warning, OfStore: true,
+		Meaning: "The store has taken over, and its old source still answers reads, or has not been fenced",
+		Cure:    "Stop the old source for good, and remove `--standby-of`",
+	},
+	{
+		Name: Fenced, Severity: Critical, OfStore: true,
+		Meaning: "A standby has fenced this store to take over from it. Writes fail, and reads may return old data",
+		Cure:    "If the cutover has succeeded, stop this store. Otherwise start the standby, which lifts its fence",
+	},
+	{
 		Name: KineUnnoted, Severity: Warning,
 		Meaning: "kine's old file or table is damaged, or cannot be written. A copy that is put back may go unnoticed, and kine may be able to start",
 		Cure:    "Give the disk room, or mend the rights. The server tries again. [Replace a damaged file](../advanced/kine.md#if-kines-file-is-damaged)",

@@ -78,6 +78,17 @@ const (
 	DamagedEntry Name = "damaged_entry"
 )
 
+// Conditions of a standby, and of its source. Kinds describes them.
+const (
+	Standby        Name = "standby"
+	StandbyBehind  Name = "standby_behind"
+	SourceUnusable Name = "source_unusable"
+	SourceChanged  Name = "source_changed"
+	OldSource      Name = "old_source"
+	SourceUnfenced Name = "source_unfenced"
+	Fenced         Name = "fenced"
+)
+
 // KinePutBack says that kine's file was replaced or written after the takeover, which restores nothing.
 const KinePutBack Name = "kine_put_back"
 

@@ -13,6 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // The thresholds of the conditions. condition.Kinds repeats them for the manual.
@@ -100,7 +101,12 @@ func (j *judge) alarmed(kind string) bool {
 const makeRoom = "If live keys fill the store, delete some or raise --quota-backend-bytes. Then free the space of any old versions"
 
 func (j *judge) alarms() {
-	if j.alarmed("CORRUPT") {
+	if slices.ContainsFunc(j.Alarms, j.isFence) {
+		j.add(condition.Fenced, "a standby has fenced this store, so writes fail, and reads may return old data",
+			"If keelson cutover has succeeded, point all clients at the new store, and stop this one. Otherwise start the standby, which lifts its fence. "+
+				"Run etcdctl alarm disarm only if the standby is gone for good, and has taken no writes")
+	}
+	if slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == "CORRUPT" && !j.isFence(a) }) {
 		j.add(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), "Replace the member whose data differ from the others', as "+
 			"docs/emergencies/damaged.md says. Keep its data directory: if the others had lost their disks, it has the only copy")
 	}
@@ -108,6 +114,10 @@ func (j *judge) alarms() {
 		// The size of this server does not tell whether there is room: another member, or a large write, may have raised the alarm.
 		j.add(condition.NoSpace, "the alarm NOSPACE stops all writes", makeRoom+". The alarm stays until this command disarms it", reclaim...)
 	}
+}
+
+func (j *judge) isFence(a *usagepb.RaisedAlarm) bool {
+	return a.Type == "CORRUPT" && mvcc.IsFence(a.MemberId) && !slices.ContainsFunc(j.Servers, func(s *usagepb.Server) bool { return s.MemberId == a.MemberId })
 }
 
 func (j *judge) corruptMembers() string {

@@ -1,0 +1,173 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+const (
+	// farBehind is the lag, or the time of a failure, from which it is a warning.
+	farBehind = 10 * time.Second
+	// askTimeout limits what a check asks the source.
+	askTimeout = 800 * time.Millisecond
+
+	divergedRemedy = "To go on with the copy, run keelson cutover --accept-loss. To go on with the source as it is now, " +
+		"point the clients at the source, and start the standby again with empty data"
+)
+
+// Serves returns why this server cannot pass its clients' calls on. It returns nil for a store that is no standby.
+func (s *Standby) Serves() error {
+	if !s.Active() {
+		return nil
+	}
+	if s.source == nil {
+		return errNoFlag
+	}
+	if _, trouble := s.source.state(); trouble != nil {
+		return fmt.Errorf("the standby cannot use its source: %w", trouble)
+	}
+	if s.record().Phase == 0 {
+		return errors.New("the standby has not begun its copy yet")
+	}
+	return nil
+}
+
+// Check is a condition.Check.
+func (s *Standby) Check(ctx context.Context) []condition.Condition {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	ix := s.store.Index()
+	record := ix.Standby()
+	switch {
+	case s.source == nil && record.Active():
+		return []condition.Condition{{
+			Name: condition.SourceUnusable, Text: errNoFlag.Error(),
+			Remedy: "Restart it with the flag. If the source is lost for good, run keelson cutover --accept-loss",
+		}}
+	case s.source == nil:
+		return nil
+	case record.Phase == mvcc.Owner:
+		return s.checkOldSource(ctx, record)
+	}
+	return slices.Concat(s.checkSource(ctx, record), s.checkCopy(ix))
+}
+
+func (s *Standby) checkSource(ctx context.Context, record mvcc.Standby) []condition.Condition {
+	l, trouble := s.source.state()
+	if trouble != nil {
+		return []condition.Condition{{
+			Name: condition.SourceUnusable, Text: "the standby cannot use its source: " + trouble.Error(),
+			Remedy: "Start the source, or fix the network, --standby-of or its certificates. If the source is lost for good, run keelson cutover --accept-loss",
+		}}
+	}
+	if err := refuseAlarms(ctx, l.conn, record); isRefusal(err) && record == s.record() {
+		return []condition.Condition{{
+			Name: condition.SourceUnusable, Text: "the source refuses writes: " + err.Error(),
+			Remedy: "If another store has taken over, point the clients at that store. Otherwise examine the source's alarms",
+		}}
+	}
+	return nil
+}
+
+func (s *Standby) checkCopy(ix *mvcc.Index) []condition.Condition {
+	record, copied := ix.Standby(), wholeRevision(ix)
+	if record.Diverged != "" {
+		return []condition.Condition{{Name: condition.SourceChanged, Text: "the copy has stopped, because " + record.Diverged, Remedy: divergedRemedy}}
+	}
+	revisions, lag := s.source.lag(copied)
+	text := fmt.Sprintf("this store is a standby of %s, and its copy is at revision %d", s.opts.Source.Endpoints, copied)
+	_, trouble := s.source.state()
+	switch {
+	case copied == 0:
+		text = fmt.Sprintf("this store is a standby of %s, and has no whole copy yet", s.opts.Source.Endpoints)
+	case revisions > 0:
+		text += fmt.Sprintf(", %s and %v behind", units.Count(revisions, "revision"), lag.Round(100*time.Millisecond))
+	case trouble == nil:
+		text += ", and up to date"
+	}
+	behind := condition.Condition{Name: condition.StandbyBehind, Text: text, Remedy: "Wait. The standby's log shows its progress"}
+	switch f := s.failure.Load(); {
+	case f != nil && (copied == 0 || time.Since(f.since) >= farBehind):
+		behind.Text, behind.Remedy = text+". It cannot go on: "+f.err.Error(), "Fix that cause. The standby tries again by itself"
+	case lag >= farBehind && record.Phase != mvcc.Copying:
+		behind.Remedy = "If the lag grows, give the standby a faster disk or network, and check that all its servers have --standby-of"
+	case copied > 0 && record.Phase != mvcc.Copying:
+		return []condition.Condition{{
+			Name: condition.Standby, Text: text, Remedy: "Point all clients of the source at this store, and then make it the owner", Command: []string{"keelson", "cutover"},
+		}}
+	}
+	return []condition.Condition{behind}
+}
+
+// checkOldSource asks all endpoints, because a forgotten client gets old data from any member that runs (ST9).
+func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) []condition.Condition {
+	var mu sync.Mutex
+	var answer, writable []string
+	var wg sync.WaitGroup
+	for _, e := range s.source.endpoints {
+		wg.Go(func() {
+			if e.isMemberOf(ctx, record.Source) != nil {
+				return
+			}
+			takes, _ := takesWrites(ctx, e.conn) // a member without a leader takes none
+			mu.Lock()
+			defer mu.Unlock()
+			if answer = append(answer, e.url); takes {
+				writable = append(writable, e.url)
+			}
+		})
+	}
+	wg.Wait()
+	slices.Sort(answer)
+	slices.Sort(writable)
+	switch {
+	case len(writable) > 0:
+		return []condition.Condition{{
+			Name: condition.SourceUnfenced, Text: "the old source takes writes at " + strings.Join(writable, ", ") + ", and this store will not get them",
+			Remedy: "Stop the old source, and point its clients at this store. If it has another job now, remove --standby-of",
+		}}
+	case len(answer) > 0:
+		return []condition.Condition{{
+			Name: condition.OldSource, Text: "the old source still answers at " + strings.Join(answer, ", ") + ", so a forgotten client would read old data",
+			Remedy: "Stop the old source. You can then remove --standby-of",
+		}}
+	case record.Unfenced:
+		return []condition.Condition{{
+			Name: condition.OldSource, Text: "the old source is not fenced, so it would take writes if it came back where this store cannot reach it",
+			Remedy: "Make sure that the old source cannot start again, and then remove --standby-of",
+		}}
+	}
+	return nil
+}
+
+var (
+	lagRevisions = prometheus.NewDesc("keelson_standby_lag_revisions", "Revisions of the source that the standby's copy lacks.", nil, nil)
+	lagSeconds   = prometheus.NewDesc("keelson_standby_lag_seconds", "How long the standby has known of a revision that its copy lacks.", nil, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (s *Standby) Describe(out chan<- *prometheus.Desc) {
+	out <- lagRevisions
+	out <- lagSeconds
+}
+
+// Collect implements prometheus.Collector. A server that cannot use its source does not know the lag, and has no series.
+func (s *Standby) Collect(out chan<- prometheus.Metric) {
+	if !s.Active() || s.Serves() != nil {
+		return
+	}
+	revisions, lag := s.source.lag(wholeRevision(s.store.Index()))
+	out <- prometheus.MustNewConstMetric(lagRevisions, prometheus.GaugeValue, float64(revisions))
+	out <- prometheus.MustNewConstMetric(lagSeconds, prometheus.GaugeValue, lag.Seconds())
+}

@@ -1,0 +1,150 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+func setFence(ctx context.Context, conn *etcdclient.Conn, action pb.AlarmRequest_AlarmAction, mark uint64) error {
+	_, err := pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_CORRUPT, MemberID: mark})
+	return err
+}
+
+// marksAt returns the member IDs of the source's CORRUPT alarms.
+func marksAt(ctx context.Context, conn *etcdclient.Conn) (marks []uint64, _ error) {
+	resp, err := pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET, Alarm: pb.AlarmType_CORRUPT})
+	for _, a := range resp.GetAlarms() {
+		marks = append(marks, a.MemberID)
+	}
+	return marks, err
+}
+
+// refuseAlarms returns an error if the source has a CORRUPT alarm that is no fence of the record's attempts (ST5).
+func refuseAlarms(ctx context.Context, conn *etcdclient.Conn, record mvcc.Standby) error {
+	marks, err := marksAt(ctx, conn)
+	for _, mark := range marks {
+		switch attempt, own := record.AttemptOf(mark); {
+		case own && attempt <= record.Attempt:
+		case mvcc.IsFence(mark):
+			return refusal("it is fenced by a cutover that this standby does not know, so another store may own its data")
+		default:
+			return refusal("it has the alarm CORRUPT, so its members may have different data")
+		}
+	}
+	return err
+}
+
+// takesWrites sends a write that changes nothing. A listed alarm proves less: etcd 3.5 forgets it when NOSPACE is disarmed.
+func takesWrites(ctx context.Context, conn *etcdclient.Conn) (bool, error) {
+	never := &pb.Compare{Key: probeKey, Target: pb.Compare_VERSION, Result: pb.Compare_LESS, TargetUnion: &pb.Compare_Version{Version: 0}}
+	write := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: probeKey}}}
+	_, err := pb.NewKVClient(conn).Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{never}, Success: []*pb.RequestOp{write}})
+	if isFenced(err) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+func proveFence(ctx context.Context, conn *etcdclient.Conn) error {
+	writable, err := takesWrites(ctx, conn)
+	if writable {
+		return errors.New("it still takes writes")
+	}
+	return err
+}
+
+// undoAttempts gives up an attempt whose server has stopped, and lifts the fences of attempts that were given up (ST5). The search for
+// fences never ends, because a request to raise one may arrive at any later time.
+func (s *Standby) undoAttempts(ctx context.Context) {
+	var searched time.Time
+	var seen mvcc.Standby
+	for changed := s.recorded.next(); pause(ctx, tick, changed); {
+		changed = s.recorded.next()
+		record := s.record()
+		if record.Phase == mvcc.Cutting && record.Diverged == "" && s.opts.InCharge() && s.cutting.TryLock() {
+			s.giveUp(ctx, record, errors.New("the server that made the attempt is no longer at it"))
+			s.cutting.Unlock()
+		}
+		if record.Attempt > 0 && record.Phase != mvcc.Cutting && (record != seen || time.Since(searched) >= pollEvery) {
+			if s.liftFences(ctx, record) == nil {
+				searched, seen = time.Now(), record
+			}
+		}
+	}
+}
+
+// giveUp ends an attempt, unless it has ended. After a failure undoAttempts tries again.
+func (s *Standby) giveUp(ctx context.Context, cutting mvcc.Standby, why error) {
+	if s.swap(ctx, cutting, *following(cutting)) == nil {
+		s.opts.Logger.Warn("an attempt at a cutover is given up, and the source still owns the store", "attempt", cutting.Attempt, "why", why)
+	}
+}
+
+// liftFences lifts the fences of all attempts of a record that is neither Cutting nor Owner. The record may be old: an attempt that was
+// given up never comes back, and each has a fence of its own.
+func (s *Standby) liftFences(ctx context.Context, record mvcc.Standby) error {
+	l, err := s.source.connected(record.Source)
+	if err != nil || !record.Active() {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	marks, err := marksAt(ctx, l.conn)
+	for _, mark := range marks {
+		if attempt, own := record.AttemptOf(mark); own && attempt <= record.Attempt {
+			if err := setFence(ctx, l.conn, pb.AlarmRequest_DEACTIVATE, mark); err != nil {
+				return err
+			}
+			s.opts.Logger.Info("the standby has lifted a fence of its source", "attempt", attempt)
+		}
+	}
+	return err
+}
+
+// fenceLostSource fences the source once, after a cutover without it (ST8). A later fence might stop an etcd that has been given
+// another job.
+func (s *Standby) fenceLostSource(ctx context.Context) {
+	for record := s.record(); record.Unfenced && ctx.Err() == nil; record = s.record() {
+		for _, e := range s.source.endpoints {
+			if s.fenceAt(ctx, e, record) == nil && s.opts.InCharge() {
+				fenced := record
+				fenced.Unfenced = false
+				if s.swap(ctx, record, fenced) == nil {
+					s.opts.Logger.Warn("the old source answers again, and is now fenced. It may have writes that this store lacks", "endpoint", e.url)
+				}
+				break
+			}
+		}
+		wait.Sleep(ctx, pollEvery)
+	}
+}
+
+func (s *Standby) fenceAt(ctx context.Context, e endpoint, record mvcc.Standby) error {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	if err := e.isMemberOf(ctx, record.Source); err != nil {
+		return err
+	}
+	if err := setFence(ctx, e.conn, pb.AlarmRequest_ACTIVATE, record.Fence()); err != nil {
+		return err
+	}
+	return proveFence(ctx, e.conn)
+}
+
+// isMemberOf returns nil if a member of the cluster answers at the endpoint. It needs no leader.
+func (e endpoint) isMemberOf(ctx context.Context, cluster uint64) error {
+	e.reconnect(ctx)
+	st, err := pb.NewMaintenanceClient(e.conn).Status(ctx, &pb.StatusRequest{})
+	if found := st.GetHeader().GetClusterId(); err == nil && found != cluster {
+		return fmt.Errorf("%s: %w", e.url, otherCluster(found, cluster))
+	}
+	return err
+}

@@ -1,0 +1,297 @@
+package standby
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// divergence says why the source does not continue the copy (ST2).
+type divergence string
+
+func (d divergence) Error() string { return string(d) }
+
+func diverged(format string, args ...any) error { return divergence(fmt.Sprintf(format, args...)) }
+
+// errBehind means that the source has compacted changes that the copy lacks.
+var errBehind = errors.New("the copy has fallen behind a compaction of the source")
+
+// copyWhileInCharge keeps the copy up to date whenever this server is in charge.
+func (s *Standby) copyWhileInCharge(ctx context.Context) {
+	snapshots := wait.Backoff{First: time.Second, Max: time.Minute} // each attempt is a load on the source
+	failed := 0
+	for ; ctx.Err() == nil; wait.Sleep(ctx, tick) {
+		l, _ := s.source.state()
+		if !s.opts.InCharge() || l == nil || s.record().Diverged != "" {
+			s.failure.Store(nil)
+			continue
+		}
+		turn, stop := s.whileInCharge(ctx)
+		err := s.follow(turn, l)
+		if errors.Is(err, errBehind) {
+			if err = s.copySnapshot(turn, l); err == nil {
+				failed = 0
+			} else if turn.Err() == nil {
+				failed++
+			}
+		}
+		if d, ok := errors.AsType[divergence](err); ok {
+			err = s.stopForGood(turn, d)
+		}
+		if err != nil && turn.Err() == nil {
+			s.noteFailure(err)
+			wait.Sleep(turn, snapshots.Pause(failed))
+		}
+		stop()
+	}
+}
+
+// whileInCharge returns a context that ends when this server is no longer in charge.
+func (s *Standby) whileInCharge(ctx context.Context) (context.Context, func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for wait.Sleep(ctx, tick) && s.opts.InCharge() {
+		}
+	}()
+	return ctx, cancel
+}
+
+func (s *Standby) noteFailure(err error) {
+	f := &failure{plain(err), time.Now()}
+	if old := s.failure.Load(); old != nil {
+		f.since = old.since
+	} else {
+		s.opts.Logger.Warn("the standby cannot keep its copy up to date, trying again", "error", f.err)
+	}
+	s.failure.Store(f)
+}
+
+// stopForGood records a divergence. It leaves an attempt alone, which cannot succeed now and so is given up first.
+func (s *Standby) stopForGood(ctx context.Context, why divergence) error {
+	record := s.record()
+	if record.Phase == mvcc.Cutting || !record.Active() {
+		return why
+	}
+	next := record
+	next.Diverged = string(why)
+	if err := s.swap(ctx, record, next); err != nil {
+		return err
+	}
+	s.opts.Logger.Error("the standby keeps its copy, and no longer follows its source", "why", why)
+	return nil
+}
+
+// follow applies the source's changes until that fails. It returns errBehind if a snapshot is needed.
+func (s *Standby) follow(ctx context.Context, l *link) error {
+	ctx, stop := until(ctx, l.inUse)
+	defer stop()
+	ix, err := s.store.Linearizable(ctx)
+	if err != nil {
+		return err
+	}
+	switch record := ix.Standby(); {
+	case record.Phase == 0:
+		return s.swap(ctx, record, mvcc.Standby{Phase: mvcc.Copying, ID: rand.Uint32(), Source: l.about.cluster})
+	case record.Diverged != "" || !record.Active():
+		return nil
+	}
+	if err := checkContinues(ctx, l, ix); err != nil {
+		return err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	received := make(chan []*mvccpb.Event, receivedAhead)
+	g.Go(contain.Task(ctx, func() error { return receive(ctx, l, ix.Rev, received) }))
+	g.Go(contain.Task(ctx, func() error { return s.applyReceived(ctx, l, ix, received) }))
+	g.Go(contain.Task(ctx, func() error { return s.followTheRest(ctx, l) }))
+	return g.Wait()
+}
+
+// checkContinues compares what a watch cannot show: the source must still have the copy's revision, with as many keys.
+func checkContinues(ctx context.Context, l *link, ix *mvcc.Index) error {
+	record := ix.Standby()
+	h, err := revisionOf(ctx, l.conn)
+	switch {
+	case err != nil:
+		return err
+	case h.ClusterId != record.Source:
+		return otherCluster(h.ClusterId, record.Source)
+	case h.Revision < ix.Rev:
+		return diverged("the source has gone back to revision %d, and the copy has revision %d", h.Revision, ix.Rev)
+	case record.Phase == mvcc.Copying:
+		return errBehind
+	}
+	all, err := pb.NewKVClient(l.conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true, Revision: ix.Rev})
+	switch {
+	case errors.Is(err, rpctypes.ErrGRPCCompacted):
+		return errBehind
+	case err == nil && all.Count != ix.Keys():
+		return diverged("at revision %d the source has %d keys, and the copy has %d", ix.Rev, all.Count, ix.Keys())
+	}
+	return err
+}
+
+// receivedAhead is how many responses of the watch may wait for the log. A full queue holds the watch up.
+const receivedAhead = 1024
+
+// receive watches all keys. It begins with the copy's last revision, which shows whether the source still has the same history.
+func receive(ctx context.Context, l *link, from int64, out chan<- []*mvccpb.Event) error {
+	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+	create := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from}
+	stream, err := open(ctx, l, pb.Watch_Watch_FullMethodName, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
+	for err == nil {
+		r := new(pb.WatchResponse)
+		switch err = stream.RecvMsg(r); {
+		case err != nil:
+		case r.CompactRevision > 0:
+			return errBehind
+		case r.Canceled:
+			return fmt.Errorf("the source has cancelled the watch: %s", r.CancelReason)
+		case r.GetHeader().GetClusterId() != l.about.cluster:
+			return otherCluster(r.GetHeader().GetClusterId(), l.about.cluster)
+		case len(r.Events) > 0:
+			select {
+			case out <- r.Events:
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+	}
+	return err
+}
+
+// applyReceived commits what has arrived during the last commit. ix is the copy at the start of the watch.
+func (s *Standby) applyReceived(ctx context.Context, l *link, ix *mvcc.Index, received <-chan []*mvccpb.Event) error {
+	w := s.newWriter(ix, l.conn)
+	for {
+		var events []*mvccpb.Event
+		select {
+		case events = <-received:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		var err error
+		for i, sub := 0, int32(0); i < len(events) && err == nil; i, sub = i+1, sub+1 {
+			if i > 0 && events[i].Kv.GetModRevision() != events[i-1].Kv.GetModRevision() {
+				sub = 0
+			}
+			if c := changeOf(events[i].Kv, sub); c.Main <= ix.Rev {
+				err = s.checkKnown(ctx, ix, &c)
+			} else {
+				err = w.add(ctx, c)
+			}
+		}
+		if err == nil && len(received) == 0 {
+			err = w.flush(ctx)
+		}
+		if errors.Is(err, mvcc.ErrUnfit) {
+			// Some versions of etcd drop the deletions at the compact revision from a watch that is behind.
+			if compacted, failed := isCompacted(ctx, l.conn, s.store.Index().Rev); failed != nil || compacted {
+				return errors.Join(failed, errBehind)
+			}
+			return divergence(err.Error())
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// changeOf converts a key of the source. A deleted key has the version 0.
+func changeOf(kv *mvccpb.KeyValue, sub int32) mvcc.Event {
+	return mvcc.Event{Key: string(kv.GetKey()), Value: kv.GetValue(), Version: mvcc.Version{
+		Main: kv.GetModRevision(), Sub: sub, Create: kv.GetCreateRevision(), Count: kv.GetVersion(), Lease: kv.GetLease(),
+	}}
+}
+
+// checkKnown compares a change of the copy's last revision with the copy. A revision may change a key twice, and the copy shows the last.
+func (s *Standby) checkKnown(ctx context.Context, ix *mvcc.Index, c *mvcc.Event) error {
+	v := ix.Get(c.Key, ix.Rev)
+	same := v == nil && (c.Tombstone() || ix.VersionsOf(c.Key) > 1) || v != nil && v.Main == c.Main && v.Sub > c.Sub
+	if v != nil && v.Main == c.Main && v.Sub == c.Sub && sameVersion(v, c) {
+		values, err := s.store.Values(ctx, []int64{v.Position})
+		if err != nil {
+			return err
+		}
+		same = bytes.Equal(values[0], c.Value)
+	}
+	if !same {
+		return diverged("the source has another revision %d than the copy: the key %.200q differs", c.Main, c.Key)
+	}
+	return nil
+}
+
+// sameVersion compares all but the bytes of the values.
+func sameVersion(v *mvcc.Version, c *mvcc.Event) bool {
+	return v != nil && v.Main == c.Main && v.Create == c.Create && v.Count == c.Count && v.Lease == c.Lease && int(v.Size) == len(c.Value)
+}
+
+// leasesEvery is the time between two lists of the source's leases.
+const leasesEvery = 10 * time.Second
+
+// followTheRest polls what a watch does not show: compactions, and leases without keys.
+func (s *Standby) followTheRest(ctx context.Context, l *link) error {
+	var listed time.Time
+	for wait.Sleep(ctx, pollEvery) {
+		compact, err := compactionOf(ctx, l.conn, s.store.Index())
+		if err == nil && compact > 0 {
+			err = s.commit(ctx, &mvcc.Mirror{Compact: compact})
+		}
+		if err == nil && time.Since(listed) >= leasesEvery {
+			listed, err = time.Now(), s.followLeases(ctx, l.conn)
+		}
+		if err != nil {
+			return err
+		}
+		s.failure.Store(nil)
+	}
+	return ctx.Err()
+}
+
+// compactionOf returns the source's compact revision, if that is above the copy's and below the copy's revision or at it. Otherwise it
+// returns 0. No response has that number without the cost of a watch, so the function searches for the first revision that can be read.
+func compactionOf(ctx context.Context, conn *etcdclient.Conn, ix *mvcc.Index) (int64, error) {
+	gone, kept := max(ix.Compact, 1), ix.Rev
+	if compacted, err := isCompacted(ctx, conn, gone); err != nil || !compacted {
+		return 0, err
+	}
+	if compacted, err := isCompacted(ctx, conn, kept); err != nil || compacted {
+		return 0, err
+	}
+	for kept-gone > 1 {
+		middle := gone + (kept-gone)/2
+		compacted, err := isCompacted(ctx, conn, middle)
+		switch {
+		case err != nil:
+			return 0, err
+		case compacted:
+			gone = middle
+		default:
+			kept = middle
+		}
+	}
+	return kept, nil
+}
+
+// isCompacted asks only the member itself. That member has sent the revision's events, or was probed after the fence.
+func isCompacted(ctx context.Context, conn *etcdclient.Conn, revision int64) (bool, error) {
+	_, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: probeKey, CountOnly: true, Revision: revision, Serializable: true})
+	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		return true, nil
+	}
+	return false, err
+}

@@ -1,0 +1,227 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file implements etcdv3.Relay.
+
+// responseTo returns an empty response if a standby passes the method on, and otherwise nil.
+func responseTo(method string) proto.Message {
+	switch method {
+	case pb.KV_Range_FullMethodName:
+		return new(pb.RangeResponse)
+	case pb.KV_Put_FullMethodName:
+		return new(pb.PutResponse)
+	case pb.KV_DeleteRange_FullMethodName:
+		return new(pb.DeleteRangeResponse)
+	case pb.KV_Txn_FullMethodName:
+		return new(pb.TxnResponse)
+	case pb.KV_Compact_FullMethodName:
+		return new(pb.CompactionResponse)
+	case pb.Lease_LeaseGrant_FullMethodName:
+		return new(pb.LeaseGrantResponse)
+	case pb.Lease_LeaseRevoke_FullMethodName:
+		return new(pb.LeaseRevokeResponse)
+	case pb.Lease_LeaseKeepAlive_FullMethodName:
+		return new(pb.LeaseKeepAliveResponse)
+	case pb.Lease_LeaseTimeToLive_FullMethodName:
+		return new(pb.LeaseTimeToLiveResponse)
+	case pb.Lease_LeaseLeases_FullMethodName:
+		return new(pb.LeaseLeasesResponse)
+	}
+	return nil
+}
+
+// repeatable reports whether a request may be sent again after an unknown outcome.
+func repeatable(req any) bool {
+	switch r := req.(type) {
+	case *pb.RangeRequest, *pb.LeaseKeepAliveRequest, *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest:
+		return true
+	case *pb.TxnRequest:
+		return mvcc.ReadOnly(r)
+	}
+	return false
+}
+
+var errNoFlag = errors.New("the store is a standby, but this server has no --standby-of")
+
+// errAgain means that a call has had no effect that matters, and that its way must be chosen again.
+var errAgain = status.Error(codes.Unavailable, "keelson: the standby has changed its way to the source")
+
+// route calls send with an endpoint of the source, until the result is final (ST3 and ST4). It returns false if this store is the owner.
+func (s *Standby) route(ctx context.Context, send func(*link) error) (passed bool, err error) {
+	// A held call that hears nothing looks at the log again, and so fails if the standby has lost its quorum.
+	const retryAfter, lookAgain = 25 * time.Millisecond, time.Second
+	for deadline := time.Now().Add(s.opts.Timeout); ; {
+		changed := s.recorded.next()
+		ix, err := s.store.Linearizable(ctx)
+		if err != nil {
+			return true, err
+		}
+		record, delay := ix.Standby(), retryAfter
+		if record.Phase == mvcc.Owner {
+			<-s.owned.Done() // the commit loop is calling the observers
+			return false, nil
+		}
+		if s.source == nil {
+			return true, unavailable(errNoFlag)
+		}
+		l, err := s.source.connected(record.Source)
+		if err != nil {
+			err = unavailable(err)
+		} else if err = send(l); !errors.Is(err, errAgain) && !isFenced(err) {
+			return true, err
+		}
+		if isFenced(err) && record.Phase == mvcc.Cutting && record.Diverged == "" {
+			deadline, delay = time.Now().Add(s.opts.Timeout), lookAgain
+		}
+		if time.Now().After(deadline) {
+			return true, err
+		}
+		if !pause(ctx, delay, changed) {
+			return true, ctx.Err()
+		}
+	}
+}
+
+func unavailable(why error) error {
+	return status.Errorf(codes.Unavailable, "keelson: this standby cannot pass the call to its source: %v", why)
+}
+
+// isFenced reports whether the source has refused a write because of a fence. The write has had no effect.
+func isFenced(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) }
+
+// outgoing passes on the one piece of metadata that changes what etcd does.
+func outgoing(ctx context.Context) context.Context {
+	if values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey); len(values) > 0 {
+		return metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, values[0])
+	}
+	return ctx
+}
+
+// Unary implements etcdv3.Relay.
+func (s *Standby) Unary(ctx context.Context, method string, req any) (_ any, passed bool, err error) {
+	resp := responseTo(method)
+	if resp == nil {
+		return nil, false, nil
+	}
+	passed, err = s.route(ctx, func(l *link) error {
+		if !repeatable(req) {
+			done := s.passed.begin()
+			err := l.conn.Invoke(outgoing(ctx), method, req, resp)
+			done(resp, err)
+			return err
+		}
+		// The source may never answer: it holds the renewal of an expired lease until the fence is lifted.
+		whileUsed, stop := until(outgoing(ctx), l.inUse)
+		defer stop()
+		call, stop := s.untilOwned(whileUsed)
+		defer stop()
+		err := invoke(call, l, method, req, resp)
+		if err != nil && call.Err() != nil && ctx.Err() == nil {
+			return errAgain
+		}
+		return err
+	})
+	if !passed || err != nil {
+		return nil, passed, err
+	}
+	return resp, true, nil
+}
+
+// invoke makes a unary call, or one renewal on a stream of its own.
+func invoke(ctx context.Context, l *link, method string, req, resp any) error {
+	if method != pb.Lease_LeaseKeepAlive_FullMethodName {
+		return l.conn.Invoke(ctx, method, req, resp)
+	}
+	stream, err := open(ctx, l, method, req)
+	if err != nil {
+		return err
+	}
+	if err := stream.RecvMsg(resp); err != nil {
+		return err
+	}
+	_ = stream.RecvMsg(new(pb.LeaseKeepAliveResponse)) // wait for its end, because etcd counts a cancelled stream as a failed request
+	return nil
+}
+
+// open starts a stream that has one request.
+func open(ctx context.Context, l *link, method string, req any) (grpc.ClientStream, error) {
+	stream, err := l.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+	if err != nil {
+		return nil, err
+	}
+	if err := stream.SendMsg(req); err != nil && !errors.Is(err, io.EOF) { // after io.EOF, RecvMsg has the cause
+		return nil, err
+	}
+	return stream, stream.CloseSend()
+}
+
+// Stream implements etcdv3.Relay.
+func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.ResponseHeader)) (passed bool, err error) {
+	var pass func(*link) error
+	switch method {
+	case pb.Watch_Watch_FullMethodName:
+		pass = func(l *link) error { return s.passWatch(ss, l, relabel) }
+	case pb.KV_RangeStream_FullMethodName:
+		pass = func(l *link) error {
+			return passAnswers(ss, l, method, new(pb.RangeRequest), func(r *pb.RangeStreamResponse) { relabel(r.GetRangeResponse().GetHeader()) })
+		}
+	case pb.Maintenance_Snapshot_FullMethodName:
+		pass = func(l *link) error {
+			return passAnswers(ss, l, method, new(pb.SnapshotRequest), func(r *pb.SnapshotResponse) { relabel(r.Header) })
+		}
+	default:
+		return false, nil
+	}
+	// A stream that has begun is never repeated, whatever its error is.
+	var chosen *link
+	if passed, err = s.route(ss.Context(), func(l *link) error { chosen = l; return nil }); !passed || err != nil {
+		return passed, err
+	}
+	return true, pass(chosen)
+}
+
+// passAnswers passes on a stream that has one request.
+func passAnswers[R any](ss grpc.ServerStream, l *link, method string, req proto.Message, relabel func(*R)) error {
+	if err := ss.RecvMsg(req); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(outgoing(ss.Context()))
+	defer cancel()
+	stream, err := open(ctx, l, method, req)
+	for err == nil {
+		resp := new(R)
+		if err = stream.RecvMsg(resp); errors.Is(err, io.EOF) {
+			return nil
+		} else if err == nil {
+			relabel(resp)
+			err = ss.SendMsg(resp)
+		}
+	}
+	return err
+}
+
+// Version implements etcdv3.Relay. kube-apiserver decides by the version whether it may rely on the progress of watches.
+func (s *Standby) Version() string {
+	if s.source != nil {
+		if l, _ := s.source.state(); l != nil && l.about.earlyProgress {
+			return l.about.Version
+		}
+	}
+	return ""
+}

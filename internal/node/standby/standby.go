@@ -1,0 +1,227 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// Options configures a Standby. All fields but Source and Relaxed are required.
+type Options struct {
+	// Source says how the source is reached. It is nil without --standby-of. The Standby then starts no goroutine.
+	Source *etcdclient.Options
+	// InCharge reports whether this server makes the copy. For a moment two servers may say so.
+	InCharge func() bool
+	// Room returns the size of the store, and its quota. A quota of 0 is none.
+	Room func(context.Context) (size, quota int64, err error)
+	// Dir returns the directory for the source's snapshot.
+	Dir func() string
+	// Timeout is how long a call waits for the source to become usable.
+	Timeout time.Duration
+	// Relaxed is set if this store may lose acknowledged writes. Another standby then refuses it as a source.
+	Relaxed bool
+	Logger  *slog.Logger
+}
+
+// Standby is one server's part of a standby. Every store has one, because another server may make the store a standby.
+type Standby struct {
+	opts    Options
+	store   *sqllog.Store // set by Attach
+	source  *source       // nil without Options.Source
+	started time.Time
+
+	// owned ends when this server's lessor has seen the cutover. The server answers all calls itself from then on.
+	owned     context.Context
+	noteOwned context.CancelFunc
+	// recorded is signalled when the record changes, and advanced after each commit.
+	recorded, advanced beacon
+
+	passed ledger
+	// failure is why this server, which is in charge, cannot keep the copy up to date.
+	failure atomic.Pointer[failure]
+	// cutting is locked while this server makes an attempt.
+	cutting wait.Mutex
+	proved  atomic.Pointer[time.Time]
+}
+
+type failure struct {
+	err   error
+	since time.Time
+}
+
+// New returns a Standby. Pass its method Observe to the store, after the lessor's observer, and then call Attach.
+func New(o Options) *Standby {
+	s := &Standby{opts: o, started: time.Now()}
+	s.owned, s.noteOwned = context.WithCancel(context.Background())
+	if o.Source != nil {
+		s.source = newSource(*o.Source, o.Logger)
+	}
+	return s
+}
+
+// Attach sets the store. It fails if the store cannot be a standby.
+func (s *Standby) Attach(store *sqllog.Store) error {
+	s.store = store
+	s.Observe(sqllog.Update{Index: store.Index(), Standby: true})
+	return s.refuseData(store.Index())
+}
+
+var errHasData = errors.New("--standby-of needs an empty store, but this one has data of its own, or was restored from a backup. " +
+	"To serve these data, remove --standby-of. To copy the source, start with an empty data directory or database")
+
+// refuseData implements ST1.
+func (s *Standby) refuseData(ix *mvcc.Index) error {
+	if s.source != nil && ix.Standby().Phase == 0 && !ix.Empty() {
+		return errHasData
+	}
+	return nil
+}
+
+// Observe is an sqllog.Observer.
+func (s *Standby) Observe(u sqllog.Update) {
+	if u.Standby {
+		if u.Index.Standby().Phase == mvcc.Owner {
+			s.noteOwned()
+		}
+		s.recorded.signal()
+	}
+	if u.Index != nil {
+		s.advanced.signal()
+	}
+}
+
+func (s *Standby) record() mvcc.Standby { return s.store.Index().Standby() }
+
+// Active reports whether the source may still own the store.
+func (s *Standby) Active() bool {
+	if s.source == nil {
+		return s.record().Active()
+	}
+	return s.owned.Err() == nil
+}
+
+// AwaitCopy returns true once the store has had a whole copy, or at once if it is no standby. It returns false if ctx ends first.
+func (s *Standby) AwaitCopy(ctx context.Context) bool {
+	for {
+		changed := s.recorded.next()
+		if !s.Active() || wholeRevision(s.store.Index()) > 0 {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// wholeRevision returns the revision of the last whole copy, or 0.
+func wholeRevision(ix *mvcc.Index) int64 {
+	if r := ix.Standby(); r.Phase == 0 || r.Phase == mvcc.Copying {
+		return r.Whole
+	}
+	return ix.Rev
+}
+
+// tick is how often a server looks whether it is in charge.
+const tick = 100 * time.Millisecond
+
+// Run works until ctx ends. After the cutover it only keeps the connections that Check needs.
+func (s *Standby) Run(ctx context.Context) error {
+	if s.source == nil {
+		return nil
+	}
+	defer s.source.close()
+	ix, err := s.store.Linearizable(ctx)
+	for ; err != nil; ix, err = s.store.Linearizable(ctx) {
+		if !wait.Sleep(ctx, tick) {
+			return nil
+		}
+	}
+	if err := s.refuseData(ix); err != nil {
+		return err
+	}
+	if err := s.source.unusable; err != nil && ix.Standby().Phase != mvcc.Owner {
+		return fmt.Errorf("--standby-of: %w", err)
+	}
+	active, stop := s.untilOwned(ctx)
+	defer stop()
+	var g errgroup.Group
+	for _, task := range []func(context.Context){s.watchSource, s.copyWhileInCharge, s.undoAttempts} {
+		g.Go(contain.Task(ctx, func() error { task(active); return nil }))
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	s.fenceLostSource(ctx)
+	<-ctx.Done()
+	return nil
+}
+
+func (s *Standby) untilOwned(ctx context.Context) (context.Context, func()) {
+	return until(ctx, s.owned)
+}
+
+// until returns a context that ends with either of the two.
+func until(ctx, other context.Context) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	forget := context.AfterFunc(other, cancel)
+	return ctx, func() {
+		forget()
+		cancel()
+	}
+}
+
+// commit sends a request to the log. It fails on a Raft follower.
+func (s *Standby) commit(ctx context.Context, m *mvcc.Mirror) error {
+	_, err := s.store.Do(ctx, m, sizeOf(m.Changes))
+	return err
+}
+
+func (s *Standby) swap(ctx context.Context, old, next mvcc.Standby) error {
+	return s.commit(ctx, &mvcc.Mirror{Expect: old, Next: &next})
+}
+
+// beacon wakes the goroutines that wait for an event. It costs next to nothing while none does. The zero value is ready.
+type beacon struct {
+	waiting atomic.Pointer[chan struct{}]
+}
+
+// next returns a channel that the next signal closes.
+func (b *beacon) next() <-chan struct{} {
+	for {
+		if c := b.waiting.Load(); c != nil {
+			return *c
+		}
+		b.waiting.CompareAndSwap(nil, new(make(chan struct{})))
+	}
+}
+
+func (b *beacon) signal() {
+	if c := b.waiting.Swap(nil); c != nil {
+		close(*c)
+	}
+}
+
+// pause waits until the channel is ready or d has passed. It returns false if ctx ends first.
+func pause(ctx context.Context, d time.Duration, early <-chan struct{}) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-early:
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
