@@ -53,14 +53,32 @@ func loadKinds(ctx context.Context, log drivers.Log, kinds ...uint8) (_ *mvcc.In
 	return b.Index(drivers.End{}), positions, err
 }
 
-// dropQuotas scrubs all entries about quotas. It opens the store for writing only if there are any.
+var errStandby = errors.New("this store is a standby, which older versions cannot serve. Nothing was changed. Run keelson cutover first, or discard the store")
+
+// StandbyEntries returns the positions of the records that a store has had as a standby. Older versions refuse those too. It fails if the
+// store still is a standby.
+func StandbyEntries(ctx context.Context, log Log) ([]int64, error) {
+	_, positions, err := loadKinds(ctx, log, mvcc.KindStandby)
+	if err != nil || len(positions) == 0 {
+		return nil, err
+	}
+	ix, _, err := loadKinds(ctx, log, mvcc.KindStandby, mvcc.KindBarrier)
+	if err == nil && ix.Standby().Active() {
+		err = errStandby
+	}
+	return positions, err
+}
+
+// dropQuotas scrubs all entries about quotas, and those of StandbyEntries. It opens the store for writing only if there are any.
 func dropQuotas(ctx context.Context, o config.Options, logger *slog.Logger) error {
 	log, err := Open(ctx, o, logger, true)
 	if err != nil {
 		return err
 	}
 	_, positions, err := Quotas(ctx, log)
-	if err = errors.Join(err, log.Close()); err != nil || len(positions) == 0 {
+	records, refusal := StandbyEntries(ctx, log)
+	positions = slices.Sorted(slices.Values(append(positions, records...)))
+	if err = errors.Join(err, refusal, log.Close()); err != nil || len(positions) == 0 {
 		return err
 	}
 	if log, err = Open(ctx, o, logger, false); err != nil {

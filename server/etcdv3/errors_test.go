@@ -40,10 +40,11 @@ func TestErrors(t *testing.T) {
 		notStarted  = "etcdserver: re-configuration failed due to not enough started members"
 		tooCostly   = "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one"
 		manyQuotas  = "keelson: a store can have at most 10000 quotas: remove one, or cover many prefixes with one quota and --each"
+		standby     = "keelson: this store is a standby: change its users, roles and quotas after the cutover"
 		tooLarge    = "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit"
 	)
 	// These error messages are exempt from the check against etcd's rpctypes package, which lacks them or gives them another gRPC code.
-	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, manyQuotas, "keelson: this server does not lead"} // clients never see the last text
+	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, manyQuotas, standby, "keelson: this server does not lead"} // clients never see the last text
 	both := func(a, b error) error { return fmt.Errorf("%w: %w", a, b) }
 	for _, c := range []struct {
 		err  error

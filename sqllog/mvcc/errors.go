@@ -17,11 +17,7 @@ var (
 	ErrNoSpace         = errors.New("mvcc: database space exceeded")
 	ErrTooManyQuotas   = errors.New("mvcc: too many quotas")
 	ErrCorrupt         = errors.New("mvcc: corrupt cluster")
-
-	ErrStandby  = errors.New("mvcc: the store is a standby")
-	ErrCopying  = errors.New("the standby is copying its source")
-	ErrOutdated = errors.New("the standby has changed meanwhile")
-	ErrUnfit    = errors.New("the source's changes do not continue the copy")
+	ErrStandby         = errors.New("mvcc: the store is a standby")
 
 	ErrMemberExists     = errors.New("mvcc: a member has this id")
 	ErrMemberNotFound   = errors.New("mvcc: no member has this id")

@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 )
@@ -32,6 +33,12 @@ type Mirror struct {
 	// Next replaces the record. The change to Owner gives each lease its whole TTL.
 	Next *Standby
 }
+
+// The errors of a Mirror.
+var (
+	ErrOutdated = errors.New("the standby has changed meanwhile")
+	ErrUnfit    = errors.New("the source's changes do not continue the copy")
+)
 
 // unknownTTL is the TTL in seconds of a lease that had ended at the source before the standby could look it up.
 const unknownTTL = 60

@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -55,6 +56,9 @@ func (ix *Index) Standby() Standby { return ix.standby }
 func (ix *Index) Empty() bool {
 	return ix.Rev == 1 && ix.AuthRev == 1 && ix.QuotaCount() == 0 && ix.leases.total() == 0
 }
+
+// ErrCopying is the error of CheckWhole.
+var ErrCopying = errors.New("the standby is copying its source")
 
 // CheckWhole returns an error if the keys are a mix of two states.
 func (ix *Index) CheckWhole() error {

@@ -101,10 +101,10 @@ var allowed = map[string]string{
 	"internal/service/token":            "sqllog sqllog/mvcc",
 	"internal/service/bugreport":        "internal/protocol/bugreportpb",
 	"internal/client/bundle":            "internal/service/bugreport internal/protocol/bugreportpb internal/client/top internal/protocol/usagepb",
-	"internal/service/health":           "internal/protocol/usagepb",
+	"internal/service/health":           "internal/protocol/usagepb sqllog/mvcc",
 	"internal/service/usage":            "internal/service/health internal/protocol/usagepb sqllog sqllog/mvcc",
 	"server/config":                     "internal/rules/selfmanage internal/rules/trust server/membership",
-	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/usagepb drivers etcdfile internal/service/quota internal/protocol/quotapb internal/rules/selfmanage internal/protocol/sizepb internal/service/token internal/service/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
+	"server/etcdv3":                     "internal/protocol/bugreportpb internal/protocol/standbypb internal/protocol/usagepb drivers etcdfile internal/service/quota internal/protocol/quotapb internal/rules/selfmanage internal/protocol/sizepb internal/service/token internal/service/usage server/membership sqllog sqllog/lessor sqllog/mvcc watch",
 	"server/history":                    "server/history/historypb sqllog sqllog/mvcc",
 	"server/httpapi":                    "",
 	"server/listen":                     "",
@@ -124,14 +124,16 @@ var allowed = map[string]string{
 
 	// A store knows no flags (server/config), no sockets (server/listen), no data directory (internal/datastore) and no driver.
 	"internal/node/store": `internal/service/health compact drivers internal/service/usage internal/protocol/usagepb internal/past/archive/ship internal/service/locks internal/service/quota internal/rules/selfmanage internal/service/token server/etcdv3 server/history server/history/historypb
-		internal/past/audit internal/past/heal
+		internal/client/etcdclient internal/node/standby internal/past/audit internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
+	"internal/node/standby": `drivers etcdfile internal/client/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/service/health
+		sqllog sqllog/mvcc`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
 		internal/rules/start internal/datastore/loss internal/storage/salvage internal/node/cluster/witness
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,
 	"internal/node/equals": "drivers drivers/postgres internal/datastore/loss internal/protocol/equalspb internal/node/store server/etcdv3 sqllog sqllog/mvcc sqllog/roster",
 	"internal/node/process": `backup internal/past/archive internal/past/archive/ship compact drivers drivers/memory drivers/postgres etcdfile internal/datastore internal/node/cluster
-		internal/past/audit internal/past/heal
+		internal/client/etcdclient internal/past/audit internal/past/heal
 		internal/rules/start internal/datastore/loss internal/node/cluster/witness internal/rules/selfmanage internal/protocol/peerspb
 		internal/service/bugreport internal/protocol/bugreportpb internal/service/sharedsettings internal/service/pki internal/rules/trust
 		internal/node/equals internal/node/store internal/past/restore internal/past/source internal/service/token internal/protocol/usagepb server/config server/httpapi server/listen server/metrics server/peer sqllog sqllog/mvcc`,

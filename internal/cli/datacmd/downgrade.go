@@ -149,6 +149,9 @@ func (c *downgradeCommand) verify(ctx context.Context, p *command.Program) (revi
 	if err := c.warnOfMember(ctx, p, log); err != nil {
 		return 0, err
 	}
+	if _, err := datastore.StandbyEntries(ctx, log); err != nil {
+		return 0, err
+	}
 	if c.quotas, _, err = datastore.Quotas(ctx, log); err != nil {
 		return 0, err
 	}

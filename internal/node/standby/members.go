@@ -2,6 +2,7 @@ package standby
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -130,8 +131,8 @@ func (s *source) countStreams(ctx context.Context, url string) (int64, error) {
 	defer resp.Body.Close()
 	lines := bufio.NewScanner(io.LimitReader(resp.Body, maxMetricsBytes))
 	for lines.Scan() {
-		if value, ok := strings.CutPrefix(lines.Text(), streamsMetric); ok {
-			n, err := strconv.ParseFloat(value, 64)
+		if value, ok := bytes.CutPrefix(lines.Bytes(), []byte(streamsMetric)); ok {
+			n, err := strconv.ParseFloat(string(value), 64)
 			return int64(n), err
 		}
 	}

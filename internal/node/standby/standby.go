@@ -60,7 +60,7 @@ type failure struct {
 	since time.Time
 }
 
-// New returns a Standby. Pass its method Observe to the store, after the lessor's observer, and then call Attach.
+// New returns a Standby. Pass its method Observe to the store, after the lessor's observer, and then call Attach and, at the end, Close.
 func New(o Options) *Standby {
 	s := &Standby{opts: o, started: time.Now()}
 	s.owned, s.noteOwned = context.WithCancel(context.Background())
@@ -78,7 +78,7 @@ func (s *Standby) Attach(store *sqllog.Store) error {
 }
 
 var errHasData = errors.New("--standby-of needs an empty store, but this one has data of its own, or was restored from a backup. " +
-	"To serve these data, remove --standby-of. To copy the source, start with an empty data directory or database")
+	"To serve these data, remove --standby-of. To copy the source, start with an empty data directory or database, and without --restore-if-empty")
 
 // refuseData implements ST1.
 func (s *Standby) refuseData(ix *mvcc.Index) error {
@@ -137,12 +137,11 @@ func wholeRevision(ix *mvcc.Index) int64 {
 // tick is how often a server looks whether it is in charge.
 const tick = 100 * time.Millisecond
 
-// Run works until ctx ends. After the cutover it only keeps the connections that Check needs.
+// Run works until ctx ends, or until the store is the owner and its source is fenced.
 func (s *Standby) Run(ctx context.Context) error {
 	if s.source == nil {
 		return nil
 	}
-	defer s.source.close()
 	ix, err := s.store.Linearizable(ctx)
 	for ; err != nil; ix, err = s.store.Linearizable(ctx) {
 		if !wait.Sleep(ctx, tick) {
@@ -165,8 +164,14 @@ func (s *Standby) Run(ctx context.Context) error {
 		return err
 	}
 	s.fenceLostSource(ctx)
-	<-ctx.Done()
 	return nil
+}
+
+// Close closes the connections to the source. Run must have returned.
+func (s *Standby) Close() {
+	if s.source != nil {
+		s.source.close()
+	}
 }
 
 func (s *Standby) untilOwned(ctx context.Context) (context.Context, func()) {

@@ -126,6 +126,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	s.Lessor = lessor.New(leases)
 	var err error
 	if s.Data, err = sqllog.Open(ctx, data); err != nil {
+		s.standby.Close()
 		return nil, err
 	}
 	if o.Relaxed != nil && len(s.Data.Index().Members()) > 1 {
@@ -191,6 +192,7 @@ func (s *Store) Diverged() <-chan error { return s.diverged }
 
 // Close returns the store's part of the shared cache. Run must have returned.
 func (s *Store) Close() {
+	s.standby.Close()
 	s.usage.Close()
 	s.Data.Close()
 }
