@@ -80,6 +80,9 @@ func Run(ctx context.Context, o Options) (_ *Result, err error) {
 	if newest := r.now.leader().Revision; o.UpTo > newest {
 		return nil, fmt.Errorf("cannot compact up to revision %d: the store is at %d", o.UpTo, newest)
 	}
+	if o.UpTo > 0 && r.now.leader().isStandby() {
+		return nil, errors.New("the store is a standby, and follows the compactions of its source: compact the source instead")
+	}
 	if o.DryRun {
 		r.plan(ctx)
 	} else if err := r.free(ctx); err != nil {
@@ -148,6 +151,9 @@ var anyKey = []byte{0}
 // target returns the revision of a compaction that leaves so much history. It returns 0 if there is nothing to compact.
 func (r *run) target(ctx context.Context, keep time.Duration) int64 {
 	leader := r.now.leader()
+	if leader.isStandby() {
+		return 0 // it would pass the compaction on to its source
+	}
 	revision := cmp.Or(r.opts.UpTo, leader.Revision)
 	if keep > 0 {
 		revision = 0

@@ -43,6 +43,13 @@ func (m member) diskFull() bool {
 	return slices.ContainsFunc(m.Conditions, func(c *usagepb.Condition) bool { return c.Name == string(condition.DiskFull) })
 }
 
+// isStandby relies on the rule that a standby always reports one of these conditions.
+func (m member) isStandby() bool {
+	return slices.ContainsFunc(m.Conditions, func(c *usagepb.Condition) bool {
+		return slices.Contains([]condition.Name{condition.Standby, condition.StandbyBehind, condition.SourceChanged}, condition.Name(c.Name))
+	})
+}
+
 func (m member) roomAt(size int64) bool {
 	return m.QuotaBytes <= 0 || size < m.QuotaBytes-min(largeRequest, m.QuotaBytes/roomPart)
 }

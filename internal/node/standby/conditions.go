@@ -64,18 +64,28 @@ func (s *Standby) Check(ctx context.Context) []condition.Condition {
 }
 
 func (s *Standby) checkSource(ctx context.Context, record mvcc.Standby) []condition.Condition {
+	trouble := s.sourceTrouble(ctx, record)
+	if trouble == nil {
+		return nil
+	}
+	remedy := "Start the source, or fix the network, --standby-of or its certificates. If the source is lost for good, run keelson cutover --accept-loss"
+	if isRefusal(trouble) {
+		remedy = "Fix that cause, or point the clients at the store that owns the data. To go on with the copy instead, run keelson cutover --accept-loss"
+	}
+	return []condition.Condition{{Name: condition.SourceUnusable, Text: "the standby cannot use its source: " + trouble.Error(), Remedy: remedy}}
+}
+
+// sourceTrouble returns why calls to the source fail, or nil.
+func (s *Standby) sourceTrouble(ctx context.Context, record mvcc.Standby) error {
 	l, trouble := s.source.state()
 	if trouble != nil {
-		return []condition.Condition{{
-			Name: condition.SourceUnusable, Text: "the standby cannot use its source: " + trouble.Error(),
-			Remedy: "Start the source, or fix the network, --standby-of or its certificates. If the source is lost for good, run keelson cutover --accept-loss",
-		}}
+		return trouble
 	}
-	if err := refuseAlarms(ctx, l.conn, record); isRefusal(err) && record == s.record() {
-		return []condition.Condition{{
-			Name: condition.SourceUnusable, Text: "the source refuses writes: " + err.Error(),
-			Remedy: "If another store has taken over, point the clients at that store. Otherwise examine the source's alarms",
-		}}
+	if err := refuseAlarms(ctx, l.conn, record); isRefusal(err) {
+		// An attempt may have begun since, which this server has not heard of.
+		if ix, failed := s.store.Linearizable(ctx); failed == nil && ix.Standby() == record {
+			return err
+		}
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
@@ -47,6 +49,22 @@ func TestCopy(t *testing.T) {
 			source.compact()
 			standby.awaitEqual(source)
 			standby.awaitCondition(condition.Standby, "up to date")
+		},
+		"its snapshot is up to date, or is refused": func(t *testing.T) {
+			source, standby := pair(t)
+			download := func() error {
+				_, err := etcdclient.Download(standby.ctx(), standby.conn, io.Discard, func(int64, int64) {})
+				return err
+			}
+			revision := source.put("c", "1")
+			if err := download(); err != nil || standby.Data.Index().Rev != revision {
+				t.Errorf("a snapshot at revision %d of %d: %v", standby.Data.Index().Rev, revision, err)
+			}
+			source.do(&mvcc.Bump{By: 1000})
+			source.put("c", "2")
+			if err := download(); err == nil || !strings.Contains(err.Error(), "not up to date") {
+				t.Errorf("a snapshot of a copy that has stopped: %v", err)
+			}
 		},
 		"it ends no lease, and compacts nothing": func(t *testing.T) {
 			source, standby := pair(t, "--auto-compaction-retention=2s")

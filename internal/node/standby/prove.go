@@ -63,7 +63,7 @@ func (s *Standby) compare(ctx context.Context, conn *etcdclient.Conn, ix *mvcc.I
 	resp := &standbypb.ProveResponse{Revision: ix.Rev, Keys: ix.Keys()}
 	p := page{from: "\x00"}
 	for key, v := range ix.Scan(mvcc.Everything, ix.Rev) {
-		if len(p.keys) == pageKeys || p.bytes >= pageBytes {
+		if len(p.keys) >= s.opts.Source.Machine.Size(pageKeys) || p.bytes >= pageBytes {
 			if err := s.comparePage(ctx, conn, ix.Rev, p.endingAt(key)); err != nil {
 				return nil, err
 			}

@@ -173,43 +173,46 @@ func open(ctx context.Context, l *link, method string, req any) (grpc.ClientStre
 
 // Stream implements etcdv3.Relay.
 func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.ResponseHeader)) (passed bool, err error) {
-	var pass func(*link) error
-	switch method {
-	case pb.Watch_Watch_FullMethodName:
-		pass = func(l *link) error { return s.passWatch(ss, l, relabel) }
-	case pb.KV_RangeStream_FullMethodName:
-		pass = func(l *link) error {
-			return passAnswers(ss, l, method, new(pb.RangeRequest), func(r *pb.RangeStreamResponse) { relabel(r.GetRangeResponse().GetHeader()) })
-		}
-	case pb.Maintenance_Snapshot_FullMethodName:
-		pass = func(l *link) error {
-			return passAnswers(ss, l, method, new(pb.SnapshotRequest), func(r *pb.SnapshotResponse) { relabel(r.Header) })
-		}
-	default:
+	if method != pb.Watch_Watch_FullMethodName && method != pb.KV_RangeStream_FullMethodName && method != pb.Maintenance_Snapshot_FullMethodName {
 		return false, nil
 	}
 	// A stream that has begun is never repeated, whatever its error is.
-	var chosen *link
-	if passed, err = s.route(ss.Context(), func(l *link) error { chosen = l; return nil }); !passed || err != nil {
+	var l *link
+	if passed, err = s.route(ss.Context(), func(chosen *link) error { l = chosen; return nil }); !passed || err != nil {
 		return passed, err
 	}
-	return true, pass(chosen)
+	switch method {
+	case pb.Watch_Watch_FullMethodName:
+		return true, s.passWatch(ss, l, relabel)
+	case pb.KV_RangeStream_FullMethodName:
+		return true, passRangeStream(ss, l, relabel)
+	}
+	// A snapshot comes from the copy, so that it has this store's lineage. It must not be older than the source's would be.
+	ctx, cancel := context.WithTimeout(ss.Context(), s.opts.Timeout)
+	defer cancel()
+	if _, err = s.catchUp(ctx, l.conn); err == nil && s.record().Diverged != "" {
+		err = divergence(s.record().Diverged)
+	}
+	if err != nil {
+		return true, status.Errorf(codes.FailedPrecondition, "keelson: the standby's copy is not up to date, so take the snapshot at the source: %v", plain(err))
+	}
+	return false, nil
 }
 
-// passAnswers passes on a stream that has one request.
-func passAnswers[R any](ss grpc.ServerStream, l *link, method string, req proto.Message, relabel func(*R)) error {
+func passRangeStream(ss grpc.ServerStream, l *link, relabel func(*pb.ResponseHeader)) error {
+	req := new(pb.RangeRequest)
 	if err := ss.RecvMsg(req); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(outgoing(ss.Context()))
 	defer cancel()
-	stream, err := open(ctx, l, method, req)
+	stream, err := open(ctx, l, pb.KV_RangeStream_FullMethodName, req)
 	for err == nil {
-		resp := new(R)
+		resp := new(pb.RangeStreamResponse)
 		if err = stream.RecvMsg(resp); errors.Is(err, io.EOF) {
 			return nil
 		} else if err == nil {
-			relabel(resp)
+			relabel(resp.GetRangeResponse().GetHeader())
 			err = ss.SendMsg(resp)
 		}
 	}

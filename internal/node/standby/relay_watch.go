@@ -61,13 +61,14 @@ func (s *Standby) passWatch(client grpc.ServerStream, l *link, relabel func(*pb.
 		}
 	}()
 	defer context.AfterFunc(s.owned, func() {
-		if !l.about.earlyProgress {
-			time.AfterFunc(lastProgress, stop)
-			if send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}) == nil {
-				return
-			}
+		defer stop()
+		if l.about.earlyProgress {
+			return
 		}
-		stop()
+		time.AfterFunc(lastProgress, stop)
+		progress := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
+		for send(progress) == nil && wait.Sleep(ctx, lastProgress/4) { // etcd drops the request while a watch catches up
+		}
 	})()
 	for {
 		r, err := source.Recv()

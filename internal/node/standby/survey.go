@@ -61,7 +61,7 @@ func (s *Standby) inspectRoom(ctx context.Context, x *site, ix *mvcc.Index) {
 	case err != nil:
 		x.object("The standby cannot measure its database: %v.", plain(err))
 	case quota > 0 && float64(size) >= health.NearlyFull*float64(quota):
-		x.object("The copy takes %s of the standby's quota of %s, so writes would soon fail. Raise --quota-backend-bytes, or run keelson reclaim.",
+		x.object("The copy takes %s of the standby's quota of %s, so writes would soon fail. Raise --quota-backend-bytes, or compact the source and run keelson reclaim.",
 			humanize.Bytes(uint64(size)), humanize.Bytes(uint64(quota)))
 	case len(ix.Alarms()) > 0:
 		x.object("The standby has an alarm, so writes might fail. keelson status has the remedy.")
