@@ -61,6 +61,7 @@ func table() []group {
 		}},
 		{"Move and mend a store", []*command.Command{
 			datacmd.Migrate,
+			datacmd.Cutover,
 			datacmd.Check,
 			datacmd.Repair,
 			healthcmd.Reclaim,

@@ -89,6 +89,7 @@ var allowed = map[string]string{
 	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
 	"internal/service/locks":            "internal/service/token",
 	"internal/service/quota":            "internal/protocol/quotapb sqllog sqllog/mvcc",
+	"internal/client/cutover":           "internal/client/etcdclient internal/client/top internal/protocol/standbypb internal/protocol/usagepb",
 	"internal/client/reclaim":           "internal/service/health internal/client/top internal/protocol/usagepb server/history/historypb",
 	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/rules/selfmanage":         "internal/protocol/peerspb",
@@ -118,7 +119,7 @@ var allowed = map[string]string{
 
 	"internal/node/host/catalogbackup": "internal/past/archive internal/node/host/catalog",
 
-	"internal/client/top": "internal/service/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
+	"internal/client/top": "internal/client/etcdclient internal/protocol/sizepb internal/service/health internal/protocol/adminpb internal/protocol/quotapb internal/protocol/usagepb server/history/historypb",
 
 	"internal/past/source/snapshotlog": "drivers etcdfile sqllog/mvcc",
 
@@ -172,7 +173,7 @@ var allowed = map[string]string{
 		internal/cli/installed internal/cli/servecmd internal/cli/setupcmd internal/cli/storecmd internal/past/source server/config`,
 	"internal/cli/certcmd": "internal/cli/command internal/cli/installed internal/rules/selfmanage internal/rules/trust internal/service/pki",
 	"internal/cli/command": "internal/cli/display server/config",
-	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover
+	"internal/cli/datacmd": `drivers/postgres internal/kine/takeover internal/client/cutover
 		drivers etcdfile internal/cli/command internal/cli/display internal/cli/flaggroup internal/datastore
 		internal/datastore/loss internal/past/repair internal/past/source internal/service/quota migrate server
 		server/config sqllog/mvcc sqllog/verify`,

@@ -3,6 +3,7 @@ package command
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -124,6 +125,17 @@ func (p *Program) Ask(ctx context.Context, question string) string {
 		fmt.Fprintln(p.Stderr)
 	}
 	return strings.TrimSpace(line)
+}
+
+// Confirm asks whether to go on, for a command that has --yes and has changed nothing yet. It returns an error unless the user agrees.
+func (p *Program) Confirm(ctx context.Context) error {
+	if !IsTerminal(p.Stdin) || !IsTerminal(p.Stderr) {
+		return errors.New("nothing was changed, because there is no terminal to ask on: give --yes")
+	}
+	if answer := strings.ToLower(p.Ask(ctx, "Go on? Type yes: ")); answer != "yes" && answer != "y" {
+		return errors.New("nothing was changed")
+	}
+	return nil
 }
 
 // IsTerminal reports whether a stream is a terminal.

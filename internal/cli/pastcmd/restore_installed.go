@@ -113,16 +113,10 @@ func (in *installation) command(words ...string) string {
 
 // confirm asks the user, unless --yes has answered.
 func (c *restoreCommand) confirm(ctx context.Context, p *command.Program) error {
-	switch {
-	case c.yes:
+	if c.yes {
 		return nil
-	case !command.IsTerminal(p.Stdin) || !command.IsTerminal(p.Stderr):
-		return errors.New("nothing was changed, because there is no terminal to ask on: give --yes")
 	}
-	if answer := strings.ToLower(p.Ask(ctx, "Go on? Type yes: ")); answer != "yes" && answer != "y" {
-		return errors.New("nothing was changed")
-	}
-	return nil
+	return p.Confirm(ctx)
 }
 
 // stop stops the service, and fails if the server still runs then. An interruption does not end the wait: the caller must know the state.
