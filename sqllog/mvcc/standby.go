@@ -61,9 +61,12 @@ func (ix *Index) Empty() bool {
 var ErrCopying = errors.New("the standby is copying its source")
 
 // CheckWhole returns an error if the keys are a mix of two states.
-func (ix *Index) CheckWhole() error {
-	switch s := ix.standby; {
-	case s.Phase != Copying:
+func (ix *Index) CheckWhole() error { return ix.standby.CheckWhole(ix.Rev) }
+
+// CheckWhole is like Index.CheckWhole, for a store with this record and the given revision.
+func (s Standby) CheckWhole(revision int64) error {
+	switch {
+	case s.Phase != Copying, s.Whole == revision:
 		return nil
 	case s.Whole == 0:
 		return fmt.Errorf("%w, and has no whole copy yet", ErrCopying)

@@ -104,6 +104,9 @@ func Open(ctx context.Context, past drivers.Log, o Options, logger *slog.Logger)
 	if err != nil {
 		return nil, err
 	}
+	if err := settings.Standby().CheckWhole(p.Store().Data.Index().Rev); err != nil {
+		return nil, errors.Join(fmt.Errorf("at this moment %w. Choose another moment", err), p.Close())
+	}
 	return &Machine{p, access}, nil
 }
 
@@ -127,9 +130,6 @@ func loadSettings(ctx context.Context, past drivers.Log) (*mvcc.Index, error) {
 	ix := b.Index(drivers.End{})
 	if err == nil && (len(ix.Members()) > 0 || len(ix.TokenKey()) > 0) {
 		err = errIdentity
-	}
-	if copying := ix.CheckWhole(); err == nil && copying != nil {
-		err = fmt.Errorf("at this moment %w. Choose another moment", copying)
 	}
 	return ix, err
 }

@@ -214,3 +214,20 @@ func TestAccess(t *testing.T) {
 		}
 	}
 }
+
+func TestPastOfStandbyServesItsCopy(t *testing.T) {
+	past := newPast(t)
+	batch := &drivers.Batch{ID: drivers.BatchID{1}}
+	r := mvcc.NewRestorer(0, func(e drivers.Entry) error {
+		batch.Entries = append(batch.Entries, e)
+		return nil
+	})
+	check(t, r.Finish(&mvcc.Metadata{AuthRev: 1, Standby: mvcc.Standby{Phase: mvcc.Following, ID: 1, Source: 2}}))
+	check(t, past.Append(t.Context(), nodetest.Must[drivers.Bounds](t)(past.ReadIndex(t.Context())).End, batch))
+	c := nodetest.ClientAs(t, "", serve(t, past, "").ClientURLs()...)
+	_, err := c.Put(t.Context(), "b", "new b")
+	check(t, err)
+	if got := get(t, c); got != "4 [old a new b]" {
+		t.Errorf("got %s", got)
+	}
+}
