@@ -140,12 +140,17 @@ func (s *Standby) copyBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index
 	}
 	w := s.newWriter(ix, nil)
 	w.next.Expect = copying
-	var last []mvcc.Event // the changes at the compact revision
+	// A watch may begin at the compact revision. So the keys are deleted just before it, unless the copy had them until then.
+	deleteAt := max(compact-1, ix.Rev+1)
+	var last, after []mvcc.Event // the changes at deleteAt, and those that follow
 	for c, err := range changesOf(f, ix.Rev, compact) {
 		switch {
 		case err != nil:
-		case c.Main == compact:
+		case c.Main == deleteAt:
 			last = append(last, c)
+			delete(gone, c.Key)
+		case c.Main > deleteAt:
+			after = append(after, c)
 			delete(gone, c.Key)
 		default:
 			err = w.add(ctx, c)
@@ -163,12 +168,12 @@ func (s *Standby) copyBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index
 	}
 	for key := range ix.Scan(mvcc.Everything, ix.Rev) {
 		if gone[key] {
-			last = append(last, mvcc.Event{Key: key, Version: mvcc.Version{Main: compact, Sub: sub}})
+			last = append(last, mvcc.Event{Key: key, Version: mvcc.Version{Main: deleteAt, Sub: sub}})
 			sub++
 		}
 	}
 	m := w.next
-	m.Changes, m.Compact, m.Next = last, compact, following(copying)
+	m.Changes, m.Compact, m.Next = append(last, after...), compact, following(copying)
 	return s.commit(ctx, m)
 }
 

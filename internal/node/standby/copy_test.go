@@ -93,9 +93,23 @@ func TestCopy(t *testing.T) {
 			source.put("b", "again")
 			source.put("c", "new")
 			source.compact()
-			source.put("c", "later")
+			later := source.put("c", "later")
 			standby.start(standbyOf(source)).awaitEqual(source)
 			standby.cutover()
+
+			// A watch may begin at the compact revision, so that must not have the deletion of a.
+			stream := nodetest.Must[pb.Watch_WatchClient](t)(pb.NewWatchClient(standby.conn).Watch(standby.ctx()))
+			create := &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("z"), StartRevision: later - 1}
+			_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) // Recv fails too
+			var resp *pb.WatchResponse
+			for len(resp.GetEvents()) == 0 {
+				resp = nodetest.Must[*pb.WatchResponse](t)(stream.Recv())
+			}
+			for _, ev := range resp.Events {
+				if string(ev.Kv.Key) != "c" {
+					t.Errorf("the watch gets %v, which the source has not done at that revision", ev)
+				}
+			}
 		},
 		"it resumes a half copy": func(t *testing.T) {
 			source, standby := halfCopy(t)
