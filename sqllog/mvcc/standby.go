@@ -90,6 +90,11 @@ func (s Standby) entry() drivers.Entry {
 	return e
 }
 
+// HoldsOwner reports whether an entry is a barrier with the record of an Owner. A backup without it would stay a standby for ever.
+func HoldsOwner(e *drivers.Entry) bool {
+	return e.Kind == KindBarrier && len(e.Meta) > 0 && e.Meta[0] == standbyMeta
+}
+
 // decodeStandby returns false if meta holds no record of this version.
 func decodeStandby(meta []byte) (_ Standby, ok bool) {
 	if len(meta) < 2 || meta[0] != standbyMeta || meta[1] != standbyVersion {

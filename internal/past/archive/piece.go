@@ -88,7 +88,7 @@ var idle = drivers.Entry{Kind: mvcc.KindBarrier, Meta: []byte{0}}
 func portable(e *drivers.Entry) error {
 	switch e.Kind {
 	case mvcc.KindMember, mvcc.KindJoined, mvcc.KindBarrier:
-		if !mvcc.HoldsLineage(e) {
+		if !mvcc.HoldsLineage(e) && !mvcc.HoldsOwner(e) {
 			*e = idle
 		}
 	case mvcc.KindAuth:
