@@ -108,7 +108,7 @@ func (l *lines) list(heading string, items []string) {
 func (r *Result) Plan() []string {
 	var l lines
 	if r.AcceptLoss {
-		l.add("The standby cannot follow its source %s: %s", r.Source, sentence(r.SourceTrouble))
+		l.add("The standby cannot use its source %s: %s", r.Source, sentence(r.SourceTrouble))
 		l.add("The copy has %s, at revision %d.", units.Count(r.Keys, "key"), r.CopyRevision)
 		if r.SourceRevision == 0 {
 			l.add("The server %s has heard of no revision of the source since it started.", r.Server)
