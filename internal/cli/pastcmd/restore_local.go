@@ -1,6 +1,7 @@
 package pastcmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/service/nameplate"
 	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // "restore --local" replaces the store of the installed server. These rules hold:
@@ -75,6 +77,7 @@ type replacement struct {
 	from        source.Options
 	ownBackup   bool // the source is the server's --backup-to
 	guessed     bool // the running server has named the store, though the place has several
+	cutOver     bool // the restored moment lies after a cutover, so --standby-of has no effect on it
 	present     restore.Present
 	shown       restore.Result
 }
@@ -168,7 +171,13 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 	r.request.Seen = max(r.present.Revision, r.in.newestRescued().revision, r.reachedInBackup(ctx))
 	r.request.AcceptLoss = p.Flags.Given("to")
 	preview := r.request
-	preview.Opened = func(s *source.State) { p.Note(s.Notes...) }
+	preview.Opened = func(s *source.State) {
+		p.Note(s.Notes...)
+		if r.in.opts.StandbyOf != "" {
+			index, err := s.Index(ctx) // the preview reports an error
+			r.cutOver = err == nil && index.Standby().Phase == mvcc.Owner
+		}
+	}
 	r.shown, err = restore.Preview(ctx, preview)
 	if source.PassesOver(err) && !r.dryRun && !r.yes {
 		if r.request.At.Timeline = askTimeline(ctx, p, err); r.request.At.Timeline != "" {
@@ -207,6 +216,12 @@ func (r *replacement) obstacle(ctx context.Context) error {
 	in, o := r.in, &r.in.opts
 	if err := in.checkPaths(); err != nil {
 		return err
+	}
+	if o.StandbyOf != "" && !r.cutOver {
+		return fmt.Errorf("the settings have standby-of, but a restored store is no standby, so the server would not start.\n"+
+			"  1. Make sure that the source is stopped for good: both stores would take writes.\n"+
+			"  2. Remove standby-of, standby-cacert, standby-cert and standby-key from %s, and on all other servers.\n"+
+			"  3. Run this command again", cmp.Or(o.ConfigFile, in.EnvFile))
 	}
 	if r.guessed && r.ownBackup {
 		return fmt.Errorf("the backup has several stores, and the server may have begun the store %s empty. "+

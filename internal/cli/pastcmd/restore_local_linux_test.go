@@ -456,3 +456,22 @@ func TestRestoreLocalWithPKI(t *testing.T) {
 	a.wantKeys("/a")
 	b.wantKeys("/a")
 }
+
+// A server exits if it has --standby-of, and data that are no standby's.
+func TestRestoreLocalOfAStandby(t *testing.T) {
+	source, place := "http://"+nodetest.ServeNode(t, "--listen-peer-urls="+nodetest.FreeURL(t)), t.TempDir()
+	b := newBox(t, "KEELSON_STANDBY_OF="+source, backupTo(place, "10ms"))
+	b.systemctl("start")
+	b.client("put /a 1")
+	nodetest.AwaitBackup(t, place, 2)
+	b.run("restore --local --yes", 1, "Remove standby-of", "keelson.env")
+	b.wantKeys("/a")
+
+	b.client("cutover --yes")
+	b.client("put /b 1")
+	nodetest.AwaitBackup(t, place, 3)
+	if !b.restore("--local --yes").Serves {
+		t.Error("the server does not serve a moment after the cutover")
+	}
+	b.wantKeys("/a /b")
+}

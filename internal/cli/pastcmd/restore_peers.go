@@ -175,6 +175,9 @@ func (c *restoreCommand) rejoin(ctx context.Context, in *installation) error {
 	}
 	p.Note(fmt.Sprintf("%s is a member of cluster %x, at revision %d. This server will take its data from that cluster.", led.Name, led.Cluster, led.Revision))
 	p.Note(in.steps("")...)
+	if in.opts.StandbyOf != "" {
+		p.Note("The settings have standby-of. If it was removed from " + led.Name + " for a restore, remove it here first, or this server will exit.")
+	}
 	if c.dryRun {
 		return p.Result(rejoinedJSON{}, "Nothing was changed.")
 	}
