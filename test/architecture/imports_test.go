@@ -208,6 +208,7 @@ var allowed = map[string]string{
 		internal/node/process server server/config server/restore`,
 	"internal/cli/setupcmd": `backup drivers/postgres internal/cli/command internal/cli/flaggroup internal/cli/installed internal/datastore
 		internal/node/cluster/witness internal/past/archive internal/past/restore internal/past/source internal/rules/trust
+		internal/cli/display internal/client/etcdclient internal/node/standby
 		internal/service/pki internal/service/sharedsettings migrate server server/config`,
 	"internal/cli/storecmd": `internal/cli/command internal/cli/display internal/cli/flaggroup internal/protocol/adminpb
 		internal/past/archive internal/past/source internal/service/quota internal/client/reclaim internal/client/top`,

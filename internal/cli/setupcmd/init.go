@@ -31,7 +31,7 @@ func Init(tools Tools) *command.Command {
 			"keelson init --backup-to s3://bucket/prod",
 			"keelson init --dir demo --address 127.0.0.1 --from snapshot.db --dry-run",
 		},
-		Usage: []string{"[--backup-to BACKUP] [--from SOURCE] [flags]"},
+		Usage: []string{"[--backup-to BACKUP] [--from SOURCE | --standby-of URL] [flags]"},
 		Details: `The command makes the certificates and /etc/keelson/keelson.yaml, starts the package's service, and shows the status.
 Run it as root. With --dir it needs neither root nor systemd, and prints the line that starts the server.
 
@@ -43,6 +43,8 @@ you have, such as AWS_SECRET_ACCESS_KEY or PGPASSWORD, are written into files th
 
 --from takes each source of keelson restore and keelson migrate. A backup or a snapshot is restored, which raises the revision. Any
 other source is migrated with its revisions, and so is snapshot:FILE.
+
+--standby-of moves a running store without a stop. The server copies and follows the source, until keelson cutover makes it the owner.
 
 After the loss of all machines, give the old --backup-to, and the ca-and-key.pem that you have kept as --ca. The clients' certificates
 then stay valid. Further machines come with keelson join. On Postgres each one runs init, with the same --datastore and --ca.`,
@@ -77,6 +79,7 @@ func (c *initCommand) Define(f *command.Flags) {
 	f.Own("--empty", "begin without data, although --ca belongs to an earlier cluster, whose clients will find nothing", &c.empty)
 	f.Server("--sync MODE", "strict, or relaxed for a single server on an SD card; strict if not given", &o.Sync)
 	c.flags.define(f, "the address of the default route's interface")
+	c.defineStandby(f)
 	f.Under("Flags for Postgres", func() {
 		f.Server("--datastore URL", "keep the data in this database", &o.Datastore)
 		f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
@@ -135,10 +138,13 @@ func (c *initCommand) bucket() string {
 // checkFlags refuses flags that are empty or would have no effect.
 func (c *initCommand) checkFlags(p *command.Program) error {
 	f, o := p.Flags, &c.backup.Server
-	for _, name := range []string{"backup-to", "witness", "ca", "datastore", "backup-identity-file"} {
+	for _, name := range []string{"backup-to", "witness", "ca", "datastore", "backup-identity-file", "standby-of"} {
 		if f.Given(name) && f.Text(name) == "" { // an unset shell variable must not turn a protection off
 			return command.UsageError("--%s must not be empty", name)
 		}
+	}
+	if err := c.checkStandbyFlags(f); err != nil {
+		return err
 	}
 	if err := c.source.complete(f); err != nil {
 		return err
@@ -213,6 +219,9 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 	if o.Witness != "" {
 		c.file.section("The witness lets one of two machines take over when the other fails.")
 		c.file.set("witness", o.Witness)
+	}
+	if err := c.describeStandby(); err != nil {
+		return err
 	}
 	if err := c.describeBackup(); err != nil {
 		return err
@@ -325,6 +334,9 @@ func (c *initCommand) ending() ending {
 	if c.restores {
 		e.before += "It restores " + c.backupPlace().String() + " at its first start.\n"
 	}
+	if c.opts.StandbyOf != "" {
+		e.before += "It is a standby of " + printable.Escape(c.opts.StandbyOf) + ", and passes its clients' calls there.\n"
+	}
 	var b strings.Builder
 	b.WriteString("\nKeep a copy of these files on another machine:\n")
 	keep := func(path, why string) {
@@ -352,8 +364,15 @@ func (c *initCommand) ending() ending {
 	switch {
 	case c.opts.Datastore != "":
 		b.WriteString("\nTo add a server, copy ca-and-key.pem to its machine. Run keelson init there with the same flags for the database, and --ca FILE.\n")
+		if c.opts.StandbyOf != "" {
+			b.WriteString("Until the cutover, give it the same flags for the standby too.\n")
+		}
 	case c.self.PeerURL != "":
 		next("To add a machine", "member", "invite")
+	}
+	if c.opts.StandbyOf != "" {
+		b.WriteString("\nWhen all machines are there and the copy is whole, point each client at the standby. A client must never list both stores.\n")
+		b.WriteString("Then make the standby the owner:\n  keelson cutover --local\n")
 	}
 	e.after = b.String()
 	return e

@@ -44,6 +44,8 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 		}
 	}
 	switch {
+	case c.opts.StandbyOf != "":
+		return c.checkStandby(ctx, hasStore)
 	case c.source.from != "" && !c.copied:
 		if err := c.checkSource(ctx); err != nil {
 			return fmt.Errorf("--from: %w", err)
