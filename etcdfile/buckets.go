@@ -17,8 +17,8 @@ const (
 // quotaBucket is Keelson's own. etcd ignores it. A file without quotas does not have it.
 const quotaBucket = "keelsonQuotas"
 
-// lineageBucket is Keelson's own too. It has one key.
-const lineageBucket, lineageKey = "keelsonLineage", "v1"
+// lineageBucket is Keelson's own too. It has up to two keys.
+const lineageBucket, lineageKey, ownerKey = "keelsonLineage", "v1", "v1-owner"
 
 // Keys in the bucket meta.
 const (

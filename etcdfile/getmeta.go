@@ -32,8 +32,11 @@ func (s *state) decode(bucket string, e element) error {
 	case quotaBucket:
 		s.meta.Quotas = append(s.meta.Quotas, bytes.Clone(e.value))
 	case lineageBucket:
-		if string(e.key) == lineageKey {
+		switch string(e.key) {
+		case lineageKey:
 			s.meta.Lineage = bytes.Clone(e.value)
+		case ownerKey:
+			s.meta.Owner = bytes.Clone(e.value)
 		}
 	case clusterBucket:
 		if string(e.key) == clusterVersionKey {

@@ -43,6 +43,8 @@ type Meta struct {
 	Quotas [][]byte
 	// Lineage says which store the file comes from, in another such encoding. It is nil if the file does not say.
 	Lineage []byte
+	// Owner says that the store has taken over from another one, in a third such encoding. It is nil for any other store.
+	Owner []byte
 }
 
 // Member is a member of the cluster, as etcd writes it in JSON.

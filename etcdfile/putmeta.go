@@ -22,7 +22,7 @@ func (w *Writer) putMeta(m *Meta) error {
 			return err
 		}
 	}
-	for _, put := range []func(*Meta) error{w.putMembers, w.putAlarms, w.putAuth, w.putQuotas, w.putLineage} {
+	for _, put := range []func(*Meta) error{w.putMembers, w.putAlarms, w.putAuth, w.putQuotas, w.putLineage, w.putOwner} {
 		if err := put(m); err != nil {
 			return err
 		}
@@ -92,6 +92,13 @@ func (w *Writer) putQuotas(m *Meta) error {
 		}
 	}
 	return nil
+}
+
+func (w *Writer) putOwner(m *Meta) error {
+	if len(m.Owner) == 0 {
+		return nil
+	}
+	return w.put(lineageBucket, []byte(ownerKey), m.Owner)
 }
 
 func (w *Writer) putLineage(m *Meta) error {

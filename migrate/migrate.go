@@ -176,7 +176,7 @@ func Run(ctx context.Context, o Options) (proof Proof, err error) {
 	m.findV2Keys(ctx, f.Meta())
 	m.dropQuotas(f.Meta())
 	if m.Prefix != "" || !m.toKeelson() {
-		f.Meta().Lineage = nil // the copy is not the same store
+		f.Meta().Lineage, f.Meta().Owner = nil, nil // the copy is not the same store
 	}
 	c, err := m.summarize(ctx, "reading the source", f, 0)
 	if err != nil {

@@ -98,6 +98,10 @@ func (s *Store) Extent(ctx context.Context) (Extent, error) {
 		return Extent{}, s.readFailed(ctx, err)
 	}
 	e := Extent{Rev: ix.Rev, Compact: ix.Compact, end: ix.End.Position, Complete: max(ix.Begun+1, 1)}
+	if ix.CheckWhole() != nil {
+		e.Complete = ix.Rev + 2 // a standby's half copy has gaps, so not even its last revision is of use
+		return e, nil
+	}
 	if scrubbed == 0 || ix.Compact <= 0 {
 		return e, nil
 	}

@@ -68,13 +68,17 @@ func TestPastOfStandby(t *testing.T) {
 	owner := nt.Must[*standbypb.CutoverResponse](t)(standbypb.NewStandbyClient(standby.Client(t)).Cutover(t.Context(), &standbypb.CutoverRequest{AcceptLoss: true}))
 	runLine(t, 0, "", "put c 1 --endpoints=%s", member.Clients[0])
 	nt.AwaitBackup(t, place, owner.Revision+1)
+	snapshot := newPath(t) + ".db"
+	runLine(t, 0, "", "snapshot save %s --endpoints=%s", snapshot, member.Clients[0])
 	kt.OK(t, stop())
 	runLine(t, 0, "", "backup verify --from=%s", place)
 	runLine(t, 0, "sound", "check --data-dir=%s", member.Dir[0])
 	runLine(t, 0, "ready for the older version", "downgrade --data-dir=%s", member.Dir[0])
-	restored = nt.NewMembers(t, 1)
-	runLine(t, 0, "3 keys", "restore --from=%s --data-dir=%s", place, restored.Dir[0])
-	start(restored, following)
+	for _, from := range []string{place, snapshot} {
+		restored = nt.NewMembers(t, 1)
+		runLine(t, 0, "3 keys", "restore --from=%s --data-dir=%s", from, restored.Dir[0])
+		start(restored, following)
+	}
 	await.Success(t, "the fence", func(context.Context) error {
 		if o := run(t, nil, "put", "a", "late", "--endpoints="+source); o.code == 0 {
 			return fmt.Errorf("the source takes writes")

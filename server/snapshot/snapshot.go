@@ -257,6 +257,7 @@ func (m *Maker) meta(state *mvcc.Index) (*etcdfile.Meta, error) {
 		Version: etcdfile.StorageVersion, ClusterVersion: etcdfile.StorageVersion,
 		Auth:    etcdfile.Auth{Enabled: state.AuthEnabled(), Revision: uint64(state.AuthRev)},
 		Lineage: state.Lineage().Seal(state.Rev, uint64(state.AuthRev)),
+		Owner:   state.Standby().EncodeOwner(),
 	}
 	members := mvcc.Messages(state.Members())
 	if m.o.Members != nil {

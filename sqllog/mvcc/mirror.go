@@ -12,7 +12,7 @@ import (
 // The request fails with ErrOutdated unless the store is as Expect and After say. It fails with ErrUnfit if the changes do not continue
 // the copy.
 type Mirror struct {
-	// Expect is the store's record. Unless Next is set, only its Phase counts, and Following and Cutting count as the same.
+	// Expect is the store's record. Unless Next is set, only Diverged and Phase count, and Following and Cutting count as the same.
 	Expect Standby
 	// After is the store's revision, or 0 for any.
 	After int64
@@ -100,7 +100,7 @@ func (m *Mirror) fits(ix *Index) bool {
 	case m.Next != nil:
 		return s == m.Expect && (s.Phase != 0 || ix.Empty())
 	default:
-		return s.Active() && (s.Phase == Copying) == (m.Expect.Phase == Copying)
+		return s.Active() && s.Diverged == m.Expect.Diverged && (s.Phase == Copying) == (m.Expect.Phase == Copying)
 	}
 }
 
@@ -118,10 +118,11 @@ func (ev *evaluator) mirrorRevision(changes []Event) error {
 		case c.Key == "":
 			b.applyMarker(main, b.emit(KindMarker, appendInts(nil, main), nil))
 		case c.Tombstone():
-			n = b.mirrorDeletes(changes)
-			if i := slices.IndexFunc(changes[:n], func(c Event) bool { return b.ix.Get(c.Key, main-1) == nil }); exact && i >= 0 {
-				return fmt.Errorf("%w: revision %d deletes the key %.200q, which the copy lacks", ErrUnfit, main, changes[i].Key)
+			keys := leadingDeletes(changes)
+			if i := slices.IndexFunc(keys, func(key string) bool { return b.ix.Get(key, main) == nil }); exact && i >= 0 {
+				return fmt.Errorf("%w: revision %d deletes the key %.200q, which the copy lacks", ErrUnfit, main, keys[i])
 			}
+			n = b.mirrorDeletes(&c.Version, keys)
 		case exact && !c.follows(b.ix.Get(c.Key, main)):
 			return fmt.Errorf("%w: revision %d has version %d of the key %.200q, and the copy lacks the one before", ErrUnfit, main, c.Count, c.Key)
 		default:
@@ -146,17 +147,21 @@ func (v *Version) follows(prev *Version) bool {
 	return v.Count == prev.Count+1 && v.Create == prev.Create
 }
 
-// mirrorDeletes writes one entry for the leading deletes, and returns how many it has taken.
-func (b *Builder) mirrorDeletes(changes []Event) int {
-	first := &changes[0]
-	keys, size := []string{first.Key}, 0
+// leadingDeletes returns the keys of the first changes, as far as they may share an entry.
+func leadingDeletes(changes []Event) []string {
+	keys, size := []string{changes[0].Key}, 0
 	for _, c := range changes[1:] {
 		size += len(c.Key)
-		if !c.Tombstone() || c.Sub != first.Sub+int32(len(keys)) || c.Key <= keys[len(keys)-1] || size > maxDeleteMeta {
+		if !c.Tombstone() || c.Sub != changes[0].Sub+int32(len(keys)) || c.Key <= keys[len(keys)-1] || size > maxDeleteMeta {
 			break
 		}
 		keys = append(keys, c.Key)
 	}
+	return keys
+}
+
+// mirrorDeletes writes one entry, and returns how many of the keys it has taken.
+func (b *Builder) mirrorDeletes(first *Version, keys []string) int {
 	meta, n := appendDelete(nil, first.Main, first.Sub, keys)
 	position := b.emit(KindDelete, meta, nil)
 	for i, key := range keys[:n] {

@@ -181,9 +181,9 @@ func TestFence(t *testing.T) {
 
 // The stored bytes must not change without a new version.
 func TestStandbyFormat(t *testing.T) {
-	record := Standby{Phase: Copying, ID: 2, Attempt: 3, Source: 4, Whole: 5, Unfenced: true, Diverged: "x"}
+	record := Standby{Phase: Copying, ID: 2, Attempt: 3, Source: 4, Whole: 5, Seen: 6, Unfenced: true, Diverged: "x"}
 	e := record.entry()
-	if want := []byte{9, 1, 1, 2, 3, 4, 5, 1, 'x'}; e.Kind != 17 || !slices.Equal(e.Meta, want) {
+	if want := []byte{9, 1, 1, 2, 3, 4, 5, 6, 1, 'x'}; e.Kind != 17 || !slices.Equal(e.Meta, want) {
 		t.Errorf("kind %d, meta %v; want 17 and %v", e.Kind, e.Meta, want)
 	}
 	if got, ok := decodeStandby(e.Meta); !ok || got != record {

@@ -110,7 +110,7 @@ type Metadata struct {
 	AuthRev int64 // 1 if no user or role was ever changed
 	// AuthEnabled says that users must log in.
 	AuthEnabled bool
-	// Standby is zero unless the store is a standby, or has been one. A snapshot does not have it.
+	// Standby is zero unless the store is a standby, or has been one.
 	Standby Standby
 }
 

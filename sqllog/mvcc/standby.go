@@ -40,6 +40,8 @@ type Standby struct {
 	Source uint64
 	// Whole is the revision of the last whole copy, or 0 if there was none. It is set only while Copying.
 	Whole int64
+	// Seen is the source's revision when Diverged was set. Clients may have seen it, although the copy has not.
+	Seen int64
 	// Unfenced is set in an Owner that has taken over without its source, until it has fenced the source.
 	Unfenced bool
 	// Diverged says why the store no longer follows its source.
@@ -82,7 +84,7 @@ const (
 )
 
 func (s Standby) entry() drivers.Entry {
-	meta := appendInts([]byte{standbyMeta, standbyVersion}, int64(s.Phase), int64(s.ID), int64(s.Attempt), int64(s.Source), s.Whole, flag(s.Unfenced))
+	meta := appendInts([]byte{standbyMeta, standbyVersion}, int64(s.Phase), int64(s.ID), int64(s.Attempt), int64(s.Source), s.Whole, s.Seen, flag(s.Unfenced))
 	e := drivers.Entry{Kind: KindBarrier, Meta: append(meta, s.Diverged...)}
 	if s.Active() {
 		e.Kind = KindStandby
@@ -101,9 +103,25 @@ func decodeStandby(meta []byte) (_ Standby, ok bool) {
 		return Standby{}, false
 	}
 	d := decoder{buf: meta[2:]}
-	s := Standby{Phase: Phase(d.int()), ID: uint32(d.int()), Attempt: uint16(d.int()), Source: uint64(d.int()), Whole: d.int(), Unfenced: d.int() == 1}
+	s := Standby{Phase: Phase(d.int()), ID: uint32(d.int()), Attempt: uint16(d.int()), Source: uint64(d.int()), Whole: d.int(), Seen: d.int(), Unfenced: d.int() == 1}
 	s.Diverged = string(d.buf)
 	return s, !d.bad && s.Phase <= Owner
+}
+
+// EncodeOwner returns the record of an Owner for a snapshot, and nil for any other record. A copy that is restored is no standby.
+func (s Standby) EncodeOwner() []byte {
+	if s.Phase != Owner {
+		return nil
+	}
+	return s.entry().Meta
+}
+
+// DecodeOwner is the inverse of EncodeOwner. It returns the zero record for any other data.
+func DecodeOwner(data []byte) Standby {
+	if s, ok := decodeStandby(data); ok && s.Phase == Owner {
+		return s
+	}
+	return Standby{}
 }
 
 // applyStandby reports whether an entry holds a record.

@@ -128,7 +128,7 @@ var allowed = map[string]string{
 		internal/client/etcdclient internal/node/standby internal/past/audit internal/past/heal
 		server/metrics server/snapshot sqllog sqllog/lessor sqllog/mvcc watch`,
 	"internal/node/standby": `drivers etcdfile internal/client/etcdclient internal/protocol/quotapb internal/protocol/standbypb internal/service/health
-		sqllog sqllog/mvcc`,
+		server/history/historypb sqllog sqllog/mvcc`,
 	"internal/node/cluster": `drivers drivers/raft drivers/sqlite internal/datastore internal/node/cluster/discovery internal/node/store internal/rules/selfmanage internal/protocol/peerspb server/config
 		internal/rules/start internal/datastore/loss internal/storage/salvage internal/node/cluster/witness
 		server/etcdv3 server/listen server/membership server/metrics server/peer server/peer/peerpb sqllog sqllog/lessor sqllog/mvcc`,

@@ -137,9 +137,12 @@ func (r *run) checkLoss(state *standbypb.StateResponse) {
 	if state.Diverged == "" {
 		r.result.SourceTrouble = state.SourceTrouble
 	}
-	switch {
+	follows := func(s *server) bool { return s.state != nil && s.state.SourceTrouble == "" && state.Diverged == "" }
+	switch other := r.servers.first(follows); {
 	case r.result.SourceTrouble == "":
 		r.result.refuse("The standby can still follow its source, so nothing needs to be lost. Leave --accept-loss out.")
+	case other != nil:
+		r.result.refuse("The server " + other.name + " still reaches the source, and passes writes to it. Fix the network of the other servers, or stop the source.")
 	case state.Revision == 0:
 		r.result.refuse("The standby has no whole copy of its source. Bring the source back, or restore a backup of it.")
 	}

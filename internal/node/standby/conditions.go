@@ -23,7 +23,7 @@ const (
 	askTimeout = 800 * time.Millisecond
 
 	divergedRemedy = "To go on with the copy, run keelson cutover --accept-loss. To go on with the source as it is now, " +
-		"point the clients at the source, and start the standby again with empty data"
+		"point the clients at the source, and start a new standby. Keep the data of this one, which may be the only copy of the lost writes"
 )
 
 // Serves returns why this server cannot pass its clients' calls on. It returns nil for a store that is no standby.
@@ -60,34 +60,33 @@ func (s *Standby) Check(ctx context.Context) []condition.Condition {
 	case record.Phase == mvcc.Owner:
 		return s.checkOldSource(ctx, record)
 	}
-	return slices.Concat(s.checkSource(ctx, record), s.checkCopy(ix))
+	return slices.Concat(s.checkSource(), s.checkCopy(ix))
 }
 
-func (s *Standby) checkSource(ctx context.Context, record mvcc.Standby) []condition.Condition {
-	trouble := s.sourceTrouble(ctx, record)
-	if trouble == nil {
+func (s *Standby) checkSource() []condition.Condition {
+	c := condition.Condition{Name: condition.SourceUnusable}
+	switch _, trouble := s.source.state(); {
+	case trouble != nil:
+		c.Text, c.Remedy = "the standby cannot use its source: "+trouble.Error(), remedyOf(trouble)
+	case s.source.full.Load():
+		c.Text = "the source has the alarm NOSPACE, so writes fail"
+		c.Remedy = "Compact, defragment and disarm the source at its own endpoints. Or run keelson cutover, which leaves the alarm behind"
+	default:
 		return nil
 	}
-	remedy := "Start the source, or fix the network, --standby-of or its certificates. If the source is lost for good, run keelson cutover --accept-loss"
-	if isRefusal(trouble) {
-		remedy = "Fix that cause, or point the clients at the store that owns the data. To go on with the copy instead, run keelson cutover --accept-loss"
-	}
-	return []condition.Condition{{Name: condition.SourceUnusable, Text: "the standby cannot use its source: " + trouble.Error(), Remedy: remedy}}
+	return []condition.Condition{c}
 }
 
-// sourceTrouble returns why calls to the source fail, or nil.
-func (s *Standby) sourceTrouble(ctx context.Context, record mvcc.Standby) error {
-	l, trouble := s.source.state()
-	if trouble != nil {
-		return trouble
+func remedyOf(trouble error) string {
+	switch {
+	case errors.Is(trouble, errOtherOwner):
+		return "Point the clients at the store that has taken over. If that store has lost its data, restore its backup without --standby-of"
+	case errors.Is(trouble, errLostAttempt), errors.Is(trouble, errCorrupt):
+		return "To go on with the copy, run keelson cutover --accept-loss. To go on with the source, disarm its alarm"
+	case isRefusal(trouble):
+		return "Fix that cause, or point the clients at the source"
 	}
-	if err := refuseAlarms(ctx, l.conn, record); isRefusal(err) {
-		// An attempt may have begun since, which this server has not heard of.
-		if ix, failed := s.store.Linearizable(ctx); failed == nil && ix.Standby() == record {
-			return err
-		}
-	}
-	return nil
+	return "Start the source, or fix the network, --standby-of or its certificates. If the source is lost for good, run keelson cutover --accept-loss"
 }
 
 func (s *Standby) checkCopy(ix *mvcc.Index) []condition.Condition {
@@ -123,18 +122,25 @@ func (s *Standby) checkCopy(ix *mvcc.Index) []condition.Condition {
 // checkOldSource asks all endpoints, because a forgotten client gets old data from any member that runs (ST9).
 func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) []condition.Condition {
 	var mu sync.Mutex
-	var answer, writable []string
+	var answer, writable, others []string
 	var wg sync.WaitGroup
 	for _, e := range s.source.endpoints {
 		wg.Go(func() {
-			if e.isMemberOf(ctx, record.Source) != nil {
-				return
+			var takes bool
+			absent := e.isMemberOf(ctx, record.Source)
+			err := absent
+			if absent == nil {
+				takes, err = takesWrites(ctx, e.conn) // a member without a leader takes none
 			}
-			takes, _ := takesWrites(ctx, e.conn) // a member without a leader takes none
 			mu.Lock()
 			defer mu.Unlock()
-			if answer = append(answer, e.url); takes {
+			switch {
+			case takes, errors.Is(authOr(err), errAuth) && record.Unfenced:
 				writable = append(writable, e.url)
+			case absent == nil, errors.Is(absent, errAuth):
+				answer = append(answer, e.url)
+			case isRefusal(absent):
+				others = append(others, e.url)
 			}
 		})
 	}
@@ -151,6 +157,11 @@ func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) []con
 		return []condition.Condition{{
 			Name: condition.OldSource, Text: "the old source still answers at " + strings.Join(answer, ", ") + ", so a forgotten client would read old data",
 			Remedy: "Stop the old source. You can then remove --standby-of",
+		}}
+	case len(others) > 0:
+		return []condition.Condition{{
+			Name: condition.OldSource, Text: "another cluster than the old source answers at " + slices.Min(others) + ", and this store does not copy it",
+			Remedy: "Remove --standby-of, which has no effect after a cutover. Only an empty store can copy another source",
 		}}
 	case record.Unfenced:
 		return []condition.Condition{{

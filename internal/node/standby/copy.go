@@ -132,6 +132,10 @@ func (s *Standby) copyBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index
 	if err != nil {
 		return err
 	}
+	if whole := wholeRevision(ix); whole > 0 {
+		s.opts.Logger.Warn("the source has compacted changes that the copy lacks, so the standby replaces its copy",
+			"copied_revision", whole, "compact_revision", compact, "keys_deleted", len(gone))
+	}
 	record := ix.Standby()
 	copying := record
 	copying.Phase, copying.Whole = mvcc.Copying, wholeRevision(ix)

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
+	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
@@ -65,6 +66,18 @@ func TestCopy(t *testing.T) {
 			if err := download(); err == nil || !strings.Contains(err.Error(), "not up to date") {
 				t.Errorf("a snapshot of a copy that has stopped: %v", err)
 			}
+		},
+		"one revision creates and deletes a key": func(t *testing.T) {
+			source, standby := pair(t)
+			nodetest.Must[*pb.TxnResponse](t)(source.Txn(source.ctx(), &pb.TxnRequest{Success: []*pb.RequestOp{
+				{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("z")}}},
+				{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte("b"), RangeEnd: []byte{0}}}},
+			}}))
+			source.compact()
+			standby.awaitEqual(source)
+			standby.stop() // the next watch begins with that revision
+			standby.start(standbyOf(source)).put("c", "1")
+			standby.awaitEqual(source)
 		},
 		"it ends no lease, and compacts nothing": func(t *testing.T) {
 			source, standby := pair(t, "--auto-compaction-retention=2s")
@@ -202,7 +215,13 @@ func TestSourceGoesBack(t *testing.T) {
 			if got := standby.stored(true); got != copied {
 				t.Fatalf("the copy has become %s; want %s", got, copied)
 			}
-			standby.acceptLoss()
+			rewound := nodetest.Must[historypb.History_RewoundClient](t)(historypb.NewHistoryClient(standby.conn).Rewound(standby.ctx(), &historypb.RewoundRequest{}))
+			if _, err := rewound.Recv(); err == nil || !strings.Contains(err.Error(), "not up to date") {
+				t.Errorf("a rewind is planned on the stopped copy: %v", err)
+			}
+			if seen := source.Data.Index().Rev; standby.acceptLoss().Revision != seen+headroom.Revisions {
+				t.Errorf("the owner begins at revision %d, and clients have seen %d", standby.Data.Index().Rev, seen)
+			}
 			await.Until(t, "the fence", func() bool { return source.Data.Index().Fenced() })
 		})
 	}
@@ -238,6 +257,16 @@ func TestRefusals(t *testing.T) {
 			if _, err := standby.tryPut("k", "v", 0); err == nil || other.Data.Index().Rev != 1 {
 				t.Errorf("a put returns %v, and the other cluster is at revision %d", err, other.Data.Index().Rev)
 			}
+		},
+		"a loss while the source runs": func(t *testing.T) {
+			source, standby := pair(t)
+			nodetest.Users(t, source.Address())
+			standby.awaitCondition(condition.SourceUnusable, "authentication on")
+			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "the source still runs")
+			source.stop()
+			standby.acceptLoss()
+			source.start()
+			standby.awaitCondition(condition.SourceUnfenced, "takes writes")
 		},
 		"a store with data": func(t *testing.T) {
 			used := newServer(t).start()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"sync"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -63,24 +65,60 @@ func TestCutover(t *testing.T) {
 			}})
 			standby.stop()
 			standby.start(standbyOf(source)).awaitCondition(condition.Standby, "up to date")
+			source.put("e", "followed")
+			await.Until(t, "the watch", func() bool { return standby.Data.Index().Rev > last })
 			standby.wantRefusal(&standbypb.CutoverRequest{}, `in the key "c"`)
 			standby.awaitCondition(condition.SourceChanged, `in the key "c"`)
+			source.put("c", "not followed")
+			source.compact()
+			time.Sleep(time.Minute)
+			if ix := standby.Data.Index(); ix.Rev != last+1 || ix.Compact > 0 {
+				t.Errorf("the stopped copy has gone on to revision %d, and is compacted at %d", ix.Rev, ix.Compact)
+			}
 		},
 		"only one of two standbys takes over": func(t *testing.T) {
 			source, first := pair(t)
 			second := newServer(t).start(standbyOf(source))
 			second.awaitEqual(source)
 			first.cutover()
-			second.wantRefusal(&standbypb.CutoverRequest{}, "another store may own its data")
-			second.awaitCondition(condition.SourceUnusable, "another store may own its data")
+			third := newServer(t).start(standbyOf(source))
+			for _, s := range []*server{second, third} {
+				s.awaitCondition(condition.SourceUnusable, "another store may own its data")
+				s.wantRefusal(&standbypb.CutoverRequest{}, "another store may own its data")
+				if _, err := s.Range(s.ctx(), &pb.RangeRequest{Key: []byte("a")}); err == nil || s.Store().LinearizableRead(s.ctx()) == nil {
+					t.Error("a standby serves the old data of a fenced source, or is ready")
+				}
+			}
+			second.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "another store may own its data")
+			if third.record().Phase != 0 {
+				t.Error("a new standby copies a fenced source")
+			}
+		},
+		"two standbys that meet lift their own fences": func(t *testing.T) {
+			source, first := pair(t)
+			second := newServer(t).start(standbyOf(source))
+			second.awaitEqual(source)
+			for _, s := range []*server{first, second} {
+				s.stop()
+				source.setFence(pb.AlarmRequest_ACTIVATE, s.start().beginAttempt().Fence())
+				s.stop()
+			}
+			first.start(standbyOf(source))
+			second.start(standbyOf(source))
+			await.Until(t, "no fence", func() bool { return !source.Data.Index().Fenced() })
+			second.put("k", "v")
+		},
+		"a full source": func(t *testing.T) {
+			source, standby := pair(t)
+			source.do(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1})
+			standby.awaitCondition(condition.SourceUnusable, "NOSPACE")
+			standby.cutover()
+			standby.put("k", "v")
 		},
 		"a crash after the fence": func(t *testing.T) {
 			source, standby := pair(t)
 			standby.stop()
-			following := standby.start().record()
-			cutting := following
-			cutting.Phase, cutting.Attempt = mvcc.Cutting, 1
-			standby.do(&mvcc.Mirror{Expect: following, Next: &cutting})
+			cutting := standby.start().beginAttempt()
 			standby.stop()
 			source.setFence(pb.AlarmRequest_ACTIVATE, cutting.Fence())
 			source.awaitCondition(condition.Fenced, "")
@@ -109,6 +147,10 @@ func TestCutover(t *testing.T) {
 			source.setFence(pb.AlarmRequest_DEACTIVATE, standby.record().Fence())
 			time.Sleep(time.Minute)
 			standby.awaitCondition(condition.SourceUnfenced, "takes writes")
+			standby.stop()
+			standby.start(standbyOf(newServer(t).start())).awaitCondition(condition.OldSource, "another cluster")
+			standby.stop()
+			standby.start(standbyOf(source))
 			source.stop()
 			await.Until(t, "no condition", func() bool {
 				standby.Store().Check(t.Context())
@@ -117,8 +159,16 @@ func TestCutover(t *testing.T) {
 		},
 		"a lost source is fenced when it returns": func(t *testing.T) {
 			source, standby := pair(t)
+			source.grant(1, 60)
+			await.Until(t, "the lease", func() bool { return standby.Data.Index().Lease(1) != nil })
+			source.do(&pb.LeaseRevokeRequest{ID: 1})
+			source.grant(1, 3600)
+			await.Until(t, "its new TTL", func() bool { return standby.Data.Index().Lease(1).TTL == 3600 })
 			source.stop()
 			standby.awaitCondition(condition.SourceUnusable, "")
+			if _, err := etcdclient.Download(standby.ctx(), standby.conn, io.Discard, func(int64, int64) {}); err != nil {
+				t.Errorf("the copy cannot be saved: %v", err)
+			}
 			standby.wantRefusal(&standbypb.CutoverRequest{}, "--accept-loss")
 			raised := standby.acceptLoss().Revision
 			if standby.put("k", "v") != raised+1 || standby.Data.Index().Lineage().Restored != raised {
@@ -161,8 +211,8 @@ func cutoverUnderLoad(t *testing.T) {
 		}
 		return all, stops
 	}
-	sources, stopSource := start()
-	standbys, _ := start(standbyOf(sources[0])) // the others are found by their advertised URLs
+	sources, _ := start()
+	standbys, stopStandby := start(standbyOf(sources[0])) // the others are found by their advertised URLs
 	await.Until(t, "the copy", func() bool { return standbys[0].record().Phase == mvcc.Following })
 	leader := standbys[slices.IndexFunc(standbys, func(s *server) bool { return s.Group.InCharge() })]
 
@@ -200,9 +250,9 @@ func cutoverUnderLoad(t *testing.T) {
 	}
 
 	// The next standby cannot prove the fence at a member that is down.
-	stopSource[2]()
-	next := newServer(t).start(standbyOf(sources[0]))
-	next.awaitEqual(sources[0])
+	stopStandby[2]()
+	next := newServer(t).start(standbyOf(standbys[0]))
+	next.awaitEqual(standbys[0])
 	next.wantRefusal(&standbypb.CutoverRequest{}, `cannot be proved at the source's member "n2"`)
 }
 

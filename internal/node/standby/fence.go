@@ -1,9 +1,9 @@
 package standby
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -18,28 +18,47 @@ func setFence(ctx context.Context, conn *etcdclient.Conn, action pb.AlarmRequest
 	return err
 }
 
-// marksAt returns the member IDs of the source's CORRUPT alarms.
-func marksAt(ctx context.Context, conn *etcdclient.Conn) (marks []uint64, _ error) {
-	resp, err := pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET, Alarm: pb.AlarmType_CORRUPT})
-	for _, a := range resp.GetAlarms() {
-		marks = append(marks, a.MemberID)
-	}
-	return marks, err
+// alarms are those of a source. corrupt has the member IDs of its CORRUPT alarms.
+type alarms struct {
+	corrupt []uint64
+	noSpace bool
 }
 
-// refuseAlarms returns an error if the source has a CORRUPT alarm that is no fence of the record's attempts (ST5).
-func refuseAlarms(ctx context.Context, conn *etcdclient.Conn, record mvcc.Standby) error {
-	marks, err := marksAt(ctx, conn)
-	for _, mark := range marks {
+func alarmsAt(ctx context.Context, conn *etcdclient.Conn) (all alarms, _ error) {
+	resp, err := pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
+	for _, a := range resp.GetAlarms() {
+		if a.Alarm == pb.AlarmType_CORRUPT {
+			all.corrupt = append(all.corrupt, a.MemberID)
+		}
+		all.noSpace = all.noSpace || a.Alarm == pb.AlarmType_NOSPACE
+	}
+	return all, err
+}
+
+const (
+	errOtherOwner  refusal = "the source is fenced by another standby, so another store may own its data"
+	errLostAttempt refusal = "the source is fenced by a cutover that this standby has forgotten, so it may have been the owner already"
+	errCorrupt     refusal = "the source has the alarm CORRUPT, so its members may have different data"
+)
+
+// foreign returns an error if there is a CORRUPT alarm that is no fence of the record's attempts (ST5).
+func (a alarms) foreign(record mvcc.Standby) (err error) {
+	for _, mark := range a.corrupt {
 		switch attempt, own := record.AttemptOf(mark); {
-		case own && attempt <= record.Attempt:
-		case mvcc.IsFence(mark):
-			return refusal("it is fenced by a cutover that this standby does not know, so another store may own its data")
-		default:
-			return refusal("it has the alarm CORRUPT, so its members may have different data")
+		case !own && mvcc.IsFence(mark):
+			return errOtherOwner
+		case !own:
+			err = errCorrupt
+		case attempt > record.Attempt:
+			err = errLostAttempt
 		}
 	}
 	return err
+}
+
+func refuseAlarms(ctx context.Context, conn *etcdclient.Conn, record mvcc.Standby) error {
+	a, err := alarmsAt(ctx, conn)
+	return cmp.Or(err, a.foreign(record))
 }
 
 // takesWrites sends a write that changes nothing. A listed alarm proves less: etcd 3.5 forgets it when NOSPACE is disarmed.
@@ -91,16 +110,30 @@ func (s *Standby) giveUp(ctx context.Context, cutting mvcc.Standby, why error) {
 // liftFences lifts the fences of all attempts of a record that is neither Cutting nor Owner. The record may be old: an attempt that was
 // given up never comes back, and each has a fence of its own.
 func (s *Standby) liftFences(ctx context.Context, record mvcc.Standby) error {
-	l, err := s.source.connected(record.Source)
-	if err != nil || !record.Active() {
-		return err
+	if !record.Active() {
+		return nil
 	}
+	// A source that is refused must still lose this fence. Otherwise two standbys that meet would wait for each other.
+	endpoints := s.source.endpoints
+	if l, _ := s.source.state(); l != nil {
+		endpoints = []endpoint{l.endpoint}
+	}
+	var err error
+	for _, e := range endpoints {
+		if err = s.liftAt(ctx, e, record); err == nil {
+			break
+		}
+	}
+	return err
+}
+
+func (s *Standby) liftAt(ctx context.Context, e endpoint, record mvcc.Standby) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	marks, err := marksAt(ctx, l.conn)
-	for _, mark := range marks {
+	a, err := alarmsAt(ctx, e.conn)
+	for _, mark := range a.corrupt {
 		if attempt, own := record.AttemptOf(mark); own && attempt <= record.Attempt {
-			if err := setFence(ctx, l.conn, pb.AlarmRequest_DEACTIVATE, mark); err != nil {
+			if err := setFence(ctx, e.conn, pb.AlarmRequest_DEACTIVATE, mark); err != nil {
 				return err
 			}
 			s.opts.Logger.Info("the standby has lifted a fence of its source", "attempt", attempt)
@@ -144,7 +177,7 @@ func (e endpoint) isMemberOf(ctx context.Context, cluster uint64) error {
 	e.reconnect(ctx)
 	st, err := pb.NewMaintenanceClient(e.conn).Status(ctx, &pb.StatusRequest{})
 	if found := st.GetHeader().GetClusterId(); err == nil && found != cluster {
-		return fmt.Errorf("%s: %w", e.url, otherCluster(found, cluster))
+		return otherCluster(found, cluster)
 	}
-	return err
+	return authOr(err)
 }

@@ -165,6 +165,14 @@ func (s *server) setFence(action pb.AlarmRequest_AlarmAction, mark uint64) {
 	nodetest.Must[*pb.AlarmResponse](s.t)(pb.NewMaintenanceClient(s.conn).Alarm(s.ctx(), r))
 }
 
+// beginAttempt records an attempt, as its server does before it crashes. The server must run without --standby-of.
+func (s *server) beginAttempt() mvcc.Standby {
+	cutting := s.record()
+	cutting.Phase, cutting.Attempt = mvcc.Cutting, cutting.Attempt+1
+	s.do(&mvcc.Mirror{Expect: s.record(), Next: &cutting})
+	return cutting
+}
+
 // do sends an internal request. That makes the states which only a crash leaves.
 func (s *server) do(request any) {
 	s.t.Helper()

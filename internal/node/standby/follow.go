@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -88,7 +89,7 @@ func (s *Standby) stopForGood(ctx context.Context, why divergence) error {
 		return why
 	}
 	next := record
-	next.Diverged = string(why)
+	next.Diverged, next.Seen = string(why), s.highestSeen(ctx)
 	if err := s.swap(ctx, record, next); err != nil {
 		return err
 	}
@@ -184,16 +185,16 @@ func (s *Standby) applyReceived(ctx context.Context, l *link, ix *mvcc.Index, re
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		var err error
-		for i, sub := 0, int32(0); i < len(events) && err == nil; i, sub = i+1, sub+1 {
+		known := 0
+		for known < len(events) && events[known].Kv.GetModRevision() <= ix.Rev {
+			known++
+		}
+		err := s.checkKnown(ctx, ix, events[:known])
+		for i, sub := known, int32(0); i < len(events) && err == nil; i, sub = i+1, sub+1 {
 			if i > 0 && events[i].Kv.GetModRevision() != events[i-1].Kv.GetModRevision() {
 				sub = 0
 			}
-			if c := changeOf(events[i].Kv, sub); c.Main <= ix.Rev {
-				err = s.checkKnown(ctx, ix, &c)
-			} else {
-				err = w.add(ctx, c)
-			}
+			err = w.add(ctx, changeOf(events[i].Kv, sub))
 		}
 		if err == nil && len(received) == 0 {
 			err = w.flush(ctx)
@@ -218,19 +219,27 @@ func changeOf(kv *mvccpb.KeyValue, sub int32) mvcc.Event {
 	}}
 }
 
-// checkKnown compares a change of the copy's last revision with the copy. A revision may change a key twice, and the copy shows the last.
-func (s *Standby) checkKnown(ctx context.Context, ix *mvcc.Index, c *mvcc.Event) error {
-	v := ix.Get(c.Key, ix.Rev)
-	same := v == nil && (c.Tombstone() || ix.VersionsOf(c.Key) > 1) || v != nil && v.Main == c.Main && v.Sub > c.Sub
-	if v != nil && v.Main == c.Main && v.Sub == c.Sub && sameVersion(v, c) {
-		values, err := s.store.Values(ctx, []int64{v.Position})
-		if err != nil {
-			return err
+// checkKnown compares the changes of the copy's last revision with the copy. If the revision changes a key twice, the last one counts.
+func (s *Standby) checkKnown(ctx context.Context, ix *mvcc.Index, events []*mvccpb.Event) error {
+	checked := make(map[string]bool, len(events))
+	for _, e := range slices.Backward(events) {
+		c := changeOf(e.Kv, 0)
+		if checked[c.Key] {
+			continue
 		}
-		same = bytes.Equal(values[0], c.Value)
-	}
-	if !same {
-		return diverged("the source has another revision %d than the copy: the key %.200q differs", c.Main, c.Key)
+		checked[c.Key] = true
+		v := ix.Get(c.Key, ix.Rev)
+		same := v == nil && c.Tombstone()
+		if sameVersion(v, &c) {
+			values, err := s.store.Values(ctx, []int64{v.Position})
+			if err != nil {
+				return err
+			}
+			same = bytes.Equal(values[0], c.Value)
+		}
+		if !same {
+			return diverged("the source has another revision %d than the copy: the key %.200q differs", c.Main, c.Key)
+		}
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package standby
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -37,6 +38,9 @@ func listLeases(ctx context.Context, conn *etcdclient.Conn) (ids []int64, err er
 	return ids, err
 }
 
+// leasesRechecked is how many of the known leases each round looks up again, because an ID may have been granted with another TTL.
+const leasesRechecked = 1000
+
 // followLeases adds the leases that have had no key yet, and drops those that have ended. That serves only a cutover without the source:
 // any other looks all leases up again (ST6).
 func (s *Standby) followLeases(ctx context.Context, conn *etcdclient.Conn) error {
@@ -44,17 +48,18 @@ func (s *Standby) followLeases(ctx context.Context, conn *etcdclient.Conn) error
 	if err != nil {
 		return err
 	}
+	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 	ix := s.store.Index()
 	var known []mvcc.Lease
-	var unknown []int64
-	for _, id := range ids {
-		if l := ix.Lease(id); l != nil {
+	var asked []int64
+	for i, id := range ids {
+		if l := ix.Lease(id); l != nil && i >= leasesRechecked {
 			known = append(known, mvcc.Lease{ID: id, TTL: l.TTL})
 		} else {
-			unknown = append(unknown, id)
+			asked = append(asked, id)
 		}
 	}
-	found, err := lookUp(ctx, conn, unknown)
+	found, err := lookUp(ctx, conn, asked)
 	if err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package standby
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
@@ -13,20 +14,23 @@ import (
 // acceptLoss makes the store the owner of its last whole copy (ST8). The caller holds s.cutting.
 func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.CutoverResponse, error) {
 	record := ix.Standby()
-	switch {
-	case wholeRevision(ix) == 0:
+	if wholeRevision(ix) == 0 {
 		return nil, refused(errors.New("the standby has no whole copy. Restore a backup of the source instead"))
-	case s.canFollow(ctx, record):
-		return nil, refused(errors.New("the source answers, so no write needs to be lost. Run keelson cutover without --accept-loss"))
-	case record.Phase == mvcc.Copying:
-		if err := s.returnToWhole(ctx, record); err != nil {
+	}
+	if err := s.checkLost(ctx, record); err != nil {
+		return nil, refused(err)
+	}
+	seen := s.highestSeen(ctx)
+	if record.Phase == mvcc.Copying {
+		if err := s.returnToWhole(ctx, record, seen); err != nil {
 			return nil, err
 		}
 		record = s.record()
 	}
+	raise := max(seen-s.store.Index().Rev, 0) + headroom.Revisions
 	// The fence needs an attempt of its own. A server with an older record may still lift those of the earlier attempts.
 	owner := mvcc.Standby{Phase: mvcc.Owner, ID: record.ID, Attempt: min(record.Attempt, math.MaxUint16-1) + 1, Source: record.Source, Unfenced: true}
-	if err := s.commit(ctx, &mvcc.Mirror{Expect: record, Raise: headroom.Revisions, Next: &owner}); err != nil {
+	if err := s.commit(ctx, &mvcc.Mirror{Expect: record, Raise: raise, Next: &owner}); err != nil {
 		return nil, err
 	}
 	now := s.store.Index()
@@ -34,31 +38,39 @@ func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.Cu
 	return &standbypb.CutoverResponse{Revision: now.Compact, Leases: int64(len(now.Metadata().Leases))}, nil
 }
 
-// canFollow reports whether any endpoint of the source still works.
-func (s *Standby) canFollow(ctx context.Context, record mvcc.Standby) bool {
-	if s.source == nil || record.Diverged != "" {
-		return false
+// checkLost returns an error if the source is still the better store, or if a third store is.
+func (s *Standby) checkLost(ctx context.Context, record mvcc.Standby) error {
+	if s.source == nil {
+		return nil
 	}
 	l, err := s.source.find(ctx, s.source.endpoints, record.Source)
-	if err != nil {
-		return false
+	if err == nil {
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		defer cancel()
+		err = refuseAlarms(ctx, l.conn, record)
 	}
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	return !isRefusal(refuseAlarms(ctx, l.conn, record))
+	switch {
+	case errors.Is(err, errOtherOwner):
+		return fmt.Errorf("%w. %s", err, remedyOf(err))
+	case errors.Is(err, errAuth), errors.Is(err, errRelaxed):
+		return fmt.Errorf("the source still runs, and cannot be fenced. Stop it first, or fix this: %w", err)
+	case err == nil && record.Diverged == "":
+		return errors.New("the source answers, so no write needs to be lost. Run keelson cutover without --accept-loss")
+	}
+	return nil
 }
 
 // returnToWhole undoes the part of a copy that has been written. It writes the old values as new versions, at revisions that the source
 // cannot have reached. It first stops the copy for good, so a crash leaves a store in which only this function goes on.
-func (s *Standby) returnToWhole(ctx context.Context, record mvcc.Standby) error {
+func (s *Standby) returnToWhole(ctx context.Context, record mvcc.Standby, seen int64) error {
 	stopped := record
-	stopped.Diverged = "keelson cutover --accept-loss has begun, and must be run again"
+	stopped.Diverged, stopped.Seen = "keelson cutover --accept-loss has begun, and must be run again", seen
 	if err := s.swap(ctx, record, stopped); err != nil {
 		return err
 	}
 	ix := s.store.Index()
 	w := s.newWriter(ix, nil)
-	revision := ix.Rev + headroom.Revisions
+	revision := max(ix.Rev, seen) + headroom.Revisions
 	for key, now := range ix.Scan(mvcc.Everything, ix.Rev) { // a copy deletes keys only when it becomes whole
 		if now.Main <= record.Whole {
 			continue

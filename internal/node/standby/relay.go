@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -173,7 +174,22 @@ func open(ctx context.Context, l *link, method string, req any) (grpc.ClientStre
 
 // Stream implements etcdv3.Relay.
 func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.ResponseHeader)) (passed bool, err error) {
-	if method != pb.Watch_Watch_FullMethodName && method != pb.KV_RangeStream_FullMethodName && method != pb.Maintenance_Snapshot_FullMethodName {
+	var pass func(*link) error
+	switch method {
+	case pb.Watch_Watch_FullMethodName:
+		pass = func(l *link) error { return s.passWatch(ss, l, relabel) }
+	case pb.KV_RangeStream_FullMethodName:
+		pass = func(l *link) error { return passRangeStream(ss, l, relabel) }
+	case historypb.History_Changes_FullMethodName:
+		if s.Serves() != nil || s.record().Diverged != "" {
+			return false, nil // the history helps to decide about a source that is lost or has changed
+		}
+	case pb.Maintenance_Snapshot_FullMethodName:
+		if err := s.Serves(); err != nil && !isRefusal(err) && wholeRevision(s.store.Index()) > 0 {
+			return false, nil // the copy may be all that is left. etcd needs no quorum for a snapshot either
+		}
+	case historypb.History_Rewound_FullMethodName:
+	default:
 		return false, nil
 	}
 	// A stream that has begun is never repeated, whatever its error is.
@@ -181,22 +197,18 @@ func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.R
 	if passed, err = s.route(ss.Context(), func(chosen *link) error { l = chosen; return nil }); !passed || err != nil {
 		return passed, err
 	}
-	switch method {
-	case pb.Watch_Watch_FullMethodName:
-		return true, s.passWatch(ss, l, relabel)
-	case pb.KV_RangeStream_FullMethodName:
-		return true, passRangeStream(ss, l, relabel)
+	if pass != nil {
+		return true, pass(l)
 	}
-	// A snapshot comes from the copy, so that it has this store's lineage. It must not be older than the source's would be.
-	ctx, cancel := context.WithTimeout(ss.Context(), s.opts.Timeout)
+	// The copy answers the other calls, but only once it is as new as the source.
+	ctx, cancel := context.WithTimeout(ss.Context(), catchUpTime)
 	defer cancel()
-	if _, err = s.catchUp(ctx, l.conn); err == nil && s.record().Diverged != "" {
-		err = divergence(s.record().Diverged)
+	if why := s.record().Diverged; why != "" {
+		err = divergence(why)
+	} else if _, err = s.catchUp(ctx, l.conn); err == nil {
+		return false, nil
 	}
-	if err != nil {
-		return true, status.Errorf(codes.FailedPrecondition, "keelson: the standby's copy is not up to date, so take the snapshot at the source: %v", plain(err))
-	}
-	return false, nil
+	return true, status.Errorf(codes.FailedPrecondition, "keelson: the standby's copy is not up to date: %v", plain(err))
 }
 
 func passRangeStream(ss grpc.ServerStream, l *link, relabel func(*pb.ResponseHeader)) error {

@@ -53,12 +53,8 @@ func (s service) State(ctx context.Context, _ *standbypb.StateRequest) (_ *stand
 	if last := s.source.last(); last.revision > 0 {
 		resp.SourceRevision, resp.SourceAgeMs = last.revision, time.Since(last.at).Milliseconds()
 	}
-	if record.Phase != mvcc.Owner {
-		ctx, cancel := context.WithTimeout(ctx, askTimeout)
-		defer cancel()
-		if trouble := s.sourceTrouble(ctx, record); trouble != nil {
-			resp.SourceTrouble = trouble.Error()
-		}
+	if _, trouble := s.source.state(); trouble != nil && record.Phase != mvcc.Owner {
+		resp.SourceTrouble = trouble.Error()
 	}
 	return resp, nil
 }

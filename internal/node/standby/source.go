@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -41,8 +42,9 @@ type source struct {
 
 	mu      sync.Mutex
 	current *link
-	trouble error    // why the last check failed
-	samples []sample // oldest first
+	trouble error       // why the last check failed
+	samples []sample    // oldest first
+	full    atomic.Bool // the source has the alarm NOSPACE
 }
 
 type endpoint struct {
@@ -171,7 +173,7 @@ func (s *Standby) watchSource(ctx context.Context) {
 			described = time.Now()
 		}
 		if err != nil {
-			if l, err = s.source.replace(ctx, l, cluster, err); err == nil {
+			if l, err = s.source.replace(ctx, l, cluster); err == nil {
 				described, err = time.Now(), s.poll(ctx, l, cluster)
 			}
 		}
@@ -196,14 +198,36 @@ func (s *Standby) poll(ctx context.Context, l *link, cluster uint64) error {
 		err = otherCluster(l.about.cluster, cluster)
 	default:
 		s.source.sample(h.Revision, wholeRevision(s.store.Index()))
-		return nil
+		err = s.pollAlarms(ctx, l.conn)
 	}
-	return fmt.Errorf("%s: %w", l.url, plain(err))
+	return step(l.url, plain(err))
 }
 
-// replace is called after a check of old has failed, or with nil. It tries the other endpoints first. If none works, it keeps old
-// unless that is refused: a source that is only slow must still get its calls.
-func (s *source) replace(ctx context.Context, old *link, cluster uint64, why error) (*link, error) {
+// pollAlarms refuses a source that another store has fenced: its reads would be old. The list of alarms costs the source a write to its
+// log, so the status is asked first.
+func (s *Standby) pollAlarms(ctx context.Context, conn *etcdclient.Conn) error {
+	st, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+	var a alarms
+	if len(st.GetErrors()) > 0 {
+		a, err = alarmsAt(ctx, conn)
+	}
+	if err != nil {
+		return err
+	}
+	s.source.full.Store(a.noSpace)
+	if a.foreign(s.record()) == nil {
+		return nil
+	}
+	ix, err := s.store.Linearizable(ctx) // this server may not have heard of the attempt yet
+	if err != nil {
+		return fmt.Errorf("it is fenced, and the standby cannot read its own state: %w", err)
+	}
+	return a.foreign(ix.Standby())
+}
+
+// replace is called after a check of old has failed, or with nil. It tries the other endpoints first. If none works, it returns old
+// with the error: a source that is only slow must still get its calls.
+func (s *source) replace(ctx context.Context, old *link, cluster uint64) (*link, error) {
 	order := s.endpoints
 	if old != nil {
 		after := slices.Index(order, old.endpoint) + 1
@@ -211,8 +235,6 @@ func (s *source) replace(ctx context.Context, old *link, cluster uint64, why err
 	}
 	l, err := s.find(ctx, order, cluster)
 	switch {
-	case err != nil && isRefusal(why):
-		return nil, why
 	case err != nil:
 		return old, err
 	case old != nil && l.endpoint == old.endpoint && l.about.cluster == old.about.cluster:
@@ -221,8 +243,11 @@ func (s *source) replace(ctx context.Context, old *link, cluster uint64, why err
 	return l, nil
 }
 
-// note records the result of a check.
+// note records the result of a check. A source that is refused gets no calls.
 func (s *source) note(l *link, trouble error) {
+	if isRefusal(trouble) {
+		l = nil
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if l != s.current {
@@ -287,6 +312,23 @@ func (s *source) last() sample {
 		return sample{}
 	}
 	return s.samples[len(s.samples)-1]
+}
+
+// highestSeen returns the highest revision that this store's clients may have seen of the source. A restore may have raised it.
+func (s *Standby) highestSeen(ctx context.Context) int64 {
+	record := s.record()
+	if s.source == nil {
+		return record.Seen
+	}
+	highest := max(record.Seen, s.source.last().revision)
+	if l, _ := s.source.state(); l != nil {
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		defer cancel()
+		if h, err := revisionOf(ctx, l.conn); err == nil && h.ClusterId == record.Source {
+			highest = max(highest, h.Revision)
+		}
+	}
+	return highest
 }
 
 // lag returns how many known revisions a copy lacks, and for how long the first of them has been known.

@@ -42,7 +42,7 @@ func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *site {
 	case record.Diverged != "":
 		x.object("The copy has stopped, because %s. %s.", record.Diverged, divergedRemedy)
 	case trouble != nil:
-		x.object("The standby cannot use its source: %v. If the source is lost for good, use --accept-loss.", trouble)
+		x.object("The standby cannot use its source: %v. %s.", trouble, remedyOf(trouble))
 	case record.Phase == 0 || record.Phase == mvcc.Copying:
 		x.object("The standby is still copying its source. keelson status shows when it is done.")
 	case record.Phase == mvcc.Cutting:
@@ -86,7 +86,7 @@ func (s *Standby) inspectSource(ctx context.Context, x *site, l *link, record mv
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout+catchUpTime)
 	defer cancel()
 	if err := errors.Join(refuseUsers(ctx, l.conn), refuseAlarms(ctx, l.conn, record)); err != nil {
-		x.object("The source cannot be taken over: %v.", plain(err))
+		x.object("The standby cannot take over: %v.", plain(err))
 	}
 	ctx, cancel = context.WithTimeout(ctx, catchUpTime)
 	defer cancel()
@@ -105,7 +105,7 @@ func refuseUsers(ctx context.Context, conn *etcdclient.Conn) error {
 	if err != nil || len(users.Users)+len(roles.Roles) == 0 {
 		return err
 	}
-	return fmt.Errorf("it has %s and %s, which a standby does not copy. Delete them there, or use keelson migrate",
+	return fmt.Errorf("the source has %s and %s, which a standby does not copy. Delete them there, or use keelson migrate",
 		units.Count(len(users.Users), "user"), units.Count(len(roles.Roles), "role"))
 }
 

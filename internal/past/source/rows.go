@@ -36,6 +36,7 @@ func (s *State) Meta(ctx context.Context) (*etcdfile.Meta, error) {
 		Version: etcdfile.StorageVersion, ClusterVersion: etcdfile.StorageVersion,
 		Term: 1, Index: uint64(ix.Rev), ConfState: []byte(`{"voters":[1],"auto_leave":false}`),
 		Lineage: ix.LoggedLineage().Seal(ix.Rev, uint64(rest.AuthRev)),
+		Owner:   rest.Standby.EncodeOwner(),
 	}
 	for _, l := range rest.Leases {
 		m.Leases = append(m.Leases, etcdfile.Lease{ID: l.ID, TTL: l.TTL, Remaining: l.Remaining})

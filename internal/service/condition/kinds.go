@@ -234,7 +234,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: OldSource, Severity: Warning, OfStore: true,
-		Meaning: "The store has taken over, and its old source still answers reads, or has not been fenced",
+		Meaning: "The store has taken over, and its old source still answers reads, or has not been fenced. Or `--standby-of` names another cluster",
 		Cure:    "Stop the old source for good, and remove `--standby-of`",
 	},
 	{

@@ -91,6 +91,7 @@ func Open(ctx context.Context, f *etcdfile.File, revision int64) (*Log, error) {
 // Metadata returns the leases, alarms, quotas and authentication state in m.
 func Metadata(m *etcdfile.Meta) (*mvcc.Metadata, error) {
 	s := &mvcc.Metadata{Users: m.Auth.Users, Roles: m.Auth.Roles, AuthRev: max(int64(m.Auth.Revision), 1), AuthEnabled: m.Auth.Enabled}
+	s.Standby = mvcc.DecodeOwner(m.Owner)
 	for _, l := range m.Leases {
 		s.Leases = append(s.Leases, mvcc.Lease{ID: l.ID, TTL: l.TTL, Remaining: l.Remaining})
 	}
