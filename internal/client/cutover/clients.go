@@ -77,6 +77,9 @@ func (r *run) survey(ctx context.Context, inCharge *server) error {
 		result.Uncounted = append(result.Uncounted, units.Count(seen.doubtful, "write")+" that may be the standby's: it has passed writes on without getting a response.")
 	}
 	result.refuse(seen.Obstacles...)
+	if lookup := milliseconds(seen.LookupMs); lookup > r.opts.MaxPause {
+		result.refuse(fmt.Sprintf("Taking over %s would hold writes for about %v. Allow that with --max-pause", units.Count(seen.Leases, "lease"), lookup))
+	}
 	if seen.clients.found() || len(result.Absent) > 0 {
 		if result.ClientsIgnored = r.opts.IgnoreClients; !result.ClientsIgnored {
 			result.Outcome = Refused

@@ -31,6 +31,7 @@ type fake struct {
 	inCharge int
 	revision int64
 	trouble  string
+	lookupMs int64
 	// The source has seen the writes and streams. Each survey takes the next element of streams, and the last one stays.
 	writes               []int64
 	streams              []int64
@@ -49,6 +50,7 @@ type fakeServer struct {
 	*fake
 	id            int
 	down, learner bool
+	reaches       bool // the source, in spite of fake.trouble
 	started       time.Time
 	passed        *spb.PassedResponse
 }
@@ -109,15 +111,19 @@ func (s *fakeServer) State(context.Context, *spb.StateRequest) (*spb.StateRespon
 	if s.phase == spb.Phase_PHASE_NONE {
 		return new(spb.StateResponse), nil
 	}
-	return &spb.StateResponse{
+	resp := &spb.StateResponse{
 		Phase: s.phase, InCharge: s.id == s.inCharge, Source: "http://old:2379", Revision: s.revision, Keys: 7, SourceTrouble: s.trouble,
 		SourceRevision: 42, SourceAgeMs: 180_000, UptimeMs: time.Since(s.started).Milliseconds(),
-	}, nil
+	}
+	if s.reaches {
+		resp.SourceTrouble = ""
+	}
+	return resp, nil
 }
 
 func (s *fakeServer) Survey(_ context.Context, req *spb.SurveyRequest) (*spb.SurveyResponse, error) {
 	resp := &spb.SurveyResponse{
-		Product: "etcd", Version: "3.6.1", Members: 3, Obstacles: s.obstacles, Uncounted: s.uncounted, Streams: s.streams[min(len(s.windows), len(s.streams)-1)],
+		Product: "etcd", Version: "3.6.1", Members: 3, LookupMs: s.lookupMs, Obstacles: s.obstacles, Uncounted: s.uncounted, Streams: s.streams[min(len(s.windows), len(s.streams)-1)],
 	}
 	for _, revision := range s.writes {
 		resp.Writes = append(resp.Writes, &spb.Write{Revision: revision, Key: fmt.Appendf(nil, "/k%d", revision)})
@@ -259,6 +265,11 @@ func TestDirectClients(t *testing.T) {
 
 func TestStepsBeforeTheCutover(t *testing.T) {
 	play(t, map[string]scenario{
+		"too many leases for the pause": {set: func(f *fake) { f.lookupMs = 4000 }, want: Refused, says: []string{"about 4s", "--max-pause"}},
+		"a longer pause for them":       {set: func(f *fake) { f.lookupMs, f.opts.MaxPause = 4000, 5*time.Second }, want: Owner, cuts: 1},
+		"only some servers have lost the source": {set: func(f *fake) {
+			f.opts.AcceptLoss, f.trouble, f.servers[2].reaches = true, "no route", true
+		}, want: Refused, says: []string{"s2 still reaches the source"}},
 		"dry run":    {set: func(f *fake) { f.opts.DryRun = true }, want: Possible, says: []string{"at revision 41: 7 keys", "Nothing was changed"}},
 		"declined":   {set: func(f *fake) { f.opts.Confirm = func(*Result) (bool, error) { return true, errors.New("no") } }},
 		"owner":      {set: func(f *fake) { f.phase, f.servers[1].down = spb.Phase_PHASE_OWNER, true }, want: AlreadyOwner, says: []string{"owner already"}},

@@ -178,7 +178,7 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	if other := lineage.Decode(c.forcing.revived.GetLineage()); other != nil {
 		requests = append(requests, &mvcc.Waive{Other: other})
 	}
-	if c.forcing.bump > 0 {
+	if c.forcing.bump > 0 || ix.Standby().Active() { // a standby raises nothing, but notes the loss
 		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})
 	}
 	return requests

@@ -245,8 +245,7 @@ func (r *restoreIfEmpty) restore(ctx context.Context, waiting *waitReporter) err
 	began := time.Now()
 	logged := began
 	request := restore.Request{
-		From: from,
-		Seen: reached,
+		From: from, Seen: reached, RefuseFenced: true,
 		Opened: func(s *source.State) {
 			r.logger.Warn("restoring the backup", "store", s.Store.String(), "timeline", s.Timeline, "moment", s.At.String())
 			waiting.report("restoring the backup")

@@ -127,7 +127,7 @@ func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) []con
 	for _, e := range s.source.endpoints {
 		wg.Go(func() {
 			var takes bool
-			absent := e.isMemberOf(ctx, record.Source)
+			absent := e.isSourceOf(ctx, record)
 			err := absent
 			if absent == nil {
 				takes, err = takesWrites(ctx, e.conn) // a member without a leader takes none

@@ -23,7 +23,6 @@ import (
 // copy, a later one, and one that resumes after a crash all take the same steps.
 func (s *Standby) copySnapshot(ctx context.Context, l *link) error {
 	began := time.Now()
-	s.proved.Store(nil)
 	s.opts.Logger.Info("the standby downloads a snapshot of its source", "endpoint", l.url, "copied_revision", wholeRevision(s.store.Index()))
 	f, err := s.download(ctx, l)
 	if err != nil {

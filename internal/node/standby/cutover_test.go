@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -108,6 +110,51 @@ func TestCutover(t *testing.T) {
 			await.Until(t, "no fence", func() bool { return !source.Data.Index().Fenced() })
 			second.put("k", "v")
 		},
+		"a store that has lost the record of its cutover": func(t *testing.T) {
+			source, standby := pair(t)
+			standby.stop()
+			source.setFence(pb.AlarmRequest_ACTIVATE, standby.start().beginAttempt().Fence())
+			standby.do(&mvcc.Mirror{Changes: []mvcc.Event{{Key: "own", Version: mvcc.Version{Main: 4, Create: 4, Count: 1}}}})
+			standby.stop()
+			standby.start(standbyOf(source)).awaitCondition(condition.SourceUnusable, "may have been the owner")
+			time.Sleep(time.Minute)
+			if _, err := standby.Range(standby.ctx(), &pb.RangeRequest{Key: []byte("own")}); err == nil || !source.Data.Index().Fenced() {
+				t.Errorf("a read returns %v, or the fence is lifted", err)
+			}
+			if standby.acceptLoss(); standby.stored(false) != "a=1 b=1 own=" {
+				t.Errorf("the owner has %s", standby.stored(false))
+			}
+		},
+		"a fenced source does not restore itself": func(t *testing.T) {
+			flags := nodetest.RestoreIfEmptyFlags(t.TempDir())
+			source := newServer(t).start(flags...)
+			source.put("a", "1")
+			standby := newServer(t).start(standbyOf(source))
+			standby.awaitEqual(source)
+			standby.cutover()
+			source.stop()
+			source.members.Dir[0] = t.TempDir()
+			source.begin(flags...)
+			if err := source.running.Opened(t); err == nil || !strings.Contains(err.Error(), "the fence of a cutover") {
+				t.Errorf("the start returns %v", err)
+			}
+		},
+		"an owner does not fence itself": func(t *testing.T) {
+			// The same name and peer URL give the same cluster ID.
+			source, standby := newServer(t), newServer(t)
+			standby.members.Peers = source.members.Peers
+			source.start().put("a", "1")
+			standby.start(standbyOf(source), "--listen-peer-urls="+nodetest.FreeURL(t)).awaitEqual(source)
+			if standby.Store().ClusterID() != source.Store().ClusterID() {
+				t.Fatal("the cluster IDs differ")
+			}
+			source.stop()
+			standby.acceptLoss()
+			go forward(bubble.Listen(t, strings.TrimPrefix(source.url(), "http://")), bubble.Dialer(t), standby.Address())
+			time.Sleep(time.Minute)
+			standby.put("k", "v")
+			standby.awaitCondition(condition.OldSource, "another cluster")
+		},
 		"a full source": func(t *testing.T) {
 			source, standby := pair(t)
 			source.do(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1})
@@ -200,6 +247,23 @@ func TestCutover(t *testing.T) {
 			}
 		},
 	})
+}
+
+// forward joins each connection to an address, until the listener is closed.
+func forward(l net.Listener, dial func(context.Context, string) (net.Conn, error), address string) {
+	for in, err := l.Accept(); err == nil; in, err = l.Accept() {
+		out, err := dial(context.Background(), address)
+		if err != nil {
+			in.Close()
+			continue
+		}
+		for _, ends := range [][2]net.Conn{{in, out}, {out, in}} {
+			go func() {
+				_, _ = io.Copy(ends[0], ends[1])
+				ends[0].Close()
+			}()
+		}
+	}
 }
 
 func cutoverUnderLoad(t *testing.T) {

@@ -7,9 +7,12 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -49,7 +52,7 @@ func (a alarms) foreign(record mvcc.Standby) (err error) {
 			return errOtherOwner
 		case !own:
 			err = errCorrupt
-		case attempt > record.Attempt:
+		case attempt > record.Attempt, record.Diverged != "":
 			err = errLostAttempt
 		}
 	}
@@ -89,7 +92,7 @@ func (s *Standby) undoAttempts(ctx context.Context) {
 		changed = s.recorded.next()
 		record := s.record()
 		if record.Phase == mvcc.Cutting && record.Diverged == "" && s.opts.InCharge() && s.cutting.TryLock() {
-			s.giveUp(ctx, record, errors.New("the server that made the attempt is no longer at it"))
+			s.giveUp(ctx, record, errors.New("its server has stopped, or is no longer in charge"))
 			s.cutting.Unlock()
 		}
 		if record.Attempt > 0 && record.Phase != mvcc.Cutting && (record != seen || time.Since(searched) >= pollEvery) {
@@ -110,7 +113,7 @@ func (s *Standby) giveUp(ctx context.Context, cutting mvcc.Standby, why error) {
 // liftFences lifts the fences of all attempts of a record that is neither Cutting nor Owner. The record may be old: an attempt that was
 // given up never comes back, and each has a fence of its own.
 func (s *Standby) liftFences(ctx context.Context, record mvcc.Standby) error {
-	if !record.Active() {
+	if !record.Active() || record.Diverged != "" {
 		return nil
 	}
 	// A source that is refused must still lose this fence. Otherwise two standbys that meet would wait for each other.
@@ -130,9 +133,14 @@ func (s *Standby) liftFences(ctx context.Context, record mvcc.Standby) error {
 func (s *Standby) liftAt(ctx context.Context, e endpoint, record mvcc.Standby) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+	copied := s.store.Index().Rev
 	a, err := alarmsAt(ctx, e.conn)
 	for _, mark := range a.corrupt {
 		if attempt, own := record.AttemptOf(mark); own && attempt <= record.Attempt {
+			// A store that is ahead of its source has been the owner, and a repair has lost that record.
+			if h, err := revisionOf(ctx, e.conn); err != nil || h.Revision < copied {
+				return cmp.Or(err, error(errLostAttempt))
+			}
 			if err := setFence(ctx, e.conn, pb.AlarmRequest_DEACTIVATE, mark); err != nil {
 				return err
 			}
@@ -163,7 +171,7 @@ func (s *Standby) fenceLostSource(ctx context.Context) {
 func (s *Standby) fenceAt(ctx context.Context, e endpoint, record mvcc.Standby) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if err := e.isMemberOf(ctx, record.Source); err != nil {
+	if err := e.isSourceOf(ctx, record); err != nil {
 		return err
 	}
 	if err := setFence(ctx, e.conn, pb.AlarmRequest_ACTIVATE, record.Fence()); err != nil {
@@ -172,12 +180,22 @@ func (s *Standby) fenceAt(ctx context.Context, e endpoint, record mvcc.Standby) 
 	return proveFence(ctx, e.conn)
 }
 
-// isMemberOf returns nil if a member of the cluster answers at the endpoint. It needs no leader.
-func (e endpoint) isMemberOf(ctx context.Context, cluster uint64) error {
+// isSourceOf returns nil if a member of the record's source answers at the endpoint. It needs no leader. The cluster ID alone does not
+// tell: two clusters with the same peer URLs have the same one.
+func (e endpoint) isSourceOf(ctx context.Context, record mvcc.Standby) error {
 	e.reconnect(ctx)
 	st, err := pb.NewMaintenanceClient(e.conn).Status(ctx, &pb.StatusRequest{})
-	if found := st.GetHeader().GetClusterId(); err == nil && found != cluster {
-		return otherCluster(found, cluster)
+	if err != nil {
+		return authOr(err)
 	}
-	return authOr(err)
+	if found := st.GetHeader().GetClusterId(); found != record.Source {
+		return otherCluster(found, record.Source)
+	}
+	switch state, err := standbypb.NewStandbyClient(e.conn).State(ctx, &standbypb.StateRequest{}); {
+	case err == nil && state.Phase != standbypb.Phase_PHASE_NONE && state.Id == record.ID:
+		return refusal("this store itself answers there")
+	case status.Code(err) != codes.Unimplemented:
+		return authOr(err)
+	}
+	return nil
 }

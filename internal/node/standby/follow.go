@@ -111,6 +111,7 @@ func (s *Standby) follow(ctx context.Context, l *link) error {
 	case record.Diverged != "" || !record.Active():
 		return nil
 	}
+	s.proved.Store(nil) // the source may have gone back since the last watch
 	if err := checkContinues(ctx, l, ix); err != nil {
 		return err
 	}

@@ -67,7 +67,8 @@ var errAgain = status.Error(codes.Unavailable, "keelson: the standby has changed
 func (s *Standby) route(ctx context.Context, send func(*link) error) (passed bool, err error) {
 	// A held call that hears nothing looks at the log again, and so fails if the standby has lost its quorum.
 	const retryAfter, lookAgain = 25 * time.Millisecond, time.Second
-	for deadline := time.Now().Add(s.opts.Timeout); ; {
+	began := time.Now()
+	for deadline := began.Add(s.opts.Timeout); ; {
 		changed := s.recorded.next()
 		ix, err := s.store.Linearizable(ctx)
 		if err != nil {
@@ -87,7 +88,7 @@ func (s *Standby) route(ctx context.Context, send func(*link) error) (passed boo
 		} else if err = send(l); !errors.Is(err, errAgain) && !isFenced(err) {
 			return true, err
 		}
-		if isFenced(err) && record.Phase == mvcc.Cutting && record.Diverged == "" {
+		if isFenced(err) && record.Phase == mvcc.Cutting && time.Since(began) < longestPause {
 			deadline, delay = time.Now().Add(s.opts.Timeout), lookAgain
 		}
 		if time.Now().After(deadline) {

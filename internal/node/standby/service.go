@@ -35,7 +35,7 @@ func (s service) State(ctx context.Context, _ *standbypb.StateRequest) (_ *stand
 	record := ix.Standby()
 	resp := &standbypb.StateResponse{
 		Phase: standbypb.Phase(record.Phase), InCharge: s.opts.InCharge(), Revision: wholeRevision(ix), Diverged: record.Diverged,
-		UptimeMs: time.Since(s.started).Milliseconds(), Relaxed: s.opts.Relaxed,
+		UptimeMs: time.Since(s.started).Milliseconds(), Relaxed: s.opts.Relaxed, Id: record.ID,
 	}
 	if active && record.Phase == 0 {
 		resp.Phase = standbypb.Phase_PHASE_COPYING

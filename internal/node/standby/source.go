@@ -169,7 +169,10 @@ func (s *Standby) watchSource(ctx context.Context) {
 			err = s.poll(ctx, l, cluster)
 		}
 		if err == nil && time.Since(described) >= describeEvery {
-			_, err = s.source.greet(ctx, l.endpoint, cluster)
+			var about Description
+			if about, err = s.source.greet(ctx, l.endpoint, cluster); err == nil && about.Version != l.about.Version {
+				err = errors.New("it has another version now")
+			}
 			described = time.Now()
 		}
 		if err != nil {
@@ -237,7 +240,7 @@ func (s *source) replace(ctx context.Context, old *link, cluster uint64) (*link,
 	switch {
 	case err != nil:
 		return old, err
-	case old != nil && l.endpoint == old.endpoint && l.about.cluster == old.about.cluster:
+	case old != nil && l.endpoint == old.endpoint && l.about.cluster == old.about.cluster && l.about.Version == old.about.Version:
 		return old, nil
 	}
 	return l, nil

@@ -129,6 +129,9 @@ func (s *Standby) catchUp(ctx context.Context, conn *etcdclient.Conn) (revision 
 	}
 }
 
+// leasesTimed is how many leases a survey looks up, to estimate the time for all.
+const leasesTimed = 1000
+
 // maxWindow is below memory, because the servers are asked after the survey.
 const maxWindow = 30 * time.Second
 
@@ -149,6 +152,13 @@ func (s *Standby) survey(ctx context.Context, ix *mvcc.Index, window time.Durati
 		return nil, fmt.Errorf("list the leases of the source: %w", plain(err))
 	}
 	resp.Leases = int64(len(ids))
+	if len(ids) > leasesTimed {
+		began := time.Now()
+		if _, err := lookUp(ctx, x.members[0].conn, ids[:leasesTimed]); err != nil {
+			return nil, fmt.Errorf("look up the leases of the source: %w", plain(err))
+		}
+		resp.LookupMs = time.Since(began).Milliseconds() * resp.Leases / leasesTimed
+	}
 	if start.revision > 0 {
 		if resp.Writes, err = s.writesAfter(ctx, start.revision); err != nil {
 			return nil, err

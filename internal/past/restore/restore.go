@@ -25,6 +25,9 @@ import (
 // ErrSource marks the errors of reading the source, as opposed to those of writing the store.
 var ErrSource = errors.New("read the backup")
 
+var errFenced = errors.New("the backup ends with the fence of a cutover, so another store may own these data now. " +
+	"If one does, keep this server stopped. Otherwise restore the backup with keelson restore")
+
 // Request says what to restore.
 type Request struct {
 	From *source.Source
@@ -39,6 +42,8 @@ type Request struct {
 	Replaced []lineage.Point
 	// AsIs restores a snapshot as etcdutl does: it keeps the alarms, and the revision unless Revision is set.
 	AsIs bool
+	// RefuseFenced refuses a state that a standby has fenced. The new store would lack the fence, and take writes beside the owner.
+	RefuseFenced bool
 	// SeveralMembers is set if other members restore the same state separately.
 	SeveralMembers bool
 	// Alone lets a member with --peers serve before the other peers have joined.
@@ -229,6 +234,9 @@ func (r *restoration) count(ctx context.Context, state *source.State) (*mvcc.Ind
 	ix, err := state.Index(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrSource, err)
+	}
+	if r.RefuseFenced && ix.Fenced() {
+		return nil, errFenced
 	}
 	r.result.Summary = Summary{
 		Revision: cmp.Or(r.Revision, ix.Rev), Compact: cmp.Or(r.Revision, ix.Compact),

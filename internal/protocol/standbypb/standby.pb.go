@@ -133,7 +133,9 @@ type StateResponse struct {
 	// uptime_ms limits SurveyRequest.window_ms: a server does not know what it has passed on before a restart.
 	UptimeMs int64 `protobuf:"varint,10,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
 	// relaxed is set on a server with --sync=relaxed, which cannot be a source.
-	Relaxed       bool `protobuf:"varint,11,opt,name=relaxed,proto3" json:"relaxed,omitempty"`
+	Relaxed bool `protobuf:"varint,11,opt,name=relaxed,proto3" json:"relaxed,omitempty"`
+	// id is the standby's random ID. An owner knows itself by it, if the source's address now leads to it.
+	Id            uint32 `protobuf:"varint,12,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +247,13 @@ func (x *StateResponse) GetRelaxed() bool {
 	return false
 }
 
+func (x *StateResponse) GetId() uint32 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
 type SurveyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// window_ms is how far back the writes are listed, up to 30 seconds.
@@ -304,7 +313,9 @@ type SurveyResponse struct {
 	// streams counts the watch streams at the source's members, without the one by which the standby follows.
 	Streams int64 `protobuf:"varint,7,opt,name=streams,proto3" json:"streams,omitempty"`
 	// uncounted names the members that do not show that number, and says why.
-	Uncounted     []string `protobuf:"bytes,8,rep,name=uncounted,proto3" json:"uncounted,omitempty"`
+	Uncounted []string `protobuf:"bytes,8,rep,name=uncounted,proto3" json:"uncounted,omitempty"`
+	// lookup_ms estimates how long the pause needs to look up all leases. It is 0 if they are few.
+	LookupMs      int64 `protobuf:"varint,9,opt,name=lookup_ms,json=lookupMs,proto3" json:"lookup_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -393,6 +404,13 @@ func (x *SurveyResponse) GetUncounted() []string {
 		return x.Uncounted
 	}
 	return nil
+}
+
+func (x *SurveyResponse) GetLookupMs() int64 {
+	if x != nil {
+		return x.LookupMs
+	}
+	return 0
 }
 
 type Write struct {
@@ -765,7 +783,7 @@ const file_standby_proto_rawDesc = "" +
 	"\n" +
 	"\rstandby.proto\x12\n" +
 	"keelson.v1\"\x0e\n" +
-	"\fStateRequest\"\xe4\x02\n" +
+	"\fStateRequest\"\xf4\x02\n" +
 	"\rStateResponse\x12'\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x11.keelson.v1.PhaseR\x05phase\x12\x1b\n" +
 	"\tin_charge\x18\x02 \x01(\bR\binCharge\x12\x16\n" +
@@ -778,9 +796,10 @@ const file_standby_proto_rawDesc = "" +
 	"\bdiverged\x18\t \x01(\tR\bdiverged\x12\x1b\n" +
 	"\tuptime_ms\x18\n" +
 	" \x01(\x03R\buptimeMs\x12\x18\n" +
-	"\arelaxed\x18\v \x01(\bR\arelaxed\",\n" +
+	"\arelaxed\x18\v \x01(\bR\arelaxed\x12\x0e\n" +
+	"\x02id\x18\f \x01(\rR\x02id\",\n" +
 	"\rSurveyRequest\x12\x1b\n" +
-	"\twindow_ms\x18\x01 \x01(\x03R\bwindowMs\"\xf7\x01\n" +
+	"\twindow_ms\x18\x01 \x01(\x03R\bwindowMs\"\x94\x02\n" +
 	"\x0eSurveyResponse\x12\x1c\n" +
 	"\tobstacles\x18\x01 \x03(\tR\tobstacles\x12\x18\n" +
 	"\aproduct\x18\x02 \x01(\tR\aproduct\x12\x18\n" +
@@ -789,7 +808,8 @@ const file_standby_proto_rawDesc = "" +
 	"\x06leases\x18\x05 \x01(\x03R\x06leases\x12)\n" +
 	"\x06writes\x18\x06 \x03(\v2\x11.keelson.v1.WriteR\x06writes\x12\x18\n" +
 	"\astreams\x18\a \x01(\x03R\astreams\x12\x1c\n" +
-	"\tuncounted\x18\b \x03(\tR\tuncounted\"5\n" +
+	"\tuncounted\x18\b \x03(\tR\tuncounted\x12\x1b\n" +
+	"\tlookup_ms\x18\t \x01(\x03R\blookupMs\"5\n" +
 	"\x05Write\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\"\x0f\n" +
