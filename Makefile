@@ -113,7 +113,7 @@ product-tests:
 corpus-test:
 	$(GO) test $(TEST_FLAGS) -run '^TestCorpus$$' ./test/conformance
 sim-test:
-	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds $(FIRST_SEEDS) -workers 1
+	$(GO) test -short $(TEST_FLAGS) -v ./test/sim -seeds $(FIRST_SEEDS) -cutovers 5 -workers 1
 
 .PHONY: test-ci test-all test-changed
 test-ci: ## Run what CI runs for this commit. Nearly an hour on two cores, as root.

@@ -174,7 +174,7 @@ var (
 	// historyAlarms say that the store has gone back, or has two histories. Outside of a disaster they are false alarms.
 	historyAlarms = []condition.Name{
 		condition.BuriedWrites, condition.BuriedSnapshot, condition.BackupRival, condition.RivalCluster, condition.Superseded,
-		condition.BackupInUse, condition.WrongVolume, condition.BackupLost, condition.WritesLost,
+		condition.BackupInUse, condition.WrongVolume, condition.BackupLost, condition.WritesLost, condition.SourceChanged,
 	}
 	damageAlarms = []condition.Name{condition.DamagedValue, condition.DamagedMember, condition.Corrupt}
 )

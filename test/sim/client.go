@@ -38,6 +38,26 @@ func (w *world) dial(n *node, more ...grpc.DialOption) *grpc.ClientConn {
 	return conn
 }
 
+// route is the connection of some clients, which the operator may point at another server. It leads to one server at a time.
+type route struct {
+	conn atomic.Pointer[grpc.ClientConn]
+}
+
+// pointAt is like a restart of the clients: their open calls and streams end.
+func (r *route) pointAt(n *node) {
+	if old := r.conn.Swap(n.w.connect(n)); old != nil {
+		old.Close()
+	}
+}
+
+func (r *route) Invoke(ctx context.Context, method string, request, response any, opts ...grpc.CallOption) error {
+	return r.conn.Load().Invoke(ctx, method, request, response, opts...)
+}
+
+func (r *route) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return r.conn.Load().NewStream(ctx, desc, method, opts...)
+}
+
 // call sends one request with a timeout.
 func call[Q, A any](method func(context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)

@@ -12,6 +12,9 @@
 // Some clusters have --pki-dir, and grow by invitations (joining.go). That directory has a disk of its own, which outlasts a loss of the data.
 // A run that stalls or raises a false alarm fails, and first audits its data (stall.go). excuses.go has all that a run lets pass.
 //
+// The seeds from 10,000,000,000 on move a store instead (move.go). In one era it goes from cluster to cluster by --standby-of and
+// Cutover, while faults strike both sides, the links between them, and the steps of the copy and the cutover.
+//
 // # The fault model
 //
 //   - A fault destroys no synced data. Any number may overlap, on all members. Some strike at a sync, a read or a send (seams.go).
@@ -44,5 +47,6 @@
 //   - A deadlock on a lock of package sync stops the time for all servers. That fails the run, but no audit can follow.
 //   - Backups and the witness are always in the bucket, which stores an object whole or not at all.
 //   - Of keelson init and keelson join only the part in package pki runs. The clients of an era use no TLS.
+//   - A move is between Keelsons of one version, without TLS or backups. The operator calls the RPC, and not keelson cutover.
 //   - Postgres, keelson host and kine's takeover are not simulated.
 package sim

@@ -84,6 +84,12 @@ func (j *journal) reach(path string) {
 	j.outcome.Reached[path]++
 }
 
+func (j *journal) hasReached(path string) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.outcome.Reached[path] > 0
+}
+
 func (j *journal) combine(name string, others ...string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

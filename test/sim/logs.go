@@ -65,6 +65,10 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 	case strings.Contains(record.Message, joins):
 		r.node.admitted.Store(true)
 		r.node.word.release()
+	case record.Message == "the standby downloads a snapshot of its source":
+		r.life.hadCopy.Store(values["copied_revision"] != "0")
+	case record.Message == "the standby has copied a snapshot" && r.life.hadCopy.Load():
+		r.w.reach(pathSecondCopy)
 	case name == "":
 	case record.Level == slog.LevelInfo:
 		r.life.conditions.Delete(name)

@@ -70,6 +70,7 @@ type life struct {
 	ready      atomic.Bool // it has begun to serve
 	relaxed    atomic.Bool // it has stopped syncing each write
 	raftFailed atomic.Bool // its Raft loop has ended
+	hadCopy    atomic.Bool // it is a standby, and had a whole copy before its last download
 	process    atomic.Pointer[process.Process]
 	// conditions has the remedy for each condition.Name that the log has reported, and not ended.
 	conditions sync.Map

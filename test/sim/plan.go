@@ -34,12 +34,13 @@ type plan struct {
 	flags        []string      // more flags for all servers
 	features     []string      // the names of all these choices
 
-	length    time.Duration // of the first era
-	lull      time.Duration // the longest time between two rounds of faults
-	seams     []kind
-	faults    []fault
-	tasks     []event
-	disasters []event
+	length       time.Duration // of the first era
+	lull         time.Duration // the longest time between two rounds of faults
+	longestFault time.Duration // in a round
+	seams        []kind
+	faults       []fault
+	tasks        []event
+	disasters    []event
 }
 
 // kind names a feature, a seam, a fault, a task or a disaster.
@@ -72,22 +73,13 @@ func newPlan(seed uint64) *plan {
 	if p.machines = p.size; d.chance(15) && p.size < 5 {
 		p.machines += 1 + p.size%2
 	}
-	for _, f := range features {
-		needed := p.witness && f.name == "--peers"
-		if own := f.dice(seed); f.fits(p) && (own.chance(f.percent) || needed) {
-			f.turnOn(p, own)
-			p.features = append(p.features, f.name)
-		}
-	}
-	p.syncTime = pick(d, time.Millisecond, 5*time.Millisecond, 30*time.Millisecond)
-	if distant(p) {
-		p.syncTime = min(p.syncTime, p.distance) // a slower disk would end the overlap
-	}
+	p.syncTime = pick(d, syncTimes...)
+	p.chooseFeatures(seed, features)
 	pace := pick(d, time.Duration(1), 1, 1, 2, 2, 4)
 	if single(p) {
 		pace *= 2 // an idle single server costs next to nothing
 	}
-	p.length, p.lull = pace*time.Minute, pace*4*time.Second
+	p.length, p.lull, p.longestFault = pace*time.Minute, pace*4*time.Second, time.Minute
 	p.seams = choose(seed, p, seams, pick(d, 0, 1, 2, 2, 3, 4))
 	p.faults = choose(seed, p, faults, 2+d.intN(5))
 	p.tasks = choose(seed, p, tasks, d.intN(4))
@@ -99,6 +91,21 @@ func newPlan(seed uint64) *plan {
 		p.disasters[i], p.disasters[last] = p.disasters[last], p.disasters[i]
 	}
 	return p
+}
+
+var syncTimes = []time.Duration{time.Millisecond, 5 * time.Millisecond, 30 * time.Millisecond}
+
+func (p *plan) chooseFeatures(seed uint64, table []feature) {
+	for _, f := range table {
+		needed := p.witness && f.name == "--peers"
+		if own := f.dice(seed); f.fits(p) && (own.chance(f.percent) || needed) {
+			f.turnOn(p, own)
+			p.features = append(p.features, f.name)
+		}
+	}
+	if distant(p) {
+		p.syncTime = min(p.syncTime, p.distance) // a slower disk would end the overlap
+	}
 }
 
 func (k kind) dice(seed uint64) *dice {

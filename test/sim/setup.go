@@ -33,13 +33,7 @@ func (f files) path(name string) string { return filepath.Join(f.dir, name) }
 
 // build makes the machines and the bucket. It starts no server.
 func (w *world) build() {
-	w.size.Store(int64(w.plan.size))
-	for i := range w.plan.machines {
-		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i)), w.plan.invitations))
-	}
-	if distant(w.plan) {
-		w.spreadOut()
-	}
+	w.buildMachines("")
 	w.writeFiles()
 	w.serveBucket()
 	for _, n := range w.nodes {
@@ -49,6 +43,17 @@ func (w *world) build() {
 		}
 	}
 	w.tell("flags of a: %s", strings.Join(w.serverFlags(w.nodes[0]), " "))
+}
+
+// buildMachines names them a, b and so on, with the suffix.
+func (w *world) buildMachines(suffix string) {
+	w.size.Store(int64(w.plan.size))
+	for i := range w.plan.machines {
+		w.nodes = append(w.nodes, w.newNode(i, string(rune('a'+i))+suffix, w.plan.invitations))
+	}
+	if distant(w.plan) {
+		w.spreadOut()
+	}
 }
 
 func (w *world) writeFiles() {

@@ -21,6 +21,7 @@ import (
 var (
 	huntFor  = flag.Duration("time", 0, "run new seeds for this long, instead of the fixed ones")
 	seeds    = flag.Uint64("seeds", 8, "the number of fixed seeds. TEST_SEED is the first")
+	cutovers = flag.Uint64("cutovers", 0, "also run seeds that move a store, for so many cutovers. With -time, run only such seeds")
 	oneSeed  = flag.Uint64("seed", 0, "repeat this seed until it fails, and keep its files")
 	repeats  = flag.Int("repeat", 20, "how often to run -seed at most")
 	only     = flag.String("with", "", "run only seeds whose plan has all of these names, such as 'relaxed, full disk'")
@@ -43,7 +44,7 @@ func TestSim(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &hunt{T: t, keepIn: kept, tally: newTally()}
+	h := &hunt{T: t, keepIn: kept, tally: newTally(knownPaths())}
 	if *huntFor < 0 || *seeds == 0 || *workers < 1 || *failures < 1 || *repeats < 1 {
 		t.Fatal("-time, -seeds, -repeat, -workers and -failures must be positive")
 	}
@@ -51,10 +52,51 @@ func TestSim(t *testing.T) {
 		h.repeat(*oneSeed)
 		return
 	}
+	if *huntFor == 0 || *cutovers == 0 {
+		h.runStorms()
+	}
+	if *cutovers > 0 {
+		h.runMoves()
+	}
+}
+
+func (h *hunt) runStorms() {
 	next, err := seedSource()
 	if err != nil {
-		t.Fatal(err)
+		h.Fatal(err)
 	}
+	h.tryAll(next)
+	if !testing.Short() {
+		h.tally.printPaths(os.Stdout)
+		printUncombined(os.Stdout, plannedCombinations(), h.tally.sum.Combined)
+	}
+	h.tally.printSums(os.Stdout)
+}
+
+// runMoves fails if its seeds have missed one of the paths that each of them aims at.
+func (h *hunt) runMoves() {
+	h.tally = newTally(movePaths())
+	first, began := firstMovingSeed+firstSeed(), time.Now()
+	var given atomic.Uint64
+	h.tryAll(func() (uint64, bool) {
+		i := given.Add(1) - 1
+		return first + i, i*movesPerRun < *cutovers && (*huntFor == 0 || time.Since(began) < *huntFor)
+	})
+	if !testing.Short() {
+		h.tally.printPaths(os.Stdout)
+	}
+	h.tally.printSums(os.Stdout)
+	reached := h.tally.sum.Reached
+	fmt.Printf("From seed %d: %d cutovers, %d attempts given up, %d second copies, %d late fences. %d more cutovers accepted a loss.\n",
+		first, reached[pathCutover], reached[pathGivenUp], reached[pathSecondCopy], reached[pathLateFence], reached[pathLossAccepted])
+	for _, path := range []string{pathCutover, pathGivenUp, pathSecondCopy, pathLateFence} {
+		if reached[path] == 0 {
+			h.Errorf("no seed has reached %q", path)
+		}
+	}
+}
+
+func (h *hunt) tryAll(next func() (seed uint64, ok bool)) {
 	var running sync.WaitGroup
 	for range *workers {
 		running.Go(func() {
@@ -64,20 +106,19 @@ func TestSim(t *testing.T) {
 		})
 	}
 	running.Wait()
-	if !testing.Short() {
-		h.tally.printPaths(os.Stdout)
-		printUncombined(os.Stdout, plannedCombinations(), h.tally.sum.Combined)
+}
+
+func firstSeed() uint64 {
+	if *huntFor > 0 {
+		return 1 + rand.Uint64N(1e9)
 	}
-	h.tally.printSums(os.Stdout)
+	return testseed.Value()
 }
 
 // seedSource returns a function that gives out the seeds that the flags ask for. It is safe for concurrent use.
 func seedSource() (next func() (uint64, bool), err error) {
 	var last, given atomic.Uint64
-	last.Store(testseed.Value() - 1)
-	if *huntFor > 0 {
-		last.Store(rand.Uint64N(1e9))
-	}
+	last.Store(firstSeed() - 1)
 	wanted := func(seed uint64) bool {
 		plan := strings.ToLower(newPlan(seed).String())
 		return !slices.ContainsFunc(strings.Split(strings.ToLower(*only), ","), func(name string) bool { return !strings.Contains(plan, strings.TrimSpace(name)) })

@@ -92,7 +92,7 @@ func (w *world) round(lull time.Duration) {
 		lull = 3 * time.Second
 		f := pick(w.dice, w.plan.faults...)
 		length := w.dice.upTo(pick(w.dice, 200*time.Millisecond, 3*time.Second, 8*time.Second, 8*time.Second, 40*time.Second))
-		running.Go(func() { w.inject(f, n, func() { time.Sleep(length) }) })
+		running.Go(func() { w.inject(f, n, func() { time.Sleep(min(length, w.plan.longestFault)) }) })
 	}
 }
 

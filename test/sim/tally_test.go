@@ -17,9 +17,9 @@ type tally struct {
 	sum          result
 }
 
-func newTally() *tally {
+func newTally(paths []string) *tally {
 	t := &tally{sum: result{Reached: map[string]int{}, Combined: map[string]bool{}}}
-	for _, path := range knownPaths() {
+	for _, path := range paths {
 		t.sum.Reached[path] = 0
 	}
 	return t

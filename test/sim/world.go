@@ -16,30 +16,44 @@ import (
 	"github.com/keelson-io/keelson/test/sim/simnet"
 )
 
-// world is one run of one seed.
-type world struct {
+// run is one run of one seed. It has what its stores share.
+type run struct {
 	*journal
-	seed  uint64
-	plan  *plan
-	dice  *dice
-	files files
-	dirs  atomic.Int64 // how many newDir has named
+	seed uint64
+	dice *dice
+	dirs atomic.Int64 // how many newDir has named
+	net  *simnet.Net
 
-	net           *simnet.Net
+	// era is nil during the founding and in a disaster. record is that of the last era.
+	era      atomic.Pointer[load.Era]
+	record   *load.Record
+	auditing atomic.Bool
+
+	ambush    ambush
+	ongoing   ongoing
+	striking  atomic.Int64 // the faults that have not ended
+	lastFault atomic.Int64 // when one has last ended, in Unix nanoseconds
+}
+
+// world is one store, with its machines and its operator. Only a run that moves its store has several (move.go).
+type world struct {
+	*run
+	plan  *plan
+	files files
+
 	nodes         []*node
 	bucket        *simbucket.Bucket
 	bucketTrouble atomic.Pointer[bucketTrouble]
 	login         login
 	granted       granted
+	// neighbour is the other store of a move.
+	neighbour *world
 
 	// size is the number of members that the operator wants. They are the first nodes.
 	size atomic.Int64
 	// founded is set from the first era until all disks are emptied.
 	founded atomic.Bool
-	// era is nil during the founding and in a disaster. record is that of the last era.
-	era    atomic.Pointer[load.Era]
-	record *load.Record
-	marks  atomic.Int64 // how many were sent
+	marks   atomic.Int64 // how many were sent
 	// relaxed is set while the clients of relaxed.go run.
 	relaxed atomic.Pointer[relaxedRun]
 	// strict is set while the operator has turned the plan's --sync=relaxed off.
@@ -48,24 +62,25 @@ type world struct {
 	gaveUpLog    atomic.Bool            // a server that lacked room has not kept its log for the backup
 	holdingReads atomic.Bool            // see holdRead
 	inDisaster   atomic.Bool
-	auditing     atomic.Bool
 
-	ambush    ambush
-	ongoing   ongoing
-	striking  atomic.Int64  // the faults that have not ended
-	lastFault atomic.Int64  // when one has last ended, in Unix nanoseconds
-	news      chan *node    // offers a server that has just logged something
-	busy      chan struct{} // is full while the operator does a task
+	news chan *node    // offers a server that has just logged something
+	busy chan struct{} // is full while the operator does a task
+}
+
+func (r *run) newWorld(p *plan) *world {
+	return &world{run: r, plan: p, news: make(chan *node), busy: make(chan struct{}, 1), granted: granted{claimedBy: map[string]string{}}}
 }
 
 // simulate runs a seed. It must be called in a bubble, and never returns: the journal ends the process.
 func simulate(seed uint64, j *journal) {
-	w := &world{
-		journal: j, seed: seed, plan: newPlan(seed), dice: newDice(seed, 1), net: simnet.New(seed),
-		news: make(chan *node), busy: make(chan struct{}, 1),
+	r := &run{
+		journal: j, seed: seed, dice: newDice(seed, 1), net: simnet.New(seed),
 		ambush: ambush{visited: map[site]visits{}}, ongoing: ongoing{names: map[string]int{}},
-		granted: granted{claimedBy: map[string]string{}},
 	}
+	if seed >= firstMovingSeed {
+		r.moveStore()
+	}
+	w := r.newWorld(newPlan(seed))
 	go j.keepTime(func() { go w.failAndAudit(promiseProgress, "the run does not end") })
 	w.tell("seed %d: %v", seed, w.plan)
 	w.build()
@@ -104,13 +119,22 @@ func (w *world) runEra(length time.Duration) {
 	if relaxed(w.plan) {
 		w.runRelaxed(length)
 	}
-	ctx := context.Background()
 	var conns []grpc.ClientConnInterface
 	for _, n := range w.nodes {
 		conns = append(conns, n.conn)
 	}
-	era, err := load.Begin(ctx, load.Options{
-		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage,
+	w.beginEra(conns)
+	if relaxed(w.plan) {
+		w.stretchOnly(length / 8)
+	} else {
+		w.storm(length, w.checkService)
+	}
+	w.endEra()
+}
+
+func (w *world) beginEra(conns []grpc.ClientConnInterface) {
+	era, err := load.Begin(context.Background(), load.Options{
+		Seed: w.dice.seed(), Conns: conns, FloodBytes: w.plan.floodBytes, Damage: w.mayMeetDamage, Moves: w.seed >= firstMovingSeed,
 		Reached: func(path string) { w.reach("clients: " + path) },
 		Broken: func(promise string, err error) {
 			if promise == load.Progress {
@@ -125,11 +149,9 @@ func (w *world) runEra(length time.Duration) {
 	w.tell("an era begins: %v", era)
 	w.era.Store(era)
 	w.founded.Store(true)
-	if relaxed(w.plan) {
-		w.stretchOnly(length / 8)
-	} else {
-		w.storm(length, w.checkService)
-	}
+}
+
+func (w *world) endEra() {
 	w.tell("the faults have ended")
 	w.settle()
 	var serving []int
@@ -137,7 +159,7 @@ func (w *world) runEra(length time.Duration) {
 		w.awaitWrite(n)
 		serving = append(serving, n.index)
 	}
-	w.record = era.Finish(ctx, serving)
+	w.record = w.era.Load().Finish(context.Background(), serving)
 	w.haltForAudit()
 	w.requests.Add(int64(w.record.Requests()))
 	w.checkScrubbed()

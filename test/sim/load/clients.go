@@ -232,19 +232,21 @@ func (c *client) compact(ctx context.Context) {
 	if !wait.Sleep(ctx, c.upTo(40*time.Second)) || c.send(ctx, c.conn, c.ifUnchanged(key, c.put(key))).err != nil {
 		return
 	}
-	c.compactUpTo(ctx, c.rng.Int64N(pick[int64](c.rng, 2, 40)))
+	_ = c.compactUpTo(ctx, c.rng.Int64N(pick[int64](c.rng, 2, 40))) // the next step tries again
 }
 
 // compactUpTo leaves so many revisions of the model.
-func (c *client) compactUpTo(ctx context.Context, left int64) {
+func (c *client) compactUpTo(ctx context.Context, left int64) error {
 	request := &pb.CompactionRequest{Physical: c.oneIn(3)}
 	c.locked(func() {
 		request.Revision = max(c.Last()-left, c.first)
 		c.mayCompact = max(c.mayCompact, request.Revision)
 	})
-	if _, err := call(ctx, pb.NewKVClient(c.opts.Conns[c.conn]).Compact, request); err == nil {
+	_, err := call(ctx, pb.NewKVClient(c.opts.Conns[c.conn]).Compact, request)
+	if err == nil {
 		c.locked(func() { c.compacted = max(c.compacted, request.Revision) })
 	}
+	return err
 }
 
 // flood writes more than a watcher's queue or a file of the Raft log holds. Later floods are ever rarer, because they take much time.
@@ -259,6 +261,10 @@ func (c *client) flood(ctx context.Context) {
 		}
 		c.flooding.Store(false)
 	}
+}
+
+func (e *Era) newClient(conn int) *client {
+	return &client{Era: e, rng: rand.New(rand.NewPCG(uint64(e.serial.Add(1)), 0)), conn: conn}
 }
 
 // fork returns a client for another goroutine.

@@ -67,6 +67,8 @@ type Options struct {
 	FloodBytes int
 	// Damage reports whether an error about damaged data is allowed now. Optional.
 	Damage func() bool
+	// Moves allows answers from several clusters, because the store moves from one to the next. Optional.
+	Moves bool
 	// Reached counts a rare path. Broken reports a broken promise. Neither may wait, except for Progress.
 	Reached func(path string)
 	Broken  func(promise string, err error)
@@ -158,6 +160,22 @@ func (e *Era) Probe(ctx context.Context, conn int) error {
 		return err
 	}
 	return e.send(ctx, conn, &pb.RangeRequest{Key: key}).err
+}
+
+// stray stands for a connection that is not among Options.Conns.
+const stray = -1
+
+// Stray writes through a connection to a store that may be fenced. A write that succeeds must fit into the history.
+func (e *Era) Stray(ctx context.Context, conn grpc.ClientConnInterface) error {
+	return e.sendBy(ctx, conn, &op{conn: stray, request: &pb.PutRequest{Key: []byte("/stray"), Value: e.value(0)}}).err
+}
+
+// Compact compacts at the last revision that clients have seen. It fails while the model lacks events.
+func (e *Era) Compact(ctx context.Context, conn int) error {
+	if err := e.checkModelIsWhole(); err != nil {
+		return err
+	}
+	return e.newClient(conn).compactUpTo(ctx, 0)
 }
 
 // AllowCompaction lets the caller compact at any revision, until end is called. It fails while the model lacks events.

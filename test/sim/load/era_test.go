@@ -1,12 +1,16 @@
 package load
 
 import (
+	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/test/bubble"
 )
@@ -54,6 +58,29 @@ func TestCuts(t *testing.T) {
 			}
 			if r := c.finish(e); r.Last() < r.First()+5 {
 				t.Error("the clients have hardly written")
+			}
+		})
+	}
+}
+
+func TestStrayWriteMustFitTheHistory(t *testing.T) {
+	refuse := onCall(func(*pb.PutRequest, *pb.PutResponse, sender) error { return rpctypes.ErrGRPCCorrupt })
+	refuseButWrite := onCall(func(q *pb.PutRequest, _ *pb.PutResponse, send sender) error {
+		return cmp.Or(send(q), rpctypes.ErrGRPCCorrupt)
+	})
+	for name, source := range map[string]struct {
+		dialing grpc.DialOption
+		broken  bool
+	}{"refused": {refuse, false}, "refused, but done": {refuseButWrite, true}} {
+		bubble.Run(t, name, func(t *testing.T) {
+			c := startCluster(t, 1)
+			e := c.begin()
+			if err := e.Stray(t.Context(), c.dial(c.hosts[0], source.dialing)); !errors.Is(err, rpctypes.ErrGRPCCorrupt) {
+				t.Errorf("Stray returns %v", err)
+			}
+			e.Finish(t.Context(), c.serving)
+			if (c.broken[Linearizable] != nil) != source.broken {
+				t.Errorf("the broken promises are %v", c.broken)
 			}
 		})
 	}

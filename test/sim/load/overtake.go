@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -16,7 +15,7 @@ import (
 // Overtake starts a list, a write that returns old values, and watches from the oldest revision. The caller should hold their reads up.
 // Overtake then calls begun, deletes the objects, and compacts. It returns an error if a request has failed for no reason of its own.
 func (e *Era) Overtake(ctx context.Context, conn int, begun func()) error {
-	c := &client{Era: e, rng: rand.New(rand.NewPCG(uint64(e.serial.Add(1)), 0)), conn: conn}
+	c := e.newClient(conn)
 	var slow sync.WaitGroup
 	watching, stop := context.WithTimeout(ctx, 16*time.Second)
 	defer stop()
@@ -39,7 +38,7 @@ func (e *Era) Overtake(ctx context.Context, conn int, begun func()) error {
 	c.send(ctx, conn, &pb.DeleteRangeRequest{Key: list.Key, RangeEnd: list.RangeEnd})
 	c.send(ctx, conn, c.put(c.pod()))
 	time.Sleep(100 * time.Millisecond) // the model learns of these writes
-	c.compactUpTo(ctx, 0)
+	_ = c.compactUpTo(ctx, 0)          // a fault may fail it
 	slow.Wait()
 	return errors.Join(failures[:]...)
 }

@@ -26,7 +26,7 @@ type response interface {
 
 // op is one request for keys, and its outcome.
 type op struct {
-	conn     int
+	conn     int // an index of Options.Conns, or stray
 	request  proto.Message
 	response response // empty after an error
 	err      error
@@ -55,13 +55,17 @@ func methodOf(request proto.Message) (string, response) {
 
 // send makes a range, a put, a delete or a transaction, and checks the outcome.
 func (e *Era) send(ctx context.Context, conn int, request proto.Message) *op {
+	return e.sendBy(ctx, e.opts.Conns[conn], &op{conn: conn, request: request})
+}
+
+func (e *Era) sendBy(ctx context.Context, conn grpc.ClientConnInterface, o *op) *op {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	method, response := methodOf(request)
-	o := &op{conn: conn, request: request, response: response, sent: time.Now()}
+	method, response := methodOf(o.request)
+	o.response, o.sent = response, time.Now()
 	e.locked(func() { o.floor, o.compacted = e.seen, e.compacted })
 	var sentTo peer.Peer
-	o.err = e.opts.Conns[conn].Invoke(ctx, method, request, response, grpc.Peer(&sentTo))
+	o.err = conn.Invoke(ctx, method, o.request, response, grpc.Peer(&sentTo))
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	switch {
@@ -90,6 +94,7 @@ func (e *Era) checkError(o *op) {
 				e.noteEnd(l, time.Now(), fmt.Sprint(o, " does not find it"))
 			}
 		}
+	case o.conn == stray && history.Is(o.err, rpctypes.ErrGRPCCorrupt): // a fence has refused it, so it must make no revision
 	case code == codes.DataLoss && (e.opts.Damage == nil || !e.opts.Damage()):
 		e.broken(Linearizable, "%v meets damage on sound disks: %v", o, o.err)
 	case isRead:
@@ -109,7 +114,7 @@ func (e *Era) checkAnswer(o *op) {
 	rev, changed := o.revision(), history.Changed(o.response)
 	read, _ := o.request.(*pb.RangeRequest)
 	switch id := o.response.GetHeader().GetClusterId(); {
-	case id != e.cluster:
+	case id != e.cluster && !e.opts.Moves:
 		e.broken(OneCluster, "%v is answered by the cluster %x, and not by %x", o, id, e.cluster)
 		return
 	case read.GetSerializable() && rev < o.floor:
