@@ -2,8 +2,10 @@ package setupcmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
+	"strings"
 
 	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -69,7 +71,7 @@ func (c *initCommand) checkStandby(ctx context.Context, shares bool) error {
 	o.CAFile, o.CertFile, o.KeyFile = c.opts.StandbyCAFile, c.opts.StandbyCertFile, c.opts.StandbyKeyFile
 	found, err := standby.Examine(ctx, o)
 	if err != nil {
-		return fmt.Errorf("--standby-of: %w", err)
+		return c.explainSource(err)
 	}
 	product := found.Product
 	if product == "etcd" {
@@ -84,4 +86,21 @@ func (c *initCommand) checkStandby(ctx context.Context, shares bool) error {
 		}
 	}
 	return nil
+}
+
+// explainSource names the caller's flags and files in an error of standby.Examine, which knows only a client's flags and the copies.
+func (c *initCommand) explainSource(err error) error {
+	given, names := &c.backup.Server, []string{"--cacert", "--standby-cacert", "--cert and --key", "--standby-cert and --standby-key"}
+	for copied, original := range map[string]string{
+		c.opts.StandbyCAFile: given.StandbyCAFile, c.opts.StandbyCertFile: given.StandbyCertFile, c.opts.StandbyKeyFile: given.StandbyKeyFile,
+	} {
+		if copied != "" {
+			names = append(names, copied, original)
+		}
+	}
+	text := "--standby-of: " + strings.NewReplacer(names...).Replace(err.Error())
+	if given.StandbyCertFile == "" && strings.Contains(given.StandbyEndpoints(), "s://") {
+		text += "\nIf the source wants TLS files, give --standby-cacert, --standby-cert and --standby-key"
+	}
+	return errors.New(text)
 }

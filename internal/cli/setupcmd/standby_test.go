@@ -63,4 +63,6 @@ func TestInitStandbyRefusals(t *testing.T) {
 	}
 	m.unchanged(func() output { return m.init("--standby-of", m.address) }).want(t, 1, "this server itself")
 	m.unchanged(func() output { return m.init(of, "--standby-cacert", m.path("missing")) }).want(t, 1, "--standby-cacert", "missing")
+	junk := write(t, m.path("junk.pem"), "junk")
+	m.unchanged(func() output { return m.init(of, "--standby-cacert", junk) }).want(t, 1, "--standby-cacert: "+junk, "--standby-cert and")
 }

@@ -69,7 +69,9 @@ func (r *run) survey(ctx context.Context, inCharge *server) error {
 	for _, text := range seen.Uncounted {
 		result.Uncounted = append(result.Uncounted, sentence("Watch streams at "+text))
 	}
-	if window < Window {
+	if len(seen.Obstacles) > 0 {
+		result.Uncounted = append(result.Uncounted, "Clients that use the source directly: the standby looks for them once there is no obstacle.")
+	} else if window < Window {
 		result.Uncounted = append(result.Uncounted, fmt.Sprintf("Writes that are more than %s old: the server %s has only just started.",
 			seconds(window.Seconds()), youngest.name))
 	}

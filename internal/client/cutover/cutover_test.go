@@ -232,7 +232,7 @@ func TestDirectClients(t *testing.T) {
 		}, want: Owner, cuts: 1, says: []string{"in spite of this", "/k1", "2 watch streams", "s2 cannot be asked", "!No client was seen"}},
 		"an obstacle is never ignored": {set: func(f *fake) {
 			f.writes, f.obstacles, f.uncounted, f.opts.IgnoreClients = []int64{1}, []string{"The source has users"}, []string{"m2: no metrics"}, true
-		}, want: Refused, says: []string{"The source has users.", "/k1", "m2: no metrics", "!goes on anyway"}},
+		}, want: Refused, says: []string{"The source has users.", "/k1", "m2: no metrics", "once there is no obstacle", "!goes on anyway"}},
 		"a server is down":  {set: func(f *fake) { f.servers[2].down = true }, want: Refused, says: []string{"s2 cannot be asked: it is down"}},
 		"a learner is down": {set: func(f *fake) { f.servers[2].down, f.servers[2].learner = true, true }, want: Owner, cuts: 1},
 		"a server has restarted": {set: func(f *fake) {
