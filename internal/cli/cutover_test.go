@@ -82,7 +82,7 @@ func TestCutover(t *testing.T) {
 		}
 		m.want(first, "cutover --dry-run", 0, "2 keys were compared", "No client was seen", "Nothing was changed")
 		m.want(first, "cutover", 1, "give --yes")
-		m.want(first, "cutover --accept-loss --yes", 1, "can still follow")
+		m.want(first, "cutover --accept-loss --yes", 1, "the source answers")
 
 		m.want(m.source, "put /direct 1", 0)
 		m.want(first, "cutover --yes", 1, "1 write went to the source directly", "/direct")
@@ -131,7 +131,9 @@ func TestCutoverFromAFencedSource(t *testing.T) {
 		m.await(other.Clients[0], "cutover --yes --ignore-clients")
 		stop()
 		m.want(m.standby[0], "cutover --yes --ignore-clients", 1, "another store may own its data")
-		m.want(m.standby[0], "cutover --yes --accept-loss", 0, "another store may own its data", "owns the store now")
+		m.want(m.standby[0], "cutover --dry-run --accept-loss", 1, "another store may own its data")
+		m.stopSource()
+		m.await(m.standby[0], "cutover --yes --accept-loss")
 	})
 }
 

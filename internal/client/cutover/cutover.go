@@ -1,6 +1,7 @@
 package cutover
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -24,7 +25,7 @@ type Options struct {
 	Dialer *etcdclient.Dialer
 	// DryRun ends the run after the proof.
 	DryRun bool
-	// AcceptLoss takes the store over without the source. There is no survey and no proof then.
+	// AcceptLoss takes the store over without the source. There is no search for clients and no proof then.
 	AcceptLoss bool
 	// IgnoreClients goes on although clients use the source directly, or although that cannot be ruled out.
 	IgnoreClients bool
@@ -98,8 +99,7 @@ func (r *run) check(ctx context.Context) error {
 		r.result.Source, r.result.Server = s.state.Source, s.name
 		r.result.CopyRevision, r.result.Keys = s.state.Revision, s.state.Keys
 		if r.opts.AcceptLoss {
-			r.checkLoss(s.state)
-			return nil
+			return r.checkLoss(ctx, s)
 		}
 		return r.survey(ctx, s)
 	})
@@ -130,22 +130,24 @@ func (r *run) withServerInCharge(ctx context.Context, step func(*server) error) 
 	}
 }
 
-// checkLoss foresees the server's refusals, so that nobody is asked to accept a loss in vain.
-func (r *run) checkLoss(state *standbypb.StateResponse) {
+// checkLoss asks for the server's refusals beforehand, so that nobody is asked to accept a loss in vain.
+func (r *run) checkLoss(ctx context.Context, inCharge *server) error {
+	state := inCharge.state
 	r.result.SourceRevision, r.result.SourceAgeSeconds = state.SourceRevision, milliseconds(state.SourceAgeMs).Seconds()
-	r.result.SourceTrouble = state.Diverged
-	if state.Diverged == "" {
-		r.result.SourceTrouble = state.SourceTrouble
+	r.result.SourceTrouble = cmp.Or(state.Diverged, state.SourceTrouble)
+	ctx, cancel := context.WithTimeout(ctx, r.servers.timeout)
+	defer cancel()
+	survey, err := inCharge.Survey(ctx, &standbypb.SurveyRequest{AcceptLoss: true})
+	if err != nil {
+		return err
 	}
 	follows := func(s *server) bool { return s.state != nil && s.state.SourceTrouble == "" && state.Diverged == "" }
-	switch other := r.servers.first(follows); {
-	case r.result.SourceTrouble == "":
-		r.result.refuse("The standby can still follow its source, so nothing needs to be lost. Leave --accept-loss out.")
-	case other != nil:
+	if len(survey.Obstacles) > 0 {
+		r.result.refuse(survey.Obstacles...)
+	} else if other := r.servers.first(follows); other != nil {
 		r.result.refuse("The server " + other.name + " still reaches the source, and passes writes to it. Fix the network of the other servers, or stop the source.")
-	case state.Revision == 0:
-		r.result.refuse("The standby has no whole copy of its source. Bring the source back, or restore a backup of it.")
 	}
+	return nil
 }
 
 func (r *run) prove(ctx context.Context) error {

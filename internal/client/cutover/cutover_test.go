@@ -29,7 +29,6 @@ type fake struct {
 
 	phase    spb.Phase
 	inCharge int
-	revision int64
 	trouble  string
 	lookupMs int64
 	// The source has seen the writes and streams. Each survey takes the next element of streams, and the last one stays.
@@ -60,7 +59,7 @@ var errDown = status.Error(codes.Unavailable, "it is down")
 func address(id int) string { return fmt.Sprintf("127.0.0.1:%d", 1000+id) }
 
 func newFake(t *testing.T) *fake {
-	f := &fake{phase: spb.Phase_PHASE_FOLLOWING, inCharge: 1, revision: 40, streams: []int64{0}}
+	f := &fake{phase: spb.Phase_PHASE_FOLLOWING, inCharge: 1, streams: []int64{0}}
 	for id := range f.servers {
 		s := &fakeServer{fake: f, id: id, started: time.Now().Add(-time.Hour), passed: new(spb.PassedResponse)}
 		f.servers[id] = s
@@ -112,7 +111,7 @@ func (s *fakeServer) State(context.Context, *spb.StateRequest) (*spb.StateRespon
 		return new(spb.StateResponse), nil
 	}
 	resp := &spb.StateResponse{
-		Phase: s.phase, InCharge: s.id == s.inCharge, Source: "http://old:2379", Revision: s.revision, Keys: 7, SourceTrouble: s.trouble,
+		Phase: s.phase, InCharge: s.id == s.inCharge, Source: "http://old:2379", Revision: 40, Keys: 7, SourceTrouble: s.trouble,
 		SourceRevision: 42, SourceAgeMs: 180_000, UptimeMs: time.Since(s.started).Milliseconds(),
 	}
 	if s.reaches {
@@ -122,6 +121,9 @@ func (s *fakeServer) State(context.Context, *spb.StateRequest) (*spb.StateRespon
 }
 
 func (s *fakeServer) Survey(_ context.Context, req *spb.SurveyRequest) (*spb.SurveyResponse, error) {
+	if req.AcceptLoss {
+		return &spb.SurveyResponse{Obstacles: s.obstacles}, nil
+	}
 	resp := &spb.SurveyResponse{
 		Product: "etcd", Version: "3.6.1", Members: 3, LookupMs: s.lookupMs, Obstacles: s.obstacles, Uncounted: s.uncounted, Streams: s.streams[min(len(s.windows), len(s.streams)-1)],
 	}
@@ -345,7 +347,8 @@ func TestAcceptLoss(t *testing.T) {
 					t.Errorf("got %d surveys, %d proofs and %v", len(f.windows), f.proofs, f.requests)
 				}
 			}},
-		"not lost": {set: func(f *fake) { f.opts.AcceptLoss, f.opts.DryRun = true, true }, want: Refused, says: []string{"can still follow"}},
-		"no copy":  {set: func(f *fake) { f.opts.AcceptLoss, f.trouble, f.revision = true, "gone", 0 }, want: Refused, says: []string{"no whole copy"}},
+		"the server would refuse": {set: func(f *fake) {
+			f.opts.AcceptLoss, f.opts.DryRun, f.trouble, f.obstacles = true, true, "fenced", []string{"Another store owns the data."}
+		}, want: Refused, says: []string{"Another store owns the data."}},
 	})
 }

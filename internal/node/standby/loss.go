@@ -14,10 +14,7 @@ import (
 // acceptLoss makes the store the owner of its last whole copy (ST8). The caller holds s.cutting.
 func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.CutoverResponse, error) {
 	record := ix.Standby()
-	if wholeRevision(ix) == 0 {
-		return nil, refused(errors.New("the standby has no whole copy. Restore a backup of the source instead"))
-	}
-	if err := s.checkLost(ctx, record); err != nil {
+	if err := s.mayAcceptLoss(ctx, ix); err != nil {
 		return nil, refused(err)
 	}
 	seen := s.highestSeen(ctx)
@@ -36,6 +33,14 @@ func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.Cu
 	now := s.store.Index()
 	s.opts.Logger.Warn("this store has taken over without its source", "copied_revision", wholeRevision(ix), "revision", now.Compact)
 	return &standbypb.CutoverResponse{Revision: now.Compact, Leases: int64(len(now.Metadata().Leases))}, nil
+}
+
+// mayAcceptLoss returns why acceptLoss is refused, or nil. It changes nothing.
+func (s *Standby) mayAcceptLoss(ctx context.Context, ix *mvcc.Index) error {
+	if wholeRevision(ix) == 0 {
+		return errors.New("the standby has no whole copy. Restore a backup of the source instead")
+	}
+	return s.checkLost(ctx, ix.Standby())
 }
 
 // checkLost returns an error if the source is still the better store, or if a third store is.

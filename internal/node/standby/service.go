@@ -82,9 +82,16 @@ func (s service) admit(ctx context.Context, needsSource bool) (*mvcc.Index, erro
 }
 
 func (s service) Survey(ctx context.Context, r *standbypb.SurveyRequest) (*standbypb.SurveyResponse, error) {
-	ix, err := s.admit(ctx, true)
+	ix, err := s.admit(ctx, !r.AcceptLoss)
 	if err != nil {
 		return nil, err
+	}
+	if r.AcceptLoss {
+		resp := new(standbypb.SurveyResponse)
+		if err := s.mayAcceptLoss(ctx, ix); err != nil {
+			resp.Obstacles = []string{"The standby must not go on without its source: " + plain(err).Error() + "."}
+		}
+		return resp, nil
 	}
 	return s.survey(ctx, ix, time.Duration(min(r.WindowMs, maxWindow.Milliseconds()))*time.Millisecond)
 }

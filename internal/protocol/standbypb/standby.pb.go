@@ -257,7 +257,9 @@ func (x *StateResponse) GetId() uint32 {
 type SurveyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// window_ms is how far back the writes are listed, up to 30 seconds.
-	WindowMs      int64 `protobuf:"varint,1,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	WindowMs int64 `protobuf:"varint,1,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	// accept_loss asks only for the obstacles of a cutover with accept_loss.
+	AcceptLoss    bool `protobuf:"varint,2,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -297,6 +299,13 @@ func (x *SurveyRequest) GetWindowMs() int64 {
 		return x.WindowMs
 	}
 	return 0
+}
+
+func (x *SurveyRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
 }
 
 type SurveyResponse struct {
@@ -797,9 +806,11 @@ const file_standby_proto_rawDesc = "" +
 	"\tuptime_ms\x18\n" +
 	" \x01(\x03R\buptimeMs\x12\x18\n" +
 	"\arelaxed\x18\v \x01(\bR\arelaxed\x12\x0e\n" +
-	"\x02id\x18\f \x01(\rR\x02id\",\n" +
+	"\x02id\x18\f \x01(\rR\x02id\"M\n" +
 	"\rSurveyRequest\x12\x1b\n" +
-	"\twindow_ms\x18\x01 \x01(\x03R\bwindowMs\"\x94\x02\n" +
+	"\twindow_ms\x18\x01 \x01(\x03R\bwindowMs\x12\x1f\n" +
+	"\vaccept_loss\x18\x02 \x01(\bR\n" +
+	"acceptLoss\"\x94\x02\n" +
 	"\x0eSurveyResponse\x12\x1c\n" +
 	"\tobstacles\x18\x01 \x03(\tR\tobstacles\x12\x18\n" +
 	"\aproduct\x18\x02 \x01(\tR\aproduct\x12\x18\n" +
