@@ -44,7 +44,7 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 		turn, stop := s.whileInCharge(ctx)
 		err := s.follow(turn, l)
 		if errors.Is(err, errBehind) {
-			if err = s.copySnapshot(turn, l); err == nil {
+			if err = s.copyInTime(turn, l); err == nil {
 				failed = 0
 			} else if turn.Err() == nil {
 				failed++
@@ -59,6 +59,20 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 		}
 		stop()
 	}
+}
+
+// copyInTime copies a snapshot, and fails if a watch could not go on from there. The next copy writes only what has changed meanwhile,
+// and so is faster.
+func (s *Standby) copyInTime(ctx context.Context, l *link) error {
+	began := time.Now()
+	if err := s.copySnapshot(ctx, l); err != nil {
+		return err
+	}
+	if compacted, _ := isCompacted(ctx, l.conn, s.store.Index().Rev); compacted { // follow meets any other error too
+		return fmt.Errorf("the source has compacted beyond its snapshot during the %v that the copy took. If that goes on, let it keep more history, "+
+			"as with kube-apiserver's --etcd-compaction-interval", time.Since(began).Round(time.Second))
+	}
+	return nil
 }
 
 // whileInCharge returns a context that ends when this server is no longer in charge.
