@@ -163,6 +163,11 @@ func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) []con
 			Name: condition.OldSource, Text: "another cluster than the old source answers at " + slices.Min(others) + ", and this store does not copy it",
 			Remedy: "Remove --standby-of, which has no effect after a cutover. Only an empty store can copy another source",
 		}}
+	case s.source.unusable != nil:
+		return []condition.Condition{{
+			Name: condition.OldSource, Text: "the server cannot look for the old source: " + s.source.unusable.Error(),
+			Remedy: "Make sure that the old source is stopped, and then remove --standby-of and its certificate flags",
+		}}
 	case record.Unfenced:
 		return []condition.Condition{{
 			Name: condition.OldSource, Text: "the old source is not fenced, so it would take writes if it came back where this store cannot reach it",

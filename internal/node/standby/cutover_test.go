@@ -189,6 +189,7 @@ func TestCutover(t *testing.T) {
 			standby.cutover()
 			standby.stop()
 			standby.start(standbyOf(source), "--standby-of=https://127.0.0.1:1", "--standby-cacert=/gone").put("k", "its files may go")
+			standby.awaitCondition(condition.OldSource, "cannot look for the old source")
 			standby.stop()
 			standby.start(standbyOf(source)).awaitCondition(condition.OldSource, "still answers")
 			source.setFence(pb.AlarmRequest_DEACTIVATE, standby.record().Fence())

@@ -151,20 +151,27 @@ func (s *Standby) Run(ctx context.Context) error {
 	if err := s.refuseData(ix); err != nil {
 		return err
 	}
-	if err := s.source.unusable; err != nil && ix.Standby().Phase != mvcc.Owner {
-		return fmt.Errorf("--standby-of: %w", err)
-	}
-	active, stop := s.untilOwned(ctx)
-	defer stop()
-	var g errgroup.Group
-	for _, task := range []func(context.Context){s.watchSource, s.copyWhileInCharge, s.undoAttempts} {
-		g.Go(contain.Task(ctx, func() error { task(active); return nil }))
-	}
-	if err := g.Wait(); err != nil {
-		return err
+	if ix.Standby().Phase != mvcc.Owner {
+		if err := s.standBy(ctx); err != nil {
+			return err
+		}
 	}
 	s.fenceLostSource(ctx)
 	return nil
+}
+
+// standBy runs the tasks of a standby until it is the owner.
+func (s *Standby) standBy(ctx context.Context) error {
+	if err := s.source.unusable; err != nil {
+		return fmt.Errorf("--standby-of: %w", err)
+	}
+	ctx, stop := s.untilOwned(ctx)
+	defer stop()
+	var g errgroup.Group
+	for _, task := range []func(context.Context){s.watchSource, s.copyWhileInCharge, s.undoAttempts} {
+		g.Go(contain.Task(ctx, func() error { task(ctx); return nil }))
+	}
+	return g.Wait()
 }
 
 // Close closes the connections to the source. Run must have returned.
