@@ -76,14 +76,19 @@ peers: tools $(BIN)/etcd $(BIN)/etcdctl $(BIN)/etcdutl $(BIN)/kine $(BIN)/versit
 .PHONY: old-tools
 old-tools: tools $(BIN)/etcd36/etcdctl $(BIN)/etcd35/etcdctl $(BIN)/distribution/etcdctl ## Build older versions of etcdctl and etcdutl.
 
+.PHONY: old-etcd
+old-etcd: tools $(foreach v,etcd35 etcd36,$(BIN)/$(v)/etcd $(BIN)/$(v)/etcdutl) ## Build the servers of etcd 3.5 and 3.6, and their etcdutl.
+
 $(BIN)/etcd: test/peers/etcd/go.mod
 	cd test/peers/etcd && $(GO) build -o $@ go.etcd.io/etcd/server/v3
 $(BIN)/etcdctl: test/peers/etcd/go.mod
 	cd test/peers/etcd && $(GO) build -o $@ go.etcd.io/etcd/etcdctl/v3
 $(BIN)/etcdutl: test/peers/etcd/go.mod
 	cd test/peers/etcd && $(GO) build -o $@ go.etcd.io/etcd/etcdutl/v3
-# Older versions of etcdctl. The rule also builds the matching etcdutl.
-$(BIN)/etcd3%/etcdctl: test/peers/etcd3%/go.mod
+# Older versions of etcd and its tools.
+$(BIN)/etcd3%/etcd: test/peers/etcd3%/go.mod
+	cd $(<D) && $(GO) build -o $@ go.etcd.io/etcd/server/v3
+$(BIN)/etcd3%/etcdctl $(BIN)/etcd3%/etcdutl: test/peers/etcd3%/go.mod
 	mkdir -p $(@D)
 	cd $(<D) && $(GO) build -o $(@D)/ go.etcd.io/etcd/etcdutl/v3 go.etcd.io/etcd/etcdctl/v3
 $(BIN)/distribution/etcdctl: test/tools/unpack
