@@ -12,9 +12,9 @@
 //
 // The binary's size and anonymous memory are reported, and have no floor.
 //
-// There are thirteen tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
+// There are fourteen tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
 // the cost of durable writes, startup with an empty store, objects of real size, continuous backup, a host, the wear of flash,
-// and clusters and Postgres across a network.
+// clusters and Postgres across a network, and the move of a running store.
 // Each has its own servers, loads and floors. Continuous backup and the host have pages of their own. The table "flash" needs root.
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
@@ -24,6 +24,7 @@
 //	bench -root ../.. -all                               also the other loads and servers, which takes hours
 //	bench -root ../.. -table postgres                    one complete table
 //	bench -root ../.. -table raft -only failover -rounds 1
+//	bench -root ../.. -only move-2gb -rounds 1           a standby copies 2 GB, and takes over
 //	bench -root ../.. -only envtest -rounds 1            20 envtest control planes on each server
 //	bench -root ../.. -keelson /tmp/other -only list     with another build of keelson
 //	bench -root ../.. -table sqlite -only create-100,get-100 -keelson /tmp/new -against /tmp/old   two builds, in turns

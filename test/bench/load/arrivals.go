@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"sync"
@@ -18,12 +19,12 @@ const arrivalRate = 300
 // makes kine open connections until Postgres refuses them.
 const maxInFlight = 100
 
-// arrivals returns the times of a Poisson process, up to the first one after length. Every call returns the same times.
-func arrivals(length time.Duration) []time.Duration {
+// arrivals returns the times of a Poisson process, up to the first one after the measurement. Every call returns the same times.
+func (p plan) arrivals() []time.Duration {
 	rng := rand.New(rand.NewPCG(1, 1))
 	var times []time.Duration
-	for at := time.Duration(0); at <= length; {
-		at += time.Duration(rng.ExpFloat64() / arrivalRate * float64(time.Second))
+	for at := time.Duration(0); at <= p.warm+p.measure; {
+		at += time.Duration(rng.ExpFloat64() / float64(cmp.Or(p.rate, arrivalRate)) * float64(time.Second))
 		times = append(times, at)
 	}
 	return times
@@ -32,7 +33,7 @@ func arrivals(length time.Duration) []time.Duration {
 // driveOpen is like drive, but starts each operation at a planned time, whether or not earlier ones have ended. Latency counts from the
 // planned time, so a stall shows in every operation that it holds up. The operations are numbered like those of a single client.
 func (r *Run) driveOpen(ctx context.Context, n *node, p plan, op operation) (*outcome, error) {
-	times := arrivals(p.warm + p.measure)
+	times := p.arrivals()
 	out := &outcome{done: len(times), least: len(times), elapsed: p.measure}
 	var mu sync.Mutex // guards out
 	rng := rand.New(rand.NewPCG(2, 2))

@@ -18,6 +18,7 @@ type plan struct {
 	warm    time.Duration // operations that end during the warm-up are not counted
 	measure time.Duration
 	ops     int // per client
+	rate    int // requests a second, only for driveOpen; 0: arrivalRate
 }
 
 // worker is one client. It starts its next operation as soon as the previous one has ended.

@@ -18,14 +18,14 @@ func TestWriteFasterThanRoundTripFails(t *testing.T) {
 }
 
 func TestArrivalRate(t *testing.T) {
-	if got := len(arrivals(100*time.Second)) / 100; got < 295 || got > 305 {
+	if got := len(plan{measure: 100 * time.Second}.arrivals()) / 100; got < 295 || got > 305 {
 		t.Errorf("%d arrivals a second, want 300", got)
 	}
 }
 
 func TestArrivalsContinueDuringStall(t *testing.T) {
 	p := plan{measure: 50 * time.Millisecond}
-	times := arrivals(p.measure)
+	times := p.arrivals()
 	lastStarted := make(chan struct{})
 	out, err := new(Run).driveOpen(t.Context(), &node{shared: []conn{{}}}, p, func(_ context.Context, w *worker) error {
 		if w.done == len(times)-1 {

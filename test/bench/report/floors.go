@@ -57,6 +57,13 @@ func sqliteFloors() []Floor {
 	return floors
 }
 
+func moveFloors() []Floor {
+	return []Floor{
+		{Measure: "move.pause", Of: server.KeelsonFromEtcd, Factor: 1},
+		{Measure: "move.pause", Of: server.KeelsonToPostgres, Factor: 1},
+	}
+}
+
 func diskFloors() []Floor {
 	floors := []Floor{
 		{Measure: "create-100.rate", Against: server.Before, Factor: 1.1},

@@ -138,7 +138,7 @@ func TestFloorsNameMeasuresAndServers(t *testing.T) {
 				t.Errorf("%s: floor %+v names no measure, no server or no factor", table.Name, f)
 			}
 		}
-		if !names[table.Ours] || !names[table.Reference] {
+		if !names[table.Ours] || table.Reference != "" && !names[table.Reference] {
 			t.Errorf("%s has no %s or no %s", table.Name, table.Ours, table.Reference)
 		}
 	}
@@ -215,6 +215,20 @@ func TestFlashMarkdown(t *testing.T) {
 		"kube-apiserver | — | runs | — | exited | — | ✗ runs |\n",
 		"kube-scheduler | — | exited | — | runs | — | ✓ runs |\n",
 	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
+		}
+	}
+}
+
+func TestTableWithoutReferenceHasNoRatio(t *testing.T) {
+	tables := Tables("bin", "self")
+	table := tables[slices.IndexFunc(tables, func(t Table) bool { return t.Name == Move })]
+	r := New(table)
+	r.Add(table.Loads[0], server.KeelsonFromEtcd, load.Figures{"move.pause": 0.05})
+	r.Add(table.Loads[0], server.KeelsonToPostgres, load.Figures{"move.pause": 2})
+	got := r.Excerpt()
+	for _, want := range []string{"| | etcd 3.7.4 to Keelson | Keelson to Postgres |\n|---|---:|---:|\n", " longest create | 50.0 ms | 2.00 s |\n"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
 		}

@@ -71,7 +71,10 @@ func (r *Results) head(servers []server.Spec) (titles, rule string) {
 
 // divisors returns the servers that have a ratio column: the reference, and a second build of Keelson if there is one.
 func (r *Results) divisors() []string {
-	names := []string{r.Table.Reference}
+	var names []string
+	if r.Table.Reference != "" {
+		names = append(names, r.Table.Reference)
+	}
 	if r.Table.Reference != server.Other && slices.ContainsFunc(r.Table.Servers, func(s server.Spec) bool { return s.Name == server.Other }) {
 		names = append(names, server.Other)
 	}

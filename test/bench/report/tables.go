@@ -22,6 +22,7 @@ const (
 	Host     = "host"
 	Flash    = "flash"
 	Millions = "millions"
+	Move     = "move"
 
 	FarRaft     = "far-raft"
 	FarPostgres = "far-postgres"
@@ -44,6 +45,7 @@ type Table struct {
 	// Floors are Keelson's targets.
 	Floors []Floor
 	// Ours and Reference name the two servers of the ratio column, which shows Ours divided by Reference.
+	// A table without a Reference has no such column.
 	Ours, Reference string
 	// Note is appended to the text below the table. It must start with a space.
 	Note string
@@ -215,6 +217,18 @@ func Tables(bin, self string) []Table {
 		},
 		farRaftTable(bin),
 		farPostgresTable(bin),
+		{
+			Name: Move, Marker: "bench-move", Servers: server.MoveSpecs(bin), Loads: load.Move(), Floors: moveFloors(),
+			Ours: server.KeelsonFromEtcd,
+			Note: " Each cluster has three members, and Postgres has two servers. The store is filled with values of 10 kB.",
+			Excerpt: Excerpt{
+				Servers: []string{server.KeelsonFromEtcd, server.KeelsonToPostgres},
+				Measures: []string{
+					"move.copy", "move.proof", "move.peak", "move.create-direct", "move.create-passed", "move.get-direct", "move.get-passed",
+					"move.lag", "move.lag-p99", "move.pause", "move.fenced", "move.no-pause",
+				},
+			},
+		},
 		{
 			Name: Millions, Marker: "bench-millions", Servers: server.LargeSpecs(bin), Loads: load.Millions(), Floors: millionsFloors(), OnRequest: true,
 			Ours: server.Keelson, Reference: server.Etcd,

@@ -34,6 +34,9 @@ const (
 
 	KeelsonBackup  = "keelson-backup"
 	KeelsonRelaxed = "keelson-relaxed"
+
+	KeelsonFromEtcd   = "keelson-from-etcd"
+	KeelsonToPostgres = "keelson-to-postgres"
 )
 
 // released is the Git commit of Keelson's released version. RELEASED in test/programs.mk must list it, so that make builds it.
@@ -61,6 +64,8 @@ type Spec struct {
 	Backup bool
 	// Relaxed means that the load "flash" starts the server with --sync=relaxed.
 	Relaxed bool
+	// Source is the server whose store the loads of the table "move" move to this one.
+	Source *Spec
 	// RoundTrip is the network's latency between the processes, and to Postgres. 0: no proxies are used.
 	RoundTrip time.Duration
 	// SyncDelay is added to each fsync and fdatasync.
@@ -117,9 +122,11 @@ func etcdArgs(p ports, o Options) []string {
 	return server.Args()
 }
 
+const largeQuota = "--quota-backend-bytes=17179869184"
+
 // LargeSpecs lists the servers that are measured with several gigabytes of data. It raises their quota, because the default is too small.
 func LargeSpecs(bin string) []Spec {
-	args := func(p ports, o Options) []string { return append(etcdArgs(p, o), "--quota-backend-bytes=17179869184") }
+	args := func(p ports, o Options) []string { return append(etcdArgs(p, o), largeQuota) }
 	return withReleased(Before, []Spec{
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: args},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: args},
