@@ -36,10 +36,11 @@ test-race-engine: postgres ## Test the packages with concurrency that start no w
 	$(GO) test -race $(TEST_FLAGS) -run '^TestContractDatabase$$' -skip '$(SEQUENTIAL)' ./drivers/postgres # -short leaves it out
 
 # These tests under test/ need programs that nothing else needs. Each group has a target of its own.
-OLD_TOOLS  := ^TestOldTools$$
-MARIADB    := ^TestMariaDB
-JAVASCRIPT := ^TestEtcd3$$
-BROWSER    := ^TestBrowser
+OLD_TOOLS   := ^TestOldTools$$
+OLD_SOURCES := ^TestOldSource
+MARIADB     := ^TestMariaDB
+JAVASCRIPT  := ^TestEtcd3$$
+BROWSER     := ^TestBrowser
 
 # The tests of keelson host have targets of their own too.
 HOSTED := ^TestHosted
@@ -48,12 +49,19 @@ HOSTED := ^TestHosted
 ELSEWHERE := /test/(architecture|conditions|hosted|sim)$$
 
 test-conformance: build peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
-	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|^TestCorpus$$' $$($(GO) list ./test/... | grep -vE '$(ELSEWHERE)')
+	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(OLD_SOURCES)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|^TestCorpus$$' $$($(GO) list ./test/... | grep -vE '$(ELSEWHERE)')
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
 	cd cmd/keelson-kube && $(GO) test $(TEST_FLAGS) ./...
 
 test-old-tools: build peers old-tools ## Follow the operator's guide with etcdctl 3.4, 3.5 and 3.6.
 	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_TOOLS)' ./test/conformance/guide
+
+# The releases that have no --standby-of.
+BEFORE_STANDBY := 20a2900 26e47f8 f08451f0 d69cb284
+
+# -parallel: the cases wait more than they compute.
+test-old-sources: build old-etcd released ## Run a standby of etcd 3.5 and 3.6, and cut over. A released Keelson as the source must refuse the cutover.
+	$(GO) test $(TEST_FLAGS) -v -parallel 6 -run '$(OLD_SOURCES)' ./test/conformance/standby -released '$(filter $(BEFORE_STANDBY),$(RELEASED))'
 
 test-mariadb: build peers mariadb ## Migrate from and to kine on MariaDB.
 	$(GO) test $(TEST_FLAGS) -v -run '$(MARIADB)' ./test/conformance/migrate
