@@ -27,7 +27,7 @@ func TestPastOfStandby(t *testing.T) {
 		return s.Ready(t), s.Stop
 	}
 	backedUp := []string{"--backup-dir=" + place, "--backup-continuous=10ms"}
-	standby, stop := start(member, append(backedUp, following)...)
+	_, stop := start(member, append(backedUp, following)...)
 	runLine(t, 0, "", "put b 1 --endpoints=%s", member.Clients[0])
 	nt.AwaitBackup(t, place, 3)
 
@@ -49,7 +49,7 @@ func TestPastOfStandby(t *testing.T) {
 		runLine(t, 0, "", "put a %d --endpoints=%s", i+2, source)
 	}
 	nt.Must[*pb.CompactionResponse](t)(pb.NewKVClient(nt.PlainConn(t, strings.TrimPrefix(source, "http://"))).Compact(t.Context(), &pb.CompactionRequest{Revision: 6}))
-	standby, stop = start(member, backedUp...)
+	standby, stop := start(member, backedUp...)
 	record := standby.Data.Index().Standby()
 	copying := record
 	copying.Phase, copying.Whole = mvcc.Copying, 3
