@@ -9,11 +9,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/internal/testing/sweep"
+	"github.com/keelson-io/keelson/test/await"
 )
 
 func TestInitWithPackage(t *testing.T) {
@@ -198,15 +198,13 @@ func TestInitFromTakesOverBackup(t *testing.T) {
 	old, m := inDir(t, "old"), inDir(t, "new")
 	old.init(flags...).want(t, 0)
 	stop := old.serve()
-	for !strings.Contains(old.client("status"), "kept, to ") {
-		time.Sleep(100 * time.Millisecond)
-	}
+	await.Until(t, "the backup", func() bool { return strings.Contains(old.client("status"), "kept, to ") })
 	refusal := make(chan output, 1)
 	go func() { refusal <- m.init(flags...) }()
-	for len(refusal) == 0 {
+	await.Until(t, "the end of init", func() bool {
 		old.client("put", "later", "write")
-		time.Sleep(200 * time.Millisecond)
-	}
+		return len(refusal) > 0
+	})
 	(<-refusal).want(t, 1, "still writes")
 	seen := revision(old)
 	stop()

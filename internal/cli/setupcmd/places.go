@@ -82,6 +82,8 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 		remedy := "check the backup with keelson status on a member"
 		if p.witness { // init leaves a file there, but somebody may have added the witness later
 			remedy = "create any file in that directory on a member"
+		} else if s.opts.Datastore != "" { // the store outlasts all its servers, and their backup
+			remedy += ". If the old backup is lost with all servers, create any file in that directory"
 		}
 		return fmt.Errorf("%v is empty on this machine, so it may be a bare mount point. %s. If it is mounted, %s", p, mount, remedy)
 	}
