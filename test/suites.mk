@@ -156,12 +156,17 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(TEST_FLAGS) -p 1 ./store ./upstream
 
 test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a Kubernetes control plane with kill -9: one server, two on Postgres, three with Raft. Also tests kubeadm joins, migration from and to kine, two clusters on one server, continuous backup, and envtest. Ten minutes.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)|$(TWO_MACHINES)' ./cluster ./envtest
+	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)|$(TWO_MACHINES)|$(MOVE)' ./cluster ./envtest
 
 TWO_MACHINES := ^TestPair$$
 
 test-pair-kube: build $(BIN)/kube-apiserver $(BIN)/versitygw ## Kill, stop and cut off the members of a pair under two kube-apiservers, with the witness in a directory and on an S3 server. It logs pauses and failed requests. PAIR="-hold 1m" makes each fault last a minute.
 	cd test/kube && $(GO) test $(TEST_FLAGS) -v -parallel 2 -run '$(TWO_MACHINES)' ./cluster $(PAIR)
+
+MOVE := ^TestMove$$
+
+test-move-kube: build $(BIN)/etcd kube-components postgres $(BIN)/pg ## Move a control plane under load from three members of etcd to three of Keelson, and from there to Postgres. It logs the longest wait of a request.
+	cd test/kube && $(GO) test $(TEST_FLAGS) -v -run '$(MOVE)' ./cluster
 
 FLASH := ^TestFlash$$
 

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -39,6 +40,8 @@ type cable struct {
 	from, to string
 	// cut holds back all bytes, and closes nothing: neither end learns of it.
 	cut atomic.Bool
+	// detour replaces to for new connections, if it is set.
+	detour atomic.Pointer[string]
 }
 
 func newCable(t *testing.T, to string) *cable { return &cable{from: ports.Address(t), to: to} }
@@ -55,7 +58,7 @@ func (c *cable) listen(ctx context.Context) (io.Closer, error) {
 			if err != nil {
 				return
 			}
-			server, err := net.Dial("tcp", c.to)
+			server, err := net.Dial("tcp", *cmp.Or(c.detour.Load(), &c.to))
 			if err != nil {
 				client.Close()
 				continue

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -18,11 +19,14 @@ type probe struct {
 	name    string
 	every   time.Duration
 	request func(context.Context) error
+	// timeout limits each request. The default is requestTimeout.
+	timeout time.Duration
 
 	mu           sync.Mutex
 	sent, failed int
 	successes    int           // since mark
 	streak       int           // those of them since the last failure
+	slowest      time.Duration // the longest request that has ended since mark
 	pause        time.Duration // the longest time without a success
 	failedUntil  time.Duration // from the start of run to the last failure
 	last         error
@@ -49,11 +53,13 @@ func (p *probe) run(ctx context.Context) {
 	began := time.Now()
 	succeeded := began
 	for wait.Sleep(ctx, p.every) {
-		tryCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		tryCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cmp.Or(p.timeout, requestTimeout))
+		sent := time.Now()
 		err := p.request(tryCtx)
 		cancel()
 		p.mu.Lock()
 		p.sent++
+		p.slowest = max(p.slowest, time.Since(sent))
 		p.pause = max(p.pause, time.Since(succeeded))
 		if err == nil {
 			p.successes++
@@ -69,11 +75,11 @@ func (p *probe) run(ctx context.Context) {
 	}
 }
 
-// mark makes alive and steady ignore the answers so far.
+// mark makes alive, steady and longestWait ignore the answers so far.
 func (p *probe) mark() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.successes, p.streak = 0, 0
+	p.successes, p.streak, p.slowest = 0, 0, 0
 }
 
 // alive reports whether a request has succeeded that began after mark. The first success may have begun before.
@@ -89,6 +95,29 @@ func (p *probe) steady() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.streak >= enough
+}
+
+// ended returns the number of requests that have ended.
+func (p *probe) ended() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.sent
+}
+
+func (p *probe) longestWait() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.slowest
+}
+
+// err returns an error if any request has failed.
+func (p *probe) err() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.last != nil {
+		return fmt.Errorf("%s: %d of %d requests failed, the last with: %w", p.name, p.failed, p.sent, p.last)
+	}
+	return nil
 }
 
 func (p *probe) String() string {
