@@ -183,6 +183,18 @@ func TestCutover(t *testing.T) {
 				t.Error("the owner has lifted its fence")
 			}
 		},
+		"a call that ends is no loss of the source": func(t *testing.T) {
+			_, standby := pair(t)
+			for patience := time.Duration(0); patience < 10*time.Millisecond; patience += 100 * time.Microsecond {
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				_, err := standby.Cutover(ctx, &standbypb.CutoverRequest{AcceptLoss: true})
+				cancel()
+				time.Sleep(10 * time.Millisecond) // the server may go on after the client has left
+				if record := standby.record(); record.Phase != mvcc.Following {
+					t.Fatalf("after %v the call returns %v, and the record is %+v", patience, err, record)
+				}
+			}
+		},
 		"the old source": func(t *testing.T) {
 			source, standby := pair(t)
 			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "the source answers")

@@ -55,6 +55,8 @@ func (s *Standby) checkLost(ctx context.Context, record mvcc.Standby) error {
 		err = refuseAlarms(ctx, l.conn, record)
 	}
 	switch {
+	case ctx.Err() != nil: // the source has had no time to answer
+		return ctx.Err()
 	case errors.Is(err, errOtherOwner):
 		return fmt.Errorf("%w. %s", err, remedyOf(err))
 	case errors.Is(err, errAuth), errors.Is(err, errRelaxed):
