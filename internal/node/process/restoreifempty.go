@@ -20,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/past/source"
 	"github.com/keelson-io/keelson/internal/rules/start"
 	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file has the backup's side of --restore-if-empty. Package start decides when to restore. After the restore the destination is
@@ -245,7 +246,7 @@ func (r *restoreIfEmpty) restore(ctx context.Context, waiting *waitReporter) err
 	began := time.Now()
 	logged := began
 	request := restore.Request{
-		From: from, Seen: reached, RefuseFenced: true,
+		From: from, Seen: reached, Admit: refuseMoved,
 		Opened: func(s *source.State) {
 			r.logger.Warn("restoring the backup", "store", s.Store.String(), "timeline", s.Timeline, "moment", s.At.String())
 			waiting.report("restoring the backup")
@@ -281,4 +282,18 @@ func (r *restoreIfEmpty) restore(ctx context.Context, waiting *waitReporter) err
 			"keys", restored.Keys, "leases", restored.Leases, "alarms_left_out", restored.Alarms, "revision", restored.Revision, "took", time.Since(began).String())
 	}
 	return err
+}
+
+// refuseMoved refuses a backup whose data another store may own. A restore drops both a fence and the record of a standby.
+func refuseMoved(ix *mvcc.Index) error {
+	switch {
+	case ix.Fenced():
+		return errors.New("the backup ends with the fence of a cutover, so another store may own these data now. " +
+			"If one does, keep this server stopped. Otherwise restore the backup with keelson restore")
+	case ix.Standby().Active():
+		return errors.New("the backup is of a standby before its cutover, so its source may still own the data. " +
+			"To copy the source again, give the server another destination for its backup. " +
+			"If the source is lost for good, remove --standby-of, and restore the backup with keelson restore")
+	}
+	return nil
 }

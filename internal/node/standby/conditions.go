@@ -57,6 +57,8 @@ func (s *Standby) Check(ctx context.Context) []condition.Condition {
 		}}
 	case s.source == nil:
 		return nil
+	case record.Phase == mvcc.Owner && ix.Fenced():
+		return nil // the store has been moved again, and its own fence has the condition
 	case record.Phase == mvcc.Owner:
 		return s.checkOldSource(ctx, record)
 	}

@@ -139,6 +139,41 @@ func TestCutover(t *testing.T) {
 				t.Errorf("the start returns %v", err)
 			}
 		},
+		"a standby does not restore itself": func(t *testing.T) {
+			place := t.TempDir()
+			source, standby := pair(t, nodetest.RestoreIfEmptyFlags(place)...)
+			nodetest.AwaitBackup(t, place, 3)
+			standby.stop()
+			standby.members.Dir[0] = t.TempDir()
+			standby.begin(append(nodetest.RestoreIfEmptyFlags(place), standbyOf(source))...)
+			if err := standby.running.Opened(t); err == nil || !strings.Contains(err.Error(), "a standby before its cutover") {
+				t.Errorf("the start returns %v", err)
+			}
+		},
+		"back to the address of a lost source": func(t *testing.T) {
+			old, owner := pair(t)
+			old.stop()
+			owner.acceptLoss()
+			old.members.Dir[0] = t.TempDir()
+			old.start(standbyOf(owner)).awaitEqual(owner)
+			time.Sleep(time.Minute)
+			old.cutover()
+			time.Sleep(time.Minute)
+			old.put("k", "v")
+		},
+		"a source goes on without a corrupt member": func(t *testing.T) {
+			members := nodetest.NewMembers(t, 3)
+			nodes, _ := members.Start(t)
+			standby := newServer(t).start("--standby-of=" + strings.Join(members.Clients, ","))
+			standby.put("k", "before")
+			(&server{t: t}).connect(nodes[1]).setFence(pb.AlarmRequest_ACTIVATE, nodes[0].Store().MemberID())
+			for range 15 {
+				time.Sleep(time.Second)
+				standby.put("k", "after")
+			}
+			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "the source answers")
+			standby.wantRefusal(&standbypb.CutoverRequest{}, "the alarm CORRUPT")
+		},
 		"an owner does not fence itself": func(t *testing.T) {
 			// The same name and peer URL give the same cluster ID.
 			source, standby := newServer(t), newServer(t)

@@ -101,11 +101,15 @@ func describe(ctx context.Context, conn *etcdclient.Conn) (Description, error) {
 		return d, err
 	case state.Relaxed:
 		return d, errRelaxed
-	case state.Phase != standbypb.Phase_PHASE_NONE && state.Phase != standbypb.Phase_PHASE_OWNER:
+	case isStandby(state):
 		return d, errChain
 	}
 	d.Product = productKeelson
 	return d, nil
+}
+
+func isStandby(state *standbypb.StateResponse) bool {
+	return state.Phase != standbypb.Phase_PHASE_NONE && state.Phase != standbypb.Phase_PHASE_OWNER
 }
 
 // hasService calls a method that does not exist. gRPC's answer says whether the service does.

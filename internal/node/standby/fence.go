@@ -64,6 +64,17 @@ func refuseAlarms(ctx context.Context, conn *etcdclient.Conn, record mvcc.Standb
 	return cmp.Or(err, a.foreign(record))
 }
 
+// unlessWritable returns why, unless that is errCorrupt and the member takes writes. Keelson goes on without a member that has the alarm.
+func unlessWritable(ctx context.Context, conn *etcdclient.Conn, why error) error {
+	if !errors.Is(why, errCorrupt) {
+		return why
+	}
+	if writable, err := takesWrites(ctx, conn); writable || err != nil {
+		return err
+	}
+	return why
+}
+
 // takesWrites sends a write that changes nothing. A listed alarm proves less: etcd 3.5 forgets it when NOSPACE is disarmed.
 func takesWrites(ctx context.Context, conn *etcdclient.Conn) (bool, error) {
 	never := &pb.Compare{Key: probeKey, Target: pb.Compare_VERSION, Result: pb.Compare_LESS, TargetUnion: &pb.Compare_Version{Version: 0}}
@@ -155,7 +166,8 @@ func (s *Standby) liftAt(ctx context.Context, e endpoint, record mvcc.Standby) e
 func (s *Standby) fenceLostSource(ctx context.Context) {
 	for record := s.record(); record.Unfenced && ctx.Err() == nil; record = s.record() {
 		for _, e := range s.source.endpoints {
-			if s.fenceAt(ctx, e, record) == nil && s.opts.InCharge() {
+			// A store that is fenced itself has been moved again, perhaps back to the old address.
+			if !s.store.Index().Fenced() && s.fenceAt(ctx, e, record) == nil && s.opts.InCharge() {
 				fenced := record
 				fenced.Unfenced = false
 				if s.swap(ctx, record, fenced) == nil {
@@ -192,7 +204,9 @@ func (e endpoint) isSourceOf(ctx context.Context, record mvcc.Standby) error {
 		return otherCluster(found, record.Source)
 	}
 	switch state, err := standbypb.NewStandbyClient(e.conn).State(ctx, &standbypb.StateRequest{}); {
-	case err == nil && state.Phase != standbypb.Phase_PHASE_NONE && state.Id == record.ID:
+	case err == nil && isStandby(state):
+		return errChain
+	case err == nil && state.Phase == standbypb.Phase_PHASE_OWNER && state.Id == record.ID:
 		return refusal("this store itself answers there")
 	case status.Code(err) != codes.Unimplemented:
 		return authOr(err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"sync"
 
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/storage/headroom"
@@ -43,28 +44,35 @@ func (s *Standby) mayAcceptLoss(ctx context.Context, ix *mvcc.Index) error {
 	return s.checkLost(ctx, ix.Standby())
 }
 
-// checkLost returns an error if the source is still the better store, or if a third store is.
+// checkLost returns an error if the source is still the better store, or if a third store is. One endpoint that says so is enough.
 func (s *Standby) checkLost(ctx context.Context, record mvcc.Standby) error {
 	if s.source == nil {
 		return nil
 	}
-	l, err := s.source.find(ctx, s.source.endpoints, record.Source)
-	if err == nil {
-		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-		defer cancel()
-		err = refuseAlarms(ctx, l.conn, record)
+	verdicts := make([]error, len(s.source.endpoints))
+	var wg sync.WaitGroup
+	for i, e := range s.source.endpoints {
+		wg.Go(func() {
+			if _, verdicts[i] = s.source.greet(ctx, e, record.Source); verdicts[i] != nil {
+				return
+			}
+			ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+			defer cancel()
+			verdicts[i] = unlessWritable(ctx, e.conn, refuseAlarms(ctx, e.conn, record))
+		})
 	}
-	switch {
-	case ctx.Err() != nil: // the source has had no time to answer
-		return ctx.Err()
-	case errors.Is(err, errOtherOwner):
-		return fmt.Errorf("%w. %s", err, remedyOf(err))
-	case errors.Is(err, errAuth), errors.Is(err, errRelaxed):
-		return fmt.Errorf("the source still runs, and cannot be fenced. Stop it first, or fix this: %w", err)
-	case err == nil && record.Diverged == "":
-		return errors.New("the source answers, so no write needs to be lost. Run keelson cutover without --accept-loss")
+	wg.Wait()
+	for _, err := range verdicts {
+		switch {
+		case errors.Is(err, errOtherOwner):
+			return fmt.Errorf("%w. %s", err, remedyOf(err))
+		case errors.Is(err, errAuth), errors.Is(err, errRelaxed):
+			return fmt.Errorf("the source still runs, and cannot be fenced. Stop it first, or fix this: %w", err)
+		case err == nil && record.Diverged == "":
+			return errors.New("the source answers, so no write needs to be lost. Run keelson cutover without --accept-loss")
+		}
 	}
-	return nil
+	return ctx.Err() // the end of the call does not show that the source is lost
 }
 
 // returnToWhole undoes the part of a copy that has been written. It writes the old values as new versions, at revisions that the source

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -18,8 +19,8 @@ import (
 // errWatchAgain has the code Unavailable. etcd's clients then open a new stream, and resume each watch after its last revision.
 var errWatchAgain = status.Error(codes.Unavailable, "keelson: the watch has moved: watch again")
 
-// lastProgress is how long a stream waits for the source's last word after the cutover. A stream without watches gets none.
-const lastProgress = 200 * time.Millisecond
+// After the cutover a stream waits up to lastProgress for the source's last response, and asks for it again at each askAgain.
+const lastProgress, askAgain = time.Second, 50 * time.Millisecond
 
 // allWatches is the watch ID of a response to a progress request.
 const allWatches = -1
@@ -43,6 +44,7 @@ func (s *Standby) passWatch(client grpc.ServerStream, l *link, relabel func(*pb.
 		defer sending.Unlock()
 		return source.Send(r)
 	}
+	var watches atomic.Int64 // those that the client knows to be open
 	clientFailed := make(chan error, 1)
 	go func() {
 		defer contain.Catch(ctx)
@@ -62,12 +64,12 @@ func (s *Standby) passWatch(client grpc.ServerStream, l *link, relabel func(*pb.
 	}()
 	defer context.AfterFunc(s.owned, func() {
 		defer stop()
-		if l.about.earlyProgress {
+		if l.about.earlyProgress || watches.Load() <= 0 { // a stream without watches gets no progress
 			return
 		}
 		time.AfterFunc(lastProgress, stop)
 		progress := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
-		for send(progress) == nil && wait.Sleep(ctx, lastProgress/4) { // etcd drops the request while a watch catches up
+		for send(progress) == nil && wait.Sleep(ctx, askAgain) { // etcd drops the request while a watch catches up
 		}
 	})()
 	for {
@@ -79,6 +81,12 @@ func (s *Standby) passWatch(client grpc.ServerStream, l *link, relabel func(*pb.
 			return errWatchAgain
 		case err != nil:
 			return err
+		}
+		switch {
+		case r.Created && !r.Canceled:
+			watches.Add(1)
+		case r.Canceled && !r.Created && r.CompactRevision == 0: // a client cancels a compacted watch too, and gets a second response
+			watches.Add(-1)
 		}
 		relabel(r.Header)
 		if err := client.SendMsg(r); err != nil {

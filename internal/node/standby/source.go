@@ -223,9 +223,9 @@ func (s *Standby) pollAlarms(ctx context.Context, conn *etcdclient.Conn) error {
 	}
 	ix, err := s.store.Linearizable(ctx) // this server may not have heard of the attempt yet
 	if err != nil {
-		return fmt.Errorf("it is fenced, and the standby cannot read its own state: %w", err)
+		return fmt.Errorf("it has an alarm, and the standby cannot read its own state: %w", err)
 	}
-	return a.foreign(ix.Standby())
+	return unlessWritable(ctx, conn, a.foreign(ix.Standby()))
 }
 
 // replace is called after a check of old has failed, or with nil. It tries the other endpoints first. If none works, it returns old

@@ -91,6 +91,8 @@ func portable(e *drivers.Entry) error {
 		if !mvcc.HoldsLineage(e) && !mvcc.HoldsOwner(e) {
 			*e = idle
 		}
+	case mvcc.KindStandby:
+		e.Kind = mvcc.KindBarrier // an older release may continue the timeline, and must be able to restore it
 	case mvcc.KindAuth:
 		r, err := mvcc.Decode(e)
 		if err != nil {

@@ -25,9 +25,6 @@ import (
 // ErrSource marks the errors of reading the source, as opposed to those of writing the store.
 var ErrSource = errors.New("read the backup")
 
-var errFenced = errors.New("the backup ends with the fence of a cutover, so another store may own these data now. " +
-	"If one does, keep this server stopped. Otherwise restore the backup with keelson restore")
-
 // Request says what to restore.
 type Request struct {
 	From *source.Source
@@ -42,8 +39,6 @@ type Request struct {
 	Replaced []lineage.Point
 	// AsIs restores a snapshot as etcdutl does: it keeps the alarms, and the revision unless Revision is set.
 	AsIs bool
-	// RefuseFenced refuses a state that a standby has fenced. The new store would lack the fence, and take writes beside the owner.
-	RefuseFenced bool
 	// SeveralMembers is set if other members restore the same state separately.
 	SeveralMembers bool
 	// Alone lets a member with --peers serve before the other peers have joined.
@@ -53,6 +48,8 @@ type Request struct {
 
 	// Opened is called with the state. It is called again if other objects can replace a bad or a merged one. Optional.
 	Opened func(*source.State)
+	// Admit is called with the state of a continuous backup, before anything is written. Its error ends the restore. Optional.
+	Admit func(*mvcc.Index) error
 	// Progress is called periodically with the number of rows that a step has done. Optional.
 	Progress func(step string, done, total int64)
 	// Confirm is called when the new store is verified. An error keeps the store from being moved into place. Optional.
@@ -235,8 +232,10 @@ func (r *restoration) count(ctx context.Context, state *source.State) (*mvcc.Ind
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrSource, err)
 	}
-	if r.RefuseFenced && ix.Fenced() {
-		return nil, errFenced
+	if r.Admit != nil {
+		if err := r.Admit(ix); err != nil {
+			return nil, err
+		}
 	}
 	r.result.Summary = Summary{
 		Revision: cmp.Or(r.Revision, ix.Rev), Compact: cmp.Or(r.Revision, ix.Compact),
