@@ -143,3 +143,16 @@ func TestCutoverUsage(t *testing.T) {
 	}
 	wantOutput(t, endpointEnviron(withoutService(t, nt.ServeNode(t), "keelson.v1.Usage")), "cutover", 1, "is no standby")
 }
+
+// An owner does not copy a second source, so the command must not tell the operator to stop that source.
+func TestCutoverOfAnOwnerWithAnotherSource(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m, other, owner := newMove(t), nt.NewMembers(t, 1), nt.NewMembers(t, 1)
+		other.StartOne(t, 0)
+		_, stop := owner.StartOne(t, 0, "--standby-of="+m.source)
+		m.await(owner.Clients[0], "cutover --yes --ignore-clients")
+		stop()
+		owner.StartOne(t, 0, "--standby-of="+other.Clients[0])
+		m.want(owner.Clients[0], "cutover --yes", 1, "this store does not copy it")
+	})
+}

@@ -89,7 +89,7 @@ var allowed = map[string]string{
 	"internal/datastore/loss":           "drivers sqllog sqllog/mvcc",
 	"internal/service/locks":            "internal/service/token",
 	"internal/service/quota":            "internal/protocol/quotapb sqllog sqllog/mvcc",
-	"internal/client/cutover":           "internal/client/etcdclient internal/client/top internal/protocol/standbypb internal/protocol/usagepb",
+	"internal/client/cutover":           "internal/service/health internal/client/etcdclient internal/client/top internal/protocol/standbypb internal/protocol/usagepb",
 	"internal/client/reclaim":           "internal/service/health internal/client/top internal/protocol/usagepb server/history/historypb",
 	"internal/past/repair":              "drivers drivers/postgres drivers/raft drivers/sqlite etcdfile internal/past/source internal/datastore internal/storage/salvage server/config sqllog/mvcc sqllog/verify",
 	"internal/rules/selfmanage":         "internal/protocol/peerspb",

@@ -255,9 +255,7 @@ func (c *restoreCommand) report(r restore.Result) string {
 		moment = condition.Command("--from=" + from.Name)
 		fmt.Fprintf(&b, "A %s does not know of later restores. If one has raised the revision this far, restore again with a higher --new-revision.\n", from.Noun)
 	}
-	if r.Alarms > 0 {
-		fmt.Fprintf(&b, "The old store had %s. The new one has none.\n", units.Count(r.Alarms, "alarm"))
-	}
+	b.WriteString(describeAlarms(r))
 	if len(c.others) > 0 {
 		fmt.Fprintf(&b, "\nRestore %s too, with the same Keelson version and the same flags, but each member's own --name and --initial-advertise-peer-urls.\n"+
 			"Give them exactly this moment, or the members refuse each other:\n  %s --new-revision=%d\n", strings.Join(c.others, ", "), moment, r.Revision)
@@ -272,4 +270,15 @@ func (c *restoreCommand) report(r restore.Result) string {
 	b.WriteString(nextSteps(&server))
 	b.WriteString("\nKeep every kube-apiserver stopped until the server answers. If this is only a copy, start it without the original's --backup-to.\n")
 	return b.String()
+}
+
+// describeAlarms returns the lines about the alarms that a restore has left out.
+func describeAlarms(r restore.Result) (lines string) {
+	if r.Alarms > 0 {
+		lines = fmt.Sprintf("The old store had %s. The new one has none.\n", units.Count(r.Alarms, "alarm"))
+	}
+	if r.Fenced {
+		lines += "A standby had fenced the old store to take over. If that store still runs, do not give this one any clients: both would take writes.\n"
+	}
+	return lines
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
@@ -385,9 +384,7 @@ func (r *replacement) report(result restore.Result, saved rescued, old restore.A
 	in := r.in
 	var b strings.Builder
 	b.WriteString(describeRestored(result, r.request.From, &in.opts))
-	if result.Alarms > 0 {
-		fmt.Fprintf(&b, "The old store had %s. The new one has none.\n", units.Count(result.Alarms, "alarm"))
-	}
+	b.WriteString(describeAlarms(result))
 	b.WriteString(describeAside(old))
 	if saved.path != "" {
 		b.WriteString("A snapshot of the old server is in " + printable.Escape(saved.path) + ".\n")

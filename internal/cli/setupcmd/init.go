@@ -372,7 +372,11 @@ func (c *initCommand) ending() ending {
 	}
 	if c.opts.StandbyOf != "" {
 		b.WriteString("\nWhen all machines are there and the copy is whole, point each client at the standby. A client must never list both stores.\n")
-		b.WriteString("Then make the standby the owner:\n  keelson cutover --local\n")
+		where := "--local"
+		if !c.place.UnderSystemd { // the machine may have several servers
+			where = "--endpoints URL --cacert FILE --cert FILE --key FILE"
+		}
+		b.WriteString("Then make the standby the owner:\n  keelson cutover " + where + "\n")
 	}
 	e.after = b.String()
 	return e

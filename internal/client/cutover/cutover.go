@@ -116,6 +116,9 @@ func (r *run) withServerInCharge(ctx context.Context, step func(*server) error) 
 		}
 		if s.state.Phase == standbypb.Phase_PHASE_OWNER {
 			r.result.Outcome, r.result.Source, r.result.Server = AlreadyOwner, s.state.Source, s.name
+			if r.servers.rival != "" {
+				r.result.refuse(r.servers.rival)
+			}
 			return nil
 		}
 		switch err := step(s); {

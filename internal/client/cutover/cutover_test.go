@@ -214,13 +214,13 @@ func TestDirectClients(t *testing.T) {
 			for i, s := range f.servers {
 				s.passed = &spb.PassedResponse{Revisions: []int64{int64(i + 1), 99}, Streams: 1}
 			}
-		}, want: Owner, cuts: 1, says: []string{"etcd 3.6.1", "No client was seen", "!Not counted", "revision 43", "25ms", "Stop the old source at http://old:2379"}},
+		}, want: Owner, cuts: 1, says: []string{"etcd 3.6.1", "No client was seen", "!Not checked for direct clients", "revision 43", "25ms", "Stop the old source at http://old:2379"}},
 		"a write": {set: func(f *fake) {
 			f.writes, f.servers[2].passed.Revisions = []int64{1, 2}, []int64{2}
 		}, want: Refused, says: []string{"1 write went to the source directly", "/k1", "counts for 15 seconds", "--ignore-clients"}},
 		"unknown outcomes explain writes": {set: func(f *fake) {
 			f.writes, f.servers[0].passed.Unknown, f.servers[2].passed.Unknown = []int64{1, 2}, 1, 1
-		}, want: Owner, cuts: 1, says: []string{"Not counted", "2 writes that may be the standby's"}},
+		}, want: Owner, cuts: 1, says: []string{"Not checked for direct clients", "2 writes that may be the standby's"}},
 		"more writes than unknown outcomes": {set: func(f *fake) {
 			f.writes, f.servers[0].passed.Unknown = []int64{1, 2, 3}, 1
 		}, want: Refused, says: []string{"2 writes went"}},
@@ -228,7 +228,7 @@ func TestDirectClients(t *testing.T) {
 		"a stream that stays":  {set: func(f *fake) { f.streams = []int64{3, 1, 2} }, want: Refused, says: []string{"1 watch stream that"}},
 		"a member without metrics": {set: func(f *fake) {
 			f.uncounted = []string{"m2: no metrics"}
-		}, want: Owner, cuts: 1, says: []string{"Not counted", "m2: no metrics"}},
+		}, want: Owner, cuts: 1, says: []string{"Not checked for direct clients", "m2: no metrics"}},
 		"ignored": {set: func(f *fake) {
 			f.writes, f.streams, f.servers[2].down, f.opts.IgnoreClients = []int64{1}, []int64{2}, true, true
 		}, want: Owner, cuts: 1, says: []string{"in spite of this", "/k1", "2 watch streams", "s2 cannot be asked", "!No client was seen"}},

@@ -108,7 +108,7 @@ func (l *lines) list(heading string, items []string) {
 func (r *Result) Plan() []string {
 	var l lines
 	if r.AcceptLoss {
-		l.add("The standby cannot use its source %s: %s", r.Source, sentence(r.SourceTrouble))
+		l.add("The standby no longer follows its source: %s", sentence(r.SourceTrouble))
 		l.add("The copy has %s, at revision %d.", units.Count(r.Keys, "key"), r.CopyRevision)
 		if r.SourceRevision == 0 {
 			l.add("The server %s has heard of no revision of the source since it started.", r.Server)
@@ -116,9 +116,9 @@ func (r *Result) Plan() []string {
 			l.add("The source was last heard of %s ago, at revision %d.", units.Roughly(duration(r.SourceAgeSeconds)), r.SourceRevision)
 		}
 		l.list("If the standby takes the store over without its source:", []string{
-			fmt.Sprintf("Any write that the source took after revision %d is lost.", r.CopyRevision),
+			fmt.Sprintf("Any write that the source took after revision %d is lost, also one that went through the standby.", r.CopyRevision),
 			"The revision is raised and compacted, so all clients list again.",
-			"The source is not fenced now. Stop it for good: if it comes back, it takes writes until the new owner reaches it.",
+			"The source is not fenced now. Stop it for good: while it runs, it takes writes until the new owner reaches it.",
 		})
 		return l
 	}
@@ -134,8 +134,8 @@ func (r *Result) Plan() []string {
 	} else {
 		l.add("No client was seen to use the source directly.")
 	}
-	l.list("Not counted:", r.Uncounted)
-	l.add("The cutover fences the source for good, for all its clients. Writes wait meanwhile. It gives up after %v.", duration(r.MaxPauseSeconds))
+	l.list("Not checked for direct clients:", r.Uncounted)
+	l.add("The source will refuse all writes from now on. If writes have to wait longer than %v, the cutover is undone.", duration(r.MaxPauseSeconds))
 	return l
 }
 
@@ -179,11 +179,11 @@ func (r *Result) describeRefusal(l *lines) {
 	if r.ClientsIgnored {
 		l.list(heading, r.Obstacles)
 		l.list("Ignored because of --ignore-clients:", r.clientSigns())
-		l.list("Not counted:", r.Uncounted)
+		l.list("Not checked for direct clients:", r.Uncounted)
 		return
 	}
 	l.list(heading, slices.Concat(r.Obstacles, r.clientSigns()))
-	l.list("Not counted:", r.Uncounted)
+	l.list("Not checked for direct clients:", r.Uncounted)
 	if len(r.Absent) > 0 {
 		l.add("The clients of a server that cannot be asked look like direct clients. Start that server, or add its address to --endpoints.")
 	}
@@ -210,11 +210,15 @@ func (r *Result) describeOwner(l *lines) {
 	if r.Source == "" { // the flag is gone, so the move is over
 		return
 	}
+	remove := "Then you may remove --standby-of and its certificate flags from the servers."
+	if r.AcceptLoss {
+		remove = "Keep --standby-of until it can never start again. With that flag the servers fence it if it returns."
+	}
 	stop := fmt.Sprintf("Stop the old source at %s. Do not disarm its alarm CORRUPT, which is the fence.", r.Source)
 	if r.AcceptLoss || r.Outcome == AlreadyOwner {
 		stop = fmt.Sprintf("Make sure that the old source at %s is stopped, and stays so.", r.Source)
 	}
-	l.list("Next:", []string{stop, "Then you may remove --standby-of and its certificate flags from the servers."})
+	l.list("Next:", []string{stop, remove})
 }
 
 func sentence(text string) string { return strings.TrimRight(text, ". \n") + "." }

@@ -18,6 +18,8 @@ import (
 	"github.com/keelson-io/keelson/internal/client/top"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/internal/service/health"
 )
 
 const (
@@ -51,6 +53,8 @@ type servers struct {
 	finder  top.Options
 	timeout time.Duration // for each short call
 	all     []*server
+	// rival is set if the servers report that another cluster takes writes at their --standby-of. It has the condition's text and remedy.
+	rival string
 }
 
 func newServers(d *etcdclient.Dialer) (*servers, error) {
@@ -108,6 +112,12 @@ func (ss *servers) list(ctx context.Context) error {
 		return err
 	case overviews[0].GetResponder().GetRestricted():
 		return ErrNotRoot
+	}
+	ss.rival = ""
+	for _, e := range health.Join(overviews...) {
+		if e.Name == condition.SourceUnfenced {
+			ss.rival = "The store is the owner already, but " + e.Text + ". " + e.Remedy
+		}
 	}
 	for _, f := range found {
 		if slices.ContainsFunc(overviews[0].Servers, func(s *usagepb.Server) bool { return s.MemberId == f.ID && s.Learner }) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -62,7 +61,11 @@ func (s *Standby) Check(ctx context.Context) []condition.Condition {
 	case record.Phase == mvcc.Owner:
 		return s.checkOldSource(ctx, record)
 	}
-	return slices.Concat(s.checkSource(), s.checkCopy(ix))
+	source, copied := s.checkSource(), s.checkCopy(ix)
+	if source != nil && copied.Name == condition.Standby {
+		copied.Remedy, copied.Command = "Follow the remedy of source_unusable first", nil
+	}
+	return append(source, copied)
 }
 
 func (s *Standby) checkSource() []condition.Condition {
@@ -72,7 +75,7 @@ func (s *Standby) checkSource() []condition.Condition {
 		c.Text, c.Remedy = "the standby cannot use its source: "+trouble.Error(), remedyOf(trouble)
 	case s.source.full.Load():
 		c.Text = "the source has the alarm NOSPACE, so writes fail"
-		c.Remedy = "Compact, defragment and disarm the source at its own endpoints. Or run keelson cutover, which leaves the alarm behind"
+		c.Remedy = "Compact, defragment and disarm the source at its own endpoints. Or run keelson cutover: the new owner does not inherit the alarm"
 	default:
 		return nil
 	}
@@ -91,10 +94,10 @@ func remedyOf(trouble error) string {
 	return "Start the source, or fix the network, --standby-of or its certificates. If the source is lost for good, run keelson cutover --accept-loss"
 }
 
-func (s *Standby) checkCopy(ix *mvcc.Index) []condition.Condition {
+func (s *Standby) checkCopy(ix *mvcc.Index) condition.Condition {
 	record, copied := ix.Standby(), wholeRevision(ix)
 	if record.Diverged != "" {
-		return []condition.Condition{{Name: condition.SourceChanged, Text: "the copy has stopped, because " + record.Diverged, Remedy: divergedRemedy}}
+		return condition.Condition{Name: condition.SourceChanged, Text: "the copy has stopped, because " + record.Diverged, Remedy: divergedRemedy}
 	}
 	revisions, lag := s.source.lag(copied)
 	text := fmt.Sprintf("this store is a standby of %s, and its copy is at revision %d", s.opts.Source.Endpoints, copied)
@@ -114,69 +117,67 @@ func (s *Standby) checkCopy(ix *mvcc.Index) []condition.Condition {
 	case lag >= farBehind && record.Phase != mvcc.Copying:
 		behind.Remedy = "If the lag grows, give the standby a faster disk or network, and check that all its servers have --standby-of"
 	case copied > 0 && record.Phase != mvcc.Copying:
-		return []condition.Condition{{
+		return condition.Condition{
 			Name: condition.Standby, Text: text, Remedy: "Point all clients of the source at this store, and then make it the owner", Command: []string{"keelson", "cutover"},
-		}}
+		}
 	}
-	return []condition.Condition{behind}
+	return behind
 }
 
 // checkOldSource asks all endpoints, because a forgotten client gets old data from any member that runs (ST9).
-func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) []condition.Condition {
-	var mu sync.Mutex
-	var answer, writable, others []string
+func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) (found []condition.Condition) {
+	const removeFlag = "Make sure that the old source cannot start again, and then remove --standby-of and its certificate flags"
+	found = make([]condition.Condition, len(s.source.endpoints))
 	var wg sync.WaitGroup
-	for _, e := range s.source.endpoints {
-		wg.Go(func() {
-			var takes bool
-			absent := e.isSourceOf(ctx, record)
-			err := absent
-			if absent == nil {
-				takes, err = takesWrites(ctx, e.conn) // a member without a leader takes none
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			switch {
-			case takes, errors.Is(authOr(err), errAuth) && record.Unfenced:
-				writable = append(writable, e.url)
-			case absent == nil, errors.Is(absent, errAuth):
-				answer = append(answer, e.url)
-			case isRefusal(absent):
-				others = append(others, e.url)
-			}
-		})
+	for i, e := range s.source.endpoints {
+		wg.Go(func() { found[i] = e.checkOld(ctx, record) })
 	}
 	wg.Wait()
-	slices.Sort(answer)
-	slices.Sort(writable)
-	switch {
-	case len(writable) > 0:
-		return []condition.Condition{{
-			Name: condition.SourceUnfenced, Text: "the old source takes writes at " + strings.Join(writable, ", ") + ", and this store will not get them",
-			Remedy: "Stop the old source, and point its clients at this store. If it has another job now, remove --standby-of",
-		}}
-	case len(answer) > 0:
-		return []condition.Condition{{
-			Name: condition.OldSource, Text: "the old source still answers at " + strings.Join(answer, ", ") + ", so a forgotten client would read old data",
-			Remedy: "Stop the old source. You can then remove --standby-of",
-		}}
-	case len(others) > 0:
-		return []condition.Condition{{
-			Name: condition.OldSource, Text: "another cluster than the old source answers at " + slices.Min(others) + ", and this store does not copy it",
-			Remedy: "Remove --standby-of, which has no effect after a cutover. Only an empty store can copy another source",
-		}}
-	case s.source.unusable != nil:
-		return []condition.Condition{{
-			Name: condition.OldSource, Text: "the server cannot look for the old source: " + s.source.unusable.Error(),
-			Remedy: "Make sure that the old source is stopped, and then remove --standby-of and its certificate flags",
-		}}
-	case record.Unfenced:
-		return []condition.Condition{{
-			Name: condition.OldSource, Text: "the old source is not fenced, so it would take writes if it came back where this store cannot reach it",
-			Remedy: "Make sure that the old source cannot start again, and then remove --standby-of",
-		}}
+	if err := s.source.unusable; err != nil {
+		found = append(found, condition.Condition{Name: condition.OldSource, Text: "the server cannot look for the old source: " + err.Error(), Remedy: removeFlag})
+	}
+	if record.Unfenced {
+		found = append(found, condition.Condition{
+			Name: condition.OldSource, Text: "the old source is not fenced, so it would take writes if it came back where this store cannot reach it", Remedy: removeFlag,
+		})
+	}
+	for _, name := range []condition.Name{condition.SourceUnfenced, condition.OldSource} {
+		if i := slices.IndexFunc(found, func(c condition.Condition) bool { return c.Name == name }); i >= 0 {
+			return found[i : i+1]
+		}
 	}
 	return nil
+}
+
+// checkOld returns the zero Condition if nothing answers at the endpoint.
+func (e endpoint) checkOld(ctx context.Context, record mvcc.Standby) condition.Condition {
+	absent := e.isSourceOf(ctx, record)
+	if errors.Is(absent, errSelf) || errors.Is(absent, errChain) {
+		return condition.Condition{
+			Name: condition.OldSource, Text: e.url + " no longer leads to the old source, but to this store or to a standby",
+			Remedy: "Make sure that the old source is stopped, and then remove --standby-of",
+		}
+	}
+	if absent != nil && !isRefusal(absent) {
+		return condition.Condition{}
+	}
+	takes, err := takesWrites(ctx, e.conn) // a member without a leader takes none
+	switch login := errors.Is(authOr(err), errAuth); {
+	case takes && absent != nil: // the old source may have been restored, or the operator expects a new move
+		return condition.Condition{
+			Name: condition.SourceUnfenced, Text: "another cluster takes writes at " + e.url + ", and this store does not copy it",
+			Remedy: "If that is the old source, stop it. Otherwise remove --standby-of: this store has taken over from another source, and only an empty store can copy one",
+		}
+	case takes, login && record.Unfenced:
+		return condition.Condition{
+			Name: condition.SourceUnfenced, Text: "the old source takes writes at " + e.url + ", and this store will not get them",
+			Remedy: "Stop the old source, and point its clients at this store. If it has another job now, remove --standby-of",
+		}
+	}
+	return condition.Condition{
+		Name: condition.OldSource, Text: "the old source still answers at " + e.url + ", so a forgotten client would read old data",
+		Remedy: "Stop all members of the old source. You can then remove --standby-of",
+	}
 }
 
 var (

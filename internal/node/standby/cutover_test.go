@@ -188,7 +188,7 @@ func TestCutover(t *testing.T) {
 			go forward(bubble.Listen(t, strings.TrimPrefix(source.url(), "http://")), bubble.Dialer(t), standby.Address())
 			time.Sleep(time.Minute)
 			standby.put("k", "v")
-			standby.awaitCondition(condition.OldSource, "another cluster")
+			standby.awaitCondition(condition.OldSource, "but to this store")
 		},
 		"a full source": func(t *testing.T) {
 			source, standby := pair(t)
@@ -243,7 +243,7 @@ func TestCutover(t *testing.T) {
 			time.Sleep(time.Minute)
 			standby.awaitCondition(condition.SourceUnfenced, "takes writes")
 			standby.stop()
-			standby.start(standbyOf(newServer(t).start())).awaitCondition(condition.OldSource, "another cluster")
+			standby.start(standbyOf(newServer(t).start())).awaitCondition(condition.SourceUnfenced, "another cluster")
 			standby.stop()
 			standby.start(standbyOf(source))
 			source.stop()

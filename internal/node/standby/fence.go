@@ -41,6 +41,7 @@ func alarmsAt(ctx context.Context, conn *etcdclient.Conn) (all alarms, _ error) 
 const (
 	errOtherOwner  refusal = "the source is fenced by another standby, so another store may own its data"
 	errLostAttempt refusal = "the source is fenced by a cutover that this standby has forgotten, so it may have been the owner already"
+	errSelf        refusal = "this store itself answers there"
 	errCorrupt     refusal = "the source has the alarm CORRUPT, so its members may have different data"
 )
 
@@ -207,7 +208,7 @@ func (e endpoint) isSourceOf(ctx context.Context, record mvcc.Standby) error {
 	case err == nil && isStandby(state):
 		return errChain
 	case err == nil && state.Phase == standbypb.Phase_PHASE_OWNER && state.Id == record.ID:
-		return refusal("this store itself answers there")
+		return errSelf
 	case status.Code(err) != codes.Unimplemented:
 		return authOr(err)
 	}

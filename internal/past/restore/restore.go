@@ -74,6 +74,8 @@ type Result struct {
 	At       source.Point
 	// Alarms is the number of alarms that the state had. They are left out unless Request.AsIs is set.
 	Alarms int
+	// Fenced is set if one of them is the fence of a cutover.
+	Fenced bool
 }
 
 // restoration is one restore. Its Revision is the final one.
@@ -241,7 +243,7 @@ func (r *restoration) count(ctx context.Context, state *source.State) (*mvcc.Ind
 		Revision: cmp.Or(r.Revision, ix.Rev), Compact: cmp.Or(r.Revision, ix.Compact),
 		Keys: ix.Keys(), Leases: int64(len(ix.Metadata().Leases)),
 	}
-	r.result.Alarms = len(ix.Alarms())
+	r.result.Alarms, r.result.Fenced = len(ix.Alarms()), ix.Fenced()
 	return ix, nil
 }
 

@@ -229,12 +229,12 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SourceUnfenced, Severity: Critical, OfStore: true,
-		Meaning: "The store has taken over, but its old source takes writes too",
+		Meaning: "The store has taken over, but the cluster at `--standby-of` takes writes too",
 		Cure:    "Stop the old source, and point its clients at this store",
 	},
 	{
 		Name: OldSource, Severity: Warning, OfStore: true,
-		Meaning: "The store has taken over, and its old source still answers reads, or has not been fenced. Or `--standby-of` names another cluster",
+		Meaning: "The store has taken over, and its old source still answers reads, or has not been fenced",
 		Cure:    "Stop the old source for good, and remove `--standby-of`",
 	},
 	{
