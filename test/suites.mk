@@ -59,9 +59,8 @@ test-old-tools: build peers old-tools ## Follow the operator's guide with etcdct
 # The releases that have no --standby-of.
 BEFORE_STANDBY := 20a2900 26e47f8 f08451f0 d69cb284
 
-# -parallel: the cases wait more than they compute.
 test-old-sources: build old-etcd released ## Run a standby of etcd 3.5 and 3.6, and cut over. A released Keelson as the source must refuse the cutover.
-	$(GO) test $(TEST_FLAGS) -v -parallel 6 -run '$(OLD_SOURCES)' ./test/conformance/standby -released '$(filter $(BEFORE_STANDBY),$(RELEASED))'
+	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_SOURCES)' ./test/conformance/standby -released '$(filter $(BEFORE_STANDBY),$(RELEASED))'
 
 test-mariadb: build peers mariadb ## Migrate from and to kine on MariaDB.
 	$(GO) test $(TEST_FLAGS) -v -run '$(MARIADB)' ./test/conformance/migrate

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"sync"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -20,15 +21,17 @@ const (
 	longTTL  = 3600
 )
 
+// cases has the slowest first.
 var cases = []struct {
 	name string
 	run  func(*testing.T, etcd)
 }{
+	{"expiry", testExpiry},
+	{"etcd's alarm stops expiry", testAlarmStopsExpiry},
 	{"cutover under load", testCutoverUnderLoad},
 	{"member down", testMemberDown},
 	{"copy", testCopy},
 	{"follow", testFollow},
-	{"expiry", testExpiry},
 	{"behind a compaction", testBehindCompaction},
 	{"direct client", testDirectClient},
 	{"restored", func(t *testing.T, e etcd) { testRestored(t, e) }},
@@ -36,21 +39,27 @@ var cases = []struct {
 	{"accept loss", testAcceptLoss},
 	{"authentication", testAuthentication},
 	{"etcd's alarm refuses writes", testAlarmRefusesWrites},
-	{"etcd's alarm stops expiry", testAlarmStopsExpiry},
 	{"etcd's watch keeps a revision whole", testWatchKeepsRevisionWhole},
 }
 
+// runCases runs more cases at once than t.Parallel would on two cores, because they wait more than they compute.
 func runCases(t *testing.T, e etcd) {
-	t.Parallel()
+	var running sync.WaitGroup
+	slots := make(chan struct{}, 7)
 	for _, c := range cases {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			c.run(t, e)
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			t.Run(c.name, func(t *testing.T) { c.run(t, e) })
 		})
 	}
+	running.Wait()
 }
 
-func TestEtcd(t *testing.T) { runCases(t, ".") }
+func TestEtcd(t *testing.T) {
+	t.Parallel()
+	runCases(t, ".")
+}
 
 func TestOldSourceEtcd(t *testing.T) {
 	for _, e := range []etcd{"etcd35", "etcd36"} {
@@ -272,7 +281,7 @@ func testAcceptLoss(t *testing.T, e etcd) {
 	source.put("copied", "", clientv3.WithLease(source.grant(longTTL)))
 	leases := source.leases()
 	standby := startStandby(t, source)
-	standby.checkRefused("can still follow", "--accept-loss")
+	standby.checkRefused("the source answers", "--accept-loss")
 
 	must(t, standby.Kill())
 	lost := source.put("lost", "")
