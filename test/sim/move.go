@@ -36,6 +36,7 @@ const (
 	pathGivenUp      = "move: an attempt is given up"
 	pathSecondCopy   = "move: the standby copies again"
 	pathLateFence    = "move: a fence lands after its attempt"
+	pathBrokenWatch  = "move: an attempt begins with a broken watch"
 	pathNoResponse   = "move: a cutover succeeds without a response"
 	pathLossAccepted = "move: a loss is accepted"
 	pathLossInCopy   = "move: a loss is accepted during a second copy"
@@ -43,7 +44,8 @@ const (
 )
 
 func movePaths() []string {
-	all := []string{pathCutover, pathGivenUp, pathSecondCopy, pathLateFence, pathNoResponse, pathLossAccepted, pathLossInCopy, pathLossRefused}
+	all := []string{pathCutover, pathGivenUp, pathSecondCopy, pathLateFence, pathBrokenWatch, pathNoResponse,
+		pathLossAccepted, pathLossInCopy, pathLossRefused}
 	for _, s := range slices.Concat([]step{inCopy, inHalfCopy}, cutoverSteps) {
 		all = append(all, s.path())
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	grpcstatus "google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/client/cutover"
 	"github.com/keelson-io/keelson/internal/node/cluster"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -174,7 +175,9 @@ func (m *move) checkValues(n *node, revision int64) {
 }
 
 func (m *move) acceptLoss() error {
-	_, err := call(m.client().Cutover, &standbypb.CutoverRequest{AcceptLoss: true})
+	ctx, cancel := context.WithTimeout(context.Background(), cutover.DefaultTimeout) // the server waits for each endpoint of the source
+	defer cancel()
+	_, err := m.client().Cutover(ctx, &standbypb.CutoverRequest{AcceptLoss: true})
 	m.tell("Cutover with accept_loss returns %.300v", err)
 	return err
 }
@@ -183,7 +186,7 @@ func (m *move) acceptLoss() error {
 func (m *move) checkLossIsRefused(because string) {
 	m.standby.await("a refusal of accept_loss", func() error {
 		err := m.acceptLoss()
-		if err == nil {
+		if err == nil || m.isOwner() {
 			m.fail(promiseWholeCopy, "the standby takes over, although %s", because)
 		}
 		if grpcstatus.Code(err) == codes.FailedPrecondition {

@@ -1,12 +1,15 @@
 package sim
 
 import (
+	"runtime/pprof"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
@@ -144,7 +147,7 @@ type mishap func(*move)
 // The likeliest is listed several times.
 var mishaps = []mishap{
 	(*move).strikeAtStep, (*move).strikeAtStep, (*move).strikeAtStep, (*move).strikeAtStep,
-	(*move).hideCutover, (*move).delayFence, (*move).stretchAttempt,
+	(*move).hideCutover, (*move).breakWatch, (*move).delayFence, (*move).stretchAttempt,
 }
 
 // attemptAnd makes an attempt, and calls f at a step of it. The function that f gets waits for the end of the call.
@@ -176,6 +179,26 @@ func (m *move) hideCutover() {
 			awaitCall()
 			w.hurry(2 * time.Second)
 			time.Sleep(2 * time.Second)
+		})
+	})
+}
+
+// breakWatch lets an attempt go on with a copy that is behind. While the standby syncs the record of the attempt, its connections break
+// and the source takes a write. A moment later the reset would fail the request for the fence. Only the stacks show that moment.
+func (m *move) breakWatch() {
+	recordsAttempt := func(op disk.Op) bool {
+		var stacks strings.Builder
+		return op.Kind == disk.Sync && pprof.Lookup("goroutine").WriteTo(&stacks, 1) == nil && strings.Contains(stacks.String(), "(*Standby).swap")
+	}
+	m.attemptAnd(atCall, func(func()) {
+		defer m.standby.disturb()()
+		m.standby.leader().diskTrap.spring(1, time.Second, recordsAttempt, func(disk.Op) {
+			m.tell("the connections between the stores break")
+			m.reach(pathBrokenWatch)
+			for _, n := range m.standby.nodes {
+				each(m.source.nodes, func(other *node) { m.net.Reset(n.host, other.host) })
+			}
+			_ = m.writeToSource(m.source.leader()) // any outcome is checked
 		})
 	})
 }
