@@ -59,6 +59,13 @@ var scenes = map[condition.Name]scene{
 	condition.SeveralStores:        severalStores,
 	condition.BuriedSnapshot:       buriedSnapshot,
 	condition.SnapshotsUnencrypted: snapshotsUnencrypted,
+	condition.Standby:              standby,
+	condition.StandbyBehind:        standbyBehind,
+	condition.SourceUnusable:       sourceUnusable,
+	condition.SourceChanged:        sourceChanged,
+	condition.OldSource:            oldSource,
+	condition.SourceUnfenced:       sourceUnfenced,
+	condition.Fenced:               fenced,
 }
 
 // elsewhere has the conditions that need another rig, by the file that tests them.
