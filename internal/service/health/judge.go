@@ -104,7 +104,7 @@ func (j *judge) alarms() {
 	if slices.ContainsFunc(j.Alarms, j.isFence) {
 		j.add(condition.Fenced, "a standby has fenced this store, so writes fail, and reads may return old data",
 			"If keelson cutover has succeeded, point all clients at the new store, and stop this one. Otherwise start the standby, which lifts its fence. "+
-				"Run etcdctl alarm disarm only if the standby is gone for good, and has taken no writes")
+				"If the standby is gone for good, see docs/advanced/move.md")
 	}
 	if slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == "CORRUPT" && !j.isFence(a) }) {
 		j.add(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), "Replace the member whose data differ from the others', as "+
