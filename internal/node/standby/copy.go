@@ -5,17 +5,36 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"os"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
+
+// copyBesideFeed copies a snapshot, and returns a feed that goes on from there. The watch begins before the download, so the copy may
+// take longer than the source keeps its history. The caller must close the feed.
+func (s *Standby) copyBesideFeed(ctx context.Context, l *link) (*feed, error) {
+	h, err := revisionOf(ctx, l.conn)
+	if err != nil {
+		return nil, err
+	}
+	f := s.openFeed(ctx, l, h.Revision)
+	err = f.spoolDuring(ctx, s.opts.Dir(), func(ctx context.Context) error { return s.copySnapshot(ctx, l) })
+	if err == nil && s.store.Index().Rev < h.Revision {
+		err = errOlderSnapshot
+	}
+	if err != nil {
+		f.close()
+		return nil, err
+	}
+	return f, nil
+}
+
+var errOlderSnapshot = errors.New("the source's member has sent an old snapshot")
 
 // copySnapshot brings the copy to the revision of a new snapshot.
 //
@@ -40,7 +59,7 @@ func (s *Standby) copySnapshot(ctx context.Context, l *link) error {
 	case m.Compact > ix.Rev:
 		err = s.copyBase(ctx, f, ix)
 	case record.Phase == mvcc.Copying && ix.Rev > 1:
-		err = errors.New("the source's member has sent an older snapshot than the last")
+		err = errOlderSnapshot
 	case record.Phase == mvcc.Copying: // the source's history begins with the empty store
 		err = s.commit(ctx, &mvcc.Mirror{Expect: record, After: ix.Rev, Leases: leasesOf(m), Next: following(record)})
 	}
@@ -77,10 +96,7 @@ func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err 
 	} else if h.ClusterId != l.about.cluster {
 		return nil, otherCluster(h.ClusterId, l.about.cluster)
 	}
-	if err := syncdir.MkdirAll(s.opts.Dir()); err != nil {
-		return nil, err
-	}
-	file, err := os.CreateTemp(s.opts.Dir(), "snapshot-") // a start removes files with this prefix
+	file, err := namelessFile(s.opts.Dir())
 	if err != nil {
 		return nil, err
 	}
@@ -89,9 +105,6 @@ func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err 
 			file.Close()
 		}
 	}()
-	if err := os.Remove(file.Name()); err != nil {
-		return nil, err
-	}
 	if _, err := etcdclient.Download(ctx, conn, file, func(int64, int64) {}); err != nil {
 		return nil, err
 	}

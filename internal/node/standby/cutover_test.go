@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -185,7 +184,7 @@ func TestCutover(t *testing.T) {
 			}
 			source.stop()
 			standby.acceptLoss()
-			go forward(bubble.Listen(t, strings.TrimPrefix(source.url(), "http://")), bubble.Dialer(t), standby.Address())
+			forward(t, source.url(), standby.Address(), func(int, int) {})
 			time.Sleep(time.Minute)
 			standby.put("k", "v")
 			standby.awaitCondition(condition.OldSource, "but to this store")
@@ -295,23 +294,6 @@ func TestCutover(t *testing.T) {
 			}
 		},
 	})
-}
-
-// forward joins each connection to an address, until the listener is closed.
-func forward(l net.Listener, dial func(context.Context, string) (net.Conn, error), address string) {
-	for in, err := l.Accept(); err == nil; in, err = l.Accept() {
-		out, err := dial(context.Background(), address)
-		if err != nil {
-			in.Close()
-			continue
-		}
-		for _, ends := range [][2]net.Conn{{in, out}, {out, in}} {
-			go func() {
-				_, _ = io.Copy(ends[0], ends[1])
-				ends[0].Close()
-			}()
-		}
-	}
 }
 
 func cutoverUnderLoad(t *testing.T) {

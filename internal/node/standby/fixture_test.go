@@ -3,6 +3,7 @@ package standby_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/await"
+	"github.com/keelson-io/keelson/test/bubble"
 	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/nodetest"
 )
@@ -177,4 +179,32 @@ func (s *server) beginAttempt() mvcc.Standby {
 func (s *server) do(request any) {
 	s.t.Helper()
 	nodetest.Must[any](s.t)(s.Data.Do(s.ctx(), request, 0))
+}
+
+// forward joins each connection at a URL to an address. Before it passes a piece of an answer on, it calls sent with the number of bytes
+// that the connection has passed on, and the piece's length.
+func forward(t *testing.T, url, address string, sent func(before, n int)) {
+	l, dial := bubble.Listen(t, strings.TrimPrefix(url, "http://")), bubble.Dialer(t)
+	pass := func(to, from net.Conn, sent func(before, n int)) {
+		defer to.Close()
+		for piece, before := make([]byte, 32<<10), 0; ; {
+			n, err := from.Read(piece)
+			sent(before, n)
+			if _, failed := to.Write(piece[:n]); err != nil || failed != nil {
+				return
+			}
+			before += n
+		}
+	}
+	go func() {
+		for in, err := l.Accept(); err == nil; in, err = l.Accept() {
+			out, err := dial(context.Background(), address)
+			if err != nil {
+				in.Close()
+				continue
+			}
+			go pass(in, out, sent)
+			go pass(out, in, func(int, int) {})
+		}
+	}()
 }

@@ -13,7 +13,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -44,8 +43,9 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 		turn, stop := s.whileInCharge(ctx)
 		err := s.follow(turn, l)
 		if errors.Is(err, errBehind) {
-			if err = s.copyInTime(turn, l); err == nil {
-				failed = 0
+			var f *feed
+			if f, err = s.copyBesideFeed(turn, l); err == nil {
+				failed, err = 0, s.apply(turn, l, f, s.store.Index())
 			} else if turn.Err() == nil {
 				failed++
 			}
@@ -53,26 +53,12 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 		if d, ok := errors.AsType[divergence](err); ok {
 			err = s.stopForGood(turn, d)
 		}
-		if err != nil && turn.Err() == nil {
+		if err != nil && !errors.Is(err, errBehind) && turn.Err() == nil {
 			s.noteFailure(err)
 			wait.Sleep(turn, snapshots.Pause(failed))
 		}
 		stop()
 	}
-}
-
-// copyInTime copies a snapshot, and fails if a watch could not go on from there. The next copy writes only what has changed meanwhile,
-// and so is faster.
-func (s *Standby) copyInTime(ctx context.Context, l *link) error {
-	began := time.Now()
-	if err := s.copySnapshot(ctx, l); err != nil {
-		return err
-	}
-	if compacted, _ := isCompacted(ctx, l.conn, s.store.Index().Rev); compacted { // follow meets any other error too
-		return fmt.Errorf("the source has compacted beyond its snapshot during the %v that the copy took. If that goes on, let it keep more history, "+
-			"as with kube-apiserver's --etcd-compaction-interval", time.Since(began).Round(time.Second))
-	}
-	return nil
 }
 
 // whileInCharge returns a context that ends when this server is no longer in charge.
@@ -129,10 +115,16 @@ func (s *Standby) follow(ctx context.Context, l *link) error {
 	if err := checkContinues(ctx, l, ix); err != nil {
 		return err
 	}
+	return s.apply(ctx, l, s.openFeed(ctx, l, ix.Rev), ix) // the copy's last revision shows whether the source has the same history
+}
+
+// apply continues the copy ix with a feed until that fails, and closes the feed.
+func (s *Standby) apply(ctx context.Context, l *link, f *feed, ix *mvcc.Index) error {
+	defer f.close()
+	ctx, stop := until(ctx, l.inUse)
+	defer stop()
 	g, ctx := errgroup.WithContext(ctx)
-	received := make(chan []*mvccpb.Event, receivedAhead)
-	g.Go(contain.Task(ctx, func() error { return receive(ctx, l, ix.Rev, received) }))
-	g.Go(contain.Task(ctx, func() error { return s.applyReceived(ctx, l, ix, received) }))
+	g.Go(contain.Task(ctx, func() error { return s.applyReceived(ctx, l, ix, f) }))
 	g.Go(contain.Task(ctx, func() error { return s.followTheRest(ctx, l) }))
 	return g.Wait()
 }
@@ -161,57 +153,27 @@ func checkContinues(ctx context.Context, l *link, ix *mvcc.Index) error {
 	return err
 }
 
-// receivedAhead is how many responses of the watch may wait for the log. A full queue holds the watch up.
-const receivedAhead = 1024
-
-// receive watches all keys. It begins with the copy's last revision, which shows whether the source still has the same history.
-func receive(ctx context.Context, l *link, from int64, out chan<- []*mvccpb.Event) error {
-	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
-	create := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from}
-	stream, err := open(ctx, l, pb.Watch_Watch_FullMethodName, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
-	for err == nil {
-		r := new(pb.WatchResponse)
-		switch err = stream.RecvMsg(r); {
-		case err != nil:
-		case r.CompactRevision > 0:
-			return errBehind
-		case r.Canceled:
-			return fmt.Errorf("the source has cancelled the watch: %s", r.CancelReason)
-		case r.GetHeader().GetClusterId() != l.about.cluster:
-			return otherCluster(r.GetHeader().GetClusterId(), l.about.cluster)
-		case len(r.Events) > 0:
-			select {
-			case out <- r.Events:
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		}
-	}
-	return err
-}
-
-// applyReceived commits what has arrived during the last commit. ix is the copy at the start of the watch.
-func (s *Standby) applyReceived(ctx context.Context, l *link, ix *mvcc.Index, received <-chan []*mvccpb.Event) error {
+// applyReceived commits what has arrived during the last commit. ix is the copy before the first commit.
+func (s *Standby) applyReceived(ctx context.Context, l *link, ix *mvcc.Index, f *feed) error {
 	w := s.newWriter(ix, l.conn)
 	for {
-		var events []*mvccpb.Event
-		select {
-		case events = <-received:
-		case <-ctx.Done():
-			return ctx.Err()
+		r, err := f.next(ctx)
+		if err != nil {
+			return err
 		}
+		events := slices.DeleteFunc(r.Events, func(e *mvccpb.Event) bool { return e.Kv.GetModRevision() < ix.Rev }) // the snapshot had them
 		known := 0
 		for known < len(events) && events[known].Kv.GetModRevision() <= ix.Rev {
 			known++
 		}
-		err := s.checkKnown(ctx, ix, events[:known])
+		err = s.checkKnown(ctx, ix, events[:known])
 		for i, sub := known, int32(0); i < len(events) && err == nil; i, sub = i+1, sub+1 {
 			if i > 0 && events[i].Kv.GetModRevision() != events[i-1].Kv.GetModRevision() {
 				sub = 0
 			}
 			err = w.add(ctx, changeOf(events[i].Kv, sub))
 		}
-		if err == nil && len(received) == 0 {
+		if err == nil && f.idle() {
 			err = w.flush(ctx)
 		}
 		if errors.Is(err, mvcc.ErrUnfit) {

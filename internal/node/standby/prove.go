@@ -20,14 +20,14 @@ const (
 	// A page of the proof ends at one of these limits. Small pages do not hold up the source's other clients.
 	pageKeys  = 1000
 	pageBytes = 2 << 20
-	// proofAttempts limits how often a proof begins again because a compaction has passed its revision.
-	proofAttempts = 3
+	// pageAttempts limits how often one page is tried at a newer revision, because a compaction has passed its own.
+	pageAttempts = 3
 	// proofLasts is how long a cutover relies on a proof.
 	proofLasts = 10 * time.Minute
 )
 
 // prove compares all keys at the copy's revision. HashKV would stall the source's writes, and differs unless both are compacted alike.
-func (s *Standby) prove(ctx context.Context) (resp *standbypb.ProveResponse, err error) {
+func (s *Standby) prove(ctx context.Context) (*standbypb.ProveResponse, error) {
 	l, err := s.source.connected(s.record().Source)
 	if err != nil {
 		return nil, err
@@ -37,43 +37,56 @@ func (s *Standby) prove(ctx context.Context) (resp *standbypb.ProveResponse, err
 		return nil, err
 	}
 	defer conn.Close()
-	s.proved.Store(nil)
-	for range proofAttempts {
-		ix := s.store.Index()
-		if err := ix.CheckWhole(); err != nil {
-			return nil, err
-		}
-		resp, err = s.compare(ctx, conn, ix)
-		if !errors.Is(err, rpctypes.ErrGRPCCompacted) && !errors.Is(err, drivers.ErrScrubbed) {
-			break
-		}
-	}
+	running := new(time.Time) // too old for a cutover
+	s.proved.Store(running)
+	resp, err := s.compare(ctx, conn)
 	if d, ok := errors.AsType[divergence](err); ok {
 		return nil, errors.Join(d, s.stopForGood(ctx, d))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("compare the copy with the source: %w", plain(err))
 	}
-	s.proved.Store(new(time.Now()))
+	s.proved.CompareAndSwap(running, new(time.Now())) // a new watch has made the proof void
 	return resp, nil
 }
 
-// compare cuts the pages from the copy. Each has an end, because etcd counts all keys up to the end of a range.
-func (s *Standby) compare(ctx context.Context, conn *etcdclient.Conn, ix *mvcc.Index) (*standbypb.ProveResponse, error) {
-	resp := &standbypb.ProveResponse{Revision: ix.Rev, Keys: ix.Keys()}
-	p := page{from: "\x00"}
-	for key, v := range ix.Scan(mvcc.Everything, ix.Rev) {
-		if len(p.keys) >= s.opts.Source.Machine.Size(pageKeys) || p.bytes >= pageBytes {
-			if err := s.comparePage(ctx, conn, ix.Rev, p.endingAt(key)); err != nil {
+// compare compares all pages at one revision, unless the source compacts that. The remaining pages then use the copy's newest
+// revision, so a proof may take longer than the source keeps its history. The earlier pages have only got the source's changes since.
+func (s *Standby) compare(ctx context.Context, conn *etcdclient.Conn) (*standbypb.ProveResponse, error) {
+	resp, ix := new(standbypb.ProveResponse), s.store.Index()
+	for from, failed := "\x00", 0; ; {
+		if err := ix.CheckWhole(); err != nil {
+			return nil, err
+		}
+		p := s.cutPage(ix, from)
+		switch err := s.comparePage(ctx, conn, ix.Rev, p); {
+		case err == nil:
+			resp.Revision, resp.Keys, resp.Bytes = ix.Rev, resp.Keys+int64(len(p.keys)), resp.Bytes+int64(p.bytes)
+			if from, failed = p.end, 0; from == "\x00" {
+				return resp, nil
+			}
+		case errors.Is(err, rpctypes.ErrGRPCCompacted), errors.Is(err, drivers.ErrScrubbed):
+			if ix, failed = s.store.Index(), failed+1; failed == pageAttempts {
 				return nil, err
 			}
-			p = page{from: key}
+		default:
+			return nil, err
+		}
+	}
+}
+
+// cutPage returns the page of the copy that begins at a key. Each page has an end, because etcd counts all keys up to the end of a range.
+func (s *Standby) cutPage(ix *mvcc.Index, from string) *page {
+	p := &page{from: from, end: "\x00"}
+	for key, v := range ix.Scan(mvcc.Range{Start: from}, ix.Rev) {
+		if len(p.keys) >= s.opts.Source.Machine.Size(pageKeys) || p.bytes >= pageBytes {
+			p.end = key
+			break
 		}
 		p.keys, p.versions, p.positions = append(p.keys, key), append(p.versions, v), append(p.positions, v.Position)
 		p.bytes += len(key) + int(v.Size)
-		resp.Bytes += int64(len(key)) + int64(v.Size)
 	}
-	return resp, s.comparePage(ctx, conn, ix.Rev, p.endingAt("\x00"))
+	return p
 }
 
 // page has the copy's keys in the range from "from" to "end".
@@ -83,11 +96,6 @@ type page struct {
 	versions  []*mvcc.Version
 	positions []int64
 	bytes     int
-}
-
-func (p page) endingAt(end string) *page {
-	p.end = end
-	return &p
 }
 
 func (s *Standby) comparePage(ctx context.Context, conn *etcdclient.Conn, revision int64, p *page) error {
