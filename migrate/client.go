@@ -94,10 +94,10 @@ func (m *migration) download(ctx context.Context, p Place, path string) (acknowl
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	if !m.LostQuorum {
-		if acknowledged, err = Acknowledged(ctx, conn); err != nil {
-			return 0, err
-		}
+	if m.LostQuorum {
+		ctx = etcdclient.AcceptOld(ctx)
+	} else if acknowledged, err = Acknowledged(ctx, conn); err != nil {
+		return 0, err
 	}
 	out, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -86,10 +86,10 @@ func saveToStream(ctx context.Context, conn grpc.ClientConnInterface, w io.Write
 // Unless to.lostQuorum is set, it fails if the snapshot lacks a write that the cluster acknowledged before the call.
 func downloadSnapshot(ctx context.Context, conn grpc.ClientConnInterface, file *os.File, to saveOptions) (s etcdclient.Snapshot, err error) {
 	var acknowledged int64
-	if !to.lostQuorum {
-		if acknowledged, err = migrate.Acknowledged(ctx, conn); err != nil {
-			return s, err
-		}
+	if to.lostQuorum {
+		ctx = etcdclient.AcceptOld(ctx)
+	} else if acknowledged, err = migrate.Acknowledged(ctx, conn); err != nil {
+		return s, err
 	}
 	to.bar.Set("waiting for the server to make the snapshot")
 	show := to.bar.Meter(display.Bytes)

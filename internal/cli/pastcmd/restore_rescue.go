@@ -133,7 +133,7 @@ func (in *installation) download(ctx context.Context, conn grpc.ClientConnInterf
 	}
 	defer in.p.Progress().Clear()
 	show := in.p.Progress().Meter(display.Bytes)
-	if _, err := etcdclient.Download(ctx, conn, to, func(done, total int64) { show("saving", done, total) }); err != nil {
+	if _, err := etcdclient.Download(etcdclient.AcceptOld(ctx), conn, to, func(done, total int64) { show("saving", done, total) }); err != nil {
 		return err
 	}
 	if err := errors.Join(finish(), disk.SyncFile(file)); err != nil {

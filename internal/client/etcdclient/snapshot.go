@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/keelson-io/keelson/etcdfile"
 )
@@ -26,6 +27,19 @@ type hashError string
 
 func (e hashError) Error() string { return string(e) }
 func (e hashError) Unwrap() error { return etcdfile.ErrHash }
+
+// acceptOldKey is the metadata with which a client asks for a snapshot of data that may be out of date.
+const acceptOldKey = "keelson-accept-old"
+
+// AcceptOld returns a context for Download. A standby then sends its copy even if that has stopped. Other servers ignore it.
+func AcceptOld(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, acceptOldKey, "true")
+}
+
+// AcceptsOld reports whether the client of an incoming call has used AcceptOld.
+func AcceptsOld(ctx context.Context) bool {
+	return len(metadata.ValueFromIncomingContext(ctx, acceptOldKey)) > 0
+}
 
 // Download writes a server's snapshot to w, and reports progress after each chunk. It returns gRPC errors unchanged. The error matches
 // etcdfile.ErrHash if the sha256 at the end of the snapshot is missing or wrong.

@@ -22,7 +22,8 @@ const (
 	askTimeout = 800 * time.Millisecond
 
 	divergedRemedy = "To go on with the copy, run keelson cutover --accept-loss. To go on with the source as it is now, " +
-		"point the clients at the source, and start a new standby. Keep the data of this one, which may be the only copy of the lost writes"
+		"point the clients at the source, and start a new standby. First save this copy, which may be the only one of the lost writes: " +
+		"keelson snapshot save --lost-quorum FILE"
 )
 
 // Serves returns why this server cannot pass its clients' calls on. It returns nil for a store that is no standby.

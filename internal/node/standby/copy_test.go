@@ -66,6 +66,9 @@ func TestCopy(t *testing.T) {
 			if err := download(); err == nil || !strings.Contains(err.Error(), "not up to date") {
 				t.Errorf("a snapshot of a copy that has stopped: %v", err)
 			}
+			if _, err := etcdclient.Download(etcdclient.AcceptOld(standby.ctx()), standby.conn, io.Discard, func(int64, int64) {}); err != nil {
+				t.Errorf("a snapshot for a client that accepts old data: %v", err)
+			}
 		},
 		"one revision creates and deletes a key": func(t *testing.T) {
 			source, standby := pair(t)

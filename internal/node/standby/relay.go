@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -186,7 +187,8 @@ func (s *Standby) Stream(method string, ss grpc.ServerStream, relabel func(*pb.R
 			return false, nil // the history helps to decide about a source that is lost or has changed
 		}
 	case pb.Maintenance_Snapshot_FullMethodName:
-		if err := s.Serves(); err != nil && !isRefusal(err) && wholeRevision(s.store.Index()) > 0 {
+		err := s.Serves()
+		if (etcdclient.AcceptsOld(ss.Context()) || err != nil && !isRefusal(err)) && wholeRevision(s.store.Index()) > 0 {
 			return false, nil // the copy may be all that is left. etcd needs no quorum for a snapshot either
 		}
 	case historypb.History_Rewound_FullMethodName:
