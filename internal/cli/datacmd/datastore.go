@@ -81,6 +81,12 @@ func (c *datastoreAcceptCommand) Run(ctx context.Context, p *command.Program, _ 
 	switch {
 	case a.Revision == 0:
 		text = fmt.Sprintf("No server has recorded a loss of writes. The store is at revision %d. Nothing was changed.", a.Kept)
+	case a.Standby && c.dryRun:
+		text = fmt.Sprintf("The database is a standby's copy, and has gone back from revision %d to %d.\n"+
+			"This would accept that, and keep the revision. Nothing was changed.", a.Seen, a.Kept)
+	case a.Standby:
+		text = fmt.Sprintf("Accepted the loss. The store is a standby, so it keeps revision %d.\n"+
+			"Run 'keelson status' to see whether it follows its source again.", a.Kept)
 	case c.dryRun:
 		text = fmt.Sprintf("The database has revision %d, and clients have seen %d.\n"+
 			"This would give up the lost writes, and raise the revision to %d. Nothing was changed.", a.Kept, a.Seen, a.Revision)

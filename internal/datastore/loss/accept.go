@@ -23,6 +23,8 @@ type Accepted struct {
 	Kept, Seen int64
 	// Revision is the new revision, or 0 if nothing was changed.
 	Revision int64
+	// Standby is set if the store is a copy. Its revision stays, because a copy makes no revision of its own.
+	Standby bool
 }
 
 // Accept settles the loss of a log (L4). seen is a lost revision that the caller knows of by other means, or 0.
@@ -47,8 +49,11 @@ func Preview(ctx context.Context, log drivers.Log) (Accepted, error) {
 }
 
 func plan(ix *mvcc.Index, seen int64) Accepted {
-	a := Accepted{Kept: ix.Rev, Seen: max(seen, Marked(ix.Alarms()))}
-	if a.Seen > 0 {
+	a := Accepted{Kept: ix.Rev, Seen: max(seen, Marked(ix.Alarms())), Standby: ix.Standby().Active()}
+	switch {
+	case a.Seen > 0 && a.Standby:
+		a.Revision = a.Kept
+	case a.Seen > 0:
 		a.Revision = max(a.Kept, a.Seen) + headroom.Revisions
 	}
 	return a

@@ -108,6 +108,25 @@ func TestAcceptTakesTheHighestMarkAndLeavesOtherAlarms(t *testing.T) {
 	}
 }
 
+func TestStandbyKeepsItsRevision(t *testing.T) {
+	d := database{memory.NewStore(), t}
+	copied := func(revision int64) *mvcc.Mirror {
+		change := mvcc.Event{Key: "k", Version: mvcc.Version{Main: revision, Create: 2, Count: revision - 1}}
+		return &mvcc.Mirror{Expect: d.index().Standby(), After: revision - 1, Changes: []mvcc.Event{change}}
+	}
+	copying, following := mvcc.Standby{Phase: mvcc.Copying}, mvcc.Standby{Phase: mvcc.Following}
+	d.do(&mvcc.Mirror{Next: &copying}, &mvcc.Mirror{Expect: copying, Next: &following})
+	kept := d.do(copied(2))
+	lost := d.do(copied(3))
+	must(0, d.Rewind(kept.End.Position))
+	d.testify(lost)
+	want := Accepted{Kept: 2, Seen: 3, Revision: 2, Standby: true}
+	if a := must(Accept(t.Context(), d.Open(), 0)); a != want || d.index().Rev != 2 || len(d.index().Alarms()) > 0 {
+		t.Errorf("%+v at revision %d, with the alarms %v; want %+v", a, d.index().Rev, d.index().Alarms(), want)
+	}
+	d.do(copied(3))
+}
+
 func TestEmptyLogIsNotMarked(t *testing.T) {
 	d := database{memory.NewStore(), t}
 	seen := d.do(put)
