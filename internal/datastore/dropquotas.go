@@ -53,7 +53,8 @@ func loadKinds(ctx context.Context, log drivers.Log, kinds ...uint8) (_ *mvcc.In
 	return b.Index(drivers.End{}), positions, err
 }
 
-var errStandby = errors.New("this store is a standby, which older versions cannot serve. Nothing was changed. Run keelson cutover first, or discard the store")
+// ErrStandby is the error of StandbyEntries for a store that still is a standby.
+var ErrStandby = errors.New("this store is a standby, which older versions cannot serve. Nothing was changed. Run keelson cutover first, or discard the store")
 
 // StandbyEntries returns the positions of the records that a store has had as a standby. Older versions refuse those too. It fails if the
 // store still is a standby.
@@ -64,7 +65,7 @@ func StandbyEntries(ctx context.Context, log Log) ([]int64, error) {
 	}
 	ix, _, err := loadKinds(ctx, log, mvcc.KindStandby, mvcc.KindBarrier)
 	if err == nil && ix.Standby().Active() {
-		err = errStandby
+		err = ErrStandby
 	}
 	return positions, err
 }

@@ -146,6 +146,7 @@ func (s *setup) describeDatastore(o *config.Options) error {
 // inspectDatastore reports whether the database has the store, and returns the record in it. That is nil if there is none.
 func (s *setup) inspectDatastore(ctx context.Context) (exists bool, record *trust.Record, err error) {
 	logger := slog.New(slog.DiscardHandler)
+	var isStandby bool
 	err = s.service.act(func() (err error) {
 		brief, cancel := context.WithTimeout(ctx, placeTime)
 		defer cancel()
@@ -157,6 +158,11 @@ func (s *setup) inspectDatastore(ctx context.Context) (exists bool, record *trus
 			return err
 		}
 		defer log.Close()
+		if _, err := datastore.StandbyEntries(ctx, log); errors.Is(err, datastore.ErrStandby) {
+			isStandby = true
+		} else if err != nil {
+			return err
+		}
 		text, err := datastore.LoadTrust(ctx, log)
 		if err == nil && text != "" {
 			record, err = trust.Decode(text)
@@ -165,6 +171,9 @@ func (s *setup) inspectDatastore(ctx context.Context) (exists bool, record *trus
 	})
 	if err != nil {
 		return false, nil, fmt.Errorf("the database cannot be used by %v: %w", s.service, err)
+	}
+	if isStandby && s.opts.StandbyOf == "" {
+		return false, nil, errors.New("the store in the database is a standby: give --standby-of and its certificate flags, as on the other machines")
 	}
 	return exists, record, nil
 }

@@ -3,8 +3,11 @@ package setupcmd_test
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/keelson-io/keelson/test/pg"
 )
 
 func TestInitStandby(t *testing.T) {
@@ -45,6 +48,32 @@ func TestInitStandby(t *testing.T) {
 	}
 	a.client("put", "own", "write")
 	a.wantGreeting()
+
+	for _, m := range []*machine{a, b, c} {
+		must(t, os.Remove(m.settings+"/standby.key"))
+	}
+	d := withPackage(t, "d")
+	d.join(a.invite()).want(t, 0)
+	if settings := read(t, d.settings+"/keelson.yaml"); strings.Contains(settings, "standby") {
+		t.Errorf("a machine that has joined after the cutover has the settings:\n%s", settings)
+	}
+}
+
+func TestInitStandbyOnPostgres(t *testing.T) {
+	t.Parallel()
+	old, a, b := inDir(t, "old"), withPackage(t, "a"), withPackage(t, "b")
+	database := []string{"--datastore", pg.Database(t, pg.Run(t, pg.Options{}), "kube")}
+	old.init().want(t, 0)
+	old.serve()
+	old.client("put", "greeting", "hello")
+	pki := old.state + "/pki/"
+	of := []string{"--standby-of", old.address, "--standby-cacert", pki + "ca.crt", "--standby-cert", pki + "admin.crt", "--standby-key", pki + "machine.key"}
+	a.init(slices.Concat(database, of)...).want(t, 0, "is a standby of")
+	a.wantGreeting()
+	further := slices.Concat(database, []string{"--ca", a.state + "/pki/ca-and-key.pem"})
+	b.unchanged(func() output { return b.init(further...) }).want(t, 1, "is a standby", "--standby-of")
+	b.init(slices.Concat(further, of)...).want(t, 0)
+	b.wantGreeting()
 }
 
 func TestInitStandbyRefusals(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/pki"
 	"github.com/keelson-io/keelson/internal/service/sharedsettings"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file connects the keeper of --pki-dir. Without that flag assembly.keeper is nil.
@@ -31,7 +32,7 @@ func (a *assembly) openKeeper() (err error) {
 	o := pki.KeeperOptions{
 		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
 		Witness: f.Witness != "", Machine: f.Machine, Logger: a.logger, Conditions: a.conditions,
-		Settings: func() ([]byte, error) { return sharedsettings.Encode(*f, os.Getenv) },
+		Settings: a.sharedSettings,
 	}
 	if f.Peers != "" {
 		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()
@@ -45,6 +46,15 @@ func (a *assembly) openKeeper() (err error) {
 		return fmt.Errorf("--pki-dir: %w", err)
 	}
 	return nil
+}
+
+// sharedSettings returns the settings for a new machine. The keeper asks only while it follows the store's log.
+func (a *assembly) sharedSettings() ([]byte, error) {
+	o := a.opts
+	if r := a.store.Data.Index().Standby(); r.Phase == mvcc.Owner && !r.Unfenced { // the old source's files may be gone
+		o.StandbyOf, o.StandbyCAFile, o.StandbyCertFile, o.StandbyKeyFile = "", "", "", ""
+	}
+	return sharedsettings.Encode(o, os.Getenv)
 }
 
 // memberFlags returns the flags of a member, with the list of machines if there is one.
