@@ -110,7 +110,7 @@ func (r *run) check(ctx context.Context) error {
 func (r *run) withServerInCharge(ctx context.Context, step func(*server) error) error {
 	const attempts = 3
 	for attempt := 1; ; attempt++ {
-		s, err := r.servers.find(ctx)
+		s, err := r.servers.find(ctx, !r.opts.AcceptLoss) // without --standby-of no server ends an attempt
 		if err != nil {
 			return err
 		}
@@ -149,6 +149,8 @@ func (r *run) checkLoss(ctx context.Context, inCharge *server) error {
 		r.result.refuse(survey.Obstacles...)
 	} else if other := r.servers.first(follows); other != nil {
 		r.result.refuse("The server " + other.name + " still reaches the source, and passes writes to it. Fix the network of the other servers, or stop the source.")
+	} else {
+		r.result.Absent = r.servers.absent()
 	}
 	return nil
 }

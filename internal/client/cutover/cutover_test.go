@@ -49,6 +49,7 @@ type fakeServer struct {
 	*fake
 	id            int
 	down, learner bool
+	flagless      bool
 	reaches       bool // the source, in spite of fake.trouble
 	started       time.Time
 	passed        *spb.PassedResponse
@@ -113,6 +114,9 @@ func (s *fakeServer) State(context.Context, *spb.StateRequest) (*spb.StateRespon
 	resp := &spb.StateResponse{
 		Phase: s.phase, InCharge: s.id == s.inCharge, Source: "http://old:2379", Revision: 40, Keys: 7, SourceTrouble: s.trouble,
 		SourceRevision: 42, SourceAgeMs: 180_000, UptimeMs: time.Since(s.started).Milliseconds(),
+	}
+	if s.flagless {
+		resp.Source = ""
 	}
 	if s.reaches {
 		resp.SourceTrouble = ""
@@ -341,12 +345,18 @@ func TestAcceptLoss(t *testing.T) {
 	play(t, map[string]scenario{
 		"lost": {set: func(f *fake) {
 			f.opts.AcceptLoss, f.trouble, f.servers[2].down = true, "connection refused", true
-		}, want: Owner, cuts: 1, says: []string{"connection refused", "3 minutes ago, at revision 42", "after revision 40 is lost", "list again", "is stopped"},
+		}, want: Owner, cuts: 1, says: []string{"connection refused", "3 minutes ago, at revision 42", "after revision 40 is lost", "list again", "is stopped", "s2 cannot be asked"},
 			check: func(t *testing.T, f *fake) {
 				if len(f.windows)+f.proofs > 0 || !f.requests[0].AcceptLoss {
 					t.Errorf("got %d surveys, %d proofs and %v", len(f.windows), f.proofs, f.requests)
 				}
 			}},
+		"no server has the flag, so none ends the attempt": {set: func(f *fake) {
+			f.opts.AcceptLoss, f.opts.DryRun, f.trouble, f.phase = true, true, "no flag", spb.Phase_PHASE_CUTTING
+			for _, s := range f.servers {
+				s.flagless = true
+			}
+		}, want: Possible, says: []string{"was not checked, and will not be fenced", "!until the new owner"}},
 		"the server would refuse": {set: func(f *fake) {
 			f.opts.AcceptLoss, f.opts.DryRun, f.trouble, f.obstacles = true, true, "fenced", []string{"Another store owns the data."}
 		}, want: Refused, says: []string{"Another store owns the data."}},

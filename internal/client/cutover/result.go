@@ -115,10 +115,15 @@ func (r *Result) Plan() []string {
 		} else {
 			l.add("The source was last heard of %s ago, at revision %d.", units.Roughly(duration(r.SourceAgeSeconds)), r.SourceRevision)
 		}
+		l.list("A server that is cut off from the others may still pass writes to the source:", r.Absent)
+		fence := "The source is not fenced now. Stop it for good: while it runs, it takes writes until the new owner reaches it."
+		if r.Source == "" {
+			fence = "Without --standby-of the source was not checked, and will not be fenced. Stop it for good, or both stores take writes."
+		}
 		l.list("If the standby takes the store over without its source:", []string{
 			fmt.Sprintf("Any write that the source took after revision %d is lost, also one that went through the standby.", r.CopyRevision),
 			"The revision is raised and compacted, so all clients list again.",
-			"The source is not fenced now. Stop it for good: while it runs, it takes writes until the new owner reaches it.",
+			fence,
 		})
 		return l
 	}

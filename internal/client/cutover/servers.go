@@ -75,7 +75,8 @@ func (ss *servers) close() {
 }
 
 // find lists the servers anew, and returns the one in charge. If the standby is the owner already, it returns any server.
-func (ss *servers) find(ctx context.Context) (*server, error) {
+// With awaitAttempt it first waits for the end of another attempt.
+func (ss *servers) find(ctx context.Context, awaitAttempt bool) (*server, error) {
 	for began := time.Now(); ; {
 		if err := ss.list(ctx); err != nil {
 			return nil, err
@@ -84,7 +85,7 @@ func (ss *servers) find(ctx context.Context) (*server, error) {
 		if s := ss.inPhase(standbypb.Phase_PHASE_OWNER); s != nil {
 			return s, nil
 		}
-		cutting := ss.inPhase(standbypb.Phase_PHASE_CUTTING) != nil
+		cutting := awaitAttempt && ss.inPhase(standbypb.Phase_PHASE_CUTTING) != nil
 		if s := ss.inCharge(); s != nil && s.state.Phase != standbypb.Phase_PHASE_NONE && !cutting {
 			return s, nil
 		}
