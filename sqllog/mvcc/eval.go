@@ -205,7 +205,7 @@ func (ev *evaluator) evaluate(request any) (any, error) {
 		return ev.checkpoint(r)
 	case *Bump:
 		if ev.b.ix.standby.Active() {
-			ev.b.bumpStandby()
+			ev.b.bumpStandby(r.By)
 			return nil, nil
 		}
 		return nil, ev.bump(r)

@@ -118,13 +118,15 @@ func TestStandbyChangesNothingItself(t *testing.T) {
 			t.Errorf("%T: %v", request, err)
 		}
 	}
-	if standby.must(t, &Bump{By: 100}); standby.Rev != 2 || standby.Standby() != followingRecord {
+	following := followingRecord
+	following.Raised = 102
+	if standby.must(t, &Bump{By: 100}); standby.Rev != 2 || standby.Standby() != following {
 		t.Errorf("a Bump leads to revision %d and %+v", standby.Rev, standby.Standby())
 	}
 
-	cutting, owner := followingRecord, followingRecord
-	cutting.Phase, owner.Phase = Cutting, Owner
-	standby.must(t, &Mirror{Expect: followingRecord, Next: &cutting})
+	cutting, owner := following, following
+	cutting.Phase, cutting.Attempt, cutting.PauseMs, owner.Phase = Cutting, 1, 1500, Owner
+	standby.must(t, &Mirror{Expect: following, Next: &cutting})
 	recovered := &mirrored{standby.Index, &testLog{entries: newTestLog().entries, end: standby.End}}
 	if recovered.must(t, &Bump{By: 100}); recovered.Standby().Diverged == "" || recovered.Standby().Phase != Cutting {
 		t.Errorf("a Bump during a cutover leads to %+v", recovered.Standby())
@@ -181,9 +183,9 @@ func TestFence(t *testing.T) {
 
 // The stored bytes must not change without a new version.
 func TestStandbyFormat(t *testing.T) {
-	record := Standby{Phase: Copying, ID: 2, Attempt: 3, Source: 4, Whole: 5, Seen: 6, Unfenced: true, Diverged: "x"}
+	record := Standby{Phase: Copying, ID: 2, Attempt: 3, PauseMs: 7, Source: 4, Whole: 5, Seen: 6, Raised: 8, Unfenced: true, Diverged: "x"}
 	e := record.entry()
-	if want := []byte{9, 1, 1, 2, 3, 4, 5, 6, 1, 'x'}; e.Kind != 17 || !slices.Equal(e.Meta, want) {
+	if want := []byte{9, 1, 1, 2, 3, 7, 4, 5, 6, 8, 1, 'x'}; e.Kind != 17 || !slices.Equal(e.Meta, want) {
 		t.Errorf("kind %d, meta %v; want 17 and %v", e.Kind, e.Meta, want)
 	}
 	if got, ok := decodeStandby(e.Meta); !ok || got != record {

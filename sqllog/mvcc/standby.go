@@ -36,12 +36,16 @@ type Standby struct {
 	ID uint32
 	// Attempt numbers the attempts at a cutover, from 1.
 	Attempt uint16
+	// PauseMs is how long the attempt may take. It is set only while Cutting.
+	PauseMs int64
 	// Source is the cluster ID of the source.
 	Source uint64
 	// Whole is the revision of the last whole copy, or 0 if there was none. It is set only while Copying.
 	Whole int64
 	// Seen is the source's revision when Diverged was set. Clients may have seen it, although the copy has not.
 	Seen int64
+	// Raised is the revision that the last Bump would have led to. It settles a loss, as a raised revision does in another store.
+	Raised int64
 	// Unfenced is set in an Owner that has taken over without its source, until it has fenced the source.
 	Unfenced bool
 	// Diverged says why the store no longer follows its source.
@@ -84,7 +88,8 @@ const (
 )
 
 func (s Standby) entry() drivers.Entry {
-	meta := appendInts([]byte{standbyMeta, standbyVersion}, int64(s.Phase), int64(s.ID), int64(s.Attempt), int64(s.Source), s.Whole, s.Seen, flag(s.Unfenced))
+	meta := appendInts([]byte{standbyMeta, standbyVersion},
+		int64(s.Phase), int64(s.ID), int64(s.Attempt), s.PauseMs, int64(s.Source), s.Whole, s.Seen, s.Raised, flag(s.Unfenced))
 	e := drivers.Entry{Kind: KindBarrier, Meta: append(meta, s.Diverged...)}
 	if s.Active() {
 		e.Kind = KindStandby
@@ -97,13 +102,26 @@ func HoldsOwner(e *drivers.Entry) bool {
 	return e.Kind == KindBarrier && len(e.Meta) > 0 && e.Meta[0] == standbyMeta
 }
 
+// StandbyIn returns the record in an entry, or the zero record if it holds none.
+func StandbyIn(e *drivers.Entry) Standby {
+	if e.Kind == KindStandby || e.Kind == KindBarrier {
+		if s, ok := decodeStandby(e.Meta); ok {
+			return s
+		}
+	}
+	return Standby{}
+}
+
 // decodeStandby returns false if meta holds no record of this version.
 func decodeStandby(meta []byte) (_ Standby, ok bool) {
 	if len(meta) < 2 || meta[0] != standbyMeta || meta[1] != standbyVersion {
 		return Standby{}, false
 	}
 	d := decoder{buf: meta[2:]}
-	s := Standby{Phase: Phase(d.int()), ID: uint32(d.int()), Attempt: uint16(d.int()), Source: uint64(d.int()), Whole: d.int(), Seen: d.int(), Unfenced: d.int() == 1}
+	s := Standby{
+		Phase: Phase(d.int()), ID: uint32(d.int()), Attempt: uint16(d.int()), PauseMs: d.int(), Source: uint64(d.int()),
+		Whole: d.int(), Seen: d.int(), Raised: d.int(), Unfenced: d.int() == 1,
+	}
 	s.Diverged = string(d.buf)
 	return s, !d.bad && s.Phase <= Owner
 }
@@ -180,10 +198,13 @@ func standbyTakes(request any) bool {
 }
 
 // bumpStandby takes the place of a Bump, which follows a loss of the end of the log. A copy needs no higher revision, because no
-// client has read it. But the lost end may have had the cutover, so the fence of an attempt must stay until an operator decides.
-func (b *Builder) bumpStandby() {
-	if s := b.ix.standby; s.Phase == Cutting {
-		s.Diverged = "the standby has lost the end of its log during a cutover, so it may have been the owner already"
-		b.writeStandby(s)
+// client has read it. But once an attempt was made, the lost end may have had the cutover, so the copy stops until an operator decides.
+// The phase does not tell: a server may have given the attempt up before the loss was noticed.
+func (b *Builder) bumpStandby(by int64) {
+	s := b.ix.standby
+	s.Raised = max(s.Raised, b.ix.Rev+by)
+	if s.Attempt > 0 && s.Diverged == "" {
+		s.Diverged = "the standby has lost the end of its log after a cutover was begun, so it may have been the owner already"
 	}
+	b.writeStandby(s)
 }

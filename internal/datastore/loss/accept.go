@@ -76,7 +76,7 @@ func accept(ctx context.Context, log drivers.Log, seen int64) (Accepted, error) 
 			requests = append(requests, markRequest(pb.AlarmRequest_DEACTIVATE, revision))
 		}
 	}
-	requests = append(requests, &mvcc.Bump{By: a.Revision - ix.Rev})
+	requests = append(requests, &mvcc.Bump{By: max(a.Revision, a.Kept+1, a.Seen+1) - ix.Rev}) // a standby only notes that revision
 	env := mvcc.Env{Corrupt: func(*mvcc.Index) bool { return false }, NewGeneration: lineage.NewID}
 	for range requests {
 		env.Callers = append(env.Callers, mvcc.ServerItself)

@@ -26,7 +26,9 @@ type Seen struct {
 }
 
 // SeenIn returns the state of an index.
-func SeenIn(ix *mvcc.Index) Seen { return Seen{ix.End, ix.Rev, ix.Lineage().Point()} }
+func SeenIn(ix *mvcc.Index) Seen {
+	return Seen{ix.End, max(ix.Rev, ix.Standby().Raised), ix.Lineage().Point()}
+}
 
 // MayBeLost reports whether a Detector is worth its cost. It takes a few small reads.
 func (s Seen) MayBeLost(ctx context.Context, log drivers.Log) (bool, error) {
@@ -182,7 +184,8 @@ func (w *Detector) add(entries []drivers.Entry) error {
 		if err = cmp.Or(err, w.descent.Add(&entries[i])); err != nil {
 			return err
 		}
-		w.revision, w.raised = max(w.revision, r.Marker, r.Compact), max(w.raised, r.Marker)
+		w.raised = max(w.raised, r.Marker, mvcc.StandbyIn(&entries[i]).Raised)
+		w.revision = max(w.revision, w.raised, r.Compact)
 		if len(r.Changes) > 0 {
 			w.revision = max(w.revision, r.Changes[0].Main)
 		}

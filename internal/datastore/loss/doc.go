@@ -7,7 +7,7 @@
 //   - L2. A detector marks only a log that lacks what it has seen, and checks that while no other server can append. The batch shows
 //     that until it is scrubbed, and the lineage from then on.
 //   - L3. A loss is settled once the log's revision was raised above the detector's, by Accept or by a restore. So a late detector does not
-//     stop the store again.
+//     stop the store again. A standby keeps its revision, and has the raised one in its record instead.
 //   - L4. Accept raises the revision, compacts there and removes the marks in one batch.
 //   - L5. An empty log is never marked. It may be a dump that is still being read in.
 //

@@ -124,7 +124,26 @@ func TestStandbyKeepsItsRevision(t *testing.T) {
 	if a := must(Accept(t.Context(), d.Open(), 0)); a != want || d.index().Rev != 2 || len(d.index().Alarms()) > 0 {
 		t.Errorf("%+v at revision %d, with the alarms %v; want %+v", a, d.index().Rev, d.index().Alarms(), want)
 	}
-	d.do(copied(3))
+	if revision := d.testify(lost); revision != 0 {
+		t.Errorf("a server that has seen the lost write marks the log again, with revision %d", revision)
+	}
+
+	// The next loss counts, although it takes only an attempt at a cutover and no revision.
+	record := d.index().Standby()
+	cutting, owner := record, record
+	cutting.Phase, cutting.Attempt, owner.Phase, owner.Attempt = mvcc.Cutting, 1, mvcc.Owner, 1
+	kept = d.do(copied(3), &mvcc.Mirror{Expect: record, Next: &cutting})
+	lost = d.do(&mvcc.Mirror{Expect: cutting, Next: &owner})
+	must(0, d.Rewind(kept.End.Position))
+	record.Attempt = 1
+	d.do(&mvcc.Mirror{Expect: cutting, Next: &record}) // a server that knows of no loss gives the attempt up
+	if d.testify(lost) == 0 {
+		t.Fatal("the loss of the cutover is not marked")
+	}
+	must(Accept(t.Context(), d.Open(), 0))
+	if revision := d.testify(lost); revision != 0 || d.index().Standby().Diverged == "" {
+		t.Errorf("the mark has revision %d, and the record is %+v; want no mark, and a stopped copy", revision, d.index().Standby())
+	}
 }
 
 func TestEmptyLogIsNotMarked(t *testing.T) {

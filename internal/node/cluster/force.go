@@ -178,7 +178,9 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	if other := lineage.Decode(c.forcing.revived.GetLineage()); other != nil {
 		requests = append(requests, &mvcc.Waive{Other: other})
 	}
-	if c.forcing.bump > 0 || ix.Standby().Active() { // a standby raises nothing, but notes the loss
+	if ix.Standby().Active() { // a standby raises nothing, but notes the loss
+		requests = append(requests, &mvcc.Bump{})
+	} else if c.forcing.bump > 0 {
 		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})
 	}
 	return requests
@@ -186,7 +188,12 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 
 // logForcedRevision tells the operator whether the forced cluster may give out revisions that clients have already seen.
 func (c *Cluster) logForcedRevision() {
-	rev := c.store.Index().Rev
+	ix := c.store.Index()
+	if ix.Standby().Active() {
+		c.logger.Info("this store is a standby, so it keeps the revisions of its source", "revision", ix.Rev)
+		return
+	}
+	rev := ix.Rev
 	if by := c.forcing.bump; by > 0 {
 		c.logger.Info("the revision was raised, and older revisions are compacted", "revision", rev, "by", by)
 		return

@@ -22,8 +22,8 @@ const (
 	askTimeout = 800 * time.Millisecond
 
 	divergedRemedy = "To go on with the copy, run keelson cutover --accept-loss. To go on with the source as it is now, " +
-		"point the clients at the source, and start a new standby. First save this copy, which may be the only one of the lost writes: " +
-		"keelson snapshot save --lost-quorum FILE"
+		"point the clients at the source, and start a new standby. This copy may be the only one with the lost writes, " +
+		"so first save it with keelson snapshot save --lost-quorum"
 )
 
 // Serves returns why this server cannot pass its clients' calls on. It returns nil for a store that is no standby.
@@ -89,6 +89,8 @@ func remedyOf(trouble error) string {
 		return "Point the clients at the store that has taken over. If that store has lost its data, restore its backup without --standby-of"
 	case errors.Is(trouble, errLostAttempt), errors.Is(trouble, errCorrupt):
 		return "To go on with the copy, run keelson cutover --accept-loss. To go on with the source, disarm its alarm"
+	case errors.Is(trouble, errWhoseFence):
+		return "Bring back the standby's quorum, or its database"
 	case isRefusal(trouble):
 		return "Fix that cause, or point the clients at the source"
 	}

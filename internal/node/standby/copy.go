@@ -73,7 +73,7 @@ func (s *Standby) copySnapshot(ctx context.Context, l *link) error {
 }
 
 func following(record mvcc.Standby) *mvcc.Standby {
-	record.Phase, record.Whole = mvcc.Following, 0
+	record.Phase, record.Whole, record.PauseMs = mvcc.Following, 0, 0
 	return &record
 }
 

@@ -35,7 +35,7 @@ func (s *Standby) cutover(ctx context.Context, maxPause time.Duration) (*standby
 		return nil, refused(mvcc.ErrOutdated)
 	}
 	cutting := record
-	cutting.Phase, cutting.Attempt = mvcc.Cutting, record.Attempt+1
+	cutting.Phase, cutting.Attempt, cutting.PauseMs = mvcc.Cutting, record.Attempt+1, maxPause.Milliseconds()
 	// From here on the attempt ends in one of two ways, also if the operator's command is killed.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxPause+2*s.opts.Timeout)
 	defer cancel()
@@ -97,7 +97,7 @@ func (s *Standby) takeOver(ctx context.Context, voters []member, cutting mvcc.St
 	}
 	// The source stands still now, and each member has applied all that came before the fence.
 	owner := cutting
-	owner.Phase = mvcc.Owner
+	owner.Phase, owner.PauseMs = mvcc.Owner, 0
 	m := &mvcc.Mirror{Expect: cutting, AllLeases: true, Next: &owner}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() (err error) {

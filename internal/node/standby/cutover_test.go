@@ -124,6 +124,20 @@ func TestCutover(t *testing.T) {
 				t.Errorf("the owner has %s", standby.stored(false))
 			}
 		},
+		"a recovery during a cutover": func(t *testing.T) {
+			source, standby := pair(t)
+			standby.stop()
+			source.setFence(pb.AlarmRequest_ACTIVATE, standby.start().beginAttempt().Fence())
+			standby.stop()
+			standby.start(standbyOf(source), "--force-new-cluster").awaitCondition(condition.SourceChanged, "may have been the owner")
+			time.Sleep(time.Minute)
+			state := nodetest.Must[*standbypb.StateResponse](t)(standby.State(standby.ctx(), &standbypb.StateRequest{}))
+			if state.Phase == standbypb.Phase_PHASE_CUTTING || !source.Data.Index().Fenced() {
+				t.Errorf("the command would wait for the end of %v, or the fence is lifted", state.Phase)
+			}
+			standby.acceptLoss()
+			standby.put("k", "v")
+		},
 		"a fenced source does not restore itself": func(t *testing.T) {
 			flags := nodetest.RestoreIfEmptyFlags(t.TempDir())
 			source := newServer(t).start(flags...)

@@ -41,6 +41,7 @@ func alarmsAt(ctx context.Context, conn *etcdclient.Conn) (all alarms, _ error) 
 const (
 	errOtherOwner  refusal = "the source is fenced by another standby, so another store may own its data"
 	errLostAttempt refusal = "the source is fenced by a cutover that this standby has forgotten, so it may have been the owner already"
+	errWhoseFence  refusal = "the source has an alarm that may be another store's fence, and the standby cannot read its own state"
 	errSelf        refusal = "this store itself answers there"
 	errCorrupt     refusal = "the source has the alarm CORRUPT, so its members may have different data"
 )
@@ -95,21 +96,31 @@ func proveFence(ctx context.Context, conn *etcdclient.Conn) error {
 	return err
 }
 
+// overdueAfter is how long beyond its pause an attempt is left to its own server.
+const overdueAfter = 500 * time.Millisecond
+
 // undoAttempts gives up an attempt whose server has stopped, and lifts the fences of attempts that were given up (ST5). The search for
 // fences never ends, because a request to raise one may arrive at any later time.
 func (s *Standby) undoAttempts(ctx context.Context) {
-	var searched time.Time
-	var seen mvcc.Standby
+	var searched, since time.Time
+	var last, cleared mvcc.Standby
 	for changed := s.recorded.next(); pause(ctx, tick, changed); {
 		changed = s.recorded.next()
 		record := s.record()
-		if record.Phase == mvcc.Cutting && record.Diverged == "" && s.opts.InCharge() && s.cutting.TryLock() {
+		if record != last {
+			last, since = record, time.Now()
+		}
+		switch {
+		case record.Phase != mvcc.Cutting || record.Diverged != "":
+		case time.Since(since) > time.Duration(record.PauseMs)*time.Millisecond+overdueAfter:
+			s.giveUp(ctx, record, errors.New("it has outlasted its pause"))
+		case s.opts.InCharge() && s.cutting.TryLock():
 			s.giveUp(ctx, record, errors.New("its server has stopped, or is no longer in charge"))
 			s.cutting.Unlock()
 		}
-		if record.Attempt > 0 && record.Phase != mvcc.Cutting && (record != seen || time.Since(searched) >= pollEvery) {
+		if record.Attempt > 0 && record.Phase != mvcc.Cutting && (record != cleared || time.Since(searched) >= pollEvery) {
 			if s.liftFences(ctx, record) == nil {
-				searched, seen = time.Now(), record
+				searched, cleared = time.Now(), record
 			}
 		}
 	}
@@ -117,7 +128,7 @@ func (s *Standby) undoAttempts(ctx context.Context) {
 
 // giveUp ends an attempt, unless it has ended. After a failure undoAttempts tries again.
 func (s *Standby) giveUp(ctx context.Context, cutting mvcc.Standby, why error) {
-	if s.swap(ctx, cutting, *following(cutting)) == nil {
+	if s.trySwap(ctx, cutting, *following(cutting)) {
 		s.opts.Logger.Warn("an attempt at a cutover is given up, and the source still owns the store", "attempt", cutting.Attempt, "why", why)
 	}
 }
@@ -168,10 +179,10 @@ func (s *Standby) fenceLostSource(ctx context.Context) {
 	for record := s.record(); record.Unfenced && ctx.Err() == nil; record = s.record() {
 		for _, e := range s.source.endpoints {
 			// A store that is fenced itself has been moved again, perhaps back to the old address.
-			if !s.store.Index().Fenced() && s.fenceAt(ctx, e, record) == nil && s.opts.InCharge() {
+			if !s.store.Index().Fenced() && s.fenceAt(ctx, e, record) == nil {
 				fenced := record
 				fenced.Unfenced = false
-				if s.swap(ctx, record, fenced) == nil {
+				if s.trySwap(ctx, record, fenced) {
 					s.opts.Logger.Warn("the old source answers again, and is now fenced. It may have writes that this store lacks", "endpoint", e.url)
 				}
 				break

@@ -170,7 +170,7 @@ func (s *server) setFence(action pb.AlarmRequest_AlarmAction, mark uint64) {
 // beginAttempt records an attempt, as its server does before it crashes. The server must run without --standby-of.
 func (s *server) beginAttempt() mvcc.Standby {
 	cutting := s.record()
-	cutting.Phase, cutting.Attempt = mvcc.Cutting, cutting.Attempt+1
+	cutting.Phase, cutting.Attempt, cutting.PauseMs = mvcc.Cutting, cutting.Attempt+1, 1500
 	s.do(&mvcc.Mirror{Expect: s.record(), Next: &cutting})
 	return cutting
 }

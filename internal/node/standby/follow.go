@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -105,10 +104,7 @@ func (s *Standby) follow(ctx context.Context, l *link) error {
 	if err != nil {
 		return err
 	}
-	switch record := ix.Standby(); {
-	case record.Phase == 0:
-		return s.swap(ctx, record, mvcc.Standby{Phase: mvcc.Copying, ID: rand.Uint32(), Source: l.about.cluster})
-	case record.Diverged != "" || !record.Active():
+	if record := ix.Standby(); record.Diverged != "" || !record.Active() {
 		return nil
 	}
 	s.proved.Store(nil) // the source may have gone back since the last watch

@@ -37,8 +37,11 @@ func (s service) State(ctx context.Context, _ *standbypb.StateRequest) (_ *stand
 		Phase: standbypb.Phase(record.Phase), InCharge: s.opts.InCharge(), Revision: wholeRevision(ix), Diverged: record.Diverged,
 		UptimeMs: time.Since(s.started).Milliseconds(), Relaxed: s.opts.Relaxed, Id: record.ID,
 	}
-	if active && record.Phase == 0 {
+	switch {
+	case active && record.Phase == 0:
 		resp.Phase = standbypb.Phase_PHASE_COPYING
+	case record.Phase == mvcc.Cutting && record.Diverged != "": // the attempt has ended, and only its fence stays
+		resp.Phase = standbypb.Phase_PHASE_FOLLOWING
 	}
 	if resp.Revision > 0 {
 		resp.Keys = ix.Count(mvcc.Everything, resp.Revision)

@@ -223,7 +223,7 @@ func (s *Standby) pollAlarms(ctx context.Context, conn *etcdclient.Conn) error {
 	}
 	ix, err := s.store.Linearizable(ctx) // this server may not have heard of the attempt yet
 	if err != nil {
-		return fmt.Errorf("it has an alarm, and the standby cannot read its own state: %w", err)
+		return fmt.Errorf("%w: %v", errWhoseFence, plain(err))
 	}
 	return unlessWritable(ctx, conn, a.foreign(ix.Standby()))
 }
@@ -246,13 +246,13 @@ func (s *source) replace(ctx context.Context, old *link, cluster uint64) (*link,
 	return l, nil
 }
 
-// note records the result of a check. A source that is refused gets no calls.
+// note records the result of a check. A source that is refused gets no calls, until it has passed a check again.
 func (s *source) note(l *link, trouble error) {
-	if isRefusal(trouble) {
-		l = nil
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if isRefusal(trouble) || trouble != nil && s.current == nil {
+		l = nil
+	}
 	if l != s.current {
 		if s.current != nil {
 			s.current.leave()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"sync/atomic"
 	"time"
 
@@ -23,6 +24,8 @@ type Options struct {
 	Source *etcdclient.Options
 	// InCharge reports whether this server makes the copy. For a moment two servers may say so.
 	InCharge func() bool
+	// Swap replaces the record, unless it differs from old. It works at every server, also if the one in charge lacks --standby-of.
+	Swap func(_ context.Context, old, next mvcc.Standby) error
 	// Room returns the size of the store, and its quota. A quota of 0 is none.
 	Room func(context.Context) (size, quota int64, err error)
 	// Dir returns the directory for the source's snapshot.
@@ -168,11 +171,29 @@ func (s *Standby) standBy(ctx context.Context) error {
 	}
 	ctx, stop := s.untilOwned(ctx)
 	defer stop()
-	var g errgroup.Group
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(contain.Task(ctx, func() error { return s.claimStore(ctx) }))
 	for _, task := range []func(context.Context){s.watchSource, s.copyWhileInCharge, s.undoAttempts} {
 		g.Go(contain.Task(ctx, func() error { task(ctx); return nil }))
 	}
 	return g.Wait()
+}
+
+// claimStore writes the first record as soon as the source answers. Every server tries, because one without --standby-of would serve
+// the empty store as its own. It fails if that has happened (ST1).
+func (s *Standby) claimStore(ctx context.Context) error {
+	for ix := s.store.Index(); ix.Standby().Phase == 0; ix = s.store.Index() {
+		if err := s.refuseData(ix); err != nil {
+			return err
+		}
+		if l, _ := s.source.state(); l != nil {
+			s.trySwap(ctx, ix.Standby(), mvcc.Standby{Phase: mvcc.Copying, ID: rand.Uint32(), Source: l.about.cluster})
+		}
+		if !wait.Sleep(ctx, tick) {
+			break
+		}
+	}
+	return nil
 }
 
 // Close closes the connections to the source. Run must have returned.
@@ -203,7 +224,14 @@ func (s *Standby) commit(ctx context.Context, m *mvcc.Mirror) error {
 }
 
 func (s *Standby) swap(ctx context.Context, old, next mvcc.Standby) error {
-	return s.commit(ctx, &mvcc.Mirror{Expect: old, Next: &next})
+	return s.opts.Swap(ctx, old, next)
+}
+
+// trySwap is for a caller that tries again. It reports whether the record is known to be replaced.
+func (s *Standby) trySwap(ctx context.Context, old, next mvcc.Standby) bool {
+	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeout)
+	defer cancel()
+	return s.swap(ctx, old, next) == nil
 }
 
 // beacon wakes the goroutines that wait for an event. It costs next to nothing while none does. The zero value is ready.

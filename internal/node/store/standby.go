@@ -2,21 +2,42 @@ package store
 
 import (
 	"context"
+	"encoding/json"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/internal/node/standby"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 func (s *Store) newStandby() *standby.Standby {
 	return standby.New(standby.Options{
 		Source: s.opts.StandbyOf, InCharge: s.Group.InCharge, Timeout: s.Limits.Timeout, Relaxed: s.opts.Relaxed != nil, Logger: s.logger,
-		Dir: func() string { return s.Snapshots.Dir() },
+		Swap: s.swapStandby,
+		Dir:  func() string { return s.Snapshots.Dir() },
 		Room: func(ctx context.Context) (size, quota int64, err error) {
 			size, err = s.Size(ctx)
 			return size, max(s.Limits.QuotaBytes, 0), err
 		},
 	})
+}
+
+type standbySwap struct{ Old, New mvcc.Standby }
+
+func (s *Store) swapStandby(ctx context.Context, old, next mvcc.Standby) error {
+	request, _ := json.Marshal(standbySwap{old, next}) // it has only text and numbers
+	_, err := s.atLeader(ctx, swapStandbyMethod, request)
+	return err
+}
+
+func answerSwapStandby(ctx context.Context, data *sqllog.Store, request []byte) (response []byte, _ error) {
+	var r standbySwap
+	if err := json.Unmarshal(request, &r); err != nil {
+		return nil, err
+	}
+	_, err := data.Do(ctx, &mvcc.Mirror{Expect: r.Old, Next: &r.New}, 0)
+	return nil, err
 }
 
 // launchBackup lets the continuous backup begin. A standby first needs a whole copy, because no earlier moment could be restored.

@@ -3,10 +3,7 @@ package store
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"slices"
-
-	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -48,48 +45,22 @@ func (t TrustLog) Reaches(name string) bool {
 	})
 }
 
-// SwapTrustMethod names the call with which a follower asks the leader for AnswerSwapTrust.
-const SwapTrustMethod = "/keelson.peer.v1.Peer/SwapTrust"
-
 // Swap replaces the record, unless it differs from old. After an error the outcome is unknown.
 func (t TrustLog) Swap(ctx context.Context, old, next string) (bool, error) {
-	s, r := t.Store, &mvcc.SwapTrust{Old: old, New: next}
-	if s.raft == nil {
-		return swapTrust(ctx, s.Data, r)
-	}
-	leader, err := s.raft.Leader(ctx)
-	switch {
-	case err != nil:
-		return false, err
-	case leader == nil:
-		return swapTrust(ctx, s.Data, r)
-	}
-	request, _ := json.Marshal(r) // it has only text
-	switch a, err := leader.Answer(ctx, SwapTrustMethod, request); {
-	case err != nil:
-		return false, err
-	case a.Err != nil:
-		return false, errors.New(status.Convert(a.Err).Message())
-	default:
-		return len(a.Response) > 0, s.Data.Await(ctx, a.Position)
-	}
+	request, _ := json.Marshal(&mvcc.SwapTrust{Old: old, New: next}) // it has only text
+	response, err := t.Store.atLeader(ctx, swapTrustMethod, request)
+	return len(response) > 0, err
 }
 
-// AnswerSwapTrust is the leader's part of TrustLog.Swap. The response is empty if the record has changed meanwhile.
-func AnswerSwapTrust(ctx context.Context, data *sqllog.Store, request []byte) (response []byte, _ error) {
+// answerSwapTrust is the leader's part of TrustLog.Swap. The response is empty if the record has changed meanwhile.
+func answerSwapTrust(ctx context.Context, data *sqllog.Store, request []byte) (response []byte, _ error) {
 	r := new(mvcc.SwapTrust)
 	if err := json.Unmarshal(request, r); err != nil {
 		return nil, err
 	}
-	swapped, err := swapTrust(ctx, data, r)
-	if swapped {
+	resp, err := data.Do(ctx, r, len(r.New))
+	if swapped, _ := resp.(bool); swapped {
 		response = []byte{1}
 	}
 	return response, err
-}
-
-func swapTrust(ctx context.Context, data *sqllog.Store, r *mvcc.SwapTrust) (bool, error) {
-	resp, err := data.Do(ctx, r, len(r.New))
-	swapped, _ := resp.(bool)
-	return swapped, err
 }

@@ -214,7 +214,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: SourceChanged, Severity: Critical, OfStore: true,
-		Meaning: "The source of a standby has gone back in time, or was replaced. The standby keeps its copy, and no longer follows",
+		Meaning: "The source of a standby has gone back in time, or was replaced, or the standby may have lost its own cutover. The standby keeps its copy, and no longer follows",
 		Cure:    "`keelson cutover --accept-loss` goes on with the copy. An empty standby copies the source as it is now",
 	},
 	{
