@@ -28,7 +28,10 @@ func (c *Cluster) Identify(ctx context.Context) (_ *mvcc.Member, err error) {
 		waiting := c.conditions.NewPart()
 		defer waiting.Report()
 		err = c.assumeLeadership(ctx, term)
-		for errors.Is(err, sqllog.ErrTimeout) && wait.Sleep(ctx, time.Second) { // the disk stalls, or the process was paused
+		for errors.Is(err, sqllog.ErrTimeout) { // the disk stalls, or the process was paused
+			if !wait.Sleep(ctx, time.Second) {
+				return nil, ctx.Err()
+			}
 			waiting.Report(store.StalledStart())
 			err = c.assumeLeadership(ctx, term)
 		}

@@ -69,7 +69,8 @@ func (s *Store) Run(ctx context.Context, front Front) error {
 	unsynced := s.Data.End(storeCtx)
 	stopBackup()
 	stopStore()
-	for _, err := range []error{background.Wait(), served, <-reason} {
+	// The reason for a stop comes before what the stop has done to the serving.
+	for _, err := range []error{background.Wait(), <-reason, served} {
 		if err != nil && !errors.Is(err, context.Canceled) { // a normal stop causes context.Canceled
 			return errors.Join(s.withDataDescription(err), unsynced)
 		}
