@@ -73,6 +73,9 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	l.ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
 	l.diskWaitCtx, l.cancelDiskWait = context.WithCancel(l.ctx)
 	l.copies.init()
+	if err := l.opts.syncBeforeFirstDatabase(); err != nil {
+		return nil, err
+	}
 	file, err := sqlite.Open(ctx, l.opts.Database)
 	if err != nil {
 		return nil, err
@@ -94,6 +97,21 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
+}
+
+// syncBeforeFirstDatabase makes a new Raft log durable, in case its creator was killed too early. Otherwise a power cut could leave
+// only the database, which has no sign of its cluster yet.
+func (o Options) syncBeforeFirstDatabase() error {
+	if _, err := os.Stat(o.Database.Path); o.Database.ReadOnly || !errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if there, err := HasRaftLog(o.Dir); err != nil || !there {
+		return err
+	}
+	if err := syncdir.Strict(filepath.Dir(o.Dir)); err != nil {
+		return fmt.Errorf("sync the parent directory of the Raft log: %w", err)
+	}
+	return nil
 }
 
 // use makes file the database. The caller holds dbMu, or has not shared the log yet.

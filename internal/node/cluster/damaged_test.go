@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"maps"
 	"os"
 	"path/filepath"
@@ -122,6 +123,15 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 		}),
 		"a cut file":  after(func(t *testing.T, dir string) { kt.OK(t, os.Truncate(datadir.Database.In(dir), 5000)) }),
 		"no Raft log": after(func(t *testing.T, dir string) { kt.OK(t, os.RemoveAll(filepath.Join(dir, "member", "raft"))) }),
+		"no Raft log before the first save": func(t *testing.T) {
+			s := stopped(t, 3)
+			member := filepath.Join(s.Dir[0], "member")
+			kt.OK(t, errors.Join(os.RemoveAll(member), os.Mkdir(member, 0o700)))
+			kt.OK(t, nt.Must[*sqlite.Log](t)(sqlite.Open(t.Context(), sqlite.Options{Path: datadir.Database.In(s.Dir[0])})).Close())
+			s.Start(s.All()...)
+			rejoins(t, s, 0, "first")
+			kt.OK(t, s.Logs[0].Has("its Raft log is missing")) // it has not served the empty store as a cluster of its own
+		},
 		"an empty Raft log": func(t *testing.T) {
 			s := restoredCluster(t, drivers.BatchID{1})
 			for range 2 { // the second time, the cluster knows the server by another ID

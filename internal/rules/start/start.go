@@ -429,6 +429,9 @@ func (f *Facts) checkStore() Step {
 		return exit(&Transition{To: Misplaced, Why: f.wrongVolume(owner.Name).Text, Own: own})
 	case s.HasRaftLog:
 		return do(Serve)
+	case len(members) == 0 && s.Index.End.Position == 0 && !forced && (len(f.Peers) > 1 || f.Others > 0 || f.Existing):
+		// A new member has lost its Raft log before its first save. Adopt would make it a second cluster.
+		return exit(fmt.Errorf("%w (looked for in %s)", ErrNoRaft, f.Dir.RaftDir()))
 	case len(members) <= 1 && !s.HadRaftLog: // a restore, or a single server of an older version
 		return do(Adopt)
 	case forced && len(named) == 1: // even an only member needs the name: it may be another server, which has removed this one
