@@ -69,8 +69,8 @@ func (s *Store) dump(ctx context.Context, announce func(*mvcc.Dump) (func(*mvcc.
 	if err := s.refresh(ctx); err != nil {
 		return nil, err
 	}
-	ix := s.index.Load()
-	if err := ix.CheckWhole(); err != nil {
+	ix, err := s.index.Load().ForSnapshot()
+	if err != nil {
 		return nil, err
 	}
 	var d *mvcc.Dump

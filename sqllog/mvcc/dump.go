@@ -50,7 +50,7 @@ func NewDump(index *Index) *Dump {
 		}
 	}
 	for _, m := range index.markers {
-		if index.keptMarker(m.rev, index.Compact) {
+		if d.includesMarker(m.rev) {
 			d.kept = append(d.kept, keptRow{main: m.rev})
 		}
 	}
@@ -72,6 +72,9 @@ func (r keptRow) compare(other keptRow) int {
 }
 
 func (d *Dump) keep(key string, v *Version) {
+	if d.omits(v.Main) {
+		return
+	}
 	size := KeyValueSize(key, v, int(v.Size))
 	if v.Tombstone() {
 		size = -KeyValueSize(key, &Version{}, 0)
@@ -123,7 +126,7 @@ func (d *Dump) Add(e *drivers.Entry, fn func(*Row) error) error {
 
 func (d *Dump) marker(main int64, fn func(*Row) error) error {
 	d.state.advance(main, 0)
-	if !d.index.keptMarker(main, d.index.Compact) {
+	if !d.includesMarker(main) {
 		return nil
 	}
 	d.row = Row{Main: main}
@@ -143,9 +146,16 @@ func (d *Dump) change(key string, v *Version, value []byte, fn func(*Row) error)
 	return fn(&d.row)
 }
 
+// omits reports whether a revision belongs to the half copy that Index.ForSnapshot leaves out.
+func (d *Dump) omits(main int64) bool { return d.index.standby.Phase == Copying && main > d.index.Rev }
+
+func (d *Dump) includesMarker(main int64) bool {
+	return !d.omits(main) && d.index.keptMarker(main, d.index.Compact)
+}
+
 func (d *Dump) includes(v *Version) bool {
 	if v.Main > d.index.Compact {
-		return true
+		return !d.omits(v.Main)
 	}
 	row := keptRow{main: v.Main, sub: v.Sub}
 	kept := d.next < len(d.kept) && d.kept[d.next].compare(row) == 0

@@ -81,6 +81,17 @@ func (s Standby) CheckWhole(revision int64) error {
 	}
 }
 
+// ForSnapshot returns the index, or the error of CheckWhole. A half copy that has stopped for good will never be whole again. For that
+// the result has the revision of the last whole copy, and is of use only to NewDump and for the state besides the keys.
+func (ix *Index) ForSnapshot() (*Index, error) {
+	if s := ix.standby; s.Phase == Copying && s.Diverged != "" && s.Whole > 0 {
+		whole := *ix
+		whole.Rev = s.Whole
+		return &whole, nil
+	}
+	return ix, ix.CheckWhole()
+}
+
 // The Meta of a record, in both kinds of entries: standbyMeta, standbyVersion, the numbers, and the text of Diverged.
 const (
 	standbyMeta    = 9

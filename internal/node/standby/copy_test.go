@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/client/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -134,6 +137,24 @@ func TestCopy(t *testing.T) {
 			}
 			standby.stop()
 			standby.start(standbyOf(source)).awaitEqual(source)
+		},
+		"a half copy that has stopped has a snapshot of the last whole copy": func(t *testing.T) {
+			_, standby := halfCopy(t)
+			stopped := standby.record()
+			stopped.Diverged = "the source has gone back"
+			standby.do(&mvcc.Mirror{Expect: standby.record(), Next: &stopped})
+			file := nodetest.Must[*os.File](t)(os.Create(filepath.Join(t.TempDir(), "db")))
+			nodetest.Must[etcdclient.Snapshot](t)(etcdclient.Download(etcdclient.AcceptOld(standby.ctx()), standby.conn, file, func(int64, int64) {}))
+			snapshot := nodetest.Must[*etcdfile.File](t)(etcdfile.FromFile(file, etcdfile.Options{NeedHash: true}))
+			defer snapshot.Close()
+			var revisions []int64
+			for row, err := range snapshot.Rows() {
+				kt.OK(t, err)
+				revisions = append(revisions, row.Main)
+			}
+			if got := snapshot.Meta().Revision; got != stopped.Whole || !slices.Equal(revisions, []int64{2, 3}) {
+				t.Errorf("the snapshot has the revisions %v, and ends at %d; want those of the first two puts", revisions, got)
+			}
 		},
 		"without its source it returns to the last whole copy": func(t *testing.T) {
 			source, standby := halfCopy(t)
