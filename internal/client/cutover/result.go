@@ -116,7 +116,7 @@ func (r *Result) Plan() []string {
 			l.add("The source was last heard of %s ago, at revision %d.", units.Roughly(duration(r.SourceAgeSeconds)), r.SourceRevision)
 		}
 		l.list("A server that is cut off from the others may still pass writes to the source:", r.Absent)
-		fence := "The source is not fenced now. Stop it for good: while it runs, it takes writes until the new owner reaches it."
+		fence := "Stop the source for good. While it runs, it may take writes until the new owner reaches and fences it."
 		if r.Source == "" {
 			fence = "Without --standby-of the source was not checked, and will not be fenced. Stop it for good, or both stores take writes."
 		}

@@ -23,7 +23,7 @@ const (
 
 	divergedRemedy = "To go on with the copy, run keelson cutover --accept-loss. To go on with the source as it is now, " +
 		"point the clients at the source, and start a new standby. This copy may be the only one with the lost writes, " +
-		"so first save it with keelson snapshot save --lost-quorum"
+		"so first save it with keelson snapshot save --local --lost-quorum FILE"
 )
 
 // Serves returns why this server cannot pass its clients' calls on. It returns nil for a store that is no standby.
@@ -113,13 +113,17 @@ func (s *Standby) checkCopy(ix *mvcc.Index) condition.Condition {
 	case trouble == nil:
 		text += ", and up to date"
 	}
-	behind := condition.Condition{Name: condition.StandbyBehind, Text: text, Remedy: "Wait. The standby's log shows its progress"}
+	if p := s.copying.Load(); p != nil {
+		text += ". It " + p.String()
+	}
+	behind := condition.Condition{Name: condition.StandbyBehind, Text: text, Remedy: "Wait for the copy"}
 	switch f := s.failure.Load(); {
 	case f != nil && (copied == 0 || time.Since(f.since) >= farBehind):
-		behind.Text, behind.Remedy = text+". It cannot go on: "+f.err.Error(), "Fix that cause. The standby tries again by itself"
-	case lag >= farBehind && record.Phase != mvcc.Copying:
+		behind.Text, behind.Remedy = text+". Its last attempt has failed: "+f.err.Error(), "Fix that cause. The standby tries again by itself"
+	case record.Phase == mvcc.Copying, s.copying.Load() != nil:
+	case lag >= farBehind:
 		behind.Remedy = "If the lag grows, give the standby a faster disk or network, and check that all its servers have --standby-of"
-	case copied > 0 && record.Phase != mvcc.Copying:
+	case copied > 0:
 		return condition.Condition{
 			Name: condition.Standby, Text: text, Remedy: "Point all clients of the source at this store, and then make it the owner", Command: []string{"keelson", "cutover"},
 		}

@@ -8,30 +8,60 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// copyBesideFeed copies a snapshot, and returns a feed that goes on from there. The watch begins before the download, so the copy may
-// take longer than the source keeps its history. The caller must close the feed.
-func (s *Standby) copyBesideFeed(ctx context.Context, l *link) (*feed, error) {
+// copyAndFollow copies a snapshot, and applies the later changes until that fails. The watch begins before the download, so the copy may
+// take longer than the source keeps its history. caughtUp says whether the copy has got the changes that were made meanwhile.
+func (s *Standby) copyAndFollow(ctx context.Context, l *link) (caughtUp bool, _ error) {
 	h, err := revisionOf(ctx, l.conn)
 	if err != nil {
-		return nil, err
+		return false, err
 	}
-	f := s.openFeed(ctx, l, h.Revision)
-	err = f.spoolDuring(ctx, s.opts.Dir(), func(ctx context.Context) error { return s.copySnapshot(ctx, l) })
-	if err == nil && s.store.Index().Rev < h.Revision {
-		err = errOlderSnapshot
-	}
+	file, err := newScratch(s.opts.Dir())
 	if err != nil {
-		f.close()
-		return nil, err
+		return false, err
 	}
-	return f, nil
+	f := s.openFeed(ctx, l, h.Revision, file)
+	defer f.close()
+	if err := s.copySnapshot(ctx, l); err != nil {
+		return false, err
+	}
+	if s.store.Index().Rev < h.Revision {
+		return false, errOlderSnapshot
+	}
+	goal := s.source.last().revision
+	err = s.applySpool(ctx, f)
+	if caughtUp = s.store.Index().Rev >= goal; !caughtUp && errors.Is(err, errBehind) {
+		err = errTooSlow
+	}
+	return caughtUp, err
+}
+
+var errTooSlow = errors.New("the source has compacted changes before they reached the standby, so the copy begins again. " +
+	"Use a faster network, or let the source keep more history")
+
+// applySpool applies a feed until that fails. While the spool is open, it waits for a source that fails, because only a new snapshot
+// could replace the spool.
+func (s *Standby) applySpool(ctx context.Context, f *feed) error {
+	for {
+		l, err := s.source.connected(s.record().Source)
+		if l != nil {
+			err = s.apply(ctx, l, f, s.store.Index())
+			if status.Code(err) != codes.Unavailable && l.inUse.Err() == nil {
+				return err
+			}
+		}
+		if !f.spool.rewind() || !wait.Sleep(ctx, tick) || s.record().Diverged != "" {
+			return err
+		}
+	}
 }
 
 var errOlderSnapshot = errors.New("the source's member has sent an old snapshot")
@@ -43,6 +73,8 @@ var errOlderSnapshot = errors.New("the source's member has sent an old snapshot"
 func (s *Standby) copySnapshot(ctx context.Context, l *link) error {
 	began := time.Now()
 	s.opts.Logger.Info("the standby downloads a snapshot of its source", "endpoint", l.url, "copied_revision", wholeRevision(s.store.Index()))
+	s.copying.Store(new(progress))
+	defer s.copying.Store(nil)
 	f, err := s.download(ctx, l)
 	if err != nil {
 		return fmt.Errorf("download a snapshot: %w", err)
@@ -82,33 +114,6 @@ func leasesOf(m *etcdfile.Meta) (leases []mvcc.Lease) {
 		leases = append(leases, mvcc.Lease{ID: l.ID, TTL: max(l.TTL, 1)})
 	}
 	return leases
-}
-
-// download returns a checked snapshot in a file without a name. It uses a connection of its own, so that no client waits behind it.
-func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err error) {
-	conn, err := s.source.dialer.Open(l.url)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	if h, err := revisionOf(ctx, conn); err != nil {
-		return nil, err
-	} else if h.ClusterId != l.about.cluster {
-		return nil, otherCluster(h.ClusterId, l.about.cluster)
-	}
-	file, err := namelessFile(s.opts.Dir())
-	if err != nil {
-		return nil, err
-	}
-	defer func() {
-		if err != nil {
-			file.Close()
-		}
-	}()
-	if _, err := etcdclient.Download(ctx, conn, file, func(int64, int64) {}); err != nil {
-		return nil, err
-	}
-	return etcdfile.FromFile(file, etcdfile.Options{NeedHash: true})
 }
 
 // changesOf yields the rows of a snapshot in the revisions after from, up to and including to. A marker has no key.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -182,8 +183,10 @@ func (s *server) do(request any) {
 }
 
 // forward joins each connection at a URL to an address. Before it passes a piece of an answer on, it calls sent with the number of bytes
-// that the connection has passed on, and the piece's length.
-func forward(t *testing.T, url, address string, sent func(before, n int)) {
+// that the connection has passed on, and the piece's length. cutOlder closes all connections but the newest.
+func forward(t *testing.T, url, address string, sent func(before, n int)) (cutOlder func()) {
+	var mu sync.Mutex
+	var accepted []net.Conn
 	l, dial := bubble.Listen(t, strings.TrimPrefix(url, "http://")), bubble.Dialer(t)
 	pass := func(to, from net.Conn, sent func(before, n int)) {
 		defer to.Close()
@@ -203,8 +206,18 @@ func forward(t *testing.T, url, address string, sent func(before, n int)) {
 				in.Close()
 				continue
 			}
+			mu.Lock()
+			accepted = append(accepted, in)
+			mu.Unlock()
 			go pass(in, out, sent)
 			go pass(out, in, func(int, int) {})
 		}
 	}()
+	return func() {
+		mu.Lock()
+		defer mu.Unlock()
+		for _, in := range accepted[:len(accepted)-1] {
+			in.Close()
+		}
+	}
 }

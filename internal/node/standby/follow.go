@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -32,7 +34,7 @@ var errBehind = errors.New("the copy has fallen behind a compaction of the sourc
 // copyWhileInCharge keeps the copy up to date whenever this server is in charge.
 func (s *Standby) copyWhileInCharge(ctx context.Context) {
 	snapshots := wait.Backoff{First: time.Second, Max: time.Minute} // each attempt is a load on the source
-	failed := 0
+	failed := 0                                                     // the copies in a row that have not caught up
 	for ; ctx.Err() == nil; wait.Sleep(ctx, tick) {
 		l, _ := s.source.state()
 		if !s.opts.InCharge() || l == nil || s.record().Diverged != "" {
@@ -41,23 +43,28 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 		}
 		turn, stop := s.whileInCharge(ctx)
 		err := s.follow(turn, l)
-		if errors.Is(err, errBehind) {
-			var f *feed
-			if f, err = s.copyBesideFeed(turn, l); err == nil {
-				failed, err = 0, s.apply(turn, l, f, s.store.Index())
-			} else if turn.Err() == nil {
-				failed++
-			}
+		caughtUp := !errors.Is(err, errBehind)
+		if !caughtUp {
+			failed++
+			caughtUp, err = s.copyAndFollow(turn, l)
+		}
+		if caughtUp {
+			failed = 0
 		}
 		if d, ok := errors.AsType[divergence](err); ok {
 			err = s.stopForGood(turn, d)
 		}
-		if err != nil && !errors.Is(err, errBehind) && turn.Err() == nil {
+		// After a change of the endpoint the error is context.Canceled. The source's own condition has the cause.
+		if err != nil && !errors.Is(err, errBehind) && turn.Err() == nil && !isCanceled(err) {
 			s.noteFailure(err)
 			wait.Sleep(turn, snapshots.Pause(failed))
 		}
 		stop()
 	}
+}
+
+func isCanceled(err error) bool {
+	return errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled
 }
 
 // whileInCharge returns a context that ends when this server is no longer in charge.
@@ -111,12 +118,13 @@ func (s *Standby) follow(ctx context.Context, l *link) error {
 	if err := checkContinues(ctx, l, ix); err != nil {
 		return err
 	}
-	return s.apply(ctx, l, s.openFeed(ctx, l, ix.Rev), ix) // the copy's last revision shows whether the source has the same history
+	f := s.openFeed(ctx, l, ix.Rev, nil) // the copy's last revision shows whether the source has the same history
+	defer f.close()
+	return s.apply(ctx, l, f, ix)
 }
 
-// apply continues the copy ix with a feed until that fails, and closes the feed.
+// apply continues the copy ix with a feed until that fails.
 func (s *Standby) apply(ctx context.Context, l *link, f *feed, ix *mvcc.Index) error {
-	defer f.close()
 	ctx, stop := until(ctx, l.inUse)
 	defer stop()
 	g, ctx := errgroup.WithContext(ctx)
@@ -169,8 +177,14 @@ func (s *Standby) applyReceived(ctx context.Context, l *link, ix *mvcc.Index, f 
 			}
 			err = w.add(ctx, changeOf(events[i].Kv, sub))
 		}
-		if err == nil && f.idle() {
+		if err == nil && (f.idle() || r.Created) {
 			err = w.flush(ctx)
+		}
+		if err == nil && r.Created { // a new watch begins, so the source may have changed
+			ix = s.store.Index()
+			if err = checkContinues(ctx, l, ix); errors.Is(err, errBehind) {
+				err = nil // the spool has what the source has compacted
+			}
 		}
 		if errors.Is(err, mvcc.ErrUnfit) {
 			// Some versions of etcd drop the deletions at the compact revision from a watch that is behind.
@@ -244,14 +258,14 @@ func (s *Standby) followTheRest(ctx context.Context, l *link) error {
 	return ctx.Err()
 }
 
-// compactionOf returns the source's compact revision, if that is above the copy's and below the copy's revision or at it. Otherwise it
-// returns 0. No response has that number without the cost of a watch, so the function searches for the first revision that can be read.
+// compactionOf returns the source's compact revision, but at most the copy's revision. It returns 0 if the copy is compacted that far.
+// No response has that number without the cost of a watch, so the function searches for the first revision that can be read.
 func compactionOf(ctx context.Context, conn *etcdclient.Conn, ix *mvcc.Index) (int64, error) {
 	gone, kept := max(ix.Compact, 1), ix.Rev
-	if compacted, err := isCompacted(ctx, conn, gone); err != nil || !compacted {
-		return 0, err
+	if gone == kept {
+		return 0, nil
 	}
-	if compacted, err := isCompacted(ctx, conn, kept); err != nil || compacted {
+	if compacted, err := isCompacted(ctx, conn, gone); err != nil || !compacted {
 		return 0, err
 	}
 	for kept-gone > 1 {

@@ -94,12 +94,12 @@ func (s *source) dialMember(ctx context.Context, l *link, m *pb.Member) member {
 }
 
 const (
-	streamsMetric   = "etcd_debugging_mvcc_watch_stream_total "
+	streamsMetric   = "etcd_debugging_mvcc_watch_stream_total"
 	maxMetricsBytes = 64 << 20
 )
 
-// countStreams reads a member's number of watch streams from its metrics.
-func (s *source) countStreams(ctx context.Context, url string) (int64, error) {
+// metric reads a member's metric that has no labels.
+func (s *source) metric(ctx context.Context, url, name string) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	target, secure, err := s.dialer.Target(url)
@@ -131,7 +131,7 @@ func (s *source) countStreams(ctx context.Context, url string) (int64, error) {
 	defer resp.Body.Close()
 	lines := bufio.NewScanner(io.LimitReader(resp.Body, maxMetricsBytes))
 	for lines.Scan() {
-		if value, ok := bytes.CutPrefix(lines.Bytes(), []byte(streamsMetric)); ok {
+		if value, ok := bytes.CutPrefix(lines.Bytes(), []byte(name+" ")); ok {
 			n, err := strconv.ParseFloat(string(value), 64)
 			return int64(n), err
 		}

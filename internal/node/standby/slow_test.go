@@ -2,7 +2,9 @@ package standby_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -10,8 +12,13 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
+	"github.com/keelson-io/keelson/internal/node/standby"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
+	"github.com/keelson-io/keelson/internal/service/condition"
+	"github.com/keelson-io/keelson/test/await"
 	"github.com/keelson-io/keelson/test/bubble"
+	kt "github.com/keelson-io/keelson/test/kinetest"
 	"github.com/keelson-io/keelson/test/nodetest"
 )
 
@@ -52,6 +59,92 @@ func TestSourceCompactsFasterThanItIsRead(t *testing.T) {
 		standby.cutover()
 		if got, want := standby.stored(true), source.stored(true); got != want {
 			t.Error("the owner differs from its source")
+		}
+	})
+}
+
+// heldDownload is a standby whose downloads stop after their first piece of a large value, until they are resumed.
+type heldDownload struct {
+	source, standby *server
+	held, resume    chan struct{}
+	cutWatch        func()
+}
+
+func holdDownload(t *testing.T, source *server) *heldDownload {
+	const large = 40 << 10
+	source.put("large", strings.Repeat("v", large))
+	source.put("small", "v")
+	h := &heldDownload{source: source, standby: newServer(t), held: make(chan struct{}), resume: make(chan struct{})}
+	slow := nodetest.FreeURL(t)
+	h.cutWatch = forward(t, slow, source.Address(), func(before, n int) {
+		if before < large && before+n >= large {
+			select {
+			case h.held <- struct{}{}:
+				<-h.resume
+			case <-t.Context().Done():
+			}
+		}
+	})
+	t.Cleanup(func() { close(h.resume) })
+	h.standby.start("--standby-of=" + slow)
+	await.Value(t, "the download", h.held)
+	return h
+}
+
+func TestWatchBreaksDuringACopy(t *testing.T) {
+	bubble.Each(t, map[string]func(*testing.T){
+		"another watch goes on": func(t *testing.T) {
+			h := holdDownload(t, newServer(t).start())
+			kt.OK(t, writeAndCompact(h.source, 1))
+			h.cutWatch()
+			time.Sleep(3 * time.Second)
+			kt.OK(t, errors.Join(writeAndCompact(h.source, 2), writeAndCompact(h.source, 3)))
+			h.standby.awaitCondition(condition.StandbyBehind, "a snapshot")
+			h.resume <- struct{}{}
+			h.standby.awaitEqual(h.source) // a second download would be held
+		},
+		"the source compacts before another watch begins": func(t *testing.T) {
+			h := holdDownload(t, newServer(t).start())
+			h.cutWatch()
+			h.source.put("missed", "1")
+			h.source.put("missed", "2")
+			h.source.compact()
+			time.Sleep(3 * time.Second)
+			h.resume <- struct{}{}
+			await.Value(t, "the second download", h.held)
+			h.standby.awaitCondition(condition.StandbyBehind, "the copy begins again")
+			h.resume <- struct{}{}
+			h.standby.awaitEqual(h.source)
+			h.standby.awaitCondition(condition.Standby, "up to date")
+		},
+		"the source goes back": func(t *testing.T) {
+			source, old := newServer(t).start(), t.TempDir()+"/old"
+			source.stop()
+			kt.OK(t, os.CopyFS(old, os.DirFS(source.members.Dir[0])))
+			h := holdDownload(t, source.start())
+			source.put("lost", "1")
+			time.Sleep(time.Second)
+			source.stop()
+			source.members.Dir[0] = old
+			source.start()
+			time.Sleep(3 * time.Second)
+			h.resume <- struct{}{}
+			h.standby.awaitCondition(condition.SourceChanged, "gone back to revision 1, and the copy has revision 4")
+		},
+	})
+}
+
+// A copy that is behind the source's compaction must not keep all its history.
+func TestCopyIsCompactedWhileItIsBehind(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		source := newServer(t).start()
+		source.put("a", "1")
+		source.put("a", "2")
+		behind := source.Data.Index()
+		source.put("a", "3")
+		source.compact()
+		if got, err := standby.CompactionOf(source.ctx(), &etcdclient.Conn{ClientConn: source.conn}, behind); got != behind.Rev || err != nil {
+			t.Errorf("a copy at revision %d is compacted at %d: %v", behind.Rev, got, err)
 		}
 	})
 }

@@ -53,6 +53,8 @@ type Standby struct {
 	passed ledger
 	// failure is why this server, which is in charge, cannot keep the copy up to date.
 	failure atomic.Pointer[failure]
+	// copying is set while this server copies a snapshot.
+	copying atomic.Pointer[progress]
 	// cutting is locked while this server makes an attempt.
 	cutting wait.Mutex
 	proved  atomic.Pointer[time.Time]

@@ -165,7 +165,7 @@ func (s *Standby) survey(ctx context.Context, ix *mvcc.Index, window time.Durati
 		}
 	}
 	for _, m := range x.members {
-		n, err := s.source.countStreams(ctx, m.url)
+		n, err := s.source.metric(ctx, m.url, streamsMetric)
 		if resp.Streams += n; err != nil {
 			resp.Uncounted = append(resp.Uncounted, fmt.Sprintf("%s: %v", m.name, err))
 		}

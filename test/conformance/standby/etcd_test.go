@@ -29,6 +29,7 @@ var cases = []struct {
 	{"expiry", testExpiry},
 	{"etcd's alarm stops expiry", testAlarmStopsExpiry},
 	{"cutover under load", testCutoverUnderLoad},
+	{"slow download", testSlowDownload},
 	{"member down", testMemberDown},
 	{"copy", testCopy},
 	{"follow", testFollow},

@@ -1,0 +1,111 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/dustin/go-humanize"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/client/etcdclient"
+)
+
+// progress says how many bytes of a snapshot have arrived. Both numbers are 0 before the first one.
+type progress struct{ done, total int64 }
+
+func (p progress) String() string {
+	switch done, total := humanize.Bytes(uint64(p.done)), humanize.Bytes(uint64(p.total)); {
+	case p.done == 0:
+		return "is waiting for a snapshot"
+	case p.done < p.total:
+		return fmt.Sprintf("has downloaded %s of a snapshot of %s", done, total)
+	default:
+		return "is writing a snapshot of " + total
+	}
+}
+
+// download returns a checked snapshot in a file without a name. It uses a connection of its own, so that no client waits behind it.
+func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err error) {
+	conn, err := s.source.dialer.Open(l.url)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	if h, err := revisionOf(ctx, conn); err != nil {
+		return nil, err
+	} else if h.ClusterId != l.about.cluster {
+		return nil, otherCluster(h.ClusterId, l.about.cluster)
+	}
+	limit, err := s.growthLimit(ctx, l)
+	if err != nil {
+		return nil, err
+	}
+	to, err := newScratch(s.opts.Dir())
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			to.file.Close()
+		}
+	}()
+	g, ctx := errgroup.WithContext(ctx)
+	downloading, downloaded := context.WithCancel(ctx)
+	defer downloaded()
+	g.Go(contain.Task(ctx, func() error { return guardQuota(downloading, l, limit) }))
+	g.Go(contain.Task(ctx, func() error {
+		_, err := etcdclient.Download(ctx, conn, to, func(done, total int64) { s.copying.Store(&progress{done, total}) })
+		downloaded()
+		return err
+	}))
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	return etcdfile.FromFile(to.file, etcdfile.Options{NeedHash: true})
+}
+
+const (
+	quotaMetric      = "etcd_server_quota_backend_bytes"
+	etcdDefaultQuota = 2 << 30
+)
+
+// growthLimit returns how many bytes the source may have in use during a download, or 0 for any number. While etcd sends a snapshot, it
+// cannot reuse many of the pages that it frees. So writes make it grow in spite of compactions. A download may cost it half of its free quota.
+func (s *Standby) growthLimit(ctx context.Context, l *link) (int64, error) {
+	if l.about.Product != productEtcd {
+		return 0, nil
+	}
+	st, err := pb.NewMaintenanceClient(l.conn).Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return 0, err
+	}
+	quota := st.DbSizeQuota
+	if quota == 0 { // etcd 3.5 has it only in its metrics
+		if quota, err = s.source.metric(ctx, l.url, quotaMetric); err != nil {
+			quota = etcdDefaultQuota
+		}
+	}
+	if quota <= st.DbSizeInUse {
+		return 0, nil // the source has no quota, or is full already
+	}
+	return st.DbSizeInUse + (quota-st.DbSizeInUse)/2, nil
+}
+
+var errSourceGrows = errors.New("the source has used up half of its free quota during the download, and etcd cannot reuse all space meanwhile. " +
+	"Raise its --quota-backend-bytes, or use a faster network")
+
+// guardQuota returns errSourceGrows if the source passes the result of growthLimit before ctx ends.
+func guardQuota(ctx context.Context, l *link, limit int64) error {
+	for limit > 0 && wait.Sleep(ctx, pollEvery) {
+		// A source that does not answer ends the download by itself.
+		if st, err := pb.NewMaintenanceClient(l.conn).Status(ctx, &pb.StatusRequest{}); err == nil && st.DbSizeInUse > limit {
+			return errSourceGrows
+		}
+	}
+	return nil
+}

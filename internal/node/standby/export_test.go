@@ -1,0 +1,3 @@
+package standby
+
+var CompactionOf = compactionOf
