@@ -128,9 +128,10 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 			member := filepath.Join(s.Dir[0], "member")
 			kt.OK(t, errors.Join(os.RemoveAll(member), os.Mkdir(member, 0o700)))
 			kt.OK(t, nt.Must[*sqlite.Log](t)(sqlite.Open(t.Context(), sqlite.Options{Path: datadir.Database.In(s.Dir[0])})).Close())
-			s.Start(s.All()...)
+			s.Start(0)
+			s.AwaitLog(0, "Its database is empty") // it does not serve the empty store as a cluster of its own
+			s.Start(1, 2)
 			rejoins(t, s, 0, "first")
-			kt.OK(t, s.Logs[0].Has("its Raft log is missing")) // it has not served the empty store as a cluster of its own
 		},
 		"an empty Raft log": func(t *testing.T) {
 			s := restoredCluster(t, drivers.BatchID{1})

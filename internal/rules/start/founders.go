@@ -41,6 +41,9 @@ func CheckUnpublished(m *pb.Member) error {
 // ErrNoRaft refuses a member that has its database but no Raft log. Such a member must not run as a single server.
 var ErrNoRaft = errors.New("the database belongs to a member of a cluster, but its Raft log is missing: was --wal-dir given before? If the log is lost, remove this member from the cluster, empty its data directory and add it again")
 
+// errUnsaved is ErrNoRaft for a database that is still empty.
+var errUnsaved = fmt.Errorf("%w", ErrNoRaft)
+
 // ErrLostRaft is returned instead of ErrNoRaft if this server is the only member. No other server has the last acknowledged writes.
 var ErrLostRaft = errors.New("the database belongs to a server with a Raft log, but that log is missing: was --wal-dir given before? Only that log may have the writes of the last six minutes, or hours with --sync=relaxed. If it is lost, run keelson repair, or start once with --force-new-cluster. Both continue with the data of the database, which may lack members that were added last. If other members run, use their data instead: remove this member, empty its data directory and add it again")
 

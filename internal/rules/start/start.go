@@ -241,10 +241,14 @@ func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
 	case errors.Is(obstacle, selfmanage.ErrAhead) && f.Remains.Doubt == nil:
 		return Step{Action: Supersede, Why: obstacle, Leader: survey.Leader(led)}
 	}
+	remedy := "To see what can be saved, run keelson repair on this server. Restart it after a repair. " +
+		"To give the data up and join a cluster that has a leader, run keelson member accept " + f.DataDirFlag + " on this server"
+	if led == nil && f.Ended.Unsaved {
+		remedy = "Its database is empty, so only its Raft log can have writes. Bring that log back, for example by mounting --wal-dir, " +
+			"or start the other servers. If the cluster has never had data, stop this server, empty its data directory, and start it again"
+	}
 	return wait(condition.Condition{
-		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps them: " + obstacle.Error(),
-		Remedy: "To see what can be saved, run keelson repair on this server. Restart it after a repair. " +
-			"To give the data up and join a cluster that has a leader, run keelson member accept " + f.DataDirFlag + " on this server",
+		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps them: " + obstacle.Error(), Remedy: remedy,
 	})
 }
 
@@ -431,7 +435,7 @@ func (f *Facts) checkStore() Step {
 		return do(Serve)
 	case len(members) == 0 && s.Index.End.Position == 0 && !forced && (len(f.Peers) > 1 || f.Others > 0 || f.Existing):
 		// A new member has lost its Raft log before its first save. Adopt would make it a second cluster.
-		return exit(fmt.Errorf("%w (looked for in %s)", ErrNoRaft, f.Dir.RaftDir()))
+		return exit(fmt.Errorf("%w (looked for in %s)", errUnsaved, f.Dir.RaftDir()))
 	case len(members) <= 1 && !s.HadRaftLog: // a restore, or a single server of an older version
 		return do(Adopt)
 	case forced && len(named) == 1: // even an only member needs the name: it may be another server, which has removed this one
@@ -516,6 +520,8 @@ type Transition struct {
 	Own *peerspb.State
 	// Diverged is set if a Damaged server has met another history than its own.
 	Diverged bool
+	// Unsaved is set if a Damaged server has an empty database, and no Raft log.
+	Unsaved bool
 }
 
 func (t *Transition) Error() string { return t.Why }
@@ -530,7 +536,7 @@ var damages = []error{
 // After takes the error that has ended a run or its start. It returns nil if the process must exit. It implements rule D1.
 func (f *Facts) After(ended error) *Transition {
 	if f.Claimed && len(f.Peers) > 1 && !f.Force && slices.ContainsFunc(damages, func(d error) bool { return errors.Is(ended, d) }) {
-		return &Transition{To: Damaged, Why: ended.Error(), Diverged: errors.Is(ended, drivers.ErrDiverged)}
+		return &Transition{To: Damaged, Why: ended.Error(), Diverged: errors.Is(ended, drivers.ErrDiverged), Unsaved: errors.Is(ended, errUnsaved)}
 	}
 	t, _ := errors.AsType[*Transition](ended)
 	return t
