@@ -36,12 +36,15 @@ func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err 
 		return nil, err
 	}
 	defer conn.Close()
-	if h, err := revisionOf(ctx, conn); err != nil {
+	h, err := revisionOf(ctx, conn)
+	if err != nil {
 		return nil, err
-	} else if h.ClusterId != l.about.cluster {
+	}
+	if h.ClusterId != l.about.cluster {
 		return nil, otherCluster(h.ClusterId, l.about.cluster)
 	}
-	limit, err := s.growthLimit(ctx, l)
+	from := sender{link: l, conn: conn, member: h.MemberId}
+	limit, err := s.growthLimit(ctx, from)
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +60,7 @@ func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err 
 	g, ctx := errgroup.WithContext(ctx)
 	downloading, downloaded := context.WithCancel(ctx)
 	defer downloaded()
-	g.Go(contain.Task(ctx, func() error { return guardQuota(downloading, l, limit) }))
+	g.Go(contain.Task(ctx, func() error { return guardQuota(downloading, from, limit) }))
 	g.Go(contain.Task(ctx, func() error {
 		_, err := etcdclient.Download(ctx, conn, to, func(done, total int64) { s.copying.Store(&progress{done, total}) })
 		downloaded()
@@ -69,6 +72,23 @@ func (s *Standby) download(ctx context.Context, l *link) (_ *etcdfile.File, err 
 	return etcdfile.FromFile(to.file, etcdfile.Options{NeedHash: true})
 }
 
+// sender is the member that sends a snapshot on conn. Only that member grows.
+type sender struct {
+	link   *link
+	conn   *etcdclient.Conn
+	member uint64
+}
+
+// status prefers the link's connection, where the call does not wait behind the snapshot. Behind a load balancer that may lead elsewhere.
+func (s sender) status(ctx context.Context) (*pb.StatusResponse, error) {
+	quickly, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	if st, err := pb.NewMaintenanceClient(s.link.conn).Status(quickly, &pb.StatusRequest{}); err == nil && st.GetHeader().GetMemberId() == s.member {
+		return st, nil
+	}
+	return pb.NewMaintenanceClient(s.conn).Status(ctx, &pb.StatusRequest{})
+}
+
 const (
 	quotaMetric      = "etcd_server_quota_backend_bytes"
 	etcdDefaultQuota = 2 << 30
@@ -76,17 +96,18 @@ const (
 
 // growthLimit returns how many bytes the source may have in use during a download, or 0 for any number. While etcd sends a snapshot, it
 // cannot reuse many of the pages that it frees. So writes make it grow in spite of compactions. A download may cost it half of its free quota.
-func (s *Standby) growthLimit(ctx context.Context, l *link) (int64, error) {
-	if l.about.Product != productEtcd {
+func (s *Standby) growthLimit(ctx context.Context, from sender) (int64, error) {
+	if from.link.about.Product != productEtcd {
 		return 0, nil
 	}
-	st, err := pb.NewMaintenanceClient(l.conn).Status(ctx, &pb.StatusRequest{})
+	st, err := from.status(ctx)
 	if err != nil {
 		return 0, err
 	}
 	quota := st.DbSizeQuota
 	if quota == 0 { // etcd 3.5 has it only in its metrics
-		if quota, err = s.source.metric(ctx, l.url, quotaMetric); err != nil {
+		if quota, err = s.source.metric(ctx, from.link.url, quotaMetric); err != nil {
+			s.opts.Logger.Warn("the source does not tell its quota, so the standby assumes etcd's default of 2 GiB", "error", err)
 			quota = etcdDefaultQuota
 		}
 	}
@@ -100,10 +121,9 @@ var errSourceGrows = errors.New("the source has used up half of its free quota d
 	"Raise its --quota-backend-bytes, or use a faster network")
 
 // guardQuota returns errSourceGrows if the source passes the result of growthLimit before ctx ends.
-func guardQuota(ctx context.Context, l *link, limit int64) error {
+func guardQuota(ctx context.Context, from sender, limit int64) error {
 	for limit > 0 && wait.Sleep(ctx, pollEvery) {
-		// A source that does not answer ends the download by itself.
-		if st, err := pb.NewMaintenanceClient(l.conn).Status(ctx, &pb.StatusRequest{}); err == nil && st.DbSizeInUse > limit {
+		if st, err := from.status(ctx); err == nil && st.DbSizeInUse > limit {
 			return errSourceGrows
 		}
 	}

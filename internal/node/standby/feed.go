@@ -19,17 +19,16 @@ const receivedAhead = 1024
 // feed is a watch of all keys of the source. It delivers each response that has events in order, and then why the watch ended.
 //
 // A feed may begin with a spool, whose responses come first. While that is open, a watch that breaks is replaced, because the source
-// may have compacted the spool's revisions. The feed then delivers newWatch, and the last revision again.
+// may have compacted the spool's revisions. The feed then delivers the response that begins the new watch, and the last
+// revision again.
 type feed struct {
 	spool    spool
 	received chan *pb.WatchResponse
 	err      error // set before received is closed
 	stop     func()
 	from     int64 // the revision at which the next watch begins
+	replaced bool  // the first watch has ended
 }
-
-// newWatch is the response that comes before those of a replacing watch.
-func newWatch() *pb.WatchResponse { return &pb.WatchResponse{Created: true} }
 
 // openFeed starts a watch that includes the revision "from". The file for the spool may be nil. The caller must close the feed.
 func (s *Standby) openFeed(ctx context.Context, l *link, from int64, file *scratch) *feed {
@@ -50,13 +49,13 @@ func (f *feed) close() {
 }
 
 func (s *Standby) fill(ctx context.Context, f *feed, l *link) error {
+	pauses := wait.Backoff{First: tick, Max: pollEvery}
 	err := f.watch(ctx, l)
-	for !errors.Is(err, errBehind) && f.spooling() && wait.Sleep(ctx, tick) {
+	f.replaced = true
+	for failed := 1; !errors.Is(err, errBehind) && f.spooling() && wait.Sleep(ctx, pauses.Pause(failed)); failed++ {
 		if l, _ := s.source.connected(l.about.cluster); l != nil {
 			s.proved.Store(nil) // the source may have gone back since the last watch
-			if err = f.deliver(ctx, newWatch()); err == nil {
-				err = f.watch(ctx, l)
-			}
+			err = f.watch(ctx, l)
 		}
 	}
 	return err
@@ -86,6 +85,8 @@ func (f *feed) watch(ctx context.Context, l *link) error {
 			return otherCluster(r.GetHeader().GetClusterId(), l.about.cluster)
 		case len(r.Events) > 0:
 			f.from = r.Events[len(r.Events)-1].Kv.GetModRevision()
+			err = f.deliver(ctx, r)
+		case r.Created && f.replaced:
 			err = f.deliver(ctx, r)
 		}
 	}
@@ -123,8 +124,10 @@ func (f *feed) next(ctx context.Context) (*pb.WatchResponse, error) {
 	}
 }
 
-// idle reports whether no response is waiting.
+// idle reports whether no response is waiting. It is also true at the end of the spool, which must be committed before it closes.
 func (f *feed) idle() bool {
-	_, waiting := f.spool.state()
-	return !waiting && len(f.received) == 0
+	if open, waiting := f.spool.state(); open {
+		return !waiting
+	}
+	return len(f.received) == 0
 }

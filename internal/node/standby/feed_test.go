@@ -50,20 +50,23 @@ func TestSpoolGrowsUntilItsReaderHasCaughtUp(t *testing.T) {
 	for !f.idle() {
 		next()
 	}
-	if r, err := f.spool.next(); read != delivered || r != nil || err != nil || f.spool.rewind() {
-		t.Fatalf("after %d of %d responses the spool returns %v and %v, or stays open", read, delivered, r, err)
-	}
-	if err := f.deliver(t.Context(), &pb.WatchResponse{WatchId: read + 1}); err != nil {
+	// Under steady writes a response arrives during each commit. It must not keep the spool open.
+	if err := f.deliver(t.Context(), &pb.WatchResponse{WatchId: delivered + 1}); err != nil {
 		t.Fatal(err)
 	}
-	next()
+	if !f.idle() || !f.spooling() {
+		t.Error("the spool would close before its last responses are committed")
+	}
+	if next(); read != delivered+1 || f.spooling() {
+		t.Errorf("the spool stays open, or the feed has returned %d of %d responses", read, delivered+1)
+	}
 }
 
 func TestSpoolLeavesRoomForTheStore(t *testing.T) {
 	device := simdisk.New(t.TempDir(), 1)
 	defer device.Close()
 	f := spoolingFeed(t, device.Dir())
-	if err := f.deliver(t.Context(), newWatch()); err != nil {
+	if err := f.deliver(t.Context(), &pb.WatchResponse{Created: true}); err != nil {
 		t.Fatal(err)
 	}
 	device.SetFree(20 << 20)

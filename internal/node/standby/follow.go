@@ -54,11 +54,11 @@ func (s *Standby) copyWhileInCharge(ctx context.Context) {
 		if d, ok := errors.AsType[divergence](err); ok {
 			err = s.stopForGood(turn, d)
 		}
-		// After a change of the endpoint the error is context.Canceled. The source's own condition has the cause.
-		if err != nil && !errors.Is(err, errBehind) && turn.Err() == nil && !isCanceled(err) {
+		cancelled := turn.Err() != nil || l.inUse.Err() != nil && isCanceled(err) // the source's own condition says why
+		if err != nil && !errors.Is(err, errBehind) && !cancelled {
 			s.noteFailure(err)
-			wait.Sleep(turn, snapshots.Pause(failed))
 		}
+		wait.Sleep(turn, snapshots.Pause(failed))
 		stop()
 	}
 }

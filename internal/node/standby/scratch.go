@@ -46,22 +46,24 @@ func (s *scratch) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// spool keeps the responses of a watch in a file, so that the watch never waits for its reader. The spool closes for good when the
-// reader has caught up, or when the file fails. The zero spool is closed. A spool is safe for concurrent use.
+// spool keeps the responses of a watch in a file, so that the watch never waits for its reader. It takes no more responses once
+// the reader has caught up. It closes when the reader goes on, or when the file fails. The zero spool is closed. A spool is safe for
+// concurrent use.
 type spool struct {
 	mu   sync.Mutex
 	to   *scratch // nil if the spool is closed
 	read int64    // the offset of the next response
+	full bool     // the reader has caught up
 }
 
 // lengthBytes is the size of the length before each response.
 const lengthBytes = 4
 
-// add returns false if the spool is closed.
+// add returns false if the spool takes no more responses.
 func (s *spool) add(r *pb.WatchResponse) (added bool, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.to == nil {
+	if s.to == nil || s.full {
 		return false, nil
 	}
 	frame, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, lengthBytes), r)
@@ -93,6 +95,7 @@ func (s *spool) next() (*pb.WatchResponse, error) {
 		return nil, err
 	}
 	s.read += lengthBytes + int64(len(data))
+	s.full = s.full || s.read == s.to.size
 	r := new(pb.WatchResponse)
 	return r, proto.Unmarshal(data, r)
 }
