@@ -41,6 +41,7 @@ require (
 	google.golang.org/grpc v1.86.0
 	google.golang.org/protobuf v1.36.12
 	gopkg.in/natefinch/lumberjack.v2 v2.2.1
+	maragu.dev/gomponents v1.4.0
 	sigs.k8s.io/yaml v1.6.0
 )
 

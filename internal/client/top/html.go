@@ -1,36 +1,24 @@
 package top
 
 import (
+	"bufio"
 	"cmp"
-	_ "embed"
 	"fmt"
-	"html/template"
 	"io"
 	"slices"
 	"strings"
 )
 
-//go:embed html.tmpl
-var pageTemplate string
-
 // WriteHTML writes r as one page that needs no other file, and has no scripts.
 func WriteHTML(w io.Writer, r *Report) error {
-	t, err := template.New("page").Funcs(template.FuncMap{
-		"size":    formatBytes[int64],
-		"flow":    formatBytes[float64],
-		"rate":    formatRate,
-		"prefix":  prefixText,
-		"weight":  weight,
-		"seconds": formatSeconds,
-		"percent": func(share float64) string { return fmt.Sprintf("%.4f%%", 100*share) },
-	}).Parse(pageTemplate)
-	if err != nil {
+	buffered := bufio.NewWriter(w)
+	if err := newPage(r).document().Render(buffered); err != nil {
 		return err
 	}
-	return t.Execute(w, newPage(r))
+	return buffered.Flush()
 }
 
-// page is the data of html.tmpl. It has no value of a type that html/template trusts, so the template escapes all text.
+// page is a report and the figures that only the HTML page needs.
 type page struct {
 	*Report
 	Facts   []fact
@@ -60,7 +48,7 @@ func newPage(r *Report) *page {
 }
 
 const (
-	// pageColors is the number of the classes c1, c2 and so on in html.tmpl. c0 is gray.
+	// pageColors is the number of the classes c1, c2 and so on in html.css. c0 is gray.
 	pageColors = 8
 	// pageBands is the number of prefixes that a chart shows by name.
 	pageBands = 5
@@ -95,8 +83,8 @@ func (p *page) chooseColors() {
 	}
 }
 
-// Color returns the class that colors a prefix everywhere on the page.
-func (p *page) Color(prefix Name) string { return fmt.Sprint("c", slices.Index(p.colors, prefix)+1) }
+// color returns the class that colors a prefix everywhere on the page.
+func (p *page) color(prefix Name) string { return fmt.Sprint("c", slices.Index(p.colors, prefix)+1) }
 
 // spaceRow is a row of the table of space.
 type spaceRow struct {
@@ -147,7 +135,7 @@ func (p *page) chart(title string, of func(Rate) float64, format func(float64) s
 		for x, r := range w.Series[:min(n, len(w.Series))] {
 			heights[x] += of(r)
 		}
-		c.Bands = append(c.Bands, band{p.Color(w.Prefix), outline(), prefixText(w.Prefix)})
+		c.Bands = append(c.Bands, band{p.color(w.Prefix), outline(), prefixText(w.Prefix)})
 	}
 	for x, r := range p.Total.Series {
 		heights[x] = of(r)
