@@ -6,6 +6,9 @@ GO   ?= go
 # SQLite is C, so cgo is needed.
 export CGO_ENABLED := 1
 
+# The build tags of the server and its tests. CONTRIBUTING.md explains them.
+TAGS := $(shell cat cmd/keelson/build-tags)
+
 GO_WANTED := $(shell sed -n 's/^go //p' go.mod)
 
 .DEFAULT_GOAL := help
@@ -41,7 +44,7 @@ tools: ## Check that a Go toolchain and a C compiler are installed.
 
 .PHONY: build
 build: tools ## Build keelson into .build/bin.
-	$(GO) build -o $(BIN)/keelson ./cmd/keelson
+	$(GO) build -tags $(TAGS) -o $(BIN)/keelson ./cmd/keelson
 
 .PHONY: keelson-kube
 keelson-kube: ## Build keelson-kube into .build/bin. It decodes Kubernetes objects for keelson history.
@@ -76,19 +79,21 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 
 .PHONY: docs
 docs: tools ## Regenerate the pages of flags, commands, conditions and metrics.
-	$(GO) test -count=1 -run '^TestFlagsPage$$' ./server/config -write
-	$(GO) test -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
-	$(GO) test -count=1 -run '^TestManualHasEachCondition$$' ./internal/service/condition -write
-	$(GO) test -count=1 -run '^TestMetricsPage$$' ./test/architecture -write
+	$(GO) test -tags $(TAGS) -count=1 -run '^TestFlagsPage$$' ./server/config -write
+	$(GO) test -tags $(TAGS) -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
+	$(GO) test -tags $(TAGS) -count=1 -run '^TestManualHasEachCondition$$' ./internal/service/condition -write
+	$(GO) test -tags $(TAGS) -count=1 -run '^TestMetricsPage$$' ./test/architecture -write
 
 ARCHES ?= amd64 arm64 armv7 riscv64
 IMAGE  ?= keelson/etcd:latest
 
 # -vet=off: make lint runs vet. The vet of go test would analyze all dependencies once more.
 # -count=1 turns the cache of go test off. It is for tests that run prebuilt programs, whose changes the cache can miss.
-TIMEOUT      ?= 20m
-CACHED_FLAGS  = -vet=off -timeout $(TIMEOUT)
-TEST_FLAGS    = -count=1 $(CACHED_FLAGS)
+# The modules that compile Kubernetes or etcd's server use UNTAGGED_FLAGS. They then share compiled packages with those programs.
+TIMEOUT       ?= 20m
+CACHED_FLAGS   = -tags $(TAGS) -vet=off -timeout $(TIMEOUT)
+TEST_FLAGS     = -count=1 $(CACHED_FLAGS)
+UNTAGGED_FLAGS = -count=1 -vet=off -timeout $(TIMEOUT)
 
 # The tests of the product packages wait about as long as they compute. So twice as many run at once as there are cores.
 JOBS    := $(shell echo $$((2 * $$(nproc))))
@@ -127,7 +132,7 @@ TIME := 10m
 
 .PHONY: sim
 sim: tools ## Look for rare faults with new seeds of the simulator, on all cores, as in TIME=30m. SEED=7 repeats one. SIM takes flags, as in SIM="-with resize".
-	$(GO) test -count=1 -vet=off -timeout 0 -v -run '^TestSim$$' ./test/sim $(if $(SEED),-seed "$(SEED)",-time "$(TIME)") $(SIM)
+	$(GO) test -tags $(TAGS) -count=1 -vet=off -timeout 0 -v -run '^TestSim$$' ./test/sim $(if $(SEED),-seed "$(SEED)",-time "$(TIME)") $(SIM)
 
 .PHONY: fuzz
 fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers, as in TIME=30m. After a change of a parser, select its package, as in FUZZ=archive.
@@ -135,7 +140,7 @@ fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers
 
 .PHONY: bench
 bench: build peers postgres kube-components released ## Benchmark keelson against etcd and kine. About 90 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
-	cd test/bench && $(GO) build -o $(BIN)/bench .
+	cd test/bench && $(GO) build -tags $(TAGS) -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench ./cmd/flash-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)
 

@@ -11,27 +11,27 @@ EXPORT = $(GO) list -export -test -f '{{/* print nothing */}}'
 
 .PHONY: compile-own
 compile-own: build clock-server $(BIN)/pg ## Compile Keelson and its tests ahead of the suites, also with the race detector.
-	$(EXPORT) ./...
-	$(EXPORT) -race ./internal/node/cluster
-	cd test/crash && $(EXPORT) -tags released ./... && $(EXPORT) -race ./linear
+	$(EXPORT) -tags $(TAGS) ./...
+	$(EXPORT) -tags $(TAGS) -race ./internal/node/cluster
+	cd test/crash && $(EXPORT) -tags $(TAGS),released ./... && $(EXPORT) -tags $(TAGS) -race ./linear
 
 .PHONY: compile-others
 compile-others: peers kube-components keelson-kube ## Compile etcd, kine, Kubernetes and their tests ahead of the suites.
 	cd cmd/keelson-kube && $(EXPORT) ./...
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' .
-	cd test/kube && $(EXPORT) ./... && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' ./upstream
+	cd test/etcd && $(GO) test $(UNTAGGED_FLAGS) -run '^TestCompile$$' .
+	cd test/kube && $(EXPORT) ./... && $(GO) test $(UNTAGGED_FLAGS) -run '^TestCompile$$' ./upstream
 
 .PHONY: compile-race
 compile-race: tools ## Compile the tests of test-race-engine and test-race-servers ahead of them.
-	$(EXPORT) -race $$(GO=$(GO) test/tools/packages race)
+	$(EXPORT) -tags $(TAGS) -race $$(GO=$(GO) test/tools/packages race)
 
 .PHONY: compile-bench
 compile-bench: tools ## Compile the benchmark and its tests ahead of test-bench.
-	cd test/bench && $(EXPORT) ./...
+	cd test/bench && $(EXPORT) -tags $(TAGS) ./...
 
 .PHONY: compile-tracing
 compile-tracing: tools ## Compile the OpenTelemetry Collector's receiver ahead of test-tracing.
-	cd test/otlp && $(EXPORT) ./...
+	cd test/otlp && $(EXPORT) -tags $(TAGS) ./...
 
 .PHONY: compile-fuzz
 compile-fuzz: tools ## Compile the server with the fuzzer's instrumentation ahead of test-fuzz.
@@ -39,7 +39,7 @@ compile-fuzz: tools ## Compile the server with the fuzzer's instrumentation ahea
 
 .PHONY: compile-chart
 compile-chart: tools ## Compile the tests of the Helm chart ahead of test-chart.
-	$(GO) test -c -vet=off -tags chart -o $(BIN)/chart.test ./test/chart
+	$(GO) test -c -vet=off -tags $(TAGS),chart -o $(BIN)/chart.test ./test/chart
 
 .PHONY: compile-release
 compile-release: tools nfpm ## Build nfpm and the image's programs ahead of test-release.
@@ -57,7 +57,7 @@ $(patsubst %,$(BIN)/keelson-%,$(sort $(RELEASED) d69cb284)): $(BIN)/keelson-%:
 
 .PHONY: clock-server
 clock-server: tools ## Build keelson with a clock that tests can set: see test/clock.
-	$(GO) build -overlay test/clock/keelson.json -ldflags=-checklinkname=0 -o $(BIN)/keelson-clock ./cmd/keelson
+	$(GO) build -tags $(TAGS) -overlay test/clock/keelson.json -ldflags=-checklinkname=0 -o $(BIN)/keelson-clock ./cmd/keelson
 
 .PHONY: clock-etcd
 clock-etcd: tools ## Build etcd with a clock that tests can set, for test-cluster on etcd.
@@ -65,10 +65,10 @@ clock-etcd: tools ## Build etcd with a clock that tests can set, for test-cluste
 
 .PHONY: hosted-etcd
 hosted-etcd: build ## Build hosted-etcd, which takes etcd's flags and serves a hosted store.
-	$(GO) build -o $(BIN)/ ./test/hosted/cmd/hosted-etcd
+	$(GO) build -tags $(TAGS) -o $(BIN)/ ./test/hosted/cmd/hosted-etcd
 
 $(BIN)/pg: $(wildcard test/pg/*.go test/pg/cmd/pg/*.go test/await/*.go test/child/*.go test/testcert/*.go)
-	$(GO) build -o $@ ./test/pg/cmd/pg
+	$(GO) build -tags $(TAGS) -o $@ ./test/pg/cmd/pg
 
 .PHONY: peers
 peers: tools $(BIN)/etcd $(BIN)/etcdctl $(BIN)/etcdutl $(BIN)/kine $(BIN)/versitygw ## Build the pinned peers: etcd, etcdctl, etcdutl, kine, and versitygw, an S3 server.
@@ -109,7 +109,7 @@ mariadb: ## Install MariaDB's server for the tests of keelson migrate, if it is 
 .PHONY: system-sqlite
 system-sqlite: tools ## Install SQLite's headers if they are missing, and compile the driver's tests against them.
 	@echo '#include <sqlite3.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1 || .ci/packages libsqlite3-dev
-	$(EXPORT) -tags libsqlite3 ./drivers/sqlite
+	$(EXPORT) -tags $(TAGS),libsqlite3 ./drivers/sqlite
 
 .PHONY: node
 node: ## Install node and npm for the test of a JavaScript client, if they are missing.

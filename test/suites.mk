@@ -3,7 +3,7 @@
 .PHONY: $(SUITES)
 
 test-full: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Run what make test samples or leaves out: whole sweeps of faults, all settings of the drivers, tests that need etcd or an S3 server.
-	full=$$(GO=$(GO) test/tools/packages full) && tests=$$(test/tools/sampled $$full) && $(GO) test -tags peers $(TEST_FLAGS) -run "$$tests" $$full
+	full=$$(GO=$(GO) test/tools/packages full) && tests=$$(test/tools/sampled $$full) && $(GO) test $(TEST_FLAGS) -tags $(TAGS),peers -run "$$tests" $$full
 
 test-sim: tools ## Run the fixed seeds of the simulator that follow those of make test. Together they are 50, and TEST_SEED is the first.
 	TEST_SEED=$$(($${TEST_SEED:-1} + $(FIRST_SEEDS))) $(GO) test $(TEST_FLAGS) -v ./test/sim -seeds $$((50 - $(FIRST_SEEDS))) -cutovers 20
@@ -51,7 +51,7 @@ ELSEWHERE := /test/(architecture|conditions|hosted|sim)$$
 test-conformance: build peers postgres ## Compare the server and its commands with etcd, its tools and kine; test keelson-kube.
 	$(GO) test $(TEST_FLAGS) -skip '$(OLD_TOOLS)|$(OLD_SOURCES)|$(MARIADB)|$(JAVASCRIPT)|$(BROWSER)|^TestCorpus$$' $$($(GO) list ./test/... | grep -vE '$(ELSEWHERE)')
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Undo|Differential)$$' ./test/conformance -datastore memory -rounds 4
-	cd cmd/keelson-kube && $(GO) test $(TEST_FLAGS) ./...
+	cd cmd/keelson-kube && $(GO) test $(UNTAGGED_FLAGS) ./...
 
 test-old-tools: build peers old-tools ## Follow the operator's guide with etcdctl 3.4, 3.5 and 3.6.
 	$(GO) test $(TEST_FLAGS) -v -run '$(OLD_TOOLS)' ./test/conformance/guide
@@ -85,7 +85,7 @@ test-chart: build peers postgres compile-chart ## Test the Helm chart on the clu
 	test/tools/chart -test.v -test.timeout $(TIMEOUT) -test.parallel 4 $(CHART)
 
 test-system-sqlite: system-sqlite ## Test the SQLite driver with the system's SQLite library, which k3s links.
-	$(GO) test -tags libsqlite3 $(TEST_FLAGS) ./drivers/sqlite
+	$(GO) test $(TEST_FLAGS) -tags $(TAGS),libsqlite3 ./drivers/sqlite
 
 test-bench: build peers postgres ## Run the benchmark's own tests.
 	cd test/bench && TMPDIR= $(GO) test $(TEST_FLAGS) ./... # these tests count the bytes written to a real disk
@@ -108,10 +108,10 @@ TWO_RELEASES   = $(word $(shell echo $$((0x$$(git rev-parse --short=7 HEAD) % $(
 test-versions: build released $(BIN)/keelson-d69cb284 postgres ## Run each released version and this version in turn on one store, and kill each under load. Mix both in clusters and pairs. RELEASED selects the versions, as in RELEASED=f08451f0. VERSIONS takes flags, as in VERSIONS="-rounds 4".
 	cd test/crash && for version in $(if $(and $(ONLY_TWO),$(OLDER_RELEASES)),$(TWO_RELEASES),$(RELEASED)); do \
 		echo "with $$version:"; \
-		$(GO) test -tags released $(TEST_FLAGS) -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
-		$(GO) test -tags released $(TEST_FLAGS) -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
+		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -parallel 4 -run '^TestVersions' . -rounds 12 -released $(BIN)/keelson-$$version $(VERSIONS) || exit; \
+		$(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -run '^TestVersions' ./shared -released $(BIN)/keelson-$$version || exit; \
 	done
-	cd test/crash && $(GO) test -tags released $(TEST_FLAGS) -v -run '^TestReleasedFollowers$$' . -released $(BIN)/keelson-d69cb284
+	cd test/crash && $(GO) test $(TEST_FLAGS) -tags $(TAGS),released -v -run '^TestReleasedFollowers$$' . -released $(BIN)/keelson-d69cb284
 
 test-shared: build peers postgres ## Inject faults into Postgres and the servers that share it, and check the clients' history. SHARED takes flags.
 	cd test/crash && $(GO) test -race $(TEST_FLAGS) ./linear
@@ -128,62 +128,62 @@ test-cluster: build clock-server ## Run short drills on clusters of real process
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v ./cluster $(CLUSTER)
 
 test-kube: build ## Run the storage tests of k8s.io/apiserver.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -p 1 $$($(GO) list ./... | grep -vE '/(cluster|envtest)$$')
 
 APISERVER38 = ./upstream -versions ../../apiserver38 -toolchain go1.27.3
 
 .PHONY: compile-apiserver38
 test-apiserver38: build ## Run the storage tests of Kubernetes 1.38. They need Go 1.27, which the go command fetches for them.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -run '^TestUpstreamPackages$$' $(APISERVER38)
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -run '^TestUpstreamPackages$$' $(APISERVER38)
 compile-apiserver38: tools ## Compile those tests ahead of test-apiserver38.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -run '^TestCompile$$' $(APISERVER38)
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -run '^TestCompile$$' $(APISERVER38)
 
 test-etcd: build peers ## Run etcd's own single-member tests.
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -skip '^Test(Cluster|E2E|Compile|Hosted)$$' ./...
+	cd test/etcd && $(GO) test $(UNTAGGED_FLAGS) -v -skip '^Test(Cluster|E2E|Compile|Hosted)$$' ./...
 
 # SHARD selects a part of etcd's tests: 2/4 is the second of four. They use fixed ports, so shards need network namespaces to run at once.
 SHARD ?= 1/1
 
 test-etcd-cluster: build peers ## Run etcd's own tests unchanged, most of them on three members. At most 15 minutes on two cores.
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestCluster$$' . -shard $(SHARD)
+	cd test/etcd && $(GO) test $(UNTAGGED_FLAGS) -v -run '^TestCluster$$' . -shard $(SHARD)
 
 test-etcd-e2e: build peers ## Run etcd's own end-to-end tests. Ten minutes on two cores.
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '^TestE2E$$' . -shard $(SHARD)
+	cd test/etcd && $(GO) test $(UNTAGGED_FLAGS) -v -run '^TestE2E$$' . -shard $(SHARD)
 
 test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outputs, random requests, histories and the storage tests of k8s.io/apiserver on Postgres.
 	$(GO) test $(TEST_FLAGS) -run '^Test(Corpus|Etcdctl|Differential|History|HistoryKilled|Undo)$$' ./test/conformance -datastore postgres
-	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(TEST_FLAGS) -p 1 ./store ./upstream
+	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(UNTAGGED_FLAGS) -p 1 ./store ./upstream
 
 test-control-plane: build peers keelson-kube kube-components postgres $(BIN)/pg ## Test a Kubernetes control plane with kill -9: one server, two on Postgres, three with Raft. Also tests kubeadm joins, migration from and to kine, two clusters on one server, continuous backup, and envtest. Ten minutes.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)|$(TWO_MACHINES)|$(MOVE)' ./cluster ./envtest
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -p 1 -v -skip '$(HOSTED)|$(FLASH)|$(TWO_MACHINES)|$(MOVE)' ./cluster ./envtest
 
 TWO_MACHINES := ^TestPair$$
 
 test-pair-kube: build $(BIN)/kube-apiserver $(BIN)/versitygw ## Kill, stop and cut off the members of a pair under two kube-apiservers, with the witness in a directory and on an S3 server. It logs pauses and failed requests. PAIR="-hold 1m" makes each fault last a minute.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -v -parallel 2 -run '$(TWO_MACHINES)' ./cluster $(PAIR)
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -v -parallel 2 -run '$(TWO_MACHINES)' ./cluster $(PAIR)
 
 MOVE := ^TestMove$$
 
 test-move-kube: build $(BIN)/etcd kube-components postgres $(BIN)/pg ## Move a control plane under load from three members of etcd to three of Keelson, and from there to Postgres. It logs the longest wait of a request.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -v -run '$(MOVE)' ./cluster
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -v -run '$(MOVE)' ./cluster
 
 FLASH := ^TestFlash$$
 
 test-flash: build kube-components ## Stall the disk under a control plane with --sync=relaxed for a minute, and then cut its power. Needs root and loop devices, as does make bench BENCH="-table flash", which measures that mode.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -v -run '$(FLASH)' ./cluster
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -v -run '$(FLASH)' ./cluster
 
 test-host: build postgres ## Show that no credential of a hosted store reaches another. Check histories on 20 stores while hosts and Postgres fail.
 	$(GO) test $(TEST_FLAGS) -v ./test/hosted
 	cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '$(HOSTED)' ./shared $(SHARED)
 
 test-host-kube: build $(BIN)/kube-apiserver ## Run three kube-apiservers on one host, and restore one. Make the calls of Kamaji, vCluster and HyperShift.
-	cd test/kube && $(GO) test $(TEST_FLAGS) -v -run '$(HOSTED)' ./cluster
+	cd test/kube && $(GO) test $(UNTAGGED_FLAGS) -v -run '$(HOSTED)' ./cluster
 
 test-host-etcd: hosted-etcd peers ## Run etcd's own single-member tests on a hosted store.
-	cd test/etcd && $(GO) test $(TEST_FLAGS) -v -run '$(HOSTED)' .
+	cd test/etcd && $(GO) test $(UNTAGGED_FLAGS) -v -run '$(HOSTED)' .
 
 test-host-storage: hosted-etcd postgres $(BIN)/pg ## Run the storage tests of k8s.io/apiserver on a hosted store. STORAGE_DATASTORE=postgres puts it into Postgres.
-	cd test/kube && STORAGE_SERVER=$(BIN)/hosted-etcd $(GO) test $(TEST_FLAGS) -p 1 ./store ./upstream
+	cd test/kube && STORAGE_SERVER=$(BIN)/hosted-etcd $(GO) test $(UNTAGGED_FLAGS) -p 1 ./store ./upstream
 
 test-differential: build peers ## Compare keelson with etcd on many random requests. DIFFER takes flags, as in DIFFER="-seed 7".
 	$(GO) test $(TEST_FLAGS) -v -run '^TestDifferential$$' ./test/conformance -rounds 200 $(DIFFER)
@@ -200,11 +200,11 @@ test-long: build peers postgres ## Run the faults of test-crash for ten minutes,
 	-cd test/crash && $(GO) test $(TEST_FLAGS) -v -run '^TestEtcdCluster$$' ./shared $(SHARED) # etcd itself fails this at times
 
 test-release: build nfpm image-readers package-readers ## Run the server from the image and from the packages, in throwaway roots. Needs root, and Debian or Ubuntu.
-	$(GO) test $(TEST_FLAGS) -v -tags image -run '^Test(Image|Package)' ./test/deploy
+	$(GO) test $(TEST_FLAGS) -v -tags $(TAGS),image -run '^Test(Image|Package)' ./test/deploy
 
 # -parallel: the tests wait more than they compute.
 test-machines: build nfpm systemd $(BIN)/kube-apiserver ## Set up three machines and a pair from the .deb, under systemd. Renew, replace a machine and rotate the CA under a kube-apiserver. Needs root, and Debian or Ubuntu. MACHINES takes flags: see test/machines/doc.go.
-	GO=$(GO) $(GO) test $(TEST_FLAGS) -v -parallel 2 -tags machines ./test/machines $(MACHINES)
+	GO=$(GO) $(GO) test $(TEST_FLAGS) -v -parallel 2 -tags $(TAGS),machines ./test/machines $(MACHINES)
 
 CROSS ?= $(firstword $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES)))
 
@@ -219,7 +219,7 @@ EMULATED_TESTS    := ^Test(LastMarkerFarApart|BboltChangesWrittenTrees|CommandWi
 .PHONY: compile-emulated emulator
 test-emulated: compile-emulated ## Move a store to armv7 and back, and test the limits of 32 bits, under qemu-user. EMULATED="armv7 riscv64" tests both. Run it after a change of C code, a system call, or a size or a revision in an int. test/tools/cross armv7 test -short PACKAGE runs other tests.
 	$(GO) test $(TEST_FLAGS) -v ./test/emulated -arches "$(EMULATED)"
-	for arch in $(EMULATED); do GO=$(GO) test/tools/cross $$arch test -short $(TEST_FLAGS) -run '$(EMULATED_TESTS)' $(EMULATED_PACKAGES) || exit; done
+	for arch in $(EMULATED); do GO=$(GO) test/tools/cross $$arch test -short $(UNTAGGED_FLAGS) -run '$(EMULATED_TESTS)' $(EMULATED_PACKAGES) || exit; done
 compile-emulated: build emulator ## Compile the server and some tests for EMULATED ahead of test-emulated.
 	for arch in $(EMULATED); do \
 		GO=$(GO) test/tools/cross $$arch build -o $(BIN)/keelson-$$arch ./cmd/keelson && \

@@ -1,7 +1,9 @@
 package architecture
 
 import (
+	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -33,4 +35,43 @@ func TestOfflineDependencies(t *testing.T) {
 			t.Errorf("they link %s", name)
 		}
 	}
+}
+
+// If any reachable function looks up methods by reflection, the linker keeps all exported methods. That adds about 6 MB to the binary.
+// After make build, this test only links.
+func TestLinkerRemovesUnusedMethods(t *testing.T) {
+	tags, err := os.ReadFile("../../cmd/keelson/build-tags")
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.CommandContext(t.Context(), "go", "build", "-tags", strings.TrimSpace(string(tags)),
+		"-ldflags=-s -dumpdep", "-o", os.DevNull, module+"cmd/keelson").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), " -> main.main\n") {
+		t.Fatalf("go build returned the error %v; want the linker's list of symbols. The output ends with:\n%s", err, out[max(0, len(out)-2000):])
+	}
+	if chain := reflectionChain(string(out)); chain != nil {
+		t.Errorf("the linker keeps all exported methods, because this function looks up methods by reflection:\n%s",
+			strings.Join(chain, "\n\treached from "))
+	}
+}
+
+// reflectionChain returns the first symbol that the linker marks as ReflectMethod, and the symbols that lead to it, or nil.
+// Each line of dump has the form "user -> symbol". Marks in angle brackets may follow either name.
+func reflectionChain(dump string) (chain []string) {
+	before, _, found := strings.Cut(dump, " <ReflectMethod>")
+	if !found {
+		return nil
+	}
+	userOf, last := map[string]string{}, ""
+	for line := range strings.Lines(regexp.MustCompile(` <\w+>`).ReplaceAllString(before, "")) {
+		user, symbol, _ := strings.Cut(strings.TrimSpace(line), " -> ")
+		if userOf[symbol] == "" {
+			userOf[symbol] = user
+		}
+		last = symbol
+	}
+	for symbol := last; symbol != "" && !slices.Contains(chain, symbol); symbol = userOf[symbol] {
+		chain = append(chain, symbol)
+	}
+	return chain
 }
