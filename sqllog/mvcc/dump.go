@@ -36,8 +36,9 @@ type Dump struct {
 
 // NewDump starts a dump. The index decides which versions are kept. A dump takes 16 bytes for each of them.
 func NewDump(index *Index) *Dump {
-	d := &Dump{index: index, state: NewIndex().Edit(false), kept: make([]keptRow, 0, index.Keys())}
-	for key, rec := range index.keys.all(Everything) {
+	versions, _ := index.Versions()
+	d := &Dump{index: index, state: NewIndex().Edit(false), kept: make([]keptRow, 0, int(versions)+len(index.markers))}
+	for key, rec := range index.keys.items(Everything) {
 		if rec.Main > index.Compact {
 			d.keep(key, rec.Version)
 		}
@@ -71,13 +72,13 @@ func (r keptRow) compare(other keptRow) int {
 	return cmp.Compare(r.sub, other.sub)
 }
 
-func (d *Dump) keep(key string, v *Version) {
+func (d *Dump) keep(key splitKey, v *Version) {
 	if d.omits(v.Main) {
 		return
 	}
-	size := KeyValueSize(key, v, int(v.Size))
+	size := keyValueSize(key.len(), v, int(v.Size))
 	if v.Tombstone() {
-		size = -KeyValueSize(key, &Version{}, 0)
+		size = -keyValueSize(key.len(), &Version{}, 0)
 	}
 	d.kept = append(d.kept, keptRow{v.Main, v.Sub, int32(size)})
 }

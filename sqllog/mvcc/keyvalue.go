@@ -45,10 +45,12 @@ func appendField(buf []byte, tag byte, v int64) []byte {
 }
 
 // KeyValueSize is the number of bytes that AppendKeyValue appends for a value of this size.
-func KeyValueSize(key string, v *Version, size int) int {
+func KeyValueSize(key string, v *Version, size int) int { return keyValueSize(len(key), v, size) }
+
+func keyValueSize(keyLen int, v *Version, size int) int {
 	n := field(v.Create) + field(v.Main) + field(v.Count) + field(v.Lease)
-	if key != "" {
-		n += 1 + protowire.SizeBytes(len(key))
+	if keyLen > 0 {
+		n += 1 + protowire.SizeBytes(keyLen)
 	}
 	if size > 0 {
 		n += 1 + protowire.SizeBytes(size)

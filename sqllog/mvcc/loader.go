@@ -17,6 +17,7 @@ type Loader struct {
 	b, merged *Builder
 	pending   pile
 	leased    bool // some key has had a lease
+	keys      int  // the number of keys in the tree, live or not
 }
 
 // NewLoader returns a Loader for the first entries of a log.
@@ -49,6 +50,26 @@ func (l *Loader) load(e *drivers.Entry) error {
 	return nil
 }
 
+const (
+	// A pending change takes about as much memory as a key of the index. Each merge walks all keys. So the share decides both the peak
+	// of memory and the time of a load.
+	pendingShare = 8
+	minPending   = 1 << 16
+)
+
+// Due reports whether the pending changes take so much memory that the caller should call Forget or Digest.
+// It must not be called while a digest runs.
+func (l *Loader) Due() bool { return len(l.pending.items) >= max(minPending, l.keys/pendingShare) }
+
+// LoadLean is like Load, for a caller that needs no digests. It merges the pending changes whenever that is due, and removes nothing.
+func (l *Loader) LoadLean(entries []drivers.Entry) error {
+	err := l.Load(entries)
+	if l.Due() {
+		l.merge(&l.pending)
+	}
+	return err
+}
+
 // Digest returns the work that keeps a load's memory small. That function removes the superseded entries so far, as
 // Builder.TakeSuperseded does, and also returns the number of keys that are left, live or not. It walks all keys.
 //
@@ -67,12 +88,17 @@ func (l *Loader) digest(compact int64) func() (freed []Freed, keys int) {
 	l.merged.ix.Compact = compact
 	return func() ([]Freed, int) {
 		l.merge(&changes)
-		freed, keys := append(l.merged.TakeSuperseded(0), garbage...), 0
-		for range l.merged.ix.keys.items(Everything) {
-			keys++
-		}
-		return freed, keys
+		freed := append(l.merged.TakeSuperseded(0), garbage...)
+		l.keys = countItems(l.merged.ix.keys)
+		return freed, l.keys
 	}
+}
+
+func countItems(t tree[record]) (n int) {
+	for _, leaf := range t.leaves() {
+		n += len(leaf.vals)
+	}
+	return n
 }
 
 // Finish returns the index. The Loader must not be used afterwards.
@@ -109,14 +135,21 @@ func (l *Loader) merge(changes *pile) {
 		}
 		out.add(splitKey{rest: key}, rec)
 	}
-	for key, rec := range l.merged.ix.keys.items(Everything) {
-		for next != "" && key.compare(next) > 0 {
-			add(record{})
-		}
-		if key.compare(next) == 0 {
-			add(rec)
-		} else {
-			out.add(key, rec)
+	// Let go of each old leaf when it is copied, so that there are never two whole trees.
+	leaves := l.merged.ix.keys.leaves()
+	l.merged.ix.keys = tree[record]{}
+	for n, leaf := range leaves {
+		leaves[n] = nil
+		for i, rec := range leaf.vals {
+			key := leaf.keys.at(i)
+			for next != "" && key.compare(next) > 0 {
+				add(record{})
+			}
+			if key.compare(next) == 0 {
+				add(rec)
+			} else {
+				out.add(key, rec)
+			}
 		}
 	}
 	for next != "" {
@@ -124,6 +157,7 @@ func (l *Loader) merge(changes *pile) {
 	}
 	*changes = pile{}
 	l.merged.ix.keys = out.tree()
+	l.keys = countItems(l.merged.ix.keys)
 }
 
 // treeWriter builds a tree with full nodes from ascending keys. The nodes have no owner. The zero value is empty.

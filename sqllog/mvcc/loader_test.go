@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 )
 
@@ -65,5 +67,42 @@ func TestWrittenTreeCanBeChanged(t *testing.T) {
 		}
 		checkTree(t, r, written, want)
 		checkTree(t, r, changed, now)
+	}
+}
+
+// randomPuts returns the entries of puts to random keys. Every tenth change is a deletion instead.
+func randomPuts(r *rand.Rand, n, keys int) (entries []drivers.Entry) {
+	for i := range int64(n) {
+		key, main := fmt.Sprintf("/pods/%x", r.IntN(keys)), i+2
+		e := drivers.Entry{Position: i + 1, Kind: KindPut, Meta: appendPut(nil, key, &Version{Main: main, Create: main, Count: 1, Lease: i % 3})}
+		if i%10 == 0 {
+			e.Kind = KindDelete
+			e.Meta, _ = appendDelete(nil, main, 0, []string{key})
+		}
+		entries = append(entries, e)
+	}
+	return entries
+}
+
+// LoadLean never lets many changes wait, and builds the same index as a Builder.
+func TestLoadLean(t *testing.T) {
+	entries := randomPuts(rand.New(rand.NewPCG(testseed.Value(), 0)), 2*minPending+1000, minPending)
+	loader, builder := NewLoader(), NewIndex().Edit(false)
+	for part := range slices.Chunk(entries, 1000) {
+		if err := errors.Join(loader.LoadLean(part), builder.Load(part)); err != nil {
+			t.Fatal(err)
+		}
+		if n := len(loader.pending.items); n >= minPending {
+			t.Fatalf("%d changes are pending", n)
+		}
+	}
+	describe := func(ix *Index) (lines []string) {
+		for key, v := range ix.Puts() {
+			lines = append(lines, fmt.Sprint(key, *v))
+		}
+		return append(lines, fmt.Sprint(ix.Rev, ix.Keys(), ix.leaseOrPlaceholder(1).KeyCount(), ix.leaseOrPlaceholder(2).KeyCount()))
+	}
+	if got, want := describe(loader.Finish(drivers.End{})), describe(builder.Index(drivers.End{})); !slices.Equal(got, want) {
+		t.Errorf("the index has %d puts and ends with %q, want %d and %q", len(got), got[len(got)-1], len(want), want[len(want)-1])
 	}
 }

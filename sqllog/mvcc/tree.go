@@ -142,6 +142,24 @@ func (n *node[V]) walk(r Range, live bool, yield func(splitKey, V) bool) bool {
 	return true
 }
 
+// leaves returns the leaves in the order of their keys.
+func (t tree[V]) leaves() []*node[V] {
+	if t.root == nil {
+		return nil
+	}
+	return t.root.appendLeaves(nil)
+}
+
+func (n *node[V]) appendLeaves(leaves []*node[V]) []*node[V] {
+	if n.leaf() {
+		return append(leaves, n)
+	}
+	for _, kid := range n.kids {
+		leaves = kid.appendLeaves(leaves)
+	}
+	return leaves
+}
+
 // mutable returns a node that o may change: n itself or a copy of it.
 func (n *node[V]) mutable(o *owner) *node[V] {
 	if n.owner == o {
