@@ -44,6 +44,7 @@ func Main() {
 	if c, _ := lookup(args); !isServer(c, args) { // a server does this when it has a log
 		memlimit.Follow(slog.New(slog.DiscardHandler))
 	}
+	memlimit.Pace()
 	code := Run(ctx, p)
 	stop()
 	os.Exit(code)

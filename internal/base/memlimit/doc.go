@@ -9,5 +9,8 @@
 //
 // ML3. Go gets four fifths of the cgroup's limit. The rest is for SQLite, whose memory Go does not count, and for the kernel.
 //
+// ML4. Between two collections the heap grows by half. Only a busy process with a small heap may grow more: by up to 64 MiB, and by at
+// most an eighth of Go's limit.
+//
 // All functions are safe for concurrent use.
 package memlimit

@@ -6,6 +6,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 )
 
 const (
@@ -32,7 +34,7 @@ func manageMemory(ctx context.Context) {
 	defer tick.Stop()
 	read := usageReader()
 	last := read()
-	defer newHeapGrowth().stop()
+	defer memlimit.Pace()()
 	for first := true; ; first = false {
 		select {
 		case <-tick.C:

@@ -1,4 +1,4 @@
-package process
+package memlimit
 
 import (
 	"runtime"
@@ -8,9 +8,13 @@ import (
 )
 
 func TestGCPercent(t *testing.T) {
-	for live, want := range map[uint64]int{0: 200, 8 << 20: 200, 32 << 20: 200, 40 << 20: 160, 500 << 20: 100} {
-		if got := gcPercent(live); got != want {
-			t.Errorf("%d MiB live: GOGC is %d, want %d", live>>20, got, want)
+	const unlimited = uint64(none) >> 20
+	for _, c := range []struct {
+		live, limit uint64 // in MiB
+		want        int
+	}{{0, unlimited, 200}, {32, unlimited, 200}, {40, unlimited, 160}, {100, unlimited, 64}, {500, unlimited, 50}, {16, 128, 100}, {40, 128, 50}} {
+		if got := gcPercent(c.live<<20, c.limit<<20); got != c.want {
+			t.Errorf("%d MiB live, with a limit of %d MiB: GOGC is %d, want %d", c.live, c.limit, got, c.want)
 		}
 	}
 }
@@ -29,8 +33,8 @@ func TestGCPercentFollowsLoad(t *testing.T) {
 	if got := after(time.Second); got <= defaultGCPercent {
 		t.Errorf("GOGC is %d in a burst with a small heap", got)
 	}
-	large := make([]byte, busyGrowth)
-	if got := after(time.Second); got != defaultGCPercent {
+	large := make([]byte, 2*busyGrowth)
+	if got := after(time.Second); got != calmGCPercent {
 		t.Errorf("GOGC is %d in a burst with a large heap", got)
 	}
 	runtime.KeepAlive(large)

@@ -1,4 +1,4 @@
-package process
+package memlimit
 
 import (
 	"os"
@@ -13,13 +13,17 @@ const (
 	// busyGrowth is how many bytes a small heap may grow between two garbage collections while the server is busy. By default the heap
 	// may only double, so a small heap would be collected several times a second.
 	busyGrowth = 64 << 20
-	// These are the minimum and maximum for a busy server's GOGC, the percentage by which the heap grows between two collections. A higher maximum would
+	// limitShare limits that growth to a part of Go's memory limit. The limit is a last resort, and does not cover SQLite's memory.
+	limitShare = 8
+	// maxGCPercent is the maximum for a busy server's GOGC, the percentage by which the heap grows between two collections. A higher one would
 	// spread the surviving objects over more memory, which the server could not return to the system after a burst of requests.
-	defaultGCPercent, maxGCPercent = 100, 200
+	maxGCPercent = 200
+	// defaultGCPercent is Go's own GOGC.
+	defaultGCPercent = 100
 	// A server is busy if it allocates busyBytes in a second. It reaches that rate at about 3,000 writes a second, or when it
 	// sends about 30 MB of list responses a second.
 	busyBytes = 32 << 20
-	// calmGCPercent is GOGC at all other times. Collections are rare then, so more of them cost little.
+	// calmGCPercent is GOGC at all other times, and for a large heap. Such a heap is mostly the index, which must not double the memory.
 	calmGCPercent = 50
 )
 
@@ -31,6 +35,10 @@ type heapGrowth struct {
 	at        time.Time
 	allocated uint64
 }
+
+// Pace applies rule ML4 until stop is called. It does nothing if the operator or the program has set GOGC.
+// An embedded server must not call it: GOGC holds for the whole process.
+func Pace() (stop func()) { return newHeapGrowth().stop }
 
 func newHeapGrowth() *heapGrowth {
 	g := &heapGrowth{off: os.Getenv("GOGC") != "" || readMetric("/gc/gogc:percent") != defaultGCPercent}
@@ -57,7 +65,7 @@ func (g *heapGrowth) measure(now time.Time, allocated uint64) bool {
 	}
 	percent := calmGCPercent
 	if float64(allocated-g.allocated) >= busyBytes*now.Sub(g.at).Seconds() {
-		percent = gcPercent(readMetric("/gc/heap/live:bytes"))
+		percent = gcPercent(readMetric("/gc/heap/live:bytes"), readMetric("/gc/gomemlimit:bytes"))
 	}
 	if uint64(percent) != readMetric("/gc/gogc:percent") { // a change stops the world
 		debug.SetGCPercent(percent)
@@ -76,9 +84,10 @@ func (g *heapGrowth) stop() {
 	}
 }
 
-// gcPercent returns the GOGC that lets a live heap of the given size grow by busyGrowth, clamped to [defaultGCPercent, maxGCPercent].
-func gcPercent(live uint64) int {
-	return int(min(max(100*busyGrowth/max(live, 1), defaultGCPercent), maxGCPercent))
+// gcPercent returns the GOGC for a busy process, given the size of its live heap and Go's memory limit.
+func gcPercent(live, limit uint64) int {
+	growth := min(busyGrowth, limit/limitShare)
+	return int(min(max(100*growth/max(live, 1), calmGCPercent), maxGCPercent))
 }
 
 func readMetric(name string) uint64 {
