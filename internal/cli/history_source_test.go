@@ -74,8 +74,8 @@ func (h handmadeBackup) write(t *testing.T, dataDir string) {
 		r := mvcc.NewRestorer(ix.Rev, func(e drivers.Entry) error {
 			return p.Add(&drivers.Batch{Time: handmadeTime(ix.Rev), Entries: []drivers.Entry{e}})
 		})
-		for _, k := range archive.LiveKeys(ix) {
-			check(r.Put(k.Key, k.Version, all[k.Position-1].Value))
+		for key, k := range ix.InLogOrder() {
+			check(r.Put(key, k, all[k.Position-1].Value))
 		}
 		check(r.Finish(ix.Metadata()))
 		put(p, func([]*archive.Piece) *archive.Object {

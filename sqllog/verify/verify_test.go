@@ -126,9 +126,9 @@ func walkLog(t *testing.T, log drivers.Log) ([]Finding, Summary) {
 	}
 	// Dropping superseded entries during the load must not change the result.
 	var again []Finding
-	s2, err := Walk(t.Context(), log, Options{Report: func(f Finding) { again = append(again, f) }, loadAtOnce: 1})
+	s2, err := Walk(t.Context(), log, Options{Report: func(f Finding) { again = append(again, f) }, digestAlways: true})
 	if err != nil || s2 != s || !slices.Equal(all, again) {
-		t.Errorf("findings %q, %+v; with loadAtOnce 1: %q, %+v: %v", all, s, again, s2, err)
+		t.Errorf("findings %q, %+v; with digestAlways: %q, %+v: %v", all, s, again, s2, err)
 	}
 	return all, s
 }
@@ -146,7 +146,7 @@ func TestLoadDropsSupersededEntries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &walk{log: log, bounds: bounds, opts: Options{Progress: func(int64, int64) {}, loadAtOnce: 20}}
+	w := &walk{log: log, bounds: bounds, opts: Options{Progress: func(int64, int64) {}, digestAlways: true}}
 	if err := w.load(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -1,7 +1,6 @@
 package verify
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -61,8 +60,8 @@ type Options struct {
 	// Progress is called periodically. Its arguments have no unit: use only the ratio done/total. Optional.
 	Progress func(done, total int64)
 
-	// loadAtOnce is the minimum number of entries that walk.load reads before it drops superseded entries from the index.
-	loadAtOnce int
+	// digestAlways makes walk.load drop the superseded entries after each part of the log. Only tests set it.
+	digestAlways bool
 }
 
 // Walk checks a log, and reports inconsistencies as findings. It returns an error only if it cannot read the log to the end.
@@ -73,7 +72,6 @@ func Walk(ctx context.Context, log drivers.Log, opts Options) (Summary, error) {
 	if opts.Progress == nil {
 		w.opts.Progress = func(int64, int64) {}
 	}
-	w.opts.loadAtOnce = cmp.Or(opts.loadAtOnce, 1<<18)
 	if c, ok := log.(drivers.Checker); ok {
 		err := c.Check(ctx, func(text string) { w.report("storage", 0, "%s", text) })
 		if err != nil {
@@ -141,24 +139,22 @@ func (w *walk) progress(pass, position int64) {
 
 // load builds the index as a server does. It skips malformed entries: walk.scan reports them in the second pass.
 func (w *walk) load(ctx context.Context) error {
-	b, loaded := mvcc.NewIndex().Edit(false), 0
+	loader := mvcc.NewLoader()
 	err := w.each(ctx, false, func(entries []drivers.Entry) {
 		for i := range entries {
 			if _, err := mvcc.Decode(&entries[i]); err != nil {
 				continue
 			}
-			if err := b.Load(entries[i : i+1]); err != nil {
+			if err := loader.Load(entries[i : i+1]); err != nil {
 				w.report("I6", entries[i].Position, "the entry cannot be loaded: %v", err)
 			}
 		}
-		last := entries[len(entries)-1].Position
-		if loaded += len(entries); loaded >= max(w.opts.loadAtOnce, b.Keys()) {
-			b.TakeSuperseded(last)
-			loaded = 0
+		if loader.Due() || w.opts.digestAlways {
+			loader.Digest()()
 		}
-		w.progress(0, last)
+		w.progress(0, entries[len(entries)-1].Position)
 	})
-	w.index = b.Index(w.bounds.End)
+	w.index = loader.Finish(w.bounds.End)
 	return err
 }
 

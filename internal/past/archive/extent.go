@@ -7,19 +7,25 @@ import (
 	"sync"
 
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 )
 
 // A request to a bucket takes as long as a megabyte of its answer, and a merged object has up to a thousand small value blocks. So a reader
 // fetches neighbouring blocks together, and ahead of their use.
 
-const (
-	// extentBytes is the least size of an extent, unless its object has fewer values.
-	extentBytes = 8 << 20
-	// cachedExtents limits the bytes of the extents in memory, and aheadBytes those that one caller fetches before it needs them.
-	cachedExtents, aheadBytes = 64 << 20, 24 << 20
-)
+// extentBytes is the least size of an extent, unless its object has fewer values.
+const extentBytes = 8 << 20
 
-// extent is a range of an object that holds whole value blocks, as they are stored.
+// cacheBytes returns the limit for the extents in memory, and for the decoded blocks of a View. It is 64 MiB, unless memory is short.
+var cacheBytes = sync.OnceValue(func() int64 { return min(64<<20, memlimit.Available()/6) })
+
+// aheadBytes limits the extents that one caller fetches before it needs them.
+func aheadBytes() int64 { return cacheBytes() * 3 / 8 }
+
+// keptMetas limits the meta blocks that a reader keeps for good. That is enough for some hundred thousand entries.
+func keptMetas() int64 { return cacheBytes() / 4 }
+
+// extent is a range of an object, as it is stored. It holds all meta blocks, or some whole value blocks.
 type extent struct {
 	object   *Object
 	at, size int64
@@ -35,13 +41,16 @@ type extent struct {
 // locations returns where the pieces of a table are.
 func (t *table) locations() []location {
 	all := make([]location, len(t.rows))
-	var e *extent
+	var metas, e *extent
 	for i, r := range t.rows {
+		if i == 0 {
+			metas = &extent{object: t.object, at: r.metasAt, size: r.valuesAt - r.metasAt}
+		}
 		if e == nil || e.size >= extentBytes && t.object.Size-r.valuesAt >= extentBytes {
 			e = &extent{object: t.object, at: r.valuesAt}
 		}
 		e.size += r.Values.Size
-		all[i] = location{t.object, r.metasAt, r.valuesAt, e}
+		all[i] = location{t.object, r.metasAt, r.valuesAt, metas, e}
 	}
 	return all
 }
@@ -103,7 +112,7 @@ func (c *extentCache) add(e *extent, data []byte) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.bytes += e.size; c.bytes > cachedExtents && c.order.Len() > 0; {
+	for c.bytes += e.size; c.bytes > cacheBytes() && c.order.Len() > 0; {
 		c.drop(c.order.Front().Value.(*extent))
 	}
 	e.data, e.unread, e.cached = data, e.size, c.order.PushBack(e)
@@ -151,12 +160,21 @@ type prefetch struct {
 	stop func()
 }
 
-func (r *reader) prefetch(ctx context.Context, pieces []*stored) *prefetch {
-	p := new(prefetch)
-	for _, piece := range pieces {
-		p.extents = append(p.extents, piece.extent)
+// extentsOf returns the extents that are needed for the entries and values of the pieces, in order.
+func extentsOf(pieces []*stored) (extents []*extent) {
+	var metas *extent
+	for _, p := range pieces {
+		if p.metas == nil && p.metaExtent != metas {
+			metas = p.metaExtent
+			extents = append(extents, metas)
+		}
+		extents = append(extents, p.extent)
 	}
-	p.extents = slices.Compact(p.extents)
+	return extents
+}
+
+func (r *reader) prefetch(ctx context.Context, extents []*extent) *prefetch {
+	p := &prefetch{extents: slices.Compact(extents)}
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	p.fetch = func(e *extent) {
@@ -176,16 +194,16 @@ func (r *reader) prefetch(ctx context.Context, pieces []*stored) *prefetch {
 	return p
 }
 
-// reach says that the caller now reads this piece.
-func (p *prefetch) reach(piece *stored) {
-	passed := slices.Index(p.extents, piece.extent)
+// reach says that the caller now reads this extent.
+func (p *prefetch) reach(e *extent) {
+	passed := slices.Index(p.extents, e)
 	if passed < 0 {
 		return
 	}
 	p.extents, p.begun = p.extents[passed:], max(p.begun-passed, 1)
 	var ahead int64
 	for i := 1; i < min(len(p.extents), parallelReads); i++ {
-		if ahead += p.extents[i].size; ahead > aheadBytes {
+		if ahead += p.extents[i].size; ahead > aheadBytes() {
 			return
 		}
 		if i == p.begun {

@@ -3,13 +3,16 @@ package archive
 import (
 	"errors"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
+	"weak"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -65,6 +68,38 @@ func TestReadsAreJoined(t *testing.T) {
 	}
 }
 
+// A reader without room for the meta blocks takes one more request for each pass over them, and not one for each piece.
+// Live does not keep the index, which would take most of a restore's memory.
+func TestLargeRestoreKeepsLittle(t *testing.T) {
+	const count, valueBytes = 200, 300
+	o, place := noisyObject(t, count, 2000, valueBytes)
+	v := &View{reader: &reader{place: place, machine: machine.Machine{Shrink: 1 << 20}}, At: o.Last()}
+	pieces, err := v.reader.pieces(t.Context(), o)
+	for _, p := range pieces {
+		if v.add(p, 1); p.metas != nil {
+			t.Fatal("a meta block is kept")
+		}
+	}
+	opened := place.reads.Load()
+	ix, indexErr := v.Index(t.Context())
+	if err := errors.Join(err, indexErr); err != nil {
+		t.Fatal(err)
+	}
+	index, bytes := weak.Make(ix), 0
+	err = v.Live(t.Context(), ix, func(_ string, _ *mvcc.Version, value []byte) error {
+		if bytes == 0 {
+			if runtime.GC(); index.Value() != nil {
+				t.Error("the index is still in memory")
+			}
+		}
+		bytes += len(value)
+		return nil
+	})
+	if reads := place.reads.Load() - opened; err != nil || bytes != count*valueBytes || reads > 3 {
+		t.Errorf("got %d bytes of values in %d reads, and the error %v; want %d in at most 3", bytes, reads, err, count*valueBytes)
+	}
+}
+
 func TestBadCompressionIsNotUploaded(t *testing.T) {
 	p := NewPacker(nil)
 	good := p.encoder.EncodeAll([]byte("entries"), nil)
@@ -77,7 +112,7 @@ func TestBadCompressionIsNotUploaded(t *testing.T) {
 
 // Each page of a list needs other blocks of every extent, and the extents of a large backup do not fit into memory together.
 func TestPagesDoNotRepeatDownloads(t *testing.T) {
-	for _, limit := range []int{1, 5000, cachedBytes} {
+	for _, limit := range []int{1, 5000, int(cacheBytes())} {
 		v, o, place := noisyView(t, limit)
 		for page := range int64(50) {
 			v.reader.extents.taken(v.pieces[0].extent, o.Size) // other extents need the room

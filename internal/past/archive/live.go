@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -9,38 +8,21 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// Live is a live key.
-type Live struct {
-	Key string
-	*mvcc.Version
-}
-
-// LiveKeys returns the live keys of an index in revision order, which is the order of their positions.
-func LiveKeys(ix *mvcc.Index) []Live {
-	keys := make([]Live, 0, ix.Keys())
-	for key, v := range ix.Scan(mvcc.Everything, ix.Rev) {
-		keys = append(keys, Live{key, v})
-	}
-	slices.SortFunc(keys, func(a, b Live) int { return cmp.Compare(a.Position, b.Position) })
-	return keys
-}
-
 // readAhead is how many value blocks View.Live fetches ahead of its caller.
-const readAhead = 3
+const readAhead = 2
 
-// fetched has the values of the live keys of one piece.
+// fetched has the live keys of one piece, with their values.
 type fetched struct {
-	keys   []Live
-	values [][]byte
-	err    error
+	keys []mvcc.Event
+	err  error
 }
 
 // Live calls fn for each live key of an index of v, in revision order. It reads only the blocks that have such keys. fn may keep the
-// value.
+// value. Live drops its reference to the index before it reads the first block.
 func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *mvcc.Version, value []byte) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	groups, pieces := v.byPiece(LiveKeys(ix))
-	extents := v.reader.prefetch(ctx, pieces)
+	groups, pieces := v.byPiece(ix.LivePositions())
+	extents := v.reader.prefetch(ctx, extentsOf(pieces))
 	defer extents.stop()
 	ahead := make(chan chan fetched, readAhead)
 	defer func() {
@@ -54,10 +36,10 @@ func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *
 		for i := 0; i < len(groups) && ctx.Err() == nil; i++ {
 			next := make(chan fetched, 1)
 			ahead <- next
-			extents.reach(pieces[i])
-			go func(keys []Live) {
+			extents.reach(pieces[i].extent)
+			go func(positions []int64) {
 				var f fetched
-				f.err = contain.Call(ctx, func() error { f = v.fetchLive(ctx, keys); return f.err })
+				f.err = contain.Call(ctx, func() error { f = v.fetchLive(ctx, positions); return f.err })
 				next <- f
 			}(groups[i])
 		}
@@ -67,8 +49,9 @@ func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *
 		if f.err != nil {
 			return f.err
 		}
-		for i, k := range f.keys {
-			if err := fn(k.Key, k.Version, f.values[i]); err != nil {
+		for i := range f.keys {
+			k := &f.keys[i]
+			if err := fn(k.Key, &k.Version, k.Value); err != nil {
 				return err
 			}
 		}
@@ -76,19 +59,20 @@ func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *
 	return ctx.Err()
 }
 
-// byPiece splits keys in revision order into those of each piece.
-func (v *View) byPiece(keys []Live) (groups [][]Live, pieces []*stored) {
-	for len(keys) > 0 {
-		p := &v.pieces[v.find(keys[0].Position)]
-		n, _ := slices.BinarySearchFunc(keys, p.after+p.n+1, func(k Live, position int64) int { return cmp.Compare(k.Position, position) })
-		groups, pieces = append(groups, keys[:n]), append(pieces, p.stored)
-		keys = keys[n:]
+// byPiece splits ascending positions into those of each piece.
+func (v *View) byPiece(positions []int64) (groups [][]int64, pieces []*stored) {
+	for len(positions) > 0 {
+		p := &v.pieces[v.find(positions[0])]
+		n, _ := slices.BinarySearch(positions, p.after+p.n+1)
+		groups, pieces = append(groups, positions[:n]), append(pieces, p.stored)
+		positions = positions[n:]
 	}
 	return groups, pieces
 }
 
-func (v *View) fetchLive(ctx context.Context, keys []Live) fetched {
-	p := &v.pieces[v.find(keys[0].Position)]
+// fetchLive reads the puts at some positions of one piece.
+func (v *View) fetchLive(ctx context.Context, positions []int64) fetched {
+	p := &v.pieces[v.find(positions[0])]
 	c, err := v.contents(ctx, p)
 	if err != nil {
 		return fetched{err: err}
@@ -97,15 +81,21 @@ func (v *View) fetchLive(ctx context.Context, keys []Live) fetched {
 	if err != nil {
 		return fetched{err: v.explain(err)}
 	}
-	f, size := fetched{keys: keys, values: make([][]byte, len(keys))}, 0
-	for i, k := range keys {
-		f.values[i] = c.value(block, k.Position-p.after-1)
-		size += len(f.values[i])
+	keys, size := make([]mvcc.Event, len(positions)), 0
+	for i, position := range positions {
+		n := position - p.after - 1
+		r, err := mvcc.Decode(&c.entries[n])
+		if err != nil || len(r.Changes) != 1 {
+			return fetched{err: v.explain(bad(p.object, "the entry at position %d is no put", position))}
+		}
+		keys[i] = r.Changes[0]
+		keys[i].Value = c.value(block, n)
+		size += len(keys[i].Value)
 	}
 	if size < len(block)/2 { // a few kept values must not pin the whole block
-		for i, value := range f.values {
-			f.values[i] = slices.Clone(value)
+		for i := range keys {
+			keys[i].Value = slices.Clone(keys[i].Value)
 		}
 	}
-	return f
+	return fetched{keys: keys}
 }

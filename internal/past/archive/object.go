@@ -16,8 +16,11 @@ import (
 // An object is a header, its own name, a table of pieces, a checksum of all that, the pieces' meta blocks, and their value blocks.
 // So a reader gets all metas with one read, and each value block with another.
 
-// ObjectBytes is the size at which an object is full. It may be larger by one piece.
-const ObjectBytes = 16 << 20
+// ObjectBytes is the size at which an object is full. It may be larger by one piece. A writer has each object in memory twice.
+const ObjectBytes = 8 << 20
+
+// wholeRead is a size above that of the usual objects. Earlier versions have filled them to 16 MiB.
+const wholeRead = 32 << 20
 
 const (
 	// maxBlockBytes limits a block, stored or decoded. A piece ends only between batches, and a request may have 2 GiB.
@@ -220,7 +223,7 @@ func readRange(ctx context.Context, place Objects, o *Object, offset, length int
 
 // ReadPieces reads a whole object, and checks it as far as that is possible without a key.
 func ReadPieces(ctx context.Context, place Objects, o *Object) ([]*Piece, error) {
-	t, err := readTable(ctx, place, o, 2*ObjectBytes)
+	t, err := readTable(ctx, place, o, wholeRead)
 	if err == nil {
 		err = t.extend(ctx, place, o.Size)
 	}

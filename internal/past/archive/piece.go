@@ -17,7 +17,8 @@ import (
 )
 
 // PieceBytes is the size of the entries at which a piece is full. Larger pieces compress better, and make a single value dearer to read.
-const PieceBytes = 4 << 20
+// Writers and readers have several pieces in memory at once.
+const PieceBytes = 2 << 20
 
 // For each entry, a decoded meta block has the kind, the length of the meta, the meta, the length of the value, and a time. The time is
 // 0 within a batch. At the end of a batch it is 1 plus the zigzag-encoded difference from the previous batch's time. A decoded value
@@ -177,11 +178,11 @@ func (p *Packer) check(compressed, plain []byte) (err error) {
 	return nil
 }
 
-// decrypt returns the compressed form of a checked block. The result shares no memory with the argument.
+// decrypt returns the compressed form of a checked block. Without encryption that is the argument itself.
 func decrypt(o *Object, r *row, stored []byte, identities []age.Identity) ([]byte, error) {
 	switch {
 	case !r.Encrypted || len(stored) == 0:
-		return bytes.Clone(stored), nil
+		return stored, nil
 	case len(identities) == 0:
 		return nil, ErrNoIdentity
 	}

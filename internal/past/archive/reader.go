@@ -13,10 +13,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
-// keptMetas limits the memory for compressed meta blocks. That is enough for some ten million entries. Further blocks are read again
-// for each use.
-const keptMetas = 128 << 20
-
 // reader reads the pieces of objects. It is safe for concurrent use.
 type reader struct {
 	place      Objects
@@ -33,17 +29,18 @@ type reader struct {
 type location struct {
 	object            *Object
 	metasAt, valuesAt int64
-	extent            *extent // has the value block
+	// metaExtent has the meta block, and extent the value block.
+	metaExtent, extent *extent
 }
 
 // stored is a piece in the place.
 type stored struct {
 	row
 	location
-	metas []byte // decrypted, but compressed; nil if not kept
+	metas []byte // decrypted, but compressed; nil if it is read again for each use
 }
 
-// pieces reads the table of an object, and its meta blocks if there is room for them.
+// pieces reads the table of an object, and checks its meta blocks. It keeps those if there is room for them.
 func (r *reader) pieces(ctx context.Context, o *Object) ([]*stored, error) {
 	// A small object takes two requests with its values. Its metas usually lie in the first half. If not, the second request takes the rest.
 	first, small := int64(tableRead), o.Size < extentBytes
@@ -55,8 +52,8 @@ func (r *reader) pieces(ctx context.Context, o *Object) ([]*stored, error) {
 		return nil, err
 	}
 	end := t.rows[0].valuesAt
-	keep := r.kept.Add(end) <= keptMetas
-	if keep && end > int64(len(t.start)) {
+	keep := r.kept.Add(end) <= int64(r.machine.Size(int(keptMetas())))
+	if end > int64(len(t.start)) {
 		if small {
 			end = o.Size
 		}
@@ -70,15 +67,16 @@ func (r *reader) pieces(ctx context.Context, o *Object) ([]*stored, error) {
 	}
 	for i, l := range t.rows {
 		p := &stored{row: l.row, location: at[i]}
-		if pieces[i] = p; !keep {
-			continue
-		}
 		sealed, err := t.block(l.Metas, l.metasAt)
 		if err != nil {
 			return nil, err
 		}
-		if p.metas, err = decrypt(o, &p.row, sealed, r.identities); err != nil {
+		metas, err := decrypt(o, &p.row, sealed, r.identities)
+		if err != nil {
 			return nil, err
+		}
+		if pieces[i] = p; keep {
+			p.metas = bytes.Clone(metas)
 		}
 	}
 	return pieces, nil
@@ -113,23 +111,24 @@ func (r *reader) values(ctx context.Context, p *stored) ([]byte, error) {
 
 // metaBlock reads and checks the meta block of a piece.
 func (r *reader) metaBlock(ctx context.Context, p *row, l *location) ([]byte, error) {
-	sealed, err := readRange(ctx, r.place, l.object, l.metasAt, p.Metas.Size)
-	if err != nil {
-		return nil, err
-	}
-	return checked(l.object, p.Metas, l.metasAt, sealed)
+	return r.block(ctx, l.metaExtent, p.Metas, l.metasAt)
 }
 
 // valueBlock reads and checks the value block of a piece.
 func (r *reader) valueBlock(ctx context.Context, p *row, l *location) ([]byte, error) {
-	data, err := r.extents.load(ctx, r.place, l.extent)
+	return r.block(ctx, l.extent, p.Values, l.valuesAt)
+}
+
+// block reads and checks a block of an extent. Its offset counts from the start of the object.
+func (r *reader) block(ctx context.Context, e *extent, b block, at int64) ([]byte, error) {
+	data, err := r.extents.load(ctx, r.place, e)
 	if err != nil {
 		return nil, err
 	}
-	r.extents.taken(l.extent, p.Values.Size)
-	sealed, err := checked(l.object, p.Values, l.valuesAt, data[l.valuesAt-l.extent.at:][:p.Values.Size])
+	r.extents.taken(e, b.Size)
+	sealed, err := checked(e.object, b, at, data[at-e.at:][:b.Size])
 	if err != nil {
-		r.extents.taken(l.extent, l.extent.size) // the next download may be sound
+		r.extents.taken(e, e.size) // the next download may be sound
 	}
 	return sealed, err
 }

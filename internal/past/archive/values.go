@@ -17,16 +17,12 @@ import (
 // every block. A View therefore keeps the blocks that were used last in memory. When a block must leave, its live values move to a
 // temporary file (values_spill.go). So a list decodes each block once, and a few reads make no file.
 
-const (
-	// cachedBytes limits the decoded blocks that stay in memory. See View.room.
-	cachedBytes = 64 << 20
-	// parallelBlocks is how many blocks are fetched at a time. Each takes a few times PieceBytes meanwhile.
-	parallelBlocks = 4
-)
+// parallelBlocks is how many blocks are fetched at a time. Each takes a few times PieceBytes meanwhile.
+const parallelBlocks = 4
 
 // valueCache holds the values that a View has decoded.
 type valueCache struct {
-	limit    int           // cachedBytes, except in tests
+	limit    int           // for the decoded blocks that stay in memory; see View.room
 	fetching chan struct{} // a semaphore
 	spill    spill
 
@@ -49,7 +45,7 @@ func (d *decoded) size() int { return cap(d.values) + 8*cap(d.offsets) }
 // initValues is called when the View has its pieces.
 func (v *View) initValues() {
 	c := &v.cache
-	c.limit, c.fetching, c.pending = cachedBytes, make(chan struct{}, parallelBlocks), map[int]chan struct{}{}
+	c.limit, c.fetching, c.pending = int(cacheBytes()), make(chan struct{}, parallelBlocks), map[int]chan struct{}{}
 	c.spill.init(len(v.pieces))
 }
 
@@ -71,13 +67,13 @@ func (v *View) Values(ctx context.Context, positions []int64, dst [][]byte) erro
 	}
 	slices.SortFunc(order, func(a, b int) int { return cmp.Compare(positions[a], positions[b]) })
 	wanted, absent := v.readSpilled(positions, order, dst)
-	extents := v.reader.prefetch(ctx, absent)
+	extents := v.reader.prefetch(ctx, extentsOf(absent))
 	defer extents.stop()
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelBlocks)
 	for i := 0; i < len(wanted) && gctx.Err() == nil; i++ {
 		missed := wanted[i]
-		extents.reach(v.pieces[v.find(positions[missed[0]])].stored)
+		extents.reach(v.pieces[v.find(positions[missed[0]])].extent)
 		g.Go(contain.Task(ctx, func() error { return v.readBlock(gctx, positions, missed, dst) }))
 	}
 	return cmp.Or(g.Wait(), ctx.Err())
@@ -113,7 +109,7 @@ func (v *View) decodeExtent(ctx context.Context, e *extent) {
 		return
 	}
 	for i := range v.pieces {
-		if p := &v.pieces[i]; p.extent != e || p.metas == nil || v.cache.spill.pieces[i].Load() != nil {
+		if p := &v.pieces[i]; p.extent != e || v.cache.spill.pieces[i].Load() != nil {
 			continue
 		}
 		if _, err := v.decoded(ctx, i); err != nil {

@@ -142,8 +142,8 @@ func (s *sample) base(short string, edit func([]drivers.Entry) []drivers.Entry) 
 		entries = append(entries, e)
 		return nil
 	})
-	for _, k := range LiveKeys(s.index) {
-		s.must(r.Add(&mvcc.Row{Main: k.Main, Sub: k.Sub, KeyValue: mvcc.AppendKeyValue(nil, k.Key, k.Version, s.values[k.Position])}))
+	for key, k := range s.index.InLogOrder() {
+		s.must(r.Add(&mvcc.Row{Main: k.Main, Sub: k.Sub, KeyValue: mvcc.AppendKeyValue(nil, key, k, s.values[k.Position])}))
 	}
 	s.must(r.Finish(s.index.Metadata()))
 	if edit != nil {

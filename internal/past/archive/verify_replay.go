@@ -28,6 +28,9 @@ func newReplay(identities []age.Identity) *replay {
 
 func (r *replay) index() *mvcc.Index { return r.builder.Index(drivers.End{Position: r.last}) }
 
+// pruneEvery is the minimum number of entries that a replay applies before it drops the versions that are no longer live.
+const pruneEvery = 1 << 18
+
 // addLog applies a piece of the log.
 func (r *replay) addLog(o *Object, p *Piece) error {
 	if err := r.add(o, p); err != nil {

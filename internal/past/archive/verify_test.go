@@ -119,11 +119,11 @@ func (s *sample) keysAt(t *testing.T, st *Store, o OpenOptions) (map[string]stri
 			keys[key] = string(value)
 			return nil
 		})
-		for _, k := range LiveKeys(ix) {
+		for key, k := range ix.InLogOrder() {
 			value := make([][]byte, 1)
 			single := v.Values(t.Context(), []int64{k.Position}, value)
-			if want := s.states[ix.Rev][k.Key]; single == nil && string(value[0]) != want || single != nil && err == nil {
-				t.Errorf("key %s: Values returned %q and the error %v, want %q", k.Key, value[0], single, want)
+			if want := s.states[ix.Rev][key]; single == nil && string(value[0]) != want || single != nil && err == nil {
+				t.Errorf("key %s: Values returned %q and the error %v, want %q", key, value[0], single, want)
 			}
 		}
 	}

@@ -82,11 +82,20 @@ func (v *View) ReadIndex(context.Context) (drivers.Bounds, error) {
 // Scan implements drivers.Log.
 func (v *View) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]drivers.Entry) error) error {
 	upTo := min(cmp.Or(opts.UpTo, v.last), v.last)
-	for i := v.find(opts.After + 1); opts.After < upTo && i < len(v.pieces) && v.pieces[i].after < upTo; i++ {
+	if opts.After >= upTo {
+		return nil
+	}
+	pieces := v.pieces[v.find(opts.After+1) : v.find(upTo)+1]
+	ahead := v.reader.prefetch(ctx, unkeptMetas(pieces))
+	defer ahead.stop()
+	for i := range pieces {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		p := &v.pieces[i]
+		p := &pieces[i]
+		if p.metas == nil {
+			ahead.reach(p.metaExtent)
+		}
 		c, err := v.contents(ctx, p)
 		if err != nil {
 			return err
@@ -113,6 +122,16 @@ func (v *View) Scan(ctx context.Context, opts drivers.ScanOptions, fn func([]dri
 	return nil
 }
 
+// unkeptMetas returns the extents with those meta blocks of the pieces that are not in memory.
+func unkeptMetas(pieces []placed) (extents []*extent) {
+	for _, p := range pieces {
+		if p.metas == nil {
+			extents = append(extents, p.metaExtent)
+		}
+	}
+	return extents
+}
+
 // Follow implements drivers.Log. A View never grows, so only its end can be followed.
 func (v *View) Follow(ctx context.Context, after drivers.End, _ func(*drivers.Batch) error) error {
 	switch {
@@ -131,20 +150,15 @@ func (v *View) Append(context.Context, drivers.End, *drivers.Batch) error { retu
 // Scrub implements drivers.Log. It always fails.
 func (v *View) Scrub(context.Context, []int64) error { return drivers.ErrReadOnly }
 
-// pruneEvery is the minimum number of entries that Index loads before it drops the versions that are no longer live.
-const pruneEvery = 1 << 18
-
 // Index returns the store's state at the View's moment. To bound its memory, the index lacks the history: read it only at Index.Rev.
 func (v *View) Index(ctx context.Context) (*mvcc.Index, error) {
 	loader := mvcc.NewLoader()
-	loaded, keys := 0, 0
 	err := v.Scan(ctx, drivers.ScanOptions{}, func(entries []drivers.Entry) error {
 		if err := loader.Load(entries); err != nil {
 			return err
 		}
-		if loaded += len(entries); loaded >= max(pruneEvery, keys) {
-			loaded = 0
-			keys = loader.Forget()
+		if loader.Due() {
+			loader.Forget()
 		}
 		return nil
 	})

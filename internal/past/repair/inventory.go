@@ -57,7 +57,7 @@ func entryOf(r *salvage.Row) *drivers.Entry {
 // takeStock makes the inventory.
 func (p *plan) takeStock() error {
 	p.inventory = inventory{newest: map[string]mvcc.Version{}, puts: map[revision]int64{}}
-	b, waiting := mvcc.NewIndex().Edit(false), map[string]*badValue{}
+	loader, waiting := mvcc.NewLoader(), map[string]*badValue{}
 	g := gapFinder{plan: p, missing: p.db.Missing, previous: mvcc.Version{Main: 1}}
 	if p.unlisted > 0 {
 		g.open = &gap{first: 1, last: p.unlisted, from: 1}
@@ -67,7 +67,7 @@ func (p *plan) takeStock() error {
 		e := entryOf(row)
 		r, err := mvcc.Decode(e)
 		if err == nil {
-			err = b.Load([]drivers.Entry{*e})
+			err = loader.LoadLean([]drivers.Entry{*e})
 		}
 		if err != nil {
 			return fmt.Errorf("the entry at position %d cannot be decoded: %w. Has a newer Keelson written it? %s", row.Position, err, restoreInstead)
@@ -95,7 +95,7 @@ func (p *plan) takeStock() error {
 			p.bad = append(p.bad, waiting[c.Key])
 		}
 	}
-	p.ix = b.Index(drivers.End{Position: p.end})
+	p.ix = loader.Finish(drivers.End{Position: p.end})
 	g.finish()
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/authpb"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/past/source"
+	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -32,15 +34,46 @@ import (
 // copier copies the live keys of a state to a new log.
 type copier struct {
 	*restoration
-	state  *source.State
-	source *mvcc.Index // the index of the state
+	state *source.State
+	// These describe the index of the state. The copier does not keep the index itself, which takes most of a restore's memory.
+	keys     keySum
+	metadata *mvcc.Metadata
+	lineage  *lineage.Lineage
+	revision int64
+}
+
+func newCopier(r *restoration, state *source.State, ix *mvcc.Index) *copier {
+	c := &copier{restoration: r, state: state, metadata: ix.Metadata(), lineage: ix.LoggedLineage(), revision: ix.Rev}
+	for key, v := range ix.Scan(mvcc.Everything, ix.Rev) {
+		c.keys.add(key, *v)
+	}
+	return c
+}
+
+// keySum is a checksum of keys and their versions, without positions. Their order does not matter.
+type keySum struct {
+	count int64
+	hash  uint64
+}
+
+var keySeed = maphash.MakeSeed()
+
+func (s *keySum) add(key string, v mvcc.Version) {
+	type change struct {
+		key string
+		mvcc.Version
+	}
+	v.Position = 0
+	s.count++
+	s.hash += maphash.Comparable(keySeed, change{key, v})
 }
 
 func (r *restoration) copyLive(ctx context.Context, state *source.State, open opener) (end drivers.End, err error) {
-	c := &copier{restoration: r, state: state}
-	if c.source, err = r.count(ctx, state); err != nil {
+	ix, err := r.count(ctx, state)
+	if err != nil {
 		return end, err
 	}
+	c := newCopier(r, state, ix)
 	log, err := open(false)
 	if err != nil {
 		return end, err
@@ -52,15 +85,11 @@ func (r *restoration) copyLive(ctx context.Context, state *source.State, open op
 	if log, err = open(true); err != nil {
 		return end, err
 	}
-	ix, err := c.readBack(ctx, log, end)
-	if err = errors.Join(err, log.Close()); err != nil {
-		return end, err
-	}
-	return end, c.compare(ix)
+	return end, errors.Join(c.readBack(ctx, log, end), log.Close())
 }
 
 func (c *copier) progress(step string, done int64) {
-	if total := c.source.Keys(); c.Progress != nil {
+	if total := c.keys.count; c.Progress != nil {
 		c.Progress(step, min(done, total), total)
 	}
 }
@@ -86,16 +115,16 @@ func (c *copier) write(ctx context.Context, log drivers.Log) (drivers.End, error
 	case err != nil:
 		return drivers.End{}, fmt.Errorf("%w: %w", ErrSource, err)
 	}
-	m := c.source.Metadata()
+	m := *c.metadata
 	m.Alarms = nil
 	if m.Standby.Active() {
 		m.Standby = mvcc.Standby{} // the raised revision makes the copy a store of its own
 	}
 	for _, step := range []func() error{
 		func() error { return r.Add(&mvcc.Row{Main: c.Revision}) },
-		func() error { return r.Finish(m) },
+		func() error { return r.Finish(&m) },
 		func() error { return r.Identify(c.identity()) },
-		func() error { return w.descend(r, c.source.LoggedLineage(), c.source.Rev, c.Revision) },
+		func() error { return w.descend(r, c.lineage, c.revision, c.Revision) },
 		w.members, w.flush,
 	} {
 		if err := step(); err != nil {
@@ -105,49 +134,53 @@ func (c *copier) write(ctx context.Context, log drivers.Log) (drivers.End, error
 	return w.end, nil
 }
 
-// readBack loads the new log as a server would. It computes the batch IDs again, which proves that every byte is as it was written.
-func (c *copier) readBack(ctx context.Context, log drivers.Log, written drivers.End) (*mvcc.Index, error) {
-	loader, again, next := mvcc.NewLoader(), &writer{}, int64(1)
+// readBack decodes the new log, and compares it with the state. It computes the batch IDs again, which proves that every byte is as it
+// was written.
+func (c *copier) readBack(ctx context.Context, log drivers.Log, written drivers.End) error {
+	rest, again, next := mvcc.NewIndex().Edit(false), &writer{}, int64(1)
+	var keys keySum
 	err := scan(ctx, log, true, func(entries []drivers.Entry) error {
-		for _, e := range entries {
+		for i, e := range entries {
 			if e.Position != next {
 				return c.differs("position %d is missing", next)
 			}
 			next++
-			if err := again.add(e); err != nil {
+			r, err := mvcc.Decode(&e)
+			if err == nil && len(r.Changes) == 0 {
+				err = rest.Load(entries[i : i+1])
+			}
+			if err = cmp.Or(err, again.add(e)); err != nil {
 				return err
+			}
+			for _, change := range r.Changes {
+				keys.add(change.Key, change.Version)
 			}
 		}
 		c.progress(stepReadBack, next)
-		return loader.Load(entries)
+		return nil
 	})
 	if err = errors.Join(err, again.flush()); err != nil {
-		return nil, err
+		return err
 	}
 	stored, err := log.ReadIndex(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if again.end != written || stored.End != written {
-		return nil, c.differs("its entries differ from those that were written")
+		return c.differs("its entries differ from those that were written")
 	}
-	return loader.Finish(written), nil
+	return c.compare(keys, rest.Index(written))
 }
 
-// compare compares the index of the new log with that of the state.
-func (c *copier) compare(ix *mvcc.Index) error {
-	for key, want := range c.source.Scan(mvcc.Everything, c.source.Rev) {
-		got := ix.Get(key, ix.Rev)
-		if got == nil || withoutPosition(got) != withoutPosition(want) {
-			return c.differs("the key %q", key)
-		}
-	}
-	want, got := c.source.Metadata(), ix.Metadata()
+// compare compares the new log with the state. ix has everything but the keys.
+func (c *copier) compare(keys keySum, ix *mvcc.Index) error {
+	want, got := c.metadata, ix.Metadata()
 	for _, what := range []struct {
 		name string
 		same bool
 	}{
-		{"the number of keys", ix.Keys() == c.source.Keys()},
+		{"the number of keys", keys.count == c.keys.count},
+		{"the keys and their versions", keys.hash == c.keys.hash},
 		{"the revision", ix.Rev == c.Revision && ix.Compact == c.Revision},
 		{"leases", slices.EqualFunc(got.Leases, want.Leases, func(a, b mvcc.Lease) bool { return a.ID == b.ID && a.TTL == b.TTL && a.Remaining == b.Remaining })},
 		{"quotas", slices.Equal(got.Quotas, want.Quotas)},
@@ -162,12 +195,6 @@ func (c *copier) compare(ix *mvcc.Index) error {
 		}
 	}
 	return nil
-}
-
-func withoutPosition(v *mvcc.Version) mvcc.Version {
-	bare := *v
-	bare.Position = 0
-	return bare
 }
 
 var errDiffersFromBackup = errors.New("what was restored differs from the backup: examine the disk and the memory")

@@ -97,28 +97,18 @@ func same(a, b *drivers.Entry) bool { return a.Kind == b.Kind && bytes.Equal(a.M
 
 // load builds the indexes p.unbumped and p.last, and checks their revisions.
 func (p *prover) load() error {
-	unbumped, last := mvcc.NewIndex().Edit(false), (*mvcc.Builder)(nil)
-	next := int64(1)
+	// The few entries from the bump on wait in "rest", because they go into two indexes that share all keys.
+	loader, next := mvcc.NewLoader(), int64(1)
+	var rest []drivers.Entry
 	err := scan(p.ctx, p.log, false, func(entries []drivers.Entry) error {
 		for i := range entries {
 			e := &entries[i]
 			if e.Position != next {
 				return differs("position %d is missing", next)
 			}
-			next++
-			bumps := p.bumps(e)
-			if bumps && last == nil {
-				last = unbumped.Index(drivers.End{}).Edit(false)
-			}
-			if last != nil {
-				if err := last.Load(entries[i : i+1]); err != nil {
-					return err
-				}
-			}
-			if bumps {
-				continue
-			}
-			if err := unbumped.Load(entries[i : i+1]); err != nil {
+			if next++; p.bumps(e) || rest != nil {
+				rest = append(rest, drivers.Entry{Position: e.Position, Kind: e.Kind, Meta: bytes.Clone(e.Meta)})
+			} else if err := loader.LoadLean(entries[i : i+1]); err != nil {
 				return err
 			}
 		}
@@ -127,10 +117,15 @@ func (p *prover) load() error {
 	if err != nil {
 		return err
 	}
-	p.unbumped = unbumped.Index(drivers.End{})
-	if p.last = p.unbumped; last != nil {
-		p.last = last.Index(drivers.End{})
+	shared := loader.Finish(drivers.End{})
+	last, unbumped := shared.Edit(false), shared.Edit(false)
+	if err := last.Load(rest); err != nil {
+		return err
 	}
+	if err := unbumped.Load(slices.DeleteFunc(rest, func(e drivers.Entry) bool { return p.bumps(&e) })); err != nil {
+		return err
+	}
+	p.last, p.unbumped = last.Index(drivers.End{}), unbumped.Index(drivers.End{})
 	m := p.file.Meta()
 	rev, compact := m.Revision, m.Compact
 	if p.unbumped.Rev != rev || p.unbumped.Compact != compact {

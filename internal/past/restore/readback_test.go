@@ -20,16 +20,16 @@ func TestReadBackOfBackup(t *testing.T) {
 		source []any
 		value  string
 	}{
-		"":            {[]any{put("k")}, "v"},
-		"its entries": {[]any{put("k")}, "w"},
-		`the key "k"`: {[]any{put("k"), put("k")}, "v"},
-		"the number":  {nil, "v"},
-		"leases":      {[]any{put("k"), &pb.LeaseGrantRequest{ID: 1, TTL: 60}}, "v"},
-		"roles":       {[]any{put("k"), &pb.AuthRoleAddRequest{Name: "r"}}, "v"},
+		"":             {[]any{put("k")}, "v"},
+		"its entries":  {[]any{put("k")}, "w"},
+		"the keys and": {[]any{put("k"), put("k")}, "v"},
+		"the number":   {nil, "v"},
+		"leases":       {[]any{put("k"), &pb.LeaseGrantRequest{ID: 1, TTL: 60}}, "v"},
+		"roles":        {[]any{put("k"), &pb.AuthRoleAddRequest{Name: "r"}}, "v"},
 	} {
 		old := serve(t, memory.NewStore().Open())
 		do(t, old, c.source...)
-		copied := &copier{restoration: &restoration{Request: Request{Revision: 9}}, state: &source.State{Store: 1}, source: old.Index()}
+		copied := newCopier(&restoration{Request: Request{Revision: 9}}, &source.State{Store: 1}, old.Index())
 		write := func(log drivers.Log, value string) drivers.End {
 			w := &writer{ctx: t.Context(), log: log}
 			r := mvcc.NewRestorer(9, w.add)
@@ -39,10 +39,7 @@ func TestReadBackOfBackup(t *testing.T) {
 		}
 		log := memory.NewStore().Open()
 		write(log, c.value)
-		ix, err := copied.readBack(t.Context(), log, write(nil, "v"))
-		if err == nil {
-			err = copied.compare(ix)
-		}
+		err := copied.readBack(t.Context(), log, write(nil, "v"))
 		if name == "" {
 			kt.OK(t, err)
 		} else {

@@ -153,7 +153,7 @@ func (s Destination) Look(ctx context.Context) (Present, error) {
 	}
 	defer log.Close()
 	loader := mvcc.NewLoader()
-	if err := log.Scan(ctx, drivers.ScanOptions{}, loader.Load); err != nil {
+	if err := log.Scan(ctx, drivers.ScanOptions{}, loader.LoadLean); err != nil {
 		return Present{}, err
 	}
 	ix := loader.Finish(drivers.End{})

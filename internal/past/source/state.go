@@ -80,27 +80,29 @@ func (s *State) loadIndex(ctx context.Context) (*mvcc.Index, error) {
 		return nil, err
 	}
 	loader := mvcc.NewLoader()
-	if err := log.Scan(ctx, drivers.ScanOptions{}, loader.Load); err != nil {
+	if err := log.Scan(ctx, drivers.ScanOptions{}, loader.LoadLean); err != nil {
 		return nil, err
 	}
 	return loader.Finish(drivers.End{}), nil
 }
 
-// Live calls fn for each key that exists at the moment, in the order of the revisions.
+// Live calls fn for each key that exists at the moment, in the order of the revisions. The state forgets its index, so that a long copy
+// does not keep it in memory. A later call of Index would load it again.
 func (s *State) Live(ctx context.Context, fn func(key string, v *mvcc.Version, value []byte) error) error {
 	ix, err := s.Index(ctx)
 	if err != nil {
 		return err
 	}
+	s.index = nil
 	if s.view != nil {
 		return s.view.Live(ctx, ix, fn)
 	}
-	keys := archive.LiveKeys(ix)
-	versions := make([]*mvcc.Version, len(keys))
-	for i, k := range keys {
-		versions[i] = k.Version
+	var keys []string
+	var versions []*mvcc.Version
+	for key, v := range ix.InLogOrder() {
+		keys, versions = append(keys, key), append(versions, v)
 	}
-	return s.Values(ctx, versions, func(i int, value []byte) error { return fn(keys[i].Key, versions[i], value) })
+	return s.Values(ctx, versions, func(i int, value []byte) error { return fn(keys[i], versions[i], value) })
 }
 
 // Values are fetched in parts of at most this many bytes and versions. A single value may be larger.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -28,6 +27,7 @@ const (
 type baseWriter struct {
 	*Shipper
 	at     time.Time
+	paced  bool
 	packer *archive.Packer
 	// part describes the part that is being filled.
 	part   archive.Object
@@ -37,10 +37,10 @@ type baseWriter struct {
 
 // writeBase uploads a base. The caller must keep the scrubber's limit below m. A paced base works at most half of the time.
 func (s *Shipper) writeBase(ctx context.Context, m *moment, paced bool) error {
-	w := &baseWriter{Shipper: s, at: m.wall, packer: archive.NewPacker(s.opts.Recipients)}
+	w := &baseWriter{Shipper: s, at: m.wall, paced: paced, packer: archive.NewPacker(s.opts.Recipients)}
 	w.part = archive.Object{Store: m.store, Timeline: m.timeline, Kind: archive.KindBase, Keys: archive.KeysOf(s.opts.Recipients), Tag: rand.Uint32()}
 	w.part.To, w.part.ToRev, w.part.Latest = m.end, m.rev, max(m.wall.UnixMilli(), 1)
-	err := w.write(ctx, m.index, paced)
+	err := w.write(ctx, m.index)
 	if err == nil {
 		return nil
 	}
@@ -51,31 +51,14 @@ func (s *Shipper) writeBase(ctx context.Context, m *moment, paced bool) error {
 	return fmt.Errorf("take a base: %w", err)
 }
 
-func (w *baseWriter) write(ctx context.Context, ix *mvcc.Index, paced bool) error {
+func (w *baseWriter) write(ctx context.Context, ix *mvcc.Index) error {
 	compact := ix.Rev
 	if compact == 1 {
 		compact = 0 // nothing was ever written
 	}
 	r := mvcc.NewRestorer(compact, func(e drivers.Entry) error { return w.add(ctx, e) })
-	for keys := archive.LiveKeys(ix); len(keys) > 0; {
-		began := time.Now()
-		var positions []int64
-		for size := 0; len(positions) < min(len(keys), valuesAtOnce) && size < bytesAtOnce; {
-			k := keys[len(positions)]
-			positions, size = append(positions, k.Position), size+int(k.Size)
-		}
-		values, err := w.source.Store.PastValues(ctx, positions)
-		if err != nil {
-			return err
-		}
-		for i, value := range values {
-			if err := r.Put(keys[i].Key, keys[i].Version, value); err != nil {
-				return err
-			}
-		}
-		if keys = keys[len(positions):]; paced && !wait.Sleep(ctx, min(time.Since(began), maxPause)) {
-			return ctx.Err()
-		}
+	if err := w.writeKeys(ctx, r, ix); err != nil {
+		return err
 	}
 	if err := r.Finish(ix.Metadata()); err != nil {
 		return err
@@ -88,6 +71,51 @@ func (w *baseWriter) write(ctx context.Context, ix *mvcc.Index, paced bool) erro
 	}
 	w.part.Final = true
 	return w.flush(ctx)
+}
+
+// liveKey is a key whose value is not read yet.
+type liveKey struct {
+	key string
+	*mvcc.Version
+}
+
+// writeKeys passes the live keys to r, with their values.
+func (w *baseWriter) writeKeys(ctx context.Context, r *mvcc.Restorer, ix *mvcc.Index) error {
+	var keys []liveKey
+	size := 0
+	for key, v := range ix.InLogOrder() {
+		if keys, size = append(keys, liveKey{key, v}), size+int(v.Size); len(keys) < valuesAtOnce && size < bytesAtOnce {
+			continue
+		}
+		if err := w.writeSome(ctx, r, keys); err != nil {
+			return err
+		}
+		keys, size = keys[:0], 0
+	}
+	return w.writeSome(ctx, r, keys)
+}
+
+func (w *baseWriter) writeSome(ctx context.Context, r *mvcc.Restorer, keys []liveKey) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	began, positions := time.Now(), make([]int64, len(keys))
+	for i, k := range keys {
+		positions[i] = k.Position
+	}
+	values, err := w.source.Store.PastValues(ctx, positions)
+	if err != nil {
+		return err
+	}
+	for i, k := range keys {
+		if err := r.Put(k.key, k.Version, values[i]); err != nil {
+			return err
+		}
+	}
+	if w.paced && !wait.Sleep(ctx, min(time.Since(began), maxPause)) {
+		return ctx.Err()
+	}
+	return nil
 }
 
 func (w *baseWriter) add(ctx context.Context, e drivers.Entry) error {
@@ -114,13 +142,14 @@ func (w *baseWriter) pack() error {
 // flush uploads the part, and begins the next one.
 func (w *baseWriter) flush(ctx context.Context) (err error) {
 	data := archive.Encode(&w.part, w.pieces)
+	w.pieces, w.size = nil, 0
 	for range partTries {
 		if err = w.putAndCompare(ctx, &w.part, data); err == nil || ctx.Err() != nil {
 			break
 		}
 	}
 	if err == nil && !w.part.Final {
-		w.part.Number, w.pieces, w.size = w.part.Number+1, slices.Delete(w.pieces, 0, len(w.pieces)), 0
+		w.part.Number++
 	}
 	return err
 }
