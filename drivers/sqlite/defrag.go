@@ -62,7 +62,7 @@ func (l *Log) pack(ctx context.Context) error {
 			return err
 		}
 		if l.mayBeSparse(r) {
-			if err := l.packRun(ctx, r); err != nil {
+			if err := l.freeing(ctx, func() error { return l.packRun(ctx, r) }); err != nil {
 				return err
 			}
 		}

@@ -46,6 +46,9 @@
 // SQ12. Each row above head.unchecked has checksums, and no row leaves this package before they are checked. Checksums are made once.
 // A rewrite, a copy and a healed row keep them, so damage never gets valid checksums.
 //
+// SQ13. A scrub or a defragmentation does not let the list of free pages grow beyond the square root of 128 MiB times the file's size.
+// The exceptions are a negative Options.FreePages, and the times when saves are delayed or fail.
+//
 // # Concurrency
 //
 // There is one write connection, guarded by the semaphore Log.token. Appends, scrubs, vacuum steps and saves get the token in order of

@@ -19,6 +19,10 @@ func (l *Log) Scrub(ctx context.Context, positions []int64) error {
 	if err := ascending(positions); err != nil {
 		return fmt.Errorf("scrub: %w", err)
 	}
+	return l.freeing(ctx, func() error { return l.scrub(ctx, positions) })
+}
+
+func (l *Log) scrub(ctx context.Context, positions []int64) error {
 	if err := l.lockWriter(ctx); err != nil {
 		return fmt.Errorf("scrub: %w", err)
 	}

@@ -109,6 +109,10 @@ func (l *Log) vacuumSlice(ctx context.Context) error {
 		return err
 	}
 	defer l.unlockWriter()
+	return l.vacuumLocked()
+}
+
+func (l *Log) vacuumLocked() error {
 	if err := l.writable(); err != nil {
 		return fmt.Errorf("vacuum: %w", err)
 	}

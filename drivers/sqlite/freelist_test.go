@@ -1,0 +1,83 @@
+package sqlite
+
+import (
+	"testing"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+)
+
+// smallScale makes the limit of a file of 8 MiB about 1 MiB.
+var smallScale = machine.Machine{Shrink: 1024}
+
+func freeBytes(t *testing.T, l *Log) (free, limit int64) {
+	t.Helper()
+	total, inUse, err := l.Size(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return total - inUse, l.freeLimit(total) + vacuumBytes
+}
+
+// scrubEverySecond scrubs the even positions from the first to before the last.
+func scrubEverySecond(t *testing.T, l *Log, first, last int64) {
+	t.Helper()
+	var positions []int64
+	for p := first; p < last; p += 2 {
+		positions = append(positions, p)
+	}
+	if err := l.Scrub(t.Context(), positions); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Rule SQ13 holds without Run. A scrub of large rows frees pages. Small rows leave sparse pages, which only the packing frees.
+func TestFreeListStaysShort(t *testing.T) {
+	for _, size := range []int{8000, 1000} {
+		l := openLog(t, Options{Lazy: true, Machine: smallScale, CheckpointBytes: 4 << 20})
+		end := appendBatches(t, l, 8000/size, 1000, size).Position
+		check := func(step string) {
+			if free, limit := freeBytes(t, l); free > limit {
+				t.Fatalf("rows of %d bytes: %d bytes are free after %s, want at most %d", size, free, step, limit)
+			}
+		}
+		for p := int64(2); p < end; p += 200 {
+			scrubEverySecond(t, l, p, min(p+200, end))
+			check("a scrub")
+		}
+		if err := l.pack(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		check("the packing")
+		if free, limit := freeBytes(t, l); free < limit/2 {
+			t.Errorf("rows of %d bytes: only %d bytes are left for appends, although %d may be free", size, free, limit)
+		}
+	}
+}
+
+// A scrub neither waits nor moves pages while saves are delayed. Later scrubs only keep the long list from growing.
+func TestScrubLeavesALongFreeList(t *testing.T) {
+	for name, delay := range map[string]func(*Log) (end func()){
+		"a hold": func(l *Log) func() {
+			l.HoldWhile(func() bool { return true })
+			return func() { l.HoldWhile(never) }
+		},
+		"a page check": func(l *Log) func() {
+			l.checking <- struct{}{}
+			return func() { <-l.checking }
+		},
+	} {
+		l := openLog(t, Options{Lazy: true, Machine: smallScale, CheckpointBytes: 4 << 20})
+		appendBatches(t, l, 1, 1000, 8000)
+		end := delay(l)
+		scrubEverySecond(t, l, 2, 700)
+		end()
+		long, limit := freeBytes(t, l)
+		if long < 2*limit {
+			t.Fatalf("%d bytes are free after a scrub during %s, want at least %d", long, name, 2*limit)
+		}
+		scrubEverySecond(t, l, 700, 1000)
+		if free, _ := freeBytes(t, l); free < long-vacuumBytes || free > long+vacuumBytes {
+			t.Errorf("the next scrub leaves %d bytes free, want about %d", free, long)
+		}
+	}
+}
