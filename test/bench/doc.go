@@ -15,7 +15,8 @@
 // There are fourteen tables: single servers, servers on Postgres, clusters, a store of 4 GB, a Kubernetes control plane,
 // the cost of durable writes, startup with an empty store, objects of real size, continuous backup, a host, the wear of flash,
 // clusters and Postgres across a network, and the move of a running store.
-// Each has its own servers, loads and floors. Continuous backup and the host have pages of their own. The table "flash" needs root.
+// Each has its own servers, loads and floors. The table "flash" needs root. Two more tables run only on request: "millions", and
+// "growth", which is written into docs/reference/limits.md.
 //
 // Each run on Postgres starts a new Postgres with durable commits. If two servers share that Postgres, each gets a part of the clients.
 // A cluster is three local processes with etcd's default timeouts. A load is repeated if the leader changes unexpectedly.

@@ -2,12 +2,8 @@ package load
 
 import (
 	"context"
-	"fmt"
-	"os/exec"
 	"path/filepath"
 	"time"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/test/bench/server"
 )
@@ -56,12 +52,10 @@ func (r *Run) age(ctx context.Context, n *node) error {
 			_, err := w.client.Put(ctx, objects.key(i), r.Values.at(i, generation, objectSize))
 			return err
 		})
-		rev, revErr := n.revision(ctx)
-		if err := firstError(err, revErr); err != nil {
+		if err != nil {
 			return err
 		}
-		_, err = n.conns[0].Compact(ctx, rev, clientv3.WithCompactPhysical())
-		return err
+		return n.compact(ctx)
 	}
 	// Object i is in row i/namespaces. Every fifth row is busy.
 	err := pass(total, func(i int) (int, int) {
@@ -80,10 +74,8 @@ func (r *Run) age(ctx context.Context, n *node) error {
 
 // command runs a command of the server's program.
 func (r *Run) command(ctx context.Context, args ...string) error {
-	if out, err := exec.CommandContext(ctx, r.Spec.Binary, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%q: %w: %s", args, err, out)
-	}
-	return nil
+	_, err := r.commandCost(ctx, args...)
+	return err
 }
 
 // agedFirst returns a busy object with its last value.

@@ -22,6 +22,7 @@ const (
 	Seconds   Unit = "s"
 	Bytes     Unit = "B"
 	Number    Unit = "1"
+	Times     Unit = "×"       // a ratio of two figures of one run
 	Share     Unit = "%"       // stored as a fraction from 0 to 1
 	Running   Unit = "running" // 1 if a program runs, and 0 if it has exited
 )

@@ -173,6 +173,18 @@ func millionsFloors() []Floor {
 	}
 }
 
+func growthFloors() (floors []Floor) {
+	add := func(limit float64, measures ...string) {
+		for _, m := range measures {
+			floors = append(floors, Floor{Measure: m, Of: server.Keelson, Factor: limit})
+		}
+	}
+	add(2, "peaks.1m-snapshot", "peaks.1m-base", "peaks.1m-restore", "peaks.5m-snapshot", "peaks.5m-base", "peaks.5m-restore")
+	add(12, "peaks.snapshot-grows", "peaks.patrol-grows", "peaks.base-grows", "shrink.grows")
+	add(100<<20, "limited.server", "limited.restore", "limited.migrate")
+	return floors
+}
+
 func kubeFloors() []Floor {
 	var floors []Floor
 	for _, l := range load.Kube("") {

@@ -304,6 +304,7 @@ func TestAmounts(t *testing.T) {
 		{2716, load.Bytes, "2.72 kB"},
 		{581e6, load.Bytes, "581 MB"},
 		{7, load.Number, "7"},
+		{1.854, load.Times, "1.85 ×"},
 		{1.0 / 3, load.Share, "33.3 %"},
 	} {
 		if got := amount(c.v, c.unit); got != c.want {

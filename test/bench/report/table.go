@@ -218,6 +218,8 @@ func amount(v float64, unit load.Unit) string {
 			return digits(v)
 		}
 		return strconv.FormatFloat(v, 'f', -1, 64)
+	case load.Times:
+		return digits(v) + " ×"
 	case load.Share:
 		return digits(v*100) + " %"
 	default:

@@ -23,6 +23,7 @@ const (
 	Flash    = "flash"
 	Millions = "millions"
 	Move     = "move"
+	Growth   = "growth"
 
 	FarRaft     = "far-raft"
 	FarPostgres = "far-postgres"
@@ -30,6 +31,9 @@ const (
 
 // Page returns the file that shows the table's excerpt, relative to the repository's root.
 func (t Table) Page() string {
+	if t.Name == Growth {
+		return "docs/reference/limits.md"
+	}
 	return "docs/reference/benchmarks.md"
 }
 
@@ -238,5 +242,21 @@ func Tables(bin, self string) []Table {
 				Measures: []string{"millions.serving", "millions.anonymous", "millions.snapshot"},
 			},
 		},
+		growthTable(bin),
 	}
+}
+
+func growthTable(bin string) Table {
+	t := Table{
+		Name: Growth, Marker: "bench-growth", Servers: server.GrowthSpecs(bin), Loads: load.Growth(), Floors: growthFloors(), OnRequest: true, Slow: true,
+		Ours: server.Keelson, Excerpt: Excerpt{Servers: []string{server.Keelson}},
+	}
+	for _, l := range t.Loads {
+		for _, m := range l.Measures {
+			if m.Title != "" {
+				t.Excerpt.Measures = append(t.Excerpt.Measures, m.ID)
+			}
+		}
+	}
+	return t
 }

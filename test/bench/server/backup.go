@@ -31,7 +31,10 @@ func (s Spec) TimeMachine() Spec {
 	return s
 }
 
+// DataDir returns the --data-dir of a server whose Options.Dir is dir.
+func DataDir(dir string) string { return filepath.Join(dir, "bench.etcd") }
+
 // RestoreFlags make a restore write the store that a server whose Options.Dir is dir will open.
 func RestoreFlags(dir string) []string {
-	return []string{"--data-dir=" + filepath.Join(dir, "bench.etcd"), "--name=bench", "--initial-cluster=bench=http://localhost:2380"}
+	return []string{"--data-dir=" + DataDir(dir), "--name=bench", "--initial-cluster=bench=http://localhost:2380"}
 }

@@ -76,6 +76,13 @@ type Spec struct {
 	args func(p ports, o Options) []string
 }
 
+// With returns a Spec with more flags.
+func (s Spec) With(flags ...string) Spec {
+	args := s.args
+	s.args = func(p ports, o Options) []string { return append(args(p, o), flags...) }
+	return s
+}
+
 // ports are a server's loopback addresses, as host:port.
 type ports struct {
 	client, peer string
@@ -111,7 +118,7 @@ func withReleased(name string, specs []Spec) []Spec {
 
 // etcdArgs returns the flags for etcd and Keelson. They set only names, addresses and paths.
 func etcdArgs(p ports, o Options) []string {
-	server := launch.Options{Name: "bench", DataDir: filepath.Join(o.Dir, "bench.etcd"), Endpoint: p.client, PeerURL: "http://" + p.peer}
+	server := launch.Options{Name: "bench", DataDir: DataDir(o.Dir), Endpoint: p.client, PeerURL: "http://" + p.peer}
 	if o.Cluster != nil {
 		server.Name, server.InitialCluster = memberName(o.Member), o.Cluster.initial()
 	}
@@ -136,6 +143,11 @@ func LargeSpecs(bin string) []Spec {
 // ObjectSpecs lists the same servers as LargeSpecs, except for Keelson's released version.
 func ObjectSpecs(bin string) []Spec {
 	return slices.DeleteFunc(LargeSpecs(bin), func(s Spec) bool { return s.Name == Before })
+}
+
+// GrowthSpecs lists only Keelson, with the flags of LargeSpecs.
+func GrowthSpecs(bin string) []Spec {
+	return slices.DeleteFunc(LargeSpecs(bin), func(s Spec) bool { return s.Name != Keelson })
 }
 
 // KubeSpecs lists the servers that are measured under a Kubernetes control plane. The program test/kube/cmd/kube-bench starts them.
