@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
@@ -32,7 +33,7 @@ type fileSink struct {
 	written []byte // the batch that is being written
 }
 
-func (*fileSink) batchBytes() int { return batchBytes }
+func (*fileSink) batchBytes() int { return memlimit.Scaled(batchBytes) }
 
 func (s *fileSink) write(batch []byte) ([]byte, error) {
 	if err := s.writing.Wait(); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/storage/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -26,7 +27,7 @@ type Options struct {
 	Term func() uint64
 	// Cache holds recently used values. Several stores may share one. Default: a cache of CacheBytes for this store alone.
 	Cache *Cache
-	// CacheBytes bounds the memory for cached values, if Cache is nil. Default 16 MiB.
+	// CacheBytes bounds the memory for cached values, if Cache is nil. Default: 16 MiB, or less under a low memory limit.
 	CacheBytes int
 	// MaxBatchRequests and MaxBatchBytes limit a batch. A batch may exceed MaxBatchBytes by one request. Defaults 1,024 and 4 MiB.
 	MaxBatchRequests int
@@ -138,7 +139,7 @@ type Options struct {
 // EnsureDefaults sets the unset options to their defaults.
 func (o *Options) EnsureDefaults() {
 	o.MinLeaseTTL = cmp.Or(o.MinLeaseTTL, 2)
-	o.CacheBytes = cmp.Or(o.CacheBytes, o.Machine.Size(16<<20))
+	o.CacheBytes = cmp.Or(o.CacheBytes, o.Machine.Size(memlimit.Scaled(16<<20)))
 	o.MaxBatchRequests = cmp.Or(o.MaxBatchRequests, 1024)
 	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, o.Machine.Size(4<<20))
 	o.MaxWaiting = cmp.Or(o.MaxWaiting, 4096)

@@ -28,6 +28,22 @@ func available(goLimit int64, root fs.FS) int64 {
 	return min(cgroupLimit(root), machineMemory(root))
 }
 
+const (
+	// ample is the memory from which caches and buffers have their usual size.
+	ample = 384 << 20
+	// leastPart is the smallest part of the usual size.
+	leastPart = 4
+)
+
+var availableAtFirst = sync.OnceValue(Available)
+
+// Scaled returns the size of a cache or a buffer, given the usual one (rule ML5). It does not follow later changes of the limit.
+func Scaled(usual int) int { return scaled(usual, availableAtFirst()) }
+
+func scaled(usual int, memory int64) int {
+	return max(int(int64(usual)*min(memory, ample)/ample), usual/leastPart)
+}
+
 // Follow derives Go's memory limit from the cgroup's, at once and until stop is called. It logs the limit, and each change.
 // An embedded server must not call it: the limit holds for the whole process.
 func Follow(logger *slog.Logger) (stop func()) { return follow(logger, os.DirFS("/")) }

@@ -141,3 +141,11 @@ func FuzzCgroupLimit(f *testing.F) {
 		}
 	})
 }
+
+func TestScaled(t *testing.T) {
+	for memory, want := range map[int64]int{none: 64 << 20, 384 << 20: 64 << 20, 192 << 20: 32 << 20, 1: 16 << 20} {
+		if got := scaled(64<<20, memory); got != want {
+			t.Errorf("with %d bytes of memory the size is %d, want %d", memory, got, want)
+		}
+	}
+}

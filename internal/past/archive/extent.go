@@ -16,8 +16,8 @@ import (
 // extentBytes is the least size of an extent, unless its object has fewer values.
 const extentBytes = 8 << 20
 
-// cacheBytes returns the limit for the extents in memory, and for the decoded blocks of a View. It is 64 MiB, unless memory is short.
-var cacheBytes = sync.OnceValue(func() int64 { return min(64<<20, memlimit.Available()/6) })
+// cacheBytes returns the limit for the extents in memory, and for the decoded blocks of a View.
+func cacheBytes() int64 { return int64(memlimit.Scaled(64 << 20)) }
 
 // aheadBytes limits the extents that one caller fetches before it needs them.
 func aheadBytes() int64 { return cacheBytes() * 3 / 8 }

@@ -30,6 +30,7 @@ type Packer struct {
 	encoder       *zstd.Encoder
 	span          Range
 	metas, values []byte
+	compressed    []byte // the buffer of seal
 	checked       []byte // the buffer of check
 	written       int64  // the time of the last batch in the piece
 }
@@ -149,7 +150,9 @@ func (p *Packer) seal(plain []byte) (stored []byte, b block, err error) {
 		return nil, b, fmt.Errorf("a batch of %d bytes is too large for a backup", len(plain))
 	}
 	if len(plain) > 0 {
-		stored = p.encoder.EncodeAll(plain, nil)
+		// The encoder grows its output step by step, which would allocate five times the block.
+		p.compressed = p.encoder.EncodeAll(plain, p.compressed[:0])
+		stored = bytes.Clone(p.compressed)
 		if err := p.check(stored, plain); err != nil {
 			return nil, b, err
 		}

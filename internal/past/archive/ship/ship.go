@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/memlimit"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/past/archive"
 	"github.com/keelson-io/keelson/internal/service/condition"
@@ -181,7 +182,7 @@ func New(opts Options, logger *slog.Logger) *Shipper {
 		holding: make(chan struct{}, 1),
 		flushes: make(chan errand), rebases: make(chan errand), standbys: make(chan errand), surveys: make(chan *Survey, 1),
 		round:  roundOf(opts.Interval),
-		tuning: tuning{archive.PieceBytes, archive.ObjectBytes, 32, 2 << 20, 64 << 20},
+		tuning: tuning{archive.PieceBytes, int64(memlimit.Scaled(archive.ObjectBytes)), 32, 2 << 20, 64 << 20},
 		state:  state{safeAt: time.Now()},
 	}
 }
