@@ -26,7 +26,7 @@ func (l *Log) freeing(ctx context.Context, free func() error) error {
 	// A list that is already too long only stops growing. Otherwise one scrub could take minutes.
 	for before := total - inUse; ; {
 		total, inUse, err := l.Size(ctx)
-		if err != nil || total-inUse-max(before, l.freeLimit(total)) < vacuumBytes || !l.tryVacuumSlice(ctx) {
+		if err != nil || total-inUse <= max(before, l.freeLimit(total)) || !l.tryVacuumSlice(ctx) {
 			return nil
 		}
 	}

@@ -15,7 +15,7 @@ func freeBytes(t *testing.T, l *Log) (free, limit int64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return total - inUse, l.freeLimit(total) + vacuumBytes
+	return total - inUse, l.freeLimit(total)
 }
 
 // scrubEverySecond scrubs the even positions from the first to before the last.
@@ -32,23 +32,25 @@ func scrubEverySecond(t *testing.T, l *Log, first, last int64) {
 
 // Rule SQ13 holds without Run. A scrub of large rows frees pages. Small rows leave sparse pages, which only the packing frees.
 func TestFreeListStaysShort(t *testing.T) {
-	for _, size := range []int{8000, 1000} {
+	for _, size := range []int{8000, 200} {
 		l := openLog(t, Options{Lazy: true, Machine: smallScale, CheckpointBytes: 4 << 20})
 		end := appendBatches(t, l, 8000/size, 1000, size).Position
+		_, limit := freeBytes(t, l)
 		check := func(step string) {
-			if free, limit := freeBytes(t, l); free > limit {
+			if free, _ := freeBytes(t, l); free > limit {
 				t.Fatalf("rows of %d bytes: %d bytes are free after %s, want at most %d", size, free, step, limit)
 			}
 		}
-		for p := int64(2); p < end; p += 200 {
-			scrubEverySecond(t, l, p, min(p+200, end))
+		step := end / 50 // each scrub frees less than one slice of a vacuum releases
+		for p := int64(2); p < end; p += step {
+			scrubEverySecond(t, l, p, min(p+step, end))
 			check("a scrub")
 		}
 		if err := l.pack(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		check("the packing")
-		if free, limit := freeBytes(t, l); free < limit/2 {
+		if free, _ := freeBytes(t, l); free < limit/2 {
 			t.Errorf("rows of %d bytes: only %d bytes are left for appends, although %d may be free", size, free, limit)
 		}
 	}
@@ -76,7 +78,7 @@ func TestScrubLeavesALongFreeList(t *testing.T) {
 			t.Fatalf("%d bytes are free after a scrub during %s, want at least %d", long, name, 2*limit)
 		}
 		scrubEverySecond(t, l, 700, 1000)
-		if free, _ := freeBytes(t, l); free < long-vacuumBytes || free > long+vacuumBytes {
+		if free, _ := freeBytes(t, l); free < long-vacuumBytes || free > long {
 			t.Errorf("the next scrub leaves %d bytes free, want about %d", free, long)
 		}
 	}
