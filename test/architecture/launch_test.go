@@ -16,6 +16,7 @@ var ownProcesses = map[string]string{
 	"pg":     "Postgres and PgBouncer",
 	"s3":     "an S3 server",
 
+	"bench/load/cost.go":                "commands whose memory is measured",
 	"bench/server/process.go":           "a server whose start is measured",
 	"browser/chromium_test.go":          "Chromium",
 	"chart/release_test.go":             "kubectl proxy",
