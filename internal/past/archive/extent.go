@@ -16,7 +16,11 @@ import (
 // extentBytes is the least size of an extent, unless its object has fewer values.
 const extentBytes = 8 << 20
 
-// cacheBytes returns the limit for the extents in memory, and for the decoded blocks of a View.
+// cachedExtents limits the bytes of the extents in memory. It does not shrink with the memory limit: extents that are read together would
+// evict each other, and be downloaded again for each block.
+const cachedExtents = 64 << 20
+
+// cacheBytes limits what a reader keeps by choice: the decoded blocks of a View, and the extents that come with an object's table.
 func cacheBytes() int64 { return int64(memlimit.Scaled(64 << 20)) }
 
 // aheadBytes limits the extents that one caller fetches before it needs them.
@@ -112,7 +116,7 @@ func (c *extentCache) add(e *extent, data []byte) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.bytes += e.size; c.bytes > cacheBytes() && c.order.Len() > 0; {
+	for c.bytes += e.size; c.bytes > cachedExtents && c.order.Len() > 0; {
 		c.drop(c.order.Front().Value.(*extent))
 	}
 	e.data, e.unread, e.cached = data, e.size, c.order.PushBack(e)
@@ -142,6 +146,16 @@ func (c *extentCache) taken(e *extent, bytes int64) {
 	defer c.mu.Unlock()
 	if e.unread -= bytes; e.unread <= 0 && e.data != nil {
 		c.drop(e)
+	}
+}
+
+// leave drops the extents of a piece that the next piece does not need. It is for a caller that reads in order, and skips some blocks.
+func (c *extentCache) leave(piece, next *stored) {
+	if e := piece.metaExtent; e != next.metaExtent {
+		c.taken(e, e.size)
+	}
+	if e := piece.extent; e != next.extent {
+		c.taken(e, e.size)
 	}
 }
 

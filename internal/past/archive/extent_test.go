@@ -100,6 +100,28 @@ func TestLargeRestoreKeepsLittle(t *testing.T) {
 	}
 }
 
+// Live drops the extents that it has passed, although their dead values were never read.
+func TestLiveLeavesExtents(t *testing.T) {
+	o, place := noisyObject(t, 36, 10, 1<<20)
+	v := &View{reader: &reader{place: place}, At: o.Last()}
+	pieces, err := v.reader.pieces(t.Context(), o)
+	b := mvcc.NewIndex().Edit(false)
+	for _, p := range pieces {
+		v.add(p, 1)
+	}
+	err = errors.Join(err, v.Scan(t.Context(), drivers.ScanOptions{}, func(entries []drivers.Entry) error {
+		if entries[0].Position%2 == 1 {
+			return nil
+		}
+		return b.Load(entries)
+	}))
+	keys := 0
+	err = errors.Join(err, v.Live(t.Context(), b.Index(drivers.End{}), func(string, *mvcc.Version, []byte) error { keys++; return nil }))
+	if kept, last := v.reader.extents.size(), pieces[len(pieces)-1].extent.size; err != nil || keys != 18 || int64(kept) > last {
+		t.Errorf("got %d keys and the error %v; %d bytes are still cached, want at most the last extent of %d", keys, err, kept, last)
+	}
+}
+
 func TestBadCompressionIsNotUploaded(t *testing.T) {
 	p := NewPacker(nil)
 	good := p.encoder.EncodeAll([]byte("entries"), nil)

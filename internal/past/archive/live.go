@@ -44,10 +44,14 @@ func (v *View) Live(ctx context.Context, ix *mvcc.Index, fn func(key string, v *
 			}(groups[i])
 		}
 	}()
+	done := 0
 	for next := range ahead {
 		f := <-next
 		if f.err != nil {
 			return f.err
+		}
+		if done++; done < len(pieces) {
+			v.reader.extents.leave(pieces[done-1], pieces[done])
 		}
 		for i := range f.keys {
 			k := &f.keys[i]

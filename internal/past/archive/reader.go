@@ -62,7 +62,7 @@ func (r *reader) pieces(ctx context.Context, o *Object) ([]*stored, error) {
 		}
 	}
 	pieces, at := make([]*stored, len(t.rows)), t.locations()
-	if e := at[0].extent; e.at+e.size <= int64(len(t.start)) {
+	if e := at[0].extent; e.at+e.size <= int64(len(t.start)) && int64(r.extents.size()) < cacheBytes() {
 		r.extents.add(e, bytes.Clone(t.start[e.at:][:e.size]))
 	}
 	for i, l := range t.rows {
