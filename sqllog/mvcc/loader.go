@@ -17,7 +17,7 @@ type Loader struct {
 	b, merged *Builder
 	pending   pile
 	leased    bool // some key has had a lease
-	keys      int  // the number of keys in the tree, live or not
+	treeBytes int  // roughly the memory of the tree after the last merge or digest
 }
 
 // NewLoader returns a Loader for the first entries of a log.
@@ -51,20 +51,24 @@ func (l *Loader) load(e *drivers.Entry) error {
 }
 
 const (
-	// A pending change takes about as much memory as a key of the index. Each merge walks all keys. So the share decides both the peak
-	// of memory and the time of a load.
-	pendingShare = 8
-	minPending   = 1 << 16
+	// The pending changes may take a part of the tree's memory. Each merge copies the tree. So this part decides both the peak of memory
+	// and the time of a load.
+	pendingPart     = 8
+	minPendingBytes = 8 << 20
+	// These are the sizes of a record with one version, and of a Freed.
+	recordBytes, freedBytes = 64, 24
 )
 
-// Due reports whether the pending changes take so much memory that the caller should call Forget or Digest.
-// It must not be called while a digest runs.
-func (l *Loader) Due() bool { return len(l.pending.items) >= max(minPending, l.keys/pendingShare) }
+func (l *Loader) room() int { return max(minPendingBytes, l.treeBytes/pendingPart) }
 
-// LoadLean is like Load, for a caller that needs no digests. It merges the pending changes whenever that is due, and removes nothing.
+// Due reports whether the pending changes and the superseded entries take so much memory that the caller should call Forget or Digest.
+// It must not be called while a digest runs.
+func (l *Loader) Due() bool { return l.pending.bytes+len(l.b.garbage)*freedBytes >= l.room() }
+
+// LoadLean is like Load, for a caller that needs no digests. It merges the pending changes before they take much memory, and removes nothing.
 func (l *Loader) LoadLean(entries []drivers.Entry) error {
 	err := l.Load(entries)
-	if l.Due() {
+	if l.pending.bytes >= l.room() {
 		l.merge(&l.pending)
 	}
 	return err
@@ -89,16 +93,18 @@ func (l *Loader) digest(compact int64) func() (freed []Freed, keys int) {
 	return func() ([]Freed, int) {
 		l.merge(&changes)
 		freed := append(l.merged.TakeSuperseded(0), garbage...)
-		l.keys = countItems(l.merged.ix.keys)
-		return freed, l.keys
+		return freed, l.weigh()
 	}
 }
 
-func countItems(t tree[record]) (n int) {
-	for _, leaf := range t.leaves() {
-		n += len(leaf.vals)
+// weigh sets treeBytes, and returns the number of keys in the tree, live or not. Long keys do not count, because a merge does not copy them.
+func (l *Loader) weigh() (keys int) {
+	l.treeBytes = 0
+	for _, leaf := range l.merged.ix.keys.leaves() {
+		keys += len(leaf.vals)
+		l.treeBytes += len(leaf.keys.packed) + len(leaf.vals)*recordBytes
 	}
-	return n
+	return keys
 }
 
 // Finish returns the index. The Loader must not be used afterwards.
@@ -157,7 +163,7 @@ func (l *Loader) merge(changes *pile) {
 	}
 	*changes = pile{}
 	l.merged.ix.keys = out.tree()
-	l.keys = countItems(l.merged.ix.keys)
+	l.weigh()
 }
 
 // treeWriter builds a tree with full nodes from ascending keys. The nodes have no owner. The zero value is empty.

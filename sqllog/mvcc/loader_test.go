@@ -71,9 +71,9 @@ func TestWrittenTreeCanBeChanged(t *testing.T) {
 }
 
 // randomPuts returns the entries of puts to random keys. Every tenth change is a deletion instead.
-func randomPuts(r *rand.Rand, n, keys int) (entries []drivers.Entry) {
+func randomPuts(r *rand.Rand, n, keys, keyBytes int) (entries []drivers.Entry) {
 	for i := range int64(n) {
-		key, main := fmt.Sprintf("/pods/%x", r.IntN(keys)), i+2
+		key, main := fmt.Sprintf("/pods/%0*x", keyBytes, r.IntN(keys)), i+2
 		e := drivers.Entry{Position: i + 1, Kind: KindPut, Meta: appendPut(nil, key, &Version{Main: main, Create: main, Count: 1, Lease: i % 3})}
 		if i%10 == 0 {
 			e.Kind = KindDelete
@@ -84,16 +84,25 @@ func randomPuts(r *rand.Rand, n, keys int) (entries []drivers.Entry) {
 	return entries
 }
 
-// LoadLean never lets many changes wait, and builds the same index as a Builder.
+// LoadLean never lets the waiting changes take much memory, however long their keys are. It builds the same index as a Builder.
 func TestLoadLean(t *testing.T) {
-	entries := randomPuts(rand.New(rand.NewPCG(testseed.Value(), 0)), 2*minPending+1000, minPending)
+	r := rand.New(rand.NewPCG(testseed.Value(), 0))
+	testLoadLean(t, randomPuts(r, 40_000, 20_000, 500))
+	testLoadLean(t, randomPuts(r, 1500, 10, 16_000))
+}
+
+func testLoadLean(t *testing.T, entries []drivers.Entry) {
 	loader, builder := NewLoader(), NewIndex().Edit(false)
-	for part := range slices.Chunk(entries, 1000) {
+	for part := range slices.Chunk(entries, 100) {
 		if err := errors.Join(loader.LoadLean(part), builder.Load(part)); err != nil {
 			t.Fatal(err)
 		}
-		if n := len(loader.pending.items); n >= minPending {
-			t.Fatalf("%d changes are pending", n)
+		pending := 0
+		for _, block := range loader.pending.blocks {
+			pending += len(block)
+		}
+		if pending >= minPendingBytes {
+			t.Fatalf("the pending changes take %d bytes", pending)
 		}
 	}
 	describe := func(ix *Index) (lines []string) {
@@ -104,5 +113,18 @@ func TestLoadLean(t *testing.T) {
 	}
 	if got, want := describe(loader.Finish(drivers.End{})), describe(builder.Index(drivers.End{})); !slices.Equal(got, want) {
 		t.Errorf("the index has %d puts and ends with %q, want %d and %q", len(got), got[len(got)-1], len(want), want[len(want)-1])
+	}
+}
+
+// Renewals of leases change no key, but a load must not keep them all.
+func TestSupersededEntriesMakeADigestDue(t *testing.T) {
+	loader := NewLoader()
+	for position := int64(1); !loader.Due(); position++ {
+		if err := loader.Load([]drivers.Entry{{Position: position, Kind: KindLease, Meta: appendInts(nil, 1, 60, 0)}}); err != nil || position > 1e6 {
+			t.Fatalf("no digest is due after %d entries; the error is %v", position, err)
+		}
+	}
+	if loader.Forget(); loader.Due() {
+		t.Error("a digest is still due after Forget")
 	}
 }

@@ -14,7 +14,7 @@ func TestLogOrder(t *testing.T) {
 	r := rand.New(rand.NewPCG(testseed.Value(), 0))
 	for _, changes := range []int{0, 1, 20, 5000} {
 		b := NewIndex().Edit(false)
-		if err := b.Load(randomPuts(r, changes, changes/2+1)); err != nil {
+		if err := b.Load(randomPuts(r, changes, changes/2+1, 1)); err != nil {
 			t.Fatal(err)
 		}
 		ix, keyAt := b.Index(drivers.End{}), map[int64]string{}

@@ -14,6 +14,7 @@ import (
 type pile struct {
 	blocks [][]byte // for each change the length of the key, the key, and the version
 	items  []piled
+	bytes  int // the memory of the changes so far
 	// groups has the items that are left, the next ones last. It is set by sort.
 	groups []pileGroup
 }
@@ -32,6 +33,7 @@ type pileGroup struct {
 
 const (
 	pieceBytes = 7
+	piledBytes = 16
 	// A small store needs only one small block.
 	firstPileBlock, maxPileBlock = 4 << 10, 1 << 20
 	maxPiledInts                 = 8 * binary.MaxVarintLen64
@@ -50,6 +52,7 @@ func (p *pile) add(key string, v *Version) {
 	p.items = append(p.items, piled{block: uint32(last), offset: uint32(len(b))})
 	b = append(binary.LittleEndian.AppendUint32(b, uint32(len(key))), key...)
 	p.blocks[last] = appendInts(b, v.Main, int64(v.Sub), int64(v.Size), v.Create, v.Count, v.Lease, v.Position)
+	p.bytes += len(p.blocks[last]) - int(p.items[len(p.items)-1].offset) + piledBytes
 }
 
 // at returns an item's key, and the bytes after it.
