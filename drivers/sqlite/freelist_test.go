@@ -83,3 +83,18 @@ func TestScrubLeavesALongFreeList(t *testing.T) {
 		}
 	}
 }
+
+// Run shortens a list that is too long, also if FreePages would allow it.
+func TestRunShortensALongFreeList(t *testing.T) {
+	l := openLog(t, Options{Lazy: true, Machine: smallScale, CheckpointBytes: 4 << 20, FreePages: 90})
+	appendBatches(t, l, 1, 1000, 8000)
+	l.HoldWhile(func() bool { return true })
+	scrubEverySecond(t, l, 2, 1000)
+	l.HoldWhile(never)
+	if err := l.releaseFreePages(t.Context(), 0); err != nil {
+		t.Fatal(err)
+	}
+	if free, limit := freeBytes(t, l); free >= limit+vacuumBytes {
+		t.Errorf("%d bytes are free, want about %d", free, limit)
+	}
+}

@@ -62,8 +62,8 @@ func (l *Log) vacuumer(ctx context.Context) {
 	}
 }
 
-// releaseFreePages vacuums until the free space is within the limit of Options.FreePages. It also stops when only
-// "reserve" bytes are still free. On a disk that is short of space it releases all free pages.
+// releaseFreePages vacuums until the free space is within the limits of Options.FreePages and rule SQ13. It also stops
+// when only "reserve" bytes are still free. On a disk that is short of space it releases all free pages.
 func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 	if l.opts.FreePages < 0 {
 		return nil
@@ -74,7 +74,7 @@ func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 		if err != nil {
 			return err
 		}
-		excess := (total - inUse) - max(total*int64(l.opts.FreePages)/100, reserve)
+		excess := (total - inUse) - max(min(total*int64(l.opts.FreePages)/100, l.freeLimit(total)), reserve)
 		if short {
 			excess = total - inUse
 		}
