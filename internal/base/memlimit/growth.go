@@ -6,6 +6,7 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -36,9 +37,21 @@ type heapGrowth struct {
 	allocated uint64
 }
 
-// Pace applies rule ML4 until stop is called. It does nothing if the operator or the program has set GOGC.
-// An embedded server must not call it: GOGC holds for the whole process.
-func Pace() (stop func()) { return newHeapGrowth().stop }
+// pacing is set while a call of Pace is in effect.
+var pacing atomic.Bool
+
+// Pace applies rule ML4 until stop is called. It does nothing if the operator or the program has set GOGC, or while an earlier call is in
+// effect. An embedded server must not call it: GOGC holds for the whole process.
+func Pace() (stop func()) {
+	if pacing.Swap(true) {
+		return func() {}
+	}
+	g := newHeapGrowth()
+	return func() {
+		g.stop()
+		pacing.Store(false)
+	}
+}
 
 func newHeapGrowth() *heapGrowth {
 	g := &heapGrowth{off: os.Getenv("GOGC") != "" || readMetric("/gc/gogc:percent") != defaultGCPercent}
