@@ -12,12 +12,15 @@ import (
 
 // build compiles testdata/distro in the given module, and returns the program's path.
 // It first rewrites the program's imports of kine's packages, so that their paths begin with prefix.
+// It uses the build tags of the module's server, if there are any, to share the compiled packages.
 func build(t *testing.T, module, prefix string) string {
+	tags, _ := os.ReadFile(module + "/cmd/keelson/build-tags")
 	source, err := os.ReadFile("testdata/distro/main.go")
 	kt.OK(t, err)
 	program := t.TempDir() + "/distro"
 	kt.OK(t, os.WriteFile(program+".go", bytes.ReplaceAll(source, []byte(kinePackages), []byte(prefix)), 0o600))
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-C", module, "-ldflags=-s", "-o", program, program+".go").CombinedOutput(); err != nil {
+	args := []string{"build", "-C", module, "-tags=" + string(bytes.TrimSpace(tags)), "-ldflags=-s", "-o", program, program + ".go"}
+	if out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	return program
