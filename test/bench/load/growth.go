@@ -35,7 +35,7 @@ func Growth() []Load {
 			{"peaks.snapshot-grows", "the same ÷ that of 500,000 keys", Times},
 			{"peaks.patrol-takes", "time for a patrol at full speed", Seconds},
 			{"peaks.patrol-grows", "the same ÷ that of 500,000 keys", Times},
-			{"peaks.base-takes", "time for a base of the continuous backup", Seconds},
+			{"peaks.base-takes", "time for the first base of the continuous backup", Seconds},
 			{"peaks.base-grows", "the same ÷ that of 500,000 keys", Times},
 		})},
 		{Name: "shrink", Timeout: time.Hour, run: shrink, Measures: []Measure{
