@@ -70,6 +70,7 @@ func (l *Loader) LoadLean(entries []drivers.Entry) error {
 	err := l.Load(entries)
 	if l.pending.bytes >= l.room() {
 		l.merge(&l.pending)
+		l.weigh()
 	}
 	return err
 }
@@ -163,7 +164,6 @@ func (l *Loader) merge(changes *pile) {
 	}
 	*changes = pile{}
 	l.merged.ix.keys = out.tree()
-	l.weigh()
 }
 
 // treeWriter builds a tree with full nodes from ascending keys. The nodes have no owner. The zero value is empty.
