@@ -47,6 +47,7 @@
 // A rewrite, a copy and a healed row keep them, so damage never gets valid checksums.
 //
 // SQ13. A scrub or a defragmentation does not let the list of free pages grow beyond the square root of 128 MiB times the file's size.
+// The size at their start counts, and Run releases the rest as the file shrinks.
 // The exceptions are a negative Options.FreePages, and the times when saves are delayed or fail.
 //
 // # Concurrency

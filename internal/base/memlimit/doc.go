@@ -12,7 +12,7 @@
 // ML4. Between two collections the heap grows by half. Only a busy process with a small heap may grow more: by up to 64 MiB, and by at
 // most an eighth of Go's limit.
 //
-// ML5. Below 384 MiB, caches and buffers shrink in proportion to the memory, down to a quarter of their usual size.
+// ML5. If less than 384 MiB is available, Scaled shrinks a size in proportion, down to a quarter.
 //
 // All functions are safe for concurrent use.
 package memlimit

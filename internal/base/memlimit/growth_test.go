@@ -79,3 +79,18 @@ func TestChosenGCPercentStays(t *testing.T) {
 		}
 	}
 }
+
+// A server calls Pace after its program has. The end of that second call must not end the first.
+func TestOnlyTheFirstPaceActs(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
+	t.Setenv("GOGC", "")
+	stopFirst := Pace()
+	stopSecond := Pace()
+	debug.SetGCPercent(calmGCPercent)
+	if stopSecond(); !pacing.Load() {
+		t.Error("the end of the second call has ended the first")
+	}
+	if stopFirst(); pacing.Load() || currentGCPercent() != defaultGCPercent {
+		t.Errorf("after the first call has ended, pacing is %v and GOGC is %d", pacing.Load(), currentGCPercent())
+	}
+}
