@@ -63,7 +63,7 @@ func fakeClone(t *testing.T) string {
 		}
 	}
 	shell(t, ".", "cp -RP ../../deploy '"+dir+"'")
-	shell(t, dir, `mkdir -p cmd/keelson-kube test/peers/etcd
+	shell(t, dir, `mkdir -p cmd/keelson cmd/keelson-kube test/peers/etcd && echo tag >cmd/keelson/build-tags
 		export GIT_CONFIG_GLOBAL=/dev/null GIT_COMMITTER_DATE=2020-02-02T02:02:02Z
 		git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit -qm a`)
 	return dir
