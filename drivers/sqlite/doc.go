@@ -46,7 +46,7 @@
 // SQ12. Each row above head.unchecked has checksums, and no row leaves this package before they are checked. Checksums are made once.
 // A rewrite, a copy and a healed row keep them, so damage never gets valid checksums.
 //
-// SQ13. A scrub or a defragmentation does not let the list of free pages grow beyond the square root of 128 MiB times the file's size.
+// SQ13. A scrub or a defragmentation does not let the list of free pages grow beyond √(128 MiB × the file's size).
 // The size at their start counts, and Run releases the rest as the file shrinks.
 // The exceptions are a negative Options.FreePages, and the times when saves are delayed or fail.
 //

@@ -6,7 +6,7 @@ import (
 )
 
 // SQLite searches its list of free pages for each page that a vacuum releases. So releasing a long list takes quadratic time.
-// Rule SQ13 keeps the list short: whatever frees pages also releases those beyond a limit, before it frees more.
+// Rule SQ13 keeps the list short: each step of a scrub or a defragmentation ends by releasing the free pages above a limit.
 
 // freeScale is the file size at which the limit equals the whole file.
 const freeScale = 128 << 20

@@ -56,7 +56,7 @@ func TestFreeListStaysShort(t *testing.T) {
 	}
 }
 
-// A scrub neither waits nor moves pages while saves are delayed. Later scrubs only keep the long list from growing.
+// While saves are delayed, a scrub returns at once and releases no pages. The next scrub leaves the list as long as it has become.
 func TestScrubLeavesALongFreeList(t *testing.T) {
 	for name, delay := range map[string]func(*Log) (end func()){
 		"a hold": func(l *Log) func() {
