@@ -39,7 +39,7 @@ const (
 	KeelsonToPostgres = "keelson-to-postgres"
 )
 
-// released is the Git commit of Keelson's released version. RELEASED in test/programs.mk must list it, so that make builds it.
+// released is the Git commit of Keelson's released version. The target bench of the Makefile builds it.
 const released = "20a2900"
 
 // Spec says how one server is started.
