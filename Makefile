@@ -139,7 +139,7 @@ fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers
 	GO=$(GO) test/tools/fuzz "$(TIME)" "$(FUZZ)"
 
 .PHONY: bench
-bench: build peers postgres kube-components $(BIN)/keelson-20a2900 ## Benchmark keelson against etcd and kine. About 90 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
+bench: build peers postgres kube-components $(BIN)/keelson-20a2900 ## Benchmark keelson against etcd and kine. About 110 minutes. BENCH takes flags, as in BENCH="-table sqlite -rounds 1".
 	cd test/bench && $(GO) build -tags $(TAGS) -o $(BIN)/bench .
 	cd test/kube && $(GO) build -o $(BIN)/ ./cmd/kube-bench ./cmd/envtest-bench ./cmd/flash-bench
 	$(BIN)/bench -root $(CURDIR) $(BENCH)
