@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/internal/pace"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
+	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // Network carries messages to the other members of the cluster.
@@ -109,6 +110,8 @@ type node struct {
 	counts        counts
 	// abstaining is the number of ticks for which this member still stays out of elections (damage.go).
 	abstaining int
+	// unmarked limits the log lines about a marker that cannot be written.
+	unmarked reminder.Reminder
 	// lost ends the loop. It is set when a message proves that the Raft log has lost entries, or has others than the leader.
 	lost error
 }
@@ -186,7 +189,8 @@ func (n *node) run(ctx context.Context) error {
 		if n.lost == nil {
 			n.lost = n.giveCopy()
 		}
-		if err := cmp.Or(n.lost, n.proposeAhead()); err != nil {
+		// A write of the marker can break the Raft log too, and an idle member would never meet that in persist.
+		if err := cmp.Or(n.lost, n.wal.Broken(), n.proposeAhead()); err != nil {
 			n.fail(err)
 			return err
 		}

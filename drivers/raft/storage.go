@@ -52,7 +52,9 @@ func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 	}
 	switch index, err := s.node.moveMarker(); {
 	case err != nil:
-		s.node.logger.Error("a member waits for a copy of the database, but its start cannot be recorded, trying again", "error", err)
+		if s.node.unmarked.Due(err.Error()) { // Raft asks again with each heartbeat
+			s.node.logger.Error("a member waits for a copy of the database, but its start cannot be recorded, trying again", "error", err)
+		}
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	case index == 0:
 		s.node.log.requestSave()

@@ -2,9 +2,16 @@ package raft
 
 import (
 	"errors"
+	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"go.etcd.io/raft/v3"
+
+	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/test/simtime"
 )
 
 // If the disk fails when a member needs a copy of the database, Snapshot returns an error that Raft tolerates.
@@ -27,4 +34,38 @@ func TestSnapshotUnavailableAfterDiskError(t *testing.T) {
 	if derr != nil || !errors.Is(err, raft.ErrSnapshotTemporarilyUnavailable) {
 		t.Error(err, derr)
 	}
+}
+
+// An idle member moves its marker, and that write can be neither made nor undone. No later write would show that the Raft log is broken.
+func TestBrokenRaftLogFailsAnIdleMember(t *testing.T) {
+	simtime.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		for id := uint64(1); id <= 3; id++ {
+			defer c.close(id)
+		}
+		d := c.useSlowDisk(1)
+		defer d.Close()
+		c.found(3)
+		end := c.put(10)
+		c.same(2, 1, end)
+		l := c.log(1)
+		if err := l.saveAll(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		d.OnOp(func(op disk.Op) error {
+			if strings.Contains(op.Path, ".seg") {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		n := l.node.Load()
+		n.post(n.cut)
+		select {
+		case <-l.Failed():
+		case <-time.After(time.Minute):
+		}
+		if err := l.Failure(); !errors.Is(err, wal.ErrBroken) {
+			t.Errorf("the member's failure is %v", err)
+		}
+	})
 }

@@ -2,6 +2,7 @@ package wal
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -92,6 +93,8 @@ type WAL struct {
 	o     Options
 	doubt *Doubt
 	grown atomic.Int64 // the size to which small segments have grown, or 0
+	// failure is what breakDown has put into w.broken. It can be read while a writer hangs.
+	failure atomic.Pointer[error]
 
 	// This mutex serializes writers. It guards the fields from w.current to w.metas. A writer may read w.state without locking w.mu.
 	writing wait.Mutex
@@ -169,6 +172,21 @@ func (w *WAL) close(synced func()) error {
 		err = errors.Join(err, s.release())
 	}
 	return err
+}
+
+// Broken returns an error that wraps ErrBroken once a failed write could not be undone. It does not block.
+func (w *WAL) Broken() error {
+	if p := w.failure.Load(); p != nil {
+		return *p
+	}
+	return nil
+}
+
+// breakDown marks the log as broken, and returns the error for the write that could not be undone.
+func (w *WAL) breakDown(cause error) error {
+	w.broken = fmt.Errorf("%w: %w", ErrBroken, cause)
+	w.failure.Store(new(w.broken))
+	return fmt.Errorf("%w: %w", drivers.ErrUncertain, cause)
 }
 
 func (w *WAL) usable() error {

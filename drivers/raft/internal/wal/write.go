@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/storage/datadir"
 )
@@ -179,8 +178,7 @@ func (w *WAL) rollback(cause error) error {
 		good = w.sectors.carried
 	}
 	if err := rewrite(w.current.f, good, w.end-int64(len(good))); err != nil {
-		w.broken = fmt.Errorf("%w: %w", ErrBroken, errors.Join(cause, err))
-		return fmt.Errorf("%w: %w", drivers.ErrUncertain, errors.Join(cause, err))
+		return w.breakDown(errors.Join(cause, err))
 	}
 	w.o.Logger.Warn("a write to the Raft log failed and was undone", "segment", w.current.path, "offset", w.end, "error", cause)
 	w.markSynced()
@@ -217,8 +215,7 @@ func (w *WAL) rotate(im image, bytes int64) error {
 	if err != nil {
 		err = fmt.Errorf("make a segment of the Raft log: %w", err)
 		if errors.Is(err, errUndoFailed) {
-			w.broken = fmt.Errorf("%w: %w", ErrBroken, err)
-			return fmt.Errorf("%w: %w", drivers.ErrUncertain, err)
+			return w.breakDown(err)
 		}
 		return classify(err)
 	}
