@@ -313,6 +313,14 @@ func TestAmounts(t *testing.T) {
 	}
 }
 
+func TestSmallRatioIsNotZero(t *testing.T) {
+	for v, want := range map[float64]string{0: "0.00", 0.0007: "< 0.01", 0.006: "0.01"} {
+		if got := ratioText(v); got != want {
+			t.Errorf("%v is shown as %q, want %q", v, got, want)
+		}
+	}
+}
+
 func TestBetween(t *testing.T) {
 	for _, table := range Tables("", "") {
 		begin, end := table.markers()

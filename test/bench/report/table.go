@@ -190,9 +190,17 @@ func spread(s stats.Spread) string {
 		return none
 	}
 	if s.N == 1 {
-		return fmt.Sprintf("%.2f", s.Median)
+		return ratioText(s.Median)
 	}
-	return fmt.Sprintf("%.2f (%.2f–%.2f)", s.Median, s.Min, s.Max)
+	return fmt.Sprintf("%s (%s–%s)", ratioText(s.Median), ratioText(s.Min), ratioText(s.Max))
+}
+
+// ratioText formats a ratio with two decimals, unless that would show it as zero.
+func ratioText(v float64) string {
+	if v > 0 && v < 0.005 {
+		return "< 0.01"
+	}
+	return fmt.Sprintf("%.2f", v)
 }
 
 // amount formats a figure with its unit and about three significant digits.
