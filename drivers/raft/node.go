@@ -189,7 +189,7 @@ func (n *node) run(ctx context.Context) error {
 		if n.lost == nil {
 			n.lost = n.giveCopy()
 		}
-		// A write of the marker can break the Raft log too, and an idle member would never meet that in persist.
+		// A write of the marker can break the Raft log too. An idle member has no later write that would fail.
 		if err := cmp.Or(n.lost, n.wal.Broken(), n.proposeAhead()); err != nil {
 			n.fail(err)
 			return err

@@ -60,5 +60,6 @@ func (s storage) Snapshot() (*raftpb.Snapshot, error) {
 		s.node.log.requestSave()
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
+	s.node.unmarked.Over()
 	return s.WAL.Snapshot()
 }
