@@ -60,6 +60,7 @@ func (o opener) openWritable(path string, flags int) (file, error) {
 	if err != nil {
 		return nil, err
 	}
+	keepAccessTime(f)
 	plain := osFile{File: f, direct: openDirect(path)}
 	if o.written == nil {
 		return plain, nil

@@ -23,6 +23,14 @@ func openDirect(path string) *disk.File {
 	return f
 }
 
+// keepAccessTime stops reads from changing the file's access time. Verify reads after each write, and a new access time would cost a commit
+// of the file system's journal. Only the file's owner and root may ask for that. For other users the function does nothing.
+func keepAccessTime(f *disk.File) {
+	if flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0); err == nil {
+		_, _ = unix.FcntlInt(f.Fd(), unix.F_SETFL, flags|unix.O_NOATIME)
+	}
+}
+
 // sameInode reports whether a path is known to name the file. It asks for no times. If it did, Linux would give the next write an exact
 // time, and log the inode for each one.
 func sameInode(f *disk.File, path string) bool {

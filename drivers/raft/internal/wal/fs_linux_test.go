@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -39,5 +40,23 @@ func TestWriteSectorsIsVisibleToReads(t *testing.T) {
 		if got, err := readAll(f, nil); err != nil || !bytes.Equal(got, want) {
 			t.Fatalf("the file has wrong bytes after write %d (%v)", i, err)
 		}
+	}
+}
+
+func TestReadsKeepTheAccessTime(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	f, err := opener{}.create(path)
+	must(err)
+	defer f.Close()
+	_, err = f.WriteAt([]byte("frame"), 0)
+	must(err)
+	long := time.Unix(1e9, 0)
+	must(os.Chtimes(path, long, time.Time{}))
+	_, err = f.ReadAt(make([]byte, 5), 0)
+	must(err)
+	var st unix.Stat_t
+	must(unix.Stat(path, &st))
+	if got := time.Unix(st.Atim.Unix()); !got.Equal(long) {
+		t.Errorf("a read has changed the access time to %v", got)
 	}
 }

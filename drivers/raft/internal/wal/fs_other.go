@@ -8,4 +8,6 @@ import (
 
 func openDirect(string) *disk.File { return nil }
 
+func keepAccessTime(*disk.File) {}
+
 func sameInode(*disk.File, string) bool { return false }
