@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cli"
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -147,8 +148,10 @@ func (w *world) attend(only ...condition.Name) error {
 		}
 		ill = append(ill, fmt.Errorf("%s: %s", c.Name, c.Text))
 		if m := unclearSnapshot.FindStringSubmatch(c.Text); m != nil && w.inDisaster.Load() {
-			w.tell("%s is moved away", m[1])
-			ill = append(ill, w.bucket.Objects(w.folder()).RemoveObject(context.Background(), m[1]))
+			ill = append(ill, w.moveAway(m[1]))
+		}
+		if m := besideDrill.FindStringSubmatch(c.Text); m != nil && !w.plan.trueClocks() && isDatedAhead(m[1]) {
+			ill = append(ill, w.moveAway(m[1]))
 		}
 		// The remedy for a damaged value may delete its key, which the clients' model would not know.
 		if line := cmp.Or(c.Command, acceptCommand.FindString(c.Remedy)); line != "" && c.Name != condition.DamagedValue {
@@ -176,6 +179,20 @@ func (w *world) paste(line string) error {
 
 // unclearSnapshot finds one that is dated ahead, and has lost the file with its lineage.
 var unclearSnapshot = regexp.MustCompile(`(\S+) is the last, but lacks writes`)
+
+// besideDrill finds a snapshot that seems newer than a restored store. A snapshot from before the restore does so if it is dated ahead.
+var besideDrill = regexp.MustCompile(`is of a restored copy, and the store has made (\S+) since`)
+
+func isDatedAhead(snapshot string) bool {
+	b, ok := backup.Parse(snapshot)
+	return ok && b.Time.After(time.Now())
+}
+
+// moveAway follows the remedy for a snapshot that keeps a restore from choosing.
+func (w *world) moveAway(snapshot string) error {
+	w.tell("%s is moved away", snapshot)
+	return w.bucket.Objects(w.folder()).RemoveObject(context.Background(), snapshot)
+}
 
 var acceptCommand = regexp.MustCompile(`keelson member accept --data-dir[ =]\S*data\b|keelson backup accept( '?--\S+)+$`)
 
