@@ -96,6 +96,22 @@ func TestOldCopyBuriesNothingInSilence(t *testing.T) {
 	kt.Equal(t, restoredKey(t, place, "later"), "v")
 }
 
+// The buried writes are in two timelines, because a restore has continued them.
+func TestAcceptNamesWhatIsStillBuried(t *testing.T) {
+	t.Parallel()
+	place, old := wentBack(t)
+	restored := filepath.Join(t.TempDir(), "data")
+	kt.Equal(t, restoreWith(t, place, "--data-dir", restored).code, 0)
+	for _, dir := range []string{restored, old} {
+		c, stop := serveBackedUp(t, dir, place)
+		kt.Create(t, c, "later", "v")
+		kt.OK(t, stop()) // a clean stop uploads the rest
+	}
+	runLine(t, 0, "still buried, in timeline 1-", "backup accept --from %s --timeline 2", place)
+	runLine(t, 0, "Accepted the loss of timeline 1-", "backup accept --from %s --timeline 1", place)
+	runLine(t, 1, "nothing to accept", "backup accept --from %s", place)
+}
+
 func TestEmptyServerWaitsForBuriedWrites(t *testing.T) {
 	t.Parallel()
 	place, old := wentBack(t)

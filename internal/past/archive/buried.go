@@ -15,7 +15,7 @@ import (
 // This file decides which timelines have buried writes (rule AR7).
 
 // Buried returns the timelines with writes that the given one lacks, and whose loss nobody has accepted. It leaves out a timeline if
-// another has all its writes. The argument may be nil.
+// all its writes are in another timeline that is not accepted. The argument may be nil.
 func (s *Store) Buried(own *Timeline) []*Timeline {
 	return slices.DeleteFunc(slices.Clone(s.Timelines), func(t *Timeline) bool { return t == own || s.settled(t, own) })
 }
@@ -32,12 +32,17 @@ func (s *Store) settled(t, own *Timeline) bool {
 }
 
 // contained reports whether another timeline stands for t. Of two with the same writes, that is the newer one.
+//
+// An accepted timeline stands for no other. It may expire before t, and the store may still have had the writes of t when the operator
+// accepted the loss, as with a drill.
 func (s *Store) contained(t *Timeline) bool {
 	newer := true
 	for _, other := range s.Timelines {
-		if other == t {
+		switch r := lineage.Compare(t.Lineage, other.Lineage); {
+		case other == t:
 			newer = false
-		} else if r := lineage.Compare(t.Lineage, other.Lineage); other.Head() != nil && (r == lineage.Behind || r == lineage.Same && newer) {
+		case other.Head() == nil, other.Noted(Accepted):
+		case r == lineage.Behind, r == lineage.Same && newer:
 			return true
 		}
 	}

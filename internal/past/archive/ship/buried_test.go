@@ -339,3 +339,60 @@ func TestRaisedRevisionHidesNoBuriedWrites(t *testing.T) {
 		s.reports(condition.BuriedWrites)
 	})
 }
+
+// Two clones fork the first timeline, and each goes on in its own. An operator accepts the loss of one clone's timeline. The first
+// timeline has some of the same writes, and its server kept everything. The condition names it at once, and then never again.
+func TestAcceptedLossOutlastsItsTimeline(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.KeepFor, w.opts.Interval = 0, 10*time.Second
+		s := w.start(true)
+		s.churn(3, time.Minute)
+		clone := w.clone().start(true)
+		sleep(time.Minute)
+		s.churn(1, 0)
+		clone.churn(3, 0)
+		for range 10 {
+			s.churn(1, 0)
+			clone.churn(2, time.Minute)
+		}
+		clone.stop()
+		s.stop()
+		w.opts.KeepFor = time.Hour
+		s = w.start(true)
+		s.churn(20, time.Minute)
+		w.reasons(archive.Forked, archive.First, archive.Diverged, archive.Diverged)
+		s.reports(condition.BuriedWrites)
+		w.accept()
+		s.churn(10, time.Minute)
+		s.reports(condition.BuriedWrites)
+		w.accept()
+		s.churn(10, 30*time.Minute)
+		s.reports()
+		if buried := w.buried(); len(buried) > 0 {
+			t.Errorf("a restore finds buried writes in %s", archive.Describe(buried))
+		}
+	})
+}
+
+// An operator accepts the loss of a drill. Later the store goes back in time. Nobody has given up the writes that it loses then.
+func TestAcceptedDrillHidesNoLaterLoss(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.opts.KeepFor, w.opts.Interval = 24*time.Hour, 10*time.Second
+		s := w.start(true)
+		s.churn(3, time.Minute)
+		old := w.clone()
+		s.churn(10, time.Minute)
+		drill := w.restored("").start(true)
+		drill.churn(2, time.Minute)
+		drill.stop()
+		sleep(30 * time.Minute)
+		s.reports(condition.BuriedWrites)
+		w.accept()
+		sleep(10 * time.Minute)
+		s.reports()
+		s.stop()
+		s = old.start(true)
+		s.churn(2, 5*time.Minute)
+		s.reports(condition.BuriedWrites)
+	})
+}
