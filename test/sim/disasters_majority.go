@@ -242,8 +242,15 @@ func (w *world) loseLastWrite() {
 	n := w.victimOfTampering()
 	others := shuffled(w.dice, without(w.members(), n))
 	behind, keepers := others[:len(others)/2], others[len(others)/2:]
-	w.await("the lead of "+keepers[0].name, func() error { return w.tryMoveLeader(keepers[0]) })
-	time.Sleep(5 * time.Second)
+	w.await("the lead of "+keepers[0].name, func() error {
+		if err := w.tryMoveLeader(keepers[0]); err != nil {
+			return err
+		}
+		if time.Sleep(5 * time.Second); !keepers[0].leads() { // a member hands the lead on for a while after its disk has failed
+			return fmt.Errorf("%s no longer leads", keepers[0])
+		}
+		return nil
+	})
 	w.awaitWhole()
 	meet := w.separate(behind...)
 	key := fmt.Sprint(markPrefix, w.marks.Add(1))
