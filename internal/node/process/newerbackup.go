@@ -108,7 +108,9 @@ func isNewer(s *archive.Store, t *archive.Timeline, own cluster.DataExtent) bool
 		return false
 	}
 	if v := own.Lineage.Judge(t.Lineage.Point()); v.Settled() || v.Lost() {
-		return v.Lost()
+		return v.Lost() && !slices.ContainsFunc(s.Timelines, func(other *archive.Timeline) bool {
+			return other.Noted(archive.Accepted) && other.Lineage.Judge(t.Lineage.Point()) == lineage.Has
+		})
 	}
 	// A restore without writes, such as a drill, does not count if another timeline has gone on.
 	onlyCopy := t.Reason == archive.Restored && t.Reached.Revision == t.Began.Revision && len(s.Buried(t)) > 0
