@@ -170,7 +170,7 @@ func expectations(members int) []expectation {
 				n.sh(n.members[0], "for k in a b c d e f g; do etcdctl put /registry/$k $k; done\n")
 			},
 		},
-		{heading: "Save and restore a snapshot", writes: []string{`Snapshot saved at `, `[│|] +HASH +[│|] +REVISION +[│|] +TOTAL KEYS +[│|]`, `[│|] +8 [│|] +(7|14) [│|]`}},
+		{heading: "Save and restore a snapshot", writes: []string{`Snapshot saved at `, `[│|] +HASH +[│|] +REVISION +[│|] +TOTAL KEYS +[│|]`, `[│|] +8 [│|] +(7|15) [│|]`}},
 		{heading: "Save and restore a snapshot", after: (*node).restore},
 		{heading: "Free up space", writes: []string{`compacted revision \d+`}, before: (*node).fill},
 		{heading: "Free up space", writes: []string{`Finished defragmenting etcd member\[https://127.0.0.1:\d+\]`, `IS LEADER`}},
