@@ -36,7 +36,7 @@ func TestSnapshotUnavailableAfterDiskError(t *testing.T) {
 	}
 }
 
-// An idle member moves its marker, and that write can be neither made nor undone. No later write would show that the Raft log is broken.
+// The write of a marker fails, and so does its undo. The member must fail at once, although it is idle and writes nothing else.
 func TestBrokenRaftLogFailsAnIdleMember(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		c := newCluster(t)
