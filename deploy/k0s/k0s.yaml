@@ -1,4 +1,4 @@
-# k0s on a Keelson that runs beside it (docs/set-up/k0s.md): /etc/k0s/k0s.yaml of a controller.
+# Makes k0s use a Keelson server on the same machine (docs/set-up/k0s.md). This is /etc/k0s/k0s.yaml on a controller.
 apiVersion: k0s.k0sproject.io/v1beta1
 kind: ClusterConfig
 metadata: {name: k0s}

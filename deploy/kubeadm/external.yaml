@@ -4,7 +4,7 @@ kind: ClusterConfiguration
 kubernetesVersion: v1.37.3
 etcd:
   external:
-    # All servers of Keelson: one alone, the members of a cluster, or the servers on one Postgres.
+    # List every Keelson server: the single server, all members of a cluster, or all servers that share a Postgres database.
     endpoints:
     - https://10.0.0.1:2379
     - https://10.0.0.2:2379

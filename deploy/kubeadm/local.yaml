@@ -1,5 +1,5 @@
-# A new cluster on Keelson, with a continuous backup: kubeadm init --config local.yaml
-# Prepare the node first (docs/set-up/kubeadm.md). kubeadm adds /etcd and the tag to the repository.
+# Creates a cluster that runs Keelson in the etcd static pod, with a continuous backup: kubeadm init --config local.yaml
+# Prepare the node first (docs/set-up/kubeadm.md). kubeadm builds the image name as imageRepository/etcd:imageTag.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: v1.37.3

@@ -1,4 +1,5 @@
-# A patch for the control plane nodes of Talos (docs/set-up/talos.md). For a bucket at Amazon, remove the endpoint.
+# A machine configuration patch that runs Keelson in place of etcd on Talos control plane nodes (docs/set-up/talos.md).
+# For Amazon S3, remove backup-s3-endpoint.
 cluster:
   etcd:
     image: registry.example/keelson/etcd:v3.7.4-0

@@ -67,7 +67,7 @@ func TestDistributionKubeadm(t *testing.T) {
 	}
 	decodeFile(t, "kubeadm/etcd.yaml", &pod)
 	opts := load(t, config.Input{Args: pod.Spec.Containers[0].Command[1:]})
-	// The backup lies two levels below the mount. Without the disk its parent is then missing, and the server reports that.
+	// The backup is two levels below the mount point. If the disk is not mounted, its parent is missing, and the server reports that.
 	disk := path.Dir(path.Dir(opts.BackupDir))
 	for _, want := range []string{"mountPath: " + disk + "\n", "hostPath:\n      path: " + disk + "\n"} {
 		if !strings.Contains(read(t, "kubeadm/etcd.yaml"), want) {

@@ -1,6 +1,6 @@
-# /etc/kubernetes/patches/etcd-keelson.yaml of each control plane node (docs/set-up/kubeadm.md).
-# The pod sees the backup's disk at the same path as the node, even if the disk is mounted after the pod has started.
-# The startup probe asks /livez, because /readyz fails during a restore, and the kubelet would end that after four minutes.
+# Save this patch as /etc/kubernetes/patches/etcd-keelson.yaml on each control plane node (docs/set-up/kubeadm.md).
+# It mounts the backup disk in the pod at the same path as on the node. That works even if the disk is mounted after the pod has started.
+# The startup probe uses /livez because /readyz fails during a restore, and the kubelet would kill the pod after four minutes.
 spec:
   containers:
   - name: etcd
