@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/test/ports"
 )
 
-// A login is one way in which a reader of "Practise a restore" in docs/every-day/backups.md logs in.
+// A login is one way in which a reader of "Practice a restore" in docs/every-day/backups.md logs in.
 type login struct {
 	name        string
 	scheme      string // the scheme of the running server
@@ -65,9 +65,9 @@ keelson del --prefix /
 // as "Undo from a backup" in docs/every-day/undo.md does. The test changes only the paths and the port in the pages' commands.
 func TestCopyOfSnapshot(t *testing.T) {
 	bin := filepath.Dir(launch.Binary(t, "keelson"))
-	practise, undo := blocks(t, "../../../docs/every-day/backups.md"), blocks(t, "../../../docs/every-day/undo.md")
-	if len(practise) != 4 || len(undo) != 1 {
-		t.Fatalf("the pages have %d and %d blocks to run, want 4 and 1", len(practise), len(undo))
+	practice, undo := blocks(t, "../../../docs/every-day/backups.md"), blocks(t, "../../../docs/every-day/undo.md")
+	if len(practice) != 4 || len(undo) != 1 {
+		t.Fatalf("the pages have %d and %d blocks to run, want 4 and 1", len(practice), len(undo))
 	}
 	for _, l := range logins {
 		t.Run(l.name, func(t *testing.T) {
@@ -75,8 +75,8 @@ func TestCopyOfSnapshot(t *testing.T) {
 			pki(t, dir)
 			running := fmt.Sprintf("export ETCDCTL_ENDPOINTS=%s://%s\nflags=%q\n", l.scheme, ports.Address(t), l.serverFlags)
 			script := running + l.variables + beforeCopy + l.enable + afterLogin +
-				practise[0].script + practise[l.start].script + "ready $copy\n" +
-				"{\n" + practise[3].script + "} >listed\n" +
+				practice[0].script + practice[l.start].script + "ready $copy\n" +
+				"{\n" + practice[3].script + "} >listed\n" +
 				undo[0].script + "keelson get /config/ --prefix >got\n"
 			local := strings.NewReplacer(
 				"/backup/", "", "/tmp/copy", "copy",
