@@ -1,160 +1,168 @@
-# docs/set-up/helm.md is the guide. Every Secret that is named here must be in the release's namespace.
+# docs/set-up/helm.md is the guide, and docs/reference/chart.md has the details. Every Secret that you name here must be in the release's namespace.
 
-# The number of members: 1, 3 or 5, or 2 with a witness. On Postgres, any number of servers. Change it with helm, not with kubectl scale.
+# The number of members: 1, 3 or 5, or 2 if you also set witness. On Postgres, any number of servers.
+# Change it with helm upgrade, not with kubectl scale.
 replicas: 3
 
 image:
-  # Without a registry, keelson/etcd is never pulled, whatever pullPolicy says. Load it on each node, or name your registry.
+  # The name keelson/etcd without a registry is never pulled, whatever pullPolicy says. Load the image on each node, or add your registry here.
   repository: keelson/etcd
   # If empty: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets.
+  # The names of image pull Secrets.
   pullSecrets: []
 
 # The name of the Service, and the prefix of all other names. If empty: RELEASE-keelson, or the release's name if that contains "keelson".
-# It cannot change later, and neither can clusterDomain.
+# You cannot change fullnameOverride or clusterDomain after the installation.
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# The volume of each member. Keep room for the store, a snapshot of it, and the data that a removed member sets aside.
+# The volume of each member. It needs space for the data, a snapshot of the data, and the old copy that a member keeps when it rejoins.
 persistence:
   size: 8Gi
   # If empty: global.storageClass, global.defaultStorageClass, or the default class.
   storageClass: ""
 
-# With a Secret, the chart runs a Deployment of equal servers on Postgres, without volumes. CloudNativePG's CLUSTER-app works as it is.
+# Set existingSecret to keep the data in Postgres. The chart then runs a Deployment without volumes.
+# CloudNativePG's Secret CLUSTER-app works unchanged.
 postgres:
   existingSecret: ""
-  # The key that has the database's URL.
+  # The key in the Secret that contains the database's URL.
   key: uri
-  # The schema. Each store in a database needs its own.
+  # The Postgres schema. Releases that share a database need different schemas.
   schema: keelson
 
-# TLS between members. It cannot be turned on or off later. The chart makes the certificate, unless you set existingSecret or issuerRef.
+# TLS between members. You cannot turn it on or off after the installation.
+# The chart generates a certificate that is valid for ten years, unless you set existingSecret or issuerRef.
 peerTLS:
   enabled: true
   # A Secret with tls.crt, tls.key and ca.crt. The certificate needs the usages serverAuth and clientAuth, and the name
   # *.NAME-headless.NAMESPACE.svc.cluster.local.
   existingSecret: ""
-  # An issuer of cert-manager that fills ca.crt, as in {name: my-ca, kind: ClusterIssuer}.
+  # A cert-manager issuer that also provides ca.crt, for example {name: my-ca, kind: ClusterIssuer}.
   issuerRef: {}
 
-# TLS for clients. The chart makes the certificates, unless you set existingSecret or issuerRef.
+# TLS for clients. The chart generates certificates that are valid for ten years, unless you set existingSecret or issuerRef.
 clientTLS:
   enabled: false
-  # A Secret with tls.crt, tls.key and ca.crt. The certificate needs both usages, the name above, and NAME.NAMESPACE.svc.cluster.local.
+  # A Secret with tls.crt, tls.key and ca.crt. The certificate needs the usages serverAuth and clientAuth, and the names
+  # *.NAME-headless.NAMESPACE.svc.cluster.local and NAME.NAMESPACE.svc.cluster.local.
   existingSecret: ""
   issuerRef: {}
-  # More host names for the certificate.
+  # Additional host names for the server certificate.
   extraNames: []
-  # Let in only clients with a certificate of the same authority. Its common name is then the client's user.
+  # Accept only clients with a certificate from the CA in ca.crt. The certificate's common name is the client's user name.
   requireCertificate: false
 
-# With a Secret, a new store gets the user root with this password, and authentication is on.
+# Set existingSecret to turn on authentication. A new cluster then gets the user root, with the password from that Secret.
 auth:
   existingSecret: ""
   key: password
 
-# A bucket or a claim turns the continuous backup on.
+# Set s3.bucket or existingClaim to turn on the continuous backup.
 backup:
   s3:
     bucket: ""
-    # Give each release its own. A new release restores the backup that it finds there.
+    # Give each release its own prefix, because a new release restores any backup that it finds there.
     # If empty: NAMESPACE/NAME.
     prefix: ""
-    # Amazon's if empty.
+    # The URL of the S3 service. If empty: Amazon S3.
     endpoint: ""
     region: ""
-    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. If empty: the role of serviceAccountName, or of the node.
+    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. If empty: the IAM role of serviceAccountName, or of the node.
     existingSecret: ""
-  # A claim that all pods can mount. The backup is in its folder NAME.
+  # A PVC that all pods can mount. The backup goes into the directory NAME on that volume.
   existingClaim: ""
-  # A whole number with one unit, from 10ms to 1h.
+  # How often changes are uploaded: a whole number with one unit, from 10ms to 1h.
   interval: 5s
+  # The backup's retention.
   keepFor: 30d
-  # Come back from the backup if all data are lost.
+  # Restore the backup automatically if all data is lost.
   restoreIfEmpty: true
-  # Public keys of age, which encrypt the backup.
+  # To encrypt the backup, list age public keys here.
   recipients: []
-  # A Secret with the secret key of age under the key "identity". restoreIfEmpty needs it for an encrypted backup.
+  # A Secret with the age secret key under the key "identity". restoreIfEmpty needs it to read an encrypted backup.
   identitySecret: ""
 
-# Two members need a bucket or a claim, so that either can go on without the other. It must not depend on their nodes.
-# The backup's bucket or claim will do, and many releases can share one.
+# With replicas: 2, you need a witness: a bucket or a PVC that decides which member takes over when the two cannot reach each other.
+# It must not depend on the members' nodes. You can use the backup's bucket or PVC, and many releases can share one witness.
 witness:
-  # The endpoint, the region and the Secret are those in backup.s3, even without a backup.
+  # The endpoint, the region and the credentials come from backup.s3, even if the release has no backup.
   s3:
     bucket: ""
     # If empty: NAMESPACE/NAME.
     prefix: ""
-  # A ReadWriteMany claim. The records are in its folder witness-v1.
+  # A ReadWriteMany PVC. The witness uses the directory witness-v1 on that volume.
   existingClaim: ""
 
-# With a URL, the chart starts no server. It only copies that etcd into the first member's volume. It logs in as root if auth is set.
+# Set "from" to the URL of a running etcd to copy its data. The chart then starts no server, and only runs a Job that copies the data into
+# the first member's volume. The Job logs in as root if auth is set. To start the servers afterward, upgrade without "from".
 migrate:
   from: ""
   # A Secret with ca.crt, tls.crt and tls.key for an https URL.
   tlsSecret: ""
-  # Copy although something is lost, such as the writes that the source takes meanwhile.
+  # Finish the copy even if it loses something, such as writes that the source accepts during the copy.
   acceptLoss: false
 
-# With "snapshot" or "to", the chart starts no server. It only restores into the first member's volume. Then upgrade without these values.
+# Set "snapshot" or "to" to restore data. The chart then starts no server, and only runs a Job that restores into the first member's volume.
+# To start the servers afterward, upgrade without these values.
 # The restore uses backup.s3's endpoint, region and Secret, backup.identitySecret, extraEnv and the extra volumes.
 restore:
   # A snapshot of Keelson or etcd: s3://BUCKET/KEY, or a path in existingClaim.
   snapshot: ""
   existingClaim: ""
-  # A moment of the continuous backup: latest, a revision, a time in UTC ("yesterday 14:02"), or how long ago (1d).
+  # A point in time in the continuous backup: latest, a revision, a time in UTC ("yesterday 14:02"), or how long ago (1d).
   to: ""
-  # The backup of another release: its prefix in backup.s3.bucket, or its folder in backup.existingClaim. If empty: this release's.
+  # To restore another release's backup: its prefix in backup.s3.bucket, or its directory in backup.existingClaim.
+  # If empty: this release's own backup.
   from: ""
-  # More flags for the command, as in --timeline=ID.
+  # Additional flags for keelson restore, such as --timeline=ID.
   extraArgs: []
 
-# The first two need the Prometheus Operator. The dashboard is a ConfigMap for Grafana's sidecar.
+# serviceMonitor and prometheusRule need the Prometheus Operator. The dashboard is a ConfigMap for Grafana's sidecar.
 monitoring:
   serviceMonitor: false
-  # The alerts select the ServiceMonitor's job.
+  # Alerting rules. They need serviceMonitor, because they select its job label.
   prometheusRule: false
   dashboard: false
-  # Labels for these three objects.
+  # Labels for the ServiceMonitor, the PrometheusRule and the dashboard's ConfigMap.
   labels: {}
 
 service:
   type: ClusterIP
   annotations: {}
 
-# The server keeps Go's memory below 80 % of limits.memory. GOMEMLIMIT in extraEnv overrides that.
+# The server sets Go's memory limit to 80% of limits.memory. To override that, set GOMEMLIMIT in extraEnv.
 resources:
   requests:
     cpu: 100m
     memory: 256Mi
 
-# "required" never puts two servers on one node. "preferred" does so if there is no other node.
+# "required" never puts two servers on one node. "preferred" lets servers share a node if no other node is available.
 spreadOverNodes: preferred
-# Allow only one voluntary eviction at a time.
+# Create a PodDisruptionBudget that allows only one voluntary eviction at a time.
 disruptionBudget: true
-# How long a hook tries to set the cluster's size. Keep it below helm's --timeout.
+# How long the chart's hooks try to resize the cluster. Keep it below helm's --timeout.
 resizeTimeoutSeconds: 240
 
-# More flags for the servers, as in --auto-compaction-retention=1h. They are taken as they are: $(VARIABLE) is not replaced.
+# Additional flags for the servers, such as --auto-compaction-retention=1h. They are passed literally: $(VARIABLE) is not expanded.
 extraArgs: []
 
-# These go into the servers' pods as Kubernetes defines them.
+# The next five values are copied into the servers' pod spec, and use the usual Kubernetes format.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 affinity: {}
 topologySpreadConstraints: []
 
-# These also go into the pods of hooks and tests.
+# The remaining values apply to the servers' pods, and also to the pods of hooks and tests.
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# An account of your own, for a cloud's role. The pods need no rights in the cluster's API, and get no token for it.
+# An existing ServiceAccount, for example to use a cloud IAM role. The pods need no permissions in the Kubernetes API, and get no API token.
 serviceAccountName: ""
 # On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
