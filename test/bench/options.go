@@ -152,7 +152,8 @@ func (o *options) compareWith(path string) error {
 		ours := t.Servers[slices.IndexFunc(t.Servers, func(s server.Spec) bool { return s.Name == t.Ours })]
 		other := ours
 		other.Name, other.Title, other.Binary = server.Other, server.Other, path
-		t.Servers, t.Reference, t.Floors = []server.Spec{other, ours}, server.Other, nil
+		t.Servers, t.Floors = []server.Spec{other, ours}, nil
+		t.Reference, t.ReferenceTitle = server.Other, ""
 	}
 	return nil
 }

@@ -25,27 +25,27 @@ func Backup(program string) []Load {
 	const minute = time.Minute
 	return []Load{
 		{Name: "create-text", Timeout: 2 * minute, repeats: 3, run: withText(createText), Measures: []Measure{
-			{"create-text.rate", "create, 100 clients. Baseline: no backup", PerSecond},
-			{"create-text.p99", "the same, p99 of the latency", Seconds},
+			{"create-text.rate", "write throughput (creates), 100 clients. Baseline: no backup", PerSecond},
+			{"create-text.p99", "p99 latency of these creates", Seconds},
 		}},
 		{Name: "vanish", Timeout: 2 * minute, run: withText(vanish), Measures: []Measure{
-			{"vanish.time", "age of the oldest lost write if the machine vanishes at the worst moment. Baseline: the interval", Seconds},
-			{"vanish.writes", "the same, acknowledged writes lost at 500 a second", Number},
+			{"vanish.time", "age of the oldest lost write if the machine is lost at the worst moment. Baseline: the upload interval", Seconds},
+			{"vanish.writes", "number of acknowledged writes lost in that case, at 500 writes per second", Number},
 		}},
 		{Name: "shipped", Timeout: 30 * minute, run: shipped(program), Measures: []Measure{
-			{"shipped.log", "log uploaded until 4,000 pods run. Baseline: the keys and values written", Bytes},
-			{"shipped.all", "the same, with bases and merges", Bytes},
+			{"shipped.log", "bytes of changes uploaded while 4,000 pods start. Baseline: the size of the keys and values written", Bytes},
+			{"shipped.all", "all bytes uploaded in that time, including bases and merged files", Bytes},
 		}},
 		{Name: "restore", Timeout: 15 * minute, repeats: 2, run: withText(restoreAged), Measures: []Measure{
-			{"restore.takes", "`keelson restore` of 150,000 objects of 8 kB and an hour of changes. Baseline: `keelson snapshot restore`", Seconds},
-			{"restore.source", "the same, size of the whole backup. Baseline: the snapshot", Bytes},
+			{"restore.takes", "time for `keelson restore` of 150,000 objects of 8 kB and an hour of changes. Baseline: `keelson snapshot restore`", Seconds},
+			{"restore.source", "size of that backup. Baseline: the size of the snapshot", Bytes},
 		}},
 		{Name: "at", Timeout: 15 * minute, repeats: 3, run: withText(firstAnswer), Measures: []Measure{
-			{"at.serving", "from exec to the first value, `keelson at` on that backup. Baseline: the server on its store", Seconds},
+			{"at.serving", "startup time of `keelson at` on that backup, until the first read. Baseline: a server on its data directory", Seconds},
 		}},
 		{Name: "at-list", Timeout: 15 * minute, run: withText(listAged), Measures: []Measure{
-			{"at-list.takes", "the same, list of everything in pages of 500", Seconds},
-			{"at-list.peak", "the same, peak of the resident memory until that list ends", Bytes},
+			{"at-list.takes", "time for `keelson at` to list all objects in pages of 500. Same baseline", Seconds},
+			{"at-list.peak", "peak resident memory until that list is complete. Same baseline", Bytes},
 		}},
 	}
 }

@@ -49,8 +49,8 @@ func FarRaft() []Load {
 	var loads []Load
 	for _, cluster := range []far{
 		{servers: 3},
-		{name: "pair-", title: "a pair, ", servers: 2},
-		{name: "sync-", title: "sync of 5 ms, ", servers: 3, syncDelay: slowSync},
+		{name: "pair-", title: "pair, ", servers: 2},
+		{name: "sync-", title: "5 ms fsync, ", servers: 3, syncDelay: slowSync},
 	} {
 		for _, f := range []far{
 			{name: "leader", title: "creates at the leader", at: atLeader},
@@ -86,14 +86,14 @@ func (f far) loads(milliseconds ...int) []Load {
 		one := f
 		one.name = fmt.Sprintf("%s-%dms", f.name, ms)
 		one.roundTrip = time.Duration(ms) * time.Millisecond
-		title := fmt.Sprintf("%s, round trip of %d ms", f.title, ms)
-		measures := []Measure{{one.name + ".median", title + ": median", Seconds}}
+		title := fmt.Sprintf("%s, %d ms RTT", f.title, ms)
+		measures := []Measure{{one.name + ".median", title + ": median latency", Seconds}}
 		if f.traffic == busyCreates {
-			measures = []Measure{{one.name + ".rate", title, PerSecond}, {one.name + ".median", "the same, median", Seconds}}
+			measures = []Measure{{one.name + ".rate", title + ": throughput", PerSecond}, {one.name + ".median", title + ": median latency", Seconds}}
 		}
-		measures = append(measures, Measure{one.name + ".p99", "the same, p99", Seconds})
+		measures = append(measures, Measure{one.name + ".p99", title + ": p99 latency", Seconds})
 		if f.at == atLeader {
-			measures = append(measures, Measure{one.name + ".disk", "the same, written by a member for each create", Bytes})
+			measures = append(measures, Measure{one.name + ".disk", title + ": disk writes per create and member", Bytes})
 		}
 		loads = append(loads, Load{Name: one.name, Timeout: 2 * time.Minute, run: one.run, Measures: measures})
 	}

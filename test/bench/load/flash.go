@@ -38,13 +38,13 @@ func Flash(program string) []Load {
 		return r.figuresOf(exec.CommandContext(ctx, program, args...), "flash")
 	}
 	return []Load{{Name: "flash", Timeout: MaxFlashTime + time.Hour, SideBySide: true, run: run, Measures: []Measure{
-		{"flash.bytes", "bytes written a day", Bytes},
-		{"flash.flushes", "flushes a day", Number},
-		{"flash.stop-bytes", "bytes written by a clean stop", Bytes},
-		{"flash.stop-flushes", "flushes of a clean stop", Number},
-		{"flash.kube-apiserver", "after a stall of 30 s: kube-apiserver", Running},
-		{"flash.kube-controller-manager", "the same, kube-controller-manager", Running},
-		{"flash.kube-scheduler", "the same, kube-scheduler", Running},
+		{"flash.bytes", "bytes written per day", Bytes},
+		{"flash.flushes", "flushes per day", Number},
+		{"flash.stop-bytes", "bytes written by a clean shutdown", Bytes},
+		{"flash.stop-flushes", "flushes during a clean shutdown", Number},
+		{"flash.kube-apiserver", "kube-apiserver after a 30 s disk stall", Running},
+		{"flash.kube-controller-manager", "kube-controller-manager after a 30 s disk stall", Running},
+		{"flash.kube-scheduler", "kube-scheduler after a 30 s disk stall", Running},
 	}}}
 }
 

@@ -29,24 +29,24 @@ const (
 func Growth() []Load {
 	return []Load{
 		{Name: "peaks", Timeout: time.Hour, run: peaks, Measures: slices.Concat(peakMeasures("1m", "1 million"), peakMeasures("5m", "5 million"), []Measure{
-			{"peaks.start-takes", "5 million keys: time for the start", Seconds},
-			{"peaks.restore-takes", "time for `keelson restore`", Seconds},
-			{"peaks.snapshot-takes", "time for a snapshot", Seconds},
-			{"peaks.snapshot-grows", "the same ÷ that of 500,000 keys", Times},
-			{"peaks.patrol-takes", "time for a patrol at full speed", Seconds},
-			{"peaks.patrol-grows", "the same ÷ that of 500,000 keys", Times},
-			{"peaks.base-takes", "time for the first base of the continuous backup", Seconds},
-			{"peaks.base-grows", "the same ÷ that of 500,000 keys", Times},
+			{"peaks.start-takes", "5 million keys: startup time", Seconds},
+			{"peaks.restore-takes", "5 million keys: time for `keelson restore`", Seconds},
+			{"peaks.snapshot-takes", "5 million keys: time to save a snapshot", Seconds},
+			{"peaks.snapshot-grows", "that time ÷ the time with 500,000 keys", Times},
+			{"peaks.patrol-takes", "5 million keys: time for a patrol at full speed", Seconds},
+			{"peaks.patrol-grows", "that time ÷ the time with 500,000 keys", Times},
+			{"peaks.base-takes", "5 million keys: time for the first base of the continuous backup", Seconds},
+			{"peaks.base-grows", "that time ÷ the time with 500,000 keys", Times},
 		})},
 		{Name: "shrink", Timeout: time.Hour, run: shrink, Measures: []Measure{
-			{"shrink.takes", "5 GB, half of it deleted: time to compact and defragment", Seconds},
-			{"shrink.grows", "the same ÷ that of 500 MB", Times},
-			{"shrink.put", "longest put meanwhile", Seconds},
+			{"shrink.takes", "5 GB store, half of it deleted: time to compact and defragment", Seconds},
+			{"shrink.grows", "that time ÷ the time for a 500 MB store", Times},
+			{"shrink.put", "maximum write latency while the 5 GB store is compacted and defragmented", Seconds},
 		}},
 		{Name: "limited", Timeout: 15 * time.Minute, run: limited, Measures: []Measure{
-			{"limited.server", "500 MB under `" + smallMemory + "`: peak of the server", Bytes},
-			{"limited.restore", "peak of `keelson restore`", Bytes},
-			{"limited.migrate", "peak of `keelson migrate`", Bytes},
+			{"limited.server", "500 MB store with `" + smallMemory + "`: peak memory of the server", Bytes},
+			{"limited.restore", "peak memory of `keelson restore`, with the same store and limit", Bytes},
+			{"limited.migrate", "peak memory of `keelson migrate`, with the same store and limit", Bytes},
 		}},
 	}
 }
@@ -54,10 +54,10 @@ func Growth() []Load {
 func peakMeasures(size, title string) []Measure {
 	id := "peaks." + size
 	return []Measure{
-		{id + "-idle", title + " keys: memory after the start", Bytes},
-		{id + "-snapshot", "peak during a snapshot ÷ that memory", Times},
-		{id + "-base", "peak during a base of the continuous backup ÷ that memory", Times},
-		{id + "-restore", "peak of `keelson restore` ÷ that memory", Times},
+		{id + "-idle", title + " keys: memory after startup", Bytes},
+		{id + "-snapshot", "peak memory during a snapshot ÷ memory after startup", Times},
+		{id + "-base", "peak memory while the continuous backup writes a base ÷ memory after startup", Times},
+		{id + "-restore", "peak memory of `keelson restore` ÷ memory after startup", Times},
 	}
 }
 

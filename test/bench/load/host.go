@@ -26,19 +26,19 @@ func Host() []Load {
 	const minute, oneStore = time.Minute, "it has one store"
 	return []Load{
 		{Name: "rest", Timeout: 10 * minute, run: atRest, Without: without(oneStore, server.Keelson, server.KeelsonPostgres), Measures: []Measure{
-			{"rest.memory", "100 stores at rest: memory as PSS", Bytes},
-			{"rest.cpu", "the same, processor time in each second", Seconds},
+			{"rest.memory", "100 stores at rest: memory (PSS)", Bytes},
+			{"rest.cpu", "100 stores at rest: CPU time per second", Seconds},
 		}},
 		{
 			Name: "thousand", Timeout: 15 * minute, run: thousand,
 			Without: without("it has no two hosts", server.Etcd, server.Keelson, server.KeelsonPostgres, server.Host),
 			Measures: []Measure{
-				{"thousand.connections", "1,000 stores, each with a client on both of two hosts: connections of one host to Postgres", Number},
-				{"thousand.memory", "the same, memory as PSS", Bytes},
-				{"thousand.cpu", "the same, processor time in each second without requests", Seconds},
+				{"thousand.connections", "1,000 stores on two hosts, with one client per store and host: Postgres connections per host", Number},
+				{"thousand.memory", "1,000 stores on two hosts: memory (PSS)", Bytes},
+				{"thousand.cpu", "1,000 stores on two hosts: CPU time per second, without requests", Seconds},
 			},
 		},
-		{Name: "create-tls", Timeout: minute, repeats: 3, run: createInOne, Measures: []Measure{{"create-tls.rate", "create in one store, 100 clients", PerSecond}}},
+		{Name: "create-tls", Timeout: minute, repeats: 3, run: createInOne, Measures: []Measure{{"create-tls.rate", "write throughput (creates) of one store, 100 clients", PerSecond}}},
 		{Name: "neighbour", Timeout: 5 * minute, run: neighbour, Without: without(oneStore, server.Keelson, server.KeelsonPostgres), Measures: neighbourMeasures()},
 	}
 }

@@ -43,10 +43,10 @@ func Kube(program string) []Load {
 		{Name: pods.name, Timeout: 30 * time.Minute, run: kube(program, pods), Measures: []Measure{
 			{"kube-pods.memory", "resident memory with 200 nodes and 4,000 pods", Bytes},
 			{"kube-pods.anonymous", anonymousTitle, Bytes},
-			{"kube-pods.cpu", "processor time until all pods run", Seconds},
+			{"kube-pods.cpu", "CPU time until all pods run", Seconds},
 			{"kube-pods.written", "bytes written to disk until all pods run", Bytes},
 			{"kube-pods.size", "size of the data directory", Bytes},
-			{"kube-pods.restart", "from the start after kill -9 to the first write", Seconds},
+			{"kube-pods.restart", "restart time after kill -9, until the first write", Seconds},
 		}},
 		{Name: compactedPods.name, Timeout: 30 * time.Minute, run: kube(program, compactedPods), Measures: []Measure{
 			{"kube-compacted-pods.written", "bytes written to disk until 4,000 pods run, compacted every 30 s", Bytes},
@@ -57,7 +57,7 @@ func Kube(program string) []Load {
 		{Name: idle.name, Timeout: 10 * time.Minute, run: kube(program, idle), Measures: []Measure{
 			{"kube-idle.memory", "resident memory without nodes", Bytes},
 			{"kube-idle.anonymous", anonymousTitle, Bytes},
-			{"kube-idle.cpu", "processor time of an idle minute", Seconds},
+			{"kube-idle.cpu", "CPU time in an idle minute", Seconds},
 			{"kube-idle.written", "bytes written to disk in an idle minute", Bytes},
 		}},
 	}

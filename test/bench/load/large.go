@@ -26,14 +26,14 @@ func Large() []Load {
 	return []Load{{Name: "large", Timeout: time.Hour, run: large, Measures: []Measure{
 		{"large.memory", "resident memory after writing all objects", Bytes},
 		{"large.anonymous", anonymousTitle, Bytes},
-		{"large.serving", "from exec to serving, after a restart", Seconds},
+		{"large.serving", "startup time", Seconds},
 		{"large.restarted", "resident memory after the restart", Bytes},
 		{"large.restarted-anonymous", anonymousTitle, Bytes},
-		{"large.compact", "longest put while the store is compacted", Seconds},
-		{"large.defrag", "longest put while it is defragmented", Seconds},
-		{"large.snapshot", "longest put while a snapshot is saved", Seconds},
-		{"large.defrag-takes", "time for the defragmentation", Seconds},
-		{"large.snapshot-takes", "time for the snapshot", Seconds},
+		{"large.compact", "maximum write latency during a compaction", Seconds},
+		{"large.defrag", "maximum write latency during a defragmentation", Seconds},
+		{"large.snapshot", "maximum write latency while a snapshot is saved", Seconds},
+		{"large.defrag-takes", "time to defragment", Seconds},
+		{"large.snapshot-takes", "time to save the snapshot", Seconds},
 	}}}
 }
 

@@ -104,49 +104,49 @@ const (
 )
 
 // anonymousTitle labels the row that follows a row of resident memory.
-const anonymousTitle = "the same, anonymous memory"
+const anonymousTitle = "of which anonymous memory"
 
 // All lists the loads in the order in which they are run and shown.
 func All() []Load {
 	const minute = time.Minute
 	loads := []Load{
 		{Name: "create-100", Timeout: minute, run: create("create-100", 100, everywhere), Measures: []Measure{
-			{"create-100.rate", "create, 100 clients", PerSecond},
-			{"create-100.p99", "the same, p99 of the latency", Seconds},
+			{"create-100.rate", "write throughput (creates), 100 clients", PerSecond},
+			{"create-100.p99", "p99 latency of these creates", Seconds},
 		}},
 		{Name: "create-1", Timeout: minute, run: create("create-1", 1, everywhere), Measures: []Measure{
-			{"create-1.rate", "create, 1 client", PerSecond},
+			{"create-1.rate", "write throughput (creates), 1 client", PerSecond},
 			{"create-1.p99", "", Seconds},
 		}},
 		{Name: "put-1000", Timeout: minute, run: put, Measures: []Measure{
-			{"put-1000.rate", "put of 256 B, 1,000 clients", PerSecond},
+			{"put-1000.rate", "write throughput (puts of 256 B), 1,000 clients", PerSecond},
 			{"put-1000.p99", "", Seconds},
 		}},
 		{Name: "get-100", Timeout: minute, run: get("get-100", everywhere), Measures: []Measure{
-			{"get-100.rate", "get, 100 clients", PerSecond},
+			{"get-100.rate", "read throughput (gets), 100 clients", PerSecond},
 			{"get-100.p99", "", Seconds},
 		}},
 		{Name: "create-user", Timeout: minute, run: asUser(create("create-user", 100, everywhere)), Without: withoutUsers(), Measures: []Measure{
-			{"create-user.rate", "create, 100 clients, by a user with 20 roles", PerSecond},
+			{"create-user.rate", "write throughput (creates), 100 clients, as a user with 20 roles", PerSecond},
 			{"create-user.p99", "", Seconds},
 		}},
 		{Name: "get-user", Timeout: minute, run: asUser(get("get-user", everywhere)), Without: withoutUsers(), Measures: []Measure{
-			{"get-user.rate", "get, 100 clients, by a user with 20 roles", PerSecond},
+			{"get-user.rate", "read throughput (gets), 100 clients, as a user with 20 roles", PerSecond},
 			{"get-user.p99", "", Seconds},
 		}},
 		{Name: "watch-10", Timeout: 2 * minute, run: watchUpdates, Measures: []Measure{
-			{"watch-10.events", "update, 10 watchers of the prefix with prev_kv: events delivered", PerSecond},
+			{"watch-10.events", "watch events delivered to 10 watchers of a prefix, with prev_kv", PerSecond},
 			{"watch-10.writes", "", PerSecond},
 		}},
 		{Name: "watch-1000", Timeout: 2 * minute, run: watchPrefixes, Measures: []Measure{
-			{"watch-1000.rate", "create under 1,000 prefixes with a watcher each", PerSecond},
+			{"watch-1000.rate", "write throughput (creates) under 1,000 prefixes with one watcher each", PerSecond},
 			{"watch-1000.lag", "", Seconds},
 		}},
 		{Name: "list", Timeout: 2 * minute, run: list, Measures: []Measure{
-			{"list.unpaged", "list of 10,000 keys, unpaged", PerSecond},
-			{"list.paged", "the same, pages of 500", PerSecond},
-			{"list.keys-only", "the same, keys only", PerSecond},
-			{"list.count", "the same, count only", PerSecond},
+			{"list.unpaged", "lists of 10,000 keys, without pagination", PerSecond},
+			{"list.paged", "lists of 10,000 keys, in pages of 500", PerSecond},
+			{"list.keys-only", "lists of 10,000 keys, keys only", PerSecond},
+			{"list.count", "lists of 10,000 keys, count only", PerSecond},
 		}},
 		{Name: "memory", Timeout: minute, run: memory, Without: map[string]string{"null": noMemory}, Measures: []Measure{
 			{"memory.10k", "resident memory after 10,000 creates", Bytes},
@@ -177,7 +177,7 @@ func diskAndRestart() []Load {
 			Measures: []Measure{
 				{"restart.memory", "resident memory after a restart with 1,000,000 keys of 128 B", Bytes},
 				{"restart.anonymous", anonymousTitle, Bytes},
-				{"restart.serving", "from exec to serving 1,000,000 keys", Seconds},
+				{"restart.serving", "startup time with 1,000,000 keys", Seconds},
 			},
 		},
 	}

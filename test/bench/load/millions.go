@@ -21,9 +21,9 @@ const (
 // Millions lists the load on a store with very many keys.
 func Millions() []Load {
 	return []Load{{Name: "millions", Timeout: time.Hour, run: millions, Measures: []Measure{
-		{"millions.serving", "5 million keys of 60 bytes in random order: from exec to serving", Seconds},
-		{"millions.anonymous", "the same store: anonymous memory after the start", Bytes},
-		{"millions.snapshot", "the same store: time for a snapshot", Seconds},
+		{"millions.serving", "startup time with 5 million keys of 60 bytes", Seconds},
+		{"millions.anonymous", "anonymous memory after startup", Bytes},
+		{"millions.snapshot", "time to save a snapshot", Seconds},
 	}}}
 }
 

@@ -34,20 +34,20 @@ func Move() []Load {
 
 func moveLoad(name, size string, keys int) Load {
 	l := Load{Name: name, Timeout: 30 * time.Minute, Measures: []Measure{
-		{"copy", "a store of " + size + ": from exec to a whole copy", Seconds},
-		{"copy-put", "the same: longest put at the source meanwhile", Seconds},
-		{"proof", "the proof", Seconds},
-		{"proof-put", "the same: longest put meanwhile", Seconds},
-		{"peak", "peak resident memory of a standby's server", Bytes},
-		{"create-direct", "latency of a create at the source", Seconds},
-		{"create-passed", "the same, through the standby", Seconds},
-		{"get-direct", "latency of a get at the source", Seconds},
-		{"get-passed", "the same, through the standby", Seconds},
-		{"lag", "lag of the copy at 1,000 writes a second", Seconds},
-		{"lag-p99", "the same, p99", Seconds},
-		{"pause", "pause of a cutover at 1,000 writes a second: longest create", Seconds},
-		{"fenced", "the same: from the fence until the standby takes writes", Seconds},
-		{"no-pause", "longest create at that rate before the cutover", Seconds},
+		{"copy", "time to copy a store of " + size, Seconds},
+		{"copy-put", "maximum write latency at the source during the copy", Seconds},
+		{"proof", "time to verify the copy against the source", Seconds},
+		{"proof-put", "maximum write latency during the verification", Seconds},
+		{"peak", "peak resident memory of one server of the standby", Bytes},
+		{"create-direct", "write latency, directly at the source", Seconds},
+		{"create-passed", "write latency, through the standby", Seconds},
+		{"get-direct", "read latency, directly at the source", Seconds},
+		{"get-passed", "read latency, through the standby", Seconds},
+		{"lag", "replication lag at 1,000 writes per second: median", Seconds},
+		{"lag-p99", "replication lag at 1,000 writes per second: p99", Seconds},
+		{"pause", "maximum write latency during a cutover, at 1,000 writes per second", Seconds},
+		{"fenced", "time from fencing the source until the standby accepts writes", Seconds},
+		{"no-pause", "maximum write latency before the cutover, at 1,000 writes per second", Seconds},
 	}}
 	for i := range l.Measures {
 		l.Measures[i].ID = name + "." + l.Measures[i].ID

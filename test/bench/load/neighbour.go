@@ -37,7 +37,7 @@ func floods() []flood {
 			_, err := c.Get(ctx, pods.prefix(), clientv3.WithPrefix())
 			return err
 		}},
-		{"watches", "1,000 watches of 10 writers", 10, func(ctx context.Context, r *Run, all []conn) error {
+		{"watches", "writes by 10 clients, with 1,000 watches", 10, func(ctx context.Context, r *Run, all []conn) error {
 			for i := range r.number(1000, 10) {
 				events := all[i%len(all)].Watch(ctx, pods.prefix(), clientv3.WithPrefix())
 				go func() {
@@ -60,13 +60,13 @@ func floods() []flood {
 }
 
 func neighbourMeasures() []Measure {
-	all := []Measure{{"neighbour.alone", "p99 of a quiet store's puts and gets, alone", Seconds}}
+	all := []Measure{{"neighbour.alone", "p99 latency of a quiet store, without a noisy neighbor", Seconds}}
 	for _, f := range floods() {
-		all = append(all, Measure{"neighbour." + f.name, "the same, beside " + f.title, Seconds})
+		all = append(all, Measure{"neighbour." + f.name, "p99 latency of the quiet store. Neighbor's load: " + f.title, Seconds})
 	}
-	all = append(all, Measure{"neighbour.worst", "the worst of these, as a part of the limit: three times alone, or 20 ms more", Number})
+	all = append(all, Measure{"neighbour.worst", "the worst of these four latencies ÷ the latency target", Number})
 	for _, f := range floods() {
-		all = append(all, Measure{"neighbour." + f.name + "-rate", "the neighbour's own requests: " + f.title, PerSecond})
+		all = append(all, Measure{"neighbour." + f.name + "-rate", "throughput of the neighbor: " + f.title, PerSecond})
 	}
 	return all
 }

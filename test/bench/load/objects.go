@@ -39,43 +39,43 @@ func Objects() []Load {
 	const minute = time.Minute
 	return []Load{
 		{Name: "list-namespace", Timeout: 10 * minute, run: onObjects(listNamespaces), Measures: []Measure{
-			{"list-namespace.rate", "50,000 objects of 8 kB: list of one namespace (2 MB), 4 clients", PerSecond},
+			{"list-namespace.rate", "50,000 objects of 8 kB: lists of one namespace (2 MB), 4 clients", PerSecond},
 		}},
 		{Name: "list-all", Timeout: 10 * minute, run: onObjects(listEverything), Measures: []Measure{
-			{"list-all.rate", "the same store: list of everything in pages of 10,000, 3 clients", PerSecond},
+			{"list-all.rate", "50,000 objects of 8 kB: lists of all objects in pages of 10,000, 3 clients", PerSecond},
 		}},
 		{Name: "get-8k", Timeout: 10 * minute, run: onObjects(getObjects), Measures: []Measure{
-			{"get-8k.rate", "the same store: get, 100 clients", PerSecond},
+			{"get-8k.rate", "50,000 objects of 8 kB: read throughput (gets), 100 clients", PerSecond},
 			{"get-8k.p99", "", Seconds},
 		}},
 		{Name: "update-8k", Timeout: 10 * minute, run: onObjects(updateObjects), Measures: []Measure{
-			{"update-8k.rate", "the same store: update, 100 clients, one watcher with prev_kv", PerSecond},
+			{"update-8k.rate", "50,000 objects of 8 kB: write throughput (updates), 100 clients, one watcher with prev_kv", PerSecond},
 		}},
 		{Name: "create-8k", Timeout: 10 * minute, run: onObjects(createObjects), Measures: []Measure{
-			{"create-8k.rate", "the same store: create, 100 clients", PerSecond},
+			{"create-8k.rate", "50,000 objects of 8 kB: write throughput (creates), 100 clients", PerSecond},
 			{"create-8k.p99", "", Seconds},
 		}},
 		{Name: "put-500k", Timeout: 5 * minute, run: putReleases, Measures: []Measure{
-			{"put-500k.rate", "put of 500 kB, 8 clients", PerSecond},
+			{"put-500k.rate", "values of 500 kB: write throughput (puts), 8 clients", PerSecond},
 			{"put-500k.p99", "", Seconds},
 		}},
 		{Name: "get-500k", Timeout: 5 * minute, run: getReleases, Measures: []Measure{
-			{"get-500k.rate", "get of 500 kB, 8 clients", PerSecond},
+			{"get-500k.rate", "values of 500 kB: read throughput (gets), 8 clients", PerSecond},
 			{"get-500k.p99", "", Seconds},
 		}},
 		{Name: "watch-old", Timeout: 10 * minute, run: watchOld, Measures: []Measure{
-			{"watch-old.rate", "200 watches of single keys that start 60,000 revisions back: watches that catch up", PerSecond},
+			{"watch-old.rate", "single-key watches that catch up from 60,000 revisions back, 200 at a time", PerSecond},
 		}},
 		{Name: "watch-open", Timeout: 2 * minute, run: openWatches, Measures: []Measure{
-			{"watch-open.rate", "opening 30,000 watches of single keys, 100 clients", PerSecond},
+			{"watch-open.rate", "single-key watches opened, 30,000 in total, 100 clients", PerSecond},
 		}},
 		{Name: "lease-renew", Timeout: 2 * minute, run: renewLeases, Measures: []Measure{
-			{"lease-renew.rate", "renewing 10,000 leases, 100 clients", PerSecond},
+			{"lease-renew.rate", "lease renewals, 10,000 leases, 100 clients", PerSecond},
 			{"lease-renew.p99", "", Seconds},
 		}},
 		byName("create-1"),
 		{Name: "create-leader", Timeout: minute, run: inCluster(create("create-leader", 100, atLeader)), Measures: []Measure{
-			{"create-leader.rate", "create, 100 clients of the leader of three members", PerSecond},
+			{"create-leader.rate", "write throughput (creates), 100 clients at the leader of three members", PerSecond},
 			{"create-leader.p99", "", Seconds},
 		}},
 	}

@@ -22,8 +22,8 @@ func Postgres() []Load {
 		case "create-100":
 			l.Shares = []string{"create-100.share"}
 			l.Measures = append(l.Measures,
-				Measure{"create-100.share", "the same, share of the slower server", Share},
-				Measure{"create-100.connections", "the same, connections of one server to Postgres", Number})
+				Measure{"create-100.share", "the slower server's share of these creates", Share},
+				Measure{"create-100.connections", "Postgres connections per server during these creates", Number})
 		case "list":
 			l.Without = map[string]string{server.KeelsonPostgresTwo: same}
 		}

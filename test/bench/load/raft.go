@@ -14,36 +14,36 @@ func Raft() []Load {
 	long := map[string]string{server.BeforeRaft: "takes minutes, and no floor needs it"}
 	return []Load{
 		{Name: "create-100", Timeout: minute, run: create("create-100", 100, atLeader), Measures: []Measure{
-			{"create-100.rate", "create, 100 clients of the leader", PerSecond},
+			{"create-100.rate", "write throughput (creates), 100 clients at the leader", PerSecond},
 			{"create-100.p99", "", Seconds},
 		}},
 		{Name: "create-100-all", Timeout: minute, run: create("create-100-all", 100, everywhere), Shares: []string{"create-100-all.share"}, Measures: []Measure{
-			{"create-100-all.rate", "create, 100 clients of all three members", PerSecond},
+			{"create-100-all.rate", "write throughput (creates), 100 clients spread over all three members", PerSecond},
 			{"create-100-all.p99", "", Seconds},
 			{"create-100-all.share", "", Share},
 		}},
 		{Name: "create-1", Timeout: minute, run: create("create-1", 1, atLeader), Measures: []Measure{
-			{"create-1.rate", "create, 1 client of the leader", PerSecond},
+			{"create-1.rate", "write throughput (creates), 1 client at the leader", PerSecond},
 			{"create-1.p99", "", Seconds},
 		}},
 		{Name: "get-100", Timeout: minute, run: get("get-100", atLeader), Measures: []Measure{
-			{"get-100.rate", "get, linearizable, 100 clients of the leader", PerSecond},
+			{"get-100.rate", "read throughput (linearizable gets), 100 clients at the leader", PerSecond},
 			{"get-100.p99", "", Seconds},
 		}},
 		{Name: "get-100-follower", Timeout: minute, run: get("get-100-follower", atFollower), Measures: []Measure{
-			{"get-100-follower.rate", "the same, of one follower", PerSecond},
+			{"get-100-follower.rate", "read throughput (linearizable gets), 100 clients at one follower", PerSecond},
 			{"get-100-follower.p99", "", Seconds},
 		}},
 		{Name: "get-100-serializable", Timeout: minute, run: get("get-100-serializable", atFollower, clientv3.WithSerializable()), Measures: []Measure{
-			{"get-100-serializable.rate", "get, serializable, 100 clients of one follower", PerSecond},
+			{"get-100-serializable.rate", "read throughput (serializable gets), 100 clients at one follower", PerSecond},
 			{"get-100-serializable.p99", "", Seconds},
 		}},
 		{Name: "watch-10", Timeout: 2 * minute, run: watchUpdates, Measures: []Measure{
-			{"watch-10.events", "update at the leader, 10 watchers at a follower of the prefix with prev_kv: events delivered", PerSecond},
+			{"watch-10.events", "watch events delivered to 10 watchers of a prefix at a follower, with prev_kv", PerSecond},
 			{"watch-10.writes", "", PerSecond},
 		}},
 		{Name: "failover", Timeout: 5 * minute, run: failover, Without: long, Measures: []Measure{
-			{"failover.gap", "time without writes after kill -9 of the leader, median of 10 kills", Seconds},
+			{"failover.gap", "failover time: pause in writes after kill -9 of the leader, median of 10 kills", Seconds},
 			{"failover.longest", "", Seconds},
 		}},
 		{Name: "memory", Timeout: 20 * minute, run: memoryOfMembers, Without: long, Measures: []Measure{

@@ -26,10 +26,10 @@ func Start(bin string) []Load {
 	const otherFlags = "does not take etcd's flags"
 	return []Load{
 		{Name: "start", Timeout: time.Minute, run: firstWrite, repeats: starts, Measures: []Measure{
-			{"start.write", "from exec to the first answered write, empty store", Seconds},
+			{"start.write", "startup time with an empty store, until the first acknowledged write", Seconds},
 		}},
 		{Name: "idle", Timeout: time.Minute, run: idleMemory, Measures: []Measure{
-			{"idle.memory", "resident memory, idle for 3 s after that write", Bytes},
+			{"idle.memory", "resident memory after 3 s of idling", Bytes},
 			{"idle.anonymous", anonymousTitle, Bytes},
 		}},
 		{Name: "binary", Timeout: time.Minute, run: strippedSize, Measures: []Measure{

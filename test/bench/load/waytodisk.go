@@ -14,31 +14,31 @@ func WayToDisk() []Load {
 	return []Load{
 		byName("create-100"),
 		{Name: "delete-100", Timeout: 2 * minute, run: deletes, Without: without, Measures: []Measure{
-			{"delete-100.rate", "delete, 100 clients", PerSecond},
+			{"delete-100.rate", "write throughput (deletes), 100 clients", PerSecond},
 			{"delete-100.p99", "", Seconds},
 		}},
 		byName("create-1"),
 		{Name: "written-slow", Timeout: 2 * minute, run: writtenSlowly, Without: without, Measures: []Measure{
-			{"written-slow.cpu", "processor time per put, 20 a second", Seconds},
-			{"written-slow.small", "bytes written to disk per put of 300 B, 20 a second", Bytes},
+			{"written-slow.cpu", "CPU time per put, at 20 puts per second", Seconds},
+			{"written-slow.small", "bytes written to disk per put of 300 B, at 20 puts per second", Bytes},
 			{"written-slow.small-running", "", Bytes},
-			{"written-slow.put", "bytes written to disk per put of 1 KiB, 20 a second", Bytes},
+			{"written-slow.put", "bytes written to disk per put of 1 KiB, at 20 puts per second", Bytes},
 			{"written-slow.put-running", "", Bytes},
 		}},
 		{Name: "written-1", Timeout: 2 * minute, run: writtenByOne, Without: without, Measures: []Measure{
-			{"written-1.put", "the same, as fast as 1 client can", Bytes},
+			{"written-1.put", "bytes written to disk per put, 1 client at full speed", Bytes},
 		}},
 		{Name: "written-100", Timeout: 2 * minute, run: writtenByMany, Without: without, Measures: []Measure{
-			{"written-100.put", "the same, 100 clients", Bytes},
-			{"written-100.used", "disk used by an idle server after 50,000 puts", Bytes},
+			{"written-100.put", "bytes written to disk per put, 100 clients at full speed", Bytes},
+			{"written-100.used", "disk space used by an idle server after 50,000 puts", Bytes},
 		}},
 		{Name: "lifecycle", Timeout: 2 * minute, run: lifecycle, Without: without, Measures: []Measure{
 			{"lifecycle.created", "resident memory after 10,000 creates", Bytes},
 			{"lifecycle.anonymous", anonymousTitle, Bytes},
-			{"lifecycle.deleted", "anonymous memory after they were listed, updated and deleted", Bytes},
+			{"lifecycle.deleted", "anonymous memory after those keys were listed, updated and deleted", Bytes},
 		}},
 		{Name: "killed", Timeout: 10 * minute, run: killed, Without: without, Measures: []Measure{
-			{"killed.serving", "from exec to serving 1,000,000 keys of 128 B, after kill -9 under load", Seconds},
+			{"killed.serving", "startup time with 1,000,000 keys of 128 B, after kill -9 under load", Seconds},
 		}},
 	}
 }

@@ -112,6 +112,6 @@ func fdatasync(dir string) (time.Duration, error) {
 }
 
 func (m Machine) sentence(date time.Time) string {
-	return fmt.Sprintf("Measured on %s: %s, %d cores, %.1f GiB, Linux %s, %s, %s (4 KiB appended and synced in %.2f ms).",
+	return fmt.Sprintf("Measured on %s: %s, %d cores, %.1f GiB, Linux %s, %s, %s (a 4 KiB append with fsync takes %.2f ms).",
 		date.Format(time.DateOnly), m.CPU, m.Cores, m.MemoryGiB, m.Kernel, m.Go, m.Filesystem, m.Fdatasync.Seconds()*1e3)
 }

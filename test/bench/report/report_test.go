@@ -41,13 +41,13 @@ func results(t *testing.T) *Results {
 func TestMarkdown(t *testing.T) {
 	got := results(t).Markdown()
 	for _, want := range []string{
-		"Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (4 KiB appended and synced in 0.25 ms).\n",
-		"\n| | etcd 3.7.4 | kine 0.17.6, FULL | kine 0.17.6, its default | Keelson | stores nothing | Keelson ÷ etcd | floor |\n",
+		"Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (a 4 KiB append with fsync takes 0.25 ms).\n",
+		"\n| | etcd 3.7.4 | kine 0.17.6, FULL | kine 0.17.6, defaults | Keelson | stores nothing | Keelson ÷ etcd | floor |\n",
 		"\n|---|---:|---:|---:|---:|---:|---:|---|\n",
-		"\n| create, 100 clients | 14,001/s | 1,300/s | failed | 25,200/s | — | 1.80 (1.60–2.00) |" +
+		"\n| write throughput (creates), 100 clients | 14,001/s | 1,300/s | failed | 25,200/s | — | 1.80 (1.60–2.00) |" +
 			" ✓ ≥ 1.5 × etcd, ✓ ≥ 10 × kine 0.17.6, FULL: 19.38 (17.23–21.54) |\n",
-		"\n| the same, p99 of the latency | 18.0 ms | 1.03 s | failed | 18.0 ms | — | 1.00 (1.00–1.00) | ✗ < etcd |\n",
-		"\n| get, 100 clients | — | — | — | — | — | — | ? ≥ 1.4 × etcd |\n",
+		"\n| p99 latency of these creates | 18.0 ms | 1.03 s | failed | 18.0 ms | — | 1.00 (1.00–1.00) | ✗ < etcd |\n",
+		"\n| read throughput (gets), 100 clients | — | — | — | — | — | — | ? ≥ 1.4 × etcd |\n",
 		"\nFloors met: 2. Not met: create-100.p99 against etcd. Not measured in this run: create-1.rate against etcd,",
 		"\nFailed in round 2: create-100 on kine: database is locked\n",
 	} {
@@ -63,9 +63,9 @@ func TestExcerpt(t *testing.T) {
 	r.Table.Excerpt = Excerpt{Servers: []string{server.Keelson, server.Etcd}, Measures: []string{"create-100.rate"}}
 	const want = `| | etcd 3.7.4 | Keelson | Keelson ÷ etcd |
 |---|---:|---:|---:|
-| create, 100 clients | 14,001/s | 25,200/s | 1.80 (1.60–2.00) |
+| write throughput (creates), 100 clients | 14,001/s | 25,200/s | 1.80 (1.60–2.00) |
 
-Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (4 KiB appended and synced in 0.25 ms). Rounds: 3.
+Measured on 2026-11-22: Some CPU, 2 cores, 7.5 GiB, Linux 6.1.0, go1.26.0, ext4 (a 4 KiB append with fsync takes 0.25 ms). Rounds: 3.
 `
 	if got := r.Excerpt(); got != want {
 		t.Errorf("Excerpt() =\n%s\nwant\n%s", got, want)
@@ -150,6 +150,7 @@ func TestPostgresMarkdown(t *testing.T) {
 	r.Rounds, r.Scale, r.Software = 1, 1, "PostgreSQL of some version."
 	for name, f := range map[string]load.Figures{
 		server.KinePostgres:       {"create-100.rate": 1_000, "create-100.p99": 0.7, "create-100.connections": 120},
+		server.KinePostgresTuned:  {"create-100.rate": 2_600, "create-100.p99": 0.14, "create-100.connections": 100},
 		server.KeelsonPostgres:    {"create-100.rate": 13_000, "create-100.p99": 0.07, "create-100.connections": 7},
 		server.KeelsonPostgresTwo: {"create-100.rate": 7_900, "create-100.p99": 0.1, "create-100.share": 0.34, "create-100.connections": 9},
 	} {
@@ -158,11 +159,11 @@ func TestPostgresMarkdown(t *testing.T) {
 	got := r.Markdown()
 	for _, want := range []string{
 		"\n\nPostgreSQL of some version.\n\n",
-		"\n| | kine 0.17.6 | kine 0.17.6, 120 connections | Keelson | Keelson, two servers | Keelson ÷ kine | floor |\n",
-		"| 1,000/s | — | 13,000/s | 7,900/s | 13.00 | ✓ ≥ 12 × kine, ✗ ≥ 8 × kine (Keelson, two servers): 7.90 |\n",
-		"| 700 ms | — | 70.0 ms | 100 ms | 0.10 | ✓ ≤ 0.2 × kine |\n",
+		"\n| | kine 0.17.6, defaults | kine 0.17.6, 120 connections | Keelson | Keelson, two servers | Keelson ÷ kine with 120 connections | floor |\n",
+		"| 1,000/s | 2,600/s | 13,000/s | 7,900/s | 5.00 | ✓ ≥ 12 × kine 0.17.6, defaults: 13.00, ✗ ≥ 8 × kine 0.17.6, defaults (Keelson, two servers): 7.90 |\n",
+		"| 700 ms | 140 ms | 70.0 ms | 100 ms | 0.50 | ✓ ≤ 0.2 × kine 0.17.6, defaults: 0.10 |\n",
 		"| — | — | — | 34.0 % | — | ✓ ≥ 33.3 % (Keelson, two servers) |\n",
-		"| 120 | — | 7 | 9 | 0.06 | ✓ ≤ 8, ✗ ≤ 8 (Keelson, two servers) |\n",
+		"| 120 | 100 | 7 | 9 | 0.07 | ✓ ≤ 8, ✗ ≤ 8 (Keelson, two servers) |\n",
 		" With two servers, each has half of the clients.",
 		"\nFloors met: 4. Not met: create-100.rate of keelson-postgres-two against kine-postgres, create-100.connections of keelson-postgres-two." +
 			" Not measured in this run: get-100.rate against kine-postgres,",
@@ -173,7 +174,7 @@ func TestPostgresMarkdown(t *testing.T) {
 	}
 	for _, s := range table.Servers {
 		r.Failures = []Failure{{Server: s.Name}}
-		if compared := s.Name != server.KinePostgresTuned; r.Judgeable() == compared {
+		if compared := s.Name != server.KinePostgres; r.Judgeable() == compared {
 			t.Errorf("a failure of %s spoils the run: %v, want %v", s.Name, !compared, compared)
 		}
 	}
@@ -191,8 +192,8 @@ func TestRaftMarkdown(t *testing.T) {
 	got := r.Markdown()
 	for _, want := range []string{
 		"\n| | etcd 3.7.4 | Keelson 20a2900 | Keelson | Keelson ÷ etcd | floor |\n",
-		"\n| time without writes after kill -9 of the leader, median of 10 kills | 1.12 s | — | 1.12 s | 1.00 (1.00–1.00) | ✗ ≤ 0.33 × etcd |\n",
-		"\n| create, 1 client of the leader | — | — | — | — | ? ≥ 1.1 × etcd |\n",
+		"\n| failover time: pause in writes after kill -9 of the leader, median of 10 kills | 1.12 s | — | 1.12 s | 1.00 (1.00–1.00) | ✗ ≤ 0.33 × etcd |\n",
+		"\n| write throughput (creates), 1 client at the leader | — | — | — | — | ? ≥ 1.1 × etcd |\n",
 		"\n| bytes written to disk per create, mean of the members, 100 clients | — | — | — | — | ? ≤ 1.6 × etcd |\n",
 		" Each is a cluster of three members",
 		"\nFloors met: 0. Not met: failover.gap against etcd-raft. Not measured in this run: create-100.rate against etcd-raft,",
@@ -211,9 +212,9 @@ func TestFlashMarkdown(t *testing.T) {
 	r.Add(table.Loads[0], server.KeelsonRelaxed, load.Figures{"flash.flushes": 700, "flash.kube-apiserver": 0, "flash.kube-scheduler": 1})
 	got := r.Markdown()
 	for _, want := range []string{
-		"flushes a day | — | 35,000 | — | 700 | 0.02 | ✓ ≤ 0.1 × kine |\n",
-		"kube-apiserver | — | runs | — | exited | — | ✗ runs |\n",
-		"kube-scheduler | — | exited | — | runs | — | ✓ runs |\n",
+		"flushes per day | — | 35,000 | — | 700 | 0.02 | ✓ ≤ 0.1 × kine |\n",
+		"kube-apiserver after a 30 s disk stall | — | runs | — | exited | — | ✗ runs |\n",
+		"kube-scheduler after a 30 s disk stall | — | exited | — | runs | — | ✓ runs |\n",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
@@ -228,7 +229,7 @@ func TestTableWithoutReferenceHasNoRatio(t *testing.T) {
 	r.Add(table.Loads[0], server.KeelsonFromEtcd, load.Figures{"move.pause": 0.05})
 	r.Add(table.Loads[0], server.KeelsonToPostgres, load.Figures{"move.pause": 2})
 	got := r.Excerpt()
-	for _, want := range []string{"| | etcd 3.7.4 to Keelson | Keelson to Postgres |\n|---|---:|---:|\n", " longest create | 50.0 ms | 2.00 s |\n"} {
+	for _, want := range []string{"| | etcd 3.7.4 to Keelson | Keelson to Postgres |\n|---|---:|---:|\n", " cutover, at 1,000 writes per second | 50.0 ms | 2.00 s |\n"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks\n%s\nin\n%s", want, got)
 		}

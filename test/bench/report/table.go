@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -134,7 +135,7 @@ func (r *Results) floors(row Row) string {
 	return strings.Join(parts, ", ")
 }
 
-// title returns a server's title. For the reference server it omits the version.
+// title returns a server's title. For the reference server it returns the short form: see Table.ReferenceTitle.
 func (r *Results) title(name string) string {
 	i := slices.IndexFunc(r.Table.Servers, func(s server.Spec) bool { return s.Name == name })
 	if i < 0 {
@@ -142,7 +143,8 @@ func (r *Results) title(name string) string {
 	}
 	title := r.Table.Servers[i].Title
 	if name == r.Table.Reference {
-		title, _, _ = strings.Cut(title, " ")
+		first, _, _ := strings.Cut(title, " ")
+		return cmp.Or(r.Table.ReferenceTitle, first)
 	}
 	return title
 }

@@ -51,6 +51,8 @@ type Table struct {
 	// Ours and Reference name the two servers of the ratio column, which shows Ours divided by Reference.
 	// A table without a Reference has no such column.
 	Ours, Reference string
+	// ReferenceTitle names the reference in the ratio column and in floors. The default is the first word of its title.
+	ReferenceTitle string
 	// Note is appended to the text below the table. It must start with a space.
 	Note string
 	// Excerpt is the part of the table that the page shows.
@@ -109,8 +111,8 @@ func Tables(bin, self string) []Table {
 		},
 		{
 			Name: Postgres, Marker: "bench-postgres", Servers: server.PostgresSpecs(bin), Loads: load.Postgres(), Floors: postgresFloors(),
-			Ours: server.KeelsonPostgres, Reference: server.KinePostgres,
-			Note: " With two servers, each has half of the clients. In the test of updates, one server has all writers, and the other has all watchers. By default, kine has no limit of connections. The second column limits it to 120, which is about the best value for it.",
+			Ours: server.KeelsonPostgres, Reference: server.KinePostgresTuned, ReferenceTitle: "kine with 120 connections",
+			Note: " With two servers, each has half of the clients. In the watch test, one server has all writers, and the other has all watchers. By default, kine does not limit its connections. The second column limits them to 120, which is about the best setting for kine. The ratio divides by that column.",
 			Excerpt: Excerpt{
 				Servers:  []string{server.KinePostgres, server.KinePostgresTuned, server.KeelsonPostgres, server.KeelsonPostgresTwo},
 				Measures: []string{"create-100.rate", "create-100.p99", "create-100.connections", "get-100.rate", "watch-10.events", "list.unpaged"},

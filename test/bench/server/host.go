@@ -21,11 +21,11 @@ const (
 func HostSpecs(bin string) []Spec {
 	etcd, keelson := filepath.Join(bin, "etcd"), filepath.Join(bin, "keelson")
 	return []Spec{
-		{Name: Etcd, Title: "etcd 3.7.4, a process each", Binary: etcd, args: secured(etcdArgs)},
+		{Name: Etcd, Title: "etcd 3.7.4, one process per store", Binary: etcd, args: secured(etcdArgs)},
 		{Name: Keelson, Title: "plain Keelson", Binary: keelson, args: secured(etcdArgs)},
-		{Name: Host, Title: "host", Binary: keelson, Host: true, args: secured(hostArgs)},
+		{Name: Host, Title: "Keelson host", Binary: keelson, Host: true, args: secured(hostArgs)},
 		{Name: KeelsonPostgres, Title: "plain Keelson on Postgres", Binary: keelson, Postgres: true, args: secured(keelsonPostgresArgs)},
-		{Name: HostPostgres, Title: "host on Postgres", Binary: keelson, Host: true, Postgres: true, args: secured(hostArgs)},
+		{Name: HostPostgres, Title: "Keelson host on Postgres", Binary: keelson, Host: true, Postgres: true, args: secured(hostArgs)},
 	}
 }
 

@@ -45,7 +45,7 @@ func DescribePostgres(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("%w: fsync, synchronous_commit, full_page_writes, version: %q", ErrNotDurable, lines)
 	}
 	version, _, _ := strings.Cut(lines[3], " ") // drop the distribution's suffix
-	return "PostgreSQL " + version + ", a fresh one for each run, with its defaults (fsync and synchronous_commit are on). Only max_connections is higher, because kine needs more connections.", nil
+	return "PostgreSQL " + version + " runs with its defaults (fsync and synchronous_commit are on), except for a higher max_connections, which kine needs. Each run gets a new instance.", nil
 }
 
 // URL returns the database URL for server i. The URL's application_name identifies that server's connections.

@@ -96,7 +96,7 @@ func Specs(bin, self string) []Spec {
 	return []Spec{
 		{Name: Etcd, Title: "etcd 3.7.4", Binary: filepath.Join(bin, "etcd"), Pprof: "--enable-pprof", args: etcdArgs},
 		{Name: KineFull, Title: "kine 0.17.6, FULL", Binary: filepath.Join(bin, "kine"), args: kineFullArgs},
-		{Name: Kine, Title: "kine 0.17.6, its default", Binary: filepath.Join(bin, "kine"), args: kineArgs},
+		{Name: Kine, Title: "kine 0.17.6, defaults", Binary: filepath.Join(bin, "kine"), args: kineArgs},
 		{Name: Keelson, Title: "Keelson", Binary: filepath.Join(bin, "keelson"), Pprof: "--enable-pprof", args: etcdArgs},
 		{Name: Null, Title: "stores nothing", Binary: self, args: nullArgs},
 	}
@@ -206,7 +206,7 @@ func nullArgs(p ports, _ Options) []string {
 func PostgresSpecs(bin string) []Spec {
 	kine, keelson := filepath.Join(bin, "kine"), filepath.Join(bin, "keelson")
 	return []Spec{
-		{Name: KinePostgres, Title: "kine 0.17.6", Binary: kine, Postgres: true, args: kinePostgresArgs},
+		{Name: KinePostgres, Title: "kine 0.17.6, defaults", Binary: kine, Postgres: true, args: kinePostgresArgs},
 		{Name: KinePostgresTuned, Title: "kine 0.17.6, 120 connections", Binary: kine, Postgres: true, args: kineTunedArgs},
 		{Name: KeelsonPostgres, Title: "Keelson", Binary: keelson, Pprof: "--enable-pprof", Postgres: true, args: keelsonPostgresArgs},
 		{Name: KeelsonPostgresTwo, Title: "Keelson, two servers", Binary: keelson, Pprof: "--enable-pprof", Postgres: true, Processes: 2, args: keelsonPostgresArgs},
