@@ -3,7 +3,7 @@ name: keelson
 arch: ${PACKAGE_ARCH}
 version: ${PACKAGE_VERSION}
 version_schema: none
-release: "1"
+release: ${PACKAGE_RELEASE}
 section: database
 priority: optional
 maintainer: ${MAINTAINER}

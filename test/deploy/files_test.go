@@ -31,7 +31,7 @@ case $1 in
 build)
 	while [ "$1" != -o ]; do shift; done
 	mkdir -p "${2%/*}" && echo "${2##*/} $GOARCH" >"$2" && chmod +x "$2" ;;
-version) for f in "${@:3}"; do printf '%s: go\n\tmod\tm\t` + fakeVersion + `\n\tdep\t%s\n' "$f" "$(cat "$f")"; done ;;
+version) for f in "${@:3}"; do printf '%s: go\n\tdep\t%s\n' "$f" "$(cat "$f")"; done ;;
 run) mkdir -p "$5" && for f in 1 bash zsh fish; do echo text >"$5/keelson.$f"; done ;;
 esac
 `
@@ -63,7 +63,8 @@ func fakeClone(t *testing.T) string {
 		}
 	}
 	shell(t, ".", "cp -RP ../../deploy '"+dir+"'")
-	shell(t, dir, `mkdir -p cmd/keelson cmd/keelson-kube test/peers/etcd && echo tag >cmd/keelson/build-tags
+	shell(t, dir, `mkdir -p cmd/keelson cmd/keelson-kube test/peers/etcd internal/base/release
+		echo tag >cmd/keelson/build-tags && echo `+fakeVersion+` >internal/base/release/VERSION
 		export GIT_CONFIG_GLOBAL=/dev/null GIT_COMMITTER_DATE=2020-02-02T02:02:02Z
 		git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit -qm a`)
 	return dir
@@ -117,6 +118,8 @@ func TestReleaseFiles(t *testing.T) {
 	}
 
 	contains(t, shell(t, clone, "! REPOSITORY=keelson/etcd ./release"), "must be a host and a path")
+	contains(t, shell(t, clone, "export GIT_CONFIG_GLOBAL=/dev/null && git tag "+fakeVersion+` && ./release amd64 &&
+		git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m b && ! ./release amd64`), "was released from another commit")
 	contains(t, shell(t, clone, "echo 'USER 1' >>deploy/Dockerfile && ! deploy/tools/oci x.tar a:b amd64"), "does not know this line", "USER 1")
 	contains(t, shell(t, clone, "sed -i /^appVersion/d deploy/helm/keelson/Chart.yaml && ! deploy/tools/chart x.tgz a:v1.0.0"), "exactly one line")
 }

@@ -20,9 +20,9 @@ func TestPackageFiles(t *testing.T) {
 	for arch, names := range packageArches {
 		deb, rpm := fakePackages(arch)
 		program := "keelson " + strings.TrimSuffix(arch, "v7") + "\n"
-		contains(t, shell(t, out, "dpkg-deb -f "+deb), "\nVersion: 1.2.3~rc.1-1\n", "\nArchitecture: "+names.deb+"\n")
+		contains(t, shell(t, out, "dpkg-deb -f "+deb), "\nVersion: 1.2.3~rc.1-20200202020202\n", "\nArchitecture: "+names.deb+"\n")
 		contains(t, shell(t, out, "dpkg-deb --fsys-tarfile "+deb+" | tar -xO ./usr/bin/keelson"), program)
-		contains(t, shell(t, out, query+rpm), "keelson-1.2.3~rc.1-1."+names.rpm+"\n")
+		contains(t, shell(t, out, query+rpm), "keelson-1.2.3~rc.1-20200202020202."+names.rpm+"\n")
 		contains(t, shell(t, out, "rpm2archive - <"+rpm+" | tar -xzO ./usr/bin/keelson"), program)
 	}
 	first := shell(t, out, "cat SHA256SUMS")
@@ -35,7 +35,8 @@ func TestPackageFiles(t *testing.T) {
 func TestPackageVersions(t *testing.T) {
 	older := "0~"
 	for _, version := range []string{
-		"v0.0.0-20260101000000-ffffffffffff", "v0.0.0-20260102000000-000000000000", "v1.2.3",
+		"v0.0.0-20260101000000-ffffffffffff", "v0.0.0-20260102000000-000000000000", // the packages of 0.4 have such versions
+		"v0.5.0", "v1.2.3",
 		"v1.2.4-0.20260103000000-123456abcdef", "v1.2.4-0.20260104000000-abcdef123456", "v1.2.4-alpha.1", "v1.2.4-beta", "v1.2.4-rc.1",
 		"v1.2.4-rc.1.0.20260105000000-abcdef123456", "v1.2.4-rc.2", "v1.2.4-rc.10", "v1.2.4", "v1.10.0",
 	} {

@@ -1,9 +1,9 @@
 apiVersion: v2
 name: keelson
-description: An etcd v3 server whose members look after their cluster themselves
+description: An etcd v3 server whose members manage their own cluster
 type: application
-# make release replaces both versions.
-version: 0.0.0-dev
-appVersion: dev
+# Both versions follow internal/base/release/VERSION. A test compares them.
+version: 0.5.0
+appVersion: v0.5.0
 kubeVersion: ">=1.30.0-0"
 keywords: [etcd]

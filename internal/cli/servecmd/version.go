@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"runtime/debug"
 
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/server/config"
@@ -39,22 +40,24 @@ func (versionCommand) Run(_ context.Context, p *command.Program, _ []string) err
 
 func build() config.Build { return config.Build{Version: version(), Commit: commit()} }
 
-// version returns the module version that the Go tool recorded.
+// version returns Keelson's version, and marks a build with uncommitted changes as the Go tool does.
 func version() string {
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		return info.Main.Version
+	if buildSetting("vcs.modified") == "true" {
+		return release.Version() + "+dirty"
 	}
-	return "(devel)"
+	return release.Version()
 }
 
 // commit returns the commit that the binary was built from, if the Go tool recorded it.
-func commit() string {
+func commit() string { return buildSetting("vcs.revision") }
+
+func buildSetting(key string) string {
 	info, _ := debug.ReadBuildInfo()
 	if info == nil {
 		return ""
 	}
 	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" {
+		if s.Key == key {
 			return s.Value
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/bugreportpb"
 )
@@ -81,7 +82,7 @@ func (s *Service) Files(_ *bugreportpb.BugReportRequest, stream bugreportpb.BugR
 // Version describes this program. It leaves out the linker's flags, with which a program may have been given a secret.
 func Version() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s %s/%s, %d processors\n", runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
+	fmt.Fprintf(&b, "Keelson %s, %s %s/%s, %d CPUs\n", release.Version(), runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b.String()
