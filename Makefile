@@ -50,10 +50,12 @@ build: tools ## Build keelson into .build/bin.
 keelson-kube: ## Build keelson-kube into .build/bin. It decodes Kubernetes objects for keelson history.
 	cd cmd/keelson-kube && $(GO) build -ldflags '-s -w' -o $(BIN)/keelson-kube .
 
+PORT := 2379
+
 .PHONY: run
-run: build ## Serve etcd's API on 127.0.0.1:2379 over SQLite under ./default.etcd.
+run: build ## Serve etcd's API on 127.0.0.1:2379 over SQLite under ./default.etcd. PORT=3379 changes the port.
 	$(BIN)/keelson --data-dir=default.etcd --log-format=console \
-		--listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379
+		--listen-client-urls=http://127.0.0.1:$(PORT) --advertise-client-urls=http://127.0.0.1:$(PORT)
 
 .PHONY: lint
 lint: tools $(BIN)/staticcheck ## Check the main module: formats, vet, staticcheck and our own rules.
