@@ -203,7 +203,7 @@ test-release: build nfpm image-readers package-readers ## Run the server from th
 	$(GO) test $(TEST_FLAGS) -v -tags $(TAGS),image -run '^Test(Image|Package)' ./test/deploy
 
 # -parallel: the tests wait more than they compute.
-test-machines: build nfpm systemd $(BIN)/kube-apiserver ## Set up three machines and a pair from the .deb, under systemd. Renew, replace a machine and rotate the CA under a kube-apiserver. Needs root, and Debian or Ubuntu. MACHINES takes flags: see test/machines/doc.go.
+test-machines: build peers nfpm systemd $(BIN)/kube-apiserver ## Set up three machines and a pair from the .deb, under systemd. Move an etcd, renew, replace a machine, rotate the CA, and lose all machines. Needs root, and Debian or Ubuntu. MACHINES takes flags: see test/machines/doc.go.
 	GO=$(GO) $(GO) test $(TEST_FLAGS) -v -parallel 2 -tags $(TAGS),machines ./test/machines $(MACHINES)
 
 CROSS ?= $(firstword $(filter-out $(shell $(GO) env GOHOSTARCH),$(ARCHES)))

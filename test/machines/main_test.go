@@ -18,7 +18,7 @@ var (
 	transcripts = flag.String("transcripts", "", "a directory that gets each test's commands and their output")
 )
 
-// media is the directory that all machines have as /mnt. It has keelson.deb and kube-apiserver.
+// media is the directory that all machines have as /mnt. It has keelson.deb, kube-apiserver, etcd and etcdctl.
 var media = filepath.Join(os.TempDir(), "media")
 
 func TestMain(m *testing.M) {
@@ -45,7 +45,7 @@ func enterLab() error {
 
 func fillMedia() error {
 	const script = `media=$1 deb=$2 arch=$3
-		install -D {.build/bin,"$media"}/kube-apiserver
+		install -D -t "$media" .build/bin/{kube-apiserver,etcd,etcdctl}
 		if [ -z "$deb" ]; then
 			dir=$(mktemp -d)
 			${GO:-go} run -tags "$(cat cmd/keelson/build-tags)" ./internal/cli/mangen "$dir/man" v1.0.0 0

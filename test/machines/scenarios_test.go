@@ -52,3 +52,46 @@ func TestPair(t *testing.T) {
 	rotateCA(k, b, a)
 	serviceOwnsFiles(a, b)
 }
+
+// TestMoveAndLoseAll follows three pages of the manual in a row: cluster.md, move.md for machines that run Keelson, and machines-lost.md.
+func TestMoveAndLoseAll(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	setUp := func(initFlags string, host int) []*machine {
+		a, b, c := s.install("a", host), s.install("b", host+1), s.install("c", host+2)
+		a.run("keelson init --backup-to " + backup + initFlags)
+		b.run(a.invite())
+		c.run(a.invite())
+		protected(a, b, c)
+		return []*machine{a, b, c}
+	}
+	members := setUp("", 11)
+	a := members[0]
+
+	// The source is compacted, so the backup of the empty cluster cannot simply continue with its history.
+	old := s.boot("old", 9)
+	source := "http://" + old.addr() + ":2379"
+	old.look("systemd-run --unit etcd /mnt/etcd --data-dir /var/lib/etcd --listen-client-urls " + source + " --advertise-client-urls " + source)
+	a.repeat("keelson put --endpoints " + source + " marks/1 old")
+	a.look("for n in 1 2 3; do keelson put --endpoints " + source + " marks/$n moved; done")
+	old.look("/mnt/etcdctl --endpoints " + source + " compact 4")
+
+	for _, m := range members {
+		m.run("echo 'standby-of: " + source + "' >>/etc/keelson/keelson.yaml; systemctl restart keelson")
+	}
+	a.repeat("keelson cutover --local --dry-run")
+	a.run("keelson cutover --local --yes")
+	old.destroy()
+	a.run("keelson put --local marks/4 new")
+	protected(members...)
+	a.repeat("keelson backup verify --local")
+
+	a.run("keelson cert issue app --out " + share + "/app; cp " + pkiDir + "/ca-and-key.pem " + share)
+	for _, m := range members {
+		m.destroy()
+	}
+	for _, m := range setUp(" --ca "+share+"/ca-and-key.pem", 21) {
+		m.run("cd "+share+"/app; keelson get --endpoints https://"+m.addr()+":2379 --cacert ca.crt --cert client.crt --key client.key --prefix marks/",
+			"marks/1 moved marks/2 moved marks/3 moved marks/4 new")
+	}
+}
