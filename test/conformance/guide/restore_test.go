@@ -13,17 +13,21 @@ import (
 var present = map[string]bool{
 	"migrate.md: Move back to etcd":  true, // the snapshot is saved with every kube-apiserver stopped
 	"kubeadm.md: Move a snapshot":    true, // the same
-	"backups.md: Practise a restore": true, // starts a separate server
+	"backups.md: Practice a restore": true, // starts a separate server
 	"start.md: Restore":              true, // has no other clients
 }
 
 // stopsClients matches the ways in which the pages stop kube-apiserver.
-var stopsClients = regexp.MustCompile(`(?i)stop (every\s+kube-apiserver|both pods|k3s)|k0s stop|talosctl -n NODE reset`)
+var stopsClients = regexp.MustCompile(`(?i)stop\s+(every\s+kube-apiserver|both pods|k3s)|k0s stop|talosctl -n NODE reset`)
 
 // TestRestoresSaveFirst checks that each procedure begins with a snapshot. A running server may have the only copy of its last writes.
 func TestRestoresSaveFirst(t *testing.T) {
-	for _, page := range []string{"emergencies/data-lost", "set-up/kubeadm", "set-up/k3s", "set-up/k0s", "set-up/systemd", "set-up/two-machines"} {
-		_, section, _ := strings.Cut(read(t, root+"/docs/"+page+".md"), "\n## Restore\n")
+	for page, heading := range map[string]string{
+		"emergencies/data-lost": "Restore", "reference/restore": "Restore by hand", "set-up/kubeadm": "Restore", "set-up/k3s": "Restore",
+		"set-up/k0s": "Restore", "set-up/systemd": "Restore", "set-up/two-machines": "Restore",
+	} {
+		_, section, _ := strings.Cut(read(t, root+"/docs/"+page+".md"), "\n## "+heading+"\n")
+		section, _, _ = strings.Cut(section, "\n## ")
 		stop := stopsClients.FindStringIndex(section)
 		byItself := strings.Contains(section, "keelson restore --local") // it saves the snapshot before it stops the server
 		if stop == nil || !byItself && !strings.Contains(section[:stop[0]], "keelson snapshot save --local --lost-quorum") {
@@ -50,7 +54,7 @@ func TestDocumentedRestores(t *testing.T) {
 			for _, block := range code.FindAllString(section, -1) {
 				for line := range strings.Lines(strings.ReplaceAll(block, "\\\n", " ")) {
 					onRequest := strings.Contains(line, "snapshot restore") // keelson restore always raises the revision
-					if !onRequest && !strings.Contains(line, "keelson restore") || present[name] {
+					if !onRequest && !strings.Contains(line, "keelson restore") || present[name] || strings.Contains(line, "--dry-run") {
 						continue
 					}
 					found++
