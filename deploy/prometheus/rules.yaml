@@ -27,8 +27,8 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: There is no majority of members.
-      description: '{{ $labels.job }} has {{ $value }} members left: nothing can be written. See docs/emergencies/no-leader.md. Servers on one Postgres need no majority: leave this rule out for them.'
+      summary: The cluster has lost quorum.
+      description: '{{ $labels.job }} has only {{ $value }} members left, so writes fail. See docs/emergencies/no-leader.md. Servers that share a Postgres database need no quorum, so leave this rule out for them.'
   - alert: etcdNoLeader
     expr: |
       etcd_server_has_leader{job=~".*etcd.*|.*keelson.*"} == 0
@@ -37,7 +37,7 @@ groups:
       severity: critical
     annotations:
       summary: A member has no leader.
-      description: '{{ $labels.instance }} has no leader: there is no majority, or it is cut off from the other members or from Postgres.'
+      description: '{{ $labels.instance }} has no leader. The cluster has lost quorum, or this member is cut off from the other members or from Postgres.'
   - alert: etcdHighNumberOfLeaderChanges
     expr: |
       increase((max without (instance) (etcd_server_leader_changes_seen_total{job=~".*etcd.*|.*keelson.*"}))[15m:1m]) >= 4
@@ -46,7 +46,7 @@ groups:
       severity: warning
     annotations:
       summary: The leader changes often.
-      description: '{{ $value }} changes of the leader of {{ $labels.job }} in 15 minutes: a slow disk or network, or too short an --election-timeout.'
+      description: '{{ $labels.job }} had {{ $value }} leader changes in 15 minutes. Likely causes are a slow disk, a slow network, or an --election-timeout that is too short.'
   - alert: etcdMemberCommunicationSlow
     expr: |
       histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*|.*keelson.*"}[5m])) > 0.15
@@ -54,8 +54,8 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: Members reach each other slowly.
-      description: '99 % of round trips from {{ $labels.instance }} to {{ $labels.To }} take up to {{ $value }} s.'
+      summary: The latency between members is high.
+      description: 'The 99th percentile round-trip time from {{ $labels.instance }} to {{ $labels.To }} is {{ $value }} s.'
   - alert: etcdHighFsyncDurations
     expr: |
       histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*|.*keelson.*"}[5m])) > 0.5
@@ -63,8 +63,8 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: Syncs take long.
-      description: '99 % of syncs of the log of {{ $labels.instance }} take up to {{ $value }} s. Each write waits for one.'
+      summary: The fsync latency is high.
+      description: 'The 99th percentile fsync latency of {{ $labels.instance }} is {{ $value }} s. Every write waits for an fsync.'
   - alert: etcdHighFsyncDurations
     expr: |
       histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*|.*keelson.*"}[5m])) > 1
@@ -72,8 +72,8 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: Syncs take long.
-      description: '99 % of syncs of the log of {{ $labels.instance }} take up to {{ $value }} s. Each write waits for one.'
+      summary: The fsync latency is high.
+      description: 'The 99th percentile fsync latency of {{ $labels.instance }} is {{ $value }} s. Every write waits for an fsync.'
   - alert: etcdHighCommitDurations
     expr: |
       histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*etcd.*|.*keelson.*"}[5m])) > 0.25
@@ -81,8 +81,8 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: Commits take long.
-      description: '99 % of commits of {{ $labels.instance }} take up to {{ $value }} s.'
+      summary: The commit latency is high.
+      description: 'The 99th percentile commit latency of {{ $labels.instance }} is {{ $value }} s.'
   - alert: etcdHighNumberOfFailedProposals
     expr: |
       rate(etcd_server_proposals_failed_total{job=~".*etcd.*|.*keelson.*"}[15m]) > 5
@@ -91,7 +91,7 @@ groups:
       severity: warning
     annotations:
       summary: Writes fail.
-      description: '{{ $value }} writes a second at {{ $labels.instance }} fail, for want of a leader or of time.'
+      description: '{{ $value }} writes per second fail on {{ $labels.instance }}, because there is no leader or they time out.'
   - alert: etcdHighNumberOfFailedGRPCRequests
     expr: |
       100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*|.*keelson.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
@@ -102,7 +102,7 @@ groups:
       severity: warning
     annotations:
       summary: Requests fail.
-      description: '{{ $value }} % of {{ $labels.grpc_method }} at {{ $labels.instance }} fail.'
+      description: '{{ $value }}% of {{ $labels.grpc_method }} requests fail on {{ $labels.instance }}.'
   - alert: etcdHighNumberOfFailedGRPCRequests
     expr: |
       100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*|.*keelson.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
@@ -113,7 +113,7 @@ groups:
       severity: critical
     annotations:
       summary: Requests fail.
-      description: '{{ $value }} % of {{ $labels.grpc_method }} at {{ $labels.instance }} fail.'
+      description: '{{ $value }}% of {{ $labels.grpc_method }} requests fail on {{ $labels.instance }}.'
   - alert: etcdDatabaseQuotaLowSpace
     expr: |
       100 * etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*|.*keelson.*"} / etcd_server_quota_backend_bytes{job=~".*etcd.*|.*keelson.*"} > 95
@@ -122,7 +122,7 @@ groups:
       severity: critical
     annotations:
       summary: The store is nearly full.
-      description: 'The store of {{ $labels.instance }} has {{ $value }} % of its quota. When it is reached writes are refused. keelson top shows who fills it, and keelson reclaim frees old versions.'
+      description: 'The store of {{ $labels.instance }} uses {{ $value }}% of its quota. At the quota, writes are rejected. keelson top shows which clients fill the store, and keelson reclaim frees old versions.'
   - alert: etcdExcessiveDatabaseGrowth
     expr: |
       predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*|.*keelson.*"}[4h], 4*60*60) > etcd_server_quota_backend_bytes{job=~".*etcd.*|.*keelson.*"}
@@ -131,7 +131,7 @@ groups:
       severity: warning
     annotations:
       summary: The store grows fast.
-      description: 'The store of {{ $labels.instance }} reaches its quota within four hours if it goes on growing as in the last four.'
+      description: 'The store of {{ $labels.instance }} will reach its quota within four hours if it keeps growing as it did in the last four hours.'
   - alert: etcdDatabaseHighFragmentationRatio
     expr: |
       etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*etcd.*|.*keelson.*"} / etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*|.*keelson.*"} < 0.5
@@ -140,8 +140,8 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: Half of the store is free.
-      description: '{{ $value | humanizePercentage }} of the store of {{ $labels.instance }} are in use: keelson reclaim compacts it and gives the rest back, while it serves.'
+      summary: More than half of the database is free space.
+      description: 'Only {{ $value | humanizePercentage }} of the database of {{ $labels.instance }} is in use. keelson reclaim compacts and defragments it while the server keeps serving.'
   # The size rises and falls with each compaction, so this rule compares an hour's peak with an earlier peak, and its low with an earlier low.
   # Fast growth: the peak is higher than ten minutes ago, and 36 such steps reach the quota.
   # Slow growth: the peak and the low are both higher than an hour ago, and 6 such steps reach it. A single import never raises both at once.
@@ -164,23 +164,23 @@ groups:
       severity: warning
     annotations:
       summary: The store will be full within six hours.
-      description: 'The store of {{ $labels.instance }} grows in spite of compactions. keelson top shows who fills it, and keelson quota set stops them.'
+      description: 'The store of {{ $labels.instance }} keeps growing despite compactions. keelson top shows which clients fill it, and keelson quota set can limit their prefixes.'
   - alert: KeelsonDataDamaged
     expr: |
       keelson_damaged_entries{job=~".*etcd.*|.*keelson.*"} > 0
     labels:
       severity: critical
     annotations:
-      summary: Stored data are damaged.
-      description: '{{ $labels.instance }} has {{ $value }} damaged entries. Requests that need them fail, and so may backups. Its log names the keys: see docs/emergencies/damaged.md.'
+      summary: Stored data is corrupt.
+      description: '{{ $labels.instance }} has {{ $value }} damaged entries. Requests that need them fail, and backups may fail too. The log of the server names the keys. See docs/emergencies/damaged.md.'
   - alert: KeelsonDataHealed
     expr: |
       increase(keelson_damaged_entries_healed_total{job=~".*etcd.*|.*keelson.*"}[1d]) > 0
     labels:
       severity: warning
     annotations:
-      summary: A disk has changed stored data.
-      description: '{{ $labels.instance }} has replaced damaged entries with sound copies. Nothing is lost, but examine its disk.'
+      summary: Corrupt data was found and repaired.
+      description: '{{ $labels.instance }} has replaced damaged entries with intact copies. Nothing is lost, but check its disk.'
   - alert: KeelsonPatrolOverdue
     expr: |
       time() - (keelson_patrol_last_round_timestamp_seconds{job=~".*etcd.*|.*keelson.*"} > 0 or process_start_time_seconds{job=~".*etcd.*|.*keelson.*"})
@@ -189,8 +189,8 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: The patrol does not finish.
-      description: '{{ $labels.instance }} has not read its whole store for {{ $value | humanizeDuration }}. Damage may go unnoticed.'
+      summary: The background scan for corruption (the patrol) does not finish.
+      description: '{{ $labels.instance }} has not finished a scan of its whole store for {{ $value | humanizeDuration }}. Corruption may go unnoticed.'
   - alert: KeelsonCondition
     expr: |
       keelson_condition{job=~".*etcd.*|.*keelson.*", name!~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|one_disk|no_failover|no_replacement|witness_failing|backup_failing|certificate_expiring|certificate_unusable|client_expiring|eviction_unfinished|url_unusable|restart_unsafe|check_hangs|standby_behind|old_source|kine_unnoted|retained|free_space|witness_unused|no_backup|rotation_unfinished|standby"} > 0
@@ -198,8 +198,8 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: A server needs the decision of an operator.
-      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/reference/conditions.md.'
+      summary: A server reports a critical condition.
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status shows the remedy. See docs/reference/conditions.md.'
   - alert: KeelsonConditionWarning
     expr: |
       keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|nearly_full|full_soon|at_quota|no_compaction|old_bytes|member_away|one_disk|no_failover|no_replacement|witness_failing|backup_failing|certificate_expiring|certificate_unusable|client_expiring|eviction_unfinished|url_unusable|restart_unsafe|check_hangs|standby_behind|old_source|kine_unnoted"} > 0
@@ -207,8 +207,8 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: A server will get into trouble unless somebody acts.
-      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status has the remedy: see docs/reference/conditions.md.'
+      summary: A server reports a condition that needs attention.
+      description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status shows the remedy. See docs/reference/conditions.md.'
   - alert: KeelsonPromiseNotKept
     expr: |
       max without (state) (keelson_promise{job=~".*etcd.*|.*keelson.*", state=~"broken|not_known"}) > 0
@@ -216,7 +216,7 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: A promise of keelson status is broken, or has no evidence.
+      summary: One of the promises that keelson status checks (serves, restart, failover, restore) is broken, or cannot be verified.
       description: '{{ $labels.instance }} cannot keep the promise {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status says why.'
   # Only a server with --peers or --restore-if-empty waits. It is a spare if as many other servers run as the cluster wants.
   - alert: KeelsonServerWaits
@@ -228,7 +228,7 @@ groups:
       severity: warning
     annotations:
       summary: A server waits, and serves no clients.
-      description: '{{ $labels.instance }} has waited for 15 minutes to found a cluster, to join one or to restore. Its /readyz and its log say why, and what to do.'
+      description: '{{ $labels.instance }} has waited for 15 minutes to bootstrap a cluster, to join one or to restore a backup. Its /readyz and its log say why, and what to do.'
   - alert: KeelsonServerIsSpare
     expr: |
       keelson_waiting{job=~".*etcd.*|.*keelson.*"} == 1
@@ -237,8 +237,8 @@ groups:
     labels:
       severity: info
     annotations:
-      summary: A server runs, but is not wanted as a member.
-      description: '{{ $labels.job }} has its wanted size without {{ $labels.instance }}. Stop that server, or list it in --peers and run keelson member resize. With Helm, set the size in the values.'
+      summary: A server is running as a spare, and is not a member.
+      description: '{{ $labels.job }} has its wanted size without {{ $labels.instance }}. Stop that server, or list it in --peers and run keelson member resize. With Helm, set the size in the values. After keelson init, a spare gets a vote when another machine joins (keelson member invite), and keelson member evict removes it.'
   - alert: KeelsonClusterSizeDiffers
     expr: |
       max without (instance, pod) (keelson_cluster_voters{job=~".*etcd.*|.*keelson.*"} != keelson_cluster_wanted_members)
@@ -247,7 +247,7 @@ groups:
       severity: warning
     annotations:
       summary: The cluster does not reach its wanted size.
-      description: '{{ $labels.job }} has {{ $value }} voters, which is not its wanted size. Start the servers that are down, and check that --peers lists enough. The log of the leader says what is in the way. keelson member resize sets another size.'
+      description: '{{ $labels.job }} has {{ $value }} voters, which is not its wanted size. Start the servers that are down. The log of the leader says what is in the way. With --peers, check that it lists enough servers, or change the size with keelson member resize. After keelson init, remove lost machines with keelson member evict.'
   # Continuous backup. Only a server with --backup-continuous has these metrics, and one server of a store uploads.
   - alert: KeelsonBackupBehind
     expr: |
@@ -256,7 +256,7 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: Writes do not reach the backup.
+      summary: The continuous backup lags.
       description: 'The writes to {{ $labels.job }} of the last {{ $value | humanizeDuration }} are not in the backup. The log of the leader says why: see docs/every-day/backups.md.'
   - alert: KeelsonBackupStopped
     expr: |
@@ -274,7 +274,7 @@ groups:
       severity: warning
     annotations:
       summary: The backup has a gap.
-      description: '{{ $labels.instance }} has dropped writes that were not yet uploaded. Their moments cannot be restored: keelson backup list shows which.'
+      description: '{{ $labels.instance }} discarded history before it was uploaded, so some points in time cannot be restored. keelson backup list shows which.'
   - alert: KeelsonBackupRival
     expr: |
       keelson_backup_continuous_rival{job=~".*etcd.*|.*keelson.*"} > 0
@@ -282,8 +282,8 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: Two servers write backups of one store.
-      description: 'Another server writes to the backup of {{ $labels.instance }}, with other data. Stop the wrong one, or give it another destination: see docs/every-day/backups.md.'
+      summary: Two servers write diverged backups of the same store.
+      description: 'Another server writes different data to the backup of {{ $labels.instance }}. Stop the server that has the wrong data, or give it another destination: see docs/every-day/backups.md.'
   - alert: KeelsonBackupUploadsFail
     expr: |
       increase(keelson_backup_continuous_failures_total{job=~".*etcd.*|.*keelson.*"}[15m]) > 0

@@ -58,15 +58,15 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, job: keelson, instance: a, name: buried_writes}
       exp_annotations:
-        summary: A server needs the decision of an operator.
-        description: 'a has the condition buried_writes. keelson status has the remedy: see docs/reference/conditions.md.'
+        summary: A server reports a critical condition.
+        description: 'a has the condition buried_writes. keelson status shows the remedy. See docs/reference/conditions.md.'
   - eval_time: 15m
     alertname: KeelsonCondition
     exp_alerts:
     - exp_labels: {severity: critical, job: keelson, instance: h, name: writes_lost, store: red}
       exp_annotations:
-        summary: A server needs the decision of an operator.
-        description: 'h has the condition writes_lost in the store red. keelson status has the remedy: see docs/reference/conditions.md.'
+        summary: A server reports a critical condition.
+        description: 'h has the condition writes_lost in the store red. keelson status shows the remedy. See docs/reference/conditions.md.'
 - name: a warning alerts after ten minutes, and advice never does
   interval: 1m
   input_series:
@@ -80,8 +80,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, job: keelson, instance: a, name: disk_low}
       exp_annotations:
-        summary: A server will get into trouble unless somebody acts.
-        description: 'a has the condition disk_low. keelson status has the remedy: see docs/reference/conditions.md.'
+        summary: A server reports a condition that needs attention.
+        description: 'a has the condition disk_low. keelson status shows the remedy. See docs/reference/conditions.md.'
 - name: a promise alerts while it is broken or not known
   interval: 1m
   input_series:
@@ -96,5 +96,5 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, job: keelson, instance: a, name: restore}
       exp_annotations:
-        summary: A promise of keelson status is broken, or has no evidence.
+        summary: One of the promises that keelson status checks (serves, restart, failover, restore) is broken, or cannot be verified.
         description: 'a cannot keep the promise restore. keelson status says why.'
