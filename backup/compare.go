@@ -126,7 +126,7 @@ type BuriedError struct {
 }
 
 func (e *BuriedError) Error() string {
-	text := e.Loss.In("the snapshot "+e.Backup.Name()) + ": the store went back behind it, or a clone uses this destination"
+	text := e.Loss.In("the snapshot "+e.Backup.Name()) + ": the store was rolled back to before that snapshot, or a clone uses this destination"
 	if e.ofOther {
 		return text + ". A clone needs a destination of its own"
 	}

@@ -89,7 +89,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 	r.start = nil
 	r.unmarked = failed != nil
 	if failed != nil && ctx.Err() == nil {
-		r.o.Logger.Warn("a buried snapshot cannot be marked, so a restart may forget it", "error", failed)
+		r.o.Logger.Warn("a snapshot has writes that the store lacks, but it cannot be marked as buried, so a restart may forget that", "error", failed)
 	}
 	return s.FindBuried(ctx, r.o.Target, all), nil
 }

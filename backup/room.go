@@ -104,7 +104,7 @@ func roomBeside(n Need, stores []string, of func(dir string) (volume, error)) er
 			return err
 		}
 		if err == nil && d.id == own.id && own.free < float64(n.Bytes+marginAtLeast) {
-			return fmt.Errorf("%w: the last %d MiB of this file system are left to the store in %s", ErrNoRoom, marginAtLeast>>20, dir)
+			return fmt.Errorf("%w: the last %d MiB of this file system are reserved for the store in %s", ErrNoRoom, marginAtLeast>>20, dir)
 		}
 	}
 	return room([]Need{n}, func(string) (volume, error) { return own, nil })

@@ -111,7 +111,7 @@ var (
 	// errNotLeading means that an operation was cancelled because the leader changed.
 	errNotLeading = errors.New("another server makes the backups now")
 	// errBusy means that a cancelled operation is still running.
-	errBusy = fmt.Errorf("%w: the previous operation has not ended", ErrStalled)
+	errBusy = fmt.Errorf("%w: the previous operation has not finished", ErrStalled)
 )
 
 // NewRunner returns a Runner, which does nothing until Run is called.
@@ -168,9 +168,9 @@ func (r *Runner) probe(ctx context.Context) {
 	})
 	switch {
 	case err == nil:
-		r.o.Logger.Info("this server makes no backups until it leads", "target", r.o.Target.String())
+		r.o.Logger.Info("this server makes backups only while it is the leader", "target", r.o.Target.String())
 	case ctx.Err() == nil && !errors.Is(err, errNotLeading):
-		r.o.Logger.Warn("this server could not make backups now, if its turn came", "target", r.o.Target.String(), "error", err)
+		r.o.Logger.Warn("this server could not make backups if it had to take them over now", "target", r.o.Target.String(), "error", err)
 	}
 }
 
@@ -192,7 +192,7 @@ func (r *Runner) step(ctx context.Context, u urge) time.Duration {
 	}
 	// List the target again, because another server may have made the backup already.
 	if err := r.refresh(ctx); err != nil {
-		return r.failed(ctx, err, "the backups that there are could not be listed")
+		return r.failed(ctx, err, "the existing backups could not be listed")
 	}
 	r.reviewedNow = true
 	urgent := u == makeNow || u == listNow && r.unmade
@@ -409,7 +409,7 @@ func (r *Runner) logMade(made *Made, took time.Duration) {
 		r.o.Logger.Warn("the backup was made, but old backups could not be removed", "target", r.o.Target.String(), "error", made.Left)
 	}
 	if len(made.Former) > 0 {
-		r.o.Logger.Info("backups from before a restore or a recovery are kept. To let them expire, give the last to keelson backup accept --snapshot",
+		r.o.Logger.Info("backups from before a restore or a recovery are kept. To let them expire, pass the last one to keelson backup accept --snapshot",
 			"target", r.o.Target.String(), "backups", len(made.Former), "last", made.Former[0].Name())
 	}
 }

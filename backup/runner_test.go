@@ -439,9 +439,9 @@ func TestFollowerLogs(t *testing.T) {
 			if err := <-done; err != nil {
 				t.Error(err)
 			}
-			want := "this server could not make backups now"
+			want := "this server could not make backups if"
 			if list == nil {
-				want = "this server makes no backups until it leads"
+				want = "this server makes backups only while it is the leader"
 			}
 			if lines := strings.Count(log.String(), "\n"); lines != 1 || !strings.Contains(log.String(), want) {
 				t.Errorf("with a target that %s the log says %s", name, &log)

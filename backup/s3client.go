@@ -39,7 +39,7 @@ func (t *trust) transport() (http.RoundTripper, error) {
 	if t.file != "" {
 		var err error
 		if file, err = pemfile.Read(t.file); err != nil {
-			return nil, fmt.Errorf("backup: the file with trusted authorities: %w", err)
+			return nil, fmt.Errorf("backup: the CA file: %w", err)
 		}
 	}
 	if t.current != nil && file.Same(t.used) {
@@ -61,7 +61,7 @@ func (t *trust) transport() (http.RoundTripper, error) {
 			pool = x509.NewCertPool()
 		}
 		if err := file.AddAuthorities(pool, x509.ExtKeyUsageServerAuth); err != nil {
-			return nil, fmt.Errorf("backup: the file with trusted authorities: %w", err)
+			return nil, fmt.Errorf("backup: the CA file: %w", err)
 		}
 		if next.TLSClientConfig == nil {
 			next.TLSClientConfig = &tls.Config{MinVersion: tls.VersionTLS12}

@@ -82,7 +82,7 @@ func (s *S3) ReadSmallObject(ctx context.Context, name string, limit int64) ([]b
 func explainRead(err error) error {
 	switch refusal := minio.ToErrorResponse(err); {
 	case refusal.Code == minio.NoSuchKey && refusal.XMLName.Local == "": // minio gives this code to any 404, even a proxy's
-		return errors.New("the answer is 404 Not Found, but not from a bucket: check --backup-s3-endpoint")
+		return errors.New("the response is 404 Not Found, but not from a bucket: check --backup-s3-endpoint")
 	case refusal.Code == minio.NoSuchKey:
 		return noSuchKey{}
 	case refusal.Code == minio.AccessDenied:

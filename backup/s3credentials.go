@@ -98,7 +98,7 @@ func (k *keyring) load(cc *credentials.CredContext) (err error) {
 	// A credential_process or a file system may hang, whatever the context says.
 	v, err := guarded(cc.Context, k.running, func(context.Context, *watchdog) (credentials.Value, error) { return from.read(cc) })
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = &sourceError{from.name, errors.New("it does not answer")}
+		err = &sourceError{from.name, errors.New("it does not respond")}
 	}
 	if err != nil {
 		return err

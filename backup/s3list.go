@@ -99,7 +99,7 @@ func (s *S3) list(ctx context.Context, o minio.ListObjectsOptions) (found listin
 // maxRestarts is how often the names of a listing that must begin again count as progress. A page that always fails must end the listing.
 const maxRestarts = 5
 
-var errLostPlace = errors.New("the listing cannot go on where it has failed")
+var errLostPlace = errors.New("the listing cannot resume where it failed")
 
 // scan implements ScanObjects. The names and o.Prefix are relative to the bucket's folder.
 func (s *S3) scan(ctx context.Context, o minio.ListObjectsOptions, begin func() func(string, int64) string) error {

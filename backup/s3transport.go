@@ -23,7 +23,7 @@ const maxPage = 4 << 20
 type transport struct{ s *S3 }
 
 var (
-	errNoListing = errors.New("the answer is not the listing of a bucket: check --backup-s3-endpoint")
+	errNoListing = errors.New("the response is not the listing of a bucket: check --backup-s3-endpoint")
 	errCircle    = errors.New("the server repeats a page of the listing without end")
 
 	listingRoot = regexp.MustCompile(`<(\w+:)?List(Bucket|Objects)`)

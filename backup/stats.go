@@ -77,11 +77,11 @@ func describe() descs {
 		return prometheus.NewDesc("keelson_backup_"+name, help, labels, nil)
 	}
 	return descs{
-		timestamp:  d("last_success_timestamp_seconds", "The Unix time of the last good backup that this server knows of. Only the leader updates it."),
-		age:        d("last_success_age_seconds", "The age of the last good backup that this server knows of."),
-		size:       d("last_success_size_bytes", "The size of the last good backup that this server knows of."),
-		revision:   d("last_success_revision", "The revision of the last good backup that this server knows of."),
-		duration:   d("last_success_duration_seconds", "How long the last good backup took, including its snapshot and verification. Exported only if this process made that backup."),
+		timestamp:  d("last_success_timestamp_seconds", "The Unix time of the last successful backup that this server knows of. Only the leader updates it."),
+		age:        d("last_success_age_seconds", "The age of the last successful backup that this server knows of."),
+		size:       d("last_success_size_bytes", "The size of the last successful backup that this server knows of."),
+		revision:   d("last_success_revision", "The revision of the last successful backup that this server knows of."),
+		duration:   d("last_success_duration_seconds", "How long the last successful backup took, including its snapshot and verification. Exported only if this process made that backup."),
 		success:    d("last_result", "The result of this server's last backup attempt: 1 is success, 0 is failure. Only the leader exports it."),
 		running:    d("in_progress", "Whether this server is making a backup: 1 is yes, 0 is no."),
 		total:      d("attempts_total", "The total number of this server's backup attempts, by result.", "result"),

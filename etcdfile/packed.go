@@ -49,7 +49,7 @@ var forms = []form{
 	{0, "age-encryption.org/", "a file encrypted by age", "age -d -i KEY < FILE > snapshot.db"},
 	{0, "-----BEGIN PGP MESSAGE", "a file encrypted by PGP", "gpg -d < FILE > snapshot.db"},
 	{0, "Salted__", "a file encrypted by openssl", "openssl enc -d < FILE > snapshot.db, with the options that it was encrypted with"},
-	{0, "SQLite format 3\x00", "an SQLite database, in which Keelson and kine keep their data", "keelson migrate makes a snapshot of those data"},
+	{0, "SQLite format 3\x00", "an SQLite database, in which Keelson and kine keep their data", "keelson migrate makes a snapshot of that data"},
 	{0, "<", "XML or HTML", "it may be the message of a server that refused a download: look at it, and download again"},
 }
 

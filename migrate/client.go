@@ -65,7 +65,7 @@ func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn,
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty):
 		said = fmt.Errorf("%w: authentication is enabled there: give --user NAME:PASSWORD, or --to-user for the target", said)
 	case status.Code(err) == codes.Unavailable && secure && c.Cert == "":
-		said = fmt.Errorf("%w (give the authority of its certificate with --cacert and, if the server requires a client certificate, --cert and --key)", said)
+		said = fmt.Errorf("%w (give the CA of its certificate with --cacert and, if the server requires a client certificate, --cert and --key)", said)
 	}
 	return nil, errors.Join(said, conn.Close())
 }

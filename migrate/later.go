@@ -64,9 +64,9 @@ func (m *migration) reportLaterWrites(ctx context.Context, c *Content) error {
 func (m *migration) laterWrites(ctx context.Context, c *Content) string {
 	switch revision, err := m.presentRevision(ctx, c); {
 	case err != nil:
-		return fmt.Sprintf("any writes after revision %d: the source cannot be asked whether it has gone on (%v)", c.Revision, etcdclient.PlainError(err))
+		return fmt.Sprintf("any writes after revision %d: the source cannot be asked whether its revision has advanced (%v)", c.Revision, etcdclient.PlainError(err))
 	case revision > c.Revision:
-		return fmt.Sprintf("the writes after revision %d: the source has gone on to revision %d. To copy everything, stop its clients first", c.Revision, revision)
+		return fmt.Sprintf("the writes after revision %d: the source has advanced to revision %d. To copy everything, stop its clients first", c.Revision, revision)
 	}
 	return ""
 }

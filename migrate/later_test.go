@@ -85,8 +85,8 @@ func TestLaterWrites(t *testing.T) {
 			if refuse := c.lost && !c.accept; refuse && !errors.Is(err, ErrLoss) || !refuse && err != nil {
 				t.Errorf("%s, %+v: got the error %v", name, c, err)
 			}
-			want := fmt.Sprintf("after revision %d: the source has gone on to revision %d.", revision-1, revision)
-			if c.lost && !strings.Contains(said, want) || !c.lost && strings.Contains(said, "gone on") {
+			want := fmt.Sprintf("after revision %d: the source has advanced to revision %d.", revision-1, revision)
+			if c.lost && !strings.Contains(said, want) || !c.lost && strings.Contains(said, "advanced") {
 				t.Errorf("%s, %+v: the losses are %q", name, c, said)
 			}
 			if _, err := os.Stat(o.To.Where); c.early && err == nil {
@@ -107,7 +107,7 @@ func TestLaterChangesUnderPrefix(t *testing.T) {
 		o.Prefix, o.Accept, o.Lost = "/a/", true, func(text string) { said = text }
 		o.Plan = func(Plan) { nodetest.Must[clientv3.OpResponse](t)(client.Do(t.Context(), op)) }
 		mustRun(t, o)
-		kt.Equal(t, strings.Contains(said, "has gone on to"), true)
+		kt.Equal(t, strings.Contains(said, "has advanced to"), true)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestSlowWriterIsNoticed(t *testing.T) {
 		o := toSnapshot(t, source.Place)
 		o.QuietTime = 3 * time.Second
 		_, err := Run(t.Context(), o)
-		kt.Fails(t, err, "gone on to revision 3")
+		kt.Fails(t, err, "advanced to revision 3")
 	})
 }
 
@@ -132,6 +132,6 @@ func TestDirectoryChangesMeanwhile(t *testing.T) {
 	o := toSnapshot(t, dir)
 	o.Member, o.Plan = member, func(Plan) { mark(t, dir.Where) }
 	_, err := Run(t.Context(), o)
-	kt.Fails(t, err, "gone on")
+	kt.Fails(t, err, "advanced")
 	kt.Equal(t, errors.Is(err, ErrLoss), true)
 }

@@ -145,7 +145,7 @@ func (p *part) fromServer(ctx context.Context) (err error) {
 		case errors.Is(rpctypes.Error(err), rpctypes.ErrCompacted):
 			return errors.New("the source was compacted while it was read: run the command again")
 		case status.Code(err) == codes.PermissionDenied:
-			return fmt.Errorf("%s: the user must have the right to read all of %q", status.Convert(err).Message(), p.Prefix)
+			return fmt.Errorf("%s: the user must have permission to read all of %q", status.Convert(err).Message(), p.Prefix)
 		case err != nil:
 			return errors.New(status.Convert(err).Message())
 		case resp.GetHeader().GetClusterId() == 0:

@@ -151,7 +151,7 @@ func (t *kineTarget) plan(_ context.Context, c *Content, p *Plan) error {
 		p.Lost = append(p.Lost, fmt.Sprintf("revisions: %s a revision with another one; such changes and all later ones get new revisions", units.Agree(c.shared, "change shares", "changes share")))
 	}
 	if c.versions > 0 {
-		p.Lost = append(p.Lost, "versions: kine has none, and answers 0")
+		p.Lost = append(p.Lost, "versions: kine has none, and returns 0")
 	}
 	if c.Leases > 0 {
 		p.Lost = append(p.Lost, "leases: each key gets the TTL of its lease, which begins when kine is started, and cannot be renewed or revoked")

@@ -194,7 +194,7 @@ func TestDamagedMeta(t *testing.T) {
 	s := startDamaged(t, start, logged.option)
 	s.mem.Damage(2, memory.BadMeta)
 	_, _, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("b")})
-	if got := messageOf(err); !strings.Contains(got, "stored data are damaged") || logged.count("a test has damaged it") != 1 {
+	if got := messageOf(err); !strings.Contains(got, "stored data is damaged") || logged.count("a test has damaged it") != 1 {
 		t.Errorf("got %s and the log:\n%s", got, &logged.text)
 	}
 	if s.Failure() != nil || s.DamageStats().Damaged != 1 || s.get("c") != "old" {

@@ -208,7 +208,7 @@ func (s *Store) listUnreadable(position int64, err error) {
 	_, inRow := s.damages.list.Get(position - 1)
 	if s.damages.list.Add(position, damage.Value{}) && (!inRow || s.damages.reminder.Due("damaged")) {
 		s.opts.Logger.Error("an entry of the log cannot be read", "position", position, "error", err,
-			"remedy", "the server may not start again: copy what it still serves, then stop it and run keelson repair")
+			"remedy", "the server may be unable to restart: copy what it still serves, then stop it and run keelson repair")
 	}
 	if _, listed := s.damages.list.Get(position); !listed {
 		return // the list is full

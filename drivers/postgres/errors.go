@@ -100,7 +100,7 @@ func classify(err error) error {
 	case errors.Is(err, pgconn.ErrReadOnlyConnection), c == codeReadOnlyTransaction:
 		return fmt.Errorf("%w: the database server is a standby or read-only: name the primary, or several hosts with target_session_attrs=read-write: %w", drivers.ErrReadOnly, err)
 	case c == "53100":
-		return fmt.Errorf("%w: make room on the database server: %w", drivers.ErrNoSpace, err)
+		return fmt.Errorf("%w: free up disk space on the database server: %w", drivers.ErrNoSpace, err)
 	case c == codeInsufficientPrivilege:
 		return fmt.Errorf("%w: the database role lacks a privilege: it needs CREATE on the database, or must own the schema: %w", drivers.ErrReadOnly, err)
 	case c == codeDataCorrupted, c == codeIndexCorrupted:

@@ -28,7 +28,7 @@ func Mend(ctx context.Context, opts Options, values map[int64][]byte) (mended []
 		err = errors.Join(err, l.Close())
 	}
 	if err != nil {
-		err = fmt.Errorf("mend the table %s.log: %w", opts.Name, classify(err))
+		err = fmt.Errorf("repair the table %s.log: %w", opts.Name, classify(err))
 	}
 	return mended, err
 }
@@ -37,7 +37,7 @@ func Mend(ctx context.Context, opts Options, values map[int64][]byte) (mended []
 func (l *Log) MendValue(ctx context.Context, position int64, value []byte) (bool, error) {
 	mended, err := l.mend(ctx, map[int64][]byte{position: value})
 	if err != nil {
-		return false, fmt.Errorf("mend the value at %d: %w", position, classify(err))
+		return false, fmt.Errorf("repair the value at %d: %w", position, classify(err))
 	}
 	l.healed.Add(int64(len(mended)))
 	return len(mended) > 0, nil

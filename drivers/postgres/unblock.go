@@ -102,9 +102,9 @@ func (l *Log) unblock(ctx context.Context, s *suspect) {
 		// Do not log: the call that waits for the lock gets the same error, and reports it.
 	case err != nil:
 		if l.warningDue(unblockSQL, err.Error()) {
-			l.logger.Warn("a server stopped in the middle of a write and blocks all others; its connection cannot be ended", "error", err)
+			l.logger.Warn("a server stopped in the middle of a write and blocks all others; its connection cannot be terminated", "error", err)
 		}
 	case ended:
-		l.logger.Warn("a server stopped in the middle of a write and blocked all others; its connection was ended", "pid", s.pid)
+		l.logger.Warn("a server stopped in the middle of a write and blocked all others; its connection was terminated", "pid", s.pid)
 	}
 }

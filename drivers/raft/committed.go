@@ -73,7 +73,7 @@ func (c *commitNote) close() {
 func (n *node) writeCommitNote() {
 	err := n.commitNote.write()
 	if err != nil && !n.commitNote.warned {
-		n.logger.Warn("the last commit cannot be noted, so the next start could miss a loss at the end of the Raft log", "error", err)
+		n.logger.Warn("the last commit cannot be recorded, so the next start could miss a loss at the end of the Raft log", "error", err)
 	}
 	n.commitNote.warned = err != nil
 }

@@ -19,7 +19,7 @@ import (
 // No check shows which side has the old data. The member that kept its disk may lead or follow, and its log may be the longer or the
 // shorter one. So all give the same advice, and never tell a member to go on alone.
 
-const refounded = "Perhaps members that had lost their data founded the cluster again, or a majority runs on old copies. " +
+const refounded = "Perhaps members that had lost their data bootstrapped the cluster again, or a quorum of the members runs on old copies of their disks. " +
 	"Only a member that kept its disk has the old data. " +
 	"Stop all members, keep every data directory, and continue with that member: see \"If empty members have founded the cluster again\" in docs/emergencies/no-leader.md"
 

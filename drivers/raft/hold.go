@@ -27,7 +27,7 @@ func (l *Log) watchOutsiders() {
 func (l *Log) held() bool {
 	now := l.outsiders.Active() && !l.inReserve.Load()
 	if was := l.holding.Swap(now); now && !was {
-		l.logger.Info("another program reads the data directory; changes of the database wait in memory until it is done")
+		l.logger.Info("another process is reading the data directory; changes of the database wait in memory until it is done")
 	}
 	return now
 }

@@ -256,7 +256,7 @@ func (n *node) giveUp(why string) error {
 
 // giveUpBefore is called before rd is persisted.
 func (n *node) giveUpBefore(rd *raft.Ready) error {
-	const stoodDown = "it has been away, and the two have not agreed on their witness since"
+	const stoodDown = "it was down or unreachable, and the two members have not agreed on their witness since"
 	if rd.Snapshot != nil && !raft.IsEmptySnap(rd.Snapshot) {
 		return n.giveUp(stoodDown)
 	}
@@ -273,7 +273,7 @@ func (n *node) giveUpBefore(rd *raft.Ready) error {
 			case c.GetNodeId() == n.id:
 				return n.giveUp(stoodDown)
 			case c.GetType() == raftpb.ConfChangeAddNode && !onlyVoter(n.conf.Load(), n.id):
-				return n.giveUp("the cluster has got a third voter since")
+				return n.giveUp("the cluster has gained a third voting member since")
 			}
 		}
 	}

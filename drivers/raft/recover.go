@@ -55,7 +55,7 @@ func (l *Log) recoverState(ctx context.Context) (recovered, error) {
 	return r, err
 }
 
-var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To go on with the data of the database, run keelson repair, or start the server once with --force-new-cluster", drivers.ErrCorrupt)
+var errOldRaftLog = fmt.Errorf("%w: the Raft log is older than the database, so the newest writes may be missing. Perhaps the two were copied at different times. To continue with the data of the database, run keelson repair, or start the server once with --force-new-cluster", drivers.ErrCorrupt)
 
 // aheadOf reports whether the database has a batch that is newer than the last Raft entry. As an exception, it returns false if the
 // database ends exactly at the marker (snap). In that case the database may be a fetched copy, and only a fetched copy may be ahead.

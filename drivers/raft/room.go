@@ -59,9 +59,9 @@ func (l *Log) measureRoom(ctx context.Context) time.Duration {
 	}
 	switch was := l.inReserve.Swap(reached); {
 	case reached && !was:
-		l.logger.Error("the disk is full: new data are refused, but deletions and compactions work", "path", path, "remedy", "keelson reclaim")
+		l.logger.Error("the disk is full: new data is refused, but deletions and compactions work", "path", path, "remedy", "keelson reclaim")
 	case was && !reached:
-		l.logger.Info("the disk has room for new data again", "path", path)
+		l.logger.Info("the disk has space for new data again", "path", path)
 	}
 	return space.Pause()
 }

@@ -123,7 +123,7 @@ func (n *node) checkTakeoverKnown(m *raftpb.Message) error {
 			return c.GetType() == raftpb.ConfChangeAddLearnerNode && c.GetNodeId() == m.GetFrom()
 		}
 		if len(members(conf)) == 2 && isMember(conf, n.id) && isVoter(conf, m.GetFrom()) && slices.ContainsFunc(cc.AsV2().GetChanges(), demotes) {
-			return fmt.Errorf("%w: the Raft log in %s is an old copy: it lacks entry %d, by which this member went on alone. %s",
+			return fmt.Errorf("%w: the Raft log in %s is an old copy: it lacks entry %d, by which this member took over from its partner. %s",
 				drivers.ErrCorrupt, n.log.opts.Dir, e.GetIndex(), joinAgain)
 		}
 	}
@@ -167,7 +167,7 @@ func (n *node) takeOver(ctx context.Context) error {
 	if err := n.retryWrite(ctx, func() error { return n.writeRaftLog(hard, []*raftpb.Entry{entry}, true) }); err != nil {
 		return err
 	}
-	n.logger.Warn("this member goes on without its partner", "partner", fmt.Sprintf("%x", partner), "term", hard.GetTerm())
+	n.logger.Warn("this member takes over, and runs without its partner", "partner", fmt.Sprintf("%x", partner), "term", hard.GetTerm())
 	n.hard = hard
 	n.hardDirty = false
 	n.term.Store(hard.GetTerm())

@@ -65,7 +65,7 @@ func (l *Log) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	return advise(l.blameDisk(err), "The file is "+l.opts.Path+". A running server may have the only sound copy: see docs/emergencies/damaged.md "+
+	return advise(l.blameDisk(err), "The file is "+l.opts.Path+". A running server may have the only intact copy: see docs/emergencies/damaged.md "+
 		"before you stop it. Then "+repairStore)
 }
 
@@ -94,7 +94,7 @@ func classifyErrno(err error, errno syscall.Errno) error {
 }
 
 func noSpaceError(err error) error {
-	return fmt.Errorf("%w: make room on its file system: %w", drivers.ErrNoSpace, err)
+	return fmt.Errorf("%w: free up space on its file system: %w", drivers.ErrNoSpace, err)
 }
 
 func readOnlyError(err error) error {

@@ -152,6 +152,6 @@ func (l *Log) writeBack(ctx context.Context, row Row) error {
 		return err
 	}
 	l.healed.Add(1)
-	l.opts.Logger.Warn("replaced a damaged row with a sound copy; check the disk", "path", l.opts.Path, "position", row.Position)
+	l.opts.Logger.Warn("replaced a damaged row with an intact copy; check the disk", "path", l.opts.Path, "position", row.Position)
 	return nil
 }

@@ -82,7 +82,7 @@ func TestCutover(t *testing.T) {
 		}
 		m.want(first, "cutover --dry-run", 0, "2 keys were compared", "No client was seen", "Nothing was changed")
 		m.want(first, "cutover", 1, "give --yes")
-		m.want(first, "cutover --accept-loss --yes", 1, "the source answers")
+		m.want(first, "cutover --accept-loss --yes", 1, "the source responds")
 
 		m.want(m.source, "put /direct 1", 0)
 		m.want(first, "cutover --yes", 1, "1 write went to the source directly", "/direct")

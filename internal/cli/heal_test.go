@@ -207,7 +207,7 @@ func TestHealWithoutBackup(t *testing.T) {
 	other.want(0, "snapshot save "+file)
 	s.want(1, "backup heal --from "+file, "still damaged", "lacks a value")
 
-	if command := s.awaitDamage(currentWeb, "no sound copy", "backup heal", "keelson del", "lost for good"); command != "" {
+	if command := s.awaitDamage(currentWeb, "no intact copy", "backup heal", "keelson del", "lost for good"); command != "" {
 		t.Errorf("the status offers %q, although the value may still be saved", command)
 	}
 	s.want(0, "del app/web")
@@ -261,7 +261,7 @@ func TestHealOnPostgres(t *testing.T) {
 		s, stop = start(t, "old", continuousIn(filepath.Join(key, "no directory"))...)
 		s.want(1, "get app/web --rev 2", "is damaged")
 		s.want(1, "get app/web", "is damaged")
-		s.awaitDamage(currentWeb, "2 entries", "could not take the value from its backup")
+		s.awaitDamage(currentWeb, "2 entries", "could not repair the value from its backup")
 		await.Until(t, "the note", func() bool {
 			note, _ := db.Query(t.Context(), `SELECT description FROM pg_description WHERE objoid = '"old".log'::regclass AND objsubid > 0`)
 			return len(strings.Fields(note)) == 3
@@ -291,7 +291,7 @@ func TestHealOnPostgres(t *testing.T) {
 		const flip = `UPDATE meta.log SET meta = set_byte(meta, 0, get_byte(meta, 0) # 1) WHERE value = 'replicas=1'`
 		sql(t, flip)
 		s.want(1, "snapshot save "+filepath.Join(t.TempDir(), "snapshot"), "damaged")
-		s.awaitDamage("cannot be read", "may not start again", "keelson restore")
+		s.awaitDamage("cannot be read", "may be unable to restart", "keelson restore")
 		sql(t, flip)
 		s.awaitSound()
 	})

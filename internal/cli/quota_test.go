@@ -125,7 +125,7 @@ func TestQuotaInCluster(t *testing.T) {
 		if got.code == 0 {
 			t.Fatal("the first quota was set while a member was down")
 		}
-		return strings.Contains(got.stderr, "only while all servers answer")
+		return strings.Contains(got.stderr, "only while all servers respond")
 	})
 }
 

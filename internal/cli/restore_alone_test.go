@@ -16,7 +16,7 @@ import (
 func lonePair(t *testing.T, lone int, flags ...string) (*nt.Site, int64) {
 	s := nt.NewSite(t, 2, slices.Concat(flags, []string{"--witness=" + t.TempDir()})...).Found()
 	s.Put(0, "first")
-	s.AwaitLog(0, "the pair is whole")
+	s.AwaitLog(0, "the pair is healthy")
 	s.Stop(1 - lone)
 	return s, s.Put(lone, "later")
 }
@@ -52,7 +52,7 @@ func TestRestoreAlone(t *testing.T) {
 			s.Start(1)
 			s.WantKeys("first later next", 1)
 			s.Start(0)
-			s.AwaitLog(1, "the pair is whole")
+			s.AwaitLog(1, "the pair is healthy")
 			s.WantKeys("first later next", 0)
 		},
 		"the first peer, from a snapshot, and the lost member returns": func(t *testing.T) {

@@ -48,7 +48,7 @@ func TestRaiseHidesNoSnapshot(t *testing.T) {
 	place, dir, old := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	s, c := beginWith(t, dir, "--sync=relaxed")
 	kt.Create(t, c, "copied", "v")
-	await.Until(t, "relaxed writes", func() bool { return s.Log.Has("heartbeats and events are answered before") == nil })
+	await.Until(t, "relaxed writes", func() bool { return s.Log.Has("heartbeats and events are acknowledged before") == nil })
 	kt.OK(t, os.CopyFS(old, os.DirFS(dir))) // the copy looks like a crash
 	for i := range 20 {
 		kt.Create(t, c, fmt.Sprint("buried", i), "v")
@@ -141,7 +141,7 @@ func TestRestoredSnapshotContinuesItsStore(t *testing.T) {
 
 			dir := filepath.Join(t.TempDir(), "data")
 			got := run(t, nil, "restore", "--from", filepath.Join(folder, snapshotsIn(t, folder)[0].Name()), "--data-dir", dir)
-			if warned := strings.Contains(got.stdout+got.stderr, "gives up writes of timeline 1-"); got.code != 0 || warned == c.elsewhere {
+			if warned := strings.Contains(got.stdout+got.stderr, "discards writes of timeline 1-"); got.code != 0 || warned == c.elsewhere {
 				t.Fatalf("the restore: %+v", got)
 			}
 			s, client = beginWith(t, dir, flags...)

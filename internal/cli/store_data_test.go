@@ -259,7 +259,7 @@ func TestMigrateToStore(t *testing.T) {
 	h.want(1, "must end with", "%s --prefix /red/ --new-prefix /registry", asRed)
 	h.want(2, "must not be empty", "%s --prefix=", asRed)
 	h.want(2, "no meaning", "%s --merge", asRed)
-	h.want(1, "the right to read", "%s --prefix /red2/ --yes", asRed)
+	h.want(1, "permission to read", "%s --prefix /red2/ --yes", asRed)
 	h.want(1, "no key begins", "%s --prefix /red/none/ --yes", asRed)
 	h.want(1, "binds a value to its key", "migrate --from %s --to store:red --prefix /red2/ --new-prefix /registry/ --yes", whole)
 	h.want(1, "LOST  the history", "%s --prefix /red/", asRed)

@@ -47,7 +47,7 @@ func hasAll(text string, parts ...string) bool {
 
 // hasFinding ignores the findings that the machine of a test may really have.
 func hasFinding(table string) bool {
-	return strings.Count(table, "! ") > len(regexp.MustCompile(`! (A sync takes|The disk .*has|In the last five minutes)`).FindAllString(table, -1))
+	return strings.Count(table, "! ") > len(regexp.MustCompile(`! (An fsync takes|The disk .*has|Disk latency is high)`).FindAllString(table, -1))
 }
 
 func TestTopNamesTheCulprits(t *testing.T) {

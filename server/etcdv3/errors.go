@@ -26,7 +26,7 @@ var errorTable = []struct{ is, answer error }{
 	// etcd has no such error. Instead, it runs the transaction, and blocks all other clients for minutes.
 	{mvcc.ErrTooCostly, status.Error(codes.ResourceExhausted, "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one")},
 	// etcd has no error for an oversized response. It builds the whole response, which gRPC then refuses to send.
-	{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit")},
+	{mvcc.ErrAnswerTooLarge, status.Error(codes.ResourceExhausted, "keelson: the response is larger than 2 GiB: request fewer keys at once, for example with a limit")},
 	{mvcc.ErrTooManyQuotas, status.Error(codes.FailedPrecondition, "keelson: a store can have at most 10000 quotas: remove one, or cover many prefixes with one quota and --each")},
 	{mvcc.ErrNoSpace, rpctypes.ErrGRPCNoSpace},
 	{mvcc.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
@@ -79,7 +79,7 @@ var storageErrorTexts = []struct {
 	say string
 }{
 	{drivers.ErrDiverged, "the database has lost writes that were acknowledged; the server refuses requests, and its log has the remedy"},
-	{drivers.ErrNoSpace, "no space is left where the data is kept: make room, no restart is needed"},
+	{drivers.ErrNoSpace, "no space is left where the data is kept: free up disk space, no restart is needed"},
 	{drivers.ErrCorrupt, "the data is damaged"},
 	{drivers.ErrReadOnly, "the data cannot be written: it is read-only"},
 	{sqllog.ErrTimeout, "a write to the data has taken too long"},

@@ -41,7 +41,7 @@ func TestErrors(t *testing.T) {
 		tooCostly   = "keelson: the transaction reads too many keys or too many bytes of values: send its operations one by one"
 		manyQuotas  = "keelson: a store can have at most 10000 quotas: remove one, or cover many prefixes with one quota and --each"
 		standby     = "keelson: this store is a standby: change its users, roles and quotas after the cutover"
-		tooLarge    = "keelson: the answer is larger than 2 GiB: request fewer keys at once, for example with a limit"
+		tooLarge    = "keelson: the response is larger than 2 GiB: request fewer keys at once, for example with a limit"
 	)
 	// These error messages are exempt from the check against etcd's rpctypes package, which lacks them or gives them another gRPC code.
 	unnamed := []string{badPassword, notGiven, notStarted, tooCostly, tooLarge, manyQuotas, standby, "keelson: this server does not lead"} // clients never see the last text
@@ -206,7 +206,7 @@ func TestErrorsOfContexts(t *testing.T) {
 // Damage has a text of its own, which does not show the driver's error.
 func TestDamageIsDataLoss(t *testing.T) {
 	err := grpcError(fmt.Errorf("%w: /var/lib/keelson.db: %w", sqllog.ErrStorage, drivers.ErrCorrupt))
-	want := "keelson: stored data are damaged: the server's log names the place and the remedy"
+	want := "keelson: stored data is damaged: the server's log says where, and how to fix it"
 	if got := status.Convert(err); got.Code() != codes.DataLoss || got.Message() != want {
 		t.Errorf("got %v, want DataLoss with %q", err, want)
 	}

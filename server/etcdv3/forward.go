@@ -54,7 +54,7 @@ type Answer struct {
 // Errors of forwarding. After ErrNotSent the request certainly had no effect. After ErrLost its outcome is unknown.
 var (
 	ErrNotSent = errors.New("etcdv3: the leader was not asked")
-	ErrLost    = errors.New("etcdv3: the leader's answer was lost")
+	ErrLost    = errors.New("etcdv3: the leader's response was lost")
 )
 
 // errNotLeading means that the request needs the leader, and this server is not the leader. The request had no effect.

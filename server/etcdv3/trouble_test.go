@@ -101,7 +101,7 @@ func TestFullDisk(t *testing.T) {
 	s.opts.ForMembers, trouble = false, errDisk
 	check("another failure", alarms(get, pb.AlarmType_NONE), none)
 	trouble = nil
-	check("room again", alarms(get, pb.AlarmType_NONE), none)
+	check("space again", alarms(get, pb.AlarmType_NONE), none)
 	s.opts.Backend = brokenBackend{}
 	if _, err := m.Status(t.Context(), nil); !errors.Is(err, rpctypes.ErrGRPCUnhealthy) {
 		t.Errorf("Status with a failing backend: got %v, want ErrGRPCUnhealthy", err)

@@ -9,8 +9,8 @@ func addDamage(f *set, stats func() damage.Stats) {
 	}
 	f.gauge("keelson_damaged_entries", "The number of log entries that this server knows to be damaged. The server's log names them.", func() float64 { return float64(stats().Damaged) })
 	f.counter("keelson_damaged_entries_found_total", "The total number of damaged entries that this server has found and could not heal at once.", func() float64 { return float64(stats().Found) })
-	f.counter("keelson_damaged_entries_healed_total", "The total number of damaged entries that this server has replaced with sound ones from other members or a backup.", func() float64 { return float64(stats().Healed) })
+	f.counter("keelson_damaged_entries_healed_total", "The total number of damaged entries that this server has replaced with intact copies from other members or a backup.", func() float64 { return float64(stats().Healed) })
 	f.gauge("keelson_unchecked_position", "The log position up to which entries may lack checksums, because an older Keelson wrote them. 0 once all entries have checksums.", func() float64 { return float64(stats().Unchecked) })
-	f.gauge("keelson_patrol_interval_seconds", "The time between two rounds of the patrol (--patrol-interval). 0 if this server does not patrol.", func() float64 { return stats().Interval.Seconds() })
-	f.gauge("keelson_patrol_last_round_timestamp_seconds", "The Unix time at which the patrol last finished reading the whole log. 0 before the first round since the start.", func() float64 { return float64(stats().LastRound) })
+	f.gauge("keelson_patrol_interval_seconds", "The time between two rounds of the patrol, the background scan that checks the stored data for corruption (--patrol-interval). 0 if the patrol is off.", func() float64 { return stats().Interval.Seconds() })
+	f.gauge("keelson_patrol_last_round_timestamp_seconds", "The Unix time at which the patrol, the background scan for corruption, last finished reading the whole log. 0 until the first round after a start has finished.", func() float64 { return float64(stats().LastRound) })
 }

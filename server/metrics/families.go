@@ -166,7 +166,7 @@ func (m *Metrics) storage(f *set, s Sources) {
 	f.histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Bucketed histogram of the duration of one step of a db compaction.", m.slices)
 	f.histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Bucketed histogram of db compaction total duration.", m.scrubs)
 	f.histogram("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Bucketed histogram of how long commits wait for one step of an index compaction.", m.pruned)
-	f.histogram("keelson_batches_in_flight", "For each written batch, the number of unanswered batches when it was sent, itself included. It exceeds 1 only if the other members or Postgres are far away.", m.inFlight)
+	f.histogram("keelson_batches_in_flight", "The number of write batches in flight each time a batch is sent, including that batch. It exceeds 1 only if the latency to the other members or to Postgres is high.", m.inFlight)
 	f.gauge("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.", func() float64 { return float64(s.Pending()) })
 	f.gauge("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.", func() float64 { return float64(s.Hub().Streams) })
 	f.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", func() float64 { return float64(s.Hub().Watchers) })
@@ -215,7 +215,7 @@ func (m *Metrics) rpcs(f *set) {
 			e.observed(m.calls[name].refused, kind, "false")
 		}
 	})
-	f.add("etcd_server_range_duration_seconds", "The latency distributions of ranges, but for those in transactions.", []string{"success"}, func(e emitter) {
+	f.add("etcd_server_range_duration_seconds", "The latency distributions of ranges, except those in transactions.", []string{"success"}, func(e emitter) {
 		e.histogram(m.calls[pb.KV_Range_FullMethodName].ranges.succeeded, "true")
 		e.histogram(m.calls[pb.KV_Range_FullMethodName].ranges.failed, "false")
 	})

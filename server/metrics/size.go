@@ -15,10 +15,10 @@ func addSize(f *set, index func() *mvcc.Index) {
 			}
 		})
 	}
-	gauge("keelson_cluster_wanted_members", "The number of members that the cluster should have. keelson member resize sets it.", func(ix *mvcc.Index) int {
+	gauge("keelson_cluster_wanted_members", "The number of members that the cluster should have. keelson member resize sets it. After keelson init, it depends on the number of machines.", func(ix *mvcc.Index) int {
 		return ix.WantedSize().Members
 	})
-	gauge("keelson_cluster_voters", "The number of members that are not learners, whether they run or not.", func(ix *mvcc.Index) (n int) {
+	gauge("keelson_cluster_voters", "The number of voting members, whether they are up or down.", func(ix *mvcc.Index) (n int) {
 		for _, m := range ix.Members() {
 			if !m.IsLearner {
 				n++

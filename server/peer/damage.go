@@ -59,7 +59,8 @@ func (g *Guard) checkEntries(ctx context.Context, m *peerpb.Message) error {
 func checkTaken(r *peerpb.CopyRequest, chunk *peerpb.CopyChunk) error {
 	for _, row := range chunk.GetRows().GetRows() {
 		if row.GetDamaged() && !r.GetTakesDamaged() {
-			return fmt.Errorf("the value at position %d is damaged in the sender's member/keelson.db, and the receiver's older Keelson would serve it as sound. Upgrade the receiver, or stop the sender and run keelson repair there", row.GetPosition())
+			return fmt.Errorf("the value at position %d is damaged in the sender's member/keelson.db, "+
+				"and the receiver's older Keelson would serve it as if it were intact. Upgrade the receiver, or stop the sender and run keelson repair there", row.GetPosition())
 		}
 	}
 	return nil

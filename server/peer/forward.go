@@ -17,7 +17,7 @@ var (
 	// ErrNotSent means that a forwarded call never left this member.
 	ErrNotSent = errors.New("peer: the call was not sent")
 	// ErrLost means that a forwarded call was sent but not answered. It may have been executed.
-	ErrLost = errors.New("peer: the connection broke before the answer")
+	ErrLost = errors.New("peer: the connection broke before the response")
 )
 
 // A batch of calls or answers ends once its size reaches forwardBytes. So a batch may exceed that size by one call or answer.

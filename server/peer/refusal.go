@@ -18,7 +18,7 @@ var (
 	// ErrOtherMember means that the address belongs to another member.
 	ErrOtherMember = errors.New("the peer is another member")
 	// ErrOtherOrigin means that the peer and this member started from different logs.
-	ErrOtherOrigin = errors.New("the peer was restored from another snapshot than this member, or only one of the two was restored: restore the same file with the same program and flags on all members")
+	ErrOtherOrigin = errors.New("the peer was restored from another snapshot than this member, or only one of the two was restored: restore the same file with the same binary and flags on all members")
 	// ErrLostData means that this member has lost its data. This member has no Raft entries, but the peer knows that it had some.
 	ErrLostData = errors.New("the peer knows this member as one that was there before")
 	// ErrUnknownPeer means that the Network has no URLs for the member.

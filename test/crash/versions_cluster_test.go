@@ -228,7 +228,7 @@ func TestVersionsCopyOfDamage(t *testing.T) {
 
 	j = join(t, s, "old", *released)
 	if early() {
-		awaitLine(t, s, "would serve it as sound")
+		awaitLine(t, s, "would serve it as")
 	} else {
 		e.awaitDamagedCopy(t, j.server)
 	}

@@ -318,7 +318,7 @@ func TestVersionsMixedPair(t *testing.T) {
 	bothWays(t, func(t *testing.T, a, b string) {
 		// The election timeout is long, so that a busy machine causes no failover.
 		members, e := newPeers(t, []string{a, b}, "--witness="+t.TempDir(), "--election-timeout=5000"), expected{}
-		const whole = "the pair is whole"
+		const whole = ": either member can"
 		launchAll(t, members...)
 		members[0].awaitOutput(t, whole)
 		founded := e.awaitVoters(t, members...)
@@ -364,7 +364,7 @@ func TestVersionsRecoveryOfACopy(t *testing.T) {
 	succeed(t, os.CopyFS(image, os.DirFS(first.DataDir)))
 	launchAll(t, first)
 	resize()
-	first.awaitOutput(t, "the pair is whole")
+	first.awaitOutput(t, ": either member can")
 	expected{}.add(t, partner, "/lost")
 	loseDisks(t, first)
 	expected{}.add(t, partner, "/alone")
@@ -422,7 +422,7 @@ func TestVersionsMixedRestore(t *testing.T) {
 		members[2].Binary = b
 		launchAll(t, members[:2]...)
 		for _, s := range members[:2] {
-			s.awaitOutput(t, "a majority has no data")
+			s.awaitOutput(t, "for members that may have newer data")
 		}
 		launchAll(t, members[2])
 		e.awaitVoters(t, members...)

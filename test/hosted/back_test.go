@@ -205,7 +205,7 @@ func TestCatalogGoesBack(t *testing.T) {
 			m.restart()
 		}
 		m.wantShown("list", "CONDITIONS", wentBack)
-		m.wantShown("set red --client-name successor", "have been made again")
+		m.wantShown("set red --client-name successor", "have since been repeated")
 		m.wantShown("resume limited", wentBack)
 		m.wantRefused("successor", "limited")
 		m.wantShown("accept limited", "not made again: set --quota")
@@ -281,7 +281,7 @@ func TestNewDataAreLost(t *testing.T) {
 	m.awaitConditions(wentBack+"/red", writesLost+"/red", wentBack+"/late", writesLost+"/late")
 	m.wantRefused("red", "late")
 	m.wantShown("show red", "restore or migrate")
-	if out, err := m.Command(t.Context(), "accept", "late"); err == nil || !strings.Contains(out, "are gone") {
+	if out, err := m.Command(t.Context(), "accept", "late"); err == nil || !strings.Contains(out, "is gone") {
 		t.Errorf("accept without data: %s", out)
 	}
 	m.run("accept red")

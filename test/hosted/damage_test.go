@@ -123,7 +123,7 @@ func TestDamageWithoutBackup(t *testing.T) {
 	m.paste("keelson store heal red --from red.db" + m.as("admin"))
 	m.seeEnd("damaged_value", "red")
 	m.run("suspend red")
-	for name, want := range map[string]string{"red": "admits nobody", "rot": "there is no store"} {
+	for name, want := range map[string]string{"red": "accepts no clients", "rot": "there is no store"} {
 		if out, err := m.Command(t.Context(), "heal", name, "--from=red.db"); err == nil || !strings.Contains(out, want) {
 			t.Errorf("store heal %s: %s", name, out)
 		}

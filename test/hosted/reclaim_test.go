@@ -34,7 +34,7 @@ func testProviderReclaims(t *testing.T, hosts int) {
 	m.seeEnd("no_space", "root")
 	m.mustPut(0, "root")
 	m.run("suspend root")
-	for name, want := range map[string]string{"root": "admits nobody", "rot": "there is no store"} {
+	for name, want := range map[string]string{"root": "accepts no clients", "rot": "there is no store"} {
 		if out, err := m.Command(ctx, "reclaim", name); err == nil || !strings.Contains(out, want) {
 			t.Errorf("store reclaim %s: %s", name, out)
 		}

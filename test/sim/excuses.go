@@ -58,7 +58,7 @@ var (
 	deafWithoutPreVote = allow("a deaf member deposes each leader", "reference/flags.md",
 		"Without that, a member that hears nobody deposes each leader.")
 	fullStore = allow("a full store takes no writes", "reference/conditions.md",
-		"The alarm NOSPACE stops all writes")
+		"the NOSPACE alarm blocks writes")
 	hungStop = allow("a stop waits for a disk that hangs", "emergencies/damaged.md",
 		"A stop waits for a disk that hangs.")
 	newLeader = allow("a change of the leader fails requests", "set-up/cluster.md",
@@ -66,7 +66,7 @@ var (
 	lateForDisk = allow("a pair notices a bad disk only at a write", "set-up/two-machines.md",
 		"A disk that hangs or is full shows only at the next write.")
 	damagedReads = allow("reads of damaged values fail", "reference/conditions.md",
-		"A stored value is damaged, so the reads that need it fail")
+		"A stored value is corrupt, so reads that need this value fail")
 )
 
 // These concern backups and old copies.
@@ -89,11 +89,11 @@ var (
 
 // lingering conditions judge the last minutes or the clients' habits. So they may hold on a sound store.
 var lingering = map[condition.Name]excuse{
-	condition.SlowDisk:     allow("slow_disk lingers", "reference/conditions.md", "In the last five minutes half of the syncs took 50 ms"),
-	condition.FullSoon:     allow("full_soon lingers", "reference/conditions.md", "At its present rate the store is full within an hour"),
-	condition.NearlyFull:   allow("nearly_full lingers", "reference/conditions.md", "The store takes 90 % of its quota"),
-	condition.OldBytes:     allow("old_bytes lingers", "reference/conditions.md", "Old versions take a quarter of the quota"),
-	condition.NoCompaction: allow("no_compaction lingers", "reference/conditions.md", "Nothing has compacted the store for 15 minutes"),
+	condition.SlowDisk:     allow("slow_disk lingers", "reference/conditions.md", "In the last five minutes, the median fsync took over 50 ms"),
+	condition.FullSoon:     allow("full_soon lingers", "reference/conditions.md", "At its current growth rate, the store will reach its quota within an hour"),
+	condition.NearlyFull:   allow("nearly_full lingers", "reference/conditions.md", "The store uses at least 90% of its quota"),
+	condition.OldBytes:     allow("old_bytes lingers", "reference/conditions.md", "Old versions of keys use at least a quarter of the quota"),
+	condition.NoCompaction: allow("no_compaction lingers", "reference/conditions.md", "The store has not been compacted for 15 minutes"),
 }
 
 // excused returns its second argument, and counts the use.

@@ -51,7 +51,7 @@ func (r logReader) Handle(_ context.Context, record slog.Record) error {
 		r.life.ready.Store(false)
 	case record.Message == "ready to serve client requests":
 		r.life.ready.Store(true)
-	case strings.HasPrefix(record.Message, "heartbeats and events are answered before"):
+	case strings.HasPrefix(record.Message, "heartbeats and events are acknowledged before"):
 		r.life.relaxed.Store(true)
 	case strings.Contains(record.Message, findsDamage):
 		r.w.noteDamage(r.node)

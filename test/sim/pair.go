@@ -19,7 +19,7 @@ const (
 	manyFailovers  = "many failovers"
 	emptiedWitness = "emptied witness"
 	// goesAlone is logged once in each failover, but not after a planned stop.
-	goesAlone = "this member goes on without its partner"
+	goesAlone = "this member takes over, and runs without its partner"
 
 	promiseFailover = "the partner takes over within three seconds"
 	pathFailover    = "check: the partner takes over in time"

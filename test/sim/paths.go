@@ -18,8 +18,8 @@ const (
 	beginsAgain = "the server begins again"
 	joins       = "joining a cluster"
 	givesUpLog  = "changes that the continuous backup lacks are no longer kept"
-	founds      = "this server founds one"
-	findsDamage = "this server joins anew by itself"
+	founds      = "this server bootstraps one"
+	findsDamage = "this server rejoins automatically"
 
 	leaderChanged = "the leader has changed"
 	unwritable    = "a disk cannot be written to"
@@ -44,7 +44,7 @@ var loggedPaths = []string{
 	"Raft loop is blocked",
 	"this member hands over the leadership",
 	"becomes the only member of its cluster",
-	"replaced a damaged row with a sound copy",
+	"replaced a damaged row with an intact copy",
 	"healed damaged values from the backup",
 	founds,
 	"founding a cluster",
@@ -52,12 +52,12 @@ var loggedPaths = []string{
 	givesUpLog,
 	goesAlone,
 	"the partner has caught up",
-	"the pair is whole",
+	"the pair is healthy",
 	"adding a learner",
 	"promoting a learner",
-	"removing a member that does not answer",
+	"removing a member that does not respond",
 	"removing a member that is not wanted",
-	"the data of the removed member are set aside",
+	"the data of the removed member is set aside",
 	"no writes that the other history lacks",
 	"compared the members' databases",
 	"scrubbed the log",

@@ -253,6 +253,6 @@ func TestPostgres(t *testing.T) {
 	b.awaitLog("condition=evicted")
 
 	kt.OK(t, pki.Founder{Dir: c.path("pki"), Self: c.Self, Machine: s.system}.Found(t.Context()))
-	c.start().awaitLog("set up with another CA")
+	c.start().awaitLog("set up with a different CA")
 	kt.Equal(t, trust.Names(a.record().List()), "a")
 }

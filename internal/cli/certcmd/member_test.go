@@ -57,7 +57,7 @@ func secondWaits(t *testing.T) {
 
 	b.stop()
 	kt.Equal(t, c.join(a), pki.Outlook{Votes: true, Machines: 3})
-	c.awaitLog("once these machines run too: b")
+	c.awaitLog("once these machines are running too: b")
 	a.awaitVoters("a") // two voters would both be needed
 	contains(t, a.condition(condition.MemberAway), "only 1 of its 3 members")
 	b.start().awaitVoters("a b c")
@@ -68,7 +68,7 @@ func pair(t *testing.T) {
 	a, b := s.machine("a").found(), s.machine("b")
 	kt.Equal(t, b.join(a), pki.Outlook{Votes: true, Machines: 2})
 	b.awaitVoters("a b")
-	a.awaitLog("the pair is whole")
+	a.awaitLog("the pair is healthy")
 	a.stop()
 	fresh := s.machine("a")
 	kt.Equal(t, fresh.join(b), pki.Outlook{Replaces: true, Votes: true, Machines: 2})
@@ -148,11 +148,11 @@ func emptiedFirstMachineWaits(t *testing.T) {
 		m.stop()
 	}
 	kt.OK(t, os.RemoveAll(a.path("data")))
-	a.start().awaitLog("none is founded until all")
+	a.start().awaitLog("no new one is bootstrapped until all")
 	b.start()
 	c.start()
 	a.awaitVoters("a b c")
-	if a.log.Has("founds one") == nil {
+	if a.log.Has("bootstraps one") == nil {
 		t.Fatal("the first machine has founded a second cluster")
 	}
 }
@@ -264,7 +264,7 @@ func oldDirectory(t *testing.T) {
 	a.stop()
 	kt.OK(t, errors.Join(os.RemoveAll(a.path("data")), os.WriteFile(a.path("pki", trust.RecordFile), old, 0o600)))
 	a.start().awaitVoters("a b c")
-	if a.log.Has("founds one") == nil {
+	if a.log.Has("bootstraps one") == nil {
 		t.Fatal("the first machine has founded a second cluster")
 	}
 }

@@ -73,7 +73,7 @@ func (p Program) serve(ctx context.Context, c *commandLine) error {
 	if p.Starting != nil {
 		p.Starting(c.Logger)
 	}
-	c.Logger.Info("starting Keelson in the place of kine", "version", p.Version)
+	c.Logger.Info("starting Keelson in place of kine", "version", p.Version)
 	if names := c.ignored(); len(names) > 0 {
 		c.Logger.Warn("these flags have no effect in Keelson", "flags", strings.Join(names, " "))
 	}
@@ -187,7 +187,7 @@ func (p Program) drop(ctx context.Context, c *commandLine) error {
 	}
 	text := "kine's rows are removed, and their space is free. The table stays blocked."
 	if c.dryRun {
-		text = "Keelson's store is sound. This would remove all of kine's rows for good, and keelson kine release would no longer work."
+		text = "Keelson's store is intact. This would remove all of kine's rows for good, and keelson kine release would no longer work."
 	}
 	return p.result(c, map[string]any{"changed": !c.dryRun}, text)
 }
@@ -200,9 +200,9 @@ func (p Program) accept(ctx context.Context, c *commandLine) error {
 	if err := takeover.Accept(ctx, table); err != nil {
 		return fmt.Errorf("accept kine's table: %w", err)
 	}
-	text := "Keelson goes on with its present data. Nothing was restored."
+	text := "Keelson continues with its current data. Nothing was restored."
 	if c.dryRun {
-		text = "Keelson would go on with its present data. A copy of kine's table that was put back would be ignored, and not restored."
+		text = "Keelson would continue with its current data. A copy of kine's table that was put back would be ignored, and not restored."
 	}
 	return p.result(c, map[string]any{"changed": !c.dryRun}, text)
 }
@@ -225,10 +225,10 @@ func (p Program) release(ctx context.Context, c *commandLine) error {
 	}
 	text := "kine's table was not blocked."
 	if r.WasBlocked {
-		text = fmt.Sprintf("kine can write its table again. It goes on at revision %d.", r.Revision)
+		text = fmt.Sprintf("kine can write its table again. It continues at revision %d.", r.Revision)
 	}
 	if r.Store != "" {
-		text += "\nThe table lacks all writes since the takeover. Keelson's data are kept in " + r.Store
+		text += "\nThe table lacks all writes since the takeover. Keelson's data is kept in " + r.Store
 	}
 	return p.result(c, fields, text)
 }
@@ -236,7 +236,7 @@ func (p Program) release(ctx context.Context, c *commandLine) error {
 func previewRelease(r takeover.Released) string {
 	text := "kine's table is not blocked."
 	if r.WasBlocked {
-		text = fmt.Sprintf("This would let kine write its table again. It would go on at revision %d.", r.Revision)
+		text = fmt.Sprintf("This would let kine write its table again. It would continue at revision %d.", r.Revision)
 	}
 	if r.Store != "" {
 		text += fmt.Sprintf("\nThe table lacks all writes since the takeover. They are in %s, which would be renamed if no server runs on it.", r.Store)

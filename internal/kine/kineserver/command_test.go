@@ -149,7 +149,7 @@ func TestReleaseWhileServing(t *testing.T) {
 		kt.Create(t, c, "/a", "v")
 		stop()
 		kt.OK(t, release())
-		kt.OK(t, log.Has("Keelson's data are kept in"))
+		kt.OK(t, log.Has("Keelson's data is kept in"))
 		if u, _ := url.Parse(d.URL); u.User != nil {
 			password, _ := u.User.Password()
 			kt.Fails(t, log.Has(password), "lacks")

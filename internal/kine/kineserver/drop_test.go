@@ -77,7 +77,7 @@ func TestDropNeedsASoundStore(t *testing.T) {
 		}{
 			{d, "UPDATE keelson_takeover SET revision = 3", "written or replaced"},
 			{d, "UPDATE keelson_takeover SET revision = 99", "is older than"},
-			{store, "UPDATE " + log + " SET value = meta WHERE length(value) = 1", "not sound"},
+			{store, "UPDATE " + log + " SET value = meta WHERE length(value) = 1", "is damaged"},
 		} {
 			c.in.Query(t, c.sql)
 			kt.Fails(t, command(t, d, "drop", "--yes"), c.refusal)

@@ -70,7 +70,7 @@ func (s *tableAndStore) copy(ctx context.Context, open opener) error {
 		return failed
 	}
 	if err == nil && c.state.Rows > 0 {
-		s.Logger.Info("kine's data are copied, and the copy equals the table", "rows", c.state.Rows, "revision", c.state.Current, "took", time.Since(start))
+		s.Logger.Info("kine's data is copied, and the copy matches the table", "rows", c.state.Rows, "revision", c.state.Current, "took", time.Since(start))
 	}
 	return err
 }

@@ -23,7 +23,7 @@ type damagedFileError struct {
 }
 
 func (e *damagedFileError) Error() string {
-	return fmt.Sprintf("kine's old file %s: %v. Keelson's data do not depend on that file, and are in %s", e.file, e.cause, e.file+Suffix)
+	return fmt.Sprintf("kine's old file %s: %v. Keelson's data does not depend on that file, and is in %s", e.file, e.cause, e.file+Suffix)
 }
 
 func (e *damagedFileError) Unwrap() error { return e.cause }
@@ -31,8 +31,8 @@ func (e *damagedFileError) Unwrap() error { return e.cause }
 func (e *damagedFileError) condition() condition.Condition {
 	return condition.Condition{
 		Name: condition.KineUnnoted,
-		Text: fmt.Sprintf("kine's old file %s is damaged. The data are in %s, and do not depend on it", e.file, e.file+Suffix),
-		Remedy: "To move that file aside, and put one without rows in its place, run: " +
+		Text: fmt.Sprintf("kine's old file %s is damaged. The data is in %s, and does not depend on that file", e.file, e.file+Suffix),
+		Remedy: "To move that file aside and replace it with an empty one, run: " +
 			condition.Command("keelson", "kine", "accept", "--endpoint", "sqlite://"+e.file),
 	}
 }

@@ -68,11 +68,11 @@ func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) error
 	sum, err := verify.Walk(ctx, log, verify.Options{Report: func(f verify.Finding) { first = cmp.Or(first, f) }})
 	switch {
 	case err != nil:
-		return fmt.Errorf("the store %s is not sound, or cannot be read: %w", s.store.name(), err)
+		return fmt.Errorf("the store %s is damaged, or cannot be read: %w", s.store.name(), err)
 	case sum.Findings > 0:
-		return fmt.Errorf("the store %s is not sound: %v (keelson check lists all faults)", s.store.name(), first)
+		return fmt.Errorf("the store %s is damaged: %v (keelson check lists all faults)", s.store.name(), first)
 	case log.LostRaftLog():
-		return fmt.Errorf("the store %s is not sound: its Raft log is missing", s.store.name())
+		return fmt.Errorf("the store %s is damaged: its Raft log is missing", s.store.name())
 	case sum.Revision < s.status.BlockedAt:
 		return fmt.Errorf("the store %s is older than kine's table: it is at revision %d, and the table at %d", s.store.name(), sum.Revision, s.status.BlockedAt)
 	}

@@ -82,7 +82,7 @@ func (s *tableAndStore) findFile() (string, error) {
 		switch {
 		case noStore == nil:
 			// Fail, because it is unclear why the user removed kine's file: to start with an empty store, or only to clean up.
-			return "", fmt.Errorf("%s is missing, but Keelson's data are in %s. To keep them, create an empty %[1]s. To begin with an empty store, move %[2]s away", path, path+Suffix)
+			return "", fmt.Errorf("%s is missing, but Keelson's data is in %s. To keep that data, create an empty %[1]s. To begin with an empty store, move %[2]s away", path, path+Suffix)
 		case s.IfThere:
 			return "", err
 		}

@@ -14,7 +14,7 @@ func (s *tableAndStore) checkMount() error {
 	if s.File == "" || !mounts.Differ(s.File, dir) || s.hasStore && mounts.Differ(s.File+Suffix, dir) {
 		return nil
 	}
-	return fmt.Errorf("%s is a mount point, but Keelson's data lie beside it, and would be lost with the container. Mount the whole directory %s instead", s.File, dir)
+	return fmt.Errorf("%s is a mount point, but Keelson's data is stored next to it, and would be lost with the container. Mount the whole directory %s instead", s.File, dir)
 }
 
 // checkPlace returns an error if a new store cannot be renamed to its place. Only an empty, ordinary directory may be there.

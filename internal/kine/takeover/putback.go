@@ -47,7 +47,7 @@ func (s *tableAndStore) refuseCopy(ctx context.Context) error {
 	return nil
 }
 
-const unnotedText = "kine's table cannot be noted, so a copy that is put back may go unnoticed, and kine may be able to serve its old rows"
+const unnotedText = "Keelson cannot mark kine's table as taken over, so a restored copy of the table may go unnoticed, and kine may be able to serve its old rows"
 
 func (o Options) warnUnnoted(err error) {
 	if err != nil {
@@ -64,13 +64,13 @@ func (s *tableAndStore) condition(found finding) condition.Condition {
 		store = "the schema " + store
 		endpoint = cmp.Or(datastore.PublicURL(s.Postgres.URL), "URL")
 	}
-	text := "an older copy of %s was put back, but that restores nothing: the data are in %s"
+	text := "an older copy of %s was put back, but that restores nothing: the data is in %s"
 	if found == changed {
-		text = "another program has written %s, but a copy that is put back there restores nothing: the data are in %s"
+		text = "another program has written %s, but a copy that is put back there restores nothing: the data is in %s"
 	}
 	return condition.Condition{
 		Name: condition.KinePutBack, Text: fmt.Sprintf(text, table, store),
-		Remedy: fmt.Sprintf("To go back in time, restore a backup of %s. To go on with its present data, run: %s",
+		Remedy: fmt.Sprintf("To go back in time, restore a backup of %s. To keep its current data, run: %s",
 			store, condition.Command("keelson", "kine", "accept", "--endpoint", endpoint)),
 	}
 }
@@ -189,7 +189,7 @@ func (w *watcher) report(err error) {
 		w.File = damaged.file
 		w.conditions.Set(damaged.condition())
 	default:
-		remedy := "Check the room on the disk, and the rights of " + w.File + " and of the store beside it"
+		remedy := "Check the free space on the disk, and the permissions of " + w.File + " and of the store next to it"
 		if w.File == "" {
 			remedy = "Check that the server's role owns the table kine, and that no dump or transaction keeps it locked"
 		}

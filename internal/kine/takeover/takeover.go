@@ -140,7 +140,7 @@ func (s *tableAndStore) takeOver(ctx context.Context) error {
 }
 
 func (s *tableAndStore) errReplaced() error {
-	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's, drop the table kine", s.store.name())
+	return fmt.Errorf("kine's table was written or replaced, and Keelson has its own data in %s. To use kine's data, run keelson kine release. To use Keelson's data, drop the table kine", s.store.name())
 }
 
 // inDataDir reports whether kine's file lies in the data directory of another store.

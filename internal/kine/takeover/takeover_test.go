@@ -106,7 +106,7 @@ func TestStartupStates(t *testing.T) {
 				}
 				kt.OK(t, err)
 				kt.Equal(t, stateOf(t, d), state{owned, true})
-				kt.Equal(t, log.Has("are copied") != nil, c.store)
+				kt.Equal(t, log.Has("is copied") != nil, c.store)
 				_, err = d.Try(t, insert)
 				kt.Fails(t, err, "keelson kine release")
 			})
@@ -126,7 +126,7 @@ func startTogether(t *testing.T, d kt.Database) {
 		})
 	}
 	kt.OK(t, g.Wait())
-	kt.Equal(t, strings.Count(log.String(), "are copied"), 1)
+	kt.Equal(t, strings.Count(log.String(), "is copied"), 1)
 	for _, write := range []string{insert, "UPDATE kine SET lease = 1", "DELETE FROM kine"} {
 		_, err := d.Try(t, write)
 		kt.Fails(t, err, "keelson kine release")

@@ -140,7 +140,7 @@ func (m *manager) admit(ctx context.Context, p selfmanage.Peer, r *peerspb.JoinR
 		case err != nil || !checked || old != nil && old.ID != silent:
 			return err
 		case old != nil:
-			m.logger.Warn("removing a member that does not answer under its ID", "name", old.Name, "member", fmt.Sprintf("%x", old.ID), "for", p.Name)
+			m.logger.Warn("removing a member that does not respond under its ID", "name", old.Name, "member", fmt.Sprintf("%x", old.ID), "for", p.Name)
 			_, err = m.member.Change(ctx, &mvcc.RemoveMember{ID: old.ID})
 			old = nil
 		default:

@@ -34,7 +34,7 @@ type DataExtent struct {
 	Unapplied []drivers.End
 }
 
-var backupUnread = &peerspb.Backup{Unknown: "its destination has not answered yet"}
+var backupUnread = &peerspb.Backup{Unknown: "its destination has not responded yet"}
 
 // comparison is one call of Options.CompareBackup.
 type comparison struct {
@@ -106,8 +106,8 @@ func (w *backupWatch) reportBackup(outage selfmanage.Outage) {
 	if b := outage.Backup; outage.Newest == w.Self().Member && b.GetNewer() != "" {
 		w.conditions.Set(condition.Condition{
 			Name:   condition.NewerBackup,
-			Text:   "the cluster has lost its majority, and the backup is newer than every member that runs: " + b.Newer,
-			Remedy: fmt.Sprintf("%s. To go on with the older data instead, run keelson member recover --accept-loss %s on %s", b.Steps, dataDirFlag(w.flags.DataDir), w.flags.Name),
+			Text:   "the cluster has lost quorum, and the backup is newer than every running member: " + b.Newer,
+			Remedy: fmt.Sprintf("%s. To continue with the older data instead, run keelson member recover --accept-loss %s on %s", b.Steps, dataDirFlag(w.flags.DataDir), w.flags.Name),
 		})
 		return
 	}

@@ -216,7 +216,7 @@ func (c *Cluster) Start(ctx context.Context, s *store.Store) error {
 	err := c.log.Start(func(id raft.Identity) (raft.Network, error) {
 		if len(ix.Members()) == 0 && c.known() == nil && !c.log.Alone() {
 			if err := c.seedAddresses(ctx, id.Cluster); err != nil {
-				c.logger.Warn("the other members do not answer, trying again", "error", err)
+				c.logger.Warn("the other members do not respond, trying again", "error", err)
 			}
 		}
 		if c.forcing != nil && ix.Removed(id.Member) {

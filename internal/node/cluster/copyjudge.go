@@ -26,8 +26,8 @@ func (j *copyJudge) Lacks(end drivers.End) string {
 	case j.Revision() < ix.Rev: // clients must not see the revision fall, whoever has made it
 		return fmt.Sprintf("revision %d", ix.Rev)
 	case verdict == lineage.Forgotten:
-		j.logger.Warn("this member was away too long to tell whether the leader has its last writes. "+
-			"They are lost only if most members have gone back to old copies since", "revision", ix.Rev)
+		j.logger.Warn("this member was down for too long to tell whether the leader has its last writes. "+
+			"They are lost only if most members were rolled back to old copies in the meantime", "revision", ix.Rev)
 	}
 	return ""
 }

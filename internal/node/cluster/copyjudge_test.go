@@ -78,7 +78,7 @@ func TestCopyReplacesNoWrite(t *testing.T) {
 			s.Start(2)
 			s.AwaitLog(2, "keelson member accept")
 			s.NeverLogged(installed, 2)
-			s.NeverLogged("are set aside", 2)
+			s.NeverLogged("is set aside", 2)
 			acceptLoss(t, s, "first other", 2)
 		},
 	})

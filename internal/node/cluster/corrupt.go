@@ -36,7 +36,8 @@ func (c *Cluster) alarmsChanged(ix *mvcc.Index) {
 	self := fmt.Sprintf("%x", c.Self().Member)
 	switch stop := ix.Corrupt(c.Self().Member) && othersVote(ix, c.Self().Member); {
 	case stop && !stopped:
-		c.logger.Error("a CORRUPT alarm is raised for this member. It serves no keys until the alarm is disarmed. If its data differ from those of the others, remove it from the cluster, empty its data directory and add it again", "member", self, "all", ix.Corrupt(0))
+		c.logger.Error("a CORRUPT alarm is raised for this member. It serves no keys until the alarm is disarmed. If its data differs from that of the other members, "+
+			"replace it: remove it from the cluster, empty its data directory and add it again. With --peers or after keelson init, stop it, move its data directory away and start it instead", "member", self, "all", ix.Corrupt(0))
 		close(now)
 	case !stop && stopped:
 		c.logger.Warn("the CORRUPT alarm for this member is disarmed; it serves keys again", "member", self)

@@ -75,9 +75,9 @@ func ExamineDamaged(ctx context.Context, o datadir.Dirs) (_ *selfmanage.Remains,
 	case notes.Forking != nil || contents.Has(datadir.Forcing):
 		r.Doubt = errors.New("this server was about to become a cluster of its own")
 	case log.Member != 0 && log.Cluster != r.Cluster:
-		r.Doubt = errors.New("the database and the Raft log are of different histories: check --data-dir and --wal-dir")
+		r.Doubt = errors.New("the database and the Raft log belong to different clusters: check --data-dir and --wal-dir")
 	case hasDiverged(log):
-		r.Doubt = errors.New("the Raft log goes on with another history than the database, which may have writes that the cluster lacks. " +
+		r.Doubt = errors.New("the Raft log has diverged from the database, which may have writes that the cluster lacks. " +
 			"Were the other members rolled back, or are these files from different copies?")
 	}
 	return r, nil

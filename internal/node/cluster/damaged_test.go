@@ -93,7 +93,7 @@ func putAtOnce(s *nt.Site, i int, keys ...string) {
 func TestDamagedMemberJoinsAnew(t *testing.T) {
 	t.Parallel()
 	rejoins := func(t *testing.T, s *nt.Site, i int, keys string) {
-		s.AwaitLog(i, "are set aside")
+		s.AwaitLog(i, "is set aside")
 		awaitWhole(s, keys)
 		s.AwaitCondition(condition.DamagedMember, 0, i)
 		nt.Must[os.FileInfo](t)(os.Stat(filepath.Join(s.Dir[i], "member.removed", "keelson.db")))
@@ -177,7 +177,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 		t.Helper()
 		s.AwaitLog(i, why)
 		s.AwaitCondition(condition.DamagedMember, 1, i)
-		s.NeverLogged("are set aside", i)
+		s.NeverLogged("is set aside", i)
 	}
 	bubble.Each(t, map[string]func(*testing.T){
 		"the others are empty": func(t *testing.T) {
@@ -216,7 +216,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			s := restoredCluster(t, drivers.BatchID{1})
 			members{s.Members}.again(t, 2, drivers.BatchID{2})
 			s.Start(2)
-			keeps(t, s, 2, "leads another cluster")
+			keeps(t, s, 2, "leads a different cluster")
 			acceptLoss(t, s, "later", 2)
 		},
 		// Whether Raft puts one history after another depends on the terms. So this test puts the files together.
@@ -242,7 +242,7 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			kt.OK(t, os.WriteFile(datadir.Database.In(s.Dir[2]), newest, 0o600))
 			s.Start(2)
 			s.AwaitLog(2, drivers.ErrDiverged.Error())
-			keeps(t, s, 2, "goes on with another history")
+			keeps(t, s, 2, "has diverged from the database")
 			acceptLoss(t, s, "first x y z", 2)
 		},
 		"a majority is damaged": func(t *testing.T) {
@@ -254,8 +254,8 @@ func TestDamagedMemberKeepsTheNewestCopy(t *testing.T) {
 			keeps(t, s, 2, "no peer has a leader")
 			refused(t, s, datadir.Recover, 0, "only with --accept-loss")
 			order(t, s, datadir.RecoverWithLoss, 0)
-			keeps(t, s, 1, "a recovery lies between")
-			keeps(t, s, 2, "a recovery lies between")
+			keeps(t, s, 1, "recovered after this data was written")
+			keeps(t, s, 2, "recovered after this data was written")
 			acceptLoss(t, s, "first", 1, 2)
 		},
 		"all but one database were rolled back": func(t *testing.T) {

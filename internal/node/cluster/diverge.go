@@ -184,9 +184,9 @@ func (c *Cluster) raiseCorrupt(ctx context.Context, term uint64, members []uint6
 		if hasCorruptAlarm(c.store.Index(), id) {
 			continue
 		}
-		text := "a member's data differ from those of the majority: raising the CORRUPT alarm for it"
+		text := "a member's data differs from that of the quorum: raising the CORRUPT alarm for it"
 		if id == everyone {
-			text = "the members' data differ, and no majority agrees: raising the CORRUPT alarm for all"
+			text = "the members' data differs, and no quorum agrees: raising the CORRUPT alarm for all"
 		}
 		c.logger.Error(text, append([]any{"member", fmt.Sprintf("%x", id)}, found...)...)
 		alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: id, Alarm: pb.AlarmType_CORRUPT}

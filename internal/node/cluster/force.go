@@ -107,7 +107,7 @@ func (c *Cluster) refuseIfOthersRun(ctx context.Context, self raft.Identity, ix 
 		asking.Go(func() {
 			resp, err := c.dialing.MembersAt(ctx, url)
 			if err != nil {
-				c.logger.Info("another member does not answer", "url", url, "error", err)
+				c.logger.Info("another member does not respond", "url", url, "error", err)
 				return
 			}
 			if h := resp.GetHeader(); h.GetClusterId() == self.Cluster {

@@ -128,7 +128,7 @@ func (c *Cluster) seedAddresses(ctx context.Context, cluster uint64) error {
 	return nil
 }
 
-var errNoMemberList = errors.New("the server that answers is not a member of the cluster, or has no data yet")
+var errNoMemberList = errors.New("the server that responds is not a member of the cluster, or has no data yet")
 
 // pollMembers repeatedly asks the other members for the member list, until this server's own log lists members. An election may need
 // this server's vote, and the server can vote only if it knows the members' URLs. Asking once is not enough, because a member that is
@@ -144,7 +144,7 @@ func (c *Cluster) pollMembers(ctx context.Context) error {
 			return nil
 		}
 		if err := c.seedAddresses(ctx, id.Cluster); err != nil {
-			c.logger.Debug("the other members do not answer", "error", err)
+			c.logger.Debug("the other members do not respond", "error", err)
 		}
 		c.connect(c.store.Index())
 	}

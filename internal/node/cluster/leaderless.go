@@ -89,11 +89,11 @@ func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 		outage := survey.Outage(m.Self().Cluster)
 		if m.isPair() && outage.Newest != 0 {
 			outage.Lossy = true
-			outage.Advice += ". In a pair the other member may have gone on alone, so the command needs --accept-loss"
+			outage.Advice += ". In a pair the other member may have taken over, so the command needs --accept-loss"
 		}
 		return outage
 	}
-	return selfmanage.Outage{Advice: fmt.Sprintf("the member at %s has accepted keelson member recover, and does not answer yet. "+
+	return selfmanage.Outage{Advice: fmt.Sprintf("the member at %s has accepted keelson member recover, and does not respond yet. "+
 		"Wait for it, or start it if it has stopped. Only if it is gone for good, restart this server", *url)}
 }
 
@@ -154,7 +154,7 @@ func (m *manager) announceRecovery(ctx context.Context, survey selfmanage.Survey
 	}
 	for _, a := range tell.ask(ctx, others, own) {
 		if a.Err != nil {
-			return fmt.Errorf("%v. It has just answered, so try again", a)
+			return fmt.Errorf("%v. It has just responded, so try again", a)
 		}
 	}
 	return nil

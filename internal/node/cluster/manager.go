@@ -347,7 +347,7 @@ func (m *manager) view(ctx context.Context, ix *mvcc.Index) (*selfmanage.View, e
 	size := ix.WantedSize()
 	absent := m.absent(ix)
 	seen := map[uint64]time.Time{}
-	v := &selfmanage.View{Peers: m.flags.Peers(), Wanted: size.Members, Founding: size.Founding, Self: s.ID}
+	v := &selfmanage.View{Peers: m.flags.Peers(), Wanted: size.Members, Founding: size.Founding, Self: s.ID, ByInvitation: m.flags.Roll != nil}
 	for _, x := range ix.Members() {
 		p := s.Progress[x.ID]
 		connected := x.ID == s.ID || p.Active && !m.links.ActiveSince(x.ID).IsZero()
@@ -391,9 +391,9 @@ func (m *manager) warn(text string) {
 func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) string {
 	text := fmt.Sprintf("the cluster has %d of its %d voters", v.Size().Voters, v.Wanted)
 	if v.Founding {
-		text += ", and serves no clients until it has had all. Start the other peers, or " + m.howToShrink()
+		text += ", and serves no clients until all of them have joined. Start the other peers, or " + m.howToShrink()
 	}
-	if len(v.Peers) < v.Wanted {
+	if len(v.Peers) < v.Wanted && !v.ByInvitation {
 		text += fmt.Sprintf(". --peers lists only %d servers", len(v.Peers))
 	}
 	missing := v.Missing()

@@ -90,7 +90,7 @@ func (c *Cluster) Change(ctx context.Context, request any) ([]*pb.Member, error)
 	return members, nil
 }
 
-var errOnlyCopy = status.Error(codes.FailedPrecondition, "keelson: this member goes on alone, and has the only copy of the newest writes: start its partner first")
+var errOnlyCopy = status.Error(codes.FailedPrecondition, "keelson: this member has taken over, and has the only copy of the newest writes: start its partner first")
 
 // AwaitMembersInEffect waits until Raft's configuration matches the members in the log. Until then Raft may need the vote of a removed
 // member. So nobody must learn earlier that the member can be switched off.
@@ -225,7 +225,7 @@ var errNotLeading = status.Error(codes.Unavailable, "this member is not the lead
 
 // WithoutAuth implements store.Roster.
 func (c *Cluster) WithoutAuth(ctx context.Context) ([]string, error) {
-	return c.membersWithout(ctx, c.connections().AsksForPasswords, "authentication can be enabled only while all members answer, but member %x does not: %s")
+	return c.membersWithout(ctx, c.connections().AsksForPasswords, "authentication can be enabled only while all members respond, but member %x does not: %s")
 }
 
 // WithoutQuotas implements store.Roster.

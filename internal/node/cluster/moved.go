@@ -69,7 +69,7 @@ func (r *router) leaveBehind(gone []*mvcc.Member) {
 		}
 	})
 	if err != nil {
-		r.logger.Warn("the old peer URLs cannot be noted", "error", err)
+		r.logger.Warn("the old peer URLs cannot be recorded", "error", err)
 	}
 }
 

@@ -132,7 +132,7 @@ func (b *notebook) learnForks(survey selfmanage.Survey) {
 		return
 	}
 	if err := b.change(func(n *peerspb.Notes) { n.Forks = all }); err != nil {
-		b.logger.Warn("the recoveries of this cluster cannot be noted", "error", err)
+		b.logger.Warn("the recoveries of this cluster cannot be recorded", "error", err)
 	}
 }
 

@@ -63,11 +63,11 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s, seen := lostLoneWrites(t)
 			s.Start(0)
 			s.AwaitCondition(condition.AwaitsPartner, 1, 0)
-			s.AwaitLog(0, "has lost its majority")
+			s.AwaitLog(0, "has lost quorum")
 			s.NeverLogged("nothing is lost", 0)
 			s.Start(1)
 			awaitSuperseded(t, s, 1)
-			s.AwaitLog(1, "n0 went on alone after revision 2")
+			s.AwaitLog(1, "n0 took over after revision 2")
 			s.NeverLogged("ready to serve", 0, 1)
 			order(t, s, datadir.RecoverWithLoss, 0)
 			if revision := s.Put(0, "recovered"); revision <= seen {
@@ -265,7 +265,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s.WantKeys("alone first", 0)
 			s.StartWith(1, "--peers="+s.Names[0]+"="+nt.FreeURL(t)+","+s.Names[1]+"="+s.Peers[1], "--listen-peer-urls="+nt.FreeURL(t)) // no link
 			time.Sleep(3 * time.Second)
-			kt.OK(t, s.Logs[0].Has("n0 went on alone after revision 2"))
+			kt.OK(t, s.Logs[0].Has("n0 took over after revision 2"))
 		},
 		"a member that the witness has stopped learns of the other history": func(t *testing.T) {
 			s, _ := newPair(t)

@@ -163,7 +163,7 @@ func (p *pair) welcome(ctx context.Context, id uint64) error {
 	case err != nil:
 		return err
 	case p.yieldsTo(ctx, id, other), other.Solo:
-		return fmt.Errorf("%s has gone on alone too", p.nameOf(id))
+		return fmt.Errorf("%s has also taken over", p.nameOf(id))
 	case other.Unfit != "":
 		return fmt.Errorf("%s is not fit: %s", p.nameOf(id), other.Unfit)
 	}
@@ -194,7 +194,7 @@ func (p *pair) yieldsTo(ctx context.Context, id uint64, other *peerspb.Side) boo
 	case s.Pact.Partner == id && other.GetHeld() && other.GetIndex() > s.Pact.Index:
 		p.supersede(ctx, fmt.Sprintf("this member runs on an old copy of its disk: %s has been its partner since", p.nameOf(id)))
 	case other.GetSolo() && (other.Index > s.Pact.Index || other.Index == s.Pact.Index && !p.isAheadOf(other)):
-		why := fmt.Sprintf("%s has gone on alone too, perhaps because an old copy of a disk or of the witness was put back", p.nameOf(id))
+		why := fmt.Sprintf("%s has also taken over, perhaps because an old copy of a disk or of the witness was put back", p.nameOf(id))
 		p.supersedeWith(ctx, &peerspb.Supersession{Why: why, Lineage: other.Lineage})
 	default:
 		return false
@@ -273,7 +273,7 @@ func (p *pair) renew(ctx context.Context, term uint64, s raft.PairState, other *
 	if _, err := callPartner(p, s.Partner, func(c peerspb.PairClient) (*peerspb.Side, error) { return c.Accept(ctx, r) }); err != nil {
 		return err
 	}
-	p.logger.Info("the pair is whole: either member can go on without the other", "pact", r.Pact)
+	p.logger.Info("the pair is healthy: either member can take over if the other fails", "pact", r.Pact)
 	return nil
 }
 

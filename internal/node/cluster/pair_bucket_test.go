@@ -69,7 +69,7 @@ func TestWitnessThatLetsTwoWin(t *testing.T) {
 			s.Start(0)
 			s.AwaitCondition(condition.AwaitsPartner, 1, 0)
 			time.Sleep(10 * time.Second)
-			s.NeverLogged("goes on without its partner", 0)
+			s.NeverLogged("runs without its partner", 0)
 			s.Start(1)
 			s.Put(1, "second")
 			s.AwaitCondition(condition.WitnessFailing, 1, 0, 1)

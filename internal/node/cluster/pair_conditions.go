@@ -43,7 +43,7 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		all = append(all, condition.Condition{Name: name, Text: text, Remedy: remedy})
 	}
 	if !p.isPair() {
-		add(condition.WitnessUnused, "--witness decides no failover, because the cluster's size is not two", p.howToPair())
+		add(condition.WitnessUnused, "--witness has no effect, because only a cluster of two members uses it", p.howToPair())
 		return all
 	}
 	f := p.findings()
@@ -61,14 +61,15 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		if s.Solo() && f.welcome != nil {
 			alone.Text += "; " + f.welcome.Error()
 		}
-		alone.Remedy = cmp.Or(p.Absence().OfMembers, alone.Remedy+". It catches up by itself, also on an empty disk")
+		alone.Remedy = cmp.Or(p.Absence().OfMembers, alone.Remedy+". It catches up automatically, even if its disk is empty")
 		all = append(all, alone)
 	case s.Partner != 0 && !s.Lost && !p.protects(s) && p.unfit() == "":
-		text := "the two members have not agreed on their witness, so the failure of one can stop both"
+		text := "the two members have not agreed on their witness, so if one fails, the other may stop too"
 		if f.pact != nil {
 			text += ": " + f.pact.Error()
 		}
-		add(condition.NoFailover, text, "That takes a moment after a member has returned. If it lasts, give both the same --witness, and mend that directory or bucket")
+		add(condition.NoFailover, text, "This is normal for a moment after a member has returned. "+
+			"If it persists, give both members the same --witness, and check that both can write to that directory or bucket")
 	}
 	return all
 }
@@ -76,14 +77,14 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 func (p *pair) witnessFailing(err error) condition.Condition {
 	return condition.Condition{
 		Name: condition.WitnessFailing, Text: fmt.Sprintf("the witness %s cannot be used: %v", p.place, err),
-		Remedy: "Mend the share or the bucket. Until then the failure of one member can stop both",
+		Remedy: "Fix the shared directory or the bucket. Until then, if one member fails, the other may stop too",
 	}
 }
 
 func (r *replica) oneDisk() condition.Condition {
 	return condition.Condition{
-		Name: condition.OneDisk, Text: "the member " + r.nameOf(r.onlyVoter()) + " goes on alone, so new writes are on one disk only",
-		Remedy: "Start the other member, or mend the network",
+		Name: condition.OneDisk, Text: "the member " + r.nameOf(r.onlyVoter()) + " has taken over and runs alone, so new writes are on one disk only",
+		Remedy: "Start the other member, or fix the network",
 	}
 }
 
@@ -113,28 +114,28 @@ func (p *pair) whyWaiting(s raft.PairState) string {
 	case s.Lost && why != nil:
 	case s.Voters == 1 && !s.Voting && leader == 0 && time.Since(p.began) > p.leaderTimeout():
 		partner = p.onlyVoter()
-		why = errors.New("its partner has gone on alone, so it may have missed writes")
+		why = errors.New("its partner has taken over, so this member may have missed writes")
 	default:
 		return ""
 	}
-	return fmt.Sprintf("this member waits for %s, and does not go on alone: %v", p.nameOf(partner), why)
+	return fmt.Sprintf("this member waits for %s, and cannot take over: %v", p.nameOf(partner), why)
 }
 
 func (p *pair) waitingRemedy() string {
 	recovery := "run keelson member recover --accept-loss " + dataDirFlag(p.flags.DataDir) + " on this server"
 	if errors.Is(p.findings().claim, errOldData) {
-		return "Put this member's newest data back, or start the other member, which may have the later writes. To give those writes up, " + recovery
+		return "Put this member's newest data back, or start the other member, which may have the later writes. To discard those writes, " + recovery
 	}
-	return "Start the other member on its newest data, or mend the network or the witness, and nothing is lost. " +
-		"Only if those data are gone for good, " + recovery
+	return "Start the other member on its newest data, or fix the network or the witness, and nothing is lost. " +
+		"Only if the other member's data is gone for good, " + recovery
 }
 
 func (p *pair) howToPair() string {
 	switch {
 	case p.flags.Roll == nil:
-		return "Remove the flag, or run keelson member resize 2"
+		return "Remove --witness, or run keelson member resize 2"
 	case p.flags.Roll().Staying < 2:
 		return "Add the second machine with keelson member invite"
 	}
-	return "Remove the setting witness from each machine, unless the cluster will shrink to two"
+	return "Remove the setting witness from keelson.yaml on each machine, unless the cluster will shrink to two members"
 }

@@ -17,7 +17,7 @@ import (
 
 var (
 	errBeforePair = errors.New("this member runs on an old copy of its disk, and its cluster has been a pair since")
-	errBeforeFork = errors.New("this member's data are from before a recovery or a forced start of its cluster")
+	errBeforeFork = errors.New("this member's data is from before a recovery or a forced start of its cluster")
 )
 
 func (p *pair) stageOf(ix *mvcc.Index) witness.Stage {

@@ -111,7 +111,7 @@ func describeClaim(s witness.Standing) string {
 	if !s.At.Known || s.Spent() {
 		return ""
 	}
-	return fmt.Sprintf(". %s went on alone after revision %d", s.Claimant, s.At.Tally.Revision)
+	return fmt.Sprintf(". %s took over after revision %d", s.Claimant, s.At.Tally.Revision)
 }
 
 // usedWithout reports whether the witness shows a use of a member's pact that the member does not know of. A member that has given its

@@ -95,7 +95,7 @@ func TestMemberInReserveClaimsLate(t *testing.T) {
 				time.Sleep(time.Second) // more than a leader's head start, and less than a stall
 				return nil
 			})
-			s.AwaitLog(full, "the witness says that n1 has gone on alone")
+			s.AwaitLog(full, "the witness says that n1 has taken over")
 			s.Put(roomy, "alone")
 		},
 		"it goes on if the partner cannot claim": func(t *testing.T) {

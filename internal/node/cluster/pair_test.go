@@ -60,7 +60,7 @@ func TestPair(t *testing.T) {
 			s, _ := newPair(t)
 			s.Stop(0)
 			s.Put(1, "second")
-			s.NeverLogged("goes on without its partner", 1)
+			s.NeverLogged("runs without its partner", 1)
 			s.AwaitCondition(condition.OneDisk, 1, 1)
 			s.Stop(1)
 			s.Start(0)
@@ -98,7 +98,7 @@ func TestPair(t *testing.T) {
 			s, _ := newPair(t)
 			s.Stop(1)
 			s.StartWith(1, "--witness="+t.TempDir())
-			s.AwaitLog(0, "do not share that directory or bucket")
+			s.AwaitLog(0, "do not use the same directory or bucket")
 			s.AwaitCondition(condition.NoFailover, 1, 0, 1)
 		},
 		"the flag is removed": func(t *testing.T) {

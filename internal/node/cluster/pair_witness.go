@@ -133,7 +133,7 @@ func (p *pair) takeOver(ctx context.Context) error {
 	return nil
 }
 
-var errOldData = errors.New("the witness says that its data are old: a copy of its disk was put back, or the cluster was recovered without it")
+var errOldData = errors.New("the witness says that this member's data is stale: a copy of its disk was put back, or the cluster was recovered without it")
 
 // claim returns the reason why this member does not go on alone.
 func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) error {
@@ -170,7 +170,7 @@ func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) er
 	case standing.Ended || standing.Spent() || standing.Claimant == p.flags.Name:
 		p.lostBecause = errOldData
 	default:
-		p.lostBecause = fmt.Errorf("the witness says that %s has gone on alone, so this member may have missed writes", p.nameOf(s.Partner))
+		p.lostBecause = fmt.Errorf("the witness says that %s has taken over, so this member may have missed writes", p.nameOf(s.Partner))
 	}
 	p.lostPact = s.Pact.ID
 	return p.lostBecause
@@ -198,7 +198,7 @@ func (p *pair) findPact(ctx context.Context, pact string) error {
 		return err
 	}
 	if !standing.Open() {
-		return fmt.Errorf("its witness %s lacks the record that the leader has just made, so the two do not share that directory or bucket", p.place)
+		return fmt.Errorf("its witness %s lacks the record that the leader has just made, so the two members do not use the same directory or bucket", p.place)
 	}
 	return p.proof.Renew(ctx)
 }
@@ -280,7 +280,7 @@ func (p *pair) checkPact(ctx context.Context, s raft.PairState) error {
 	switch s = p.side(); {
 	case s.Pact.ID != pact || !s.Solo():
 	case standing.Ended && p.wentAlone(s):
-		why := "the witness says that the cluster has gone on since this member was alone: a copy of its disk was put back, or its partner was recovered"
+		why := "the witness says that the cluster has moved on since this member ran alone: a copy of its disk was put back, or its partner was recovered"
 		p.supersede(ctx, why+describeClaim(standing))
 	case standing.Open() && !s.Pact.Held():
 		_, err = p.witness().Spend(ctx, pact)

@@ -74,7 +74,7 @@ func (c *Cluster) checkVoters(s raft.Status, goal uint64) error {
 	ix, wanted := c.store.Index(), c.kind.WantedMembers()
 	voters := slices.DeleteFunc(slices.Clone(s.Members), func(m raft.Member) bool { return m.Learner })
 	if len(voters) != len(votersOf(ix)) || wanted > 0 && (len(voters) != wanted || len(ix.Members()) != wanted) || c.Unprotected() != "" {
-		return errors.New("a change of the members has not ended")
+		return errors.New("a membership change has not finished")
 	}
 	for _, m := range voters {
 		if s.Leader == s.ID && s.Progress[m.ID].Match < goal {
@@ -102,7 +102,7 @@ func (m *manager) checkFlags() []condition.Condition {
 	ix := m.store.Index()
 	wanted := ix.WantedSize().Members
 	if ix.AuthEnabled() && !m.checksPeers && wanted > 1 {
-		return found("authentication is on, and the peer port demands no certificates, so no server can join or be replaced",
+		return found("authentication is on, and the peer port does not require certificates, so no server can join or be replaced",
 			"Give all servers --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")
 	}
 	for _, x := range ix.Members() {
@@ -110,9 +110,9 @@ func (m *manager) checkFlags() []condition.Condition {
 		case x.Name == "" || wanted == 0 || m.flags.Roll != nil: // the list of machines follows the cluster
 		case rank < 0:
 			return found("--peers does not list the member "+x.Name,
-				"Unless that member is being replaced, add it and restart this server: if this server loses its data, it must ask all members")
+				"Unless that member is being replaced, add it to --peers and restart this server. If this server loses its data, it must be able to contact all members")
 		case !slices.Contains(x.PeerURLs, m.flags.peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
-			return found(fmt.Sprintf("--peers has another URL for the member %s than the cluster, which uses %v", x.Name, x.PeerURLs),
+			return found(fmt.Sprintf("the URL of the member %s in --peers differs from the one that the cluster uses, %v", x.Name, x.PeerURLs),
 				"Correct the flag, and restart this server. To move a member, give all servers its new URL in --peers, and restart them")
 		case rank >= wanted && wanted > 1 && len(ix.Members()) == wanted:
 			return found(fmt.Sprintf("--peers does not have the member %s among its first %d, so this server would not admit it again", x.Name, wanted),
@@ -140,7 +140,7 @@ func (m *manager) Absence() store.Absence {
 		names = append(names, x.Name)
 	}
 	if len(waiting) > 0 {
-		a.OfMembers = fmt.Sprintf("These servers run, but are not in the cluster: %v. keelson status on %s says what each waits for",
+		a.OfMembers = fmt.Sprintf("These servers are running, but have not joined the cluster: %v. keelson status on %s says what each is waiting for",
 			waiting, strings.Join(names, " and "))
 	}
 	return a
@@ -155,7 +155,7 @@ func (p *pair) proveFailover(ctx context.Context, effort condition.Effort) condi
 	if effort == condition.Full {
 		switch err := p.tryWitness(ctx, s); {
 		case ctx.Err() != nil:
-			return condition.Evidence{State: condition.NotKnown, Text: "the witness has not answered in time: check its mount or the network to it"}
+			return condition.Evidence{State: condition.NotKnown, Text: "the witness has not responded in time: check its mount or the network to it"}
 		case err != nil:
 			return condition.KeptUnless(p.witnessFailing(err))
 		}

@@ -54,7 +54,8 @@ func (c *Cluster) checkRemovalReport(id uint64) {
 	if ix, err := c.store.Linearizable(ctx); err != nil {
 		outcome = unchecked // the next report starts another check
 	} else if disproved = !ix.Removed(c.Self().Member); disproved {
-		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters. Keep the one that has your data: to see which, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", fmt.Sprintf("%x", id))
+		c.logger.Error("a member says that this one was removed, but the leader does not: there are two clusters (split brain). "+
+			"Keep the one that has your data. To see which one that is, read keys from a member of each (etcdctl get --consistency=s) before you delete anything", "says-member", fmt.Sprintf("%x", id))
 	}
 	c.reports.mu.Lock()
 	defer c.reports.mu.Unlock()

@@ -70,7 +70,7 @@ func (c *Cluster) divergence() *condition.Condition {
 		if _, ok := c.rivalry.diverged.Load(m.ID); ok {
 			return &condition.Condition{
 				Text: fmt.Sprintf("the member %s has writes that this cluster never had, and is ignored", memberLabel(m.ID, c.Members())),
-				Remedy: fmt.Sprintf("To give those writes up, run keelson member remove %x. To keep them instead, "+
+				Remedy: fmt.Sprintf("To discard those writes, run keelson member remove %x. To keep them instead, "+
 					`see "If empty members have founded the cluster again" in docs/emergencies/no-leader.md`, m.ID),
 			}
 		}

@@ -119,9 +119,10 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 	var found *condition.Condition
 	if l.rivals.note(len(v.Rivals) > 0, l.leaderTimeout()) && v.Yield == nil {
 		found = &condition.Condition{
-			Text: fmt.Sprintf("a peer holds another history than this member of cluster %x: %v", l.Self().Cluster, v.Rivals),
-			Remedy: "To go on with this member's history, run keelson member accept on each such peer, as its log says. " +
-				"That needs a leader, so recover this member first if it has none. If that peer still serves, stop it, move its data directory away, and start it again",
+			Text: fmt.Sprintf("split brain: the data of a peer has diverged from this member of cluster %x: %v", l.Self().Cluster, v.Rivals),
+			Remedy: "To keep this member's data, run keelson member accept on each diverged peer, as that peer's log says. " +
+				"The command needs a leader, so if this member has none, recover it first. " +
+				"If a diverged peer still serves clients, stop it, move its data directory away, and start it again",
 		}
 	}
 	l.rivalry.set(bySurvey, found)
@@ -213,7 +214,7 @@ func (m *manager) leaveOnReport() {
 			return
 		}
 		if first {
-			m.logger.Warn("a member says that this one was removed, but no survey confirms that yet, so it keeps its data", "peers", survey.String())
+			m.logger.Warn("a member says that this one was removed, but the other peers have not confirmed that yet, so this member keeps its data", "peers", survey.String())
 		}
 		time.Sleep(idleInterval)
 	}

@@ -127,7 +127,7 @@ func TestRecoveryMeetsOldSide(t *testing.T) {
 			s := splitInTwo(t, writeOld)
 			awaitSuperseded(t, s, 1, 2)
 			s.AwaitCondition(condition.RivalCluster, 1, 0)
-			refused(t, s, datadir.RecoverWithLoss, 1, "another history serves")
+			refused(t, s, datadir.RecoverWithLoss, 1, "a diverged history is being served")
 			refused(t, s, datadir.Accept, 0, "not superseded")
 			s.Stop(s.All()...)
 			s.Start(1, 2) // without the server that they gave way to

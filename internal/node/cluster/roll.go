@@ -16,7 +16,7 @@ import (
 // This file has what the leader does if --pki-dir has the list of peers. The rules are in internal/rules/trust/DESIGN.md.
 
 var (
-	errSizeOfRoll = status.Error(codes.FailedPrecondition, "keelson: the size of this cluster follows from its machines: "+
+	errSizeOfRoll = status.Error(codes.FailedPrecondition, "keelson: the size of this cluster depends on its number of machines: "+
 		"add one with keelson member invite, or remove one with keelson member evict")
 	errRollLags = errors.New("the leader's --pki-dir lacks the newest list of machines")
 )

@@ -89,7 +89,7 @@ func (s *static) falseRemoval() *condition.Condition {
 		h.disproved = 0
 		return nil
 	}
-	return &condition.Condition{Text: fmt.Sprintf("the member %x has gone on as a second cluster", h.disproved), Remedy: keepOne}
+	return &condition.Condition{Text: fmt.Sprintf("split brain: the member %x now runs as a second cluster", h.disproved), Remedy: keepOne}
 }
 
 // removedButLed calls back the removed members that have called. A call alone proves nothing: the member may be about to stop.

@@ -72,7 +72,7 @@ func readSupersession(dataDir string) *peerspb.Supersession {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
-		note.Why = fmt.Sprintf("this member has given way to another history (%v)", err)
+		note.Why = fmt.Sprintf("this member has stopped serving, because its data has diverged from the cluster's (%v)", err)
 	}
 	return note
 }

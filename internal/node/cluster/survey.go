@@ -65,7 +65,7 @@ func (s surveyor) hello(ctx context.Context, url string) (*peerspb.State, error)
 		return nil, plainError(err)
 	case !slices.Contains(state.PeerUrls, url):
 		// A cached address may have gone to another server.
-		return nil, fmt.Errorf("%s at %s answers in its place", state.Name, strings.Join(state.PeerUrls, ","))
+		return nil, fmt.Errorf("%s at %s responds instead", state.Name, strings.Join(state.PeerUrls, ","))
 	default:
 		return state, nil
 	}

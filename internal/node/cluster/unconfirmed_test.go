@@ -53,7 +53,7 @@ func TestReportAloneGivesNoDataUp(t *testing.T) {
 
 		s.Start(0)
 		await.Until(t, "the member to act on the reports", func() bool {
-			return s.Logs[0].Has("no survey confirms") == nil || s.Logs[0].Has("begins again") == nil
+			return s.Logs[0].Has("the other peers have not confirmed") == nil || s.Logs[0].Has("begins again") == nil
 		})
 		g.Stop()
 		s.NeverLogged("begins again", 0)

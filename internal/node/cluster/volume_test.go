@@ -21,9 +21,9 @@ func TestWrongVolume(t *testing.T) {
 			slices.Reverse(s.Dir[1:])
 			s.Start(s.All()...)
 			s.AwaitCondition(condition.WrongVolume, 1, 1, 2)
-			s.AwaitLog(1, "this volume is n2's")
+			s.AwaitLog(1, "this volume belongs to n2")
 			refused(t, s, datadir.RecoverWithLoss, 0, "n1 has the volume of n2; n2 has the volume of n1")
-			refused(t, s, datadir.Accept, 1, "this volume is n2's")
+			refused(t, s, datadir.Accept, 1, "this volume belongs to n2")
 			s.Stop(1, 2)
 			slices.Reverse(s.Dir[1:])
 			s.Start(1, 2)
@@ -35,7 +35,7 @@ func TestWrongVolume(t *testing.T) {
 			s.Dir, s.Peers = append(s.Dir[1:], s.Dir[0]), nt.NewMembers(t, 3).Peers
 			s.Start(s.All()...)
 			s.AwaitCondition(condition.WrongVolume, 1, s.All()...)
-			s.AwaitLog(2, "this volume is n0's")
+			s.AwaitLog(2, "this volume belongs to n0")
 		},
 		"one is a clone": func(t *testing.T) {
 			s := stopped(t, 3)
@@ -66,7 +66,7 @@ func TestWrongVolume(t *testing.T) {
 			if err == nil {
 				defer n.Close()
 			}
-			if c, _ := errors.AsType[condition.Condition](err); !strings.HasPrefix(c.Text, "this volume is n2's") {
+			if c, _ := errors.AsType[condition.Condition](err); !strings.HasPrefix(c.Text, "this volume belongs to n2") {
 				t.Errorf("got %v, want the owner's name", err)
 			}
 		},

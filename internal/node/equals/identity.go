@@ -74,7 +74,7 @@ func (e *Group) rename(self drivers.Server) (id uint64, info []byte, err error) 
 	if e.store.MemberID() == 0 {
 		e.logger.Info("another server has the same host name, name and client URLs, so this one takes another member ID", ids...)
 	} else {
-		e.logger.Warn("another server took this server's member ID while this one was away; responses show the old ID until a restart", ids...)
+		e.logger.Warn("another server took this server's member ID while this one was unreachable; responses show the old ID until a restart", ids...)
 	}
 	info, err = proto.Marshal(m)
 	return m.ID, info, err

@@ -21,7 +21,7 @@ const (
 	pollLate = 1500 * time.Millisecond
 )
 
-var errPollLate = errors.New("the database has not answered the poll")
+var errPollLate = errors.New("the database has not responded to the poll")
 
 // link tracks whether this server can follow a shared log. A server that cannot follow it misses the writes of the others, and its
 // watches fall silent. It is then in the position of an etcd member without a leader, and tells its clients so.
@@ -92,7 +92,7 @@ func (l *link) set(up bool) {
 	default:
 		l.down.Store(true)
 		close(l.gone)
-		l.logger.Warn("this server cannot follow the database: it reports no leader, and ends the streams that require one")
+		l.logger.Warn("this server cannot follow the database: it reports no leader, and closes the streams that require one")
 	}
 }
 

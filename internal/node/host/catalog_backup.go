@@ -196,7 +196,7 @@ func (s *catalogSaver) conditions() map[string]condition.Condition {
 func catalogUnsaved() condition.Condition {
 	return condition.Condition{
 		Name: condition.CatalogUnsaved, Text: "the backup may lack the last change of this store's entry in the catalog",
-		Remedy: "Mend what the host's log names as the cause. The host tries again by itself",
+		Remedy: "Fix the cause that the host's log names. The host retries automatically",
 	}
 }
 
@@ -205,14 +205,14 @@ func newerCatalog(name string, history catalogbackup.History, e *catalog.Store) 
 	switch id := history.Present(); {
 	case !e.Exists():
 		c.Text = "the backup has a store that this host lacks, in the folder " + id
-		c.Remedy = `Bring that store back, unless you give it up with "keelson store accept %s"`
+		c.Remedy = `If you no longer need that store, use "keelson store accept %s". Otherwise recover it from the backup`
 		c.Command = admin.Command("recover", name)
 	case id == "":
 		c.Text = "the backup says that this store was purged"
-		c.Remedy = `Keep the store, unless you drop it with "keelson store delete --purge %s"`
+		c.Remedy = `To drop the store here too, use "keelson store delete --purge %s". Otherwise keep it`
 	default:
-		c.Text = "the backup has an entry of this name that the catalog does not know: " + history.Newest()
-		c.Remedy = `To take the backup's store, purge this one, and run "keelson store recover %s". Otherwise keep this one`
+		c.Text = "the backup has an entry for this store name that is missing from the host's catalog: " + history.Newest()
+		c.Remedy = `To use the store from the backup, purge the host's store, and run "keelson store recover %s". Otherwise keep the host's store`
 	}
 	c.Remedy = fmt.Sprintf(c.Remedy, name)
 	return c
@@ -265,7 +265,7 @@ func (s storesService) Accept(ctx context.Context, r *adminpb.StoreRequest) (*ad
 	}
 	if changed {
 		resp.Changed = true
-		h.logger.Info("gave up a newer entry in the backup of the catalog", "store", r.Name, "administrator", admin.Administrator(ctx))
+		h.logger.Info("discarded a newer entry in the backup of the catalog", "store", r.Name, "administrator", admin.Administrator(ctx))
 	}
 	return resp, nil
 }

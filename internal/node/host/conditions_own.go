@@ -64,7 +64,7 @@ func (h *Host) checkCertificates(ofServer condition.Check) condition.Check {
 		if _, err := readTrust(paths); err != nil {
 			found = append(found, condition.Condition{
 				Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
-				Remedy: "Mend the file. Until then the host uses what it has read before",
+				Remedy: "Fix the file. Until then the host uses the version that it read before",
 			})
 		}
 		return found
@@ -93,7 +93,7 @@ func (h *Host) checkDisk(context.Context) []condition.Condition {
 	free, total, err := mounts.Room(h.settings.storesDir)
 	if err != nil {
 		return []condition.Condition{{
-			Name: condition.StorageFailing, Text: "the directory of the stores cannot be read: " + err.Error(), Remedy: "Put it back, or mend its disk",
+			Name: condition.StorageFailing, Text: "the directory of the stores cannot be read: " + err.Error(), Remedy: "Put the directory back, or fix its disk",
 		}}
 	}
 	if total == 0 { // the file system does not tell
@@ -114,13 +114,13 @@ func (h *Host) ownConditions() []condition.Condition {
 	found := h.own.checks.All()
 	failing := condition.Condition{Name: condition.StorageFailing, Remedy: "Examine " + h.storage()}
 	if h.database != nil {
-		failing.Remedy = "Start the database, or mend the network to it. The host then goes on by itself"
+		failing.Remedy = "Start the database, or fix the network to it. The host then resumes automatically"
 	}
 	if err := h.own.catalogErr.Load(); err != nil && *err != nil {
 		failing.Text = "the host cannot read its catalog: " + (*err).Error()
 		found = append(found, failing)
 	} else if h.outOfDate() {
-		failing.Text = "the database does not answer, so the host admits no client"
+		failing.Text = "the database does not respond, so no client can connect to the host"
 		found = append(found, failing)
 	}
 	if !h.settings.backup.enabled {

@@ -149,7 +149,7 @@ func (r *replacement) lostWrites() bool { return r.entry.Lost > 0 || r.marked > 
 // checkOld reads the present data. It refuses data that another program has open. Unless they may be replaced, it also refuses data
 // that are not known to be empty.
 func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
-	const remedy = "--replace discards its data, after keeping them for a day"
+	const remedy = "--replace discards its data, after keeping it for a day"
 	if !r.entry.Exists() {
 		return nil // the store is being recovered
 	}
@@ -163,7 +163,7 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 	case locked:
 		return fmt.Errorf("another program has the data of the store %q open: stop it (%w)", r.entry.Name, err)
 	case err != nil && mayReplace:
-		r.note("The old data cannot be read (%v). Their clients must not have seen a revision above the new one.", err)
+		r.note("The old data cannot be read (%v). The store's clients must not have seen a revision above the new one.", err)
 		return nil
 	case err != nil:
 		return fmt.Errorf("the store %q cannot be read (%w): %s", r.entry.Name, err, remedy)
@@ -209,7 +209,7 @@ func (r *replacement) record(request restore.Request, result restore.Result) {
 	switch alarms := units.Count(result.Alarms, "alarm"); {
 	case result.Alarms == 0:
 	case request.AsIs:
-		r.note("The data have %s, so the store may refuse writes: keelson status has the remedy.", alarms)
+		r.note("The data has %s, so the store may refuse writes: keelson status has the remedy.", alarms)
 	default:
 		r.note("The store had %s at that moment. The restored one has none.", alarms)
 	}

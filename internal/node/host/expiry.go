@@ -36,14 +36,14 @@ func (x expiry) conditions(store string) []condition.Condition {
 			flags = append(flags, replace...)
 		}
 	}
-	note(x.authority, "the authority of the store's clients", "--client-ca=new-"+store+"-ca.crt")
+	note(x.authority, "the CA of the store's clients", "--client-ca=new-"+store+"-ca.crt")
 	note(x.server, "the store's server certificate", admin.ServerFiles(store)...)
 	if len(texts) == 0 {
 		return nil
 	}
 	return []condition.Condition{{
 		Name: condition.CertificateExpiring, Text: strings.Join(texts, ", and "),
-		Remedy: "Give the store the renewed files", Command: admin.Command("set", store, flags...),
+		Remedy: "Set the renewed files for the store", Command: admin.Command("set", store, flags...),
 	}}
 }
 

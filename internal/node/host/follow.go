@@ -31,7 +31,7 @@ func (h *Host) follow(ctx context.Context) error {
 		}
 	}
 	for wait.Sleep(ctx, pollInterval) {
-		warn("the files of the authorities cannot be used; the earlier ones stay in use", h.rereadTrust())
+		warn("the CA files cannot be used; the earlier ones stay in use", h.rereadTrust())
 		warn("the catalog cannot be read; soon no new connection is admitted", h.readCatalog(ctx))
 	}
 	return nil
@@ -43,7 +43,7 @@ func (h *Host) rereadTrust() error {
 	next, err := h.trust.reread(h.settings.trust, true)
 	if err == nil && next != h.trust {
 		h.trust = next
-		h.logger.Info("the files of the authorities have changed")
+		h.logger.Info("the CA files have changed")
 	}
 	return err
 }

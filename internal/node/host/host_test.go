@@ -246,7 +246,7 @@ func TestLostDataEndOneStore(t *testing.T) {
 	f.must(f.stores.Resume(t.Context(), &adminpb.StoreRequest{Name: "red"}))
 	f.wantOwner(red, "")
 	f.wantOwner(green, "green")
-	if s := f.Stats()["red"]; s.Loaded || !strings.Contains(s.LastError, "data are missing") {
+	if s := f.Stats()["red"]; s.Loaded || !strings.Contains(s.LastError, "data is missing") {
 		t.Errorf("got %+v, want the reason", s)
 	}
 	if err := os.Rename(dir+".away", dir); err != nil {
@@ -345,7 +345,7 @@ func TestRefusedOptions(t *testing.T) {
 	for flag, want := range map[string]string{
 		"--name=second": "another host uses",
 		"--listen-client-urls=http://127.0.0.1:0": "must use https",
-		"--admin-ca-file=" + f.dir + "/ca.crt":    "an authority of their own",
+		"--admin-ca-file=" + f.dir + "/ca.crt":    "a CA of their own",
 		"--wal-dir=" + f.dir:                      "--wal-dir is not possible",
 		"--peers=default=http://127.0.0.1:1":      "--peers is not possible",
 		"--datastore-name=x":                      "without --datastore",

@@ -31,7 +31,7 @@ type pendingBackup struct {
 func backupBehind() condition.Condition {
 	return condition.Condition{
 		Name: condition.BackupBehind, Text: "the store was unloaded, and its continuous backup may lack its last writes",
-		Remedy: "Mend what the host's log names as the cause. The host tries again by itself, and must keep the store's data until then",
+		Remedy: "Fix the cause that the host's log names. The host retries automatically. Do not remove the store's data until it has succeeded",
 	}
 }
 

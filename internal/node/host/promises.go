@@ -71,7 +71,7 @@ func (h *Host) proveCatalog(ctx context.Context, effort condition.Effort) condit
 
 func (h *Host) proveStore(ctx context.Context, e *catalog.Store, q condition.Question) condition.Answer {
 	if q.Within <= 0 {
-		return condition.Unanswered("its turn has not come in time: --command-timeout allows more")
+		return condition.Unanswered("the host has not reached this store in time: raise --command-timeout")
 	}
 	deadline := time.Now().Add(q.Within)
 	h.mu.Lock()
@@ -102,7 +102,7 @@ func (h *Host) proveStore(ctx context.Context, e *catalog.Store, q condition.Que
 func withoutVisit(answer condition.Answer) condition.Answer {
 	for p, e := range answer {
 		if !e.State.Well() {
-			e.Text += ". The store is checked and backed up again once it admits clients"
+			e.Text += ". The store is checked and backed up again once it accepts clients"
 			answer[p] = e
 		}
 	}
@@ -171,7 +171,7 @@ func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Store) condition.
 		}
 		return found
 	case <-ctx.Done():
-		return condition.Evidence{State: condition.NotKnown, Text: "the backup's destination has not answered in time"}
+		return condition.Evidence{State: condition.NotKnown, Text: "the backup's destination has not responded in time"}
 	}
 }
 

@@ -21,14 +21,15 @@ import (
 func storeFailed(err error) condition.Condition {
 	return condition.Condition{
 		Name: condition.StoreFailed, Text: "the store has failed: " + err.Error(), Since: time.Now(),
-		Remedy: "Mend that cause, or replace the data with keelson store restore. The next client, or keelson status, loads the store again",
+		Remedy: "Fix that cause, or replace the data with keelson store restore. " +
+			"The host loads the store again when the next client connects, or when you run keelson status",
 	}
 }
 
 func storeRefuses(store string, why error) condition.Condition {
 	return condition.Condition{
 		Name: condition.StoreFailed, Text: "the store refuses all requests: " + why.Error(),
-		Remedy: "Suspend it. Then run keelson store restore, or keelson store resume to accept the loss", Command: admin.Command("suspend", store),
+		Remedy: "Suspend the store. Then run keelson store restore, or accept the loss with keelson store resume", Command: admin.Command("suspend", store),
 	}
 }
 
@@ -49,7 +50,7 @@ func forProvider(e *catalog.Store, c condition.Condition) condition.Condition {
 	raise := raiseQuota(store)
 	switch c.Name {
 	case condition.NoSpace, condition.NearlyFull:
-		c.Remedy = "Free the space of old versions. If the live keys fill the store, " + raise
+		c.Remedy = "Reclaim the space of old versions. If the live keys fill the store, " + raise
 	case condition.FullSoon:
 		c.Remedy = "Tell the store's customer, or " + raise
 		c.Command = nil
@@ -65,7 +66,7 @@ func forProvider(e *catalog.Store, c condition.Condition) condition.Condition {
 		}
 	case condition.NoLeader:
 		c.Text = "this store takes no writes, although the host can read its catalog"
-		c.Remedy = "The host's log has the cause. If the store's data are gone, put them back, or use keelson store restore"
+		c.Remedy = "The host's log has the cause. If the store's data is gone, put it back, or use keelson store restore"
 	case condition.WritesLost:
 		if c.Reason == reason.RaftLogCut { // the store serves, and the note is in its directory
 			return c
@@ -105,7 +106,7 @@ func damageForProvider(store string, c condition.Condition) condition.Condition 
 	case runs(c, "backup", "heal"):
 		c.Command = admin.Command("heal", store, c.Command[3:]...)
 	case c.Reason == reason.NoSoundCopy:
-		c.Remedy = "The host has found no sound copy. If you have a backup or a snapshot, use keelson store heal " + store + " --from BACKUP. " +
+		c.Remedy = "The host has found no intact copy. If you have a backup or a snapshot, use keelson store heal " + store + " --from BACKUP. " +
 			"Otherwise ask the store's customer to write that key again, or to delete it, which loses its value for good"
 	}
 	return c
@@ -113,15 +114,15 @@ func damageForProvider(store string, c condition.Condition) condition.Condition 
 
 // damageForCustomer keeps the text, which names the customer's key. The store's remedy may name the host's backup.
 func damageForCustomer(c condition.Condition) condition.Condition {
-	const noCopy = "The host has found no sound copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP. "
+	const noCopy = "The host has found no intact copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP. "
 	switch {
 	case c.Reason == reason.NoSoundCopy:
 		c.Remedy = noCopy + "Otherwise write the key again. " +
 			"Deleting the key is the last resort: its value is lost for good"
 	case runs(c, "reclaim"):
-		c.Remedy = noCopy + "Otherwise give up the old versions of all keys up to the revision that has replaced this one"
+		c.Remedy = noCopy + "Otherwise compact away the old versions of all keys, up to the revision that replaced the damaged one"
 	default:
-		c.Remedy = askProvider + ", who may have a sound copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP"
+		c.Remedy = askProvider + ", who may have an intact copy. If you have a backup or a snapshot, use keelson backup heal --from BACKUP"
 		c.Command = nil
 	}
 	return c
@@ -130,15 +131,15 @@ func damageForCustomer(c condition.Condition) condition.Condition {
 const (
 	askProvider   = "Tell the provider of this store"
 	askRoot       = "Ask a user with the role root to run keelson status"
-	customersRoom = "Free the space of old versions. If the live keys fill the store, delete some first, or ask the provider for a larger quota"
+	customersRoom = "Reclaim the space of old versions. If the live keys fill the store, delete some first, or ask the provider for a larger quota"
 )
 
 // customersRemedies lists the conditions that a customer sees in full, since they say nothing of the host. "" keeps the store's remedy.
 var customersRemedies = map[condition.Name]string{
 	condition.NoSpace:      customersRoom,
 	condition.NearlyFull:   customersRoom,
-	condition.FullSoon:     "Find the writer and slow it down, or ask the provider for a larger quota",
-	condition.NoCompaction: "Compact it now, and regularly",
+	condition.FullSoon:     "Find the client that writes the most and slow it down, or ask the provider for a larger quota",
+	condition.NoCompaction: "Compact the store now, and then regularly",
 	condition.AtQuota:      "",
 	condition.OldBytes:     "",
 	condition.FreeSpace:    "",
@@ -163,7 +164,7 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 			}
 		}
 		if o.SizeError != "" {
-			o.SizeError = "the provider's storage has not answered"
+			o.SizeError = "the provider's storage has not responded"
 		}
 		for _, known := range health.Messages(h.unseenBy(store)) {
 			if !slices.ContainsFunc(o.Conditions, func(m *usagepb.Condition) bool { return m.Name == known.Name }) {

@@ -170,7 +170,7 @@ func (h *Host) runTenant(ctx context.Context, t *tenant) error {
 				t.disconnectAndUnload()
 				return
 			}
-			t.diverged = fmt.Errorf("%w. To go on with what the database has, suspend and resume the store", why)
+			t.diverged = fmt.Errorf("%w. To continue with what the database has, suspend and resume the store", why)
 		},
 		panicked: func() {
 			h.mu.Lock()

@@ -85,8 +85,8 @@ func (t *trustFiles) signs(chains [][]*x509.Certificate) bool {
 	})
 }
 
-var errSharedAuthority = errors.New("--admin-ca-file and --trusted-ca-file have an authority in common, or one has signed the other: " +
-	"the administrators need an authority of their own")
+var errSharedAuthority = errors.New("--admin-ca-file and --trusted-ca-file have a CA in common, or one has signed the other: " +
+	"the administrators need a CA of their own")
 
 func (t *trustFiles) checkApart() error {
 	for _, a := range t.Admin {

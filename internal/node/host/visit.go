@@ -50,7 +50,7 @@ func (h *Host) enter(name string) (*tenant, error) {
 	e, t := h.Listing().Stores[name], h.tenants[name]
 	switch {
 	case e == nil || !e.Serves():
-		return nil, fmt.Errorf(`the store %s admits nobody: see "keelson store show %[1]s"`, name)
+		return nil, fmt.Errorf(`the store %s accepts no clients: see "keelson store show %[1]s"`, name)
 	case h.life.Err() != nil || h.outOfDate():
 		return nil, errors.New("the host is stopping, or cannot read its catalog")
 	case t == nil:

@@ -28,7 +28,7 @@ const (
 
 // ErrS3 means that the options ask for S3 backups, which this server cannot make. Callers must check for S3 options before they take
 // over kine's data, because the server's own check runs only after the takeover.
-var ErrS3 = errors.New(`this program cannot keep backups in S3: give --backup-to a directory, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
+var ErrS3 = errors.New(`this binary cannot keep backups in S3: give --backup-to a directory, or build it with import _ "github.com/keelson-io/keelson/embed/s3"`)
 
 // OpenBucket is the Host.OpenBucket of an embedded server. It is nil, unless the program imports package embed/s3, which sets it
 // before main runs.
@@ -179,6 +179,6 @@ func (in *Instance) Close() error {
 	case <-in.done:
 		return in.err
 	case <-time.After(closeTimeout):
-		return fmt.Errorf("the storage is slow, so the server goes on closing it in the background: %w", context.DeadlineExceeded)
+		return fmt.Errorf("the storage is slow, so the server continues to close it in the background: %w", context.DeadlineExceeded)
 	}
 }

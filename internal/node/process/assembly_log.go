@@ -21,7 +21,7 @@ func (s *starter) openLog(ctx context.Context, equal equals.Options) error {
 
 func (a *assembly) openSharedLog(ctx context.Context, equal equals.Options) error {
 	if a.opts.InMemory() {
-		a.logger.Warn("all data are in memory: they are lost when the server stops")
+		a.logger.Warn("all data is in memory: it is lost when the server stops")
 		log := memory.NewDatastore()
 		a.closer = log
 		a.useSharedLog(log, equal)

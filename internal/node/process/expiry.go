@@ -141,12 +141,12 @@ func (c certificateFiles) unusable() []condition.Condition {
 	case errors.Is(err, listen.ErrRenewalRefused):
 		return []condition.Condition{{
 			Name: condition.CertificateUnusable, Text: err.Error(),
-			Remedy: "Fix the files, or put the old ones back. The server keeps the old ones only until it restarts, so restart it only if the change is intended",
+			Remedy: "Fix the files, or put the old ones back. The server uses the old files only until it restarts, so restart it only if the change is intended",
 		}}
 	default:
 		return []condition.Condition{{
 			Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
-			Remedy: "Fix the file. Until then the server uses what it has read before",
+			Remedy: "Fix the file. Until then the server uses the version that it read before",
 		}}
 	}
 }

@@ -63,7 +63,7 @@ func (h *Hosting) Open(ctx context.Context, t Tenant) (*HostedStore, error) {
 	o.ClientTLS.ClientCertAuth = true
 	if hasFiles(&o) && !t.New {
 		if _, err := os.Stat(datadir.Database.In(o.DataDir)); err != nil {
-			return nil, fmt.Errorf("the store's data are missing: %w", err)
+			return nil, fmt.Errorf("the store's data is missing: %w", err)
 		}
 	}
 	host := h.host

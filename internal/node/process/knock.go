@@ -33,9 +33,9 @@ const (
 )
 
 var (
-	errNotGRPC = errors.New("the answer is not gRPC")
+	errNotGRPC = errors.New("the response is not gRPC")
 
-	knocksCutShort = condition.Evidence{State: condition.NotKnown, Text: "the test of new connections has not ended in time"}
+	knocksCutShort = condition.Evidence{State: condition.NotKnown, Text: "the test of new connections has not finished in time"}
 )
 
 // knockAll knocks at all targets at once, and returns an error or nil for each. The errors mean nothing if ctx has ended.
@@ -131,7 +131,7 @@ func describeKnock(err error) string {
 	case hungUp(err):
 		return "the other side closes the connection"
 	case timedOut(err):
-		return "nothing answers"
+		return "nothing responds"
 	case ok:
 		return errno.Error()
 	}

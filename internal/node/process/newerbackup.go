@@ -72,11 +72,11 @@ func (c backupComparer) findNewer(ctx context.Context, own cluster.DataExtent) (
 	return found, nil
 }
 
-const stopForBackup = "To go on from the backup, stop all servers, and move their data directories away. "
+const stopForBackup = "To continue from the backup, stop all servers, and move their data directories away. "
 
 func (c backupComparer) restoreSteps(source string) string {
 	if c.installed {
-		return "To go on from the backup, stop the other servers. Run keelson restore --local " + source + " here, and give --alone if a machine is lost"
+		return "To continue from the backup, stop the other servers. Run keelson restore --local " + source + " here, and give --alone if a machine is lost"
 	}
 	return fmt.Sprintf("%sRun keelson restore %s, with the --name, --data-dir and --peers of %s. Then start all servers", stopForBackup, source, c.firstPeer)
 }

@@ -136,6 +136,6 @@ func (s *probeServer) routes() http.Handler {
 
 func waitingGauge(value float64) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "keelson_waiting", Help: "1 while the server waits and has no store to serve. /readyz has the reason.",
+		Name: "keelson_waiting", Help: "1 while the server is waiting and cannot serve clients, for example before it has joined a cluster. /readyz gives the reason.",
 	}, func() float64 { return value })
 }

@@ -183,7 +183,7 @@ func (p *Process) successor(ended error) (*Process, error) {
 	p.waiting.handOver(next.waiting)
 	next.plate, p.plate = p.plate, next.plate // it stays up
 	if err := p.Close(); err != nil {
-		next.logger.Warn("the data were not closed cleanly, so they are as after a crash", "error", err)
+		next.logger.Warn("the data was not closed cleanly, so the next start is like one after a crash", "error", err)
 	}
 	return next, nil
 }

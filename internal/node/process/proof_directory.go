@@ -27,12 +27,12 @@ func (d directoryProof) prove(context.Context, condition.Effort) condition.Evide
 	case found != nil:
 		return condition.KeptUnless(found...)
 	case err != nil:
-		return restartUnsafe("the next start would not serve these data: "+err.Error(),
+		return restartUnsafe("the next start would not serve this data: "+err.Error(),
 			"If that file was put there by mistake, move it away. Otherwise see docs/emergencies/does-not-start.md")
 	}
 	path := datadir.Lineage.In(d.DataDir)
 	if data, err := os.ReadFile(path); err == nil && lineage.DecodePending(data).Lineage == nil {
-		return restartUnsafe(path+" is damaged, so the next start would ignore it", "Delete that file. The cluster needed it only for its first leader")
+		return restartUnsafe(path+" is damaged, so the next start would ignore it", "Delete that file. The cluster needed it only until it had elected its first leader")
 	}
 	for _, dir := range []string{d.DataDir, c.RaftPath} {
 		if mounts.OutOfInodes(dir) {
@@ -66,9 +66,9 @@ func (d directoryProof) checkLoss(context.Context) []condition.Condition {
 	}
 	return []condition.Condition{{
 		Name: condition.WritesLost, Reason: reason.RaftLogCut,
-		Text: "acknowledged writes were missing from the end of the Raft log at a start, and the store has gone on without them",
+		Text: "at startup, acknowledged writes were missing from the end of the Raft log, and the store has continued without them",
 		Remedy: "Examine the disk, and restart every client that watches. Restore a backup that has those writes. " +
-			"To go on without them, log in to this server's machine and run: " +
+			"To continue without them, log in to this server's machine and run: " +
 			condition.Command("keelson", "member", "accept", "--data-dir="+restore.Absolute(d.DataDir)),
 	}}
 }

@@ -74,7 +74,7 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 		return restartUnsafe(fails+"--config-file "+p.running.ConfigFile+": "+strings.TrimPrefix(err.Error(), p.running.ConfigFile+": "), fix)
 	}
 	if key := p.leadsAway(&next); key != "" {
-		return restartUnsafe(fmt.Sprintf("with the %s that is now in %s, the next start would not continue as this server", key, next.ConfigFile),
+		return restartUnsafe(fmt.Sprintf("with the %s that is now in %s, the server would not come back as the same server after a restart", key, next.ConfigFile),
 			"Undo that setting. If it is part of a planned change, finish the change and restart the server")
 	}
 	for _, step := range p.steps(&next) {
@@ -85,7 +85,7 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 		}
 	}
 	if flag := p.untestable(&next); flag != "" {
-		return condition.Evidence{State: condition.NotKnown, Text: next.ConfigFile + " now has another " + flag + ", which only a restart can test"}
+		return condition.Evidence{State: condition.NotKnown, Text: next.ConfigFile + " now has a different " + flag + ", which only a restart can test"}
 	}
 	if effort == condition.Light || !usesPostgres(&next) || p.readOnce(next.DatastorePasswordFile) {
 		return result
@@ -94,7 +94,7 @@ func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) cond
 	case err == nil:
 		return result
 	case ctx.Err() != nil:
-		return condition.Evidence{State: condition.NotKnown, Text: "the database has not answered a new connection in time"}
+		return condition.Evidence{State: condition.NotKnown, Text: "the database has not responded to a new connection in time"}
 	default:
 		return restartUnsafe("a new connection to the database fails: "+strings.Join(strings.Fields(err.Error()), " "),
 			"Fix the password, the role, pg_hba.conf or the network, as the message says. Until then, do not restart the server")

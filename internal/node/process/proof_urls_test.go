@@ -201,11 +201,11 @@ func TestAdvertisedClientURLs(t *testing.T) {
 		"wrong port":      {plain, "http://u:secret@127.0.0.1:71", "http://127.0.0.1:71 fails: connection refused"},
 		"wrong host":      {plain, "http://typo.test:70", "DNS"},
 		"wrong scheme":    {secure, "http://127.0.0.1:70", "url_unusable"},
-		"accepts nothing": {plain, "http://127.0.0.1:72", "nothing answers"},
+		"accepts nothing": {plain, "http://127.0.0.1:72", "nothing responds"},
 		"metrics port":    {plain, "http://127.0.0.1:73", "metrics"},
 		"missing name":    {secure, "https://localhost:70", "lacks the name localhost"},
 		"public":          {plain, "http://192.0.2.1:70", notShown},
-		"only loopback":   {"http://127.0.0.1:70", "http://192.0.2.1:70", "nothing answers"},
+		"only loopback":   {"http://127.0.0.1:70", "http://192.0.2.1:70", "nothing responds"},
 	} {
 		bubble.Run(t, name, func(t *testing.T) {
 			m, d := nt.NewMembers(t, 1), testcert.NewDir(t, t.TempDir())

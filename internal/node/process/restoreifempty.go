@@ -207,7 +207,7 @@ func (r *restoreIfEmpty) listBackup(ctx context.Context) (*archive.Store, error)
 
 var (
 	errOnlySnapshots = errors.New("the destination holds only scheduled snapshots")
-	errWatching      = errors.New("the store may still run elsewhere, so its backup is watched first. It is restored if it stands still")
+	errWatching      = errors.New("the store may still run elsewhere, so the server first watches the backup. It restores the backup if nothing writes to it")
 	errInUse         = errors.New("the backup has just been written to, so its store may still run elsewhere")
 )
 
@@ -288,8 +288,8 @@ func (r *restoreIfEmpty) restore(ctx context.Context, waiting *waitReporter) err
 func refuseMoved(ix *mvcc.Index) error {
 	switch {
 	case ix.Fenced():
-		return errors.New("the backup ends with the fence of a cutover, so another store may own these data now. " +
-			"If one does, keep this server stopped. Otherwise restore the backup with keelson restore")
+		return errors.New("the backup ends with the fence of a cutover, so another store may own this data now. " +
+			"If another store does, keep this server stopped. Otherwise restore the backup with keelson restore")
 	case ix.Standby().Active():
 		return errors.New("the backup is of a standby before its cutover, so its source may still own the data. " +
 			"To copy the source again, give the server another destination for its backup. " +

@@ -145,7 +145,7 @@ func (b *scheduledBackups) reportSnapshots(f backup.Findings) {
 	if f.Buried != nil {
 		text := f.Buried.Error()
 		if f.Unmarked {
-			text += ". Its mark cannot be written to the backup's destination, so a restart may forget this"
+			text += ". This cannot be recorded in the backup's destination, so a restart may forget it"
 		}
 		b.conditions.Set(condition.Condition{Name: condition.BuriedSnapshot, Text: text, Remedy: b.remedies.Snapshot(f.Buried.Backup)})
 	} else {
@@ -154,7 +154,7 @@ func (b *scheduledBackups) reportSnapshots(f backup.Findings) {
 	if f.Unencrypted {
 		b.conditions.Set(condition.Condition{
 			Name: condition.SnapshotsUnencrypted, Text: backup.ErrUnencrypted.Error() + ", so this server makes none",
-			Remedy: "Restart the server with --backup-recipient. To end the encryption, restart it with --backup-unencrypted",
+			Remedy: "Restart the server with --backup-recipient. To stop encrypting, restart it with --backup-unencrypted",
 		})
 	} else {
 		b.conditions.Clear(condition.SnapshotsUnencrypted)

@@ -210,7 +210,7 @@ func witnessOf(o *config.Options, host Host) (witness.Place, error) {
 	case at.BackupDir != "":
 		return witness.NewDir(absoluteIfSet(at.BackupDir)), nil
 	case host.OpenBucket == nil:
-		return nil, errors.New("this program cannot reach a bucket: give a directory, or set Host.OpenBucket to server.BackupTarget")
+		return nil, errors.New("this binary cannot reach a bucket: give a directory, or set Host.OpenBucket to server.BackupTarget")
 	}
 	target, err := host.OpenBucket(at, nil)
 	if err != nil {

@@ -36,7 +36,7 @@ func (s *standalone) equalOptions() equals.Options {
 
 // lossRemedy says how to end the condition writes_lost.
 func (s *standalone) lossRemedy() string {
-	return "Restore a backup that has those writes. To go on without them, run: keelson datastore accept " +
+	return "Restore a backup that has those writes. To continue without them, run: keelson datastore accept " +
 		condition.Command(restore.DataFlags(&s.opts)...)
 }
 

@@ -129,7 +129,7 @@ func (s *starter) carryOut(ctx context.Context, step start.Step) (err error) {
 	case start.NoteOther:
 		s.unnoted = nil
 		if err := cluster.NoteOtherHistory(f.DataDir, f.Kept, step.Leader); err != nil {
-			s.logger.Warn("the other history cannot be noted, so a recovery of this member may repeat its revisions", "error", err)
+			s.logger.Warn("the diverged history cannot be recorded, so a recovery of this member may reuse its revision numbers", "error", err)
 			s.unnoted = step.Leader
 		}
 	case start.Adopt:
@@ -155,7 +155,7 @@ func (s *starter) change(ctx context.Context, step start.Step) (err error) {
 	switch f := &s.facts; step.Action {
 	case start.BeFounder:
 		s.leaveState()
-		s.logger.Info("all peers are empty, so no cluster exists: this server founds one")
+		s.logger.Info("all peers are empty, so no cluster exists: this server bootstraps one")
 		s.opts.InitialClusterToken = rand.Text() // the IDs follow from the token
 		s.member = nil
 		f.MayFound, f.Ended = true, start.Transition{}
@@ -254,7 +254,7 @@ func (s *starter) examine(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("examine the damaged data: %w", err)
 	}
-	s.logger.Warn("do not empty the data directory: with --peers this server joins anew by itself, once a leader is known to have its writes")
+	s.logger.Warn("do not empty the data directory: this server rejoins automatically, once a leader is known to have its writes")
 	return nil
 }
 
@@ -288,7 +288,7 @@ func (s *starter) enterState(ctx context.Context) error {
 	own, refusal := f.Introduce()
 	err := s.openWaiter(ctx, own, status.Error(codes.Unavailable, refusal))
 	if err == nil && state != start.Superseded && state != start.Misplaced {
-		s.logger.Info("this server is no member: asking the peers for a cluster", "has_old_data", state != start.Empty)
+		s.logger.Info("this server is not a member: asking the peers for a cluster", "has_old_data", state != start.Empty)
 	}
 	return err
 }
@@ -339,7 +339,7 @@ func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
 		return s.wait(ctx, cmp.Or(err, ctx.Err()))
 	}
 	if s.state != start.Empty {
-		s.logger.Warn("the data of the removed member are set aside; you may delete them", "kept", datadir.MemberDir(f.DataDir)+datadir.AsideSuffix)
+		s.logger.Warn("the data of the removed member is set aside; you may delete it", "kept", datadir.MemberDir(f.DataDir)+datadir.AsideSuffix)
 		if err := f.Dir.SetAside(); err != nil {
 			return err
 		}
@@ -474,7 +474,7 @@ func (s *starter) explain(why error) {
 	s.waiting.report(why.Error())
 	passing := errors.As(why, new(start.Transient)) && time.Since(s.since) < cluster.QuietTime
 	if !passing && len(s.conditions.All()) == 0 && s.reasons.Due(why.Error()) {
-		s.logger.Warn("this server is no member, and waits", "reason", why.Error())
+		s.logger.Warn("this server is not a member, and waits", "reason", why.Error())
 	}
 }
 
@@ -491,7 +491,7 @@ func (s *starter) takeOrder(ctx context.Context) {
 	case order == datadir.Accept:
 		s.logger.Warn("the operator has accepted the loss of this member's writes", "revision", f.Kept.Own.Revision)
 	default:
-		s.logger.Warn("the operator has ordered this member to recover the cluster, and gives up the other history")
+		s.logger.Warn("the operator has ordered this member to recover the cluster, and discards the other history")
 	}
 	s.leaveState()
 	s.waiting.report("the server is starting")

@@ -22,7 +22,7 @@ func TestBeginsAgainAfterFailedClose(t *testing.T) {
 		s.Found().Put(0, "unsaved")
 
 		// Saves fail until Close has given up, and work again for the next start.
-		const warning = "the data were not closed cleanly"
+		const warning = "the data was not closed cleanly"
 		d.OnOp(func(op disk.Op) error {
 			if strings.HasSuffix(op.Path, "-journal") && s.Logs[0].Has(warning) != nil {
 				return syscall.EIO

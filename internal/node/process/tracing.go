@@ -21,7 +21,7 @@ var OpenTracer func(config.Options, *slog.Logger) (Tracer, error)
 // CheckTracing returns an error if the options ask for tracing, and the program has no exporter.
 func CheckTracing(o *config.Options) error {
 	if o.EnableDistributedTracing && OpenTracer == nil {
-		return errors.New(`this program cannot send traces: remove --enable-distributed-tracing, ` +
+		return errors.New("this binary cannot send traces: remove --enable-distributed-tracing, " +
 			`or build it with import _ "github.com/keelson-io/keelson/embed/tracing"`)
 	}
 	return nil

@@ -21,7 +21,7 @@ const (
 	// askTimeout limits what a check asks the source.
 	askTimeout = 800 * time.Millisecond
 
-	divergedRemedy = "To go on with the copy, run keelson cutover --accept-loss. To go on with the source as it is now, " +
+	divergedRemedy = "To continue with the standby's copy, run keelson cutover --accept-loss. To continue with the source as it is now, " +
 		"point the clients at the source, and start a new standby. This copy may be the only one with the lost writes, " +
 		"so first save it with keelson snapshot save --local --lost-quorum FILE"
 )
@@ -53,7 +53,7 @@ func (s *Standby) Check(ctx context.Context) []condition.Condition {
 	case s.source == nil && record.Active():
 		return []condition.Condition{{
 			Name: condition.SourceUnusable, Text: errNoFlag.Error(),
-			Remedy: "Restart it with the flag. If the source is lost for good, run keelson cutover --accept-loss",
+			Remedy: "Restart the server with --standby-of. If the source is lost for good, run keelson cutover --accept-loss",
 		}}
 	case s.source == nil:
 		return nil
@@ -76,7 +76,8 @@ func (s *Standby) checkSource() []condition.Condition {
 		c.Text, c.Remedy = "the standby cannot use its source: "+trouble.Error(), remedyOf(trouble)
 	case s.source.full.Load():
 		c.Text = "the source has the alarm NOSPACE, so writes fail"
-		c.Remedy = "Compact, defragment and disarm the source at its own endpoints. Or run keelson cutover: the new owner does not inherit the alarm"
+		c.Remedy = "Compact and defragment the source and disarm its alarm, using the source's own endpoints. " +
+			"Or run keelson cutover: this store does not inherit the alarm"
 	default:
 		return nil
 	}
@@ -88,9 +89,9 @@ func remedyOf(trouble error) string {
 	case errors.Is(trouble, errOtherOwner):
 		return "Point the clients at the store that has taken over. If that store has lost its data, restore its backup without --standby-of"
 	case errors.Is(trouble, errLostAttempt), errors.Is(trouble, errCorrupt):
-		return "To go on with the copy, run keelson cutover --accept-loss. To go on with the source, disarm its alarm"
+		return "To continue with the copy, run keelson cutover --accept-loss. To continue with the source, disarm its alarm"
 	case errors.Is(trouble, errWhoseFence):
-		return "Bring back the standby's quorum, or its database"
+		return "Restore the standby's quorum, or its connection to its database"
 	case isRefusal(trouble):
 		return "Fix that cause, or point the clients at the source"
 	}
@@ -107,7 +108,7 @@ func (s *Standby) checkCopy(ix *mvcc.Index) condition.Condition {
 	_, trouble := s.source.state()
 	switch {
 	case copied == 0:
-		text = fmt.Sprintf("this store is a standby of %s, and has no whole copy yet", s.opts.Source.Endpoints)
+		text = fmt.Sprintf("this store is a standby of %s, and has no complete copy yet", s.opts.Source.Endpoints)
 	case revisions > 0:
 		text += fmt.Sprintf(", %s and %v behind", units.Count(revisions, "revision"), lag.Round(100*time.Millisecond))
 	case trouble == nil:
@@ -119,13 +120,13 @@ func (s *Standby) checkCopy(ix *mvcc.Index) condition.Condition {
 	behind := condition.Condition{Name: condition.StandbyBehind, Text: text, Remedy: "Wait for the copy"}
 	switch f := s.failure.Load(); {
 	case f != nil && (copied == 0 || time.Since(f.since) >= farBehind):
-		behind.Text, behind.Remedy = text+". Its last attempt has failed: "+f.err.Error(), "Fix that cause. The standby tries again by itself"
+		behind.Text, behind.Remedy = text+". Its last attempt has failed: "+f.err.Error(), "Fix that cause. The standby retries automatically"
 	case record.Phase == mvcc.Copying, s.copying.Load() != nil:
 	case lag >= farBehind:
 		behind.Remedy = "If the lag grows, give the standby a faster disk or network, and check that all its servers have --standby-of"
 	case copied > 0:
 		return condition.Condition{
-			Name: condition.Standby, Text: text, Remedy: "Point all clients of the source at this store, and then make it the owner", Command: []string{"keelson", "cutover"},
+			Name: condition.Standby, Text: text, Remedy: "Point all clients of the source at this store, and then let this store take over", Command: []string{"keelson", "cutover"},
 		}
 	}
 	return behind
@@ -145,7 +146,8 @@ func (s *Standby) checkOldSource(ctx context.Context, record mvcc.Standby) (foun
 	}
 	if record.Unfenced {
 		found = append(found, condition.Condition{
-			Name: condition.OldSource, Text: "the old source is not fenced, so it would take writes if it came back where this store cannot reach it", Remedy: removeFlag,
+			Name: condition.OldSource, Text: "the old source is not fenced, " +
+				"so it would accept writes if it came back at an address that this store cannot reach", Remedy: removeFlag,
 		})
 	}
 	for _, name := range []condition.Name{condition.SourceUnfenced, condition.OldSource} {
@@ -172,24 +174,24 @@ func (e endpoint) checkOld(ctx context.Context, record mvcc.Standby) condition.C
 	switch login := errors.Is(authOr(err), errAuth); {
 	case takes && absent != nil: // the old source may have been restored, or the operator expects a new move
 		return condition.Condition{
-			Name: condition.SourceUnfenced, Text: "another cluster takes writes at " + e.url + ", and this store does not copy it",
+			Name: condition.SourceUnfenced, Text: "another cluster accepts writes at " + e.url + ", and this store does not copy it",
 			Remedy: "If that is the old source, stop it. Otherwise remove --standby-of: this store has taken over from another source, and only an empty store can copy one",
 		}
 	case takes, login && record.Unfenced:
 		return condition.Condition{
-			Name: condition.SourceUnfenced, Text: "the old source takes writes at " + e.url + ", and this store will not get them",
-			Remedy: "Stop the old source, and point its clients at this store. If it has another job now, remove --standby-of",
+			Name: condition.SourceUnfenced, Text: "the old source accepts writes at " + e.url + ", and this store will not get them",
+			Remedy: "Stop the old source, and point its clients at this store. If that cluster is now used for something else, remove --standby-of",
 		}
 	}
 	return condition.Condition{
-		Name: condition.OldSource, Text: "the old source still answers at " + e.url + ", so a forgotten client would read old data",
+		Name: condition.OldSource, Text: "the old source still responds at " + e.url + ", so a forgotten client would read stale data",
 		Remedy: "Stop all members of the old source. You can then remove --standby-of",
 	}
 }
 
 var (
-	lagRevisions = prometheus.NewDesc("keelson_standby_lag_revisions", "Revisions of the source that the standby's copy lacks.", nil, nil)
-	lagSeconds   = prometheus.NewDesc("keelson_standby_lag_seconds", "How long the standby has known of a revision that its copy lacks.", nil, nil)
+	lagRevisions = prometheus.NewDesc("keelson_standby_lag_revisions", "The number of revisions by which the standby's copy lags behind its source.", nil, nil)
+	lagSeconds   = prometheus.NewDesc("keelson_standby_lag_seconds", "The standby's lag in seconds: how long it has known of a revision of the source that it has not copied yet.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.

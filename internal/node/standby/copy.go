@@ -218,7 +218,7 @@ func compareBase(ctx context.Context, f *etcdfile.File, ix *mvcc.Index) (gone ma
 			return nil, diverged("the source has raised its revision to %d, as a restore does, and the copy has revision %d", c.Main, whole)
 		case c.Key == "" || c.Tombstone():
 		case c.Main <= ix.Rev && !sameVersion(v, &c), c.Main > ix.Rev && c.Create <= whole && (v == nil || v.Create != c.Create || v.Count >= c.Count):
-			return nil, diverged("the source has another history than the copy: the key %.200q differs", c.Key)
+			return nil, diverged("the source has diverged from the copy: the key %.200q differs", c.Key)
 		default:
 			delete(gone, c.Key)
 		}

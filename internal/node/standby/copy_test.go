@@ -259,7 +259,7 @@ func TestRefusals(t *testing.T) {
 			if _, err := standby.tryPut("k", "v", 0); err == nil || !strings.Contains(err.Error(), text) || standby.record().Phase != 0 {
 				t.Errorf("a put returns %v, and the record is %+v", err, standby.record())
 			}
-			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "no whole copy")
+			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "no complete copy")
 		}
 	}
 	bubble.Each(t, map[string]func(*testing.T){
@@ -290,7 +290,7 @@ func TestRefusals(t *testing.T) {
 			source.stop()
 			standby.acceptLoss()
 			source.start()
-			standby.awaitCondition(condition.SourceUnfenced, "takes writes")
+			standby.awaitCondition(condition.SourceUnfenced, "accepts writes")
 		},
 		"a store with data": func(t *testing.T) {
 			used := newServer(t).start()

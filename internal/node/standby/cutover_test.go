@@ -184,7 +184,7 @@ func TestCutover(t *testing.T) {
 				time.Sleep(time.Second)
 				standby.put("k", "after")
 			}
-			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "the source answers")
+			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "the source responds")
 			standby.wantRefusal(&standbypb.CutoverRequest{}, "the alarm CORRUPT")
 		},
 		"an owner does not fence itself": func(t *testing.T) {
@@ -245,16 +245,16 @@ func TestCutover(t *testing.T) {
 		},
 		"the old source": func(t *testing.T) {
 			source, standby := pair(t)
-			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "the source answers")
+			standby.wantRefusal(&standbypb.CutoverRequest{AcceptLoss: true}, "the source responds")
 			standby.cutover()
 			standby.stop()
 			standby.start(standbyOf(source), "--standby-of=https://127.0.0.1:1", "--standby-cacert=/gone").put("k", "its files may go")
 			standby.awaitCondition(condition.OldSource, "cannot look for the old source")
 			standby.stop()
-			standby.start(standbyOf(source)).awaitCondition(condition.OldSource, "still answers")
+			standby.start(standbyOf(source)).awaitCondition(condition.OldSource, "still responds")
 			source.setFence(pb.AlarmRequest_DEACTIVATE, standby.record().Fence())
 			time.Sleep(time.Minute)
-			standby.awaitCondition(condition.SourceUnfenced, "takes writes")
+			standby.awaitCondition(condition.SourceUnfenced, "accepts writes")
 			standby.stop()
 			standby.start(standbyOf(newServer(t).start())).awaitCondition(condition.SourceUnfenced, "another cluster")
 			standby.stop()
@@ -353,7 +353,7 @@ func cutoverUnderLoad(t *testing.T) {
 	for _, s := range sources {
 		resp, err := s.Range(s.ctx(), &pb.RangeRequest{Key: []byte("k0")})
 		if _, refusal := s.tryPut("k", "v", 0); !errors.Is(refusal, rpctypes.ErrGRPCCorrupt) || resp.GetHeader().GetRevision() != cut {
-			t.Errorf("a member of the source answers a put with %v, and a read with %v and %v", refusal, resp, err)
+			t.Errorf("a member of the source responds a put with %v, and a read with %v and %v", refusal, resp, err)
 		}
 	}
 

@@ -71,7 +71,7 @@ func TestSpoolLeavesRoomForTheStore(t *testing.T) {
 	}
 	device.SetFree(20 << 20)
 	err := f.deliver(t.Context(), &pb.WatchResponse{CancelReason: strings.Repeat("v", 16<<20)})
-	if err == nil || !strings.Contains(err.Error(), "has no room") || f.spooling() {
+	if err == nil || !strings.Contains(err.Error(), "has no space") || f.spooling() {
 		t.Errorf("a spool that would fill the disk returns %v, or stays open", err)
 	}
 }

@@ -42,7 +42,7 @@ const (
 	errOtherOwner  refusal = "the source is fenced by another standby, so another store may own its data"
 	errLostAttempt refusal = "the source is fenced by a cutover that this standby has forgotten, so it may have been the owner already"
 	errWhoseFence  refusal = "the source has an alarm that may be another store's fence, and the standby cannot read its own state"
-	errSelf        refusal = "this store itself answers there"
+	errSelf        refusal = "this store itself responds there"
 	errCorrupt     refusal = "the source has the alarm CORRUPT, so its members may have different data"
 )
 
@@ -129,7 +129,7 @@ func (s *Standby) undoAttempts(ctx context.Context) {
 // giveUp ends an attempt, unless it has ended. After a failure undoAttempts tries again.
 func (s *Standby) giveUp(ctx context.Context, cutting mvcc.Standby, why error) {
 	if s.trySwap(ctx, cutting, *following(cutting)) {
-		s.opts.Logger.Warn("an attempt at a cutover is given up, and the source still owns the store", "attempt", cutting.Attempt, "why", why)
+		s.opts.Logger.Warn("a cutover attempt was aborted, and the source still owns the store", "attempt", cutting.Attempt, "why", why)
 	}
 }
 
@@ -183,7 +183,7 @@ func (s *Standby) fenceLostSource(ctx context.Context) {
 				fenced := record
 				fenced.Unfenced = false
 				if s.trySwap(ctx, record, fenced) {
-					s.opts.Logger.Warn("the old source answers again, and is now fenced. It may have writes that this store lacks", "endpoint", e.url)
+					s.opts.Logger.Warn("the old source responds again, and is now fenced. It may have writes that this store lacks", "endpoint", e.url)
 				}
 				break
 			}

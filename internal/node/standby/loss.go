@@ -39,7 +39,7 @@ func (s *Standby) acceptLoss(ctx context.Context, ix *mvcc.Index) (*standbypb.Cu
 // mayAcceptLoss returns why acceptLoss is refused, or nil. It changes nothing.
 func (s *Standby) mayAcceptLoss(ctx context.Context, ix *mvcc.Index) error {
 	if wholeRevision(ix) == 0 {
-		return errors.New("the standby has no whole copy. Restore a backup of the source instead")
+		return errors.New("the standby has no complete copy. Restore a backup of the source instead")
 	}
 	return s.checkLost(ctx, ix.Standby())
 }
@@ -69,7 +69,7 @@ func (s *Standby) checkLost(ctx context.Context, record mvcc.Standby) error {
 		case errors.Is(err, errAuth), errors.Is(err, errRelaxed):
 			return fmt.Errorf("the source still runs, and cannot be fenced. Stop it first, or fix this: %w", err)
 		case err == nil && record.Diverged == "":
-			return errors.New("the source answers, so no write needs to be lost. Run keelson cutover without --accept-loss")
+			return errors.New("the source responds, so no write needs to be lost. Run keelson cutover without --accept-loss")
 		}
 	}
 	return ctx.Err() // the end of the call does not show that the source is lost

@@ -83,7 +83,7 @@ func (s *source) dialMember(ctx context.Context, l *link, m *pb.Member) member {
 		}
 		found := member{endpoint: endpoint{url, conn}}
 		if found.about, failed = s.greet(ctx, found.endpoint, l.about.cluster); failed == nil && found.about.member != m.ID {
-			failed = fmt.Errorf("another member answers at %s", url)
+			failed = fmt.Errorf("another member responds at %s", url)
 		}
 		if failed == nil {
 			return found

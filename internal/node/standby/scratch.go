@@ -39,7 +39,7 @@ func newScratch(dir string) (*scratch, error) {
 func (s *scratch) Write(p []byte) (int, error) {
 	left := mounts.SpaceOf(s.dir)
 	if left.Free -= int64(len(p)); left.Crowds(s.size + int64(len(p))) {
-		return 0, fmt.Errorf("the disk of %s has no room for a temporary file of more than %s", s.dir, humanize.Bytes(uint64(s.size)))
+		return 0, fmt.Errorf("the disk of %s has no space for a temporary file of more than %s", s.dir, humanize.Bytes(uint64(s.size)))
 	}
 	n, err := s.file.Write(p)
 	s.size += int64(n)

@@ -75,7 +75,7 @@ func (s service) admit(ctx context.Context, needsSource bool) (*mvcc.Index, erro
 	case ix.Standby().Phase == mvcc.Owner:
 		return nil, refused(errors.New("the store has taken over already"))
 	case !s.Active():
-		return nil, refused(errors.New("the store is no standby: start an empty one with --standby-of"))
+		return nil, refused(errors.New("the store is not a standby: start an empty one with --standby-of"))
 	case !s.opts.InCharge():
 		return nil, status.Error(codes.Unavailable, "keelson: another server of the standby is in charge")
 	case needsSource && s.source == nil:
@@ -92,7 +92,7 @@ func (s service) Survey(ctx context.Context, r *standbypb.SurveyRequest) (*stand
 	if r.AcceptLoss {
 		resp := new(standbypb.SurveyResponse)
 		if err := s.mayAcceptLoss(ctx, ix); err != nil {
-			resp.Obstacles = []string{"The standby must not go on without its source: " + plain(err).Error() + "."}
+			resp.Obstacles = []string{"The standby must not take over without its source: " + plain(err).Error() + "."}
 		}
 		return resp, nil
 	}
@@ -121,7 +121,7 @@ func (s service) Cutover(ctx context.Context, r *standbypb.CutoverRequest) (*sta
 		return nil, status.Errorf(codes.InvalidArgument, "the pause may take up to %v", longestPause)
 	}
 	if !s.cutting.TryLock() {
-		return nil, refused(errors.New("another attempt at a cutover has not ended yet. Try again in a moment"))
+		return nil, refused(errors.New("another attempt at a cutover has not finished yet. Try again in a moment"))
 	}
 	defer s.cutting.Unlock()
 	ix, err := s.admit(ctx, !r.AcceptLoss)

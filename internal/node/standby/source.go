@@ -67,7 +67,7 @@ type sample struct {
 	revision int64
 }
 
-var errUnchecked = errors.New("the source has not answered yet")
+var errUnchecked = errors.New("the source has not responded yet")
 
 func newSource(o etcdclient.Options, logger *slog.Logger) *source {
 	o.DialTimeout, o.CommandTimeout = checkTimeout, 0

@@ -84,7 +84,7 @@ func (s *Standby) Attach(store *sqllog.Store) error {
 
 var errHasData = errors.New("--standby-of needs an empty store, but this one has data of its own, or was restored from a backup. " +
 	"To copy the source, start with an empty data directory or database. " +
-	"To serve these data instead, stop the source for good, and remove --standby-of")
+	"To serve this data instead, stop the source for good, and remove --standby-of")
 
 // refuseData implements ST1.
 func (s *Standby) refuseData(ix *mvcc.Index) error {

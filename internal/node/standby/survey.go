@@ -46,7 +46,7 @@ func (s *Standby) inspect(ctx context.Context, ix *mvcc.Index) *site {
 	case record.Phase == 0 || record.Phase == mvcc.Copying:
 		x.object("The standby is still copying its source. keelson status shows when it is done.")
 	case record.Phase == mvcc.Cutting:
-		x.object("Another attempt at a cutover has not ended yet. Try again in a moment.")
+		x.object("Another attempt at a cutover has not finished yet. Try again in a moment.")
 	case record.Attempt == math.MaxUint16:
 		x.object("The standby has made all %d attempts that it can tell apart. Start a new standby.", record.Attempt)
 	default:

@@ -36,9 +36,9 @@ const (
 	// probeTimeout limits the test whether a failed storage works again.
 	probeTimeout = time.Second
 
-	diskFullRemedy = "Delete other files on that disk, or enlarge it. Leave the server's own files alone. The server then goes on by itself"
-	reserveRemedy  = "Delete other files on that disk, or enlarge it. Or free old versions with keelson reclaim. The server then goes on by itself"
-	hangRemedy     = "Examine that disk. The server goes on when it answers"
+	diskFullRemedy = "Delete other files on that disk, or enlarge it. Do not delete the server's own files. Writes then resume without a restart"
+	reserveRemedy  = "Delete other files on that disk, enlarge it, or free old versions with keelson reclaim. Writes then resume without a restart"
+	hangRemedy     = "Check that disk. The server resumes when the disk responds again"
 )
 
 // watchConditions registers the checks. The result ends their conditions.
@@ -82,7 +82,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	}
 	if s.raft != nil {
 		if err := s.raft.ReadFailure(); err != nil {
-			return one(condition.StorageFailing, err.Error(), "Examine that disk, and the kernel's log. Do not restart the server yet: see docs/emergencies/damaged.md")
+			return one(condition.StorageFailing, err.Error(), "Check that disk, and the kernel's log. Do not restart the server yet: see docs/emergencies/damaged.md")
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -105,7 +105,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	if errno, ok := errors.AsType[syscall.Errno](err); ok && s.raft != nil {
 		cause += " (" + errno.Error() + ")"
 	}
-	return one(condition.StorageFailing, disk+" fails: "+cause, "Examine it. The server's log has the details")
+	return one(condition.StorageFailing, disk+" fails: "+cause, "Check the disk or the database. The server's log has the details")
 }
 
 func (s *Store) hangs() bool {
@@ -128,7 +128,7 @@ func (s *Store) checkRoom(context.Context) (found []condition.Condition) {
 		}
 		if (mounts.Space{Free: free, Total: total}).Low() && !errors.Is(s.failure(), drivers.ErrNoSpace) {
 			found = one(condition.DiskLow, fmt.Sprintf("the disk of %s has only %s free", dir, humanize.Bytes(uint64(free))),
-				"Delete other files on that disk, or enlarge it. keelson reclaim gives back what the store does not need")
+				"Delete other files on that disk, or enlarge it. keelson reclaim frees the space that the store does not need")
 		}
 	}
 	s.disk.Store(fullest)
@@ -150,7 +150,7 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 	switch {
 	case len(away) > 0:
 		return s.memberAway("the server has no connection to "+strings.Join(away, ", "),
-			"Start each member that is down, or mend the network. Replace one that is gone for good, as docs/every-day/members.md says")
+			"Start each member that is down, or fix the network. If a member is gone for good, replace it as docs/every-day/members.md says")
 	case len(s.Group.Members()) < s.raft.WantedMembers():
 		return s.tooFewMembers()
 	}
@@ -162,9 +162,9 @@ func (s *Store) tooFewMembers() []condition.Condition {
 	voters := slices.DeleteFunc(slices.Clone(s.Group.Members()), (*pb.Member).GetIsLearner)
 	text := fmt.Sprintf("the cluster has only %d of its %d members", len(voters), s.raft.WantedMembers())
 	if s.raft.Absence().Founding {
-		text += ", and serves no clients until it has had all"
+		text += ", and serves no clients until all of them have joined"
 	}
-	return s.memberAway(text, "Start the other servers of --peers, and they join. To stay smaller, use keelson member resize")
+	return s.memberAway(text, "Start the other servers in --peers, and they join automatically. To keep the cluster smaller, use keelson member resize")
 }
 
 // memberAway gives the usual remedy only if the member knows no better one.
@@ -175,8 +175,8 @@ func (s *Store) memberAway(text, usual string) []condition.Condition {
 	case a.OfMembers != "":
 		return one(condition.MemberAway, text, a.OfMembers)
 	case a.ByInvitation:
-		return one(condition.MemberAway, text, "Start each machine that is down, or fix the network: keelson cert list shows which answer. "+
-			"Let a new machine join under the name of one that is gone for good, or remove that one with keelson member evict")
+		return one(condition.MemberAway, text, "Start each machine that is down, or fix the network: keelson cert list shows which machines respond. "+
+			"If a machine is gone for good, remove it with keelson member evict, or replace it with keelson member invite and keelson join under the same name")
 	}
 	return one(condition.MemberAway, text, usual)
 }
@@ -210,7 +210,7 @@ func (s *Store) fullPrefixes(selected func(mvcc.Range) bool) []condition.Conditi
 	}
 	text := fmt.Sprintf("%.200q has used %.0f%% of its quota, and writes beyond it fail", fullest, math.Floor(100*most))
 	if count > 1 {
-		text += fmt.Sprintf(" (%d prefixes are that near)", count)
+		text += fmt.Sprintf(" (%d prefixes are close to their quotas)", count)
 	}
-	return one(condition.AtQuota, text, "Delete keys there, or raise the quota with keelson quota set. keelson quota list shows all")
+	return one(condition.AtQuota, text, "Delete keys under that prefix, or raise the quota with keelson quota set. keelson quota list shows all quotas")
 }

@@ -96,7 +96,7 @@ func TestDamagedValueIsDataLoss(t *testing.T) {
 func TestDamagedMetaIsDataLoss(t *testing.T) {
 	c, ctx := runDamaged(t, memory.BadMeta), nt.Patient(t)
 	_, err := c.Get(ctx, "k/b", clientv3.WithRev(3))
-	wantDataLoss(t, "get", err, "stored data are damaged")
+	wantDataLoss(t, "get", err, "stored data is damaged")
 	// The scan of the log fails, but these watchers do not need the entry.
 	stream := nt.Must[pb.Watch_WatchClient](t)(pb.NewWatchClient(c.ActiveConnection()).Watch(ctx))
 	got := watchAll(t, ctx, c, stream, &pb.WatchCreateRequest{Key: []byte("k/c"), RangeEnd: []byte{0}, StartRevision: 2})

@@ -96,7 +96,7 @@ func TestFirstRootWaitsForAllMembers(t *testing.T) {
 	m, flag, metrics := nt.NewMembers(t, 3), rootFlag(t, "root"), nt.FreeURL(t)
 	all := []*nt.Starting{beginMember(t, m, 0, flag, "--listen-metrics-urls="+metrics), beginMember(t, m, 1, flag)}
 	checks := []func(){earlyRead(t, m.Clients[0]), earlyRead(t, m.Clients[1])}
-	awaitLog(t, all[0], "only while all members answer")
+	awaitLog(t, all[0], "only while all members respond")
 	for path, want := range map[string]int{"/livez": http.StatusOK, "/readyz": http.StatusServiceUnavailable, "/health": http.StatusServiceUnavailable} {
 		resp := nt.Must[*http.Response](t)(http.Get(metrics + path))
 		body, err := io.ReadAll(resp.Body)

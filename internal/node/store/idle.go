@@ -29,10 +29,10 @@ func (s *Store) wakeLeases(ctx context.Context) error {
 	}
 	// A store with a full disk or an alarm must start, so that it can be mended. Its leases do not end on time anyway.
 	if ctx.Err() == nil && (s.raft != nil || errors.Is(err, mvcc.ErrCorrupt)) {
-		s.logger.Warn("the leases that ran out while the store was unloaded could not be revoked yet", "error", err)
+		s.logger.Warn("the leases that expired while the store was unloaded could not be revoked yet", "error", err)
 		return nil
 	}
-	return fmt.Errorf("end the leases that ran out while the store was unloaded: %w", err)
+	return fmt.Errorf("revoke the leases that expired while the store was unloaded: %w", err)
 }
 
 // stopLeases records the leases of a store that has stopped serving for the given cause.

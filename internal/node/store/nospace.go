@@ -29,6 +29,6 @@ func (s *Store) DisarmIfRoom(ctx context.Context) (bool, error) {
 			return false, err
 		}
 	}
-	s.logger.Info("the store has room again, and its alarm is disarmed", "alarm", "NOSPACE", "size", size, "quota", quota)
+	s.logger.Info("the store has space again, and its alarm is disarmed", "alarm", "NOSPACE", "size", size, "quota", quota)
 	return true, nil
 }

@@ -13,7 +13,7 @@ func (s *Store) backupProofs() (all []Proof) {
 	case s.snapshotAudit != nil:
 		all = append(all, Proof{condition.Restore, "the snapshots", s.snapshotAudit.Prove})
 	case s.ScheduledBackup != nil:
-		all = append(all, Proof{condition.Restore, "the snapshots", condition.Always(condition.NotShown, "the destination is the embedding program's own")})
+		all = append(all, Proof{condition.Restore, "the snapshots", condition.Always(condition.NotShown, "the program that embeds the server provides the destination")})
 	case s.backup == nil:
 		all = append(all, Proof{condition.Restore, "the backup", condition.Always(condition.NotSetUp, "it has no backup")})
 	}

@@ -43,7 +43,7 @@ func (s *Store) proveTables(ctx context.Context, effort condition.Effort) condit
 	case !ok:
 		return condition.Evidence{State: condition.NotShown, Text: "that depends on the database"}
 	case !s.HasLeader():
-		return condition.Evidence{State: condition.NotKnown, Text: "the server has no link to its database"}
+		return condition.Evidence{State: condition.NotKnown, Text: "the server has no connection to its database"}
 	case effort == condition.Light:
 		return condition.KeptUnless()
 	}
@@ -92,7 +92,7 @@ func (s *Store) altered(err error) []condition.Condition {
 		return nil
 	case len(s.Group.Members()) > 1:
 		return one(condition.StorageFailing, err.Error(),
-			"Move the original back, or replace this member as docs/every-day/members.md says. If no other member is well, first save a snapshot from this one")
+			"Move the original file back, or replace this member as docs/every-day/members.md says. If no other member is healthy, first save a snapshot from this one")
 	}
 	return one(condition.StorageFailing, err.Error()+", and only the running server may still have its data",
 		"Do not restart it yet. If a mount, a link or a move is the cause, undo that. "+

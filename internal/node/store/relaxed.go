@@ -93,7 +93,7 @@ func (r *relaxer) step(ctx context.Context) {
 		r.relaxed = true
 		s.strictUntil.Store(nil)
 		o := s.opts.Relaxed
-		s.logger.Info("heartbeats and events are answered before they are on the disk", "sync", "relaxed", "interval", o.Interval, "more_prefixes", o.Prefixes)
+		s.logger.Info("heartbeats and events are acknowledged before they are on the disk", "sync", "relaxed", "interval", o.Interval, "more_prefixes", o.Prefixes)
 		return
 	}
 	until := "the database can be written"
@@ -144,7 +144,7 @@ func (s *Store) registerRelaxedMetrics(r prometheus.Registerer) error {
 			Name: "keelson_unsynced_seconds", Help: "The age of the oldest write that is not on the disk yet (--sync=relaxed).",
 		}, func() float64 { return s.Data.Durability().Age.Seconds() })),
 		r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "keelson_unsynced_bytes", Help: "The memory of the writes that are not on the disk yet (--sync=relaxed).",
+			Name: "keelson_unsynced_bytes", Help: "The memory used by the writes that are not on the disk yet (--sync=relaxed).",
 		}, func() float64 { return float64(s.Data.Durability().Bytes) })))
 }
 

@@ -95,7 +95,7 @@ type BuriedError struct {
 }
 
 func (e *BuriedError) Error() string {
-	return fmt.Sprintf("the store went back in time: its newest timeline %s reaches %s, but lacks the writes of %s",
+	return fmt.Sprintf("the store was rolled back: its newest timeline %s reaches %s, but lacks the writes of %s",
 		e.Newest.ID, e.Newest.Reached, DescribeLacked(e.Newest.Lineage, e.Buried))
 }
 

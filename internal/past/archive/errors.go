@@ -14,7 +14,7 @@ var (
 	// ErrNewer means that a newer Keelson wrote to the place.
 	ErrNewer = errors.New("the backup has a newer format: use the version of Keelson that wrote it")
 	// ErrContested means that two servers wrote different histories until the end. The caller must choose a timeline.
-	ErrContested = errors.New("two servers wrote different histories of this store, so no moment is the newest")
+	ErrContested = errors.New("two servers wrote diverged histories of this store, so no moment is the newest")
 	// ErrNoTimeline means that Moment.Timeline names no timeline, or several.
 	ErrNoTimeline = errors.New("the timeline is not known")
 	// ErrNoIdentity means that the backup is encrypted, and the caller gave no identity.
@@ -43,7 +43,7 @@ func (e *NotWholeError) Error() string {
 	if len(points) == 1 {
 		return e.Why + "; the nearest whole moment is " + points[0]
 	}
-	return e.Why + "; the nearest whole moments are " + strings.Join(points, " and ")
+	return e.Why + "; the nearest complete moments are " + strings.Join(points, " and ")
 }
 
 // BadObjectError means that an object is missing, cut, altered or foreign.

@@ -142,7 +142,7 @@ func (v *View) load(ctx context.Context, base *Base, t *target, asked int64) err
 			case p.From.Position < base.To.Position:
 				return bad(base.Parts[0], "%w", errWithinPiece)
 			case p.From != end:
-				return bad(base.Parts[0], "it belongs to another history than the log")
+				return bad(base.Parts[0], "it has diverged from the log")
 			default:
 				end = p.To
 				if err := v.addLog(ctx, p, t); err != nil {

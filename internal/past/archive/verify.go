@@ -283,7 +283,7 @@ func (v *verifier) base(ctx context.Context, s *Span, b *Base) error {
 	switch {
 	case err != nil: // readers take an older base, so the stretch goes on
 	case v.open && b.To != v.end:
-		v.note(bad(first, "it belongs to another history than the log"))
+		v.note(bad(first, "it has diverged from the log"))
 	case !v.open, v.state == nil && state != nil:
 		v.end = b.To
 		v.begin(b.Last(), state)

@@ -217,7 +217,7 @@ func (a *Auditor) overdue() condition.Evidence {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.last = notKnown(a.awaited); a.awaited == "" {
-		a.last = notKnown(pending(a.place + " has not answered in time: check its mount or the network to it"))
+		a.last = notKnown(pending(a.place + " has not responded in time: check its mount or the network to it"))
 	}
 	return a.last
 }

@@ -276,7 +276,7 @@ func (c *continuous) findOthers(catalog *archive.Catalog) []condition.Condition 
 		return nil
 	case chosen != 0:
 		return broken(condition.SeveralStores, fmt.Sprintf("--backup-store names %s, so --restore-if-empty would not restore this store", chosen),
-			fmt.Sprintf("To go on with that store's data, stop all servers, move their data away, and start them. "+
+			fmt.Sprintf("To continue with that store's data, stop all servers, move their data away, and start the servers again. "+
 				"To keep this store, start the servers with --backup-store=%s", own)).Against
 	}
 	return otherStores(catalog, own, c.Remedies).Against
@@ -286,13 +286,13 @@ func otherStores(catalog *archive.Catalog, own archive.StoreID, r Remedies) cond
 	ownRetired := catalog.Store(own) != nil && catalog.Store(own).Retired()
 	others := slices.DeleteFunc(slices.Clone(catalog.Stores), func(s *archive.Store) bool { return s.ID == own || s.Retired() && !ownRetired })
 	if len(others) == 0 && ownRetired {
-		return broken(condition.SeveralStores, "this store was retired, so a plain restore would pass over it", "Write any key. The next upload takes the store back into use")
+		return broken(condition.SeveralStores, "this store's backup was retired, so a restore would skip it by default", "Write any key. The next upload makes the backup active again")
 	}
 	if len(others) == 0 {
 		return condition.Evidence{}
 	}
 	other := slices.MaxFunc(others, func(a, b *archive.Store) int { return cmp.Compare(a.Revision(), b.Revision()) })
 	text := fmt.Sprintf("the destination also has the store %s up to %s, so a restore would not choose this store (%s). "+
-		"The server may have lost its data, and begun empty", other.ID, other.Timelines[0].Reached, own)
+		"The server may have lost its data, and started empty", other.ID, other.Timelines[0].Reached, own)
 	return broken(condition.SeveralStores, text, r.OtherStore(own, other.ID))
 }

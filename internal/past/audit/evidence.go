@@ -16,7 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/condition"
 )
 
-const checkDestination = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server tries again"
+const checkDestination = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server retries automatically"
 
 func kept(lag time.Duration, oldest time.Time) condition.Evidence {
 	if walltime.Unset(oldest.UnixMilli()) {
@@ -48,7 +48,8 @@ func refusal(err error, store archive.StoreID, r Remedies) condition.Evidence {
 	}
 	if errors.Is(err, archive.ErrContested) {
 		return broken(condition.BackupRival, refused+archive.ErrContested.Error(),
-			"Stop the wrong server, or start it without --backup-continuous. The condition ends after five listings without it")
+			"Stop the server that has the wrong data, or start it without --backup-continuous. "+
+				"The condition clears once five listings of the destination show no new uploads from it")
 	}
 	return failing("a restore would fail: "+Cause(err), checkDestination)
 }
@@ -81,7 +82,7 @@ func Cause(err error) string {
 func (s Settings) checkSettings() condition.Evidence {
 	for _, data := range s.DataDirs {
 		if s.Dir != "" && inside(s.Dir, data) {
-			return failing(fmt.Sprintf("the destination %s lies in the data directory %s, and would be lost with it", s.Dir, data),
+			return failing(fmt.Sprintf("the destination %s is inside the data directory %s, and would be lost with it", s.Dir, data),
 				"Move the backup to another disk, and restart the server with that directory as --backup-to")
 		}
 	}

@@ -141,7 +141,7 @@ func (a *Auditor) lost(what string, flags ...string) []condition.Condition {
 	return []condition.Condition{{
 		Name: condition.BackupLost,
 		Text: fmt.Sprintf("files in %s are missing or damaged, so %s can no longer be restored", a.place, what),
-		Remedy: "Put the files back, or mount the destination that all servers share. To go on without them, run: " +
+		Remedy: "Put the files back, or mount the destination that all servers share. To continue without them, run: " +
 			a.Remedies.Accept(append(flags, "--lost="+a.inventory.Loss.String())...),
 	}}
 }

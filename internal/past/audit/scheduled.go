@@ -175,7 +175,8 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 		if unusable && s.Continuous == nil && b.Cluster != s.Cluster && b.Mark != backup.Accepted {
 			return broken(condition.SeveralStores,
 				fmt.Sprintf("the destination also has snapshots of the cluster %x, so a restore would not choose this store's", b.Cluster),
-				"If they are another installation's, move them away, and give it a destination of its own. Otherwise this store has lost their writes. "+s.Remedies.Snapshot(b)), nil
+				"If they belong to another installation, move them away, and give that installation a destination of its own. "+
+					"Otherwise this store has lost their writes. "+s.Remedies.Snapshot(b)), nil
 		}
 	}
 	if unusable || s.inventory.damaged(l.chosen.Name()) {

@@ -31,7 +31,7 @@ func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
 	e, err := u.look(ctx)
 	switch {
 	case ctx.Err() != nil:
-		return notKnown(pending(u.Place.String() + " has not answered in time"))
+		return notKnown(pending(u.Place.String() + " has not responded in time"))
 	case err != nil:
 		return refusal(err, u.Store, u.Remedies)
 	case e.Reach != nil && e.Reach.Lag < 0:

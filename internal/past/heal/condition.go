@@ -41,7 +41,7 @@ func (h *Healer) report() {
 	c := condition.Condition{Name: condition.DamagedValue}
 	switch {
 	case unplaced:
-		c.Text = "a read has met damage outside of a value, so the server may not start again"
+		c.Text = "a read has found corruption outside of any value, so the server may be unable to restart"
 		c.Template = condition.Template(h.Rebuild)
 	case len(entries) == 0:
 		h.Conditions.Clear(c.Name)
@@ -64,9 +64,9 @@ func describe(e damage.Entry) string {
 	case e.Harm == damage.Old:
 		return fmt.Sprintf("the old value of %s is damaged, so snapshots and reads of that revision fail", e.Value)
 	case e.Revision > 0:
-		return fmt.Sprintf("the entry of %s cannot be read, so the server may not start again", e.Value)
+		return fmt.Sprintf("the entry of %s cannot be read, so the server may be unable to restart", e.Value)
 	}
-	return fmt.Sprintf("entry %d of the log cannot be read, so the server may not start again", e.Position)
+	return fmt.Sprintf("entry %d of the log cannot be read, so the server may be unable to restart", e.Position)
 }
 
 // remedy implements rule HE6.
@@ -78,13 +78,13 @@ func (h *Healer) remedy(e damage.Entry) (text condition.Template, command []stri
 	case h.opts.Place != nil && !last.missed[e.Position]:
 		return "Wait: the server is looking for the value in its backup", nil, ""
 	case last.lacksKey():
-		text = "The server has no key for its backup. Take the value from there"
+		text = "The server has no key to decrypt its backup. Repair the value from the backup yourself"
 	case last.err != nil:
-		text = "The server could not take the value from its backup: its log says why. It tries again, or you can"
+		text = "The server could not repair the value from its backup, and its log says why. It retries automatically, or you can repair the value yourself"
 	case h.MembersAway():
-		return "Start the members that are away. The server takes the value from one that has it", nil, ""
+		return "Start the members that are down. The server then copies the value from a member that has it", nil, ""
 	case h.opts.Place == nil && len(h.opts.SourceFlags) > 0:
-		text = "Take the value from the newest snapshot"
+		text = "Repair the value from the newest snapshot"
 	default:
 		return h.abandon(e)
 	}
@@ -94,16 +94,17 @@ func (h *Healer) remedy(e damage.Entry) (text condition.Template, command []stri
 		command = append(command, "--backup-identity-file=backup.key")
 	}
 	if e.Harm == damage.Old { // only the server knows that revision
-		text += condition.Template(fmt.Sprintf(". If the backup lacks it, {reclaim} --up-to %d gives it up, with the older versions of all keys", h.supersededAt(e)))
+		text += condition.Template(fmt.Sprintf(". If the backup lacks the value, "+
+			"{reclaim} --up-to %d discards it, together with the older versions of all keys", h.supersededAt(e)))
 	}
 	return text, command, ""
 }
 
 // abandon says how to do without a value.
 func (h *Healer) abandon(e damage.Entry) (condition.Template, []string, reason.Reason) {
-	const noCopy = "The server has found no sound copy. If you have a backup or a snapshot, use {heal} --from BACKUP. "
+	const noCopy = "The server has found no intact copy. If you have a backup or a snapshot, use {heal} --from BACKUP. "
 	if e.Harm == damage.Old {
-		return noCopy + "Otherwise wait for the next compaction, or give up the old versions of all keys up to the revision that has replaced this one",
+		return noCopy + "Otherwise wait for the next compaction, or compact away the old versions of all keys, up to the revision that replaced the damaged one",
 			[]string{"keelson", "reclaim", fmt.Sprint("--up-to=", h.supersededAt(e))}, ""
 	}
 	// There is no command to paste, because a repair or a backup that the server does not know may still save the value.

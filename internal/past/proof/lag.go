@@ -70,7 +70,7 @@ func (c *prover) compareSnapshots(ctx context.Context, all []backup.Backup) erro
 		return b.Cluster != h.GetClusterId() || b.Mark != "" || b.Revision > h.GetRevision()
 	})
 	if len(own) == 0 {
-		c.behind("the destination has no snapshot of its present history")
+		c.behind("the destination has no snapshot of its current history")
 		return nil
 	}
 	var limit time.Duration

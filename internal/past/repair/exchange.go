@@ -128,7 +128,7 @@ func (f files) replace(place datadir.Place, path, kept string) error {
 // resume ends the exchange of an interrupted repair.
 func (f files) resume(ctx context.Context) (r Report, _ error) {
 	if !f.Apply {
-		return r, errors.New("a repair was interrupted after it had written and checked the new files: end it with --apply")
+		return r, errors.New("a repair was interrupted after it had written and checked the new files: finish it with --apply")
 	}
 	var n note
 	data, err := os.ReadFile(f.note)
@@ -142,12 +142,12 @@ func (f files) resume(ctx context.Context) (r Report, _ error) {
 		f.raftDir = filepath.Join(f.WALDir, filepath.Base(f.raftDir))
 	}
 	if n.InWALDir && f.WALDir == "" || slices.ContainsFunc(f.folders(n), func(dir string) bool { return !exists(dir) }) {
-		return r, errors.New("a repair was interrupted: end it with the same --wal-dir")
+		return r, errors.New("a repair was interrupted: finish it with the same --wal-dir")
 	}
 	if r.Kept, err = f.exchange(n); err != nil {
 		return r, err
 	}
-	r.Items = []Item{{Outcome: Mended, Text: "an interrupted repair is ended. What it has reported still holds"}}
+	r.Items = []Item{{Outcome: Mended, Text: "an interrupted repair is now finished. Its earlier report still applies"}}
 	found, err := check(ctx, f.database, f.raftDir)
 	r.Store, r.Applied = found.Summary, err == nil
 	return r, err

@@ -122,7 +122,7 @@ func (p *plan) raftLogFits() bool {
 }
 
 func (p *plan) errForeign() error {
-	return fmt.Errorf("the database %s does not belong to the Raft log in %s. Check --data-dir and --wal-dir. To go on with the database alone, move the Raft log away and repair again", p.database, p.raftDir)
+	return fmt.Errorf("the database %s does not belong to the Raft log in %s. Check --data-dir and --wal-dir. To continue with the database alone, move the Raft log away and repair again", p.database, p.raftDir)
 }
 
 // takeFromRaftLog makes p.rows from the rows of the database and the batches of the Raft log.
@@ -241,10 +241,7 @@ func (p *plan) checkMember() error {
 		last = fmt.Sprintf("rename %s to %[1]s.damaged, and start it once with --name %s --force-new-cluster", p.raftDir, name)
 	}
 	if len(p.ix.Members()) == 2 && raft.HasPact(p.raftDir) {
-		return fmt.Errorf(`this server is a member of a pair, and %s. Nothing was changed.
-If the other member serves, it has all writes. Then move this data directory and its --wal-dir away, and start the server again.
-Otherwise these may be the newest data: keep them, and take a copy. If the continuous backup has more, restore that.
-To go on with what is left here, stop the other member. Then, on this one, %s`, why, last)
+		return fmt.Errorf("this server is a member of a pair, and %s. Nothing was changed.\nIf the other member serves, it has all writes. Then move this data directory and its --wal-dir away, and start the server again.\nOtherwise this may be the newest data: keep it, and take a copy. If the continuous backup has more, restore that.\nTo continue with what is left here, stop the other member. Then, on this one, %s", why, last)
 	}
 	return fmt.Errorf(`this server is or was a member of a cluster, and %s. Nothing was changed.
 Replace the member. The others have its data:

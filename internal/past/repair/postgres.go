@@ -21,9 +21,8 @@ import (
 )
 
 const (
-	valuesRemain = "not every value can be mended. Give a backup that has it with --from. Or put or delete its key again, and compact"
-	onlyValues   = `In a --datastore only values can be mended. Recover the database with the tools of PostgreSQL, or restore a backup:
-  keelson restore --from SOURCE --datastore URL --datastore-name NEW`
+	valuesRemain = "not every value can be repaired. Give a backup that has it with --from. Or put or delete its key again, and compact"
+	onlyValues   = "In a --datastore only values can be repaired. Recover the database with the tools of PostgreSQL, or restore a backup:\n  keelson restore --from SOURCE --datastore URL --datastore-name NEW"
 )
 
 // Datastore is like Run for a log in Postgres. It ignores o.DataDir and o.WALDir. It mends only the values that the source has, each proven

@@ -190,7 +190,7 @@ func (p *plan) settleBadValues(c changes) (compact int64) {
 func (p *plan) expireOrphans(c changes) {
 	expire := func(key string, rev, lease int64) {
 		if lease != 0 && p.ix.Lease(lease) == nil {
-			p.sayOf(Item{Outcome: Lost, Key: key, Revision: rev}, "it is deleted, because its lease %x has ended or is lost", lease)
+			p.sayOf(Item{Outcome: Lost, Key: key, Revision: rev}, "it is deleted, because its lease %x has expired or is lost", lease)
 			c[key] = nil
 		}
 	}

@@ -187,7 +187,7 @@ func (f files) checkUnchanged(ctx context.Context) (checked, error) {
 			return check(ctx, path, f.raftDir)
 		}
 	}
-	return checked{}, fmt.Errorf("%w: %w. Set TMPDIR to a directory with room for the database", errNoCopy, err)
+	return checked{}, fmt.Errorf("%w: %w. Set TMPDIR to a directory with enough space for the database", errNoCopy, err)
 }
 
 // errNoCopy says nothing about the store.

@@ -129,7 +129,7 @@ func (p *plan) compare(row *salvage.Row, kv *mvccpb.KeyValue) (bool, error) {
 	}
 	switch {
 	case !same, !proven && !row.BadValue && row.Checked:
-		return false, fmt.Errorf("the %s is of another store, or of another history of this one: revision %d differs. Give another %[1]s, or none", p.noun(), c.Main)
+		return false, fmt.Errorf("the %s is of another store, or of a diverged copy of this one: revision %d differs. Give another %[1]s, or none", p.noun(), c.Main)
 	case proven && row.BadValue:
 		setValue(row, kv.Value)
 		p.sayOf(Item{Outcome: Mended, Key: c.Key, Revision: c.Main}, "the value of revision %d is taken from the %s", c.Main, p.noun())

@@ -70,7 +70,7 @@ func TimelineToAccept(s *archive.Store, name string) (*archive.Timeline, error) 
 	case err != nil:
 		return nil, err
 	case named[0] == top && !top.Contested:
-		return nil, fmt.Errorf("timeline %s is the newest one. To go on with another, restore that one with keelson restore --timeline", top.ID)
+		return nil, fmt.Errorf("timeline %s is the newest one. To continue with another, restore that one with keelson restore --timeline", top.ID)
 	}
 	return named[0], nil
 }

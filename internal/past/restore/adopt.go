@@ -110,7 +110,7 @@ func (a *adoption) run(ctx context.Context) error {
 	case p.etcd:
 		from, err = a.make(ctx)
 	case p.member || !p.made:
-		err = fmt.Errorf("etcd's files are in %s, but the data converted from them are missing. To convert them again, move that directory back to %s. To begin an empty store, move it away",
+		err = fmt.Errorf("etcd's files are in %s, but the data converted from them is missing. To convert the files again, move that directory back to %s. To begin an empty store, move it away",
 			a.path(datadir.AdoptedFrom), a.path(datadir.Member))
 	}
 	if err != nil {
@@ -125,7 +125,7 @@ func (a *adoption) run(ctx context.Context) error {
 	if err := move(filepath.Join(a.work.DataDir, datadir.Member), a.path(datadir.Member)); err != nil {
 		return err
 	}
-	a.logger.Warn("etcd's data are converted; new writes go only to Keelson's files. etcd's files are kept; you may remove them", "kept", a.path(datadir.AdoptedFrom))
+	a.logger.Warn("etcd's data is converted; new writes go only to Keelson's files. etcd's files are kept; you may remove them", "kept", a.path(datadir.AdoptedFrom))
 	if err := removeHeld(a.work.DataDir); err != nil {
 		a.logger.Warn("temporary files of the conversion could not be removed; they are no longer needed", "error", err)
 	}
@@ -188,12 +188,12 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 	if err := a.checkNoV2Keys(f.Meta()); err != nil {
 		return nil, err
 	}
-	a.logger.Warn("the data directory holds etcd's data; converting them", "revision", f.Meta().Revision, "kept-at", a.path(datadir.AdoptedFrom))
+	a.logger.Warn("the data directory holds etcd's data; converting it", "revision", f.Meta().Revision, "kept-at", a.path(datadir.AdoptedFrom))
 	summary, err := writeMember(ctx, f, &a.work, Options{Members: founders, Progress: a.progressLogger("written"), Proved: a.progressLogger("proven")}, raft.Identity{Cluster: founders.ClusterID, Member: self}, a.logger)
 	if err != nil {
 		return nil, err
 	}
-	a.logger.Info("the data are written and checked", "revision", summary.Revision, "compact_revision", summary.Compact, "keys", summary.Keys, "hash", summary.Hash)
+	a.logger.Info("the data is written and checked", "revision", summary.Revision, "compact_revision", summary.Compact, "keys", summary.Keys, "hash", summary.Hash)
 	return f, nil
 }
 
@@ -219,7 +219,7 @@ func (a *adoption) checkNoV2Keys(m *etcdfile.Meta) error {
 	}
 	keys, err := etcdfile.V2Keys(a.path(datadir.Member, "snap"), a.path(datadir.Member, "wal"), time.Now())
 	if err == nil && len(keys) > 0 {
-		err = fmt.Errorf("%s. Keelson does not serve them. To go on without them, run keelson migrate --from dir:%s --to dir:NEW --yes, and start on NEW", etcdfile.DescribeV2Keys(keys), a.opts.DataDir)
+		err = fmt.Errorf("%s. Keelson does not serve them. To continue without them, run keelson migrate --from dir:%s --to dir:NEW --yes, and start on NEW", etcdfile.DescribeV2Keys(keys), a.opts.DataDir)
 	}
 	return err
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // ErrUnsynced means that the data are in place, but syncing the last rename failed.
-var ErrUnsynced = errors.New("the data were written and checked, but the disk failed at the last sync: examine the disk, move the directories away and restore again")
+var ErrUnsynced = errors.New("the data was written and checked, but the disk failed at the last sync: examine the disk, move the directories away and restore again")
 
 // destDir is a destination directory. New files are written in a work subdirectory, and then moved into the directory itself.
 type destDir struct {
@@ -167,7 +167,7 @@ func inside(data, wal string) (name string, err error) {
 	case name == ".." || strings.HasPrefix(name, "../"):
 		return "", nil
 	case name == "." || name == datadir.Member || name == datadir.Restoring || name == datadir.Restoring+lockSuffix || strings.Contains(name, "/"):
-		return "", fmt.Errorf("wal-dir %q collides with files in the data directory: choose a directory beside it, or directly under it", wal)
+		return "", fmt.Errorf("wal-dir %q collides with files in the data directory: choose a directory next to it, or directly under it", wal)
 	}
 	return name, nil
 }

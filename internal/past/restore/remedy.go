@@ -123,7 +123,7 @@ func (r Remedies) Timeline(store archive.StoreID, timeline archive.TimelineID) s
 
 // text puts no punctuation behind a command. Only the last one follows "run: ", which is where readers of a remedy look for a command.
 func (r Remedies) text(source []string, choice ...string) string {
-	return fmt.Sprintf("To go on with those writes instead of the store's later ones, %s. To keep the store as it is, and give up the buried writes, run: %s",
+	return fmt.Sprintf("To restore those writes and drop the store's later ones, %s. To keep the store as it is, and discard the buried writes, run: %s",
 		r.restoreSteps(source), r.Accept(choice...))
 }
 
@@ -138,8 +138,8 @@ func (r Remedies) OtherStore(own, other archive.StoreID) string {
 	if r.Hosted == "" {
 		steps = r.restoreSteps(slices.Concat(SourceFlags(r.Flags), identityFlags(r.Flags), source)) + ". Then run " + retire(own) + " once"
 	}
-	return fmt.Sprintf("If the other store still runs, give it a destination of its own. To go on with its data instead of this store's, %s. "+
-		"To keep this store, and let a restore pass over the other, run: %s", steps, retire(other))
+	return fmt.Sprintf("If the other store still runs, give it a destination of its own. To continue with its data instead of this store's, %s. "+
+		"To keep this store, and let a restore skip the other store, run: %s", steps, retire(other))
 }
 
 func (r Remedies) restoreSteps(source []string) string {

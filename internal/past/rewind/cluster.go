@@ -112,7 +112,7 @@ func (p *comparison) digest(ctx context.Context, keys []*pastKey) error {
 	case err != nil:
 		return err
 	case len(resp.Responses) != len(keys):
-		return fmt.Errorf("the server has answered %d of %d reads", len(resp.Responses), len(keys))
+		return fmt.Errorf("the server has returned results for %d of %d reads", len(resp.Responses), len(keys))
 	}
 	for i, k := range keys {
 		var kv *mvccpb.KeyValue

@@ -29,7 +29,7 @@ func (p *Plan) planFromHistory(ctx context.Context) error {
 		resp, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF) && first:
-			return errors.New("the server sent no answer")
+			return errors.New("the server sent no response")
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:

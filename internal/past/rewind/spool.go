@@ -63,7 +63,7 @@ func explainSpool(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("keep the old values in a temporary file: %w. Nothing was changed. Set TMPDIR to a directory with room for them, or give a longer prefix", err)
+	return fmt.Errorf("keep the old values in a temporary file: %w. Nothing was changed. Set TMPDIR to a directory with enough space for them, or give a longer prefix", err)
 }
 
 // nonce is unique for each value, because no two values have the same offset.

@@ -33,7 +33,7 @@ const (
 	hostList    = `"keelson backup list", with the flags that "keelson store show" prints,`
 	hostMoment  = "Give another moment as --to. " + hostList + " shows what can be restored"
 	takeNewest  = `--accept-loss takes the newest timeline. "keelson store restore" can choose other data afterwards`
-	earlierOnly = "To go on from an earlier moment, run keelson restore --to REVISION"
+	earlierOnly = "To continue from an earlier moment, run keelson restore --to REVISION"
 )
 
 type remedies map[Reader]string
@@ -49,13 +49,13 @@ var advice = []struct {
 	}},
 	{as[*NewerSnapshotError], remedies{
 		Command:      "Give that snapshot as --from, or accept the loss with --timeline {timeline}",
-		Server:       `Restore it with "{restore}". To give it up, run: {accept}`,
+		Server:       `Restore it with "{restore}". To discard it, run: {accept}`,
 		HostRestore:  "Give it as --from, or accept the loss with --to latest",
 		HostRecovery: takeNewest,
 	}},
 	{as[*archive.BuriedError], remedies{
 		Command:      "Choose one with --timeline ID: the writes that only the others have are then lost. keelson at --timeline ID shows each",
-		Server:       `To go on with those writes instead of the later ones, restore them with "{restore}". To give up that timeline, run: {accept}`,
+		Server:       `To continue with those writes instead of the later ones, restore them with "{restore}". To discard that timeline, run: {accept}`,
 		HostRestore:  "Choose one with --timeline, or accept the loss with --to latest. " + hostList + " shows the timelines",
 		HostRecovery: takeNewest,
 	}},

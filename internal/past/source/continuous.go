@@ -78,7 +78,7 @@ func (c *continuous) open(ctx context.Context, at Moment, since int64) (*State, 
 	}
 	c.describe(c.source) // Open may have found a branch, or listed the place again
 	v.OnSlow(func(err error) {
-		c.warn(fmt.Errorf("large lists will be slow: %w. Set TMPDIR to a directory with room for the store", err))
+		c.warn(fmt.Errorf("large lists will be slow: %w. Set TMPDIR to a directory with enough space for the store", err))
 	})
 	return &State{
 		At: v.At, Store: v.Store, Timeline: v.Timeline.String(), Notes: slices.Concat(c.notes, v.Notes),

@@ -93,7 +93,7 @@ func (s *Source) notePassedOver(l *lineage.Lineage) {
 		}
 	}
 	if furthest.Name != "" {
-		s.Notes = append(s.Notes, fmt.Sprintf("A restore of this snapshot gives up writes of %s, which reaches revision %d.", furthest.Name, furthest.Reached))
+		s.Notes = append(s.Notes, fmt.Sprintf("A restore of this snapshot discards writes of %s, which reaches revision %d.", furthest.Name, furthest.Reached))
 	}
 }
 

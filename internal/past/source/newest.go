@@ -22,7 +22,7 @@ type NewerSnapshotError struct {
 
 func (e *NewerSnapshotError) Error() string {
 	if e.Snapshot.Mark == backup.Buried || e.Snapshot.Revision <= e.Timeline.Head().Last.Revision {
-		return fmt.Sprintf("the store went back in time: its timeline %s reaches %s, but lacks the writes of the snapshot %s%s",
+		return fmt.Sprintf("the store was rolled back: its timeline %s reaches %s, but lacks the writes of the snapshot %s%s",
 			e.Timeline.ID, e.Timeline.Head().Last, e.Place, e.Snapshot.Name())
 	}
 	return fmt.Sprintf("the snapshot %s%s has revision %d, so it is newer than the continuous backup, whose timeline %s ends at %s",
@@ -53,7 +53,7 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 		}
 	}
 	if n := len(all); n > 0 && all[n-1].Mark != backup.Accepted && t.Lineage.Judge(all[n-1].Point) == lineage.Foreign {
-		c.notes = []string{fmt.Sprintf("The last snapshot in this place, %s, is of another store, and is not restored.", all[n-1].Name())}
+		c.notes = []string{fmt.Sprintf("The last snapshot in this destination, %s, is of another store, and is not restored.", all[n-1].Name())}
 	}
 	if newer != nil {
 		return newer

@@ -92,7 +92,7 @@ func (s *State) AsFile(ctx context.Context, tempDir string) (*etcdfile.File, err
 	}
 	dir, err := os.MkdirTemp(tempDir, "keelson-state-")
 	if err != nil {
-		return nil, fmt.Errorf("set TMPDIR to a directory with room for the store: %w", err)
+		return nil, fmt.Errorf("set TMPDIR to a directory with enough space for the store: %w", err)
 	}
 	defer os.RemoveAll(dir)
 	path := filepath.Join(dir, "db")

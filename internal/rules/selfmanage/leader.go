@@ -2,7 +2,6 @@ package selfmanage
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -33,7 +32,25 @@ type View struct {
 	Founding bool
 	Self     uint64
 	Members  []Member
+	// ByInvitation is set if Peers comes from a Roll. It only chooses the words of errors.
+	ByInvitation bool
 }
+
+// advice returns ofPeers, or ofRoll for a cluster that has no --peers.
+func (v *View) advice(ofPeers, ofRoll string) string {
+	if v.ByInvitation {
+		return ofRoll
+	}
+	return ofPeers
+}
+
+// list names the source of Peers.
+func (v *View) list() string { return v.advice("--peers", "list of machines") }
+
+const (
+	samePeers     = "give all servers the same --peers"
+	checkMachines = "if this persists, check the machines with keelson cert list, and remove lost ones with keelson member evict"
+)
 
 // rank returns a member's place in the leader's list, or -1.
 func (v *View) rank(m Member) int {
@@ -63,7 +80,7 @@ func (v *View) mayRemove(gone Member) error {
 		after--
 	}
 	if before <= len(voters)/2 || after <= (len(voters)-1)/2 {
-		return fmt.Errorf("%v cannot be removed, because no majority would run then. Start these members: %s", gone, names(silent))
+		return fmt.Errorf("%v cannot be removed, because the cluster would lose quorum. Start these members: %s", gone, names(silent))
 	}
 	return nil
 }
@@ -80,10 +97,13 @@ func names(members []Member) string {
 // must be removed first, or nil. After the removal, call Admit again.
 func (v *View) Admit(p Peer, rank int) (remove *Member, err error) {
 	if err := CheckWanted(p.Name, max(rank, v.Peers.Rank(p.Name)), v.Wanted); err != nil {
+		if v.ByInvitation {
+			return nil, fmt.Errorf("the cluster's wanted size is %d, so %s gets no vote yet: %s", v.Wanted, p.Name, checkMachines)
+		}
 		return nil, err
 	}
 	if v.extra(Member{Name: p.Name, URLs: []string{p.URL}}) {
-		return nil, fmt.Errorf("the leader's --peers does not have %s among its first %d: give all servers the same --peers", p.Name, v.Wanted)
+		return nil, fmt.Errorf("the leader's %s does not have %s among its first %d: %s", v.list(), p.Name, v.Wanted, v.advice(samePeers, checkMachines))
 	}
 	var staying int
 	for _, m := range v.Members {
@@ -102,7 +122,7 @@ func (v *View) Admit(p Peer, rank int) (remove *Member, err error) {
 		}
 	}
 	if staying >= v.Wanted {
-		return nil, fmt.Errorf("the cluster has its %d members (%s): give all servers the same --peers", v.Wanted, names(v.Members))
+		return nil, fmt.Errorf("the cluster has its %d members (%s): %s", v.Wanted, names(v.Members), v.advice(samePeers, checkMachines))
 	}
 	return remove, nil
 }
@@ -141,7 +161,8 @@ func (v *View) Next() (Step, error) {
 		return Step{Action: Open}, nil
 	}
 	if len(wanted) > v.Wanted {
-		return Step{}, errors.New("the leader's --peers is shorter than the wanted size, so it cannot tell which members are extra: list all members in --peers")
+		return Step{}, fmt.Errorf("the leader's %s is shorter than the wanted size, so it cannot tell which members are extra: %s",
+			v.list(), v.advice("list all members in --peers", checkMachines))
 	}
 	return v.shrink(wanted)
 }
@@ -165,13 +186,15 @@ func (v *View) shrink(wanted []Member) (Step, error) {
 	}
 	m := slices.MaxFunc(extra, func(a, b Member) int { return cmp.Or(cmp.Compare(order(a), order(b)), strings.Compare(a.Name, b.Name)) })
 	if v.rank(m) < 0 && len(wanted)+len(extra) <= v.Wanted {
-		return Step{}, fmt.Errorf("--peers does not list %v, which stays until these have joined: %s", m, strings.Join(v.Missing(), ", "))
+		return Step{}, fmt.Errorf("%s does not list %v, which stays until these have joined: %s",
+			v.advice("--peers", "the cluster's record of machines"), m, strings.Join(v.Missing(), ", "))
 	}
 	if slices.ContainsFunc(extra, func(m Member) bool { return m.ID == v.Self }) {
 		if i := slices.IndexFunc(wanted, func(m Member) bool { return m.Connected && m.CaughtUp }); i >= 0 {
 			return Step{HandOver, wanted[i]}, nil
 		}
-		return Step{}, fmt.Errorf("the leader is extra, and no wanted member can take over: start the first %d of --peers", v.Wanted)
+		return Step{}, fmt.Errorf("the leader is to be removed, but no wanted member can take over: start %s",
+			v.advice(fmt.Sprintf("the first %d of --peers", v.Wanted), "the machines that remain in the cluster"))
 	}
 	if err := v.mayRemove(m); err != nil {
 		return Step{}, err

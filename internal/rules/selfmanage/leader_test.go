@@ -46,8 +46,8 @@ func TestAdmit(t *testing.T) {
 		{"abc", 3, "a b", "same --peers", 'd', 2},
 		{"abc", 3, "a b c-", "remove c", 'c', 2},
 		{"abc", 3, "a b c", "still runs", 'c', 2},
-		{"abc", 3, "a b- c-", "no majority", 'c', 2},
-		{"ab", 2, "a b-", "no majority", 'b', 1},
+		{"abc", 3, "a b- c-", "would lose quorum", 'c', 2},
+		{"ab", 2, "a b-", "would lose quorum", 'b', 1},
 		{"abcde", 5, "a b c d- e-", "remove d", 'd', 3},
 		{"abcde", 5, "a b c d? e-", "one at a time", 'e', 4},
 		{"abc", 3, "a b?-", "one at a time", 'c', 2},
@@ -157,7 +157,7 @@ func TestConverges(t *testing.T) {
 				}
 			}
 			if !hasMajority(v) || len(v.Members)-len(filter(v.Members, votes)) > 1 {
-				t.Fatalf("seed %d, from %v: no majority, or two learners: %+v", seed, words, v)
+				t.Fatalf("seed %d, from %v: would lose quorum, or two learners: %+v", seed, words, v)
 			}
 		}
 		if s := v.Size(); !s.Shrunk() || len(s.Missing) > 0 || len(filter(v.Members, func(m Member) bool { return !m.Connected })) > 0 {

@@ -34,36 +34,37 @@ func (s Survey) Outage(cluster uint64) Outage {
 		switch {
 		case a.State.Leader == 0:
 		case a.State.Cluster == cluster:
-			return Outage{Advice: fmt.Sprintf("the cluster has a leader, as %s says, but the leader does not reach this server: check the network and DNS", a.Name)}
+			return Outage{Advice: fmt.Sprintf("the cluster has a leader, according to %s, but the leader cannot reach this server: check the network and DNS", a.Name)}
 		default:
 			return Outage{Advice: fmt.Sprintf("%v, which has a leader. This server has the data of cluster %x. "+
-				"If those data are not needed, empty this server's data directory, and it joins the other cluster", a, cluster)}
+				"If that data is not needed, empty this server's data directory, and it joins the other cluster", a, cluster)}
 		}
 	}
 	own := all.where(func(a Answer) bool { return a.State.Cluster == cluster })
 	newest := slices.MaxFunc(own, byAge)
 	if len(newest.State.Members) == 0 {
-		return Outage{Advice: fmt.Sprintf("the cluster has no leader, and %s has not got its data yet: start the other members", newest.Name)}
+		return Outage{Advice: fmt.Sprintf("the cluster has no leader, and %s has not received its data yet: start the other members", newest.Name)}
 	}
 	running, silent, lost := s.sortVoters(newest.State)
 	voters := len(running) + len(silent) + len(lost)
 	if len(running) > voters/2 {
-		return Outage{Advice: fmt.Sprintf("%d of the %d voters run, but have elected no leader: check the network and DNS between them, and their disks", len(running), voters)}
+		return Outage{Advice: fmt.Sprintf("%d of the %d voting members are running, "+
+			"but have elected no leader: check the network and DNS between them, and their disks", len(running), voters)}
 	}
 	if misplaced := s.where(func(a Answer) bool { return a.misplacedIn(cluster) }); len(misplaced) > 0 {
 		return Outage{Advice: fmt.Sprintf("the cluster has no leader, because volumes are mixed up: %v. "+
 			"Stop those servers, and give each its own volume", misplaced)}
 	}
-	text := fmt.Sprintf("the cluster has lost its majority, and serves nobody: only %d of its %d voters run with their data; %v. ",
+	text := fmt.Sprintf("the cluster has lost quorum, and serves no clients: only %d of its %d voters are running with their data; %v. ",
 		len(running), voters, slices.Concat(lost, silent))
 	switch {
 	case len(running)+len(silent) > voters/2 && voters == 2: // only the witness knows whether a lone member's writes are gone
 		text += "Start the other member on its newest data. Only if that server is gone for good: "
 	case len(running)+len(silent) > voters/2:
-		text += "Start the servers that do not answer, and nothing is lost. If they run, fix the network. " +
+		text += "Start the servers that do not respond, and nothing is lost. If they are running, fix the network. " +
 			shrinkAdvice(newest, voters) + ". Only if those servers are gone for good: "
 	case len(silent) > 0:
-		text += "The servers that do not answer may have newer data, so start them if you can. "
+		text += "The servers that do not respond may have newer data, so start them if you can. "
 	}
 	backup := newest.State.Backup
 	if backup.GetNewer() == "" && backup.GetUnknown() == "" {
@@ -86,7 +87,8 @@ func (s Survey) Outage(cluster uint64) Outage {
 		text += fmt.Sprintf(". But %v, which may be newer: try keelson repair there first, or give --accept-loss", damaged)
 	}
 	if newest.State.Corrupt {
-		text += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differ from those of the others: prefer a backup, or stop %[1]s and see whom the logs name", newest.Name)
+		text += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differs from that of the others: "+
+			"prefer a backup, or stop %[1]s and see which member the logs then name", newest.Name)
 	}
 	return Outage{Advice: text, Newest: newest.State.Member, Lossy: backup != nil || len(kept)+len(damaged) > 0, Backup: backup}
 }
@@ -101,7 +103,7 @@ func shrinkAdvice(newest Answer, voters int) string {
 	if newest.inKubernetes() {
 		return fmt.Sprintf("After kubectl scale, scale back to %d. To shrink a cluster, run helm upgrade --set replicas=N", max(int(newest.State.Wanted), voters))
 	}
-	return "To shrink a cluster, run keelson member resize first, or keelson member evict after keelson init"
+	return "To shrink a cluster, first run keelson member resize, or keelson member evict if it was set up by keelson init"
 }
 
 // byAge orders the members of one history. The last one has the newest data.
@@ -124,13 +126,15 @@ func recoveryAdvice(newest Answer, backup *peerspb.Backup, restoreSteps string) 
 		if newest.inKubernetes() {
 			command = "kubectl exec " + name + " -- keelson member recover"
 		}
-		return fmt.Sprintf("%s has the newest data, up to revision %d. To go on with them, run %s. The others then join it. Writes that it lacks are lost", name, revision, command)
+		return fmt.Sprintf("%s has the newest data, up to revision %d. "+
+			"To continue with that data, run %s. The other members then join it. Writes that it lacks are lost", name, revision, command)
 	case backup.Newer != "":
-		return fmt.Sprintf("The backup is newer than every member that runs: %s, and %s has revision %d. %s. "+
-			"To go on with the older data of %[2]s instead, run keelson member recover --accept-loss on %[2]s", backup.Newer, name, revision, restoreSteps)
+		return fmt.Sprintf("The backup is newer than every running member: %s, and %s has revision %d. %s. "+
+			"To continue with the older data of %[2]s instead, run keelson member recover --accept-loss on %[2]s", backup.Newer, name, revision, restoreSteps)
 	}
 	return fmt.Sprintf("Of the members, %s is the newest, with revision %d. The backup may be newer, but %s. "+
-		"Once it can be read, this advice changes. To go on without it, run keelson member recover --accept-loss on %[1]s", name, revision, backup.Unknown)
+		"Once the backup can be read, this advice changes. "+
+		"To continue without the backup, run keelson member recover --accept-loss on %[1]s", name, revision, backup.Unknown)
 }
 
 // sortVoters sorts the voters that a member knows. A voter is lost if its URL answers, but not under its ID.

@@ -35,15 +35,15 @@ func (r Remains) CoveredBy(leader *peerspb.State) error {
 	case r.Doubt != nil:
 		return r.Doubt
 	case leader == nil || leader.LacksEnd == nil:
-		return errors.New("the leader has not compared its log with these data: it is out of reach, or runs an older Keelson")
+		return errors.New("the leader has not compared its log with this data: it is unreachable, or runs an older Keelson")
 	case r.Cluster == 0 && r.End.Position == 0:
 		return nil // not even keelson repair would find a write
 	case r.Cluster == 0:
-		return errors.New("these data no longer say which cluster they belong to")
+		return errors.New("this data no longer says which cluster it belongs to")
 	case r.Cluster != leader.Cluster || r.Origin != nil && *r.Origin != leader.GetOrigin():
-		return fmt.Errorf("%s leads another cluster than the one of these data", leader.Name)
+		return fmt.Errorf("%s leads a different cluster than the one that this data belongs to", leader.Name)
 	case !slices.EqualFunc(r.Forks, leader.Forks, sameFork):
-		return errors.New("a recovery lies between these data and the cluster, which may lack their last writes")
+		return errors.New("the cluster was recovered after this data was written, and may lack its last writes")
 	case lineageOf(leader).Judge(r.Point).Lost():
 		return fmt.Errorf("this server has %w", ErrAhead)
 	case leader.GetLacksEnd(): // the histories have parted, and the lineage does not show entries that are unreadable or unapplied

@@ -55,7 +55,7 @@ func (h History) relate(x *peerspb.State) (r relation) {
 	if x.Cluster != h.Cluster || x.Origin != nil && x.GetOrigin() != h.GetOrigin() {
 		r = relation{apart: true, foreign: true}
 		if r.loses = h.StartingPair && x.Cluster != h.Cluster && x.Leader != 0 && !x.Founding && restoredWithout(x, h.State); r.loses {
-			r.why = "the cluster was restored without this member, and %s has the new history"
+			r.why = "the cluster was restored without this member, and %s has the restored data"
 		}
 		return r
 	}
@@ -82,7 +82,7 @@ func (h History) relate(x *peerspb.State) (r relation) {
 		r.wins = true
 	case x.Leader != x.Member || !lineage.Compare(lineageOf(h.State), lineageOf(x)).Parted():
 	case wouldFollow(h.State, x) && !h.Removed(x.Member): // H9
-		r.apart, r.loses, r.why = true, true, "the other members have gone back, and %s leads another history"
+		r.apart, r.loses, r.why = true, true, "the other members were rolled back, and %s leads a diverged history"
 	case h.Leader == 0:
 		r.apart = true
 	}
@@ -181,10 +181,10 @@ func (h History) Judge(s Survey, peers Peers) (v Verdict) {
 		switch {
 		case v.Ranked:
 		case r.loses:
-			v.Yield = r.yield(h, a, fmt.Sprintf(cmp.Or(r.why, "the cluster was recovered without this member, and %s has the new history"), a.Name))
+			v.Yield = r.yield(h, a, fmt.Sprintf(cmp.Or(r.why, "the cluster was recovered without this member, and %s has the recovered data"), a.Name))
 			v.Ranked = true
 		case serves && !r.wins && v.Yield == nil && h.givesWay(r, a.State, s, peers):
-			v.Yield = r.yield(h, a, fmt.Sprintf("%s serves another history (cluster %x, revision %d), and this member's side has no majority of --peers",
+			v.Yield = r.yield(h, a, fmt.Sprintf("%s serves a diverged history (cluster %x, revision %d), and this member's side has no quorum of the peers",
 				a.Name, a.State.Cluster, a.State.Revision))
 			v.BeforeServing = h.StartingPair && a.State.Cluster != h.Cluster && lineageOf(h.State).Related(lineageOf(a.State).Point())
 		}
@@ -292,7 +292,7 @@ func (s Survey) IsAheadOf(kept *lineage.Lineage) bool {
 // MayRevive returns nil if the superseded server with the state own may recover (H6). The survey must include it.
 func (s Survey) MayRevive(own *peerspb.State) error {
 	if led := s.where(func(a Answer) bool { return a.isMember() && a.State.Leader != 0 }); len(led) > 0 {
-		return fmt.Errorf("another history serves: %v. To give it up for the data of this server, stop those servers first", led)
+		return fmt.Errorf("a diverged history is being served: %v. To discard it and use the data of this server, stop those servers first", led)
 	}
 	sameForks := func(a, b *peerspb.Fork) bool { return a.Id == b.Id }
 	newest := slices.MaxFunc(s.where(func(a Answer) bool {

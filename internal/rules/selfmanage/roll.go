@@ -38,8 +38,8 @@ func (r Roll) Resize(wanted int, witness bool, runs func(Peer) bool) int {
 // Spare says why a machine that the cluster does not want yet has no vote. size is the result of SizeFor.
 func (s Survey) Spare(rank, size int) error {
 	if rank >= size {
-		return fmt.Errorf("this machine is a spare, and has no vote and no data: an even number of voters would survive no more failures than %d. "+
-			"It gets a vote when another machine joins. Run keelson member invite for that", size)
+		return fmt.Errorf("this machine is a spare, with no vote and no data, because an even number of voters would tolerate no more failures than a cluster of %d. "+
+			"It gets a vote when another machine joins. To add one, run keelson member invite", size)
 	}
 	var silent []string
 	for _, a := range s[:size] {
@@ -48,8 +48,8 @@ func (s Survey) Spare(rank, size int) error {
 		}
 	}
 	if len(silent) == 0 {
-		return fmt.Errorf("the cluster is about to grow to %d voters. If this lasts, check that the leader can reach the peer ports of all machines", size)
+		return fmt.Errorf("the cluster is about to grow to %d voters. If this persists, check that the leader can reach the peer ports of all machines", size)
 	}
-	return fmt.Errorf("the cluster grows to %d voters once these machines run too: %s. Start them, or remove them with keelson member evict",
+	return fmt.Errorf("the cluster grows to %d voters once these machines are running too: %s. Start them, or remove them with keelson member evict",
 		size, strings.Join(silent, ", "))
 }

@@ -31,7 +31,7 @@ func (a Answer) isDamaged() bool { return a.State.GetPhase() == peerspb.State_DA
 func (a Answer) String() string {
 	switch s := a.State; {
 	case s == nil:
-		return fmt.Sprintf("%s does not answer (%v)", a.Name, a.Err)
+		return fmt.Sprintf("%s does not respond (%v)", a.Name, a.Err)
 	case a.isMember():
 		return fmt.Sprintf("%s is a member of cluster %x", a.Name, s.Cluster)
 	case s.Joining:
@@ -41,7 +41,7 @@ func (a Answer) String() string {
 	case s.Phase == peerspb.State_FORMER:
 		return a.Name + " has the old data of a removed member"
 	case s.Phase == peerspb.State_SUPERSEDED:
-		return fmt.Sprintf("%s keeps another history up to revision %d, and does not serve", a.Name, s.Revision)
+		return fmt.Sprintf("%s keeps a diverged history up to revision %d, and does not serve", a.Name, s.Revision)
 	case a.isDamaged():
 		return a.Name + " has damaged data"
 	case s.Phase == peerspb.State_MISPLACED:
@@ -70,7 +70,7 @@ func (s Survey) Led() (*peerspb.State, error) {
 	led := s.where(func(a Answer) bool { return a.isMember() && a.State.Leader != 0 })
 	for _, a := range led {
 		if newest != nil && a.State.Cluster != newest.Cluster {
-			return nil, fmt.Errorf("the peers run more than one cluster: %v. Choose the data to keep, and empty the data directories of the others", led)
+			return nil, fmt.Errorf("the peers run more than one cluster (split brain): %v. Choose the data to keep, and empty the data directories of the others", led)
 		}
 		// The old side of a recovery may have a leader for a moment, and the higher term.
 		if newest == nil || cmp.Or(cmp.Compare(recoveries(a.State), recoveries(newest)), cmp.Compare(a.State.Term, newest.Term)) > 0 {
@@ -83,18 +83,18 @@ func (s Survey) Led() (*peerspb.State, error) {
 // Vacant returns nil if every peer is empty, is not joining, and has the given terms. That is one half of rule F2.
 func (s Survey) Vacant(terms string) error {
 	if silent := s.where(func(a Answer) bool { return a.State == nil }); len(silent) > 0 {
-		return fmt.Errorf("a cluster may exist, so none is founded until all of --peers answer: %v", silent)
+		return fmt.Errorf("a cluster may exist, so no new one is bootstrapped until all peers respond: %v", silent)
 	}
 	if former := s.where(func(a Answer) bool { return a.State.Phase == peerspb.State_FORMER }); len(former) > 0 {
 		return fmt.Errorf("there was a cluster, and none of its members has data now: %v. "+
-			"To begin anew, or to restore the backup with --restore-if-empty, empty those data directories too. Copy them first if there is no backup", former)
+			"To start from scratch, or to restore the backup with --restore-if-empty, empty that data directories too. Copy them first if there is no backup", former)
 	}
 	if busy := s.where(func(a Answer) bool { return a.State.Phase != peerspb.State_EMPTY || a.State.Joining }); len(busy) > 0 {
 		return fmt.Errorf("a cluster may exist: %v", busy)
 	}
 	for _, a := range s {
 		if a.State.Terms != terms {
-			return fmt.Errorf("no cluster is founded until all peers run with the same flags: %s has %s, and this server has %s", a.Name, a.State.Terms, terms)
+			return fmt.Errorf("no cluster is bootstrapped until all peers run with the same flags: %s has %s, and this server has %s", a.Name, a.State.Terms, terms)
 		}
 	}
 	return nil
@@ -127,6 +127,6 @@ const helmAdvice = "With the Helm chart, change the size by helm upgrade --set r
 
 // NotListed returns the advice for a server without data that --peers does not list.
 func NotListed(name string) error {
-	return fmt.Errorf("--peers does not list this server's name %q, so it neither founds nor joins. "+
+	return fmt.Errorf("--peers does not list this server's name %q, so it neither bootstraps nor joins a cluster. "+
 		"Check --name. To add a server, list it in --peers on all servers, and run keelson member resize. %s", name, helmAdvice)
 }

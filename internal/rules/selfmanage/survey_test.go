@@ -47,7 +47,7 @@ func TestMayFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, b := range map[string]*peerspb.State{
-		"b does not answer":   nil,
+		"b does not respond":  nil,
 		"just restarted":      empty(3),
 		"b is joining":        with(empty(2), func(s *peerspb.State) { s.Joining = true }),
 		"same flags":          with(empty(2), func(s *peerspb.State) { s.Terms = "other" }),
@@ -85,18 +85,18 @@ func TestOutage(t *testing.T) {
 	}{
 		{surveyOf(empty(1), empty(1), memberOf("abc", 2, 9)), 'c', "a has no data; b has no data. c has the newest data"},
 		{surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Corrupt = true }), empty(1), empty(1)), 'a', "CORRUPT alarm"},
-		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "member resize first"},
+		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "first run keelson member resize"},
 		{surveyOf(memberOf("abc", 2, 9)), 'a', "--peers does not list it"},
-		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the servers that do not answer, and nothing is lost"},
+		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the servers that do not respond, and nothing is lost"},
 		{surveyOf(memberOf("abcde", 2, 9), nil, empty(1), empty(1), empty(1)), 'a', "may have newer data"},
 		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 3, 5), empty(1), empty(1), empty(1)), 'b', "recover --local on b"},
 		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 2, 10), empty(1), empty(1), empty(1)), 'b', "recover --local on b"},
 		{surveyOf(empty(1), memberOf("abcde", 2, 9), memberOf("abcde", 2, 9), empty(1), empty(1)), 'b', "recover --local on b"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 7, 99), foreign), empty(1)), 'a', "b is a member of cluster 2"},
 		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "check the network"},
-		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "has a leader, as b says"},
+		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "has a leader, according to b"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("b", 2, 9), func(s *peerspb.State) { s.Cluster, s.Leader = 2, 'b' })), 0, "joins the other cluster"},
-		{surveyOf(empty(1), memberOf("", 0, 0)), 0, "has not got its data"},
+		{surveyOf(empty(1), memberOf("", 0, 0)), 0, "has not received its data"},
 	} {
 		if got := c.survey.Outage(1); got.Newest != c.newest || !strings.Contains(got.Advice, c.want) || strings.Contains(got.Advice, "recover") != (c.newest != 0) {
 			t.Errorf("%v:\ngot %+v\nwant member %d and %q", c.survey, got, c.newest, c.want)

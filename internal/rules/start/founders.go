@@ -22,7 +22,7 @@ import (
 // This file reads the answers of the servers in --initial-cluster. It also has the errors of a member that has lost data.
 
 // ErrBootstrapped refuses a member that lost its data. The member forgot its votes and acknowledgements, so it needs a new ID.
-var ErrBootstrapped = errors.New("has already been bootstrapped, but its data are not here: remove it from the cluster (etcdctl member remove), add it again, and start it with an empty data directory and --initial-cluster-state=existing")
+var ErrBootstrapped = errors.New("has already been bootstrapped, but its data is not here: remove it from the cluster (etcdctl member remove), add it again, and start it with an empty data directory and --initial-cluster-state=existing")
 
 // ErrRemovedFounder refuses to start an initial member that the running cluster has removed.
 var ErrRemovedFounder = errors.New("was removed from the cluster, and has no data here: add it again (etcdctl member add), and start it with an empty data directory and --initial-cluster-state=existing")
@@ -284,7 +284,7 @@ func lostData(founder raft.Identity, urls []string, known *peer.ClusterView) err
 		err = fmt.Errorf("member %x %w", known.Members[i].ID, ErrAdded)
 	}
 	if other {
-		err = fmt.Errorf("%w. To found a new cluster instead, stop all members of the old one first", err)
+		err = fmt.Errorf("%w. To bootstrap a new cluster instead, stop all members of the old one first", err)
 	}
 	return err
 }

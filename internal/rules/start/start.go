@@ -142,8 +142,8 @@ func Next(f *Facts) Step {
 }
 
 var evicted = condition.Condition{
-	Name: condition.Evicted, Text: "this machine was evicted from its cluster, or another one has joined under its name. It keeps its data, and serves nobody",
-	Remedy: "Stop the server. To use the machine again, run keelson join with a new invitation: it says which files to move away first",
+	Name: condition.Evicted, Text: "this machine was evicted from its cluster, or another one has joined under its name. It keeps its data, and serves no clients",
+	Remedy: "Stop the server. To use the machine again, run keelson join with a new invitation. That command says which files to move away first",
 }
 
 func do(a Action) Step    { return Step{Action: a} }
@@ -160,7 +160,7 @@ func (f *Facts) findCluster() Step {
 	rank, damaged := f.Peers.Rank(f.Name), f.State() == Damaged
 	switch {
 	case f.Force:
-		return exit(errors.New("--force-new-cluster needs a member that has data, and this server is none: remove the flag"))
+		return exit(errors.New("--force-new-cluster needs a member that has data, and this server has none: remove the flag"))
 	case damaged && f.Remains == nil:
 		return do(Examine)
 	case rank < 0:
@@ -186,9 +186,9 @@ func (f *Facts) findCluster() Step {
 	case err != nil:
 		return wait(Transient{err})
 	case rank > 0:
-		return wait(Transient{fmt.Errorf("all peers are empty, and %s founds the cluster: see its log", f.Peers[0].Name)})
+		return wait(Transient{fmt.Errorf("all peers are empty, and %s bootstraps the cluster: see its log", f.Peers[0].Name)})
 	case f.Caller != "":
-		return wait(Transient{fmt.Errorf("all of --peers are empty, but a member at %s calls this server, so a cluster exists: add its members to --peers", f.Caller)})
+		return wait(Transient{fmt.Errorf("all peers are empty, but a member at %s connects to this server, so a cluster exists: add its members to --peers", f.Caller)})
 	case f.Listened < CallInterval:
 		return wait(Transient{errListening})
 	case len(f.Surveys) == 1:
@@ -229,7 +229,7 @@ func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
 	case f.Changed:
 		obstacle = errors.New("the files have changed since this server read them: restart it")
 	case f.Rejoined && f.Remains.Doubt == nil:
-		obstacle = errors.New("the damage has come back since this server joined anew: examine its disk")
+		obstacle = errors.New("the damage has come back since this server rejoined: examine its disk")
 	default:
 		remains := *f.Remains
 		remains.Diverged = f.Ended.Diverged
@@ -242,20 +242,20 @@ func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
 		return Step{Action: Supersede, Why: obstacle, Leader: survey.Leader(led)}
 	}
 	remedy := "To see what can be saved, run keelson repair on this server. Restart it after a repair. " +
-		"To give the data up and join a cluster that has a leader, run keelson member accept " + f.DataDirFlag + " on this server"
+		"To discard the data and join a cluster that has a leader, run keelson member accept " + f.DataDirFlag + " on this server"
 	if led == nil && f.Ended.Unsaved {
 		remedy = "Its database is empty, so only its Raft log can have writes. Bring that log back, for example by mounting --wal-dir, " +
 			"or start the other servers. If the cluster has never had data, stop this server, empty its data directory, and start it again"
 	}
 	return wait(condition.Condition{
-		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps them: " + obstacle.Error(), Remedy: remedy,
+		Name: condition.DamagedMember, Text: "this member cannot run on its data, and keeps it: " + obstacle.Error(), Remedy: remedy,
 	})
 }
 
 func leaderForDamaged(survey selfmanage.Survey) (*peerspb.State, error) {
 	led, err := survey.Led()
 	if led == nil && err == nil {
-		err = errors.New("no peer has a leader, so they may be the only copy of some writes")
+		err = errors.New("no peer has a leader, so this data may be the only copy of some writes")
 	}
 	return led, err
 }
@@ -314,7 +314,7 @@ func (f *Facts) findBackup() Step {
 		all := f.Others + 1
 		return wait(fmt.Errorf("the cluster may still run: %d of its %d members must say that they have no data, and these do not: %s. Start them with --restore-if-empty", all/2+1, all, silent))
 	case silent != "" && f.Founders.MajorityFor < silenceGrace:
-		return wait(fmt.Errorf("a majority has no data, and waits %v for members that may have newer data than the backup: %s", silenceGrace, silent))
+		return wait(fmt.Errorf("a quorum of the members has no data, and waits %v for members that may have newer data than the backup: %s", silenceGrace, silent))
 	case f.Listened < CallInterval:
 		return wait(errListening)
 	}
@@ -364,8 +364,8 @@ func (f *Facts) parked() condition.Condition {
 	return condition.Condition{
 		Name: condition.Superseded,
 		Text: text,
-		Remedy: fmt.Sprintf("To give up this member's data and join, start the other history until it has a leader, and run keelson member accept %s "+
-			"on this server. To go on with this member's data instead, stop the servers of the other history, move their data away, "+
+		Remedy: fmt.Sprintf("To discard this member's data and rejoin, start the servers of the other history until they have a leader, and run keelson member accept %s "+
+			"on this server. To keep this member's data instead, stop the servers of the other history, move their data away, "+
 			"and run keelson member recover --accept-loss %[1]s on this server", f.DataDirFlag),
 	}
 }
@@ -384,7 +384,7 @@ func (f *Facts) resumeRecovery() Step {
 		return do(Recover)
 	case f.Dir.Has(datadir.Forcing): // the Raft log may have been changed
 		return exit(fmt.Errorf("this member was stopped while it became a cluster of its own, and now %v, which has a leader. "+
-			"To join that cluster, move this server's data away. To go on with these data instead, stop the other servers and move theirs away", f.Surveys[0][i]))
+			"To join that cluster, move this server's data away. To continue with this data instead, stop the other servers and move their data away", f.Surveys[0][i]))
 	default:
 		return Step{Action: DropOrder, Leader: f.Surveys[0][i].State}
 	}
@@ -395,7 +395,7 @@ func (f *Facts) openLog() Step {
 	switch why := f.Dir.WhyWithheld(); {
 	case why != "" && !f.Force:
 		return exit(fmt.Errorf("%s. Start it with --peers again, or replace it as docs/every-day/members.md says. "+
-			"To make a cluster of its own from these data, stop the other members, and start it once with --force-new-cluster", why))
+			"To make a cluster of its own from this data, stop the other members, and start it once with --force-new-cluster", why))
 	case f.Discovers:
 		return do(Discover)
 	case f.Dir.Has(datadir.RaftLog): // a founder may have stopped before the log listed the initial members
@@ -458,8 +458,8 @@ func (f *Facts) isAnother(owner *mvcc.Member, named []*mvcc.Member) bool {
 func (f *Facts) wrongVolume(owner string) condition.Condition {
 	return condition.Condition{
 		Name: condition.WrongVolume,
-		Text: fmt.Sprintf("this volume is %s's: %s has the data of the member %[1]s, and this server is %[3]s", owner, f.DataDir, f.Name),
-		Remedy: fmt.Sprintf("Stop this server, give the volume back to %s, and start this server with its own. "+
+		Text: fmt.Sprintf("this volume belongs to %s: %s has the data of the member %[1]s, and this server is %[3]s", owner, f.DataDir, f.Name),
+		Remedy: fmt.Sprintf("Stop this server, give the volume back to %s, and start this server with its own volume. "+
 			"If %[1]s has its volume and this is a copy, empty the data directory instead", owner),
 	}
 }
@@ -477,12 +477,12 @@ func (f *Facts) Judge(order datadir.Order, survey selfmanage.Survey) (stake stri
 	case state == Misplaced:
 		return "", f.parked()
 	case state == Damaged && order != datadir.Accept:
-		return "", errors.New("this server's data are damaged, so it cannot recover: see keelson repair, and the logs of the other servers")
+		return "", errors.New("this server's data is damaged, so it cannot recover: see keelson repair, and the logs of the other servers")
 	case state == Damaged:
 		if _, err := leaderForDamaged(survey); err != nil {
 			return "", fmt.Errorf("this server keeps its data: %w", err)
 		}
-		return "this server's data are damaged, and may have writes that the cluster lacks", nil
+		return "this server's data is damaged, and may have writes that the cluster lacks", nil
 	case order == datadir.Accept:
 		if led, err := survey.Led(); led == nil {
 			return "", cmp.Or(err, fmt.Errorf("no peer has a leader, so this server keeps its data: %v. "+
@@ -491,7 +491,7 @@ func (f *Facts) Judge(order datadir.Order, survey selfmanage.Survey) (stake stri
 		}
 	default:
 		if refusal = survey.MayRevive(f.Kept.Own); refusal == nil && order != datadir.RecoverWithLoss {
-			refusal = errors.New("another history has gone on without this member, and its writes would be lost. To accept that, give --accept-loss")
+			refusal = errors.New("the cluster has continued without this member, and the writes that it has made since would be lost. To accept that, give --accept-loss")
 		}
 	}
 	return fmt.Sprintf("this server has revision %d: %s", f.Kept.Own.GetRevision(), f.parked().Text), refusal
@@ -507,7 +507,7 @@ func (f *Facts) Introduce() (own *peerspb.State, refusal string) {
 		return f.Ended.Own, f.Name + " does not serve: " + f.parked().Text
 	default:
 		return &peerspb.State{Phase: phases[state], Name: f.Name, PeerUrls: f.PeerURLs, Terms: f.Terms},
-			f.Name + " is no member, and waits to found or join a cluster"
+			f.Name + " is not a member, and waits to bootstrap or join a cluster"
 	}
 }
 

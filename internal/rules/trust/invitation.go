@@ -34,7 +34,7 @@ type Invitation struct {
 // Invite makes an invitation on the machine with that KeyID.
 func (r *Record) Invite(self string, now time.Time, holds time.Duration) (Token, error) {
 	if holds < time.Second || holds > MaxInvitationTime {
-		return Token{}, fmt.Errorf("an invitation can hold from 1s to 1h, not %v", holds)
+		return Token{}, fmt.Errorf("an invitation can be valid for 1s to 1h, not %v", holds)
 	}
 	var t Token
 	for _, m := range r.Staying() {

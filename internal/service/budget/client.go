@@ -62,7 +62,7 @@ func (c *Client) check() {
 	if stalled == 0 {
 		return
 	}
-	b.opts.Logger.Warn("a client does not read its large answers, and is cut off", "remote", c.remote, "bytes", held, "stalled", stalled)
+	b.opts.Logger.Warn("a client does not read its large responses, and is cut off", "remote", c.remote, "bytes", held, "stalled", stalled)
 	c.cut()
 	c.Close()
 }

@@ -105,8 +105,8 @@ func (l *List) addHung(delta int) {
 		return
 	}
 	l.Set(Condition{
-		Name: CheckHangs, Text: "one of the server's checks hangs, so a condition may be missing or out of date",
-		Remedy: "Look for a disk, mount or database that does not answer. The goroutines in keelson status --report show where the check waits",
+		Name: CheckHangs, Text: "one of the server's health checks is stuck, so the list of conditions may be incomplete or stale",
+		Remedy: "Look for a disk, mount or database that does not respond. The goroutines in keelson status --report show where the check is stuck",
 	})
 }
 

@@ -211,7 +211,7 @@ func (l *List) All() (all []Condition) {
 // Metric and Help describe the gauge. Its label "name" has the condition.
 const (
 	Metric = "keelson_condition"
-	Help   = "1 while a condition holds that needs an operator, else 0. keelson status has its remedy."
+	Help   = "1 while the condition in the label name is active and needs an operator, otherwise 0. keelson status shows the remedy."
 )
 
 var desc = prometheus.NewDesc(Metric, Help, []string{"name"}, nil)

@@ -20,7 +20,7 @@ func TestManualHasEachCondition(t *testing.T) {
 	head, _, _ := strings.Cut(string(page), begin)
 	want := head + begin
 	for _, severity := range Severities {
-		want += "\n## " + string(severity) + "\n\n| condition | what has happened | what ends it |\n|---|---|---|\n"
+		want += "\n## " + string(severity) + "\n\n| condition | meaning | how to fix it |\n|---|---|---|\n"
 		for _, name := range namesOf(severity) {
 			k := Name(name).Kind()
 			want += fmt.Sprintf("| `%s` | %s | %s |\n", name, k.Meaning, k.Cure)

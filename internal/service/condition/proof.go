@@ -174,7 +174,7 @@ type datedAnswer struct {
 
 // askOne implements PR2. Questions that wait for the same turn share one run.
 func (l *List) askOne(ctx context.Context, p *prover, q Question, number int64) Evidence {
-	late := Evidence{State: NotKnown, Text: "the check of " + p.subject + " has not ended in time"}
+	late := Evidence{State: NotKnown, Text: "the check of " + p.subject + " has not finished in time"}
 	deadline := time.Now().Add(q.Within)
 	select {
 	case p.turn <- struct{}{}:
@@ -236,7 +236,7 @@ func (l *List) Latest() Answer {
 // PromiseMetric and PromiseHelp describe the gauge. Its labels are "name" and "state".
 const (
 	PromiseMetric = "keelson_promise"
-	PromiseHelp   = "1 for the state of each promise of keelson status, as far as this server can tell, else 0."
+	PromiseHelp   = "1 for the current state of each promise that keelson status checks (serves, restart, failover, restore), as this server sees it. 0 for the other states."
 )
 
 var promiseDesc = prometheus.NewDesc(PromiseMetric, PromiseHelp, []string{"name", "state"}, nil)

@@ -80,15 +80,15 @@ func size(bytes int64) string { return humanize.Bytes(uint64(max(bytes, 0))) }
 
 // NoLeader is the condition of a member without a leader.
 var NoLeader = condition.Condition{
-	Name: condition.NoLeader, Text: "the server knows no leader, so writes fail",
-	Remedy: "Start the members that are down, or mend the network between them. If a majority is lost for good, see docs/emergencies/no-leader.md",
+	Name: condition.NoLeader, Text: "the server has no leader, so writes fail",
+	Remedy: "Start the members that are down, or fix the network between them. If quorum is lost for good, see docs/emergencies/no-leader.md",
 }
 
 func (j *judge) leader() {
 	switch {
 	case slices.ContainsFunc(j.Servers, (*usagepb.Server).GetLeader):
 	case j.SharedDatabase:
-		j.add(condition.NoLeader, "the server has no link to its database, so writes fail", "Start the database, or mend the network to it")
+		j.add(condition.NoLeader, "the server has no connection to its database, so writes fail", "Start the database, or fix the network to it")
 	default:
 		j.found = append(j.found, NoLeader)
 	}
@@ -98,17 +98,17 @@ func (j *judge) alarmed(kind string) bool {
 	return slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == kind })
 }
 
-const makeRoom = "If live keys fill the store, delete some or raise --quota-backend-bytes. Then free the space of any old versions"
+const makeRoom = "If live keys fill the store, delete some or raise --quota-backend-bytes. Then reclaim the space of old versions"
 
 func (j *judge) alarms() {
 	if slices.ContainsFunc(j.Alarms, j.isFence) {
-		j.add(condition.Fenced, "a standby has fenced this store, so writes fail, and reads may return old data",
-			"If keelson cutover has succeeded, point all clients at the new store, and stop this one. Otherwise start the standby, which lifts its fence. "+
+		j.add(condition.Fenced, "a standby has fenced this store, so writes fail, and reads may return stale data",
+			"If keelson cutover has succeeded, point all clients at the new store, and stop this one. Otherwise start the standby, which then removes the fence. "+
 				"If the standby is gone for good, see docs/advanced/move.md")
 	}
 	if slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == "CORRUPT" && !j.isFence(a) }) {
-		j.add(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), "Replace the member whose data differ from the others', as "+
-			"docs/emergencies/damaged.md says. Keep its data directory: if the others had lost their disks, it has the only copy")
+		j.add(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), "Replace the member whose data differs from the others, as "+
+			"docs/emergencies/damaged.md says. Keep its data directory: if it was the other members that lost their disks, it has the only copy")
 	}
 	if j.alarmed("NOSPACE") {
 		// The size of this server does not tell whether there is room: another member, or a large write, may have raised the alarm.
@@ -148,11 +148,11 @@ func (j *judge) fullness() {
 	switch {
 	case j.alarmed("NOSPACE"):
 	case j.ofQuota(j.SizeBytes) >= NearlyFull:
-		j.add(condition.NearlyFull, fmt.Sprintf("the store takes %d%% of its quota", j.SizeBytes*100/j.QuotaBytes), makeRoom, reclaim...)
+		j.add(condition.NearlyFull, fmt.Sprintf("the store uses %d%% of its quota", j.SizeBytes*100/j.QuotaBytes), makeRoom, reclaim...)
 	case FullSoon(j.OverviewResponse):
 		fullIn := time.Duration(j.Growth.GetFullInMs()) * time.Millisecond
-		j.add(condition.FullSoon, "at this rate the store is full in "+units.Roughly(fullIn),
-			"Find the writer and slow it down, or raise --quota-backend-bytes", "keelson", "top", "--once")
+		j.add(condition.FullSoon, "at this rate the store will be full in "+units.Roughly(fullIn),
+			"Find the client that writes the most and slow it down, or raise --quota-backend-bytes", "keelson", "top", "--once")
 	}
 }
 
@@ -187,17 +187,17 @@ func (j *judge) waste() {
 	switch {
 	case j.OldBytes < OldBytesLimit(j.OverviewResponse):
 	case j.lacksCompaction():
-		j.add(condition.NoCompaction, fmt.Sprintf("nothing has compacted the store for %s, and old versions take %s", units.Roughly(j.uncompacted()), size(j.OldBytes)),
-			"Compact it now, and set --auto-compaction-retention", reclaim...)
+		j.add(condition.NoCompaction, fmt.Sprintf("the store has not been compacted for %s, and old versions take %s", units.Roughly(j.uncompacted()), size(j.OldBytes)),
+			"Compact the store now, and set --auto-compaction-retention", reclaim...)
 	default:
-		j.add(condition.OldBytes, fmt.Sprintf("old versions take %s, more than the live keys", size(j.OldBytes)), "Compact the store now, and more often", reclaim...)
+		j.add(condition.OldBytes, fmt.Sprintf("old versions take %s, more than the live keys", size(j.OldBytes)), "Compact the store now, and more often from now on", reclaim...)
 	}
 	if kept := j.Retained.GetBytes(); j.ofQuota(kept) >= half {
-		j.add(condition.Retained, "compacted history takes "+size(kept), "Lower --history-retention, or check that the continuous backup keeps up")
+		j.add(condition.Retained, "history that is kept after compaction takes "+size(kept), "Lower --history-retention, or check that the continuous backup keeps up")
 	}
 	// Postgres estimates the size in use from the number of rows, which can be less than the keys take.
 	if free := j.SizeBytes - max(j.SizeInUseBytes, j.LiveBytes); free >= j.much() && free > j.SizeInUseBytes {
-		j.add(condition.FreeSpace, fmt.Sprintf("%s of the database's %s are free space", size(free), size(j.SizeBytes)), "Give it back", reclaim...)
+		j.add(condition.FreeSpace, fmt.Sprintf("%s of the database's %s are free space", size(free), size(j.SizeBytes)), "Defragment the database to free that space", reclaim...)
 	}
 }
 
@@ -222,15 +222,16 @@ func (j *judge) syncs() {
 	if j.SyncMode.GetMayRelax() {
 		remedy += ". " + RelaxRemedy
 	}
-	j.add(condition.SlowDisk, "a sync takes "+slow, remedy)
+	j.add(condition.SlowDisk, "an fsync takes "+slow, remedy)
 }
 
 // RelaxRemedy is the advice for a slow disk under a single server.
-const RelaxRemedy = "With --sync=relaxed, Kubernetes outlasts a slow disk: see docs/set-up/sd-card.md"
+const RelaxRemedy = "With --sync=relaxed, Kubernetes tolerates a slow disk: see docs/set-up/sd-card.md"
 
 func (j *judge) backups() {
 	if j.ContinuousBackup == nil && j.ScheduledBackup == nil {
-		j.add(condition.NoBackup, "the server makes no backups", "Start it with --backup-continuous 5s and --backup-to, as docs/every-day/backups.md says")
+		j.add(condition.NoBackup, "the server makes no backups", "Start it with --backup-continuous 5s and --backup-to, "+
+			"or add these settings to keelson.yaml if you used keelson init. See docs/every-day/backups.md")
 	}
 	var failing, late []string
 	for _, b := range []struct {
@@ -251,7 +252,7 @@ func (j *judge) backups() {
 			late = append(late, fmt.Sprintf("the %s backup is %s old", b.kind, units.Roughly(age)))
 		}
 	}
-	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server tries again"
+	const remedy = "Check the destination in --backup-to: its mount, parent directory or bucket, free space, permissions and credentials. The server retries automatically"
 	if len(failing) > 0 {
 		j.add(condition.BackupFailing, strings.Join(failing, ", and "), remedy)
 	}

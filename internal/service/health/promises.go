@@ -30,7 +30,7 @@ func PromiseMessages(answer condition.Answer) (all []*usagepb.Promise) {
 func EvidenceOf(m *usagepb.Promise) condition.Evidence {
 	e := condition.Evidence{State: condition.State(m.State), Text: m.Text}
 	if e.State != "" && !slices.Contains(condition.States, e.State) {
-		return condition.Evidence{State: condition.NotKnown, Text: "the server is of a newer release, so use its program"}
+		return condition.Evidence{State: condition.NotKnown, Text: "the server runs a newer release, so use the binary of that release"}
 	}
 	for _, name := range m.Conditions {
 		e.Against = append(e.Against, condition.Condition{Name: condition.Name(name)})
@@ -56,7 +56,7 @@ func JoinPromises(overviews []*usagepb.OverviewResponse, entries []Entry, silent
 			all = slices.DeleteFunc(all, func(e condition.Evidence) bool { return e.State == condition.NotSetUp }) // see unequalBackups
 		}
 		if leaders := selfNamedLeaders(overviews); len(leaders) > 1 && p == condition.Serves {
-			all = append(all, condition.Evidence{State: condition.NotKnown, Text: strings.Join(leaders, " and ") + " each say that they lead. If that lasts, stop all but one"})
+			all = append(all, condition.Evidence{State: condition.NotKnown, Text: strings.Join(leaders, " and ") + " each claim to be the leader. If that persists, it is a split brain: stop all but one"})
 		}
 		answer[p] = despiteSilence(p, condition.Weigh(all...), silent)
 	}
@@ -85,9 +85,9 @@ func despiteSilence(p condition.Promise, e condition.Evidence, silent []string) 
 	switch {
 	case e.State == condition.NotSetUp, e.State == condition.Kept && p == condition.Restore:
 	case len(silent) > 0:
-		return condition.Weigh(e, condition.Evidence{State: condition.NotKnown, Text: strings.Join(silent, ", ") + " did not answer"})
+		return condition.Weigh(e, condition.Evidence{State: condition.NotKnown, Text: strings.Join(silent, ", ") + " did not respond"})
 	case e.State == "":
-		return condition.Evidence{State: condition.NotKnown, Text: "no server in charge has answered"}
+		return condition.Evidence{State: condition.NotKnown, Text: "no server in charge has responded"}
 	}
 	return e
 }
@@ -127,7 +127,7 @@ func unequalBackups(o *usagepb.OverviewResponse, all []*usagepb.OverviewResponse
 		}
 		return []condition.Condition{{
 			Name: condition.BackupNotShared, Text: "the server runs without " + flag + ", so that backup stops whenever this server is in charge",
-			Remedy: "Start all servers with the same flags for backups",
+			Remedy: "Give all servers the same backup settings, as flags or in keelson.yaml",
 		}}
 	}
 	return nil

@@ -91,7 +91,7 @@ var ErrEvicted = errors.New("this machine was evicted from its cluster")
 
 var (
 	errOtherKey  = errors.New("the server there has another key than the one that was expected, so nothing was sent to it")
-	errNoAnswer  = errors.New("the connection has ended without a response")
+	errNoAnswer  = errors.New("the connection was closed without a response")
 	errNotKeeper = errors.New("the server there was not set up by keelson init or keelson join, so nothing was sent to it")
 )
 

@@ -185,14 +185,14 @@ func (k *Keeper) check(context.Context) (found []condition.Condition) {
 	r := k.known.Load()
 	if r.Rotating() {
 		found = append(found, condition.Condition{
-			Name: condition.RotationUnfinished, Text: "a rotation of the CA has begun, and the old CA is still trusted",
+			Name: condition.RotationUnfinished, Text: "a CA rotation has begun, and the old CA is still trusted",
 			Remedy: "Give each client a new certificate with keelson cert issue. Then run keelson cert rotate-ca --finish on a member",
 		})
 	}
 	if leaving := r.Leaving(); len(leaving) > 0 {
 		found = append(found, condition.Condition{
-			Name: condition.EvictionUnfinished, Text: "the eviction of " + trust.Names(leaving) + " has not ended, so that key is still trusted",
-			Remedy: "Start the machines that stay. The eviction needs a majority of them, and then ends by itself",
+			Name: condition.EvictionUnfinished, Text: "the eviction of " + trust.Names(leaving) + " has not finished, so that key is still trusted",
+			Remedy: "Start the machines that remain in the cluster. The eviction needs a quorum of them, and then finishes automatically",
 		})
 	}
 	if text := k.endingClients(r); text != "" {
@@ -213,16 +213,16 @@ func (k *Keeper) Failure() (_ condition.Condition, failing bool) {
 		c.Text = "this machine's keys cannot be read, so the next start would fail: " + unreadable.Error()
 		c.Remedy = "Put the file back. If it is lost, stop the server, move its settings and directories away, and join again under the same name"
 	case k.known.Load().Machines[k.keyID].Address != k.o.Self.Address:
-		c.Text = "the cluster has another address for this machine than its settings: " + k.known.Load().Machines[k.keyID].ForMachines()
+		c.Text = "the cluster knows this machine by a different address than the one in its settings: " + k.known.Load().Machines[k.keyID].ForMachines()
 		c.Remedy = "If a copy of this machine runs there, stop it. Then restart this server"
 	case errors.Is(unsaved, trust.ErrNoKey):
 		c.Text = unsaved.Error() + ", so it cannot renew its certificate"
-		c.Remedy = "Start the other machines. One that has the key passes it on"
+		c.Remedy = "Start the other machines. A machine that has the key then passes it on to this one"
 	case unsaved != nil:
 		c.Text = "the certificates and the list of machines cannot be kept up to date: " + unsaved.Error()
-		c.Remedy = "Free space on that disk, or fix the permissions. The server tries again by itself"
+		c.Remedy = "Free space on that disk, or fix the permissions. The server retries automatically"
 	case errors.Is(unmerged, trust.ErrForeign):
-		c.Text = "the store was set up with another CA than " + k.o.Dir + ", so no certificate can be issued or revoked, and no member can change"
+		c.Text = "the store was set up with a different CA than the one in " + k.o.Dir + ", so certificates cannot be issued or revoked, and members cannot be changed"
 		c.Remedy = "Put the store's own --pki-dir back. On Postgres, set this server up again, with a copy of the first server's ca-and-key.pem as --ca"
 	case unmerged != nil:
 		c.Text = "the log's record of certificates cannot be used: " + unmerged.Error()

@@ -40,7 +40,7 @@ func (g *Guard) Refusal(err error) error {
 	count.Add(1)
 	remedy := "delete keys there, or raise the limit with keelson quota set"
 	if e.Encrypted {
-		remedy = "this object is encrypted, so even its deletion needs room: raise the limit above the use in keelson quota list " +
+		remedy = "this object is encrypted, so even its deletion needs space: raise the limit above the use in keelson quota list " +
 			"with keelson quota set, or first delete Secrets, ConfigMaps or events there"
 	}
 	return status.Errorf(codes.ResourceExhausted, "keelson: quota exceeded: %s may hold at most %s: %s", describe(&e.Quota, e.Scope), limit, remedy)
@@ -80,14 +80,14 @@ func (g *Guard) Register(r prometheus.Registerer, index func() *mvcc.Index) erro
 	}
 	refusals := func(limit string, n *atomic.Int64) error {
 		return counter(prometheus.CounterOpts{
-			Name: "keelson_quota_refusals_total", Help: "The number of writes that this server has refused because of a quota by prefix.",
+			Name: "keelson_quota_refusals_total", Help: "The number of writes that this server has rejected because they would exceed a prefix quota.",
 			ConstLabels: prometheus.Labels{"limit": limit},
 		}, n)
 	}
 	return errors.Join(
 		refusals("bytes", &g.bytes), refusals("keys", &g.keys), refusals("write_rate", &g.writeRate),
 		counter(prometheus.CounterOpts{
-			Name: "keelson_quota_delayed_writes_total", Help: "The number of writes that have waited for the write rate of a quota.",
+			Name: "keelson_quota_delayed_writes_total", Help: "The number of writes that were delayed by the write rate limit of a quota.",
 		}, &g.delayed),
 		r.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "keelson_quotas", Help: "The number of quotas by prefix."},
 			func() float64 { return float64(index().QuotaCount()) })),

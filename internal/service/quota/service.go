@@ -80,7 +80,7 @@ func (s *Service) checkServers(ctx context.Context, q *mvcc.Quota) error {
 	}
 	switch old, err := s.Guard.Incapable(ctx, q); {
 	case err != nil:
-		return status.Errorf(codes.FailedPrecondition, "keelson: the first quota%s can be set only while all servers answer, so start or remove the missing one: %v", sort, err)
+		return status.Errorf(codes.FailedPrecondition, "keelson: the first quota%s can be set only while all servers respond, so start or remove the missing one: %v", sort, err)
 	case len(old) > 0:
 		return status.Errorf(codes.FailedPrecondition, "keelson: a server of an older version cannot enforce quotas%s: upgrade or remove %s", sort, strings.Join(old, ", "))
 	}

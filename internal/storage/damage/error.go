@@ -57,14 +57,14 @@ func (e *Error) Message() string {
 	var text string
 	switch {
 	case len(names) == 0:
-		text = "stored data are damaged: the server's log names the place and the remedy"
+		text = "stored data is damaged: the server's log says where, and how to fix it"
 	case e.Count == 1:
 		text = "the stored value of " + names[0] + " is damaged"
 	default:
 		text = fmt.Sprintf("%d stored values are damaged: %s", e.Count, strings.Join(names, ", "))
 	}
 	if e.Done {
-		return "keelson: the request has taken effect, but it cannot be answered: " + text
+		return "keelson: the request has taken effect, but no response can be sent: " + text
 	}
 	return "keelson: " + text
 }

@@ -65,7 +65,7 @@ func CheckForeign(dataDir string) error {
 	for _, foreign := range []string{"snap", "wal"} {
 		if isDir(filepath.Join(dir, foreign)) {
 			if _, err := os.Stat(Database.In(dataDir)); err == nil {
-				return fmt.Errorf("the data directory %s holds data of Keelson (%s) and of an etcd (%s), which must have been started on it later: decide which data you need, and move the others away", dataDir, Database.In(""), filepath.Join(Member, foreign))
+				return fmt.Errorf("the data directory %s holds data of Keelson (%s) and of an etcd (%s), which must have been started on it later: decide which data you need, and move the other data away", dataDir, Database.In(""), filepath.Join(Member, foreign))
 			}
 			return fmt.Errorf("the data directory %s holds the data of an etcd (%s): choose another --data-dir, or restore a snapshot of it (keelson restore --from FILE)", dataDir, filepath.Join(Member, foreign))
 		}

@@ -58,7 +58,7 @@ func (c Contents) WhyWithheld() string {
 	}{
 		{Removed, "was removed from its cluster"},
 		{Recovering, "has not finished keelson member recover"},
-		{Superseded, "is superseded: its cluster has gone on with another history"},
+		{Superseded, "is superseded: its cluster has continued without it, and their data has diverged"},
 	} {
 		if c.Has(note.file) {
 			return fmt.Sprintf("%s says that this member %s", note.file.In(c.DataDir), note.meaning)

@@ -37,7 +37,7 @@ const (
 )
 
 // ErrNoServer means that no running member took an order.
-var ErrNoServer = errors.New("no member with --peers runs on this data directory")
+var ErrNoServer = errors.New("no member that uses --peers, or was set up by keelson init or join, runs on this data directory")
 
 func orderPath(dataDir, name string) string { return filepath.Join(dataDir, Member, name) }
 
@@ -93,7 +93,7 @@ func (o Order) Give(ctx context.Context, dataDir string) error {
 func (o Order) Preview(ctx context.Context, dataDir string) (string, error) {
 	answer, err := (o | previewBit).exchange(ctx, dataDir)
 	if errors.Is(err, errUnanswered) {
-		return "", errors.New("the server has not answered in time. Nothing was changed")
+		return "", errors.New("the server has not responded in time. Nothing was changed")
 	}
 	if err != nil {
 		return "", err
@@ -104,7 +104,7 @@ func (o Order) Preview(ctx context.Context, dataDir string) (string, error) {
 	return "", errors.New(answer)
 }
 
-var errUnanswered = errors.New("the server took the order, but has not answered. It may still obey: see its log")
+var errUnanswered = errors.New("the server took the order, but has not responded. It may still obey: see its log")
 
 // exchange writes the order, and returns the server's answer.
 func (o Order) exchange(ctx context.Context, dataDir string) (string, error) {

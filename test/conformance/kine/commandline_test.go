@@ -96,7 +96,7 @@ func TestKamaji(t *testing.T) {
 		kt.Equal(t, kt.Create(t, p.client(), fmt.Sprint("/", i+1), "v"), rev+int64(i)+1)
 		logs += p.Output()
 	}
-	kt.Equal(t, strings.Count(logs, "are copied"), 1)
+	kt.Equal(t, strings.Count(logs, "is copied"), 1)
 	kt.Equal(t, strings.Count(logs, "SECRET"), 0)
 	kt.OK(t, s.Await(kt.Context(t), "SELECT bool_and(client_dn IS NOT NULL) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'tenant'", "t"))
 }

@@ -111,7 +111,7 @@ func thereAndBack(t *testing.T, d kt.Database, endpoint string) {
 	kt.Fails(t, err, "column")
 	kine.signal(syscall.SIGKILL)
 	keelson.signal(syscall.SIGTERM).exits(0, "")
-	spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("goes on at revision ", current))
+	spawn(t, launch.Binary(t, "keelson"), "kine", "release", args[0]).exits(0, fmt.Sprint("continues at revision ", current))
 
 	kine = spawn(t, launch.Binary(t, "kine"), args...)
 	kt.Equal(t, observe(t, kine.client(), compacted, current), want)
@@ -134,7 +134,7 @@ func TestKilledDuringTakeover(t *testing.T) {
 		d.Fill(t, 1)
 		d.Query(t, fmt.Sprintf(`WITH RECURSIVE n(i) AS (SELECT 2 UNION ALL SELECT i+1 FROM n WHERE i < %d)
 			INSERT INTO kine SELECT i+1, '/' || i, 1, 0, 0, 0, 0, 'v', NULL FROM n`, keys))
-		for _, line := range []string{"taking over kine's data\" revision", "are copied"} {
+		for _, line := range []string{"taking over kine's data\" revision", "is copied"} {
 			p := spawn(t, link(t), "--endpoint", d.Endpoint())
 			await.Until(t, "the log line "+line, func() bool {
 				output := p.Output()

@@ -270,7 +270,7 @@ func TestMigrateDuringWrites(t *testing.T) {
 				migrate(t, source.URL(), "dir:"+filepath.Join(dir, "data"), "--yes")
 				dirs = append(dirs, dir)
 			}
-			checkRefused(t, "the source has gone on to revision", source.URL(), "dir:"+filepath.Join(t.TempDir(), "data"))
+			checkRefused(t, "the source has advanced to revision", source.URL(), "dir:"+filepath.Join(t.TempDir(), "data"))
 			end()
 			for _, dir := range dirs {
 				copied := start(t, "keelson", dir)

@@ -210,7 +210,7 @@ func TestAdoptRefused(t *testing.T) {
 	if err := os.Rename(filepath.Join(dir, "data", "member"), aside); err != nil {
 		t.Fatal(err)
 	}
-	checkRefused(t, dir, "the data converted from them are missing")
+	checkRefused(t, dir, "the data converted from them is missing")
 }
 
 // retryUntilHealthy retries a membership change. etcd refuses it until the members have been connected for some seconds.

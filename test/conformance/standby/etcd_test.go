@@ -282,7 +282,7 @@ func testAcceptLoss(t *testing.T, e etcd) {
 	source.put("copied", "", clientv3.WithLease(source.grant(longTTL)))
 	leases := source.leases()
 	standby := startStandby(t, source)
-	standby.checkRefused("the source answers", "--accept-loss")
+	standby.checkRefused("the source responds", "--accept-loss")
 
 	must(t, standby.Kill())
 	lost := source.put("lost", "")
@@ -309,7 +309,7 @@ func testAcceptLoss(t *testing.T, e etcd) {
 
 	source.start()
 	await.Success(t, "the fence", source.fenced)
-	standby.awaitStatus(`"old_source"`, "still answers")
+	standby.awaitStatus(`"old_source"`, "still responds")
 
 	// An operator can lift the fence. The status then warns.
 	_, err := source.client.AlarmDisarm(limited(t), &clientv3.AlarmMember{})

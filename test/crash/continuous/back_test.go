@@ -175,7 +175,7 @@ func TestBackupsKnowBetter(t *testing.T) {
 				return err
 			})
 			_, err := s.reader.run(t.Context(), "restore", "--data-dir", t.TempDir())
-			if err == nil || !strings.Contains(err.Error(), "went back in time") {
+			if err == nil || !strings.Contains(err.Error(), "was rolled back") {
 				t.Fatalf("a restore of the newest moment: got %v, want a question", err)
 			}
 			s.awaitConditions(srv, 1)

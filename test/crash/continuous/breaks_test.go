@@ -139,7 +139,7 @@ func TestTwoOwners(t *testing.T) {
 	}
 }
 
-var rivalLine = regexp.MustCompile(`another server writes another history`)
+var rivalLine = regexp.MustCompile(`another server writes a diverged copy`)
 
 // find returns nil if some timeline has the last revision of a record.
 func (r *reader) find(t *testing.T, want *record) error {

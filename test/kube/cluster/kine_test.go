@@ -93,7 +93,7 @@ func replaceKine(t *testing.T, h *harness, database string) {
 	stop()
 
 	start(link, objects)
-	if log := k.Output(); !strings.Contains(log, "Keelson in the place of kine") {
+	if log := k.Output(); !strings.Contains(log, "Keelson in place of kine") {
 		t.Fatalf("the link did not start Keelson:\n%s", log)
 	}
 	h.watchAcross(t, onKine, "on-keelson")

@@ -49,7 +49,7 @@ func TestControllerInMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if log, err := os.ReadFile(storeLog.Name()); err != nil || !strings.Contains(string(log), "all data are in memory") {
+	if log, err := os.ReadFile(storeLog.Name()); err != nil || !strings.Contains(string(log), "all data is in memory") {
 		t.Errorf("the log does not say that the data are in memory (error: %v)", err)
 	}
 	if n := countKeys(t, store, "/registry/secrets/"); n != 1 {

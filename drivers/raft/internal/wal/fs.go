@@ -142,7 +142,7 @@ func (f osFile) IsAt(path string) bool {
 func classify(err error) error {
 	switch errno, _ := errors.AsType[syscall.Errno](err); errno {
 	case syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG:
-		return fmt.Errorf("%w: make room on its file system: %w", drivers.ErrNoSpace, err)
+		return fmt.Errorf("%w: free up space on its file system: %w", drivers.ErrNoSpace, err)
 	case syscall.EROFS, syscall.EACCES, syscall.EPERM:
 		return fmt.Errorf("%w: check the owner and mode of the Raft log's directory, and how its file system is mounted: %w", drivers.ErrReadOnly, err)
 	}

@@ -36,7 +36,7 @@ func (w *WAL) Stop(progress uint64) error {
 			_, err = w.current.f.WriteAt(w.current.stopNote(progress), max(size-stopBytes, w.end))
 		}
 		if err != nil {
-			w.o.Logger.Warn("the stop could not be noted in the Raft log", "segment", w.current.path, "error", err)
+			w.o.Logger.Warn("the stop could not be recorded in the Raft log", "segment", w.current.path, "error", err)
 		}
 	})
 }

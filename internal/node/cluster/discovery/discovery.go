@@ -80,7 +80,7 @@ func advice(err error, token string) string {
 	case errors.Is(err, rpctypes.ErrAuthFailed):
 		return ": check --discovery-user and --discovery-password"
 	case errors.Is(err, context.DeadlineExceeded):
-		return ": the discovery service does not answer. Check --discovery-endpoints"
+		return ": the discovery service does not respond. Check --discovery-endpoints"
 	}
 	return ""
 }

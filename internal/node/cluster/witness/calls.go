@@ -19,7 +19,7 @@ func (c calls) run(ctx context.Context, do func() ([]byte, error)) ([]byte, erro
 	select {
 	case c <- struct{}{}:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("no answer to earlier calls: %w", ctx.Err())
+		return nil, fmt.Errorf("no response to earlier calls: %w", ctx.Err())
 	}
 	var data []byte
 	done := make(chan error, 1)

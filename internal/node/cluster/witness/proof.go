@@ -25,10 +25,10 @@ const (
 )
 
 // ErrUnfit means that a place cannot be a witness.
-var ErrUnfit = errors.New("the storage does not refuse to create an object twice, so both members could go on alone")
+var ErrUnfit = errors.New("the storage does not refuse to create an object twice, so both members could take over at once (split brain)")
 
 var (
-	errOverwrites = fmt.Errorf("%w. Use a share, or an S3 server that honours If-None-Match", ErrUnfit)
+	errOverwrites = fmt.Errorf("%w. Use a share, or an S3 server that honors If-None-Match", ErrUnfit)
 	errLostRace   = fmt.Errorf("if requests overlap, %w. Upgrade the S3 server or choose another witness, and then restart each member", ErrUnfit)
 )
 
@@ -98,7 +98,7 @@ func (p *Proof) raceIfDue(ctx context.Context) (err error) {
 	case p.racing <- struct{}{}:
 		defer func() { <-p.racing }()
 	case <-ctx.Done():
-		return fmt.Errorf("no answer to earlier calls: %w", ctx.Err())
+		return fmt.Errorf("no response to earlier calls: %w", ctx.Err())
 	}
 	if p.raced.IsZero() || time.Since(p.raced) > raceInterval || p.Unfit() != nil {
 		if err = race(ctx, p.place); err == nil {

@@ -21,20 +21,20 @@ import (
 func Conditions(e *catalog.Store) (list []condition.Condition) {
 	if e.State == catalog.Damaged {
 		list = append(list, condition.Condition{
-			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so it admits no client",
-			Remedy: "Its data are untouched. Put a copy of the entry back, and restart the host. " +
-				"Or forget the entry, and create the store again as docs/advanced/many-stores.md says",
+			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so no client can connect",
+			Remedy: "The store's data is untouched. Restore a copy of the entry, and restart the host. " +
+				"Or remove the entry with the following command, and create the store again as docs/advanced/many-stores.md says",
 			Command: Command("delete", e.Name, "--forget"),
 		})
 	}
 	if w := e.WentBack; w != nil {
-		text := "the catalog has lost changes of this store, which have been made again"
+		text := "the catalog lost changes to this store, and those changes have since been repeated"
 		if lost := lostChanges(e); len(lost) > 0 {
 			text = "the catalog has lost changes of this store: " + strings.Join(lost, "; ")
 		}
 		list = append(list, condition.Condition{
 			Name: condition.CatalogWentBack, Text: text, Since: w.Since,
-			Remedy: "First make those changes again that you still want", Command: Command("accept", e.Name),
+			Remedy: "First repeat those of the lost changes that you still want", Command: Command("accept", e.Name),
 		})
 	}
 	if e.Lost > 0 {
@@ -42,8 +42,8 @@ func Conditions(e *catalog.Store) (list []condition.Condition) {
 	}
 	if e.ServerCert != "" && e.ServerKey == "" {
 		list = append(list, condition.Condition{
-			Name: condition.ServerKeyMissing, Text: "the backup had no usable key for the store's server certificate, so its clients see the host's",
-			Remedy: "Give the store both files again", Command: Command("set", e.Name, ServerFiles(e.Name)...),
+			Name: condition.ServerKeyMissing, Text: "the backup had no usable key for the store's server certificate, so its clients see the host's certificate",
+			Remedy: "Set the store's certificate and key again", Command: Command("set", e.Name, ServerFiles(e.Name)...),
 		})
 	}
 	return list
@@ -53,7 +53,7 @@ func Conditions(e *catalog.Store) (list []condition.Condition) {
 func WritesLost(name string, revision int64) condition.Condition {
 	return condition.Condition{
 		Name: condition.WritesLost, Text: fmt.Sprintf("the store has lost acknowledged writes, after clients had seen revision %d", revision),
-		Remedy:  fmt.Sprintf(`Take them from the backup, unless you give them up with "keelson store accept %s"`, name),
+		Remedy:  fmt.Sprintf(`To accept the loss, use "keelson store accept %s". Otherwise restore the writes from the backup`, name),
 		Command: Command("restore", name),
 	}
 }
@@ -118,7 +118,7 @@ func (s *Service) Accept(ctx context.Context, r *adminpb.StoreRequest) (*adminpb
 	raised, err := s.host.Raise(ctx, held)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, status.Errorf(codes.FailedPrecondition, `the data of the store %q are gone: run "keelson store restore %[1]s", `+
+		return nil, status.Errorf(codes.FailedPrecondition, `the data of the store %q is gone: run "keelson store restore %[1]s", `+
 			`or "keelson store delete --purge %[1]s"`, r.Name)
 	case err != nil:
 		return nil, unavailable(err)

@@ -147,7 +147,7 @@ func (s *Service) forget(ctx context.Context, r *adminpb.StoreDeleteRequest) (*a
 	}
 	return s.change(ctx, r.Name, forgotMessage, func(e *catalog.Store, _ *catalog.Listing, _ time.Time) (*catalog.Store, error) {
 		if e.State != catalog.Damaged {
-			return nil, status.Errorf(codes.FailedPrecondition, `this host has a sound entry of the store %q, so there is nothing to forget. `+
+			return nil, status.Errorf(codes.FailedPrecondition, "this host has an intact entry of the store %q, so there is nothing to forget. "+
 				`If another host shows it as damaged, suspend and resume the store on this one: that writes the entry again`, e.Name)
 		}
 		return purged(e), nil

@@ -132,7 +132,7 @@ func (s *Service) Replace(ctx context.Context, name string, fill func(ctx contex
 			case e != nil && e.Replacing.Location == location && filling(e, location):
 				return switched(e, location, e.Replacing.Former, now), nil
 			}
-			return nil, status.Errorf(codes.Aborted, "the new data are not used: the store %q was resumed, deleted or given other data meanwhile", name)
+			return nil, status.Errorf(codes.Aborted, "the new data is not used: the store %q was resumed, deleted or given other data meanwhile", name)
 		})
 	}
 	if err != nil {

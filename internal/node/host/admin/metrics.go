@@ -17,9 +17,9 @@ import (
 const scrapeTime = 2 * time.Second
 
 var (
-	storesDesc = prometheus.NewDesc("keelson_host_stores", "The stores in the catalog.", []string{"state"}, nil)
-	loadedDesc = prometheus.NewDesc("keelson_host_stores_loaded", "The stores that are loaded on this host.", nil, nil)
-	upDesc     = storeDesc("up", "1 if the store is loaded on this host, 0 if it has failed here.")
+	storesDesc = prometheus.NewDesc("keelson_host_stores", "The number of stores in the host's catalog.", []string{"state"}, nil)
+	loadedDesc = prometheus.NewDesc("keelson_host_stores_loaded", "The number of stores that are loaded on this host.", nil, nil)
+	upDesc     = storeDesc("up", "1 if the store is loaded on this host, 0 if it has failed on this host.")
 	backupDesc = storeDesc("backup_failing", "1 if this host's last attempt at a backup of the store has failed.")
 	// A thousand stores would make too many zeros, so only a condition that holds has a series.
 	conditionDesc = prometheus.NewDesc(condition.Metric, condition.Help, []string{"name", "store"}, nil)
@@ -36,21 +36,21 @@ var storeSeries = []struct {
 	kind  prometheus.ValueType
 	value func(Stats) int64
 }{
-	{storeDesc("connections", "The store's connections to this host."), prometheus.GaugeValue, func(s Stats) int64 { return int64(s.Connections) }},
+	{storeDesc("connections", "The number of the store's client connections to this host."), prometheus.GaugeValue, func(s Stats) int64 { return int64(s.Connections) }},
 	{storeDesc("keys", "The store's keys."), prometheus.GaugeValue, func(s Stats) int64 { return s.Keys }},
 	{storeDesc("size_bytes", "The size that counts against the store's quota."), prometheus.GaugeValue, func(s Stats) int64 { return s.Bytes }},
 	{storeDesc("quota_bytes", "The store's quota."), prometheus.GaugeValue, func(s Stats) int64 { return s.Quota }},
-	{storeDesc("alarms", "The store's raised alarms."), prometheus.GaugeValue, func(s Stats) int64 { return int64(len(s.Alarms)) }},
-	{storeDesc("requests_total", "The requests since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Requests }},
-	{storeDesc("writes_total", "The writes since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Writes }},
+	{storeDesc("alarms", "The number of the store's active alarms."), prometheus.GaugeValue, func(s Stats) int64 { return int64(len(s.Alarms)) }},
+	{storeDesc("requests_total", "The number of requests since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Requests }},
+	{storeDesc("writes_total", "The number of writes since this host loaded the store."), prometheus.CounterValue, func(s Stats) int64 { return s.Writes }},
 	{backupDesc, prometheus.GaugeValue, func(s Stats) int64 {
 		if s.BackupFailing {
 			return 1
 		}
 		return 0
 	}},
-	{storeDesc("client_bytes", "The memory of open requests and unread answers."), prometheus.GaugeValue, func(s Stats) int64 { return s.ClientBytes }},
-	{storeDesc("slowed_seconds_total", "How long the store was slowed down for the others."), prometheus.CounterValue, func(s Stats) int64 { return int64(s.Slowed / time.Second) }},
+	{storeDesc("client_bytes", "The memory used by the store's requests in flight, and by responses that its clients have not read yet."), prometheus.GaugeValue, func(s Stats) int64 { return s.ClientBytes }},
+	{storeDesc("slowed_seconds_total", "The total time for which the host throttled the store to protect the other stores."), prometheus.CounterValue, func(s Stats) int64 { return int64(s.Slowed / time.Second) }},
 }
 
 // Collector returns the metrics of the stores.

@@ -57,8 +57,8 @@ func (s *Service) CheckRecreate(saved *catalog.Store, all *catalog.Listing) erro
 	switch e := all.Stores[saved.Name]; {
 	case e == nil, remnant(e), e.Recovering:
 	case e.State == catalog.Damaged:
-		return status.Errorf(codes.FailedPrecondition, `the host's entry of this store is damaged. Its data are untouched, and may be newer than `+
-			`the backup. To take the backup's, run "keelson store delete --forget %s", and recover again`, e.Name)
+		return status.Errorf(codes.FailedPrecondition, "the host's entry of this store is damaged. Its data is untouched, and may be newer than "+
+			`the backup. To use the data of the backup, run "keelson store delete --forget %s", and recover again`, e.Name)
 	case e.WentBack != nil: // its purge would be backed up, and leave nothing to recover
 		return status.Errorf(codes.FailedPrecondition, `the host holds this store, because the catalog went back: see "keelson store show %s"`, e.Name)
 	default:

@@ -195,7 +195,7 @@ func unavailable(err error) error {
 }
 
 // DamageAdvice says what to do about a store in the state catalog.Damaged.
-const DamageAdvice = `its entry in the catalog is damaged, so it admits no client. Its data are untouched. Put a copy of the entry back, and restart ` +
+const DamageAdvice = "its entry in the catalog is damaged, so no client can connect. Its data is untouched. Put a copy of the entry back, and restart " +
 	`the host. Or forget the entry with "keelson store delete --forget", create the store again, and restore or migrate the data into it`
 
 // wrongState returns the error for a store that is damaged, deleted or not yet made.

@@ -76,7 +76,7 @@ func (s *Service) check(old, next *catalog.Store, all *catalog.Listing, now time
 	}
 	current := func(c *adminpb.StoreCertificate) bool { return c.Expires >= now.Unix() }
 	if next.ClientCA != old.ClientCA && next.ClientCA != "" && !slices.ContainsFunc(certificates(next.ClientCA), current) {
-		return invalid(errors.New("every certificate in --client-ca has expired: renew the authority"))
+		return invalid(errors.New("every certificate in --client-ca has expired: renew the CA"))
 	}
 	if chain := certificates(next.ServerCert); next.ServerCert != old.ServerCert && len(chain) > 0 && !current(chain[0]) {
 		return invalid(errors.New("the certificate in --server-cert-file has expired: renew it"))

@@ -93,11 +93,11 @@ func checkClients(s *Store, t Trust) error {
 		return fmt.Errorf("--client-ca: %w", err)
 	}
 	if len(authorities) > maxAuthorities {
-		return fmt.Errorf("--client-ca has %d certificates, and may have at most %d: give only the authorities of this store's clients", len(authorities), maxAuthorities)
+		return fmt.Errorf("--client-ca has %d certificates, and may have at most %d: give only the CAs of this store's clients", len(authorities), maxAuthorities)
 	}
 	for _, a := range authorities {
 		if a.Version == 3 && !a.IsCA || a.KeyUsage != 0 && a.KeyUsage&x509.KeyUsageCertSign == 0 {
-			return fmt.Errorf("--client-ca: %q is not an authority: give the certificate that signs the clients' certificates", a.Subject)
+			return fmt.Errorf("--client-ca: %q is not a CA: give the certificate that signs the clients' certificates", a.Subject)
 		}
 		if !usableKey(a.PublicKey) {
 			return fmt.Errorf("--client-ca: the key of %q must be ECDSA, Ed25519, or RSA of 1024 to %d bits", a.Subject, maxRSABits)
@@ -146,15 +146,15 @@ func overlap(mine, other *rule) error {
 	if mine.shares(other) {
 		switch {
 		case other.store == nil:
-			return errors.New("the store's authority is also in --admin-ca-file: the administrators need an authority of their own")
+			return errors.New("the store's CA is also in --admin-ca-file: the administrators need a CA of their own")
 		case len(other.names) == 0:
-			return fmt.Errorf("%s admits every certificate of the same authority: use another authority, or set --client-name for both stores", other)
+			return fmt.Errorf("%s admits every certificate of the same CA: use another CA, or set --client-name for both stores", other)
 		case len(mine.names) == 0:
-			return fmt.Errorf("%s has clients of the same authority: use another authority, or give --client-name", other)
+			return fmt.Errorf("%s has clients of the same CA: use another CA, or give --client-name", other)
 		}
 		for _, name := range mine.names {
 			if slices.Contains(other.names, name) {
-				return fmt.Errorf("%s already admits the name %q of the same authority: choose another --client-name", other, name)
+				return fmt.Errorf("%s already admits the name %q of the same CA: choose another --client-name", other, name)
 			}
 		}
 	}
@@ -163,9 +163,9 @@ func overlap(mine, other *rule) error {
 			switch {
 			case other.trusts(a.key) || mine.trusts(b.key):
 			case a.below(b):
-				return fmt.Errorf("the authority %q is signed by %q, so it can sign certificates for %s: use an independent authority", a.Subject, b.Subject, other)
+				return fmt.Errorf("the CA %q is signed by %q, so it can sign certificates for %s: use an independent CA", a.Subject, b.Subject, other)
 			case b.below(a):
-				return fmt.Errorf("the authority %q has signed %q, so %s could reach this store: use an independent authority", a.Subject, b.Subject, other)
+				return fmt.Errorf("the CA %q has signed %q, so %s could reach this store: use an independent CA", a.Subject, b.Subject, other)
 			}
 		}
 	}

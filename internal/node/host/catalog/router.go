@@ -167,9 +167,9 @@ func verify(presented []*x509.Certificate, signers []*signer, now time.Time) (fi
 	for _, cert := range presented[1:] {
 		opts.Intermediates.AddCert(cert)
 	}
-	why = errors.New("no store has this authority")
+	why = errors.New("no store has this CA")
 	if len(signers) > 0 {
-		why = errors.New("no store of this authority has this --client-name")
+		why = errors.New("no store of this CA has this --client-name")
 	}
 	for _, s := range signers {
 		for _, c := range slices.Concat(s.open, s.named[leaf.Subject.CommonName]) {
@@ -205,6 +205,6 @@ func passes(chains [][]*x509.Certificate, key keyID) bool {
 }
 
 func ambiguous(leaf *x509.Certificate, a, b *rule) error {
-	return fmt.Errorf("%w: %q of %q belongs to both %s and %s. Give one of them another authority or name",
+	return fmt.Errorf("%w: %q of %q belongs to both %s and %s. Give one of them another CA or name",
 		ErrAmbiguous, leaf.Subject.CommonName, leaf.Issuer, min(a.String(), b.String()), max(a.String(), b.String()))
 }

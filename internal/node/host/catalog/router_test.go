@@ -216,7 +216,7 @@ func TestCheck(t *testing.T) {
 		{entry("x", host.Authority("a"), "x"), `for the store "red"`},
 		{entry("x", blue.Authority("blue")), `for the store "blue"`},
 		{entry("x", top), `"low" could reach`},
-		{entry("x", free.Client("c")), "not an authority"},
+		{entry("x", free.Client("c")), "not a CA"},
 		{plus(entry("x", free), free.KeyPEM()), "only certificates"},
 		{plus(entry("x", free), free.PEM()[:100]), "damaged"},
 		{plus(entry("x", free), strings.Repeat(free.PEM(), 16)), "at most 16"},

@@ -168,7 +168,7 @@ func (b *Backup) read(ctx context.Context, r record) (c content, _ error) {
 		return c, err
 	}
 	if json.Unmarshal(data, &c) != nil || c.Entry == nil || c.Entry.Name != r.store || c.Entry.ID != r.id || c.Entry.Stamp() != r.stamp {
-		return c, fmt.Errorf("%s%s is damaged. To go on with the entry before it, move that object away", b.Place, r)
+		return c, fmt.Errorf("%s%s is damaged. To continue with the entry before it, move that object away", b.Place, r)
 	}
 	c.Entry = portable(c.Entry)
 	return c, nil

@@ -74,16 +74,16 @@ func (s *Shipper) Collect(out chan<- prometheus.Metric) {
 		put(prometheus.GaugeValue, name, help, value)
 	}
 	st, inCharge := s.current(), s.source.InCharge()
-	flag("shipping", "Whether this server is the one that writes the continuous backup: 1 is yes, 0 is no.", inCharge)
-	flag("rival", "Whether another server writes another history of this store to the same destination: 1 is yes, 0 is no.", st.rival && inCharge)
+	flag("shipping", "Whether this server writes the continuous backup: 1 is yes, 0 is no.", inCharge)
+	flag("rival", "Whether another server writes a diverged copy of this store to the same backup destination: 1 is yes, 0 is no.", st.rival && inCharge)
 	if inCharge {
-		put(prometheus.GaugeValue, "unsafe_seconds", "The age of the oldest change that the backup may lack. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
+		put(prometheus.GaugeValue, "unsafe_seconds", "The lag of the continuous backup: the age of the oldest change that may not be uploaded yet. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
 	}
 	if !st.oldest.IsZero() {
-		put(prometheus.GaugeValue, "oldest_timestamp_seconds", "The Unix time of the oldest moment that can be restored.", float64(st.oldest.UnixMilli())/1e3)
+		put(prometheus.GaugeValue, "oldest_timestamp_seconds", "The Unix time of the oldest point in time that can be restored.", float64(st.oldest.UnixMilli())/1e3)
 	}
-	put(prometheus.CounterValue, "gaps_total", "The total number of times that the store no longer had the changes that the backup lacked.", float64(st.gaps))
-	put(prometheus.CounterValue, "failures_total", "The total number of failed attempts to upload, list, merge or remove.", float64(st.failures))
+	put(prometheus.CounterValue, "gaps_total", "The total number of gaps in the continuous backup. A gap arises when the store discards changes before they are uploaded.", float64(st.gaps))
+	put(prometheus.CounterValue, "failures_total", "The total number of failed attempts to upload, list, merge or remove objects of the continuous backup.", float64(st.failures))
 	put(prometheus.CounterValue, "logged_bytes_total", "The total size of the uploaded log entries, before compression.", float64(st.logged))
 	uploaded := prometheus.NewDesc(prefix+"uploaded_bytes_total", "The total size of the uploaded objects, by kind.", []string{"kind"}, nil)
 	for kind, size := range map[string]int64{"log": st.logs, "base": st.bases, "merge": st.mergeSize} {

@@ -50,9 +50,10 @@ func (s *Shipper) reportRival(store *archive.Store, other *archive.Timeline) {
 	s.update(func(st *state) { st.rival = true })
 	s.opts.Conditions.Set(condition.Condition{
 		Name: condition.BackupRival,
-		Text: fmt.Sprintf("another server writes another history of this store (%s) to the same destination, or did so until lately: %s",
+		Text: fmt.Sprintf("another server writes a diverged copy of this store (%s) to the same destination, or did so until recently: %s",
 			store.ID, archive.Describe([]*archive.Timeline{other})),
-		Remedy: "Stop the wrong server, or start it without --backup-continuous. The condition ends after five listings without it",
+		Remedy: "Stop the server that has the wrong data, or start it without --backup-continuous. " +
+			"The condition clears once five listings of the destination show no new uploads from it",
 	})
 }
 
@@ -94,7 +95,7 @@ func (s *Shipper) keepsEncryption(ctx context.Context, catalog *archive.Catalog,
 	c := condition.Condition{
 		Name:   condition.BackupUnencrypted,
 		Text:   what + " encrypted, but this server has no --backup-recipient, so it uploads nothing",
-		Remedy: "Restart the server with --backup-recipient. To end the encryption, restart it with --backup-unencrypted",
+		Remedy: "Restart the server with --backup-recipient. To stop encrypting, restart it with --backup-unencrypted",
 	}
 	s.opts.Conditions.Set(c)
 	return c

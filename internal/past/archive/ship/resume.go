@@ -265,7 +265,7 @@ func (u *uploader) report(reason archive.Reason) {
 		u.update(func(st *state) { st.gaps++ })
 		u.logger.Warn("the continuous backup has a gap, because the store no longer has the changes that it lacks; a new base will follow")
 	case reason == archive.Diverged:
-		u.logger.Warn("the store has another history than its continuous backup, as after a failover or a copy of its data; a new timeline begins")
+		u.logger.Warn("the store has diverged from its continuous backup, as after a failover or a copy of its data; a new timeline begins")
 	}
 	u.reported = true
 }

@@ -101,6 +101,6 @@ func (k *keeper) reportApart(apart bool) {
 		Name: condition.BackupNotShared,
 		Text: fmt.Sprintf("the leader's uploads do not arrive in %s", k.opts.Place),
 		Remedy: "Start all servers with --backup-continuous, and with one bucket or one shared directory as --backup-to. " +
-			"If they have that, the leader's log says why its uploads fail",
+			"If they already have these settings, the leader's log says why its uploads fail",
 	})
 }

@@ -29,7 +29,7 @@ const (
 	maxBookkeeping = 100_000
 )
 
-var errCorrupt = errors.New("this server has a CORRUPT alarm, so its data are not uploaded")
+var errCorrupt = errors.New("this server has a CORRUPT alarm, so its data is not uploaded")
 
 // uploader sends the log to the place.
 type uploader struct {
