@@ -98,7 +98,7 @@ func TestVerifyNeedsTheKeyForAProof(t *testing.T) {
 	expectOutput(t, 0, verify+files[0], "proved: revision 1 (", " to revision 4 (", " is proved.")
 	expectOutput(t, 1, verify, "checksums only: revision 1", "NOT PROVED", "is encrypted. Give the file with the secret key as --backup-identity-file")
 	expectOutput(t, 1, verify+files[1], "NOT PROVED", "another key")
-	if o := expectOutput(t, 0, verify+" --checksums-only", "no proof"); strings.Contains(o.stdout, "proved") {
+	if o := expectOutput(t, 0, verify+" --checksums-only", "does not prove"); strings.Contains(o.stdout, "proved") {
 		t.Errorf("got %q, which claims a proof", o.stdout)
 	}
 	expectOutput(t, 2, verify+" --checksums-only --endpoints=x", "no server")

@@ -12,7 +12,7 @@ import (
 // cmdCompletion is "keelson completion".
 var cmdCompletion = &command.Command{
 	Name:    "completion",
-	Brief:   "for bash, zsh or fish",
+	Brief:   "print shell completions",
 	Summary: "Print a script that makes the shell complete commands and flags.",
 	Examples: [2]string{
 		"keelson completion bash > /etc/bash_completion.d/keelson",

@@ -75,7 +75,7 @@ func TestCutover(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMove(t)
 		first := m.standby[0]
-		m.want(m.source, "cutover --yes", 1, "is no standby")
+		m.want(m.source, "cutover --yes", 1, "is not a standby")
 		for _, endpoint := range m.standby {
 			m.want(endpoint, "put /passed 1", 0)
 			m.watch(endpoint)
@@ -141,7 +141,7 @@ func TestCutoverUsage(t *testing.T) {
 	for _, pause := range []string{"0", "-1s", "61s", "2"} {
 		wantOutput(t, nil, "cutover --max-pause="+pause, 2, "max-pause")
 	}
-	wantOutput(t, endpointEnviron(withoutService(t, nt.ServeNode(t), "keelson.v1.Usage")), "cutover", 1, "is no standby")
+	wantOutput(t, endpointEnviron(withoutService(t, nt.ServeNode(t), "keelson.v1.Usage")), "cutover", 1, "is not a standby")
 }
 
 // An owner does not copy a second source, so the command must not tell the operator to stop that source.

@@ -91,7 +91,7 @@ func writeHelp(w io.Writer, c *command.Command) error {
 		fmt.Fprintf(&b, "\nUsage:\n\n  %s\n", strings.Join(usageLines(c), "\n  "))
 	}
 	if below := children(c.Name); len(below) > 0 {
-		b.WriteString("\nCommands, each with a --help of its own:\n\n")
+		b.WriteString("\nCommands (each has its own --help):\n\n")
 		for _, child := range below {
 			b.WriteString(helpRow(lastWord(child), nameColumn, child.Summary))
 		}

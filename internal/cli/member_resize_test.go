@@ -110,7 +110,7 @@ func TestResize(t *testing.T) {
 		},
 		"is sent until it is confirmed, and no more": {
 			[]any{rpctypes.ErrGRPCNotSupportedForLearner, leaving("d"), rpctypes.ErrGRPCInvalidAuthToken, leaving()}, "Resize Resize Size Size",
-			output{0, "the wanted size is 3, and 3 members vote\n", "waiting: this server is a learner, or the founding of its cluster is not over: " +
+			output{0, "the wanted size is 3, and 3 members vote\n", "waiting: this server is a learner, or its cluster is still bootstrapping: " +
 				"give the endpoint of a member that serves clients" +
 				"\nwaiting: still to leave: d\nwaiting: etcdserver: invalid auth token\n"},
 		},
@@ -161,7 +161,7 @@ func TestResizeFailsWithTheReason(t *testing.T) {
 	nobody := "unix://" + filepath.Join(t.TempDir(), "nobody")
 	for endpoint, says := range map[string][]string{
 		(&scriptedMember{leaderless: true}).serve(t): {"out of time: the cluster has no leader", "scale it back", "has not confirmed"},
-		nobody: {"no member answers", "no such file", "scale it back"},
+		nobody: {"no member responds", "no such file", "scale it back"},
 		(&scriptedMember{script: []any{&sizepb.ClusterSize{Wanted: 3, Obstacle: "start b"}}}).serve(t): {"out of time: start b", "The wanted size stays 3"},
 	} {
 		ctx, end := context.WithCancelCause(t.Context())

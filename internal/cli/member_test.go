@@ -29,7 +29,7 @@ func TestMemberUsage(t *testing.T) {
 		"member remove ":                   "MEMBER is missing",
 		"member remove a b":                "one member at a time",
 		"member add a":                     "--peer-urls is missing",
-		"member add a=b --peer-urls=u":     "cannot stand in --initial-cluster",
+		"member add a=b --peer-urls=u":     "cannot be used in --initial-cluster",
 		"member list --user=u --password=p --password-file=f": "exclude each other",
 	} {
 		if got := run(t, nil, strings.Split(args, " ")...); got.code != 2 || !strings.Contains(got.stderr, says) {
@@ -49,8 +49,8 @@ func TestMemberByNameOrID(t *testing.T) {
 		"0D":     {[]uint64{0xd}, "removed the member d\n"},
 		"e":      {[]uint64{0xe}, "removed the member e (e)\n"},
 		"b --id": {[]uint64{0xb}, "removed the member twin (b)\n"},
-		"b":      {nil, "fits 2 members. Give one of their IDs, with --id:\n  b (a) at \n  twin (b) at \n"},
-		"twin":   {nil, "fits 2 members"},
+		"b":      {nil, "matches 2 members. Give one of their IDs, with --id:\n  b (a) at \n  twin (b) at \n"},
+		"twin":   {nil, "matches 2 members"},
 		"f --id": {nil, "no member has the ID"},
 		"twi":    {nil, "no member has the name or the ID"},
 	} {
@@ -77,7 +77,7 @@ a        1   leader   p1         c1,c2
 "x\x1b"  2   learner  p2         -
 
 the wanted size is 2, and 1 member votes
-the founding is not over: the cluster serves no clients until it has the wanted size
+the cluster is still bootstrapping: the cluster serves no clients until it has the wanted size
 missing: b. Start each one that does not run, and it joins by itself
 leaving: "x\x1b"
 the cluster cannot shrink now: start b
@@ -86,8 +86,8 @@ the cluster cannot shrink now: start b
 			`{"client_urls":[],"id":"2","name":"x\u001b","peer_urls":["p2"],"role":"learner"}],` +
 			`"size":{"founding":true,"leaving":["x\u001b"],"missing":["b"],"obstacle":"start b","voters":1,"wanted":2}}` + "\n",
 		"remove 2": `removed the member "x\x1b" (2)` + "\n",
-		"remove a": "removed the member a (1)\nthe wanted size stays 2. If its server runs and is among the first 2 of --peers, it joins anew. " +
-			"To shrink the cluster, use keelson member resize, or keelson member evict if keelson init has made it\n",
+		"remove a": "removed the member a (1)\nthe wanted size stays 2. If its server runs and is among the first 2 of --peers, it rejoins. " +
+			"To shrink the cluster, use keelson member resize, or keelson member evict if it was set up with keelson init\n",
 	} {
 		if got := run(t, environ, strings.Fields("member "+args)...); got != (output{0, want, ""}) {
 			t.Errorf("%s: got %+v, want\n%s", args, got, want)
@@ -133,7 +133,7 @@ func TestMemberCommands(t *testing.T) {
 	expect("resize 1 --user=ann --password=ann", 1, "role root")
 	expect("resize 1"+root, 1, "without --peers")
 	expect("add n0 --peer-urls="+m.Peers[1]+root, 1, "has this name")
-	expect("promote n0"+root, 1, "has a vote already")
+	expect("promote n0"+root, 1, "is already a voting member")
 	expect("add n1 --learner --peer-urls="+m.Peers[1]+root, 0, `^Member \w+ added as learner to cluster \w+\n\nETCD_NAME="n1"\n`+
 		`ETCD_INITIAL_CLUSTER="(,?n0=`+m.Peers[0]+`|,?n1=`+m.Peers[1]+`){2}"\nETCD_INITIAL_ADVERTISE_PEER_URLS="`+m.Peers[1]+`"\nETCD_INITIAL_CLUSTER_STATE="existing"\n$`)
 	expect("list --user=ann --password=ann", 0, `\n\(not started\) +\w+ +learner .*\nn0 +\w+ +leader .*\n$`)
@@ -141,7 +141,7 @@ func TestMemberCommands(t *testing.T) {
 	second := nt.Must[*nt.Node](t)(m.Open(t, 1, config.ClusterStateExisting))
 	stop := nt.Run(t, second)
 	eventually("list --endpoints="+m.Clients[1]+root, m.Clients[1]+"\n") // a learner answers
-	eventually("promote n1"+root, "promoted the member n1|has a vote already")
+	eventually("promote n1"+root, "promoted the member n1|is already a voting member")
 	stop()
 	await.Until(t, "the first member to lose its leader", func() bool { return first.Group.LeaderID() == 0 })
 	expect("list"+root, 1, "nobody can log in, because the cluster has no leader")

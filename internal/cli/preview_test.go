@@ -71,7 +71,7 @@ func TestPreviewOfMembers(t *testing.T) {
 		script:  []any{&sizepb.ClusterSize{Wanted: 2, Voters: 1}},
 	}
 	env := append(endpointEnviron(s.serve(t)), "ETCDCTL_DIAL_TIMEOUT=1m")
-	wantPreview(t, env, "member remove b", "the learner b (2)", "joins anew")
+	wantPreview(t, env, "member remove b", "the learner b (2)", "rejoins")
 	wantOutput(t, env, "member remove a --dry-run", 1, "the only voter")
 	wantPreview(t, env, "member resize 1", "1 member would leave")
 	wantPreview(t, env, "member resize 5", "3 servers would have to join")
@@ -129,7 +129,7 @@ func TestPreviewOfStores(t *testing.T) {
 	kt.OK(t, service.NoteLoss(t.Context(), lost.Name, lost.Location, 7))
 	before := hashFiles(t, dir)
 	wantPreview(t, env, "store delete red", "after a day", "3 connections")
-	wantPreview(t, env, "store delete red --purge", "for good")
+	wantPreview(t, env, "store delete red --purge", "permanently")
 	wantPreview(t, env, "store delete blue", "already deleted")
 	wantPreview(t, env, "store accept red", "no loss")
 	wantPreview(t, env, "store accept lost", "writes_lost", "revision 7")

@@ -47,7 +47,7 @@ func TestQuotaCommands(t *testing.T) {
 		}
 	}
 	wantOutput(t, env, "quota list /red/", 0, "a shorter prefix may cover it")
-	wantOutput(t, env, "quota set /red/* --bytes 0400 --write-rate 0100/s", 0, "--bytes 400B --write-rate 100B/s", "no wildcard")
+	wantOutput(t, env, "quota set /red/* --bytes 0400 --write-rate 0100/s", 0, "--bytes 400B --write-rate 100B/s", "not a wildcard")
 	wantOutput(t, env, "quota set registry/pods/ --keys 1", 0, "begin with a slash")
 	wantOutput(t, env, "quota remove /", 1, "is removed with --each")
 	wantOutput(t, env, "quota remove / --each", 0, `removed the quota of each child of "/": --keys 2`)

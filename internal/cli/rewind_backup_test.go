@@ -179,7 +179,7 @@ func TestRewindFromSnapshotAsUser(t *testing.T) {
 	check(auth.AuthEnable(ctx, &pb.AuthEnableRequest{}))
 	flags := " --max-txn-ops 1000 --apply --user ann:pw --snapshot " + snapshot
 	wantOutput(t, environ, "rewind /"+flags, 1, "must be allowed to read all keys under the prefix")
-	wantOutput(t, environ, "rewind /a/"+flags, 0, "its lease 2 has ended", "its lease 3 has ended", "0 created again, 1 changed back, 0 deleted, 2 left alone, 0 as they were; done for 1 key")
+	wantOutput(t, environ, "rewind /a/"+flags, 0, "its lease 2 no longer exists", "its lease 3 no longer exists", "0 created again, 1 changed back, 0 deleted, 2 left alone, 0 as they were; done for 1 key")
 	wantOutput(t, environ, "history /a/lease/1 --limit 1 --user ann:pw", 0, "lease 1  by ann")
 }
 

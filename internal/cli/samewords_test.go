@@ -86,7 +86,7 @@ func TestEveryClientSaysThatThePortWantsTLS(t *testing.T) {
 	serveWith(t, fmt.Sprintf("--listen-client-urls=https://%s,unixs://%s --cert-file=%s --key-file=%[3]s --trusted-ca-file=%[3]s", address, socket, pair))
 	for _, endpoint := range []string{"http://" + address, "unix://" + socket, strings.Replace(startHost(t).url, "https", "http", 1)} {
 		for _, line := range append(clientLines(t), "watch k --endpoints=") {
-			wantOutput(t, []string{patientDial}, line+endpoint, 1, "the port wants TLS")
+			wantOutput(t, []string{patientDial}, line+endpoint, 1, "the port requires TLS")
 		}
 	}
 	wantOutput(t, []string{patientDial}, "get k --endpoints=unix://"+socket+"2", 1, "no such file")

@@ -151,7 +151,7 @@ func TestSnapshotSaveFails(t *testing.T) {
 	}
 	defer silent.Close()
 	for text, args := range map[string][]string{
-		"altered on its way":           {"--endpoints", serveSource(t, &fakeSource{blob: altered})},
+		"corrupted in transit":         {"--endpoints", serveSource(t, &fakeSource{blob: altered})},
 		"the snapshot is incomplete":   {"--endpoints", serveSource(t, &fakeSource{blob: blob[:len(blob)-100]})},
 		"[bytes: 0]":                   {"--endpoints", none},
 		"no space left on device":      {"--endpoints", serveSource(t, &fakeSource{blob: blob[:9000], err: failed})},

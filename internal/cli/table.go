@@ -51,7 +51,7 @@ func table() []group {
 			storecmd.StoreReclaim,
 			pastcmd.StoreHeal,
 		}},
-		{"Back up and go back", []*command.Command{
+		{"Back up and restore", []*command.Command{
 			pastcmd.Backup, pastcmd.BackupList, pastcmd.BackupVerify, pastcmd.BackupAccept, pastcmd.BackupHeal,
 			pastcmd.Restore,
 			pastcmd.History,
@@ -59,7 +59,7 @@ func table() []group {
 			pastcmd.At,
 			pastcmd.Snapshot, pastcmd.SnapshotSave, pastcmd.SnapshotStatus, pastcmd.SnapshotRestore,
 		}},
-		{"Move and mend a store", []*command.Command{
+		{"Migrate and repair", []*command.Command{
 			datacmd.Migrate,
 			datacmd.Cutover,
 			datacmd.Check,

@@ -143,7 +143,7 @@ func TestTopLive(t *testing.T) {
 	p.resize(100, 40)
 	p.awaitOutput("\x1b[40;1H")
 	stop()
-	p.awaitScreen("", "No answer since", "/registry/secrets/")
+	p.awaitScreen("", "No response since", "/registry/secrets/")
 	if !colorSequence.MatchString(p.output()) || strings.Contains(p.output(), "\x1b]0;title") {
 		t.Error("the output has no color, or has a key's escape sequence")
 	}
@@ -171,7 +171,7 @@ func TestTopLive(t *testing.T) {
 	p = inTerminal(t, args, "NO_COLOR=1")
 	p.awaitOutput("quit")
 	stop()
-	p.awaitScreen("", "No answer since")
+	p.awaitScreen("", "No response since")
 	p.press("\x03")
 	p.awaitEnd()
 	if colorSequence.MatchString(p.output()) {

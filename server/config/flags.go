@@ -51,7 +51,8 @@ func newFlags(o *Options) *flags {
 	f.SetOutput(io.Discard)
 	f.Usage = func() {}
 	f.begin("General")
-	f.text(&f.file, configFile, "A YAML file with the options, under the flags' names or etcd's keys. All other flags and variables are then ignored. Give each duration in it a unit, as in 24h or 7d: a bare number means nanoseconds, as in etcd.")
+	f.text(&f.file, configFile, "A YAML file with the options. Its keys are the flags' names, or the keys of etcd's configuration file. "+
+		"All other flags and variables are then ignored. Give each duration in it a unit, as in 24h or 7d: a bare number means nanoseconds, as in etcd.")
 	f.boolean(&f.show, "version", "Print the version of Keelson, and of the etcd that it is compatible with.")
 	f.member(o)
 	f.limits(o)
@@ -146,14 +147,15 @@ func (f *flags) member(o *Options) {
 func (f *flags) limits(o *Options) {
 	f.begin("Limits")
 	f.value(units.Size(&o.QuotaBackendBytes), "quota-backend-bytes",
-		"The largest size of the store, in bytes or as in 8GiB. Beyond it writes are refused, and the NOSPACE alarm is raised. 0: 2 GiB. A negative number: no limit.")
-	f.uint(&o.BootstrapDefragThreshold, "bootstrap-defrag-threshold-megabytes", "Defragment the store before serving if at least so many megabytes are free. 0: never.")
+		"The largest size of the store, in bytes or with a unit, such as 8GiB. Beyond this size, writes are refused, and the NOSPACE alarm is raised. "+
+			"0: 2 GiB. A negative number: no limit.")
+	f.uint(&o.BootstrapDefragThreshold, "bootstrap-defrag-threshold-megabytes", "Defragment the store before serving if that would free at least this many megabytes. 0: never.")
 	f.uint(&o.MaxTxnOps, "max-txn-ops", "The largest number of operations in a transaction.")
-	f.value(units.Size(&o.MaxRequestBytes), "max-request-bytes", "The largest request, in bytes or as in 10MiB.")
+	f.value(units.Size(&o.MaxRequestBytes), "max-request-bytes", "The largest request, in bytes or with a unit, such as 10MiB.")
 	f.value(uint32Value{&o.MaxConcurrentStreams}, "max-concurrent-streams", "The largest number of concurrent streams on a connection.")
 	f.duration(&o.GRPCKeepAliveMinTime, "grpc-keepalive-min-time", "The shortest interval at which a client may send pings.")
 	f.duration(&o.GRPCKeepAliveInterval, "grpc-keepalive-interval", "The interval between two pings to a client. 0: no pings.")
-	f.duration(&o.GRPCKeepAliveTimeout, "grpc-keepalive-timeout", "How long a client may take to answer a ping. 0: no pings.")
+	f.duration(&o.GRPCKeepAliveTimeout, "grpc-keepalive-timeout", "How long a client may take to respond to a ping. 0: no pings.")
 	f.duration(&o.WatchProgressNotifyInterval, "watch-progress-notify-interval",
 		"The interval of progress notifications, for watches that ask for them. 0: 10m.")
 	f.duration(&o.WarningApplyDuration, "warning-apply-duration", "Log a warning if a commit, or a request to the store, takes longer.")
@@ -169,30 +171,32 @@ func (f *flags) clustering(o *Options) {
 		"The first members of the cluster, as name=peer-url, separated by commas. Read only if this member has no data.")
 	f.value(choice{&o.ClusterState, []string{ClusterStateNew, ClusterStateExisting}}, "initial-cluster-state",
 		"'new' to start a new cluster, 'existing' to join one. Read only if this member has no data.")
-	f.text(&o.InitialClusterToken, "initial-cluster-token", "A text that distinguishes this cluster from others.")
-	f.boolean(&o.StrictReconfigCheck, "strict-reconfig-check", "Refuse changes of members that would lose the quorum.")
+	f.text(&o.InitialClusterToken, "initial-cluster-token", "A string that distinguishes this cluster from others.")
+	f.boolean(&o.StrictReconfigCheck, "strict-reconfig-check", "Reject membership changes that would cause a loss of quorum.")
 	f.int(&o.MaxLearners, "max-learners", "The largest number of learners in a cluster.")
 	f.uint(&o.HeartbeatInterval, "heartbeat-interval", "Milliseconds between two heartbeats of the leader.")
 	f.uint(&o.ElectionTimeout, "election-timeout", "Milliseconds without a heartbeat before a member starts an election.")
-	f.boolean(&o.PreVote, "pre-vote", "Start an election only if it can be won. Without that, a member that hears nobody deposes each leader.")
-	f.uint64(&o.SnapshotCount, "snapshot-count", "The number of Raft entries after which the Raft log is cut. A single server ignores it.")
-	f.uint64(&o.SnapshotCatchUpEntries, "snapshot-catchup-entries", "The number of Raft entries that stay for slow followers when the Raft log is cut.")
+	f.boolean(&o.PreVote, "pre-vote", "Start an election only if it can be won. Without pre-vote, a member that can send but not receive messages forces "+
+		"every leader to step down.")
+	f.uint64(&o.SnapshotCount, "snapshot-count", "The number of Raft entries after which the Raft log is truncated. A single server ignores it.")
+	f.uint64(&o.SnapshotCatchUpEntries, "snapshot-catchup-entries", "The number of Raft entries that are kept for slow followers when the Raft log is truncated.")
 	f.text(&o.WALDir, "wal-dir", "A separate directory for the Raft log, for example on another disk.")
 	f.duration(&o.RaftReadTimeout, "raft-read-timeout", "Accepted, but has no effect.")
 	f.duration(&o.RaftWriteTimeout, "raft-write-timeout", "Accepted, but has no effect.")
 	f.duration(&o.CorruptCheckTime, "corrupt-check-time", "The interval at which the leader compares the data of all members. Each member reads all of its data for that. 0: never.")
-	f.duration(&o.CompactHashCheckTime, "compact-hash-check-time", "How often the leader checks whether there was a compaction. After one it compares the members' data. See CompactHashCheck in --feature-gates.")
+	f.duration(&o.CompactHashCheckTime, "compact-hash-check-time", "How often the leader checks whether there was a compaction. "+
+		"After a compaction, it compares the members' data. See CompactHashCheck in --feature-gates.")
 }
 
 func (f *flags) security(o *Options) {
 	t := &o.ClientTLS
 	f.begin("TLS for clients").security = true
-	f.text(&t.CertFile, "cert-file", "The server's certificate. Every file named here is read again when it changes.")
+	f.text(&t.CertFile, "cert-file", "The server's certificate. All TLS files are reloaded when they change.")
 	f.text(&t.KeyFile, "key-file", "The key of that certificate.")
 	f.boolean(&t.AutoTLS, "auto-tls", "Create a self-signed certificate if none is given.")
 	f.uint(&o.SelfSignedCertValidity, "self-signed-cert-validity", "How many years a self-signed certificate is valid.")
-	f.boolean(&t.ClientCertAuth, "client-cert-auth", "Require a client certificate, signed by an authority in --trusted-ca-file. Without that file, the system's authorities count.")
-	f.text(&t.TrustedCAFile, "trusted-ca-file", "The authorities whose client certificates are accepted.")
+	f.boolean(&t.ClientCertAuth, "client-cert-auth", "Require a client certificate, signed by a CA in --trusted-ca-file. Without that file, the system's CAs are trusted.")
+	f.text(&t.TrustedCAFile, "trusted-ca-file", "The CAs that verify client certificates.")
 	f.text(&t.CRLFile, "client-crl-file", "A revocation list for client certificates.")
 	f.value(words{&t.AllowedHostnames}, "client-cert-allowed-hostname", "Host names, separated by commas. A client certificate must have one of them.")
 	f.text(&t.ClientCertFile, "client-cert-file", "The certificate for connections of this server to itself. --cert-file if empty.")
@@ -201,7 +205,7 @@ func (f *flags) security(o *Options) {
 	f.text(&o.TLSMinVersion, "tls-min-version", "The lowest version of TLS: TLS1.2 or TLS1.3.")
 	f.text(&o.TLSMaxVersion, "tls-max-version", "The highest version of TLS: TLS1.2 or TLS1.3. If empty: the highest known.")
 	f.value(origins{&o.CORS}, "cors", "Origins from which browsers may call, separated by commas, or *.")
-	f.value(&o.HostWhitelist, "host-whitelist", "Host names that HTTP requests without TLS may name, separated by commas, or *.")
+	f.value(&o.HostWhitelist, "host-whitelist", "The allowed Host headers of HTTP requests without TLS, separated by commas, or *.")
 }
 
 func (f *flags) peerSecurity(o *Options) {
@@ -210,8 +214,8 @@ func (f *flags) peerSecurity(o *Options) {
 	f.text(&t.CertFile, "peer-cert-file", "This member's certificate for connections between members.")
 	f.text(&t.KeyFile, "peer-key-file", "The key of that certificate.")
 	f.boolean(&t.AutoTLS, "peer-auto-tls", "Create a self-signed certificate if none is given.")
-	f.boolean(&t.ClientCertAuth, "peer-client-cert-auth", "Require of other members a certificate that an authority in --peer-trusted-ca-file has signed.")
-	f.text(&t.TrustedCAFile, "peer-trusted-ca-file", "The authorities whose certificates are accepted from other members.")
+	f.boolean(&t.ClientCertAuth, "peer-client-cert-auth", "Require other members to present a certificate signed by a CA in --peer-trusted-ca-file.")
+	f.text(&t.TrustedCAFile, "peer-trusted-ca-file", "The CAs that verify the certificates of other members.")
 	f.text(&t.CRLFile, "peer-crl-file", "A revocation list for certificates of members.")
 	f.value(words{&t.AllowedCNs}, "peer-cert-allowed-cn", "Common names, separated by commas. A member's certificate must have one of them.")
 	f.value(words{&t.AllowedHostnames}, "peer-cert-allowed-hostname", "Host names, separated by commas. A member's certificate must have one of them.")
@@ -232,7 +236,7 @@ func (f *flags) monitoring(o *Options) {
 	f.boolean(&o.EnablePprof, "enable-pprof", "Serve Go's profiles under /debug/pprof/ on the client URLs.")
 	f.text(&o.Metrics, "metrics", "'basic', or 'extensive' to add histograms of the RPCs.")
 	f.value(&o.ListenMetricsURLs, "listen-metrics-urls",
-		"More URLs for /metrics, /health, /livez and /readyz. https URLs use the certificates for clients.")
+		"More URLs for /metrics, /health, /livez and /readyz. https URLs use the same certificates as the client URLs.")
 }
 
 func (f *flags) logging(o *Options) {
@@ -257,52 +261,66 @@ func (f *flags) compaction(o *Options) {
 
 func (f *flags) unsafe(o *Options) {
 	f.begin("Unsafe")
-	f.boolean(&o.ForceNewCluster, "force-new-cluster", "Remove all other members, and go on as a cluster of one. For a rescue only.")
+	f.boolean(&o.ForceNewCluster, "force-new-cluster", "Remove all other members, and continue as a one-member cluster. For disaster recovery only.")
 	f.boolean(&o.UnsafeNoFsync, "unsafe-no-fsync", "No effect. For a slow disk, see --sync.")
 }
 
 func (f *flags) ours(o *Options) {
 	f.begin("Keelson's own").own = true
-	f.text(&o.Datastore, "datastore", "The URL of a PostgreSQL database for the data, such as postgres://user@host/database?sslmode=verify-full, with libpq's parameters. Several servers may share it. With memory: all data are in memory, and are lost at a stop. If empty, the data are in an SQLite file under --data-dir.")
+	f.text(&o.Datastore, "datastore", "The URL of a PostgreSQL database for the data, such as postgres://user@host/database?sslmode=verify-full, with "+
+		"libpq's parameters. Several servers may share it. With the value 'memory:', all data is kept in memory, and is lost when the server stops. "+
+		"If empty, the data is in an SQLite file under --data-dir.")
 	f.text(&o.DatastoreName, "datastore-name", "The schema in that database. Each cluster needs its own.")
-	f.duration(&o.HistoryRetention, "history-retention", "How long to keep old values for 'keelson history' and 'keelson rewind', also after a compaction. Give all servers the same. The old values count for --quota-backend-bytes, and are dropped early when it is nearly reached. 0: keep none.")
-	f.boolean(&o.HistoryCertificateNames, "history-certificate-names", "Record the name in the client's certificate with each put while authentication is off, for 'keelson history'. Deletions always record it. Give all servers the same. Keelson versions without authentication can then no longer open the store, nor be members of the cluster.")
-	f.boolean(&o.MetricsNamePrefixes, "metrics-name-prefixes", "Name prefixes of keys in /metrics even while authentication is on. That page needs no login.")
-	f.duration(&o.PatrolInterval, "patrol-interval", "How often the server reads the whole store, slowly, in search of damage. The first round begins 5 minutes after the start. 0: never.")
+	f.duration(&o.HistoryRetention, "history-retention", "How long to keep old values for 'keelson history' and 'keelson rewind', even after a "+
+		"compaction. Use the same value on all servers. Old values count toward --quota-backend-bytes, and are dropped early when the store is nearly "+
+		"full. 0: keep none.")
+	f.boolean(&o.HistoryCertificateNames, "history-certificate-names", "While authentication is off, record the name from the client's certificate with "+
+		"each put, for 'keelson history'. Deletes always record that name. Use the same value on all servers. "+
+		"Once this is on, Keelson 0.1 can no longer open the store or be a member of the cluster.")
+	f.boolean(&o.MetricsNamePrefixes, "metrics-name-prefixes", "Show key prefixes in /metrics even if authentication is enabled. Anyone can read /metrics without logging in.")
+	f.duration(&o.PatrolInterval, "patrol-interval", "How often the server slowly reads the whole store in the background, to detect corruption. "+
+		"The first scan begins 5 minutes after the start. 0: never.")
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")
-	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact there, so that all clients list again. Give 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
-	f.value(units.Size(&o.AnswerBudgetBytes), "answer-budget-bytes", "The memory for answers above 1 MiB that are not yet sent, in bytes or as in 512MiB. Further large requests wait. 0: an eighth of the memory limit, from 16 to 256 MiB. A negative number: no limit.")
+	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact there, so "+
+		"that all clients relist. Use 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
+	f.value(units.Size(&o.AnswerBudgetBytes), "answer-budget-bytes", "How much memory unsent responses larger than 1 MiB may use in total, in bytes or "+
+		"with a unit, such as 512MiB. Beyond this limit, further large requests wait. 0: an eighth of the memory limit, from 16 to 256 MiB. "+
+		"A negative number: no limit.")
 	f.text(&o.SnapshotDir, "snapshot-dir", "A directory for the temporary file of a snapshot. If empty: the member directory under --data-dir, or TMPDIR with --datastore.")
 	f.sync(o)
-	f.boolean(&o.NoDirectIO, "no-direct-io", "Write the Raft log of a single server through the page cache, for a disk that is slow with writes of 512 bytes. Members of a cluster always do.")
+	f.boolean(&o.NoDirectIO, "no-direct-io", "Write the Raft log of a single server through the page cache, instead of with direct I/O. "+
+		"Use this on a disk that is slow at 512-byte writes. Members of a cluster always use the page cache.")
 }
 
 func (f *flags) backups(o *Options) {
 	g := f.begin("Keelson's own: backups")
 	g.own, g.security = true, true
-	f.duration(&o.BackupContinuous, backupContinuous, "Back up every change, and wait at most this long before an upload: from 10ms to 1h, such as 5s. 0: no continuous backup.")
-	f.text(&o.BackupSchedule, backupSchedule, "When to back up a snapshot: five fields as in crontab, @daily, or '@every 6h'. CRON_TZ=Zone/Name in front sets the time zone. "+
-		"A backup that was due while no server ran is made at the start. In a cluster only the leader makes backups.")
+	f.duration(&o.BackupContinuous, backupContinuous, "Back up every change, and upload it after at most this long: from 10ms to 1h, such as 5s. 0: no continuous backup.")
+	f.text(&o.BackupSchedule, backupSchedule, "When to back up a snapshot: five fields as in crontab, @daily, or '@every 6h'. "+
+		"To set the time zone, begin with CRON_TZ=Zone/Name. A backup that was missed while no server was running is made at startup. "+
+		"In a cluster only the leader makes backups.")
 	f.text(&o.BackupTo, backupTo, "The destination of backups: a directory, or s3://BUCKET/PREFIX in any S3 service.")
 	f.text(&o.BackupS3Endpoint, "backup-s3-endpoint", "The URL of the S3 service. Amazon's if empty.")
 	f.text(&o.BackupS3Region, "backup-s3-region", "The bucket's region. If empty: AWS_REGION, or what the S3 service reports.")
-	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "Where a URL has the bucket's name: virtual (in the host) or path. If empty or auto: virtual at Amazon, Google and Alibaba.")
-	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "A credentials file of AWS, read for every backup, with the profile of AWS_PROFILE or 'default'. "+
-		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or a role.")
-	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "More authorities for the S3 service's certificate, besides those of the system.")
-	f.int(&o.BackupKeep, "backup-keep", "How many scheduled snapshots to keep. Older ones are removed after a new one was verified, unless --backup-keep-for keeps them. 0: only --backup-keep-for counts. If that is 0 too, all are kept.")
-	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled snapshot that is not older than this. A continuous backup reaches this far back.")
-	f.value(recipients{&o.BackupRecipients}, backupRecipient, "Encrypt all backups to this public key of age: age1…, as age-keygen prints it. "+
-		"Repeat the flag, or separate keys by commas, for up to 32 keys. Each of them opens the backups.")
-	f.boolean(&o.BackupUnencrypted, backupUnencrypted, "End the encryption of the backups. Without this flag and without --backup-recipient, "+
-		"a server adds nothing to backups that are encrypted.")
+	f.text(&o.BackupS3Addressing, "backup-s3-addressing", "The S3 addressing style: virtual (bucket in the host name) or path. "+
+		"If empty or auto: virtual for Amazon, Google and Alibaba, and path elsewhere.")
+	f.text(&o.BackupS3CredentialsFile, "backup-s3-credentials-file", "An AWS credentials file, which is reread for every backup. The profile is AWS_PROFILE, or 'default'. "+
+		"If empty: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the files in ~/.aws, or an IAM role.")
+	f.text(&o.BackupS3CAFile, "backup-s3-trusted-ca-file", "CAs for the S3 service's certificate, in addition to the system's CAs.")
+	f.int(&o.BackupKeep, "backup-keep", "How many scheduled snapshots to keep. Older ones are removed after a new one was verified, unless "+
+		"--backup-keep-for keeps them. 0: only --backup-keep-for applies. If that is 0 too, all are kept.")
+	f.duration(&o.BackupKeepFor, "backup-keep-for", "Keep every scheduled snapshot that is not older than this. This is also the retention period of the continuous backup.")
+	f.value(recipients{&o.BackupRecipients}, backupRecipient, "Encrypt all backups to this age public key: age1…, as age-keygen prints it. "+
+		"Repeat the flag, or separate keys by commas, for up to 32 keys. The secret key of any one of them decrypts the backups.")
+	f.boolean(&o.BackupUnencrypted, backupUnencrypted, "Stop encrypting backups. If the existing backups are encrypted, a server that has neither "+
+		"this flag nor --backup-recipient uploads nothing.")
 	f.text(&o.BackupS3SSE, backupSSE, "Ask the bucket to encrypt each upload: AES256 (SSE-S3) or aws:kms (SSE-KMS). If empty, the bucket's default applies.")
 	f.text(&o.BackupS3SSEKMSKeyID, backupKMSKey, "The ID or ARN of the key for aws:kms. If empty, the bucket chooses the key.")
 	f.boolean(&o.RestoreIfEmpty, restoreIfEmpty, "If the server has no data, restore the continuous backup at the start. If there is no backup, the server starts empty. "+
 		"If the directory or bucket cannot be read, the server waits.")
 	f.text(&o.BackupIdentityFile, backupIdentity, "With --restore-if-empty, --backup-continuous or keelson host: the file with the secret key for an encrypted backup, as age-keygen writes it.")
 	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has several. "+
-		"A restored snapshot continues that store. 'keelson backup list' shows the IDs.")
+		"A server that was restored from a snapshot continues the backup of that store. 'keelson backup list' shows the IDs.")
 	f.text(&o.BackupDir, backupDir, "Another spelling of --backup-to DIR.")
 	f.text(&o.BackupS3Bucket, backupBucket, "Another spelling of --backup-to s3://BUCKET.")
 	f.text(&o.BackupS3Prefix, backupPrefix, "A folder in the bucket of --backup-s3-bucket.")

@@ -111,10 +111,10 @@ func asks(name, value string) bool {
 // The parameter file holds the file's options.
 func (f *flags) checkBeside(env map[string]string, file Options) error {
 	if file.Peers == "" && f.options.Peers+env[variable(ownPrefix, peersFlag)] != "" {
-		return fmt.Errorf("--peers and KEELSON_PEERS have no effect beside a configuration file, so each server would begin a cluster of its own: set peers in %s", f.file)
+		return fmt.Errorf("--peers and KEELSON_PEERS have no effect when a configuration file is used, so each server would begin a cluster of its own: set peers in %s", f.file)
 	}
 	if file.Witness == "" && f.options.Witness+env[variable(ownPrefix, witnessFlag)] != "" {
-		return fmt.Errorf("--witness and KEELSON_WITNESS have no effect beside a configuration file, so one member's failure would stop both: set witness in %s", f.file)
+		return fmt.Errorf("--witness and KEELSON_WITNESS have no effect when a configuration file is used, so one member's failure would stop both: set witness in %s", f.file)
 	}
 	file.resolveBackupTo()
 	inFile := newFlags(&file)
@@ -129,7 +129,7 @@ func (f *flags) checkBeside(env map[string]string, file Options) error {
 			}
 		}
 		if source != "" && inFile.lacks(name) {
-			return fmt.Errorf("%s has no effect beside a configuration file, and %s: set %s in %s, or remove %s", source, neverIgnored, name, f.file, source)
+			return fmt.Errorf("%s has no effect when a configuration file is used, and %s: set %s in %s, or remove %s", source, neverIgnored, name, f.file, source)
 		}
 	}
 	return nil

@@ -25,7 +25,7 @@ func Help(w io.Writer) error {
 
   keelson [flags]
 
-The flags are etcd's, and mean the same. Each has an environment variable: --data-dir is
+etcd's flags keep their meaning. Each flag has an environment variable: --data-dir is
 KEELSON_DATA_DIR. The flags that etcd has also keep its variables, such as ETCD_DATA_DIR.
 The --experimental-* names of older etcd releases work too.
 `)

@@ -26,7 +26,8 @@ func (f *flags) host(o *Options) {
 	g := f.begin("Keelson's own: keelson host")
 	g.own, g.security = true, true
 	f.text(&o.AdminSocket, adminSocket, "The private socket for 'keelson store'. If empty: admin.sock in --data-dir.")
-	f.text(&o.AdminCAFile, adminCAFile, "The authorities of the administrators, who may then run 'keelson store' on the client URLs. They must be used for nothing else.")
+	f.text(&o.AdminCAFile, adminCAFile, "The CAs that sign administrators' certificates. Administrators can run 'keelson store' against the client URLs. "+
+		"Do not use these CAs for anything else.")
 	f.duration(&o.IdleTime, idleTime, "How long a store stays loaded after its last connection. 0: 5 minutes.")
 	f.uint(&o.DatastoreConnections, datastoreConnections, "How many connections to Postgres the host opens at most, for all its stores. 0: 30.")
 }
@@ -65,10 +66,10 @@ func (o *Options) validateHost() error {
 		{o.PKIDir != "", pkiDirFlag, "each store has certificates of its own"},
 		{o.Witness != "", witnessFlag, alone},
 		{o.Peers != "", peersFlag, alone},
-		{len(others) > 0 || o.ClusterState != usual.ClusterState || o.InitialClusterToken != usual.InitialClusterToken, "initial-cluster and its like", alone},
+		{len(others) > 0 || o.ClusterState != usual.ClusterState || o.InitialClusterToken != usual.InitialClusterToken, "initial-cluster and related flags", alone},
 		{o.Discovers(), "discovery-endpoints or --discovery-srv", alone},
 		{o.ListenPeerURLs.String() != usual.ListenPeerURLs.String() || o.AdvertisePeerURLs.String() != usual.AdvertisePeerURLs.String(), "listen-peer-urls or --initial-advertise-peer-urls", alone},
-		{!o.PeerTLS.Empty() || o.PeerTLS.AutoTLS || o.PeerTLS.TrustedCAFile != "", "peer-cert-file and its like", alone},
+		{!o.PeerTLS.Empty() || o.PeerTLS.AutoTLS || o.PeerTLS.TrustedCAFile != "", "peer-cert-file and related flags", alone},
 		{o.ForceNewCluster, "force-new-cluster", "suspend the store, and run a plain keelson on its directory"},
 		{o.InMemory(), "datastore=memory:", "an unloaded store would be lost"},
 		{o.Relaxed(), "sync=relaxed", "it is only for a single server"},

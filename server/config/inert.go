@@ -12,7 +12,7 @@ type inertFlag struct {
 func inertFlags() []inertFlag {
 	const (
 		files = "Keelson has no such files"
-		bbolt = "the data are not kept in bbolt"
+		bbolt = "the data is not kept in bbolt"
 		v2    = "there is no version 2 store"
 	)
 	return []inertFlag{
@@ -29,7 +29,7 @@ func inertFlags() []inertFlag {
 }
 
 func (f *flags) inert() {
-	f.begin("Accepted for etcd's sake, without effect").unused = true
+	f.begin("Accepted for compatibility with etcd, but ignored").unused = true
 	for _, in := range inertFlags() {
 		usage := "No effect: " + in.why + "."
 		switch into := in.into.(type) {

@@ -68,7 +68,7 @@ func Load(in Input) (Options, []Warning, error) {
 		}
 	}
 	if showsPassword(in.Args) {
-		warnings = append(warnings, Warning{"datastore", "the database's password is in the arguments, where the list of processes shows it: " +
+		warnings = append(warnings, Warning{"datastore", "the database's password is in the arguments, where the process list shows it: " +
 			"give it in --datastore-password-file, PGPASSWORD or KEELSON_DATASTORE"})
 	}
 	checked := o

@@ -19,8 +19,8 @@ const pkiDirFlag = "pki-dir"
 func (f *flags) pki(o *Options) {
 	g := f.begin("Keelson's own: certificates that renew themselves")
 	g.own, g.security = true, true
-	f.text(&o.PKIDir, pkiDirFlag, "A directory that 'keelson init' or 'keelson join' has made, outside the data directory. The server keeps its "+
-		"certificates and the list of the cluster's machines there. It takes the place of --peers, and of all flags for TLS files.")
+	f.text(&o.PKIDir, pkiDirFlag, "A directory created by 'keelson init' or 'keelson join'. It must be outside the data directory. The server keeps its "+
+		"certificates and the list of the cluster's machines there. This flag replaces --peers and all flags for TLS files.")
 }
 
 // pkiMember reports whether a server with --pki-dir can have other members.
@@ -78,7 +78,7 @@ func (o *Options) validatePKI() error {
 	case o.InMemory():
 		return errors.New("--pki-dir is not possible with a store in memory")
 	case o.Datastore == "" && within(o.DataDir, o.PKIDir), o.WALDir != "" && within(o.WALDir, o.PKIDir):
-		return fmt.Errorf("--pki-dir %s is inside the directory of the data: an emptied member must still know the other machines", o.PKIDir)
+		return fmt.Errorf("--pki-dir %s is inside the directory of the data: keep it outside, so that a member whose data is wiped still knows the other machines", o.PKIDir)
 	case o.pkiMember() && (len(o.AdvertisePeerURLs) != 1 || o.AdvertisePeerURLs[0].Scheme != "https"):
 		return errors.New("--pki-dir needs one URL with https as --initial-advertise-peer-urls, such as https://10.0.0.1:2380")
 	case !slices.ContainsFunc(o.AdvertiseClientURLs, func(u url.URL) bool { return u.Scheme == "https" }):

@@ -26,13 +26,14 @@ var errPeersAndCluster = errors.New("--initial-cluster is not possible with --pe
 
 func (f *flags) selfManaged(o *Options) {
 	f.begin("Keelson's own: members that manage themselves").own = true
-	f.text(&o.Peers, peersFlag, "All servers of the cluster, as name=peer-url, separated by commas. Give all servers the same list. They then found "+
-		"the cluster, join it and replace lost members by themselves. A URL without a name takes the first label of its host. A server finds its own "+
-		"URL by --name. The defaults of --listen-peer-urls, --initial-advertise-peer-urls and --advertise-client-urls follow from that URL.")
+	f.text(&o.Peers, peersFlag, "All servers of the cluster, as name=peer-url, separated by commas. Give all servers the same list. "+
+		"The servers then bootstrap the cluster, join it and replace lost members automatically. "+
+		"If you leave out a name, the first label of the URL's host name is used. A server finds its own URL by --name, and derives the defaults of "+
+		"--listen-peer-urls, --initial-advertise-peer-urls and --advertise-client-urls from that URL.")
 	f.uint(&o.InitialSize, initialSize, "With --peers: how many members a new cluster has. Later only 'keelson member resize' changes the size. 0: all peers.")
-	f.text(&o.Witness, witnessFlag, "With --peers: lets either of two members go on when the other fails. A directory on a share, or s3://BUCKET/PREFIX, "+
-		"on neither of the two machines. Give both the same. It holds no keys or values, and may be the same as --backup-to. "+
-		"A bucket uses --backup-s3-endpoint and the other flags for reaching the S3 service.")
+	f.text(&o.Witness, witnessFlag, "With --peers: the tie-breaker that lets either member of a two-member cluster take over when the other fails. "+
+		"It is a directory on a network share, or s3://BUCKET/PREFIX, and must not be on either member's machine. Use the same value on both members. "+
+		"The witness stores no keys or values, and may be the same as --backup-to. For a bucket, --backup-s3-endpoint and the other S3 connection flags apply.")
 }
 
 // peersToText joins a list of peers in a configuration file.
@@ -196,6 +197,6 @@ func (o *Options) peersAdvice() []Warning {
 	if peers, err := selfmanage.ParsePeers(o.Peers); err != nil || peers.Rank(o.Name) >= 0 {
 		return nil
 	}
-	return []Warning{{peersFlag, fmt.Sprintf("--peers does not list this server's --name, %q: the server cannot found or join a cluster. "+
+	return []Warning{{peersFlag, fmt.Sprintf("--peers does not list this server's --name, %q: the server cannot bootstrap or join a cluster. "+
 		"If it is a member already, the others must reach it at %s, or give --listen-peer-urls", o.Name, o.ListenPeerURLs)}}
 }

@@ -20,8 +20,9 @@ const (
 func (f *flags) standby(o *Options) {
 	g := f.begin("Keelson's own: a standby")
 	g.own, g.security = true, true
-	f.text(&o.StandbyOf, standbyOf, "The client URLs of a running etcd or Keelson, separated by commas. An empty store then copies that source, follows it, and passes "+
-		"its clients' calls to it, until 'keelson cutover' makes this store the owner. Give it to all servers of the standby.")
+	f.text(&o.StandbyOf, standbyOf, "The client URLs of a running etcd or Keelson, separated by commas. A server with no data then becomes a standby: it "+
+		"copies that source, keeps replicating from it, and forwards client requests to it, until you switch over with 'keelson cutover'. "+
+		"Set this flag on all servers of the standby.")
 	f.text(&o.StandbyCAFile, "standby-cacert", "The CAs that verify the source's certificate. If empty: those of the system.")
 	f.text(&o.StandbyCertFile, "standby-cert", "A client certificate that the source accepts.")
 	f.text(&o.StandbyKeyFile, "standby-key", "The key of that certificate.")
@@ -102,7 +103,7 @@ func (o *Options) ValidateStandby() error {
 	case len(texts) == 0:
 		return errors.New("--standby-of has no URL: give the source's client URLs, such as https://HOST:2379")
 	case (o.StandbyCertFile == "") != (o.StandbyKeyFile == ""):
-		return errors.New("--standby-cert and --standby-key need each other: give both")
+		return errors.New("--standby-cert and --standby-key must be given together")
 	case o.Relaxed():
 		return errors.New("--standby-of is not possible with --sync=relaxed: turn relaxed mode on after the cutover, or " + useMigrate)
 	case o.InitialRootPasswordFile != "":

@@ -9,10 +9,10 @@ func (f *flags) tracing(o *Options) {
 	f.begin("Distributed tracing")
 	f.boolean(&o.EnableDistributedTracing, "enable-distributed-tracing", "Send spans of requests to an OpenTelemetry collector.")
 	f.text(&o.DistributedTracingAddress, "distributed-tracing-address", "The collector, as host:port. It must accept OTLP over gRPC, without TLS.")
-	f.text(&o.DistributedTracingServiceName, "distributed-tracing-service-name", "The service.name of the spans. Give all servers the same.")
-	f.text(&o.DistributedTracingInstanceID, "distributed-tracing-instance-id", "The service.instance.id of the spans. Give each server its own.")
+	f.text(&o.DistributedTracingServiceName, "distributed-tracing-service-name", "The service.name of the spans. Use the same value on all servers.")
+	f.text(&o.DistributedTracingInstanceID, "distributed-tracing-instance-id", "The service.instance.id of the spans. Use a different value on each server.")
 	f.int(&o.DistributedTracingSamplingRate, "distributed-tracing-sampling-rate",
-		"How many of a million requests start a trace. A request that is already part of a trace follows its client's decision.")
+		"How many requests per million start a trace. A request that is already part of a trace follows its client's decision.")
 }
 
 // validateTracing begins its message like etcd's, including the spelling.

@@ -57,9 +57,9 @@ func TestMembersDown(t *testing.T) {
 	s := all[0]
 	kt.Equal(t, len(s.awaitStatus(status.sound).Members), 3)
 	all[2].Kill()
-	s.wantScreen("n2 did not answer", "WARNING member_away, says n0, n1", "NOT WELL")
+	s.wantScreen("n2 did not respond", "WARNING member_away, says n0, n1", "NOT WELL")
 	all[1].Kill()
-	s.wantScreen("n1 did not answer", "n2 did not answer", "CRITICAL no_leader", "The store has")
+	s.wantScreen("n1 did not respond", "n2 did not respond", "CRITICAL no_leader", "The store has")
 	s.start().awaitStatus(lacksLeader)
 }
 

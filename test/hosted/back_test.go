@@ -208,7 +208,7 @@ func TestCatalogGoesBack(t *testing.T) {
 		m.wantShown("set red --client-name successor", "have since been repeated")
 		m.wantShown("resume limited", wentBack)
 		m.wantRefused("successor", "limited")
-		m.wantShown("accept limited", "not made again: set --quota")
+		m.wantShown("accept limited", "lost and not reapplied: set --quota")
 		for _, command := range []string{
 			"accept red", "suspend paused", "accept paused", "delete deleted", "accept deleted", "delete purged --purge", "accept trusting",
 			"delete late --purge",

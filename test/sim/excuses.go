@@ -56,7 +56,7 @@ var exitsOnBadData = func() (all []excuse) {
 // These concern service.
 var (
 	deafWithoutPreVote = allow("a deaf member deposes each leader", "reference/flags.md",
-		"Without that, a member that hears nobody deposes each leader.")
+		"Without pre-vote, a member that can send but not receive messages forces every leader to step down.")
 	fullStore = allow("a full store takes no writes", "reference/conditions.md",
 		"the NOSPACE alarm blocks writes")
 	hungStop = allow("a stop waits for a disk that hangs", "emergencies/damaged.md",

@@ -152,7 +152,7 @@ func (w *world) rotateCA() {
 		w.replaceMachine()
 	}
 	w.dice.sleep(10 * time.Second)
-	w.announce(w.members(), "cert rotate-ca --finish --force", "The old CA has ended", "No rotation is under way")
+	w.announce(w.members(), "cert rotate-ca --finish --force", "The old CA is no longer trusted", "No rotation is under way")
 	for _, c := range old {
 		c.ended = true
 	}

@@ -120,5 +120,5 @@ func (w *world) addTo(members []*node, n *node) {
 	w.insist(fmt.Sprintf("member add %s --learner --peer-urls=%s", n, n.peerURL()), "already exists", "too many learner")
 	n.setFlags("--initial-cluster-state=existing", "--initial-cluster="+peerList(members))
 	n.enable()
-	w.insist(fmt.Sprintf("member promote %x", w.idOf(n)), "can only promote a learner member\n", "has a vote already")
+	w.insist(fmt.Sprintf("member promote %x", w.idOf(n)), "can only promote a learner member\n", "is already a voting member")
 }

@@ -48,7 +48,7 @@ func revocation(t *testing.T) {
 	c.stop()
 	out, err := a.run(CertRevoke, "alice")
 	kt.Fails(t, err, "failed")
-	contains(t, out, "Revoked 1 certificate", "c does not answer")
+	contains(t, out, "Revoked 1 certificate", "c does not respond")
 	await.Value(t, "the end of the revoked watch", alices)
 	c.start().awaitVoters("a b c")
 	for _, m := range []*server{a, b, c} {
@@ -69,7 +69,7 @@ func rotation(t *testing.T) {
 
 	b.stop()
 	_, err := a.run(CertRotateCA)
-	kt.Fails(t, err, "b does not answer")
+	kt.Fails(t, err, "b does not respond")
 	b.start().awaitVoters("a b c")
 	contains(t, a.must(CertRotateCA), "a, b, c", "apiserver")
 	contains(t, c.condition("rotation_unfinished"), "still trusted")

@@ -30,14 +30,14 @@ import (
 // Cert is "keelson cert".
 var Cert = &command.Command{
 	Name:    "cert",
-	Brief:   "certificates for clients",
+	Brief:   "issue certs, rotate the CA",
 	Summary: "Issue, list and revoke the certificates of clients, and rotate the CA.",
 	Examples: [2]string{
 		"keelson cert issue apiserver --out /etc/kubernetes/pki/keelson",
 		"keelson cert list",
 	},
-	Details: `The commands are for a cluster that keelson init has made, and hold for all its servers. Run them as root on any of its
-machines. The servers renew their own certificates. See docs/every-day/certificates.md.`,
+	Details: `These commands are for a cluster that was set up with 'keelson init'. Run them as root on any of its machines: a
+change applies to all servers. The servers renew their own certificates. See docs/every-day/certificates.md.`,
 	Synonyms: []string{"certs", "certificate", "tls"},
 }
 
@@ -50,8 +50,8 @@ var CertIssue = &command.Command{
 		"keelson cert issue alice --out alice --valid-for 30d",
 	},
 	Usage: []string{"NAME --out DIR [flags]"},
-	Details: `The command writes ca.crt, client.crt and client.key into DIR. It replaces the files of an earlier run, whose certificate
-stays valid until you revoke it. With authentication on, NAME is the client's user.`,
+	Details: `The command writes ca.crt, client.crt and client.key into DIR. It overwrites the files from an earlier run, but the
+earlier certificate stays valid until you revoke it. If authentication is enabled, NAME is the client's user name.`,
 	Needs:     "the client's NAME",
 	MaxArgs:   1,
 	Synonyms:  []string{"cert renew", "cert create"},
@@ -115,7 +115,7 @@ func (c *issueCommand) Run(ctx context.Context, p *command.Program, args []strin
 		return err
 	}
 	if err := c.write(ca, cert, key); err != nil {
-		return fmt.Errorf("%w. The certificate %s is in the list, but nobody has it: revoke it", err, trust.Serial(cert))
+		return fmt.Errorf("%w. The certificate %s was issued, but its files were not written: revoke it", err, trust.Serial(cert))
 	}
 	return c.report(ctx, p, cert)
 }
@@ -208,7 +208,7 @@ func (c *issueCommand) report(ctx context.Context, p *command.Program, cert *x50
 		"    caFile: %q\n    clientCertFile: %q\n    clientKeyFile: %q\n", list, ca, crt, key)
 	fmt.Fprintf(&b, "\netcdctl:\n  %s\n", condition.Command("etcdctl", "--endpoints="+all, "--cacert="+ca, "--cert="+crt, "--key="+key, "endpoint", "health"))
 	if len(urls) == 2 && c.witness {
-		b.WriteString("\nOn a pair, give each kube-apiserver only the endpoint of its own machine. It would otherwise keep calling a dead machine for 40 seconds.\n")
+		b.WriteString("\nOn a pair, give each kube-apiserver only the endpoint of its own machine. Otherwise it keeps sending requests to a failed machine for 40 seconds.\n")
 	}
 	return p.Result(map[string]any{
 		"name": cert.Subject.CommonName, "serial": trust.Serial(cert), "expires": cert.NotAfter,

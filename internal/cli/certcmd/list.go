@@ -25,8 +25,9 @@ var CertList = &command.Command{
 		"keelson cert list -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `The command asks all machines. A certificate counts as used if a client has connected with it in the last hour, since the
-server started. A certificate that was signed with the CA's key in another way is listed only while it is used.`,
+	Details: `The command queries all machines. A certificate is shown as used if a client has connected with it in the last hour. A
+server forgets these connections when it restarts. A certificate that the CA signed outside of 'keelson cert issue' is listed only
+while it is in use.`,
 	NewRunner: func() command.Runner { return new(listCommand) },
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/service/pki"
 )
 
-const onAMachine = "Run the command as root on any machine of a cluster that keelson init has made, or give its --dir"
+const onAMachine = "Run the command as root on any machine of a cluster that was set up with keelson init, or give its --dir"
 
 // machine is what the commands have in common.
 type machine struct {
@@ -61,7 +61,7 @@ func unconfirmed(answers []pki.Answer) (lines []string) {
 	for _, a := range answers {
 		switch {
 		case a.Err != nil:
-			lines = append(lines, fmt.Sprintf("  %s does not answer: %v", a.Name, a.Err))
+			lines = append(lines, fmt.Sprintf("  %s does not respond: %v", a.Name, a.Err))
 		case a.Failure != "":
 			lines = append(lines, fmt.Sprintf("  %s: %s", a.Name, printable.Escape(a.Failure)))
 		}
@@ -75,5 +75,5 @@ func (m *machine) spread(ctx context.Context) (warning string) {
 	if len(lines) == 0 {
 		return ""
 	}
-	return "These machines have not confirmed the change. Each takes it up as soon as it reaches the others:\n" + strings.Join(lines, "\n") + "\n"
+	return "These machines have not confirmed the change. Each applies it as soon as it reaches the others:\n" + strings.Join(lines, "\n") + "\n"
 }

@@ -16,14 +16,14 @@ import (
 // MemberInvite is "keelson member invite".
 var MemberInvite = &command.Command{
 	Name:    "member invite",
-	Summary: "Print the command with which one more machine joins the cluster.",
+	Summary: "Print a 'keelson join' command that adds one machine to the cluster.",
 	Examples: [2]string{
 		"keelson member invite",
 		"keelson member invite --valid-for 10m -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `The token works once, and for at most an hour. Keep it secret: the machine that uses it gets all data, and the CA's key.
-Run the command as root on any machine of a cluster that keelson init has made.`,
+	Details: `The token in that command works once, and for at most an hour. Keep it secret: the machine that uses it gets all data,
+and the CA's private key. Run this command as root on any machine of a cluster that was set up with 'keelson init'.`,
 	Synonyms:  []string{"invite", "token"},
 	NewRunner: func() command.Runner { return new(inviteCommand) },
 }
@@ -35,7 +35,7 @@ type inviteCommand struct {
 
 func (c *inviteCommand) Define(f *command.Flags) {
 	c.holds = trust.MaxInvitationTime
-	f.Own("--valid-for DURATION", "how long the token holds; 1h if not given, which is also the limit", &c.holds)
+	f.Own("--valid-for DURATION", "how long the token is valid; 1h if not given, which is also the maximum", &c.holds)
 	f.Output("the token, and when it expires")
 	c.define(f)
 }
@@ -64,14 +64,15 @@ func (c *inviteCommand) Run(ctx context.Context, p *command.Program, _ []string)
 // MemberEvict is "keelson member evict".
 var MemberEvict = &command.Command{
 	Name:    "member evict",
-	Summary: "Remove a machine for good, and refuse its key.",
+	Summary: "Remove a machine from the cluster permanently, and revoke its key.",
 	Examples: [2]string{
 		"keelson member evict c --dry-run",
 		"keelson member evict c --yes",
 	},
 	Usage: []string{"NAME [flags]"},
-	Details: `The command is for a machine that is retired or stolen, in a cluster that keelson init has made. It waits until the machine has
-left. To replace a lost machine, let the new one join under the same name instead. After a theft, also run 'keelson cert rotate-ca'.`,
+	Details: `Use this command for a machine that is retired or stolen, in a cluster that was set up with 'keelson init'. It waits
+until the machine has left the cluster. To replace a lost machine, do not evict it: let the new machine join under the same name.
+After a theft, also run 'keelson cert rotate-ca'.`,
 	Needs:     "the NAME",
 	MaxArgs:   1,
 	Synonyms:  []string{"evict", "leave"},
@@ -89,9 +90,9 @@ type evictCommand struct {
 func (c *evictCommand) Define(f *command.Flags) {
 	c.patience = 5 * time.Minute
 	f.Own("--timeout DURATION", "how long to wait; 5m if not given", &c.patience)
-	f.Own("--yes", "do not ask", &c.yes)
-	f.DryRun("name the machines that would stay", &c.dryRun)
-	f.Output("the names of the machine, and of those that stay")
+	f.Own("--yes", "do not ask for confirmation", &c.yes)
+	f.DryRun("list the machines that would remain", &c.dryRun)
+	f.Output("the name of the evicted machine, and the names of the remaining machines")
 	c.define(f)
 }
 
@@ -108,25 +109,25 @@ func (c *evictCommand) Run(ctx context.Context, p *command.Program, args []strin
 		return err
 	}
 	if gone.ID() == c.KeyID() { // this command could not see the end
-		return fmt.Errorf("%s is this machine. Run the command on one that stays: %s", gone.Name, trust.Names(r.Staying()))
+		return fmt.Errorf("%s is this machine. Run the command on a machine that stays: %s", gone.Name, trust.Names(r.Staying()))
 	}
 	stay := trust.Names(r.Staying())
 	result := map[string]any{"changed": !c.dryRun, "name": gone.Name, "staying": strings.Split(stay, ", ")}
-	plan := fmt.Sprintf("This evicts %s at %s for good. These machines stay: %s.", gone.Name, gone.ForMachines(), stay)
+	plan := fmt.Sprintf("This evicts %s at %s permanently. These machines stay: %s.", gone.Name, gone.ForMachines(), stay)
 	switch {
 	case c.dryRun:
 		return p.Result(result, plan+"\nNothing was changed.")
-	case !c.yes && !strings.EqualFold(p.Ask(ctx, plan+"\nType its name to go on: "), gone.Name):
+	case !c.yes && !strings.EqualFold(p.Ask(ctx, plan+"\nType its name to continue: "), gone.Name):
 		return errors.New("nothing was changed. Confirm on a terminal, or give --yes")
 	}
 	if err := c.evict(ctx, gone); err != nil {
 		return err
 	}
 	text := fmt.Sprintf("The machine %s is evicted, and the cluster refuses its key. These machines stay: %s.\n%s", gone.Name, stay, c.spread(ctx))
-	text += gone.Name + " still has the data, the CA's key, and the credentials of the backup or the database. If it was stolen, or its disk " +
-		"leaves your hands, change those credentials, and run: " + c.command("cert", "rotate-ca") + "\n"
+	text += gone.Name + " still has the data, the CA's key, and the credentials of the backup or the database. If it was stolen, or you give " +
+		"its disk away, rotate those credentials, and run: " + c.command("cert", "rotate-ca") + "\n"
 	if len(r.Staying()) == 2 && !c.witness && gone.PeerURL != "" {
-		text += "Two machines without a witness survive no failure. Add a third with: " + c.command("member", "invite") + "\n"
+		text += "Two machines without a witness cannot tolerate a failure. Add a third with: " + c.command("member", "invite") + "\n"
 	}
 	return p.Result(result, text)
 }
@@ -146,8 +147,8 @@ func (c *evictCommand) evict(ctx context.Context, gone trust.Machine) error {
 	defer cancel()
 	for c.Record().Trusts(gone.ID()) {
 		if !wait.Sleep(ctx, evictPoll) {
-			return fmt.Errorf("%s has not left yet, and is still trusted. It leaves as soon as a majority of the other members runs: "+
-				"keelson member list --local says what is in the way. Keep its server running, and run this command again", gone.Name)
+			return fmt.Errorf("%s has not left yet, and is still trusted. It leaves as soon as a quorum of the other members is running: "+
+				"keelson member list --local shows what blocks it. Keep its server running, and run this command again", gone.Name)
 		}
 		_, _ = c.Read(ctx) // the leader may be changing
 	}

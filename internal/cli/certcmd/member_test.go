@@ -188,7 +188,7 @@ func evictedLeader(t *testing.T) {
 	a.awaitLog("condition=evicted")
 
 	c.stop()
-	contains(t, b.must(MemberEvict, "c", "--yes"), "survive no failure")
+	contains(t, b.must(MemberEvict, "c", "--yes"), "cannot tolerate a failure")
 	d.awaitVoters("b d")
 }
 

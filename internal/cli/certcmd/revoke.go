@@ -20,8 +20,9 @@ var CertRevoke = &command.Command{
 		"keelson cert revoke 5c1e0f6b7d2a49e3b8a1c07d9f3e62a4d0b57c18",
 	},
 	Usage: []string{"NAME|SERIAL [flags]"},
-	Details: `A NAME revokes all certificates of that client. A SERIAL from 'keelson cert list' revokes one. That cannot be undone: issue a
-new certificate instead. The exit code is 1 if a machine has not confirmed the change.`,
+	Details: `A NAME revokes all certificates of that client. A SERIAL from 'keelson cert list' revokes one certificate. A
+revocation cannot be undone: to let the client in again, issue a new certificate. The exit code is 1 if a machine has not
+confirmed the change.`,
 	Needs:     "the client's NAME or a SERIAL",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(revokeCommand) },
@@ -53,7 +54,7 @@ func (c *revokeCommand) Run(ctx context.Context, p *command.Program, args []stri
 	}
 	chosen := slices.DeleteFunc(certificatesOf(r, c.Survey(ctx)), func(x *certificate) bool { return x.Name != args[0] && !sameSerial(x.Serial, args[0]) })
 	if m, isMachine := r.Named(args[0]); len(chosen) == 0 && isMachine {
-		return fmt.Errorf("%s is a machine, and no client. To remove it for good, run: %s", m.Name, c.command("member", "evict", m.Name))
+		return fmt.Errorf("%s is a machine, not a client. To remove it permanently, run: %s", m.Name, c.command("member", "evict", m.Name))
 	}
 	if len(chosen) == 0 {
 		return fmt.Errorf("no certificate has the name or the serial number %q: see %s", args[0], c.command("cert", "list"))

@@ -15,16 +15,17 @@ import (
 // CertRotateCA is "keelson cert rotate-ca".
 var CertRotateCA = &command.Command{
 	Name:    "cert rotate-ca",
-	Summary: "Replace the CA, in two steps and without a stop.",
+	Summary: "Rotate the CA, in two steps and without downtime.",
 	Examples: [2]string{
 		"keelson cert rotate-ca",
 		"keelson cert rotate-ca --finish --dry-run",
 	},
 	Usage: []string{"[flags]", "--finish [--force] [flags]"},
-	Details: `The first step makes a new CA, and gives its key to the machines in 'keelson cert list'. All of them must answer, so evict a
-lost or stolen one first. Old certificates keep working. Then give each client new files with 'keelson cert issue', and restart it.
+	Details: `The first step creates a new CA, and sends its key to every machine in 'keelson cert list'. All of these machines must
+be reachable, so first evict any machine that is lost or stolen. Old certificates keep working. Next, give each client new files
+with 'keelson cert issue', and restart the client.
 
-The second step, --finish, ends the old CA. It refuses while clients still depend on an old certificate, and names them.`,
+The second step, --finish, stops trusting the old CA. If clients still depend on an old certificate, it refuses and lists them.`,
 	Synonyms:  []string{"cert rotate"},
 	NewRunner: func() command.Runner { return new(rotateCommand) },
 }
@@ -36,7 +37,7 @@ type rotateCommand struct {
 
 func (c *rotateCommand) Define(f *command.Flags) {
 	f.Own("--finish", "take the second step: refuse all certificates of the old CA, and close their connections", &c.finish)
-	f.Own("--force", "with --finish: go on although clients still depend on an old certificate, or a machine does not answer", &c.force)
+	f.Own("--force", "with --finish: continue even if clients still depend on an old certificate, or a machine is unreachable", &c.force)
 	f.DryRun("say what the step would do", &c.dryRun)
 	f.Output("the trusted CAs, and the clients that need a new certificate")
 	c.define(f)
@@ -73,12 +74,13 @@ func unchanged(checked, r *trust.Record) error {
 // begin implements rule KY3. During a rotation it begins another, because a second machine may have been stolen.
 func (c *rotateCommand) begin(ctx context.Context, p *command.Program, checked *trust.Record) error {
 	if lines := unconfirmed(c.Survey(ctx)); len(lines) > 0 {
-		return fmt.Errorf("each listed machine would get the new CA's key, so all must answer. Start these, or remove a lost or stolen one with keelson member evict:\n%s",
+		return fmt.Errorf("each listed machine would get the new CA's key, so all must be reachable. Start these machines, or remove a lost or stolen one "+
+			"with keelson member evict:\n%s",
 			strings.Join(lines, "\n"))
 	}
 	machines := trust.Names(checked.List())
 	if c.dryRun {
-		return p.Result(c.result(nil), "This would make a new CA, and give its key to these machines: "+machines+".\nNothing was changed.")
+		return p.Result(c.result(nil), "This would create a new CA, and give its key to these machines: "+machines+".\nNothing was changed.")
 	}
 	err := c.Change(ctx, func(r *trust.Record) error {
 		old, err := c.Signer(r)
@@ -92,10 +94,10 @@ func (c *rotateCommand) begin(ctx context.Context, p *command.Program, checked *
 	}
 	now := p.Machine.Now()
 	behind := dependents(c.Record(), certificatesOf(c.Record(), c.Survey(ctx)), now)
-	text := "A new CA signs from now on. These machines have its key: " + machines + ". Old certificates keep working, and open invitations are void.\n\n" +
+	text := "A new CA signs from now on. These machines have its key: " + machines + ". Old certificates keep working, but unused join tokens are no longer valid.\n\n" +
 		"1. Keep a new copy of " + c.Path(trust.SignerFile) + " on another machine.\n" +
 		"2. Give each client new files, and restart it: " + c.command("cert", "issue", "NAME", "--out", "DIR") + "\n" +
-		"3. End the old CA: " + c.command("cert", "rotate-ca", "--finish") + "\n"
+		"3. Stop trusting the old CA: " + c.command("cert", "rotate-ca", "--finish") + "\n"
 	if len(behind) > 0 {
 		text += "\n" + table(behind, now)
 	}
@@ -139,9 +141,9 @@ func (c *rotateCommand) end(ctx context.Context, p *command.Program, checked *tr
 	if refused := obstacles != "" && !c.force; refused || c.dryRun {
 		c.dryRun = true
 		if !refused {
-			return p.Result(c.result(behind), obstacles+"This would end the old CA.\nNothing was changed.")
+			return p.Result(c.result(behind), obstacles+"This would stop trusting the old CA.\nNothing was changed.")
 		}
-		return errors.Join(p.Result(c.result(behind), obstacles+"Nothing was changed. --force ends the old CA all the same."), command.ErrReported)
+		return errors.Join(p.Result(c.result(behind), obstacles+"Nothing was changed. --force finishes the rotation anyway."), command.ErrReported)
 	}
 	err := c.Change(ctx, func(r *trust.Record) error {
 		err := unchanged(checked, r)
@@ -151,7 +153,7 @@ func (c *rotateCommand) end(ctx context.Context, p *command.Program, checked *tr
 	if err != nil {
 		return err
 	}
-	text := "The old CA has ended. The servers refuse its certificates, and have closed their connections.\n"
+	text := "The old CA is no longer trusted. The servers refuse its certificates, and have closed their connections.\n"
 	if len(behind) > 0 {
 		text += "These clients need a new certificate:\n" + table(behind, now)
 	}

@@ -132,7 +132,7 @@ func (p *Program) Confirm(ctx context.Context) error {
 	if !IsTerminal(p.Stdin) || !IsTerminal(p.Stderr) {
 		return errors.New("nothing was changed, because there is no terminal to ask on: give --yes")
 	}
-	if answer := strings.ToLower(p.Ask(ctx, "Go on? Type yes: ")); answer != "yes" && answer != "y" {
+	if answer := strings.ToLower(p.Ask(ctx, "Continue? Type yes: ")); answer != "yes" && answer != "y" {
 		return errors.New("nothing was changed")
 	}
 	return nil

@@ -30,20 +30,21 @@ type checkCommand struct {
 var Check = &command.Command{
 	Name:    "check",
 	Brief:   "look for damage",
-	Summary: "Examine a store without changing it.",
+	Summary: "Check a store for corruption, without changing it.",
 	Examples: [2]string{
 		"keelson check --data-dir /var/lib/keelson",
 		"keelson check --datastore postgres://keelson@db/keelson",
 	},
 	Usage: []string{"[--data-dir DIR [--wal-dir DIR] | --datastore URL] [flags]"},
-	Details: `Stop the server of a data directory first. The servers of a database may go on.
+	Details: `To check a data directory, stop its server first. To check a Postgres database, you can leave the servers running.
 
-The command prints a line for each fault, and then what the store holds. The exit code is 0 if the store is sound, 1 if
-there was a fault or the store could not be read, and 2 for wrong usage.
+The command prints a line for each fault, and then a summary of the store's contents. The exit code is 0 if the store is intact, 1
+if there is a fault or the store could not be read, and 2 for wrong usage.
 
-A fault's line begins with a code for bug reports. Its position is the number of the entry in the store's log.
+Each fault begins with a code for bug reports. A "position" is the number of an entry in the store's log of changes.
 
-It reads the database and the Raft log together. The other members of a cluster may have more.`,
+The command reads both the database and the Raft log. In a cluster, other members may have newer writes than the member that you
+check.`,
 	NewRunner: func() command.Runner { return new(checkCommand) },
 }
 
@@ -51,7 +52,7 @@ It reads the database and the Raft log together. The other members of a cluster 
 const maxShown = 1000
 
 func (c *checkCommand) Define(f *command.Flags) {
-	flaggroup.DefineLocation(f, &c.opts, "examine")
+	flaggroup.DefineLocation(f, &c.opts, "check")
 	f.Output("an object for each fault, and one for the summary")
 }
 
@@ -114,7 +115,8 @@ func (c *checkCommand) walk(ctx context.Context, p *command.Program, log datasto
 		fmt.Fprintf(p.Stderr, "warning: the end of the Raft log is uncertain: writes after revision %d may be missing here. A crash alone loses no synced write, but a failing disk can.\n", sum.Revision)
 	}
 	if sum.Members > 1 && c.opts.Datastore == "" {
-		fmt.Fprintf(p.Stderr, "note: this member's Raft log may have writes after revision %d. They are not counted, because its files do not show yet that a majority has them.\n", sum.Revision)
+		fmt.Fprintf(p.Stderr, "note: this member's Raft log may have writes after revision %d. They are not counted, because its files do not show yet that "+
+			"a quorum has them.\n", sum.Revision)
 	}
 	if sum.Unchecked > 0 {
 		fmt.Fprintf(p.Stderr, "warning: the entries up to position %d have no checksums yet, so changed bytes in them go unnoticed. A server of this version adds the checksums while it runs.\n", sum.Unchecked)

@@ -13,24 +13,26 @@ import (
 // Cutover is "keelson cutover".
 var Cutover = &command.Command{
 	Name:    "cutover",
-	Brief:   "make a standby the owner",
-	Summary: "Make a standby the owner of its store, while the clients keep running.",
+	Brief:   "switch over to a standby",
+	Summary: "Switch over from the source to its standby, while the clients keep running.",
 	Examples: [2]string{
 		"keelson cutover --local --dry-run",
 		"keelson cutover --endpoints https://10.0.1.1:2379 --cacert ca.crt --yes",
 	},
 	Usage: []string{"[flags]"},
-	Details: `A standby is a store whose servers run with --standby-of. Point all clients at it first. The client flags name the
-standby, and not its source.
+	Details: `A standby is a cluster whose servers run with --standby-of. It replicates from a running etcd or Keelson, the source,
+and forwards its clients' requests there. A cutover makes the standby the owner: it handles the requests itself from then on.
+Point all clients at the standby first. Give this command the endpoints and certificates of the standby, not of the source.
 
-The command refuses while clients use the source directly: it looks at the watch streams, and at the writes of the last 15 seconds.
-It compares all keys, which may take minutes, shows its plan, and asks. The standby then holds writes for a moment, fences the
-source with the alarm CORRUPT, catches up, and takes the leases over. If that takes too long, the source stays the owner.
+The command refuses while clients still use the source directly. It detects them by the source's watch streams, and by the writes
+of the last 15 seconds. It then compares all keys, which may take minutes, shows its plan, and asks for confirmation. The standby
+pauses writes briefly, blocks writes on the source by raising the CORRUPT alarm there, catches up, and takes over the leases. If
+that takes longer than --max-pause, the cutover is canceled, and the source stays the owner.
 
-With --accept-loss the standby goes on without a source that is lost. Writes that it has not copied are lost too. The revision is
-raised, so all clients list again.
+If the source is lost, --accept-loss lets the standby take over without it. Writes that the standby has not copied are lost. The
+revision is raised, so that all clients relist.
 
-The exit code is 0 only if the standby is the owner, or could become it with --dry-run.`,
+The exit code is 0 only if the standby is now the owner. With --dry-run, it is 0 if a cutover is possible.`,
 	Synonyms:  []string{"switchover", "failover"},
 	NewRunner: func() command.Runner { return new(cutoverCommand) },
 }
@@ -45,10 +47,10 @@ func (c *cutoverCommand) Define(f *command.Flags) {
 	o := &c.opts
 	o.MaxPause = cutover.DefaultMaxPause
 	f.DryRun("make all checks, show the plan", &o.DryRun)
-	f.Own("--yes", "do not ask", &c.yes)
-	f.Own("--max-pause DURATION", fmt.Sprintf("give up if writes would wait longer, up to 1m; %v if not given", o.MaxPause), &o.MaxPause)
-	f.Own("--ignore-clients", "go on although clients use the source directly, or a server of the standby cannot be asked", &o.IgnoreClients)
-	f.Own("--accept-loss", "go on without the source, which is lost, and lose the writes that were not copied", &o.AcceptLoss)
+	f.Own("--yes", "do not ask for confirmation", &c.yes)
+	f.Own("--max-pause DURATION", fmt.Sprintf("cancel the cutover if writes would pause for longer than this (at most 1m); %v if not given", o.MaxPause), &o.MaxPause)
+	f.Own("--ignore-clients", "continue even if clients use the source directly, or a server of the standby is unreachable", &o.IgnoreClients)
+	f.Own("--accept-loss", "take over from a source that is lost. Writes that were not copied yet are lost too", &o.AcceptLoss)
 	f.Output("one object")
 	c.client.FindsLocal = true
 	c.client.UsualTimeout = cutover.DefaultTimeout.String()

@@ -17,8 +17,8 @@ import (
 // Datastore is "keelson datastore".
 var Datastore = &command.Command{
 	Name:    "datastore",
-	Brief:   "after a loss in Postgres",
-	Summary: "Go on after Postgres has lost writes.",
+	Brief:   "accept a loss in Postgres",
+	Summary: "Resume service after Postgres has lost writes.",
 	Examples: [2]string{
 		"keelson datastore accept --datastore postgres://keelson@db/keelson --dry-run",
 		"keelson datastore accept --datastore postgres://keelson@db/keelson --datastore-name shop",
@@ -28,17 +28,18 @@ var Datastore = &command.Command{
 // DatastoreAccept is "keelson datastore accept".
 var DatastoreAccept = &command.Command{
 	Name:    "datastore accept",
-	Summary: "Go on with what the database has, after it has lost acknowledged writes.",
+	Summary: "Accept that Postgres has lost acknowledged writes, and continue with the data that it has.",
 	Examples: [2]string{
 		"keelson datastore accept --datastore postgres://keelson@db/keelson --dry-run",
 		"keelson datastore accept --datastore postgres://keelson@db/keelson --datastore-name shop",
 	},
 	Usage: []string{"--datastore URL [--datastore-name NAME] [flags]", "--local [flags]"},
-	Details: `This ends the condition writes_lost on all servers. Look first whether the old primary or a backup has those writes.
+	Details: `The command clears the condition writes_lost on all servers. First check whether the old primary or a backup still has
+the lost writes.
 
-The new revision is far above every one that clients have seen, and is compacted. So all clients list again. The servers may
-keep running. If no server has recorded a loss, the command changes nothing. For a store of a host, use 'keelson store
-accept'.`,
+The command raises the revision far above every revision that clients have seen and compacts there, so that all clients relist.
+The servers may keep running. If no server has recorded a loss, the command changes nothing. For a store of a host, use 'keelson
+store accept'.`,
 	NewRunner: func() command.Runner { return new(datastoreAcceptCommand) },
 }
 
@@ -54,7 +55,7 @@ func (c *datastoreAcceptCommand) Define(f *command.Flags) {
 	f.Server("--datastore-name NAME", "the schema in the database; "+o.DatastoreName+" if not given", &o.DatastoreName)
 	f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
 	flaggroup.DefineLocal(f)
-	f.DryRun("say which revisions would be given up", &c.dryRun)
+	f.DryRun("say which revisions would be lost", &c.dryRun)
 	f.Output("one object")
 }
 
@@ -89,7 +90,7 @@ func (c *datastoreAcceptCommand) Run(ctx context.Context, p *command.Program, _ 
 			"Run 'keelson status' to see whether it follows its source again.", a.Kept)
 	case c.dryRun:
 		text = fmt.Sprintf("The database has revision %d, and clients have seen %d.\n"+
-			"This would give up the lost writes, and raise the revision to %d. Nothing was changed.", a.Kept, a.Seen, a.Revision)
+			"This would accept the loss of those writes, and raise the revision to %d. Nothing was changed.", a.Kept, a.Seen, a.Revision)
 	}
 	return p.Result(map[string]any{"changed": a.Revision > 0 && !c.dryRun, "old_revision": a.Kept, "seen_revision": a.Seen, "revision": a.Revision}, text)
 }

@@ -32,22 +32,23 @@ type downgradeCommand struct {
 // Downgrade is "keelson downgrade".
 var Downgrade = &command.Command{
 	Name:    "downgrade",
-	Brief:   "for an older version",
-	Summary: "Convert a store back, for the versions of Keelson that have no checksums.",
+	Brief:   "convert for older releases",
+	Summary: "Convert a store to the older format without checksums, so that an older Keelson can open it.",
 	Examples: [2]string{
 		"keelson downgrade --data-dir /var/lib/keelson --dry-run",
 		"keelson downgrade --datastore postgres://keelson@db/keelson",
 	},
 	Usage: []string{"[--data-dir DIR [--wal-dir DIR] | --datastore URL]"},
-	Details: `No write is lost, even if the server was killed. Stop the server first, or all servers of a database. In a cluster, stop and
-convert one member at a time. The older versions have no quotas by prefix. So the command drops all quotas, and lists them.
+	Details: `No write is lost, even if the server was killed. Stop the server first. With Postgres, stop all servers that use the
+database. In a cluster, stop and convert one member at a time. The older versions have no per-prefix quotas, so the command
+removes all of these quotas, and lists them.
 
-The command checks the store first, and refuses a damaged one: the older version would serve it as sound. You can interrupt
-the command, and run it again. If this version is started on the store afterwards, it converts the store forward.
+The command checks the store first, and refuses a damaged store, because the older version would not notice the damage. You can
+interrupt the command, and run it again. If you start this version on the store afterwards, it upgrades the store again.
 
-For the store of keelson kine or of an embedded server, name the directory that has state.db.keelson, or that directory
-itself. On Postgres, kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in public.
-kine's table becomes readable again, as the older versions expect. It still refuses writes.`,
+For the store of keelson kine or of an embedded server, give the directory state.db.keelson, or its parent directory. On Postgres,
+kine's store is in the schema keelson, or in keelson_SCHEMA if kine's table is not in public. kine's table becomes readable again,
+as the older versions expect. It still refuses writes.`,
 	NewRunner: func() command.Runner { return new(downgradeCommand) },
 }
 
@@ -82,7 +83,7 @@ func (c *downgradeCommand) Run(ctx context.Context, p *command.Program, _ []stri
 		return fmt.Errorf("the store is converted, but kine's table is not. Remove the cause, and run the command again: %w", err)
 	}
 	return p.Result(map[string]any{"changed": true, "revision": revision},
-		fmt.Sprintf("the store is ready for the older version, at revision %d. A start of this version would convert it forward again.", revision))
+		fmt.Sprintf("the store is ready for the older version, at revision %d. Starting this version on it would upgrade it again.", revision))
 }
 
 // unsealKine must run after the conversion, which refuses a store with running servers.

@@ -24,7 +24,8 @@ func (c *downgradeCommand) warnOfMember(ctx context.Context, p *command.Program,
 	partners, err := datastore.AbsentPartners(ctx, log)
 	for _, name := range partners {
 		fmt.Fprintf(p.Stderr, "warning: this member of a pair has taken over from %s, and may have the only copy of the newest writes. "+
-			"A version without --witness serves nobody until %[1]s runs too. First make the pair whole with this version, and then take one member at a time.\n",
+			"A version without --witness serves no clients until %[1]s runs too. First get both members running with this version, and then downgrade one "+
+			"member at a time.\n",
 			printable.Name(name))
 	}
 	return err

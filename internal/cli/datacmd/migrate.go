@@ -34,8 +34,8 @@ type migrateCommand struct {
 // Migrate is "keelson migrate".
 var Migrate = &command.Command{
 	Name:    "migrate",
-	Brief:   "from and to etcd and kine",
-	Summary: "Copy a store between etcd, Keelson and kine, and prove that the copy is complete.",
+	Brief:   "copy from/to etcd or kine",
+	Summary: "Copy a store between etcd, Keelson and kine, and verify that the copy is complete.",
 	Examples: [2]string{
 		"keelson migrate --from http://127.0.0.1:2379 --to dir:/var/lib/keelson --dry-run",
 		"keelson migrate --from kine+sqlite:state.db --to snapshot:snapshot.db",
@@ -44,17 +44,17 @@ var Migrate = &command.Command{
 		"--from SOURCE --to TARGET [flags]",
 		"--check --from SOURCE --to STORE [flags]",
 	},
-	Details: `The source is only read. If the target cannot keep something, the command says so before it writes, and needs --yes.
-Writes that the source takes meanwhile are such a loss too.
-Existing data are overwritten only on request. After an interruption, run the command again.
+	Details: `The source is never changed. If some of its data cannot be copied to the target, the command says so before it writes
+anything, and continues only with --yes. The same applies if the source receives writes during the migration, because the copy
+would lack them. Existing data is overwritten only if you ask for it. If the command is interrupted, run it again.
 
 SOURCE and TARGET are one of:
 
   https://HOST:PORT[,…]   a running etcd or Keelson, also http://, unix:// and unixs://
                           A target gets the current keys, at new revisions
-  dir:PATH                a data directory of Keelson. A source may be that of a stopped etcd
-  snapshot:PATH           a snapshot. A source may be a member's database (member/snap/db)
-  postgres://…            Keelson's data in Postgres. ?datastore-name=NAME names them
+  dir:PATH                a data directory of Keelson. As a source, also of a stopped etcd
+  snapshot:PATH           a snapshot. As a source, also a member's database (member/snap/db)
+  postgres://…            Keelson's data in Postgres. ?datastore-name=NAME selects the schema
                           A target must not exist yet
   kine+sqlite:PATH        kine's SQLite file. k3s has it in server/db/state.db
   kine+postgres://…       kine's database in Postgres
@@ -64,13 +64,13 @@ SOURCE and TARGET are one of:
   PATH                    as a source: a file, a data directory or a backup directory
   s3://BUCKET/PREFIX      as a source: a backup or a snapshot in a bucket
 
-A continuous backup gives the keys of one moment, without their history.
+From a continuous backup, the command copies the keys as of one point in time, without their history.
 
-A password on the command line is visible in the list of processes. Put it into a file and use --from-password-file or
+A password on the command line is visible in the process list. Put it into a file and use --from-password-file or
 --to-password-file. etcdctl's variables are read too. ETCDCTL_USER is for the source only.
 
---check copies nothing. It compares the source of an earlier migration with the store that was made from it. The store may
-have changed since. STORE is written like a SOURCE.
+--check copies nothing. It compares the source of an earlier migration with the store that was made from it. The store may have
+changed since. STORE has the same syntax as SOURCE.
 
 The exit code is 0 if both sides are equal, 1 if something failed or would be lost, and 2 for wrong usage.`,
 	NewRunner: func() command.Runner { return new(migrateCommand) },
@@ -83,17 +83,18 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.Own("--from SOURCE", "the store to copy", &c.from)
 	f.Own("--to TARGET", "where to put the copy", &c.to)
 	f.Own("--check", "compare an earlier migration's source with the store that was made from it. Write nothing", &c.check)
-	f.Own("--yes", "continue although something will be lost", &o.Accept)
+	f.Own("--yes", "continue even if some data will be lost", &o.Accept)
 	f.DryRun("print what would be done", &o.DryRun)
-	f.Own("--history", "write all kept changes to a running server, in order, and not only the current keys", &o.History)
+	f.Own("--history", "for a running server as the target: replay the source's whole history in order, instead of writing only the current keys", &o.History)
 	f.Own("--merge", "add to a running server that has keys already. Keys of the same name are overwritten", &o.Merge)
-	f.Own("--renumber", "for kine: give changes that share a revision new revisions, and all later changes too", &o.Renumber)
+	f.Own("--renumber", "for kine: assign new revisions to changes that have the same revision, and to all later changes", &o.Renumber)
 	f.Own("--wal-dir DIR", "the --wal-dir of the source's server, if the source is a data directory", &o.WALDir)
-	f.Own("--ignore-wal", "if the source's server was not stopped cleanly, copy what its database has", &o.IgnoreWAL)
-	f.Own("--lost-quorum", "copy from a running server although it lags behind its cluster or has no leader", &o.LostQuorum)
+	f.Own("--ignore-wal", "if the source's server did not shut down cleanly, copy only its database, and ignore the write-ahead log", &o.IgnoreWAL)
+	f.Own("--lost-quorum", "copy from a running server even if it lags behind its cluster or has no leader", &o.LostQuorum)
 	f.Own("--quiet-time DURATION", "how long to watch a running source for writes, before the target is written; "+o.QuietTime.String()+" if not given", &o.QuietTime)
 	f.Own("--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given", &o.TempDir)
-	f.Own("--to-cacert FILE", "as --cacert, for the target only. With any --to-… flag of these four, the target uses no certificate or user of the source", &o.TargetClient.CACert)
+	f.Own("--to-cacert FILE", "as --cacert, for the target only. If you give --to-cacert, --to-cert, --to-key or --to-user, none of the source's "+
+		"credentials are used for the target", &o.TargetClient.CACert)
 	f.Own("--to-cert FILE", "as --cert, for the target only", &o.TargetClient.Cert)
 	f.Own("--to-key FILE", "as --key, for the target only", &o.TargetClient.Key)
 	f.Own("--to-user NAME[:PASSWORD]", "as --user, for the target only", &o.TargetClient.User)
@@ -103,14 +104,14 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.Own("--initial-advertise-peer-urls URL[,…]", "the member's peer URLs in the new cluster", &o.Member.AdvertisePeerURLs)
 	flaggroup.DefinePeers(f, &o.Member)
 	f.Own("--datastore-password-file FILE", "a file with the password of postgres://…", &o.Member.DatastorePasswordFile)
-	f.Own("--from-password-file FILE", "a file with the password for the source: of its database, or of its user NAME", &c.fromPassword)
-	f.Own("--to-password-file FILE", "the same for the target", &c.toPassword)
+	f.Own("--from-password-file FILE", "a file with the password for the source's database, or for its etcd user", &c.fromPassword)
+	f.Own("--to-password-file FILE", "a file with the password for the target's database, or for its etcd user", &c.toPassword)
 	c.defineHosted(f)
-	f.Output("the plan, what is lost, and the proof")
+	f.Output("the plan, what is lost, and the result of the verification")
 	f.Under("Flags for a backup as the source", func() {
 		f.Own("--at MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.at))
 		c.source.DefineIdentity(f)
-		c.source.DefineChoice(f, "the timeline; the newest that has the moment if not given")
+		c.source.DefineChoice(f, "which timeline (unbroken history of the store) to read; if not given, the newest timeline that contains the moment")
 	})
 	c.source.DefineBucket(f)
 	c.client.Bulk = true

@@ -11,10 +11,10 @@ import (
 // defineHosted defines the flags that move a customer into a store of a host.
 func (c *migrateCommand) defineHosted(f *command.Flags) {
 	o := &c.opts
-	f.Own("--prefix PREFIX", "copy only the current keys under this prefix, with their revisions and leases. The user needs no other rights", &o.Prefix)
-	f.Own("--new-prefix PREFIX", "what these keys begin with in the target, such as /registry/", &o.NewPrefix)
+	f.Own("--prefix PREFIX", "copy only the current keys under this prefix, with their revisions and leases. The user needs permissions only for this prefix", &o.Prefix)
+	f.Own("--new-prefix PREFIX", "the prefix that replaces --prefix in the target, such as /registry/", &o.NewPrefix)
 	f.Server("--admin-socket PATH", "for store:NAME: the host's private socket", &c.host.Socket)
-	f.Own("--to-host URL[,…]", "for store:NAME: the host, instead of its socket. Give an administrator's --to-cert and --to-key", &c.host.Endpoints)
+	f.Own("--to-host URL[,…]", "for store:NAME: the host's URLs, instead of its socket. Give an administrator's --to-cert and --to-key", &c.host.Endpoints)
 	f.Own("--replace", "for store:NAME: replace its keys and users. The host keeps the old data for a day", &o.Replace)
 }
 

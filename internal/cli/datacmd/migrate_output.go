@@ -70,7 +70,7 @@ func (o *migrateOutput) comparison(c *migrateCommand, found *migrate.Comparison)
 		lines = append(lines, "note     "+text)
 	}
 	if found.Renewed {
-		lines = append(lines, "note     the store has revisions of its own, so values are compared and revisions are not")
+		lines = append(lines, "note     the store's revisions differ from the source's, so only values are compared")
 	}
 	for _, part := range []struct {
 		name string

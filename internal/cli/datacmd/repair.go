@@ -27,29 +27,28 @@ type repairCommand struct {
 // Repair is "keelson repair".
 var Repair = &command.Command{
 	Name:    "repair",
-	Brief:   "mend damaged files",
-	Summary: "Mend the damaged files of a stopped server.",
+	Brief:   "repair damaged files",
+	Summary: "Repair the damaged files of a stopped server.",
 	Examples: [2]string{
 		"keelson repair --data-dir /var/lib/keelson",
 		"keelson repair --data-dir /var/lib/keelson --from /mnt/backups --apply",
 	},
 	Usage: []string{"[--data-dir DIR [--wal-dir DIR] | --datastore URL] [--from SOURCE] [--apply]"},
 	Details: `Run it first without --apply: it then changes nothing, and lists what is damaged and what the repair would lose. If
-something would be lost, try again with the continuous backup, or the newest snapshot, as --from.
+something would be lost, run it again with --from and your continuous backup or newest snapshot.
 
-With --apply it writes new files, checks them, and keeps the old ones in a folder that it names. It needs free space for one
-more database. After a loss it raises the revision, so that all clients list again.
+With --apply, the command writes new files, verifies them, and moves the old files to a directory whose name it prints. It needs
+enough free disk space for a second copy of the database. If data was lost, it raises the revision, so that all clients relist.
 
-A member of a cluster is repaired only if nothing is lost. In a --datastore only values are mended, from a backup. Its
-servers may go on.
+A member of a cluster is repaired only if the repair loses nothing. With --datastore, the command can only replace damaged values
+from a backup, and the servers may keep running.
 
-The exit code is 0 if the store is sound or was repaired, 1 if it is still damaged or could not be read, and 2 for wrong
-usage.`,
+The exit code is 0 if the store is intact or was repaired, 1 if it is still damaged or could not be read, and 2 for wrong usage.`,
 	NewRunner: func() command.Runner { return new(repairCommand) },
 }
 
 func (c *repairCommand) Define(f *command.Flags) {
-	flaggroup.DefineLocation(f, &c.opts, "mend values in")
+	flaggroup.DefineLocation(f, &c.opts, "repair values in")
 	f.Apply(&c.apply)
 	f.Own("--to MOMENT", "use a continuous backup only up to this moment", flaggroup.SetMomentOrLatest(f, &c.to))
 	f.Output("an object for each line, and one for the summary")

@@ -70,7 +70,7 @@ func (d *Decoder) killAfter(timeout time.Duration) (stop func() bool) {
 	return time.AfterFunc(timeout, func() { _ = process.Kill() }).Stop
 }
 
-var errNoDecoder = errors.New(decoderName + " is neither beside keelson nor in PATH")
+var errNoDecoder = errors.New(decoderName + " is neither in keelson's directory nor in PATH")
 
 // Decode returns the helper's YAML for value. It starts the helper if necessary. cmd/keelson-kube describes the protocol.
 func (d *Decoder) Decode(ctx context.Context, value []byte) (string, error) {
@@ -133,7 +133,7 @@ func (d *Decoder) exchange(value []byte) (string, error) {
 	}
 	n := binary.BigEndian.Uint32(head[1:])
 	if n > maxAnswer {
-		return "", fmt.Errorf("%s answers with %d bytes", decoderName, n)
+		return "", fmt.Errorf("%s responded with %d bytes", decoderName, n)
 	}
 	text := make([]byte, n)
 	if _, err := io.ReadFull(d.out, text); err != nil {

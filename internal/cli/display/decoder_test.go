@@ -36,7 +36,7 @@ func TestShow(t *testing.T) {
 		"\x00k8s\x00CRC.{\"a\":1}":            "a: 1\n",
 		"{no json":                            "{no json\n",
 		"k8s\x00\xff\xff":                     "# 6 bytes: 6b387300ffff\n",
-		string(object):                        "apiVersion: v1\nkind: Secret\nmetadata:\n  name: \"n\"\n  namespace: ns\n# The rest is not shown: 9 bytes of protobuf, which keelson-kube decodes if it is beside keelson or in PATH.\n",
+		string(object):                        "apiVersion: v1\nkind: Secret\nmetadata:\n  name: \"n\"\n  namespace: ns\n# The rest is not shown: 9 bytes of protobuf, which keelson-kube decodes if it is in keelson's directory or in PATH.\n",
 	} {
 		d := new(Decoder) // a decoder without keelson-kube
 		if got := d.Show(t.Context(), []byte(value)); got != want {

@@ -45,7 +45,7 @@ func Count(n int64) string { return fmt.Sprint(n) }
 
 // RaisedLine says that a store has a raised revision.
 func RaisedLine(revision int64) string {
-	return fmt.Sprintf("The store is at revision %d, and compacted there. So clients that watched list again.", revision)
+	return fmt.Sprintf("The store is at revision %d, and compacted there. So watching clients will relist.", revision)
 }
 
 // DescribeAge says how old the moment of a restore is.
@@ -54,7 +54,7 @@ func DescribeAge(t time.Time) string {
 	case t.IsZero():
 		return "The age of that moment is unknown: only the name of a scheduled snapshot has a time. Later writes are not in the new store."
 	case age < 0:
-		return fmt.Sprintf("That moment lies %v in the future: this clock or the server's is wrong.", -age)
+		return fmt.Sprintf("That moment is %v in the future: this clock or the server's is wrong.", -age)
 	default:
 		return fmt.Sprintf("That moment is %v old. Later writes are not in the new store.", age)
 	}

@@ -53,7 +53,7 @@ func envelope(o kubeobject.Object) (string, bool) {
 		return "", false
 	}
 	text, err := yaml.Marshal(header)
-	return fmt.Sprintf("%s# The rest is not shown: %d bytes of protobuf, which %s decodes if it is beside keelson or in PATH.\n", text, size, decoderName), err == nil
+	return fmt.Sprintf("%s# The rest is not shown: %d bytes of protobuf, which %s decodes if it is in keelson's directory or in PATH.\n", text, size, decoderName), err == nil
 }
 
 // rawShown limits how many bytes of a binary value are printed.

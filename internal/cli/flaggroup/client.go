@@ -47,8 +47,8 @@ var (
 func (c *Client) Define(f *command.Flags) {
 	c.begin(f)
 	DefineLocal(f)
-	f.Under("Flags of a client", func() {
-		f.Client("--endpoints URL[,URL…]", "the servers; the first that answers is used. "+c.Endpoints+" if not given", &c.Endpoints)
+	f.Under("Flags for the connection", func() {
+		f.Client("--endpoints URL[,URL…]", "the servers; the first that responds is used. "+c.Endpoints+" if not given", &c.Endpoints)
 		f.Client("--insecure-transport=false", "use TLS even without a certificate or https://", &c.Plain)
 		c.defineAccess(f)
 	})
@@ -74,19 +74,19 @@ func (c *Client) begin(f *command.Flags) {
 	if c.Bulk {
 		define = f.Own
 	}
-	define("--command-timeout DURATION", "how long to wait for an answer; "+usual+" if not given", &c.CommandTimeout)
+	define("--command-timeout DURATION", "how long to wait for a response; "+usual+" if not given", &c.CommandTimeout)
 }
 
 func (c *Client) defineAccess(f *command.Flags) {
-	f.Client("--cacert FILE", "the authority that signed the server's certificate", &c.CAFile)
+	f.Client("--cacert FILE", "the CA that signed the server's certificate", &c.CAFile)
 	f.Client("--cert FILE, --key FILE", "the client's certificate and key", &c.CertFile, &c.KeyFile)
 	f.Client("--insecure-skip-tls-verify", "do not verify the server's certificate. For tests only", &c.SkipVerify)
-	f.Client("--user NAME[:PASSWORD]", "the user, if authentication is enabled. A terminal is asked for a missing password", &c.User)
+	f.Client("--user NAME[:PASSWORD]", "the user, if authentication is enabled. On a terminal, the command prompts for a missing password", &c.User)
 	f.Client("--password PASSWORD", "the user's password, if --user has none", &c.Password)
 	f.Client("--password-file FILE", "a file with that password", &c.passwordFile)
 	f.Client("--dial-timeout DURATION", fmt.Sprintf("how long to wait for a connection; %v if not given", c.DialTimeout), &c.DialTimeout)
 	f.Client("--keepalive-time DURATION", fmt.Sprintf("the interval of pings on an idle connection; %v if not given", c.KeepaliveTime), &c.KeepaliveTime)
-	f.Client("--keepalive-timeout DURATION", fmt.Sprintf("how long to wait for the answer to a ping; %v if not given", c.KeepaliveTimeout), &c.KeepaliveTimeout)
+	f.Client("--keepalive-timeout DURATION", fmt.Sprintf("how long to wait for the response to a ping; %v if not given", c.KeepaliveTimeout), &c.KeepaliveTimeout)
 }
 
 // GivenFlag returns the name of one of the flags that is on the command line, or "". --local does not count.

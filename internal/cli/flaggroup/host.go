@@ -39,7 +39,7 @@ func (c *Host) Define(f *command.Flags) {
 	c.CommandTimeout = cmp.Or(c.CommandTimeout, 2*time.Minute)
 	f.Under("Flags that find the host", func() {
 		f.Server("--admin-socket PATH", "the host's private socket; admin.sock in --data-dir if not given. "+
-			"From another machine, give --endpoints and a certificate of the host's --admin-ca-file instead", &c.Socket)
+			"From another machine, give --endpoints and a certificate signed by a CA in the host's --admin-ca-file instead", &c.Socket)
 		f.Server("--data-dir DIR", "the host's data directory; "+c.dataDir+" if not given", &c.dataDir)
 	})
 	c.Client.Define(f)
@@ -54,7 +54,7 @@ func (c *Host) Choose() error {
 	case f.FirstGiven(LoginFlags...) != "":
 		return command.UsageError("a host has no users: use --admin-socket, or an administrator's --cert and --key")
 	case local && remote >= 0:
-		return command.UsageError("--%s is for the network: leave it out, or leave out --admin-socket and --data-dir", NetworkFlags[remote])
+		return command.UsageError("--%s is for a connection over the network: leave it out, or leave out --admin-socket and --data-dir", NetworkFlags[remote])
 	case f.Given("admin-socket") && c.Socket == "", f.Given("data-dir") && c.dataDir == "":
 		return command.UsageError("--admin-socket and --data-dir must not be empty")
 	case c.CommandTimeout <= 0:
@@ -110,7 +110,7 @@ func (c *Host) connectSocket(ctx context.Context) (*etcdclient.Conn, error) {
 	case errors.Is(err, fs.ErrPermission):
 		return nil, fmt.Errorf("%w. Run the command as the host's user", err)
 	case err != nil:
-		return nil, fmt.Errorf("no host answers: %w. Give the --admin-socket or the --data-dir of a running 'keelson host'", err)
+		return nil, fmt.Errorf("no host responds: %w. Give the --admin-socket or the --data-dir of a running 'keelson host'", err)
 	}
 	_ = probe.Close() // nothing was written
 	opts := append(etcdclient.LimitWaits(c.CommandTimeout), grpc.WithContextDialer(dial))
@@ -132,7 +132,7 @@ func (c *Host) ping(ctx context.Context, endpoint string, conn *etcdclient.Conn)
 	case err == nil:
 		return conn, nil
 	case status.Code(err) == codes.Unimplemented:
-		err = errors.New("this is a store, or no 'keelson host' at all: use the host's --admin-socket, or a certificate of its --admin-ca-file")
+		err = errors.New("this endpoint is a store, or is not a 'keelson host' at all: use the host's --admin-socket, or a certificate of its --admin-ca-file")
 	}
 	return nil, errors.Join(etcdclient.PlainError(err), conn.Close())
 }
@@ -154,7 +154,7 @@ func (c *Host) Call(ctx context.Context, fn func(context.Context, adminpb.Stores
 	case err == nil:
 		return nil
 	case status.Code(err) == codes.DeadlineExceeded:
-		return fmt.Errorf("no answer within --command-timeout (%v). A change may have been made: see 'keelson store list', or run the command again", c.CommandTimeout)
+		return fmt.Errorf("no response within --command-timeout (%v). A change may have been made: see 'keelson store list', or run the command again", c.CommandTimeout)
 	}
 	return errors.New(printable.Escape(status.Convert(err).Message()))
 }

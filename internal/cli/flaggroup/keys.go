@@ -22,7 +22,7 @@ func DefinePrefix(f *command.Flags) {
 
 // DefineNamespace defines --namespace.
 func DefineNamespace(f *command.Flags, keys *history.Keys) {
-	const text = "this namespace of Kubernetes and everything in it. PREFIX is then kube-apiserver's --etcd-prefix; " + keyspace.Registry + " if not given"
+	const text = "select this Kubernetes namespace and everything in it. PREFIX then means kube-apiserver's --etcd-prefix; " + keyspace.Registry + " if not given"
 	f.Own("-n, --namespace NAMESPACE", text, func(name string) error {
 		// An unset shell variable must not select every namespace.
 		if name == "" || strings.Contains(name, "/") {

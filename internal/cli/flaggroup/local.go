@@ -89,7 +89,7 @@ func (c *Client) findLocal(d *etcdclient.Dialer) (err error) {
 	c.borrowPassword(d)
 	c.Endpoints = d.Endpoints
 	if err := c.borrowTLS(d.Config()); err != nil && s.Secure() {
-		d.Route.Refusal = fmt.Errorf("the server wants a certificate, and %s\n"+
+		d.Route.Refusal = fmt.Errorf("the server requires a client certificate, and %s\n"+
 			"Fix the server's files, or give --cert and --key of a client together with --local", printable.Escape(err.Error()))
 	}
 	return nil
@@ -166,7 +166,7 @@ func (c *Client) borrowPassword(d *etcdclient.Dialer) {
 	}
 	password, err := c.found.RootPassword()
 	if err != nil {
-		c.flags.Program.Note(fmt.Sprintf("Going on without the password of root: %v.", err))
+		c.flags.Program.Note(fmt.Sprintf("Continuing without the password of root: %v.", err))
 		return
 	}
 	c.flags.Program.Note("Logging in as root, with the password in " + c.found.RootPasswordFile + ".")
@@ -208,7 +208,7 @@ func (c *Host) chooseLocal() (err error) {
 		}
 	}
 	if !c.found.Host {
-		return fmt.Errorf("%v is no 'keelson host'", c.found)
+		return fmt.Errorf("%v is not a 'keelson host'", c.found)
 	}
 	c.Socket = c.found.Address()
 	return nil

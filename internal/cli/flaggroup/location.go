@@ -48,7 +48,7 @@ func DefineDestination(f *command.Flags, o *config.Options) {
 		f.Own("--wal-dir DIR", "a separate directory for the Raft log, for a member of a cluster", &o.WALDir)
 		f.Own("--name NAME", "the member's name; default if not given", &o.Name)
 		f.Own("--initial-cluster LIST", "the members of the new cluster, as name=url,name=url", &o.InitialCluster)
-		f.Own("--initial-cluster-token TOKEN", "a text that distinguishes this cluster from others; etcd-cluster if not given", &o.InitialClusterToken)
+		f.Own("--initial-cluster-token TOKEN", "a string that distinguishes this cluster from others; etcd-cluster if not given", &o.InitialClusterToken)
 		f.Own("--initial-advertise-peer-urls LIST", "the URLs at which the other members reach this one", &o.AdvertisePeerURLs)
 		DefinePeers(f, o)
 		f.Own("--datastore URL", "restore into a PostgreSQL database. The URL is that of the server's --datastore", &o.Datastore)
@@ -84,7 +84,7 @@ func CompleteDestination(f *command.Flags, o *config.Options) error {
 // DefinePeers defines --peers for a command that makes a data directory. The server's variable counts: without it, the new member would
 // get a peer URL at which no other peer finds it.
 func DefinePeers(f *command.Flags, o *config.Options) {
-	f.Server("--peers LIST", "the server's --peers. Make the data only for the first peer, and give its --name: the others join it", &o.Peers)
+	f.Server("--peers LIST", "the server's --peers. Run the command only for the first peer, with that peer's --name. The other peers then join it", &o.Peers)
 }
 
 // WithoutPeers is called if the command makes no data directory. It refuses the flag --peers, and drops the variable.

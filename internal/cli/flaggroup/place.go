@@ -56,9 +56,9 @@ func (s *Place) DefineBucket(f *command.Flags) {
 	f.Under("Flags for a bucket", func() {
 		f.Server("--backup-s3-endpoint URL", "the S3 service; Amazon's if not given", &o.BackupS3Endpoint)
 		f.Server("--backup-s3-region REGION", "the bucket's region", &o.BackupS3Region)
-		f.Server("--backup-s3-addressing KIND", "where a URL has the bucket's name: virtual or path", &o.BackupS3Addressing)
-		f.Server("--backup-s3-credentials-file FILE", "a credentials file of AWS; its usual sources if not given", &o.BackupS3CredentialsFile)
-		f.Server("--backup-s3-trusted-ca-file FILE", "more authorities for the S3 service's certificate", &o.BackupS3CAFile)
+		f.Server("--backup-s3-addressing KIND", "the S3 addressing style: virtual (bucket in the host name) or path", &o.BackupS3Addressing)
+		f.Server("--backup-s3-credentials-file FILE", "an AWS credentials file; AWS's usual credential sources if not given", &o.BackupS3CredentialsFile)
+		f.Server("--backup-s3-trusted-ca-file FILE", "additional CAs for the S3 service's certificate", &o.BackupS3CAFile)
 	})
 }
 
@@ -84,9 +84,9 @@ func (s *Place) defineFrom(f *command.Flags, syntax, text string) {
 func (s *Place) DefineToWrite(f *command.Flags) {
 	f.Server("--backup-to BACKUP", "a directory, or s3://BUCKET/PREFIX", &s.backupTo)
 	r := &recipientsFlag{list: &s.Server.BackupRecipients}
-	f.Server("--backup-recipient KEY", "encrypt the backup to this public key of age. Repeat the flag for more keys", r)
+	f.Server("--backup-recipient KEY", "encrypt the backup to this age public key. Repeat the flag for more keys", r)
 	r.inherited = true
-	f.Server("--backup-unencrypted", "make a plain backup although the last one is encrypted", &s.Server.BackupUnencrypted)
+	f.Server("--backup-unencrypted", "make an unencrypted backup even if the last backup is encrypted", &s.Server.BackupUnencrypted)
 	s.DefineSSE(f)
 	s.defineSeparate(f)
 }
@@ -103,8 +103,8 @@ func (s *Place) defineSeparate(f *command.Flags) {
 	DefineLocal(f)
 	s.DefineBucket(f)
 	f.Under(command.OtherSpellings, func() {
-		f.Server("--backup-dir DIR", "the destination DIR. As a source it stands only for the continuous backup", &s.Server.BackupDir)
-		f.Server("--backup-s3-bucket NAME", "the same for s3://NAME", &s.Server.BackupS3Bucket)
+		f.Server("--backup-dir DIR", "the same as --backup-to DIR, except that a command reads only the continuous backup there, and no snapshots", &s.Server.BackupDir)
+		f.Server("--backup-s3-bucket NAME", "like --backup-dir, for the bucket s3://NAME", &s.Server.BackupS3Bucket)
 		f.Server("--backup-s3-prefix PREFIX", "the folder in that bucket", &s.Server.BackupS3Prefix)
 	})
 }
@@ -196,7 +196,7 @@ func (s *Place) Open() (source.Place, error) {
 	return source.OpenPlace(s.Access(s.placeName()))
 }
 
-const orLocal = "Beside a running server, --local finds its backup"
+const orLocal = "On the machine of a running server, --local finds its backup"
 
 // Target returns the place for a new backup. Call Open first.
 func (s *Place) Target() (backup.Target, error) {

@@ -45,9 +45,9 @@ func DefineLocal(f *command.Flags) {
 	if f.Value("local") != nil {
 		return
 	}
-	f.Under("Flags on the machine of a server", func() {
-		f.Own("--local", "find the server that runs on this machine, and use its certificates and settings for the flags that are not given. "+
-			"Run the command as its user, or as root", new(localFlag))
+	f.Under("Flags for a server on this machine", func() {
+		f.Own("--local", "find the server that runs on this machine, and use its certificates and settings as defaults for the other flags. Run the "+
+			"command as the server's user, or as root", new(localFlag))
 	})
 }
 

@@ -219,7 +219,7 @@ func (s *Place) borrowIdentities() {
 	}
 	var err error
 	if s.keys, err = server.Identities(); err != nil {
-		s.flags.Program.Note(fmt.Sprintf("Going on without the server's secret key: %v.", err))
+		s.flags.Program.Note(fmt.Sprintf("Continuing without the server's secret key: %v.", err))
 	}
 }
 

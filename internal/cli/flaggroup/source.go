@@ -27,9 +27,9 @@ type Source struct {
 
 // Define defines --from, and the flags that go with it.
 func (s *Source) Define(f *command.Flags) {
-	f.Under("Flags of a source", func() {
+	f.Under("Flags for reading a backup", func() {
 		s.defineFrom(f, "--from SOURCE", sourceHelp)
-		s.DefineChoice(f, "the timeline; the newest that has the moment if not given")
+		s.DefineChoice(f, "which timeline (unbroken history of the store) to read; if not given, the newest timeline that contains the moment")
 		s.DefineSkipHash(f)
 	})
 	f.Under(command.OtherSpellings, func() { f.Own("--snapshot FILE", "the same as --from, for a snapshot only", &s.snapshot) })
@@ -37,14 +37,14 @@ func (s *Source) Define(f *command.Flags) {
 
 // DefineOptional is Define for a command that also works without a source. There --local alone does not ask for the backup.
 func (s *Source) DefineOptional(f *command.Flags) {
-	f.Own("--from-backup", "with --local: the same as --from with the server's --backup-to", &s.fromBackup)
+	f.Own("--from-backup", "with --local: read the server's own backup, as if you gave its --backup-to as --from", &s.fromBackup)
 	f.Respell = s.respellBareFrom
 	s.Define(f)
 }
 
 // DefineChoice defines the flags that name a continuous backup within a place. The argument is the help of --timeline.
 func (s *Source) DefineChoice(f *command.Flags, timeline string) {
-	f.Server("--backup-store ID", "the store, if the source has several. keelson backup list shows them", &s.Store)
+	f.Server("--backup-store ID", "which store to use, if the backup contains several. keelson backup list shows them", &s.Store)
 	f.Own("--timeline ID", timeline, &s.Timeline)
 }
 

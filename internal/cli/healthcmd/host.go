@@ -91,7 +91,7 @@ func checkHost(ctx context.Context, client *flaggroup.Host) (*adminpb.StoreListR
 func (s *hostStatus) String() string {
 	var b strings.Builder
 	if s.Error != "" {
-		b.WriteString("The host has not told its state:\n" + s.Error)
+		b.WriteString("The host has not reported its state:\n" + s.Error)
 	} else {
 		fmt.Fprintf(&b, "The host on %s has loaded %d of %s, with %s.", s.Machine, s.Loaded, units.Count(s.Stores, "store"), display.Bytes(s.LoadedBytes))
 	}

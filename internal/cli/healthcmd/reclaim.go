@@ -12,17 +12,18 @@ import (
 // Reclaim is "keelson reclaim".
 var Reclaim = &command.Command{
 	Name:    "reclaim",
-	Brief:   "free space",
-	Summary: "Free the space of old versions, and let a full store write again.",
+	Brief:   "free up disk space",
+	Summary: "Free the space that old versions use, so that a full store accepts writes again.",
 	Examples: [2]string{
 		"keelson reclaim --dry-run",
 		"keelson reclaim --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `The command compacts the store, defragments one member at a time, and disarms the alarm NOSPACE if there is room. It deletes
-no live key. It leaves the last five minutes of history to the watchers, unless they take too much space. It needs the role root.
+	Details: `The command compacts the store, defragments one member at a time, and disarms the NOSPACE alarm if enough space is
+free. It deletes no current key. It keeps the last five minutes of history for watchers, unless that history takes too much space.
+If authentication is enabled, the command needs the role root.
 
-The exit code is 1 if a member is left out, or if a condition of space remains. The command then says what would end it.`,
+The exit code is 1 if a member had to be skipped, or if the store is still short of space. The command then says what to do next.`,
 	NewRunner: func() command.Runner { return new(reclaimCommand) },
 }
 

@@ -22,7 +22,7 @@ const textWidth = 96
 func (s *storeStatus) String() string {
 	var b strings.Builder
 	if s.Error != "" {
-		fmt.Fprintf(&b, "No server has told its state:\n%s\n", s.Error)
+		fmt.Fprintf(&b, "No server has reported its state:\n%s\n", s.Error)
 	} else {
 		s.writeMembers(&b)
 	}
@@ -68,7 +68,7 @@ func (s *storeStatus) writeMembers(w io.Writer) {
 	_ = table.Flush() // it writes to memory
 	for _, m := range s.Members {
 		if m.Error != "" {
-			fmt.Fprintf(w, "%s did not answer: %s\n", printable.Name(m.Name), m.Error)
+			fmt.Fprintf(w, "%s did not respond: %s\n", printable.Name(m.Name), m.Error)
 		}
 	}
 }

@@ -11,19 +11,20 @@ import (
 // Status is "keelson status".
 var Status = &command.Command{
 	Name:    "status",
-	Brief:   "is it well? What to do",
-	Summary: "Say whether a store is well, and what to do if it is not.",
+	Brief:   "check health, show fixes",
+	Summary: "Show whether a cluster is healthy, and how to fix it if it is not.",
 	Examples: [2]string{
 		"keelson status",
 		"keelson status --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `The command tests four promises: the store serves, survives a restart, survives the loss of any one machine, and can be restored.
-It also prints the members, the size against the quota, the free disk, and each condition with its remedy. It asks all members, needs no
-majority, and changes no revision. The tests have five seconds, or --command-timeout. See docs/every-day/status.md.
+	Details: `The command tests four promises: the store serves requests, survives a restart, survives the loss of any one machine,
+and can be restored. It also prints the members, the size and the quota, the free disk space, and each condition (a problem that a
+server has detected) with its fix. It queries all members, works without quorum, and does not change the revision. The tests time
+out after five seconds, or after --command-timeout. See docs/every-day/status.md.
 
-The exit code is 0 if all members have answered, no promise is broken or not known, and no condition holds. Otherwise it is 1.
-Advice, such as a missing backup, does not count.`,
+The exit code is 0 if all members have responded, no promise is broken or unknown, and no condition is active. Otherwise it is 1.
+Conditions that are only advice, such as a missing backup, do not affect the exit code.`,
 	Synonyms:  []string{"health", "doctor"},
 	NewRunner: func() command.Runner { return new(statusCommand) },
 }
@@ -35,7 +36,7 @@ type statusCommand struct {
 }
 
 func (c *statusCommand) Define(f *command.Flags) {
-	f.Server("--admin-socket PATH", "show the 'keelson host' that has this socket, and all its stores. So does an administrator's certificate", &c.socket)
+	f.Server("--admin-socket PATH", "show the 'keelson host' that listens on this socket, and all its stores. Connecting with an administrator's certificate does the same", &c.socket)
 	f.Output("one object, with sizes in bytes", command.FormatTable)
 	f.Own("--report FILE", "also write a new .tar.gz for a bug report: versions, flags, conditions, metrics and profiles", &c.report)
 	c.client.UsualTimeout = "--dial-timeout"

@@ -61,7 +61,7 @@ func unanswered(err error) *storeStatus {
 	s := emptyStatus()
 	s.Error, s.cause = rpctext.Plain(err.Error()), err
 	if c := health.NoLeader; errors.Is(err, etcdclient.ErrLoginNeedsLeader) {
-		c.Remedy += ". If the store is in Postgres, start that" // only a login would tell
+		c.Remedy += ". If the store is in Postgres, start Postgres" // only a login would tell
 		s.addConditions([]health.Entry{{Name: c.Name, Severity: c.Name.Kind().Severity, Servers: []string{}, Text: c.Text, Remedy: c.Remedy}}, nil)
 	}
 	return s

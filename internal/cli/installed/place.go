@@ -42,8 +42,8 @@ type Place struct {
 
 // DefineDir defines --dir.
 func DefineDir(f *command.Flags, dir *string) {
-	f.Own("--dir DIR", "the directory with the server's settings, certificates and data, instead of the package's places. "+
-		"It needs neither root nor systemd", func(value string) error {
+	f.Own("--dir DIR", "use this directory for the server's settings, certificates and data, instead of /etc/keelson and /var/lib/keelson. The command "+
+		"then needs neither root nor systemd", func(value string) error {
 		if value == "" { // an unset shell variable must not select the package's server
 			return errors.New("--dir must not be empty")
 		}
@@ -116,7 +116,7 @@ func CheckLinks(dirs ...string) error {
 		}
 		maker, _ := ownerOf(link)
 		if holder, _ := ownerOf(target); maker != 0 && maker != holder {
-			return fmt.Errorf("%s is a link of the user with ID %d, and leads to a directory that is not that user's: remove the link, or check where it leads "+
+			return fmt.Errorf("%s is a link of the user with ID %d, and points to a directory that this user does not own: remove the link, or check where it leads "+
 				"and give that directory to the user", dir, maker)
 		}
 	}

@@ -85,7 +85,7 @@ func (c *getCommand) Define(f *command.Flags) {
 	f.Own("--keys-only", "print no values", &c.keysOnly)
 	f.Own("--print-value-only", "print no keys", &c.valueOnly)
 	f.Own("--limit N", "print at most N keys", &c.limit)
-	f.Own("--rev N", "what was there at revision N", &c.revision)
+	f.Own("--rev N", "read the keys as they were at revision N", &c.revision)
 	f.Output(keysJSON, command.FormatTable)
 	c.client.Define(f)
 }
@@ -203,7 +203,7 @@ type delCommand struct {
 
 func (c *delCommand) Define(f *command.Flags) {
 	c.definePrefix(f)
-	f.DryRun("count the keys, name the first ones", &c.dryRun)
+	f.DryRun("count the keys, list the first few", &c.dryRun)
 	f.Output(keysJSON)
 	c.client.Define(f)
 }
@@ -268,7 +268,7 @@ type watchCommand struct {
 
 func (c *watchCommand) Define(f *command.Flags) {
 	c.definePrefix(f)
-	f.Own("--rev N", "also the changes from revision N on", &c.next)
+	f.Own("--rev N", "start at revision N, which may be in the past", &c.next)
 	f.Output(keysJSON)
 	c.client.Define(f)
 }

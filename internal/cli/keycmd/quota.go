@@ -23,13 +23,13 @@ import (
 // Quota is "keelson quota".
 var Quota = &command.Command{
 	Name:    "quota",
-	Brief:   "limit a prefix",
+	Brief:   "set limits for a prefix",
 	Summary: "Limit the size and the write rate of a prefix.",
 	Examples: [2]string{
 		"keelson quota set /registry/events/ --bytes 400MB",
 		"keelson quota list",
 	},
-	Details: `Quotas are part of the store, and hold on all its servers.`,
+	Details: `Quotas are saved with the data, and apply on all servers of the cluster.`,
 }
 
 // QuotaSet is "keelson quota set".
@@ -41,10 +41,10 @@ var QuotaSet = &command.Command{
 		"keelson quota set /registry/configmaps/ --each --keys 5000",
 	},
 	Usage: []string{"PREFIX [--each | --exact] [--bytes SIZE] [--keys N] [--write-rate SIZE/s]"},
-	Details: `The prefix '' covers all keys. A write that would pass the limit of bytes or keys fails. Deletes, and writes that do not
-grow a key, pass. Puts above the write rate wait for up to 2s, and then fail.
+	Details: `The prefix '' covers all keys. A write that would exceed --bytes or --keys fails. Deletes are always allowed, and so
+are writes that do not make a key larger. Puts that exceed the write rate are delayed for up to 2s, and then fail.
 
-The command replaces all limits of an existing quota. With authentication on, only root may run it.`,
+If the prefix already has a quota, the command replaces all of its limits. With authentication on, only root may run it.`,
 	Needs:     "the PREFIX",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(quotaSetCommand) },
@@ -57,11 +57,11 @@ type quotaSetCommand struct {
 
 func (c *quotaSetCommand) Define(f *command.Flags) {
 	l := &c.limits
-	f.Own("--bytes SIZE", "the limit of live keys and values, such as 400MB or 2GiB", limitFlag(&l.Bytes, flaggroup.ParseLimitSize))
-	f.Own("--keys N", "the limit of live keys, such as 5000 or 50k", limitFlag(&l.Keys, parseKeyCount))
-	f.Own("--write-rate SIZE/s", "the limit of put bytes on each server, such as 1MB/s or 10MB/min", limitFlag(&l.WriteRate, parseRate))
-	f.Own("--each", "apply the limits to each child PREFIX/NAME/ separately, also to future ones", &l.Each)
-	f.Own("--exact", "limit only the key PREFIX, and no longer key that begins with it", &c.exact)
+	f.Own("--bytes SIZE", "the maximum size of the current keys and values, such as 400MB or 2GiB", limitFlag(&l.Bytes, flaggroup.ParseLimitSize))
+	f.Own("--keys N", "the maximum number of current keys, such as 5000 or 50k", limitFlag(&l.Keys, parseKeyCount))
+	f.Own("--write-rate SIZE/s", "the maximum write throughput of puts on each server, such as 1MB/s or 10MB/min", limitFlag(&l.WriteRate, parseRate))
+	f.Own("--each", "apply the limits to each child PREFIX/NAME/ separately, including children that are created later", &l.Each)
+	f.Own("--exact", "limit only the key that equals PREFIX, not other keys that begin with it", &c.exact)
 	f.Output(`the new limits as "quota", and the "previous" ones`)
 	c.quotaClient.Define(f)
 }
@@ -107,7 +107,7 @@ func useAfterSet(q *quotapb.QuotaStatus) string {
 		case q.Limits.Exact:
 			return "this key does not exist yet\n"
 		case strings.Contains(prefix, "*"):
-			return "no key begins with this prefix yet. A prefix is plain text: * is no wildcard\n"
+			return "no key begins with this prefix yet. A prefix is plain text: * is not a wildcard\n"
 		case strings.HasPrefix(prefix, "registry/"):
 			return "no key begins with this prefix yet. The keys of Kubernetes begin with a slash\n"
 		}
@@ -133,7 +133,7 @@ var QuotaRemove = &command.Command{
 		"keelson quota remove /registry/configmaps/ --each --dry-run",
 	},
 	Usage:     []string{"PREFIX [--each | --exact] [flags]"},
-	Details:   `The keys stay. With authentication on, only root may run this command.`,
+	Details:   `The keys are not deleted. With authentication on, only root may run this command.`,
 	Needs:     "the PREFIX",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(quotaRemoveCommand) },

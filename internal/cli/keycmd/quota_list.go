@@ -20,14 +20,14 @@ import (
 // QuotaList is "keelson quota list".
 var QuotaList = &command.Command{
 	Name:    "quota list",
-	Summary: "Show the quotas with their use, or only those whose prefix begins with PREFIX.",
+	Summary: "Show the quotas and their usage, optionally only those whose prefix begins with PREFIX.",
 	Examples: [2]string{
 		"keelson quota list",
 		"keelson quota list /registry/configmaps/ --children 20",
 	},
 	Usage: []string{"[PREFIX] [flags]"},
-	Details: `A quota for each child is shown with its fullest children. A user sees only the prefixes and children that the user may read
-completely.`,
+	Details: `A quota that was set with --each is shown with its fullest children. A user sees a prefix or a child only with
+permission to read all of its keys.`,
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(quotaListCommand) },
 }

@@ -31,18 +31,18 @@ import (
 // Size is "keelson size".
 var Size = &command.Command{
 	Name:    "size",
-	Brief:   "the space of each prefix",
+	Brief:   "show space used by prefix",
 	Summary: "Print the number and the size of the keys under each prefix, the largest first.",
 	Examples: [2]string{
 		"keelson size",
 		"keelson size --namespace shop --keys",
 	},
 	Usage: []string{"[PREFIX] [flags]"},
-	Details: `OLD is what they were before: replaced values and deleted keys that the server still keeps. A compaction frees them.
-Compacted versions that --history-retention keeps are not in the table: a note gives their sum.
+	Details: `The OLD columns count old versions: overwritten values and deleted keys that the server still keeps. A compaction
+frees them. Versions that are already compacted, but kept for --history-retention, are not in the table. A note shows their total.
 
-The server answers from its index. From etcd or an older Keelson the command reads the whole store, which takes about 20
-seconds for 1 GB.`,
+A Keelson server computes the sizes from its index. With etcd or an older Keelson, the command has to read the whole store, which
+takes about 20 seconds per GB.`,
 	MaxArgs:   1,
 	Synonyms:  []string{"du"},
 	NewRunner: func() command.Runner { return new(sizeCommand) },
@@ -78,7 +78,7 @@ func (c *sizeCommand) Define(f *command.Flags) {
 	*c = sizeCommand{depth: 2, limit: 20, groups: map[string]*groupSize{}, maxGroups: maxGroups}
 	flaggroup.DefinePrefix(f)
 	flaggroup.DefineNamespace(f, &c.keys)
-	f.Own("--depth N", "group keys by N parts of their path after PREFIX; 2 if not given", &c.depth)
+	f.Own("--depth N", "group keys by the first N path segments after PREFIX; 2 if not given", &c.depth)
 	f.Own("--keys", "print single keys instead of prefixes, at most 100,000", &c.single)
 	f.Own("--limit N", "print the N largest lines; 20 if not given. 0: all", &c.limit)
 	f.Output("an object for each prefix or key, with sizes in bytes. --limit applies", command.FormatTable)

@@ -22,16 +22,16 @@ import (
 // Top is "keelson top".
 var Top = &command.Command{
 	Name:    "top",
-	Brief:   "who writes, what fills up",
+	Brief:   "show top writers and sizes",
 	Summary: "Show what fills the store and who writes to it, and say what to do about it.",
 	Examples: [2]string{
 		"keelson top",
 		"keelson top /registry/events/ --once",
 	},
 	Usage: []string{"[PREFIX] [flags]"},
-	Details: `The command finds the store's other servers, and adds them up. On a terminal it is a live view: 1 to 5 choose a tab, Enter
-opens a prefix, the left arrow goes back, and q quits. Otherwise it prints one table. Give a row's prefix as PREFIX to look
-into it.
+	Details: `The command finds all servers of the cluster, and adds up their figures. On a terminal it shows a live view: the keys
+1 to 5 choose a tab, Enter opens a prefix, the left arrow goes back, and q quits. Otherwise it prints one table. To see the
+details of a row, give its prefix as PREFIX.
 
 With --admin-socket, or an administrator's certificate, it shows the stores of a 'keelson host' by size, writes and
 connections.`,
@@ -58,12 +58,12 @@ func (c *topCommand) Define(f *command.Flags) {
 	c.flags = f
 	c.interval = 2 * time.Second
 	flaggroup.DefinePrefix(f)
-	f.Own("--once", "print one table, also on a terminal", &c.once)
-	f.Own("--html FILE", "write the report as one page that needs no other file. It has no values. -: the standard output", &c.html)
-	f.Own("--limit N", "the rows of each list, at most 1000. If not given: what fits the terminal, or 10; 20 with --html", &c.query.Limit)
+	f.Own("--once", "print one table instead of the live view", &c.once)
+	f.Own("--html FILE", "write the report as a self-contained HTML page, which contains no stored values. Use - for standard output", &c.html)
+	f.Own("--limit N", "how many rows each list has, at most 1000. If not given: as many as fit in the live view, 10 in a table, and 20 with --html", &c.query.Limit)
 	f.Own("--window DURATION", "average the rates over this time, from 30s to 5m. If not given: 30s, or 5m while an alarm is raised", &c.query.Window)
-	f.Own("--interval DURATION", "the pause between two updates of the live view; 2s if not given", &c.interval)
-	f.Server("--admin-socket PATH", "show the stores of the 'keelson host' that has this socket", &c.socket)
+	f.Own("--interval DURATION", "how often to refresh the live view; 2s if not given", &c.interval)
+	f.Server("--admin-socket PATH", "show the stores of the 'keelson host' that listens on this socket", &c.socket)
 	f.Output("one object, with sizes in bytes. table is the same as --once", command.FormatTable)
 	c.client.UsualTimeout = "--dial-timeout"
 	c.client.FindsLocal = true

@@ -188,7 +188,7 @@ func TestWhenToLook(t *testing.T) {
 	m.await("get a --local --endpoints "+unused, 2, "exclude each other")
 	stop := m.start("kine --endpoint sqlite://state.db --listen-address unix://kine.sock --metrics-bind-address 0")
 	m.await("status --local", 0, "/kine.sock")
-	m.await("store list --local", 1, "is no 'keelson host'")
+	m.await("store list --local", 1, "is not a 'keelson host'")
 	m.reaches(m.client(unused), "--local")
 
 	m.await("status --endpoints "+unused, 1, "run: keelson status --local")

@@ -48,7 +48,7 @@ func (s *Server) ClientCertificate() (*tls.Certificate, string, error) {
 		return nil, "", err
 	}
 	kubeadm := filepath.Join(filepath.Dir(s.ClientCAFile), kubeadmClient)
-	errs := []error{errors.New("none of its own is valid for a client")}
+	errs := []error{errors.New("none of the server's certificates can be used as one")}
 	for i, files := range append([]nameplate.KeyPair{{CertFile: kubeadm + ".crt", KeyFile: kubeadm + ".key"}}, s.KeyPairs...) {
 		pair, err := s.loadClient(files, roots)
 		if err == nil {

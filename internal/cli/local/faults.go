@@ -27,7 +27,7 @@ func (s *Server) CurrentConditions(now time.Time) []nameplate.Condition {
 		switch {
 		case errors.Is(err, errNotPlain): // a pipe can be read only once
 		case err != nil:
-			add(condition.CertificateUnusable, err.Error(), "Fix the file. Until then the server uses what it has read before")
+			add(condition.CertificateUnusable, err.Error(), "Fix the file. Until then the server uses the version that it read earlier")
 		case !slices.ContainsFunc(certs, func(c *x509.Certificate) bool { return whyInvalid(c, now) == "" }):
 			add(condition.CertificateExpiring, "the certificate in "+path+" "+whyInvalid(certs[0], now),
 				"Replace the file with a renewed one. The server reads it without a restart")

@@ -101,7 +101,7 @@ func (m *Machine) examine(p *process, trusted []int) error {
 	}
 	switch {
 	case !p.shares("net"):
-		m.passOver(p, "has a network of its own: run the command in its container")
+		m.passOver(p, "runs in another network namespace: run the command in its container")
 		return nil
 	case !slices.Contains(trusted, p.uid):
 		m.passOver(p, "belongs to the user "+p.userName()+": run the command as that user")
@@ -111,7 +111,7 @@ func (m *Machine) examine(p *process, trusted []int) error {
 		text, err := readPlate(path, p.uid)
 		switch {
 		case text.Version > nameplate.Version:
-			m.passOver(p, "is of a newer release: use its program")
+			m.passOver(p, "is of a newer release: use that release's binary")
 		case err != nil: // it is being written, or is not the process's own
 		case !slices.ContainsFunc(m.Servers, func(s *Server) bool { return s.ID == text.ID }):
 			m.Servers = append(m.Servers, &Server{Text: text, process: p})

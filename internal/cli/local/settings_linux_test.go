@@ -37,7 +37,7 @@ func TestSettingsOfRunningServer(t *testing.T) {
 	m.once("rewind / --to 2 --local --from --apply", 2, "--from has no value")
 	m.once("backup list --local", 0, "timeline")
 	m.once("backup verify --local", 0, "equals the server")
-	m.once("backup verify --local --checksums-only", 0, "no proof")
+	m.once("backup verify --local --checksums-only", 0, "does not prove")
 	m.once("backup accept --local --timeline 9", 1, "timeline")
 	m.once("backup heal --local", 0, "No server knows")
 	m.once("at 99 --local", 1, "revision 2")

@@ -53,7 +53,7 @@ func TestWhoIsBelieved(t *testing.T) {
 	}{
 		"the caller's own":            {nil, me, ""},
 		"another user's":              {map[string]string{"status": dir + "/status"}, me, "belongs to the user 54321"},
-		"in a container":              {map[string]string{"ns": dir}, me, "has a network of its own"},
+		"in a container":              {map[string]string{"ns": dir}, me, "runs in another network namespace"},
 		"handed over by another user": {map[string]string{"status": dir + "/status"}, stranger, "No server runs"},
 	} {
 		m, err := search(disguise(t, c.other), []int{c.trusted})

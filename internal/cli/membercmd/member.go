@@ -17,26 +17,26 @@ import (
 // Member is "keelson member".
 var Member = &command.Command{
 	Name:    "member",
-	Brief:   "the members of a cluster",
+	Brief:   "manage cluster members",
 	Summary: "List and change the members of a cluster.",
 	Examples: [2]string{
 		"keelson member list",
 		"keelson member resize 5",
 	},
-	Details: `A MEMBER is a name or an ID. The first four commands also work on etcd.`,
+	Details: `A MEMBER is a name or an ID. The commands list, add, remove and promote also work on etcd.`,
 }
 
 // MemberAdd is "keelson member add".
 var MemberAdd = &command.Command{
 	Name:    "member add",
-	Summary: "Tell the cluster about a new member, and print the variables with which to start it.",
+	Summary: "Add a member to the cluster, and print the environment variables to start it with.",
 	Examples: [2]string{
 		"keelson member add m4 --peer-urls https://10.0.0.4:2380 --learner",
 		"keelson member add m4 --peer-urls https://10.0.0.4:2380 --learner -w json",
 	},
 	Usage: []string{"NAME --peer-urls URL[,URL…] [--learner] [flags]"},
-	Details: `Use --learner: otherwise the member has a vote before it runs. A cluster that runs with --peers grows by 'keelson member
-resize' instead. With authentication on, only root may run this command.`,
+	Details: `Use --learner: otherwise the new member counts toward quorum before it is running. To grow a cluster that runs with
+--peers, use 'keelson member resize' instead. With authentication on, only root may run this command.`,
 	Needs:     "the NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(memberAddCommand) },
@@ -50,7 +50,7 @@ type memberAddCommand struct {
 
 func (c *memberAddCommand) Define(f *command.Flags) {
 	f.Own("--peer-urls URL[,URL…]", "the URLs at which the other members reach the new one", &c.urls)
-	f.Own("--learner", "add it without a vote, until 'keelson member promote'", &c.learner)
+	f.Own("--learner", "add it as a non-voting member, until 'keelson member promote'", &c.learner)
 	f.Output("the member, and its --initial-cluster")
 	c.memberClient.Define(f)
 }
@@ -61,7 +61,7 @@ func (c *memberAddCommand) Run(ctx context.Context, p *command.Program, args []s
 	case name == "":
 		return command.UsageError("the NAME is missing")
 	case printable.Name(name) != name || strings.ContainsAny(name, ",="):
-		return command.UsageError("the name %q cannot stand in --initial-cluster: leave out commas, equals signs and control characters", name)
+		return command.UsageError("the name %q cannot be used in --initial-cluster: leave out commas, equals signs and control characters", name)
 	case c.urls == "":
 		return command.UsageError("--peer-urls is missing")
 	}
@@ -70,7 +70,7 @@ func (c *memberAddCommand) Run(ctx context.Context, p *command.Program, args []s
 		// The server refuses this too, but its other checks come first, and their advice would mislead.
 		if size, _ := l.size(ctx); size != nil {
 			return errors.New("this cluster runs with --peers: list the new server there, start it, and run keelson member resize. " +
-				"If keelson init has made the cluster, run keelson member invite instead")
+				"If the cluster was set up with keelson init, run keelson member invite instead")
 		}
 		if i := slices.IndexFunc(l.members, func(m *pb.Member) bool { return m.Name == name }); i >= 0 {
 			return fmt.Errorf("the member %s has this name: choose another one, or remove that member first", memberName(l.members[i]))
@@ -120,8 +120,9 @@ var MemberRemove = &command.Command{
 		"keelson member remove 8e9e05c52164694d --id",
 	},
 	Usage: []string{"MEMBER [flags]"},
-	Details: `In a cluster that runs with --peers, a wanted member then joins anew with fresh data: to shrink such a cluster, use 'keelson
-member resize'. With authentication on, only root may run this command.`,
+	Details: `In a cluster that runs with --peers, a removed member that is still needed for the wanted size rejoins automatically,
+with a fresh copy of the data. To shrink such a cluster, use 'keelson member resize'. With authentication on, only root may run
+this command.`,
 	MaxArgs:   command.AnyNumber,
 	NewRunner: func() command.Runner { return new(memberRemoveCommand) },
 }
@@ -129,7 +130,7 @@ member resize'. With authentication on, only root may run this command.`,
 type memberRemoveCommand struct{ memberChange }
 
 func (c *memberRemoveCommand) Define(f *command.Flags) {
-	f.DryRun("name the member and the voters that would stay", &c.dryRun)
+	f.DryRun("show the member and the voting members that would remain", &c.dryRun)
 	c.memberChange.Define(f)
 }
 
@@ -139,8 +140,8 @@ func (c *memberRemoveCommand) Run(ctx context.Context, p *command.Program, args 
 		size, _ := l.size(ctx)
 		hint := ""
 		if size != nil && !slices.Contains(size.Leaving, m.Name) {
-			hint = fmt.Sprintf("\nthe wanted size stays %d. If its server runs and is among the first %[1]d of --peers, it joins anew. "+
-				"To shrink the cluster, use keelson member resize, or keelson member evict if keelson init has made it", size.Wanted)
+			hint = fmt.Sprintf("\nthe wanted size stays %d. If its server runs and is among the first %[1]d of --peers, it rejoins. To "+
+				"shrink the cluster, use keelson member resize, or keelson member evict if it was set up with keelson init", size.Wanted)
 		}
 		if c.dryRun {
 			text, err := previewRemoval(l, m)
@@ -165,7 +166,7 @@ func previewRemoval(l *memberLink, gone *pb.Member) (string, error) {
 // MemberPromote is "keelson member promote".
 var MemberPromote = &command.Command{
 	Name:    "member promote",
-	Summary: "Give a learner a vote, by its name or its ID.",
+	Summary: "Promote a learner to a voting member, by its name or its ID.",
 	Examples: [2]string{
 		"keelson member promote m4",
 		"keelson member promote 8e9e05c52164694d --id",
@@ -181,7 +182,7 @@ type memberPromoteCommand struct{ memberChange }
 func (c *memberPromoteCommand) Run(ctx context.Context, p *command.Program, args []string) error {
 	return c.apply(ctx, p, args, func(ctx context.Context, l *memberLink, m *pb.Member) (string, error) {
 		if !m.IsLearner {
-			return "", fmt.Errorf("the member %s has a vote already", memberName(m))
+			return "", fmt.Errorf("the member %s is already a voting member", memberName(m))
 		}
 		_, err := pb.NewClusterClient(l).MemberPromote(ctx, &pb.MemberPromoteRequest{ID: m.ID})
 		return "promoted the member " + memberName(m), err
@@ -220,7 +221,7 @@ func (c *memberChange) apply(ctx context.Context, p *command.Program, args []str
 		case len(found) == 0:
 			return fmt.Errorf("no member has the name or the ID %q. The members are:%s", args[0], memberChoices(l.members))
 		case len(found) > 1:
-			return fmt.Errorf("%q fits %d members. Give one of their IDs, with --id:%s", args[0], len(found), memberChoices(found))
+			return fmt.Errorf("%q matches %d members. Give one of their IDs, with --id:%s", args[0], len(found), memberChoices(found))
 		}
 		text, err := change(ctx, l, found[0])
 		if err != nil {

@@ -12,25 +12,25 @@ import (
 // MemberAccept is "keelson member accept".
 var MemberAccept = &command.Command{
 	Name:    "member accept",
-	Summary: "Give up the writes of a superseded member, so that it joins the cluster that serves.",
+	Summary: "Discard the data of a superseded member, so that it rejoins the running cluster.",
 	Examples: [2]string{
 		"keelson member accept --local --dry-run",
 		"keelson member accept --data-dir /var/lib/keelson",
 	},
 	Usage: []string{"[--local | --data-dir DIR] [--dry-run]"},
-	Details: `A member is superseded if its cluster has gone on with another history, and the member may have writes which that history
-lacks. Its log then says so. Run the command beside that server, while it runs. In Kubernetes:
+	Details: `A member is superseded if its history has diverged from the cluster's, so that it may have writes that the cluster
+lacks. The member's log says so. Run the command on that member's machine, while its server is running. In Kubernetes:
 
   kubectl exec POD -- keelson member accept
 
-The command also gives up the data of a server with the condition damaged_member.
+The command also discards the data of a server with the condition damaged_member.
 
-The server renames the directory member to member.removed, and joins anew. It refuses while no peer has a leader. To keep
-this server's data instead, see 'keelson member recover'.
+The server renames its directory "member" to "member.removed", and rejoins the cluster. It refuses if none of its peers has a
+leader. To keep this server's data instead, see 'keelson member recover'.
 
-If the server has the condition writes_lost, the command only ends that condition, and changes no data.
+If the server has the condition writes_lost, the command only clears that condition, and changes no data.
 
-The command needs the right to write the data directory, and no password.`,
+The command needs write permission on the data directory. It needs no password.`,
 	NewRunner: func() command.Runner { return new(memberAcceptCommand) },
 }
 
@@ -41,15 +41,15 @@ func (o *memberAcceptCommand) Run(ctx context.Context, p *command.Program, _ []s
 		return err
 	}
 	if o.dryRun {
-		return o.preview(ctx, p, datadir.Accept, "This would set its data aside in member.removed, and give up the writes that only it has.")
+		return o.preview(ctx, p, datadir.Accept, "This would set its data aside in member.removed, and discard the writes that only it has.")
 	}
 	switch err := o.call(ctx, p.Flags, datadir.Accept.Give); {
 	case errors.Is(err, datadir.ErrNoServer):
-		return fmt.Errorf("%w.\nRun the command beside the server whose log has the condition superseded or damaged_member, while that server runs", err)
+		return fmt.Errorf("%w.\nRun the command on the machine of the server whose log has the condition superseded or damaged_member, while that server runs", err)
 	case err != nil:
 		return err
 	}
 	return p.Result(map[string]any{"changed": true},
-		"the server gives up its history. It sets its data aside in member.removed, and joins the cluster.\n"+
+		"the server discards its history. It sets its data aside in member.removed, and joins the cluster.\n"+
 			"Follow that in its log, or with keelson member list")
 }

@@ -22,11 +22,11 @@ func (o *memberAcceptCommand) acceptLostWrites(p *command.Program) (found bool, 
 func (o *memberAcceptCommand) endLoss(p *command.Program, dir string) error {
 	if o.dryRun {
 		return p.Result(map[string]any{"changed": false, "state": "the Raft log has lost acknowledged writes"},
-			"The Raft log has lost acknowledged writes. This would end the condition writes_lost, and leave the data as they are. Nothing was changed.")
+			"The Raft log has lost acknowledged writes. This would clear the condition writes_lost, and leave the data unchanged. Nothing was changed.")
 	}
 	if err := datadir.Remove(datadir.Lost.In(dir)); err != nil {
 		return err
 	}
-	return p.Result(map[string]any{"changed": true}, "the condition writes_lost ends, and the data stay as they are. Restart every client that watches.\n"+
-		"If the member is also superseded or damaged, repeat the command to give up its data")
+	return p.Result(map[string]any{"changed": true}, "the condition writes_lost is cleared, and the data is unchanged. Restart every client that watches.\n"+
+		"If the member is also superseded or damaged, repeat the command to discard its data")
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/keelson-io/keelson/internal/rules/selfmanage"
 )
 
-const majorityAdvice = "A majority of the members must run first. If you have scaled a StatefulSet down, scale it back. The members' logs have details"
+const majorityAdvice = "A quorum of the members must be running first. If you have scaled a StatefulSet down, scale it back. The members' logs have details"
 
 var errLeaderless = errors.New("the cluster has no leader. " + majorityAdvice)
 
@@ -77,10 +77,10 @@ func (c *memberClient) change(ctx context.Context, fn func(context.Context, *mem
 	err = fn(ctx, l)
 	switch code := status.Code(err); {
 	case isRPC(err, rpctypes.ErrGRPCUnhealthy):
-		return errors.New("unhealthy cluster: a majority must stay connected, and a member counts only after five seconds. Wait, or remove the member that is down")
+		return errors.New("unhealthy cluster: a quorum must stay connected, and a member counts only after five seconds. Wait, or remove the member that is down")
 	case isRPC(err, rpctypes.ErrGRPCNotSupportedForLearner), isRPC(err, rpctypes.ErrGRPCNoLeader):
 	case code == codes.Unavailable, code == codes.DeadlineExceeded, code == codes.Canceled:
-		return fmt.Errorf("%w. The change may have happened: see keelson member list. Switch no member off before that list has a leader", err)
+		return fmt.Errorf("%w. The change may have happened: see keelson member list. Do not shut down any member until that list shows a leader", err)
 	}
 	return explainMemberError(err)
 }
@@ -169,7 +169,7 @@ func (c *memberClient) greet(ctx context.Context, l *memberLink) error {
 		l.leader = resp.Leader
 	}
 	if l.cluster, l.learner = resp.Header.GetClusterId(), resp.IsLearner; c.cluster != 0 && l.cluster != c.cluster {
-		return fmt.Errorf("this server is of the cluster %x, not of %x", l.cluster, c.cluster)
+		return fmt.Errorf("this server belongs to the cluster %x, not to %x", l.cluster, c.cluster)
 	}
 	return nil
 }
@@ -233,7 +233,7 @@ func explainMemberError(err error) error {
 	case isRPC(err, rpctypes.ErrGRPCNoLeader):
 		return errLeaderless
 	case isRPC(err, rpctypes.ErrGRPCNotSupportedForLearner):
-		return errors.New("this server is a learner, or the founding of its cluster is not over: give the endpoint of a member that serves clients")
+		return errors.New("this server is a learner, or its cluster is still bootstrapping: give the endpoint of a member that serves clients")
 	case isRPC(err, rpctypes.ErrGRPCUserEmpty):
 		return errNoLogin
 	case isRPC(err, rpctypes.ErrGRPCAuthOldRevision):

@@ -19,14 +19,15 @@ import (
 // MemberList is "keelson member list".
 var MemberList = &command.Command{
 	Name:    "member list",
-	Summary: "Show the members, and which of them leads.",
+	Summary: "Show the members, and which of them is the leader.",
 	Examples: [2]string{
 		"keelson member list",
 		"keelson member list --endpoints https://10.0.0.1:2379 --cacert ca.crt -w json",
 	},
 	Usage: []string{"[flags]"},
-	Details: `For a cluster that runs with --peers, also show the wanted size, and who is missing or leaving. Without a leader the list is
-that of one server, and may be old. A login by password needs a leader.`,
+	Details: `For a cluster that runs with --peers, the command also shows the wanted size (see 'keelson member resize'), and which
+members are missing or leaving. If there is no leader, the list comes from a single server and may be stale. Logging in with a
+password requires a leader.`,
 	NewRunner: func() command.Runner { return new(memberListCommand) },
 }
 
@@ -59,7 +60,7 @@ func (c *memberListCommand) Run(ctx context.Context, p *command.Program, _ []str
 		err = writeMembers(p.Stdout, l, size)
 	}
 	if l.leader == 0 {
-		fmt.Fprintf(p.Stderr, "This list may be old, because %v.\n", errLeaderless)
+		fmt.Fprintf(p.Stderr, "This list may be stale, because %v.\n", errLeaderless)
 	}
 	return cmp.Or(err, unread)
 }
@@ -91,7 +92,7 @@ func writeMembers(out io.Writer, l *memberLink, size *selfmanage.Size) error {
 func describeSize(s selfmanage.Size) string {
 	lines := []string{fmt.Sprintf("the wanted size is %d, and %s", s.Wanted, units.Agree(s.Voters, "member votes", "members vote"))}
 	if s.Founding && s.Voters < s.Wanted { // otherwise it is about to end
-		lines = append(lines, "the founding is not over: the cluster serves no clients until it has the wanted size")
+		lines = append(lines, "the cluster is still bootstrapping: the cluster serves no clients until it has the wanted size")
 	}
 	if len(s.Missing) > 0 {
 		lines = append(lines, "missing: "+printable.List(s.Missing, ", ")+". Start each one that does not run, and it joins by itself")

@@ -15,24 +15,26 @@ import (
 // MemberRecover is "keelson member recover".
 var MemberRecover = &command.Command{
 	Name:    "member recover",
-	Summary: "Restart a cluster with --peers from one member, after it has lost its majority for good.",
+	Summary: "Recover a cluster that runs with --peers from one member, after a permanent loss of quorum.",
 	Examples: [2]string{
 		"keelson member recover --local --dry-run",
 		"keelson member recover --data-dir /var/lib/keelson",
 	},
 	Usage: []string{"[--local | --data-dir DIR] [--accept-loss] [--dry-run]"},
-	Details: `Run the command beside the running member with the newest data. The members' logs name that member. In Kubernetes:
+	Details: `Run the command on the machine of the member that has the newest data, while that member is running. The members' logs
+say which member that is. In Kubernetes:
 
   kubectl exec POD -- keelson member recover
 
-The member refuses if the cluster can still elect a leader, or if another member that answers has newer data. Otherwise it
-becomes the only member, and the other servers join it. Writes that only the lost members had are gone. If those members
-return with their data, they stop serving as soon as they reach this one.
+The member refuses if the cluster can still elect a leader, or if another reachable member has newer data. Otherwise it becomes
+the only member, and the other servers join it. Writes that only the lost members had are gone. If the lost members come back with
+their old data, they stop serving as soon as they reach the recovered member.
 
-Without --accept-loss the member also refuses if a backup has newer data, if the backup cannot be read, or if the member is
-superseded. It then says how to go on from the newer data.
+Without --accept-loss, the member also refuses if a backup has newer data, if the backup cannot be read, or if the member is
+superseded (the cluster has continued with a history that diverges from this member's). It then says how to recover from the newer
+data.
 
-The command needs the right to write the data directory, and no password.`,
+The command needs write permission on the data directory. It needs no password.`,
 	Synonyms:  []string{"recover"},
 	NewRunner: func() command.Runner { return new(memberRecoverCommand) },
 }
@@ -48,8 +50,8 @@ func (o *memberOrder) Define(f *command.Flags) {
 	o.timeout = 30 * time.Second
 	f.Server("--data-dir DIR", "the running member's data directory; KEELSON_DATA_DIR or ETCD_DATA_DIR if not given", &o.dataDir)
 	flaggroup.DefineLocal(f)
-	f.Own("--timeout DURATION", "how long to wait for the member's answer; 30s if not given", &o.timeout)
-	f.DryRun("ask the member whether it would obey, say what would be lost", &o.dryRun)
+	f.Own("--timeout DURATION", "how long to wait for the member's response; 30s if not given", &o.timeout)
+	f.DryRun("check whether the member would agree, say what would be lost", &o.dryRun)
 	f.Output(`"changed"`)
 }
 
@@ -62,7 +64,7 @@ func (o *memberOrder) preview(ctx context.Context, p *command.Program, order dat
 	})
 	switch {
 	case errors.Is(err, datadir.ErrNoServer):
-		return fmt.Errorf("%w.\nIf one does run there, it is of an older version, which cannot answer --dry-run. Its log says what would be lost", err)
+		return fmt.Errorf("%w.\nIf a server is running there, it is an older version, which does not support --dry-run. Its log says what would be lost", err)
 	case err != nil:
 		return err
 	}
@@ -86,7 +88,7 @@ func (o *memberOrder) callIn(ctx context.Context, dataDir string, ask func(ctx c
 	defer cancel()
 	switch err := ask(bounded, dataDir); {
 	case errors.Is(err, datadir.ErrNoServer) && ctx.Err() != nil:
-		return errors.New("interrupted: the order is withdrawn, and nothing has changed")
+		return errors.New("interrupted: the request was withdrawn, and nothing has changed")
 	case errors.Is(err, datadir.ErrNoServer):
 		return fmt.Errorf("%s: %w, so nothing has changed", printable.Name(dataDir), err)
 	case err != nil:
@@ -101,7 +103,7 @@ type memberRecoverCommand struct {
 }
 
 func (o *memberRecoverCommand) Define(f *command.Flags) {
-	f.Own("--accept-loss", "recover although a backup or another history has writes that this member lacks", &o.acceptLoss)
+	f.Own("--accept-loss", "recover even if a backup or a diverged cluster has writes that this member lacks", &o.acceptLoss)
 	o.memberOrder.Define(f)
 }
 
@@ -121,7 +123,7 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 		return err
 	}
 	return p.Result(map[string]any{"changed": true},
-		"the member has accepted the order, and the recovery has begun. It becomes the only member, and raises the revision by 1,000,000,000.\n"+
+		"the member has accepted the request, and the recovery has begun. It becomes the only member, and raises the revision by 1,000,000,000.\n"+
 			"Start the other servers empty, and they join. Follow that in its log, or with keelson member list.\n"+
-			"If these data are from before a resize, run keelson member resize again. After keelson init, replace or evict the lost machines instead")
+			"If this data is from before a resize, run keelson member resize again. After keelson init, replace or evict the lost machines instead")
 }

@@ -26,10 +26,11 @@ var MemberResize = &command.Command{
 		"keelson member resize 3 --dry-run",
 	},
 	Usage: []string{"N [flags]"},
-	Details: `The first N servers of that list are to be its members.
+	Details: `The first N servers in --peers become the members.
 
-The command waits until the other members have left. Stop their servers only after it has succeeded. It does not wait for
-new members. It tries until --timeout, and you may run it again. With authentication on, only root may run it.`,
+When the cluster shrinks, the command waits until the surplus members have left. Stop their servers only after it has succeeded.
+When the cluster grows, the command does not wait for the new members. It retries until --timeout, and it is safe to run it again.
+With authentication on, only root may run it.`,
 	Needs:     "the size N",
 	MaxArgs:   1,
 	Synonyms:  []string{"resize", "scale"},
@@ -59,7 +60,7 @@ type resizeCommand struct {
 func (c *resizeCommand) Define(f *command.Flags) {
 	c.patience = 5 * time.Minute
 	c.CommandTimeout = resizeAnswer
-	f.Own("--timeout DURATION", "how long to try and to wait; 5m if not given", &c.patience)
+	f.Own("--timeout DURATION", "how long to keep retrying and waiting; 5m if not given", &c.patience)
 	f.DryRun("say how many members would leave or join", &c.dryRun)
 	f.Output(`the "size" of keelson member list`)
 	c.memberClient.Define(f)
@@ -142,7 +143,7 @@ func (c *resizeCommand) attempt(ctx context.Context) (size selfmanage.Size, _ er
 	case errors.As(err, new(errFinal)), errors.Is(err, errNoLogin), errors.Is(err, errLeaderless):
 		return size, err
 	case err != nil:
-		return size, fmt.Errorf("no member answers: %w\nCheck the endpoints. %s", err, majorityAdvice)
+		return size, fmt.Errorf("no member responds: %w\nCheck the endpoints. %s", err, majorityAdvice)
 	}
 	defer l.Close()
 	if l.leader == 0 {
@@ -153,7 +154,7 @@ func (c *resizeCommand) attempt(ctx context.Context) (size selfmanage.Size, _ er
 		case err != nil:
 			return size, explainMemberError(err)
 		case size.Wanted != c.wanted:
-			return size, errFinal{fmt.Errorf("somebody else has changed the wanted size to %d: stop no server before you have checked keelson member list", size.Wanted)}
+			return size, errFinal{fmt.Errorf("somebody else has changed the wanted size to %d: do not stop any server until you have checked keelson member list", size.Wanted)}
 		case size.Shrunk():
 			return size, nil
 		case size.Obstacle != "":

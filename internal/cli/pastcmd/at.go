@@ -26,8 +26,8 @@ import (
 // At is "keelson at".
 var At = &command.Command{
 	Name:    "at",
-	Brief:   "serve a past moment",
-	Summary: "Serve a past moment as an etcd endpoint, and print the lines for etcdctl and a kube-apiserver.",
+	Brief:   "serve a backup as etcd",
+	Summary: "Serve a past moment from a backup as a temporary endpoint for etcdctl or a kube-apiserver.",
 	Examples: [2]string{
 		"keelson at yesterday 14:02 --from /mnt/backups",
 		"keelson at --from snapshot.db",
@@ -35,13 +35,14 @@ var At = &command.Command{
 	Usage: []string{"[MOMENT] --from SOURCE [flags]"},
 	Details: `MOMENT is ` + source.MomentForms + `. Without it, or with "latest", the newest moment is served.
 
-The endpoint takes writes, and forgets them at the end. Leases stand still. The backup is only read. Stop with Ctrl-C. Never
-start controllers or kubelets on it: they would act on the real world.
+The command prints how to connect. The endpoint accepts writes, but discards them when you stop it with Ctrl-C. Leases do not
+expire. The backup is never changed. Never run controllers or kubelets against this endpoint: they would act on real
+infrastructure.
 
-By default it listens on a private unix socket, and asks for no login. On a TCP address the backup's authentication is
-enforced, if it had any. An address beyond loopback needs that authentication, or client certificates.
+By default the endpoint is a private unix socket, and needs no login. On a TCP address, clients must log in if the backed-up store
+had authentication enabled. An address other than loopback requires either that authentication or client certificates.
 
-Of the server's variables, only those that say where the backup is and how to decrypt it are read.`,
+The command ignores the server's environment variables, except those that locate and decrypt the backup.`,
 	MaxArgs:   command.AnyNumber,
 	NewRunner: func() command.Runner { return new(atCommand) },
 }
@@ -55,7 +56,7 @@ type atCommand struct {
 
 func (c *atCommand) Define(f *command.Flags) {
 	c.server = timemachine.Options{Quota: timemachine.DefaultQuota, TLSMinVersion: config.Default().TLSMinVersion}
-	f.Own("--quota-backend-bytes SIZE", "the memory for new writes; 256MiB if not given", units.Size(&c.server.Quota))
+	f.Own("--quota-backend-bytes SIZE", "how much memory new writes may use; 256MiB if not given", units.Size(&c.server.Quota))
 	f.Own("--listen-client-urls LIST", "listen here instead of on a private socket", &c.server.URLs)
 	f.Output("one object with the endpoints, printed when they are ready")
 	c.source.Define(f)
@@ -118,7 +119,7 @@ func defineServerTLS(f *command.Flags, o *timemachine.Options) (names []string) 
 	define("--cert-file FILE", "the certificate for https URLs", &o.TLS.CertFile)
 	define("--key-file FILE", "the key of that certificate", &o.TLS.KeyFile)
 	define("--auto-tls", "create a self-signed certificate if none is given", &o.TLS.AutoTLS)
-	define("--trusted-ca-file FILE", "demand a client certificate of these authorities", &o.TLS.TrustedCAFile)
+	define("--trusted-ca-file FILE", "require a client certificate that one of these CAs has signed", &o.TLS.TrustedCAFile)
 	define("--client-cert-auth", "take the certificate's common name as the user", &o.TLS.ClientCertAuth)
 	define("--client-crl-file FILE", "a revocation list for client certificates", &o.TLS.CRLFile)
 	define("--client-cert-allowed-hostname LIST", "a client certificate must have one of these host names", list(&o.TLS.AllowedHostnames))
@@ -154,7 +155,7 @@ func (c *atCommand) openAndServe(ctx context.Context, p *command.Program, o sour
 		socketDir := dir
 		if !plainSocketDir.MatchString(dir) {
 			if socketDir, err = privateDir("/tmp"); err != nil {
-				return fmt.Errorf("the path of TMPDIR is too long or too odd for a socket: %w", err)
+				return fmt.Errorf("the path of TMPDIR is too long for a socket, or has unusual characters: %w", err)
 			}
 			defer os.RemoveAll(socketDir)
 		}
@@ -215,6 +216,6 @@ func (c *atCommand) serve(ctx context.Context, p *command.Program, past *source.
 	if err := <-ended; err != nil {
 		return err
 	}
-	fmt.Fprintln(p.Stderr, "Stopped. All writes are forgotten.")
+	fmt.Fprintln(p.Stderr, "Stopped. All writes were discarded.")
 	return nil
 }

@@ -23,8 +23,8 @@ import (
 )
 
 const atWarning = `
-WARNING: Never start a controller manager, a scheduler, an operator or a kubelet on this endpoint. They would take the past for
-the present, and act on the real world: on volumes, load balancers, DNS records and containers.
+WARNING: Never start a controller manager, a scheduler, an operator or a kubelet on this endpoint. They would treat
+this old state as current, and act on real infrastructure: on volumes, load balancers, DNS records and containers.
 
 Stop with Ctrl-C.
 `
@@ -38,7 +38,7 @@ func (c *atCommand) guide(title string, m *timemachine.Machine) (string, error) 
 	ix, urls, a := m.Store().Data.Index(), m.ClientURLs(), m.Access
 	fmt.Fprintf(&b, "Serving %s: %s.\n", title, units.Count(ix.Keys(), "key"))
 	fmt.Fprintf(&b, "It listens on %s.\n", printable.Name(strings.Join(c.listening(m), " and ")))
-	fmt.Fprintf(&b, "Leases stand still. Writes of up to %s are taken, and forgotten at the end.\n", display.Bytes(c.server.Quota))
+	fmt.Fprintf(&b, "Leases do not expire. Up to %s of writes are accepted, and discarded when you stop the command.\n", display.Bytes(c.server.Quota))
 	switch {
 	case a.Login:
 		b.WriteString("Clients must log in, with the users and passwords of that moment.\n")
@@ -112,7 +112,7 @@ func (c *atCommand) kubeGuide(b *strings.Builder, storage, prefixes []string) {
 	fmt.Fprintf(b, "\n  kubectl %s get namespaces\n\n", shellWords([]string{"--kubeconfig=" + file("kubeconfig")}, ""))
 	switch {
 	case len(prefixes) == 0:
-		b.WriteString("This moment has no namespace kube-system, so a kube-apiserver may find nothing of its own.\n")
+		b.WriteString("This moment has no namespace kube-system, so a kube-apiserver may find no Kubernetes objects.\n")
 	case len(prefixes) > 1:
 		fmt.Fprintf(b, "This store has %d clusters. Another one has --etcd-prefix=%s.\n", len(prefixes), shellWords(prefixes[1:2], ""))
 	}

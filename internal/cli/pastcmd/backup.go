@@ -34,12 +34,15 @@ var Backup = &command.Command{
 		"keelson backup --backup-to s3://backups/shop --backup-keep 7 --dry-run",
 	},
 	Usage: []string{"--backup-to BACKUP [flags]", "--local [flags]"},
-	Details: `A backup is a snapshot of a running Keelson or etcd. It is read back after it was stored. Then older backups are removed, if
-a flag says so. A server that makes backups in the same destination removes this one by its own rules. Names, destinations and flags are
-those of --backup-schedule, and the server's KEELSON_BACKUP_* variables count here too. --local takes the server's destination and encryption,
-but not its --backup-keep or --backup-keep-for.
+	Details: `The command takes a snapshot of a running Keelson or etcd, stores it, and reads it back to verify it. With
+--backup-keep or --backup-keep-for, it then removes older backups. If a server makes backups in the same destination, that
+server's retention settings also apply to this backup.
 
-keelson restore restores it.`,
+File names, destinations and flags are the same as for the server's --backup-schedule, and the command reads the server's
+KEELSON_BACKUP_* environment variables. --local uses the server's destination and encryption, but not its --backup-keep or
+--backup-keep-for.
+
+To restore the backup, use 'keelson restore'.`,
 	NewRunner: func() command.Runner { return new(backupCommand) },
 }
 
@@ -169,7 +172,7 @@ func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, targ
 	encrypted := backup.LastEncrypted(all, cluster)
 	if undecided && err == nil && len(all) == 0 {
 		if encrypted, err = source.ContinuousEncrypted(ctx, target, 0); err != nil {
-			fmt.Fprintf(p.Stderr, "warning: the backup is not encrypted, even if a continuous backup beside it is: %v\n", err)
+			fmt.Fprintf(p.Stderr, "warning: the backup is not encrypted, even if a continuous backup in the same destination is: %v\n", err)
 		}
 	}
 	if undecided && encrypted {

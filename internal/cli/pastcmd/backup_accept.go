@@ -29,18 +29,24 @@ var BackupAccept = &command.Command{
 		"--from BACKUP --lost ID [flags]",
 		"--from BACKUP --backup-store ID --retire [flags]",
 	},
-	Details: `The server then ends the condition buried_writes at once if you ask for its status, and a restore no longer asks. Nothing
-is removed. The timeline can still be restored until it expires by --backup-keep-for. A key is needed only for a branch that
-keelson backup list does not show.
+	Details: `A backup can contain writes that the running store lacks, for example after a server was started on an old copy of its
+data. Keelson calls them buried writes. 'keelson backup list' shows which timelines (unbroken histories of the store) contain
+buried writes. To inspect such a timeline before you decide, serve it with 'keelson at --timeline ID'.
 
---snapshot does the same for a snapshot in the destination, and for those that led up to it. It ends the condition
-buried_snapshot.
+--timeline accepts the loss of a timeline's buried writes. The server clears the condition buried_writes as soon as you ask for
+its status, and a restore no longer asks about these writes. Nothing is deleted: the timeline can still be restored until
+--backup-keep-for expires it. You need the decryption key only for a branch of a timeline that 'keelson backup list' does not
+show.
 
---lost accepts that files of the backup are gone, and ends backup_lost. --retire gives up a whole store, and ends
-several_stores. A restore then takes that store only with --backup-store. keelson status prints both commands.
+--snapshot does the same for a snapshot in the destination, and for the earlier snapshots of the same history. It clears the
+condition buried_snapshot.
 
-keelson backup list shows the timelines with buried writes. keelson at --timeline ID serves one, so that you can look at it
-first.`,
+--lost accepts that files of the backup are missing, and clears the condition backup_lost.
+
+--retire marks a whole store in the backup as no longer used, and clears the condition several_stores. A restore then uses that
+store only if you name it with --backup-store.
+
+When --lost or --retire is needed, 'keelson status' prints the full command.`,
 	NewRunner: func() command.Runner { return new(backupAcceptCommand) },
 }
 
@@ -54,12 +60,12 @@ type backupAcceptCommand struct {
 
 func (c *backupAcceptCommand) Define(f *command.Flags) {
 	c.source.DefineToRead(f)
-	c.source.DefineChoice(f, "the timeline whose writes you give up")
-	f.Own("--snapshot NAME", "the snapshot whose writes you give up: its name, path or URL", &c.snapshot)
-	f.Own("--lost ID", "the loss of files that you accept, as keelson status names it", &c.lost)
-	f.Own("--retire", "give up the store that --backup-store names", &c.retire)
+	c.source.DefineChoice(f, "accept the loss of this timeline's writes")
+	f.Own("--snapshot NAME", "accept the loss of this snapshot's writes. Give its name, path or URL", &c.snapshot)
+	f.Own("--lost ID", "accept the loss of backup files. keelson status shows the ID", &c.lost)
+	f.Own("--retire", "mark the store that --backup-store names as no longer used", &c.retire)
 	c.source.DefineSSE(f)
-	f.DryRun("say what would be given up", &c.dryRun)
+	f.DryRun("say what would be lost", &c.dryRun)
 	f.Output("one object")
 }
 

@@ -20,23 +20,23 @@ import (
 // BackupHeal is "keelson backup heal".
 var BackupHeal = &command.Command{
 	Name:    "backup heal",
-	Summary: "Give running servers their damaged values back.",
+	Summary: "Repair damaged values on running servers from a backup or a snapshot.",
 	Examples: [2]string{
 		"keelson backup heal --from /mnt/backups --backup-identity-file backup.key",
 		"keelson backup heal --from snapshot.db",
 	},
 	Usage: []string{"--from SOURCE [flags]"},
-	Details: `The command asks each server which values it has found damaged, and sends it those from the source. A server takes a value
-only if it matches the stored checksum. So nothing can be lost, and no revision is made. The secret key stays on this machine.
-With authentication, the command needs the role root.
+	Details: `The command asks each server which of its values are damaged, reads those values from the source, and sends them to
+the server. A server accepts a value only if it matches the stored checksum, so nothing can be lost. The revision does not change.
+The backup's secret key stays on this machine. If authentication is enabled, the command needs the role root.
 
-A server that can read its continuous backup does this by itself.
+A server that can read its own continuous backup repairs damaged values automatically.
 
-The exit code is 1 if damage remains, or if a server has not answered.`,
+The exit code is 1 if damage remains, or if a server has not responded.`,
 	NewRunner: func() command.Runner { return new(healCommand) },
 }
 
-const withoutValue = "try another backup. To do without a value, write or delete its key, and compact as keelson status then says"
+const withoutValue = "try another backup. To give up on a value, write or delete its key, and compact as keelson status then says"
 
 type healCommand struct {
 	source flaggroup.Source
@@ -102,7 +102,7 @@ func (c *healCommand) Run(ctx context.Context, p *command.Program, _ []string) e
 	case c.damaged > 0:
 		return fmt.Errorf("the %s lacks a value: %s", c.from.Noun, withoutValue)
 	case c.healed > 0:
-		p.Note("Examine the disk all the same.")
+		p.Note("You should still check the disk.")
 	case len(errs) == 0:
 		p.Note("No server knows of a damaged value.")
 	}

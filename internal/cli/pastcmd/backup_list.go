@@ -20,13 +20,15 @@ import (
 // BackupList is "keelson backup list".
 var BackupList = &command.Command{
 	Name:    "backup list",
-	Summary: "List the snapshots of a destination, and the spans that its continuous backup can restore.",
+	Summary: "List the snapshots in a destination, and the time spans that its continuous backup can restore.",
 	Examples: [2]string{
 		"keelson backup list --from /mnt/backups",
 		"keelson backup list --from s3://backups/shop -w table",
 	},
-	Usage:     []string{"--from BACKUP [flags]", "--local [flags]"},
-	Details:   `The list needs no key. For a host's destination it shows the stores, also the purged ones, and the folder of each.`,
+	Usage: []string{"--from BACKUP [flags]", "--local [flags]"},
+	Details: `A continuous backup is listed by timeline. A timeline is one unbroken history of the store: a new one begins after a
+restore, for example. Listing needs no decryption key. For the destination of a 'keelson host', the command lists the stores,
+including purged stores, and the folder of each.`,
 	NewRunner: func() command.Runner { return new(backupListCommand) },
 }
 

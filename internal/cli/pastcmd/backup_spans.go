@@ -17,11 +17,11 @@ import (
 var reasons = map[archive.Reason]string{
 	archive.First:    "began as the first backup",
 	archive.Restored: "began after a restore",
-	archive.Diverged: "began because the store had another history than the backup",
+	archive.Diverged: "began because the store's history had diverged from the backup",
 	archive.Gap:      "began after a gap",
 	archive.Rival:    "began because another server wrote another history",
 	archive.Forked:   "branched off, because a clone wrote into the same timeline",
-	"":               "lacks the claim that says why it began",
+	"":               "lacks the record of why it began",
 }
 
 type pointJSON struct {
@@ -76,7 +76,7 @@ func printCatalog(out *display.Printer, c *archive.Catalog, place string) {
 		}
 		for _, t := range buried {
 			if !out.JSON {
-				out.Print(nil, fmt.Sprintf("  Timeline %s has writes that the newest one lacks. Restore it with --timeline, or give them up with keelson backup accept.", t.ID))
+				out.Print(nil, fmt.Sprintf("  Timeline %s has writes that the newest one lacks. Restore it with --timeline, or accept their loss with keelson backup accept.", t.ID))
 			}
 		}
 	}

@@ -18,20 +18,21 @@ import (
 // BackupVerify is "keelson backup verify".
 var BackupVerify = &command.Command{
 	Name:    "backup verify",
-	Summary: "Prove that the backups of a destination can be restored.",
+	Summary: "Verify that the backups in a destination can be restored.",
 	Examples: [2]string{
 		"keelson backup verify --from /mnt/backups",
 		"keelson backup verify --from s3://backups/shop --endpoints 127.0.0.1:2379",
 	},
 	Usage: []string{"--from BACKUP [--endpoints URL] [flags]", "--local [flags]"},
-	Details: `The command reads every object, checks the chain, replays the log, and checks that each base equals the replay up to it. It
-also checks the SHA-256 of every snapshot there, unless --timeline is given. It changes nothing, and the server may
-go on.
+	Details: `A continuous backup consists of bases (full copies of the keys) and a log of changes. The command reads every file,
+checks that the files form an unbroken chain, and replays the log. It checks that each base matches the result of the replay at
+that point. It also checks the SHA-256 of every snapshot, unless --timeline is given. It changes nothing, and the server may keep
+running.
 
-With --local, --endpoints or ETCDCTL_ENDPOINTS it first waits until the backup has the server's newest write, and fails if that takes
-longer than --max-lag. It then compares the keys at the backup's newest revision with those of the server.
+With --local, --endpoints or ETCDCTL_ENDPOINTS, the command first waits until the backup has the server's newest write, and fails
+if that takes longer than --max-lag. It then compares the keys at the backup's newest revision with the server's keys.
 
-The exit code is 0 if the backup is proved, or has passed --checksums-only. It is 1 if not, and 2 for wrong usage.`,
+The exit code is 0 if the backup passes (with --checksums-only: passes those checks), 1 if it does not, and 2 for wrong usage.`,
 	Synonyms:  []string{"verify"},
 	NewRunner: func() command.Runner { return new(verifyCommand) },
 }
@@ -45,9 +46,9 @@ type verifyCommand struct {
 func (c *verifyCommand) Define(f *command.Flags) {
 	c.source.DefineToRead(f)
 	c.source.DefineChoice(f, "check only this timeline")
-	f.Own("--checksums-only", "check only the checksums and the chain. That needs no key, and is no proof", &c.opts.ChecksumsOnly)
+	f.Own("--checksums-only", "check only the checksums and the chain. This needs no decryption key, but does not prove that a restore works", &c.opts.ChecksumsOnly)
 	f.Own("--snapshots-only", "check only the snapshots, as for a server without a continuous backup", &c.opts.SnapshotsOnly)
-	f.Own("--max-lag DURATION", "how far the backup may lag behind the server; about two of its intervals if not given", &c.opts.MaxLag)
+	f.Own("--max-lag DURATION", "how far the backup may lag behind the server; about two backup intervals if not given", &c.opts.MaxLag)
 	f.Output("an object for each line, and one for the verdict")
 	c.client.Define(f)
 }
@@ -114,7 +115,7 @@ func (c *verifyCommand) conclusion(r proof.Result) string {
 	case r.Server == proof.Ahead:
 		return "NOT PROVED: the backup can be restored, but it lags too far behind the server."
 	case r.Verdict == proof.Checksums:
-		return "The checksums and the chain are right. That is no proof.\n" + unchecked
+		return "The checksums and the chain are right. That does not prove that a restore works.\n" + unchecked
 	case c.opts.SnapshotsOnly:
 		return units.Agree(r.Snapshots, "snapshot is", "snapshots are") + " whole."
 	case r.Server == proof.Equal:

@@ -59,7 +59,7 @@ func save(ctx context.Context, conn grpc.ClientConnInterface, to saveOptions) (s
 func saveToStream(ctx context.Context, conn grpc.ClientConnInterface, w io.Writer, to saveOptions) (s etcdclient.Snapshot, err error) {
 	file, err := os.CreateTemp("", "keelson-snapshot-")
 	if err != nil {
-		return s, fmt.Errorf("set TMPDIR to a directory with room for the snapshot: %w", err)
+		return s, fmt.Errorf("set TMPDIR to a directory with enough free space for the snapshot: %w", err)
 	}
 	defer file.Close()
 	if err := os.Remove(file.Name()); err != nil {

@@ -14,7 +14,7 @@ import (
 // History is "keelson history".
 var History = &command.Command{
 	Name:    "history",
-	Brief:   "what changed, and when",
+	Brief:   "show what changed, and when",
 	Summary: "Show what changed under a prefix, and when.",
 	Examples: [2]string{
 		"keelson history --namespace shop --since 2h",
@@ -26,16 +26,16 @@ var History = &command.Command{
 		"PREFIX --from SOURCE [flags]",
 		"PREFIX --local --from-backup [flags]",
 	},
-	Details: `The prefix "" means all keys. Changes that are compacted are shown too: the server's --history-retention says for how long
-they are kept. Objects of Kubernetes are shown as YAML.
+	Details: `The prefix "" means all keys. Compacted changes are shown too, for as long as the server's --history-retention keeps
+them. Kubernetes objects are shown as YAML.
 
-A deletion of many keys is one line, and counts as one for --limit. --expand lists each key, as do -w json, -w yaml and
---diff.
+A delete that removed many keys is shown as one line, and counts as one change for --limit. To list each key, use --expand,
+--diff, -w json or -w yaml.
 
-With --from the command reads a backup or a snapshot instead, and needs no server. --since and --limit make it read less of
-a long backup.
+With --from the command reads a backup or a snapshot instead, and needs no server. With --since or --limit it has to read less of
+a large backup.
 
-A MOMENT is ` + source.MomentForms + `. A time without a zone is in this machine's.`,
+A MOMENT is ` + source.MomentForms + `. A time without a time zone is in this machine's local time.`,
 	MaxArgs:   command.AnyNumber,
 	Synonyms:  []string{"log"},
 	NewRunner: func() command.Runner { return new(historyCommand) },
@@ -56,10 +56,10 @@ func (c *historyCommand) Define(f *command.Flags) {
 	flaggroup.DefineKeys(f, &q.Keys)
 	f.Own("--since MOMENT", "only changes after this moment", flaggroup.SetMoment(f, &q.Since))
 	f.Own("--until MOMENT", "only changes up to this moment", flaggroup.SetMoment(f, &q.Until))
-	f.Own("--limit N", "show the last N changes; with --since the first N, unless --newest-first is given", &q.Limit)
+	f.Own("--limit N", "show only the last N changes. With --since, show the first N instead, unless --newest-first is given", &q.Limit)
 	f.Own("--newest-first", "show the newest change first", &q.NewestFirst)
-	f.Own("--diff", "show what each change made different", &c.diff)
-	f.Own("--expand", "list each key of a deletion of many keys", &c.expand)
+	f.Own("--diff", "show a diff of each change", &c.diff)
+	f.Own("--expand", "list every key of a delete that removed many keys", &c.expand)
 	f.Output("an object for each change. JSON and YAML have the values", command.FormatTable, formatYAML)
 	c.source.Offline = true
 	c.source.DefineOptional(f)
@@ -172,7 +172,7 @@ func describeCoverage(noun string, c history.Coverage) []string {
 	case c.Cut && c.FromBase:
 		lines = append(lines, "Of earlier changes it has only the last one of each key that still existed, without a time or a user.")
 	case c.Cut:
-		lines = append(lines, "The history is cut there: --since lies before it.")
+		lines = append(lines, "The history is cut there: --since is earlier than that.")
 	}
 	for i, s := range c.Others {
 		if i == maxOtherSpans {

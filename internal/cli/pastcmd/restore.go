@@ -22,8 +22,8 @@ import (
 // Restore is "keelson restore".
 var Restore = &command.Command{
 	Name:    "restore",
-	Brief:   "make a store from a backup",
-	Summary: "Make a server's data from a backup or a snapshot.",
+	Brief:   "restore from a backup",
+	Summary: "Restore a server's data from a backup or a snapshot.",
 	Examples: [2]string{
 		"keelson restore --local --to 14:02 --dry-run",
 		"keelson restore --from /mnt/backups --data-dir /var/lib/keelson",
@@ -34,29 +34,33 @@ var Restore = &command.Command{
 		"--from SOURCE --data-dir DIR [--to MOMENT] [flags]",
 		"--from SOURCE --datastore URL [--to MOMENT] [flags]",
 	},
-	Details: `The command restores the newest moment, or the one that --to names. A directory or a bucket stands for its continuous
-backup, or for its newest snapshot if it has only snapshots. A snapshot is restored only as a whole.
-A server with --restore-if-empty restores a continuous backup
-by itself.
+	Details: `The command restores the newest data, or the point in time that --to names. If SOURCE is a directory or a bucket, the
+command uses the continuous backup there, or the newest snapshot if there is no continuous backup. A snapshot can only be restored
+as a whole. A server with --restore-if-empty restores its continuous backup automatically, without this command.
 
-Stop every kube-apiserver and the old server first. The new store's revision is far above every revision in the source, and
-is compacted. So all clients list again. Alarms are left out.
+Stop every kube-apiserver and the old server first. The restore raises the revision far above every revision in the source and
+compacts there, so that all clients relist. Alarms are not restored.
 
-Existing data are never overwritten: DIR must be missing or empty. The new data are read back before they are used. Until
-then they are in DIR/restoring. The next restore removes that directory if it was left behind. The source is only read.
+Existing data is never overwritten: DIR must be missing or empty. The command writes the new data to DIR/restoring, and verifies
+it before moving it into place. If that directory is left behind, the next restore removes it. The source is never changed.
 
-The command asks if the source has newer data that it would pass over: writes in another timeline, or a snapshot. Without a
-terminal it exits with 1. --to or --timeline accepts that loss.
+The command asks for confirmation if it would skip newer data in the source: a newer snapshot, or writes in another timeline
+(another history of the same store). Without a terminal it exits with 1 instead. To accept that loss, give --to or --timeline.
 
-For a cluster, restore one member first. The command prints the flags for the others. With --peers, restore only the first
-peer, which serves once all have joined. If a machine is lost, give --alone on any one peer: it serves at once.
-Of the server's variables, only KEELSON_PEERS and those that say where the backup is and how to decrypt it are read.
+For a cluster, restore one member first. The command prints the flags for restoring the other members. With --peers, restore only
+the first peer in the list. It starts serving once all other peers have joined it. If a machine is lost, restore any one peer with
+--alone instead: that peer serves immediately.
 
---local restores the server that is installed on this machine, and --dir the one in a directory. Its settings say where the
-backup, the keys and the data are. The command shows its plan, and asks. It then saves a snapshot of the running server,
-stops the service, restores, sets the old data aside, and starts the service. With --dir you stop and start the server.
-In a cluster, stop the other members first, restore any one, and then run --rejoin on each of the others.
-With --data-dir or --datastore, --local takes only the backup's settings, and makes a copy.`,
+The command ignores the server's environment variables, except KEELSON_PEERS and the variables that locate and decrypt the backup.
+
+--local restores the server that is installed on this machine, and --dir restores the server that was set up in that directory.
+The command finds the backup, the keys and the data through the server's settings. It shows its plan and asks for confirmation. It
+then saves a snapshot of the running server, stops the service, restores, moves the old data aside, and starts the service. With
+--dir, you stop and start the server yourself. In a cluster, first stop the other members, then restore any one member, and then
+run the command with --rejoin on each of the others.
+
+If you combine --local with --data-dir or --datastore, the command restores a separate copy there, and takes only the backup
+settings from the installed server.`,
 	MaxArgs:   command.AnyNumber,
 	Synonyms:  []string{"backup restore"},
 	NewRunner: func() command.Runner { return new(restoreCommand) },
@@ -76,16 +80,16 @@ type restoreCommand struct {
 
 func (c *restoreCommand) Define(f *command.Flags) {
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.request.At))
-	f.DryRun("say what would come back and how old it is", &c.dryRun)
-	f.Own("--new-revision N", "the revision of the new store. Give it as the restore of the first member prints it", &c.request.Revision)
-	f.Own("--alone", "with --peers: restore on any one peer, which serves before the others join. Their old data must not run again", &c.request.Alone)
+	f.DryRun("say what would be restored and how old it is", &c.dryRun)
+	f.Own("--new-revision N", "the revision after the restore. For further members, use the value that the first member's restore printed", &c.request.Revision)
+	f.Own("--alone", "with --peers: restore on any one peer, which then serves without waiting for the others. Never start the others on their old data again", &c.request.Alone)
 	f.Output("one object")
 	c.source.Define(f)
 	flaggroup.DefineDestination(f, &c.opts)
-	f.Under("Flags on the machine of a server", func() {
+	f.Under("Flags for a server on this machine", func() {
 		installed.DefineDir(f, &c.dir)
-		f.Own("--yes", "with --local or --dir: do not ask", &c.yes)
-		f.Own("--rejoin", "with --local or --dir: restore nothing, but set the data aside, and join the member that was restored", &c.rejoins)
+		f.Own("--yes", "with --local or --dir: do not ask for confirmation", &c.yes)
+		f.Own("--rejoin", "with --local or --dir: instead of restoring, move this member's data aside and join the member that was restored", &c.rejoins)
 	})
 }
 
@@ -242,7 +246,7 @@ func (c *restoreCommand) showPreview(p *command.Program, r restore.Result, obsta
 func describeRestored(r restore.Result, from *source.Source, to *config.Options) string {
 	return fmt.Sprintf("Restored %s to %s: %s, %s. All was read back and is equal to the %s.\n%s\n",
 		display.Point(r.At), describeDestination(to), units.Count(r.Keys, "key"), units.Count(r.Leases, "lease"), from.Noun, display.DescribeAge(r.At.Time)) +
-		fmt.Sprintf("The new store is at revision %d, and compacted there. So clients that watched list again.\n", r.Revision)
+		fmt.Sprintf("The new store is at revision %d, and compacted there. So watching clients will relist.\n", r.Revision)
 }
 
 // report says what was restored, and gives the user's next steps.
@@ -253,7 +257,7 @@ func (c *restoreCommand) report(r restore.Result) string {
 	moment := fmt.Sprintf("--backup-store=%s --timeline=%s --to=%d", r.Store, r.Timeline, r.At.Revision)
 	if r.Timeline == "" {
 		moment = condition.Command("--from=" + from.Name)
-		fmt.Fprintf(&b, "A %s does not know of later restores. If one has raised the revision this far, restore again with a higher --new-revision.\n", from.Noun)
+		fmt.Fprintf(&b, "A %s has no record of later restores. If a later restore has already raised the revision this far, restore again with a higher --new-revision.\n", from.Noun)
 	}
 	b.WriteString(describeAlarms(r))
 	if len(c.others) > 0 {
@@ -268,7 +272,7 @@ func (c *restoreCommand) report(r restore.Result) string {
 		b.WriteString("This member serves once the other peers have joined. " + selfmanage.RestoreAlone + ".\n")
 	}
 	b.WriteString(nextSteps(&server))
-	b.WriteString("\nKeep every kube-apiserver stopped until the server answers. If this is only a copy, start it without the original's --backup-to.\n")
+	b.WriteString("\nKeep every kube-apiserver stopped until the server responds. If this is only a copy, start it without the original's --backup-to.\n")
 	return b.String()
 }
 
@@ -278,7 +282,8 @@ func describeAlarms(r restore.Result) (lines string) {
 		lines = fmt.Sprintf("The old store had %s. The new one has none.\n", units.Count(r.Alarms, "alarm"))
 	}
 	if r.Fenced {
-		lines += "A standby had fenced the old store to take over. If that store still runs, do not give this one any clients: both would take writes.\n"
+		lines += "A standby had fenced the old store (blocked its writes) in order to take over. If that standby still runs, do not point clients at the " +
+			"restored store: both would accept writes (split brain).\n"
 	}
 	return lines
 }

@@ -126,12 +126,12 @@ func (in *installation) stop(ctx context.Context) error {
 			in.p.Note("Stopping keelson.service.")
 		}
 		if err := in.Stop(context.WithoutCancel(ctx)); err != nil {
-			return fmt.Errorf("%w. The data were not changed", err)
+			return fmt.Errorf("%w. The data was not changed", err)
 		}
 	}
 	s, _, err := in.search()
 	if s != nil {
-		return fmt.Errorf("%v still runs. Stop it, and run the command again. Its data were not changed", s)
+		return fmt.Errorf("%v still runs. Stop it, and run the command again. Its data was not changed", s)
 	}
 	return err
 }
@@ -166,18 +166,20 @@ func (in *installation) giveUp(ctx context.Context, cause error) error {
 	has, err := destinationOf(&in.opts).HasData(ctx)
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w\nThe server is stopped, and its data were not changed. You can run the command again", cause)
+		return fmt.Errorf("%w\nThe server is stopped, and its data was not changed. You can run the command again", cause)
 	case !has && in.opts.RestoreIfEmpty:
-		return fmt.Errorf("%w\nThe server is stopped, and has no data. Run the command again: a start, also at a boot, restores the newest moment", cause)
+		return fmt.Errorf("%w\nThe server is stopped, and has no data. Run the command again. If the server starts first, for example after a reboot, it "+
+			"restores the newest moment", cause)
 	case !has:
-		return fmt.Errorf("%w\nThe server is stopped, and has no data. Run the command again: a start, also at a boot, may begin an empty store", cause)
+		return fmt.Errorf("%w\nThe server is stopped, and has no data. Run the command again. If the server starts first, for example after a reboot, it may "+
+			"create an empty store", cause)
 	case !in.active:
-		return fmt.Errorf("%w\nThe old data are in place, and the server is still stopped. You can run the command again", cause)
+		return fmt.Errorf("%w\nThe old data is in place, and the server is still stopped. You can run the command again", cause)
 	}
 	if err := in.Resume(ctx); err != nil {
-		return fmt.Errorf("%w\nThe old data are in place, but the service is stopped: %w", cause, err)
+		return fmt.Errorf("%w\nThe old data is in place, but the service is stopped: %w", cause, err)
 	}
-	return fmt.Errorf("%w\nThe old data are in place, and the service was started on them again. You can run the command again", cause)
+	return fmt.Errorf("%w\nThe old data is in place, and the service was started on it again. You can run the command again", cause)
 }
 
 const (
@@ -214,7 +216,7 @@ func (in *installation) start(ctx context.Context, needsOthers bool) (text strin
 		in.p.Progress().Set("waiting for the server")
 		switch {
 		case seen.serves:
-			return "The server serves.", true, nil
+			return "The server is serving.", true, nil
 		case seen.reason == "":
 			waitsSince = time.Time{}
 		case waitsSince.IsZero():
@@ -249,7 +251,7 @@ func (in *installation) observe(ctx context.Context, state installed.State) sigh
 	defer cancel()
 	conn, status, err := flaggroup.ConnectTo(ctx, in.p, s)
 	if err != nil { // the command may only lack a login. Without peers, systemd knows
-		return sighting{serves: ready && in.opts.Peers == "", reason: cmp.Or(state.Status, "it does not answer yet")}
+		return sighting{serves: ready && in.opts.Peers == "", reason: cmp.Or(state.Status, "it does not respond yet")}
 	}
 	defer conn.Close()
 	if in.opts.Peers == "" || status.Leader == 0 {

@@ -56,7 +56,7 @@ func (c *restoreCommand) chooseInstallation(ctx context.Context, p *command.Prog
 		case errors.Is(err, installed.ErrNotInstalled), errors.Is(err, installed.ErrNoSettings):
 			return nil, nil
 		case err != nil && (c.dryRun || isCopy(f)): // the server's own user may not read the settings
-			p.Note(fmt.Sprintf("Going on without the installed settings: %v.", err))
+			p.Note(fmt.Sprintf("Continuing without the installed settings: %v.", err))
 			return nil, nil
 		case err == nil && (in.foreign || isCopy(f) && in.running != nil || c.dryRun && !isCopy(f) && member != ""):
 			return nil, nil
@@ -217,8 +217,8 @@ func (r *replacement) obstacle(ctx context.Context) error {
 		return err
 	}
 	if o.StandbyOf != "" && !r.cutOver {
-		return fmt.Errorf("the settings have standby-of, but a restored store is no standby, so the server would not start.\n"+
-			"  1. Make sure that the source is stopped for good: both stores would take writes.\n"+
+		return fmt.Errorf("the settings have standby-of, but a restored store is not a standby, so the server would not start.\n"+
+			"  1. Make sure that the source is stopped permanently: otherwise both stores would accept writes.\n"+
 			"  2. Remove standby-of, standby-cacert, standby-cert and standby-key from %s, and on all other servers.\n"+
 			"  3. Run this command again", cmp.Or(o.ConfigFile, in.EnvFile))
 	}
@@ -259,11 +259,11 @@ func (in *installation) steps(from string) []string {
 		}
 	}
 	byHand := !in.UnderSystemd && in.running != nil
-	add(in.serves(), "Save a snapshot of the running server beside "+in.rescueStem())
+	add(in.serves(), "Save a snapshot of the running server next to "+in.rescueStem())
 	add(in.active, "Stop keelson.service")
-	add(byHand, "End here, so that you can stop the server and run the command again")
+	add(byHand, "Exit here, so that you can stop the server and run the command again")
 	add(from != "", "Restore "+from+" to "+describeDestination(&in.opts))
-	add(in.opts.Datastore == "", "Set the old data of "+in.opts.DataDir+" aside, if there are any")
+	add(in.opts.Datastore == "", "Set the old data of "+in.opts.DataDir+" aside, if there is any")
 	add(in.active, "Start keelson.service")
 	add(in.UnderSystemd && !in.active, "Enable and start keelson.service")
 	return lines
@@ -272,17 +272,17 @@ func (in *installation) steps(from string) []string {
 func (r *replacement) describePlan() []string {
 	lines := r.in.steps(r.request.From.Name)
 	if newest := r.request.At.Revision == 0 && r.request.At.Time.IsZero(); r.present.Revision > r.shown.At.Revision {
-		line := fmt.Sprintf("The server's own data are newer: they reach revision %d.", r.present.Revision)
+		line := fmt.Sprintf("The server's own data is newer: it reaches revision %d.", r.present.Revision)
 		if newest && r.in.serves() && r.ownBackup && r.in.opts.BackupContinuous != 0 {
 			line += " Writes that it adds to the backup when it stops are restored too."
 		}
-		lines = append(lines, line, "Users, roles and whether authentication is enabled go back too.")
+		lines = append(lines, line, "Users, roles and whether authentication is enabled are restored too.")
 	}
 	if text := r.describeNewer(r.shown); text != "" {
 		lines = append(lines, strings.Split(text, "\n")...)
 	}
 	if len(r.others) > 0 {
-		lines = append(lines, fmt.Sprintf("Afterwards %s must give up their data, with: %s", namesOf(r.others), r.in.rejoinCommand()))
+		lines = append(lines, fmt.Sprintf("Afterwards %s must discard their data, with: %s", namesOf(r.others), r.in.rejoinCommand()))
 	}
 	if r.in.opts.Datastore != "" {
 		lines = append(lines, "Stop all other servers of this database first.")
@@ -306,7 +306,7 @@ func (r *replacement) askToStop() error {
 	if at := r.request.At.Time; !at.IsZero() {
 		text += ", with --to=" + at.UTC().Format(time.RFC3339Nano) + " for the same moment"
 	}
-	return errors.New(text + ". Its data were not changed")
+	return errors.New(text + ". Its data was not changed")
 }
 
 // restore is called when the server has stopped.
@@ -377,7 +377,7 @@ func describeAside(old restore.Aside) string {
 	if len(old.Dirs) == 0 {
 		return ""
 	}
-	return "The old data are in " + printable.Escape(strings.Join(old.Dirs, " and ")) + ". Remove them when you no longer need them.\n"
+	return "The old data is in " + printable.Escape(strings.Join(old.Dirs, " and ")) + ". Remove it when you no longer need it.\n"
 }
 
 func (r *replacement) report(result restore.Result, saved rescued, old restore.Aside) string {
@@ -393,17 +393,17 @@ func (r *replacement) report(result restore.Result, saved rescued, old restore.A
 		b.WriteString(text + "\n")
 	}
 	if in.opts.PKIDir != "" {
-		b.WriteString("All invitations are void. Revocations and evictions that this machine had not heard of may be undone: check with 'keelson cert list'.\n")
+		b.WriteString("All join tokens are now invalid. Revocations and evictions that this machine had not heard of may be undone: check with 'keelson cert list'.\n")
 	}
 	switch {
 	case in.opts.Datastore != "":
 		b.WriteString("Start the other servers of this database again.\n")
 	case len(r.others) == 0:
 	case r.request.Alone:
-		fmt.Fprintf(&b, "\nThis member serves at once. Its writes are on one disk until another has joined. The old data of %s must not run again. Run there:\n  %s\n",
+		fmt.Fprintf(&b, "\nThis member serves at once. Its writes are on one disk until another has joined. Never start %s on the old data again. Run there:\n  %s\n",
 			namesOf(r.others), in.rejoinCommand())
 	case in.opts.PKIDir != "" && selfmanage.SizeFor(len(r.others)+1, in.opts.Witness != "") == 1:
-		fmt.Fprintf(&b, "\nThe old data of %s must not run again. When this server runs, run there:\n  %s\n", namesOf(r.others), in.rejoinCommand())
+		fmt.Fprintf(&b, "\nNever start %s on the old data again. When this server runs, run there:\n  %s\n", namesOf(r.others), in.rejoinCommand())
 	default:
 		fmt.Fprintf(&b, "\nThis member serves once the others have joined. If a machine is lost, restore again with --alone. When this server runs, run on %s:\n  %s\n",
 			namesOf(r.others), in.rejoinCommand())

@@ -159,7 +159,7 @@ func TestRestoreLocal(t *testing.T) {
 	if out := b.run("restore --local --dry-run --to 2", 0, "2. Stop keelson.service."); !strings.HasPrefix(out, "This would restore") || strings.Contains(out, "Stop") {
 		t.Errorf("the standard output of a dry run has changed:\n%s", out)
 	}
-	b.run("restore --local --to 2", 1, "they reach revision 3", "give --yes")
+	b.run("restore --local --to 2", 1, "it reaches revision 3", "give --yes")
 	b.run("restore --local --yes --to 99", 1)
 	b.run("restore --local --yes --name x", 2, "remove --name")
 	b.run("restore --local --yes --alone", 2, "no peers")
@@ -189,7 +189,7 @@ func TestRestoreLocal(t *testing.T) {
 func TestRestoreLocalAndTheLastWrites(t *testing.T) {
 	b, _ := started(t, "1h")
 	b.client("put /b 1")
-	b.run("restore --local --yes", 0, "This would restore revision 2", "Restored revision 3", "The server serves.")
+	b.run("restore --local --yes", 0, "This would restore revision 2", "Restored revision 3", "The server is serving.")
 	b.wantKeys("/a /b")
 
 }
@@ -267,7 +267,7 @@ func TestRestoreLocalFails(t *testing.T) {
 		b.run("restore --local --yes --to 2", 1, texts...)
 		b.ctx, b.Before = t.Context(), nil
 	}
-	interrupted("interrupted", "started on them again")
+	interrupted("interrupted", "started on it again")
 	b.wantKeys("/a /b")
 
 	// The data directory is a mount point, and the rename that commits the restore fails.
@@ -281,7 +281,7 @@ func TestRestoreLocalFails(t *testing.T) {
 		}
 		return err
 	}})
-	b.run("restore --local --yes --to 2", 1, "input/output error", "started on them again")
+	b.run("restore --local --yes --to 2", 1, "input/output error", "started on it again")
 	b.wantKeys("/a /b")
 	if r := b.restore("--local --yes --to 2"); filepath.Dir(r.OldData[0]) != b.data {
 		t.Errorf("the old data are in %q", r.OldData)
@@ -350,7 +350,7 @@ func TestRestoreLocalCluster(t *testing.T) {
 	a.run("restore --local --yes --rejoin --to 2", 2, "remove --to")
 
 	// The old cluster is one member, which is not the first peer.
-	c.run("restore --local --yes --alone", 0, "serves at once", "The server serves.")
+	c.run("restore --local --yes --alone", 0, "serves at once", "The server is serving.")
 	c.client("put /b 1")
 	b.systemctl("start")
 	b.wantKeys("/a /b")
@@ -364,7 +364,7 @@ func TestRestoreLocalCluster(t *testing.T) {
 	var joining sync.WaitGroup
 	for _, m := range []*box{a, c} {
 		joining.Go(func() {
-			if code, _, out := m.try("restore --local --yes --rejoin"); code != 0 || strings.Contains(out, "The old data are in "+m.data) != (m == c) {
+			if code, _, out := m.try("restore --local --yes --rejoin"); code != 0 || strings.Contains(out, "The old data is in "+m.data) != (m == c) {
 				t.Errorf("got %d and:\n%s", code, out)
 			}
 		})
@@ -410,7 +410,7 @@ func TestRestoreLocalOnPostgres(t *testing.T) {
 	b.systemctl("stop")
 	_, err := db.Query(t.Context(), statement)
 	b.must(err)
-	b.run("restore --local --yes", 0, "Start the other servers", "The server serves.")
+	b.run("restore --local --yes", 0, "Start the other servers", "The server is serving.")
 	b.wantKeys("/a")
 }
 
@@ -436,7 +436,7 @@ func TestRestoreLocalWithPKI(t *testing.T) {
 	a.systemctl("start")
 	a.client("put /a 1")
 	nodetest.AwaitBackup(t, place, 2)
-	a.run("restore --local --yes", 0, "Saved what the server has", "invitations are void", "The server serves.")
+	a.run("restore --local --yes", 0, "Saved what the server has", "join tokens are now invalid", "The server is serving.")
 
 	token, err := trust.ParseToken(a.run("member invite", 0))
 	a.must(err)
@@ -452,7 +452,7 @@ func TestRestoreLocalWithPKI(t *testing.T) {
 	b.systemctl("stop")
 	a.systemctl("stop")
 	b.run("restore --local --yes --to 2", 0, "the cluster has 1 of its 2 members")
-	a.run("restore --local --yes --rejoin", 0, "The old data are in")
+	a.run("restore --local --yes --rejoin", 0, "The old data is in")
 	a.wantKeys("/a")
 	b.wantKeys("/a")
 }

@@ -41,7 +41,7 @@ func (in *installation) allPeers() (selfmanage.Peers, error) {
 			return nil, fmt.Errorf("the server would not start with its pki-dir: %w", err)
 		}
 		if dir.Evicted() {
-			return nil, errors.New("this machine was evicted from its cluster, and serves nobody: run the command on another machine")
+			return nil, errors.New("this machine was evicted from its cluster, and serves no clients: run the command on another machine")
 		}
 		return dir.Peers(), nil
 	case o.Peers != "":
@@ -120,7 +120,7 @@ func (in *installation) findCluster(ctx context.Context, others selfmanage.Peers
 	case err != nil, led != nil && (in.opts.Witness != "" || hasMajority(survey, led)): // in a pair the witness stands in
 		return led, err
 	case led != nil:
-		return nil, fmt.Errorf("the others have no majority without this server, so it may have the newest writes: %v. See: keelson status --local", survey)
+		return nil, fmt.Errorf("the others have no quorum without this server, so it may have the newest writes: %v. See: keelson status --local", survey)
 	case survey.HasMember():
 		return nil, fmt.Errorf("no other member has a leader, so there is no cluster to join: %v. "+
 			"If a restore has just finished, try again. Otherwise see: keelson status --local", survey)
@@ -171,7 +171,7 @@ func (c *restoreCommand) rejoin(ctx context.Context, in *installation) error {
 	}
 	if self := process.Survey(ctx, &in.opts, own); self.HasMember() && self[0].State.Cluster == led.Cluster {
 		return p.Result(rejoinedJSON{Serves: in.serves()}, fmt.Sprintf("This server is already a member of the same cluster as %s. Nothing was changed.\n"+
-			"To replace its data all the same, stop it first.", led.Name))
+			"To replace its data anyway, stop it first.", led.Name))
 	}
 	p.Note(fmt.Sprintf("%s is a member of cluster %x, at revision %d. This server will take its data from that cluster.", led.Name, led.Cluster, led.Revision))
 	p.Note(in.steps("")...)

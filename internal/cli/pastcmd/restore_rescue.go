@@ -94,8 +94,8 @@ func (in *installation) rescue(ctx context.Context) (saved rescued, err error) {
 	case err != nil && ctx.Err() != nil:
 		return rescued{}, errors.New("interrupted: nothing was changed")
 	case err != nil:
-		return rescued{}, fmt.Errorf("save what the server still has: %w\nNothing was changed. Save it elsewhere with "+
-			"'keelson snapshot save --local --lost-quorum FILE', or do without. Then stop the server, and run the command again", etcdclient.PlainError(err))
+		return rescued{}, fmt.Errorf("save what the server still has: %w\nNothing was changed. Save it elsewhere with 'keelson snapshot save --local "+
+			"--lost-quorum FILE', or skip the snapshot. Then stop the server, and run the command again", etcdclient.PlainError(err))
 	}
 	in.p.Note("Saved what the server has in " + saved.path + ".")
 	return saved, nil

@@ -18,8 +18,8 @@ import (
 // Rewind is "keelson rewind".
 var Rewind = &command.Command{
 	Name:    "rewind",
-	Brief:   "bring earlier keys back",
-	Summary: "Bring back what was under a prefix at an earlier moment.",
+	Brief:   "undo changes to keys",
+	Summary: "Roll the keys under a prefix back to an earlier point in time.",
 	Examples: [2]string{
 		"keelson rewind --namespace shop --to 10m",
 		"keelson rewind --namespace shop --to 5120 --from /mnt/backups --only-deleted --apply",
@@ -29,21 +29,22 @@ var Rewind = &command.Command{
 		"--namespace NAMESPACE --to MOMENT [--apply] [flags]",
 		"--namespace NAMESPACE --to MOMENT --from SOURCE [--only-deleted] [--apply] [flags]",
 	},
-	Details: `Deleted keys are created again, changed keys get their old values, and keys that are new since then are deleted. All of this
-makes new revisions. Without --apply the command only prints what it would do. With --only-deleted it creates the missing
-keys, and touches no other key.
+	Details: `Deleted keys are created again, changed keys get their old values, and keys that were created since then are deleted.
+These are ordinary writes, with new revisions. Without --apply the command only prints what it would do. With --only-deleted it
+creates the missing keys, and touches no other key.
 
 The server's --history-retention says how far back you can go. To go back further, name a backup or a snapshot with --from.
 The old keys then come from there. A snapshot file needs no --to.
 
-A MOMENT is ` + source.MomentForms + `. A time without a zone is in this machine's.
+A MOMENT is ` + source.MomentForms + `. A time without a time zone is in this machine's local time.
 
-With --apply, give a revision or a time: "2h ago" is another moment at each run. The last line of the dry run names the
-revision.
+With --apply, give a revision or an absolute time, because "2h ago" means a different time on each run. The last line of the dry
+run shows the revision to use.
 
-The changes are written in transactions of at most --max-txn-ops keys and about a megabyte. The dry run says in how many. A
-transaction is refused if somebody has changed one of its keys since the list was made. The transactions before it stay.
-Then rewind to the same revision again, first without --apply: the new list also has what others have changed meanwhile.
+The changes are written in transactions of at most --max-txn-ops keys and about one megabyte. The dry run says how many
+transactions are needed. A transaction is refused if another client has changed one of its keys since the command listed them.
+Earlier transactions are not rolled back. In that case, rewind to the same revision again. Do a dry run first, because the new
+plan also undoes what other clients have changed in the meantime.
 
 The exit code is 1 if anything was refused or failed.`,
 	MaxArgs:   command.AnyNumber,
@@ -69,14 +70,14 @@ func (c *rewindCommand) Define(f *command.Flags) {
 	f.BareAtEnd = "--prefix" // etcdctl's "PREFIX --prefix"
 	f.Own("--prefix PREFIX", `the keys that begin with PREFIX. "" means all keys`, &c.prefix)
 	flaggroup.DefineKeys(f, &o.Keys)
-	f.Own("--to MOMENT", "the moment to go back to. latest is the newest moment of a backup", func(text string) error {
+	f.Own("--to MOMENT", "the moment to go back to. With --from, \"latest\" means the newest moment in the backup", func(text string) error {
 		c.to = text
 		return flaggroup.SetMomentOrLatest(f, &o.To)(text)
 	})
 	f.Own("--only-deleted", "only create the keys that are missing. Change and delete nothing", &o.OnlyDeleted)
 	f.Apply(&o.ToApply)
-	f.Own("--force", "write also the keys that somebody has changed since the list was made", &o.Force)
-	f.Own("--other-store", "write the keys even if the source seems to be of another store", &o.OtherStore)
+	f.Own("--force", "also overwrite keys that another client has changed since the command listed them", &o.Force)
+	f.Own("--other-store", "write the keys even if the source seems to be a backup of a different store", &o.OtherStore)
 	f.Own("--max-txn-ops N", fmt.Sprintf("the largest number of keys in a transaction; %d if not given, or fewer if the server allows no more", usualMaxOps), &o.MaxOps)
 	f.Own("--list", fmt.Sprintf("print a line for each key. Otherwise a rewind of more than %d keys prints a summary", maxListed), &c.list)
 	f.Output("an object for each key, and one for the summary")

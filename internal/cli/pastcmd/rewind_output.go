@@ -74,7 +74,7 @@ func (o *rewindOutput) Step(s *rewind.Step) {
 	case rewind.AsItWas, rewind.NewerKept:
 		line = ""
 	case rewind.LeftAlone:
-		line += fmt.Sprintf("  its lease %x has ended", s.Lease)
+		line += fmt.Sprintf("  its lease %x no longer exists", s.Lease)
 	}
 	if o.program.WantsJSON() || o.list || line == "" {
 		o.print(j, line)

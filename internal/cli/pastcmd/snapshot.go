@@ -18,7 +18,7 @@ import (
 // Snapshot is "keelson snapshot".
 var Snapshot = &command.Command{
 	Name:    "snapshot",
-	Brief:   "files in etcd's format",
+	Brief:   "work with etcd snapshots",
 	Summary: "Save, examine and restore snapshots, as etcdctl and etcdutl do.",
 	Examples: [2]string{
 		"keelson snapshot save snapshot.db",
@@ -39,8 +39,8 @@ var SnapshotStatus = &command.Command{
 		"FILE [flags]",
 		"s3://BUCKET/KEY [flags]",
 	},
-	Details: `The whole file is checked, and its sha256 if it has one. A gzip file is unpacked into TMPDIR. An encrypted file is decrypted
-there, into a file that has no name.`,
+	Details: `The command checks the whole file, including its sha256 if it has one. A gzip file is unpacked into TMPDIR. An
+encrypted file is decrypted into an unnamed temporary file there.`,
 	Needs:     "the FILE",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(statusCommand) },

@@ -17,7 +17,7 @@ import (
 // SnapshotRestore is "keelson snapshot restore".
 var SnapshotRestore = &command.Command{
 	Name:    "snapshot restore",
-	Summary: "Make a server's data from a snapshot, with the flags of etcdutl.",
+	Summary: "Restore a server's data from a snapshot, with the same flags as etcdutl.",
 	Examples: [2]string{
 		"keelson snapshot restore snapshot.db --data-dir new --bump-revision 1000000000 --mark-compacted",
 		"keelson snapshot restore member/snap/db --data-dir new --skip-hash-check",
@@ -27,17 +27,17 @@ var SnapshotRestore = &command.Command{
 		"FILE --datastore URL [flags]",
 		"s3://BUCKET/KEY …",
 	},
-	Details: `The snapshot may be of Keelson or etcd, or the database of a stopped etcd (member/snap/db). 'keelson restore --from FILE' is
-simpler: it raises the revision by itself.
+	Details: `FILE may be a snapshot of Keelson or etcd, or the database of a stopped etcd (member/snap/db). 'keelson restore --from
+FILE' is simpler: it raises the revision by itself.
 
-Stop every kube-apiserver first, and give --bump-revision 1000000000 --mark-compacted. A restore goes back in time, but the
-caches of clients do not. Leave the two flags out only if nothing was written after the snapshot.
+Stop every kube-apiserver first, and give --bump-revision 1000000000 --mark-compacted. Otherwise clients keep cached data that is
+newer than the restored data. Leave the two flags out only if nothing was written after the snapshot.
 
-Existing data are never overwritten: DIR must be missing or empty. The new data are compared with the file before they are
-used. Until then they are in DIR/restoring. The next restore removes that directory if it was left behind.
+Existing data is never overwritten: DIR must be missing or empty. The command writes the new data to DIR/restoring, and compares
+it with the snapshot before moving it into place. If that directory is left behind, the next restore removes it.
 
-A gzip file is unpacked into TMPDIR. A snapshot in a bucket is fetched to TMPDIR. keelson backup list shows its name. An
-encrypted snapshot is decrypted in TMPDIR, into a file that has no name.
+The command uses TMPDIR to unpack a gzip file, to download a snapshot from a bucket, and to decrypt an encrypted snapshot. The
+decrypted copy is an unnamed temporary file. 'keelson backup list' shows the names of the snapshots in a bucket.
 
 For a new cluster, restore the same file for each member, with its own --name and --initial-advertise-peer-urls. With
 --peers, restore it only for the first peer.`,
@@ -118,12 +118,13 @@ func (c *snapshotRestoreCommand) report(p *command.Program, from *source.Source,
 	b.WriteString(nextSteps(o))
 	if c.bump == 0 {
 		fmt.Fprintf(&b, `
-If anything was written after the snapshot, clients have seen revisions above %d, and their caches are wrong. Then restore again with
---bump-revision 1000000000 --mark-compacted, so that all clients list again. Or restart every client that watches (controllers, scheduler, kubelets, operators).
-In both cases, keep every kube-apiserver stopped until the server answers.
+If anything was written after the snapshot, clients have seen revisions above %d, and their caches are wrong. Then
+restore again with --bump-revision 1000000000 --mark-compacted, so that all clients list again. Or restart every client that
+watches (controllers, scheduler, kubelets, operators). In both cases, keep every kube-apiserver stopped until the server responds.
 `, s.Revision)
 	} else {
-		fmt.Fprintf(&b, "\nClients that watched get the error that their revision is compacted, and list again. This works only if no client has seen a revision above %d.\nKeep every kube-apiserver stopped until the server answers.\n", s.Revision)
+		fmt.Fprintf(&b, "\nClients that watched get the error that their revision is compacted, and list again. "+
+			"This works only if no client has seen a revision above %d.\nKeep every kube-apiserver stopped until the server responds.\n", s.Revision)
 	}
 	return p.Result(restoredAsJSON(from, s), b.String())
 }

@@ -19,15 +19,16 @@ var SnapshotSave = &command.Command{
 		"keelson snapshot save - > snapshot.db",
 	},
 	Usage: []string{"FILE [flags]"},
-	Details: `The file is called FILE.part until it is complete and its sha256 is right. A second save to the same FILE at the same time
-is refused.
+	Details: `The file is named FILE.part until it is complete and its sha256 is verified. A concurrent save to the same FILE is
+refused.
 
-If FILE is -, the snapshot goes to standard output. It is first checked in TMPDIR, in a file that has no name.
+If FILE is -, the snapshot goes to standard output. It is first verified in an unnamed temporary file in TMPDIR.
 
-A server that lags behind its cluster is refused, and so is one that cannot tell. --lost-quorum saves what it has.
+The command refuses a server that lags behind its cluster, or that cannot tell whether it lags. To save that server's data anyway,
+give --lost-quorum.
 
-Give one endpoint only. --command-timeout limits the whole download. The other flags are etcdctl's, and so are their
-variables: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT and so on.`,
+Give one endpoint only. --command-timeout limits the whole download. The other flags and their environment variables are the same
+as in etcdctl: ETCDCTL_ENDPOINTS, ETCDCTL_CACERT and so on.`,
 	Needs:     "the FILE",
 	MaxArgs:   1,
 	Synonyms:  []string{"save"},
@@ -91,7 +92,7 @@ func (c *saveCommand) download(ctx context.Context, p *command.Program) (etcdcli
 	return save(ctx, conn, to)
 }
 
-const lostQuorumHelp = "save what the server has, although it lags or has no leader"
+const lostQuorumHelp = "save the server's data even if it lags or has no leader"
 
 // standardOutput is the FILE that stands for standard output.
 const standardOutput = "-"

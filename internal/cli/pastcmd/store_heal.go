@@ -18,14 +18,15 @@ import (
 // StoreHeal is "keelson store heal".
 var StoreHeal = &command.Command{
 	Name:    "store heal",
-	Summary: "Give a store its damaged values back.",
+	Summary: "Repair a store's damaged values from a backup or a snapshot.",
 	Examples: [2]string{
 		"keelson store heal red --from /mnt/backups/red_ugkqad6hch --backup-identity-file backup.key",
 		"keelson store heal red --from snapshot.db",
 	},
 	Usage: []string{"NAME --from SOURCE [flags]"},
-	Details: `The command does what 'keelson backup heal' does, without a certificate or a password of the store. The store must be
-active, and goes on serving. 'keelson status' prints the command with the store's own backup. The exit code is 1 if damage remains.`,
+	Details: `The command does what 'keelson backup heal' does, but you need no certificate or password for the store. The store
+must be active, and keeps serving during the repair. 'keelson status' prints this command with the store's own backup filled in.
+The exit code is 1 if damage remains.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeHealCommand) },
@@ -70,7 +71,7 @@ func (c *storeHealCommand) Run(ctx context.Context, p *command.Program, args []s
 	case c.damaged > 0:
 		return fmt.Errorf("the %s lacks a value: try another backup, or ask the store's customer to write or delete that key", from.Noun)
 	case c.healed > 0:
-		p.Note("Examine the disk all the same.")
+		p.Note("You should still check the disk.")
 	default:
 		p.Note("The store knows of no damaged value.")
 	}

@@ -15,7 +15,7 @@ import (
 // Host is "keelson host".
 var Host = &command.Command{
 	Name:    "host",
-	Brief:   "many stores on one port",
+	Brief:   "run many stores on a port",
 	Summary: "Serve many stores on one port.",
 	Examples: [2]string{
 		"keelson host --listen-client-urls https://0.0.0.0:2379 --cert-file tls.crt --key-file tls.key",
@@ -25,19 +25,20 @@ var Host = &command.Command{
 		"--data-dir DIR --listen-client-urls URLS --cert-file FILE --key-file FILE [flags]",
 		"--datastore URL --listen-client-urls URLS --cert-file FILE --key-file FILE [flags]",
 	},
-	Details: `Each is a whole etcd, and the client's certificate chooses it. With --data-dir each store is a directory. With --datastore
-each is a schema in Postgres, and several hosts can serve them all. 'keelson store' creates them.
+	Details: `A host is one process that serves many stores. Each store behaves like a separate etcd cluster, and a client's
+certificate determines which store the client reaches. With --data-dir, each store is a directory. With --datastore, each store is
+a schema in Postgres, and several hosts can serve the same stores. Create stores with 'keelson store'.
 
-A host takes the flags of a server ('keelson serve --help'), and they hold for each store. It refuses those that it cannot
-use.`,
+A host accepts the flags of a server ('keelson serve --help'), and applies them to every store. It refuses to start with a flag
+that it cannot support.`,
 	Foreign: &command.ForeignLine{Run: serveHost, FlagNames: config.FlagNames, WriteFlags: writeHostFlags},
 }
 
-const hostFlags = `  --trusted-ca-file FILE       the authorities of the clients that a store names with --client-name
+const hostFlags = `  --trusted-ca-file FILE       the CAs for the clients that a store admits by --client-name
   --admin-socket PATH          the socket for 'keelson store'; admin.sock in --data-dir if not given
-  --admin-ca-file FILE         the authorities of administrators, who may then use the client URLs
+  --admin-ca-file FILE         the CAs for administrators, who may then use the client URLs
   --idle-time DURATION         how long a store without connections stays loaded; 5m if not given
-  --datastore-connections N    the most connections to Postgres, for all stores; 30 if not given
+  --datastore-connections N    maximum connections to Postgres, for all stores; 30 if not given
   --listen-metrics-urls URLS   the host's /metrics, /livez and /readyz
 `
 

@@ -17,53 +17,56 @@ import (
 // Kine is "keelson kine".
 var Kine = &command.Command{
 	Name:    "kine",
-	Brief:   "with kine's flags and data",
+	Brief:   "run in place of kine",
 	Summary: "Run a server with kine's flags, on kine's data.",
 	Examples: [2]string{
 		"keelson kine --endpoint sqlite:///var/lib/kine/state.db --listen-address 127.0.0.1:2379",
 		"keelson kine --endpoint postgres://kine@db/kine --listen-address unix://kine.sock",
 	},
-	Usage:   []string{"[flags]"},
-	Details: `A link named kine does the same. The first start takes over kine's data, and keeps kine from using its table.`,
+	Usage: []string{"[flags]"},
+	Details: `Running the binary through a link named kine does the same. The first start takes over kine's data, and blocks kine's
+table so that kine can no longer use it.`,
 	Foreign: kineLine(""),
 }
 
 // KineRelease is "keelson kine release".
 var KineRelease = &command.Command{
 	Name:    "kine release",
-	Summary: "Give kine's table back to kine.",
+	Summary: "Unblock kine's table, so that you can switch back to kine.",
 	Examples: [2]string{
 		"keelson kine release --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine release --endpoint postgres://kine@db/kine",
 	},
-	Usage:   []string{"[flags]"},
-	Details: `Stop Keelson first, and use the same --endpoint. kine does not get the writes since the takeover. Keelson's data are kept.`,
+	Usage: []string{"[flags]"},
+	Details: `Stop Keelson first, and use the same --endpoint. kine will not have the writes that were made since Keelson took over.
+Keelson's data is kept.`,
 	Foreign: kineLine("release"),
 }
 
 // KineDrop is "keelson kine drop".
 var KineDrop = &command.Command{
 	Name:    "kine drop",
-	Summary: "Remove kine's old rows for good.",
+	Summary: "Permanently delete kine's old rows.",
 	Examples: [2]string{
 		"keelson kine drop --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine drop --endpoint postgres://kine@db/kine --yes",
 	},
-	Usage:   []string{"--yes [flags]", "--dry-run [flags]"},
-	Details: `Keelson's store must be sound. Afterwards 'keelson kine release' no longer works. With SQLite, stop Keelson first.`,
+	Usage: []string{"--yes [flags]", "--dry-run [flags]"},
+	Details: `The command refuses if Keelson's store is damaged. Afterwards 'keelson kine release' no longer works. With SQLite,
+stop Keelson first.`,
 	Foreign: kineLine("drop"),
 }
 
 // KineAccept is "keelson kine accept".
 var KineAccept = &command.Command{
 	Name:    "kine accept",
-	Summary: "Go on with Keelson's data, after a copy of kine's file or table was put back.",
+	Summary: "Keep using Keelson's data after someone has restored a copy of kine's file or table.",
 	Examples: [2]string{
 		"keelson kine accept --endpoint sqlite:///var/lib/kine/state.db --dry-run",
 		"keelson kine accept --endpoint postgres://kine@db/kine",
 	},
 	Usage:   []string{"[flags]"},
-	Details: `If kine's SQLite file is damaged, the command moves it aside, and puts a file without rows in its place.`,
+	Details: `If kine's SQLite file is damaged, the command moves it aside, and replaces it with a file that has no rows.`,
 	Foreign: kineLine("accept"),
 }
 

@@ -25,8 +25,8 @@ import (
 // Serve is "keelson serve".
 var Serve = &command.Command{
 	Name:    "serve",
-	Brief:   "with etcd's flags",
-	Summary: "Run a server, as keelson does without a command.",
+	Brief:   "run with etcd's flags",
+	Summary: "Run a server, which is also what keelson does if you give no command.",
 	Examples: [2]string{
 		"keelson serve --data-dir /var/lib/keelson",
 		"keelson serve --data-dir /var/lib/keelson --backup-continuous 5s --backup-to /mnt/backups",

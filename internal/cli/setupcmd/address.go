@@ -174,9 +174,9 @@ func (s *setup) checkAddress(ctx context.Context) error {
 	found, err := s.p.Machine.Net().LookupHost(ctx, s.at.host)
 	switch {
 	case err != nil:
-		s.p.Note(fmt.Sprintf("The name %s cannot be resolved here. Clients and members need it to lead to this machine.", s.at.host))
+		s.p.Note(fmt.Sprintf("The name %s cannot be resolved here. Clients and members need it to resolve to this machine.", s.at.host))
 	case !slices.ContainsFunc(found, func(host string) bool { return hasAddress(own, address{host: host}.ip()) }):
-		s.p.Note(fmt.Sprintf("The name %s stands for %s, which is no address of this machine. That is right only behind NAT.", s.at.host, found[0]))
+		s.p.Note(fmt.Sprintf("The name %s resolves to %s, which is not an address of this machine. That is correct only behind NAT.", s.at.host, found[0]))
 	}
 	return nil
 }
@@ -191,7 +191,7 @@ func judgeAddress(ip netip.Addr, own []netip.Prefix) (note string, _ error) {
 		return "", nil
 	}
 	if !ip.IsPrivate() && !slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Contains(ip) }) {
-		return fmt.Sprintf("%s is no address of this machine. That is right only behind NAT.", ip), nil
+		return fmt.Sprintf("%s is not an address of this machine. That is correct only behind NAT.", ip), nil
 	}
 	all := []string{loopback}
 	for _, n := range own {
@@ -199,7 +199,7 @@ func judgeAddress(ip netip.Addr, own []netip.Prefix) (note string, _ error) {
 			all = append(all, n.Addr().String())
 		}
 	}
-	return "", fmt.Errorf("%s is no address of this machine, which has %s: give one of those as --address. Behind NAT in a private network, give a host name",
+	return "", fmt.Errorf("%s is not an address of this machine, which has %s: give one of those as --address. Behind NAT in a private network, give a host name",
 		ip, strings.Join(all, ", "))
 }
 
@@ -216,7 +216,7 @@ func (s *setup) checkPorts(ctx context.Context) error {
 		})
 		switch {
 		case errors.Is(err, syscall.EADDRINUSE):
-			return fmt.Errorf("%s is in use: stop the program that listens there, such as an etcd, or give another port as --address HOST:PORT", a)
+			return fmt.Errorf("%s is in use: stop the process that listens there, such as an etcd, or give another port as --address HOST:PORT", a)
 		case err != nil:
 			return fmt.Errorf("the server could not listen on %s: give another --address: %w", a, err)
 		}

@@ -28,7 +28,7 @@ func TestBucket(t *testing.T) {
 	write(t, a.path("root/.aws/credentials"), "[other]\naws_access_key_id=no\naws_secret_access_key=unrelated\n"+
 		"[prod]\naws_access_key_id="+s3.AccessKey+"\naws_secret_access_key="+s3.SecretKey+"\n")
 	first := try("HOME="+a.path("root"), "AWS_PROFILE=prod").want(t, 0, "All is well")
-	second := b.join(a.invite()).want(t, 0, "makes a pair", "All is well")
+	second := b.join(a.invite()).want(t, 0, "forms a pair", "All is well")
 	for m, o := range map[*machine]output{a: first, b: second} {
 		if strings.Contains(o.stdout+o.stderr+read(t, m.settings+"/keelson.yaml"), s3.SecretKey) {
 			t.Errorf("%s shows the secret key", m.name)

@@ -108,7 +108,7 @@ func (s *setup) describeDatastore(o *config.Options) error {
 		}
 	}
 	if !u.has("user") && s.service.isOther() {
-		return command.UsageError("--datastore names no user, and the service has another default than you: write postgres://USER@HOST/DATABASE")
+		return command.UsageError("--datastore names no user, and the service's default user differs from yours: write postgres://USER@HOST/DATABASE")
 	}
 	password := cmp.Or(u.password, s.p.Getenv("PGPASSWORD"))
 	if password == "" && o.DatastorePasswordFile == "" { // the driver looks into ~/.pgpass

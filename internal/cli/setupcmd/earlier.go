@@ -53,17 +53,17 @@ func (s *setup) findEarlierRun() error {
 		return err
 	} else if edited && !s.usesConfigFile() {
 		return fmt.Errorf("keelson.service has settings of its own, in %s or in a drop-in (see: systemctl cat keelson), and they are never overwritten. "+
-			"To set the server up anew, stop it and move them away. keelson init --from then takes over its data", s.place.EnvFile)
+			"To set the server up from scratch, stop it and move them away. keelson init --from then takes over its data", s.place.EnvFile)
 	}
 	switch dir, err := pki.Open(s.place.PKIDir, s.p.Machine); {
 	case errors.Is(err, pki.ErrNotSetUp) && s.earlier.finished:
-		return fmt.Errorf("%s exists, and is never overwritten, but %s has no certificates for it. To set this machine up anew%s",
+		return fmt.Errorf("%s exists, and is never overwritten, but %s has no certificates for it. To set this machine up from scratch%s",
 			s.place.ConfigFile, s.place.PKIDir, s.setAside())
 	case errors.Is(err, pki.ErrNotSetUp):
 	case err != nil:
-		return fmt.Errorf("%w\nTo set this machine up anew%s", err, s.setAside())
+		return fmt.Errorf("%w\nTo set this machine up from scratch%s", err, s.setAside())
 	case dir.Evicted():
-		return fmt.Errorf("this machine was evicted from its cluster, and its keys are void. To set it up anew%s", s.setAside())
+		return fmt.Errorf("this machine was evicted from its cluster, and its keys are no longer valid. To set it up from scratch%s", s.setAside())
 	default:
 		s.earlier.enrolled = true
 	}
@@ -113,7 +113,7 @@ func (s *setup) refuseOther(text string) error {
 			fmt.Fprintf(&b, "  the file has in line %d    %s\n", i+1, printable.Escape(key))
 		}
 	}
-	return errors.New(b.String() + "To set this machine up anew" + s.setAside())
+	return errors.New(b.String() + "To set this machine up from scratch" + s.setAside())
 }
 
 // checkSecrets refuses to replace a file of credentials.
@@ -125,7 +125,7 @@ func (s *setup) checkSecrets() error {
 		case err != nil:
 			return err
 		case !bytes.Equal(had, s.secrets[name]):
-			return fmt.Errorf("%s exists with another content than the server should get, and is never overwritten: move it away, or give the same credentials", path)
+			return fmt.Errorf("%s already exists with different contents, and is never overwritten: move it away, or give the same credentials", path)
 		}
 	}
 	return nil
@@ -163,6 +163,6 @@ func (s *setup) checkNoData(advice func(moved string) string) error {
 		return nil
 	}
 	moved := s.place.DataDir + s.p.Machine.Now().UTC().Format(".old-20060102-150405")
-	return fmt.Errorf("this machine may have data, which are never overwritten (%w). Move them away:\n  %s\n%s",
+	return fmt.Errorf("this machine may have data, which is never overwritten (%w). Move it away:\n  %s\n%s",
 		err, condition.Command("mv", s.place.DataDir, moved), advice(moved))
 }

@@ -25,17 +25,17 @@ type sourceFlag struct{ syntax, text string }
 var (
 	restoreFlags = []sourceFlag{
 		{"--to MOMENT", "for a backup: a revision or a time, as for keelson restore; the newest if not given"},
-		{"--backup-store ID", "for a backup: the store, if it has several"},
-		{"--timeline ID", "for a backup: the timeline"},
+		{"--backup-store ID", "for a backup: which store to restore, if the backup contains several"},
+		{"--timeline ID", "for a backup: which timeline (unbroken history) to restore. keelson backup list shows them"},
 		{"--skip-hash-check", "for a snapshot without a sha256, such as member/snap/db"},
 	}
 	migrateFlags = []sourceFlag{
-		{"--yes", "continue although the copy cannot keep something"},
-		{"--from-password-file FILE", "a file with the password of the source's database, or of its user"},
-		{"--lost-quorum", "for a running server: copy although it lags or has no leader"},
-		{"--wal-dir DIR", "for a data directory: the --wal-dir that its server had"},
-		{"--ignore-wal", "for a data directory whose server was not stopped cleanly: copy what its database has"},
-		{"--renumber", "for kine: give new revisions to changes that share one"},
+		{"--yes", "continue even if some of the source's data cannot be copied"},
+		{"--from-password-file FILE", "a file with the password for the source's database, or for its etcd user"},
+		{"--lost-quorum", "for a running server: copy even if it lags or has no leader"},
+		{"--wal-dir DIR", "for a data directory: the --wal-dir that its server used"},
+		{"--ignore-wal", "for a data directory whose server did not shut down cleanly: copy only its database, and ignore the write-ahead log"},
+		{"--renumber", "for kine: assign new revisions to changes that have the same revision"},
 		{"--quiet-time DURATION", "how long to watch a running source for writes"},
 		{"--tmp-dir DIR", "the directory for a temporary copy; TMPDIR if not given"},
 	}
@@ -68,7 +68,7 @@ type dataSource struct {
 }
 
 func (d *dataSource) define(f *command.Flags) {
-	f.Own("--from SOURCE", "begin with the data of a backup, a snapshot, a data directory, a running etcd or kine", &d.from)
+	f.Own("--from SOURCE", "start with the data from a backup, a snapshot, a data directory, a running etcd or kine", &d.from)
 	f.Under("Flags for --from", func() { d.pass(f, slices.Concat(restoreFlags, migrateFlags)) })
 	f.Under("Flags for a running server as --from", func() { d.pass(f, clientFlags) })
 }
@@ -228,7 +228,7 @@ func (c *initCommand) checkSource(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.p.Note(fmt.Sprintf("The data come from %s: %v.", c.source.title, found))
+	c.p.Note(fmt.Sprintf("The data comes from %s: %v.", c.source.title, found))
 	reached, err := c.takeOverBackup(ctx)
 	if least := reached + headroom.Revisions; reached > 0 && least > found.Revision { // clients may have seen the backup's revisions
 		c.newRevision = least
@@ -255,7 +255,7 @@ func (c *initCommand) checkMigration(ctx context.Context, args []string) error {
 		return fmt.Errorf("%w (--yes accepts this): %s", migrate.ErrLoss, strings.Join(plan.Lost, "; "))
 	}
 	if c.dryRun { // the real copy prints its plan
-		c.p.Note(fmt.Sprintf("The data come from %s: %s at revision %d.", c.source.title, units.Count(plan.Source.Keys, "key"), plan.Source.Revision))
+		c.p.Note(fmt.Sprintf("The data comes from %s: %s at revision %d.", c.source.title, units.Count(plan.Source.Keys, "key"), plan.Source.Revision))
 		c.p.Note(slices.Concat(plan.Lost, plan.Notes)...)
 	}
 	return nil
@@ -271,7 +271,7 @@ func (c *initCommand) reportNoCopy() error {
 		c.p.Note(text)
 		return nil
 	}
-	return fmt.Errorf("the server lacks any later writes to the source. %s If the source has had none, go on. Otherwise%s", text, c.setAside())
+	return fmt.Errorf("the server lacks any later writes to the source. %s If the source has had no writes since, continue. Otherwise%s", text, c.setAside())
 }
 
 // hasCopy reports whether an unfinished run has written the data.
@@ -307,7 +307,7 @@ func (c *initCommand) copyData(ctx context.Context) error {
 
 func (c *initCommand) copyAnew() string {
 	if c.opts.Datastore != "" {
-		return "To copy them again, stop the source's clients, drop the schema " + c.opts.DatastoreName + ", and run this command again"
+		return "To copy the data again, stop the source's clients, drop the schema " + c.opts.DatastoreName + ", and run this command again"
 	}
-	return "To copy them again, stop the source's clients, move " + c.place.DataDir + " away, and run this command again"
+	return "To copy the data again, stop the source's clients, move " + c.place.DataDir + " away, and run this command again"
 }

@@ -32,22 +32,28 @@ func Init(tools Tools) *command.Command {
 			"keelson init --dir demo --address 127.0.0.1 --from snapshot.db --dry-run",
 		},
 		Usage: []string{"[--backup-to BACKUP] [--from SOURCE | --standby-of URL] [flags]"},
-		Details: `The command makes the certificates and /etc/keelson/keelson.yaml, starts the package's service, and shows the status.
-Run it as root. With --dir it needs neither root nor systemd, and prints the line that starts the server.
+		Details: `The command creates the certificates and /etc/keelson/keelson.yaml, starts keelson.service, and shows the status. Run
+it as root. With --dir it needs neither root nor systemd, and prints the command that starts the server.
 
-It checks everything before it changes anything, and never overwrites data or settings. After an interruption, run it again with the
-same flags. The service cannot start until the work is complete.
+The command checks everything before it changes anything, and never overwrites data or settings. If it is interrupted, run it
+again with the same flags. The service cannot start until the setup is complete.
 
-With --backup-to the server has a continuous backup, keeps it for 30 days, and restores it if its data are lost. Credentials that only
-you have, such as AWS_SECRET_ACCESS_KEY or PGPASSWORD, are written into files that only the service can read.
+With --backup-to the server backs up continuously, keeps the backup for 30 days, and restores it automatically if the server's
+data is lost. The service cannot see credentials in your environment, such as AWS_SECRET_ACCESS_KEY or PGPASSWORD, so they are
+written to files that only the service can read.
 
---from takes each source of keelson restore and keelson migrate. A backup or a snapshot is restored, which raises the revision. Any
-other source is migrated with its revisions, and so is snapshot:FILE.
+--from accepts every source that 'keelson restore' or 'keelson migrate' accepts. A backup or a snapshot file is restored, which
+raises the revision. Any other source is migrated, which keeps the revisions. To migrate a snapshot instead of restoring it, write
+snapshot:FILE.
 
---standby-of moves a running store without a stop. The server copies and follows the source, until keelson cutover makes it the owner.
+--standby-of moves a running etcd or Keelson here without downtime. The new server copies that source and keeps replicating from
+it, until you run 'keelson cutover'.
 
-After the loss of all machines, give the old --backup-to, and the ca-and-key.pem that you have kept as --ca. The clients' certificates
-then stay valid. Further machines come with keelson join. On Postgres each one runs init, with the same --datastore and --ca.`,
+To recover after all machines are lost, give the old --backup-to, and give your saved copy of ca-and-key.pem as --ca. The clients'
+certificates then stay valid.
+
+Add more machines with 'keelson join'. If the data is in Postgres, run 'keelson init' on each machine instead, with the same
+--datastore and --ca.`,
 		Synonyms:  []string{"setup", "bootstrap"},
 		NewRunner: func() command.Runner { return &initCommand{tools: tools} },
 	}
@@ -73,10 +79,10 @@ func (c *initCommand) Define(f *command.Flags) {
 	o := &c.backup.Server
 	o.DatastoreName = config.Default().DatastoreName
 	f.Server("--backup-to BACKUP", "keep a continuous backup in a directory on another disk, or in s3://BUCKET/PREFIX", &o.BackupTo)
-	f.Server("--witness PLACE", "let two machines make a pair: a directory on a share, or s3://BUCKET/PREFIX", &o.Witness)
+	f.Server("--witness PLACE", "the tie-breaker that gives a cluster of two machines failover: a directory on a network share, or s3://BUCKET/PREFIX", &o.Witness)
 	c.source.define(f)
 	f.Own("--ca FILE", "use this CA for the clients instead of a new one: a ca-and-key.pem, or a directory with ca.crt and ca.key", &c.caFile)
-	f.Own("--empty", "begin without data, although --ca belongs to an earlier cluster, whose clients will find nothing", &c.empty)
+	f.Own("--empty", "start with no data even though --ca is from an earlier cluster. That cluster's clients will find an empty store", &c.empty)
 	f.Server("--sync MODE", "strict, or relaxed for a single server on an SD card; strict if not given", &o.Sync)
 	c.flags.define(f, "the address of the default route's interface")
 	c.defineStandby(f)
@@ -86,12 +92,12 @@ func (c *initCommand) Define(f *command.Flags) {
 		f.Server("--datastore-password-file FILE", "a file with the database's password", &o.DatastorePasswordFile)
 	})
 	f.Under("Flags for encryption", func() {
-		f.Own("--backup-recipient KEY", "encrypt the backup to this public key of age. Repeat the flag for more keys", func(key string) error {
+		f.Own("--backup-recipient KEY", "encrypt the backup to this age public key. Repeat the flag for more keys", func(key string) error {
 			o.BackupRecipients = append(o.BackupRecipients, key) // package flag would print a refused value, which may be a secret key
 			return nil
 		})
 		c.backup.DefineIdentity(f)
-		f.Server("--backup-unencrypted", "make a plain backup although the last one is encrypted", &o.BackupUnencrypted)
+		f.Server("--backup-unencrypted", "make an unencrypted backup even if the last backup is encrypted", &o.BackupUnencrypted)
 		c.backup.DefineSSE(f)
 	})
 	c.backup.DefineBucket(f)
@@ -159,7 +165,7 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 		{[]string{"backup-recipient", "backup-unencrypted"}, o.BackupTo != "", "--backup-to"},
 		{[]string{"backup-identity-file"}, o.BackupTo != "" || c.source.restores, "--backup-to, or a backup as --from"},
 		{[]string{"datastore-name", "datastore-password-file"}, o.Datastore != "", "--datastore"},
-		{[]string{"empty"}, c.caFile != "" && c.source.from == "", "--ca, and rules --from out"},
+		{[]string{"empty"}, c.caFile != "" && c.source.from == "", "--ca, and cannot be used with --from"},
 		{[]string{"witness"}, o.Datastore == "" && !o.Relaxed(), "a server that can have members, which --datastore and --sync=relaxed rule out"},
 	} {
 		if name := f.FirstGiven(rule.flags...); name != "" && !rule.useful {
@@ -181,7 +187,7 @@ func (c *initCommand) checkFlags(p *command.Program) error {
 		err := new(config.Options).SetBackupPlace(*name)
 		if err == nil && *name != "" && !source.InBucket(*name) {
 			if first, _, _ := strings.Cut(*name, "/"); strings.HasPrefix(first, "~") || strings.Contains(first, ":") {
-				return command.UsageError("%q is no directory of this machine: mount a share first, and give the full path", *name)
+				return command.UsageError("%q is not a directory on this machine: mount a share first, and give the full path", *name)
 			}
 			*name, err = filepath.Abs(*name)
 		}
@@ -214,7 +220,7 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	c.file.section("Idle watches hear of the store's progress this often, as under kubeadm.")
+	c.file.section("Idle watches get a progress notification this often, as under kubeadm.")
 	c.file.set("watch-progress-notify-interval", "5s")
 	if o.Witness != "" {
 		c.file.section("The witness lets one of two machines take over when the other fails.")
@@ -335,7 +341,7 @@ func (c *initCommand) ending() ending {
 		e.before += "It restores " + c.backupPlace().String() + " at its first start.\n"
 	}
 	if c.opts.StandbyOf != "" {
-		e.before += "It is a standby of " + printable.Escape(c.opts.StandbyOf) + ", and passes its clients' calls there.\n"
+		e.before += "It is a standby of " + printable.Escape(c.opts.StandbyOf) + ", and forwards its clients' requests there.\n"
 	}
 	var b strings.Builder
 	b.WriteString("\nKeep a copy of these files on another machine:\n")
@@ -371,7 +377,7 @@ func (c *initCommand) ending() ending {
 		next("To add a machine", "member", "invite")
 	}
 	if c.opts.StandbyOf != "" {
-		b.WriteString("\nWhen all machines are there and the copy is whole, point each client at the standby. A client must never list both stores.\n")
+		b.WriteString("\nWhen all machines are there and the copy is complete, point each client at the standby. A client must never list both stores.\n")
 		where := "--local"
 		if !c.place.UnderSystemd { // the machine may have several servers
 			where = "--endpoints URL --cacert FILE --cert FILE --key FILE"

@@ -19,7 +19,7 @@ func (c *initCommand) check(ctx context.Context) (err error) {
 		return err
 	}
 	if c.earlier.enrolled && !c.earlier.exists {
-		return fmt.Errorf("%s has the keys of an earlier server, and its settings are gone. To set this machine up anew%s", c.place.PKIDir, c.setAside())
+		return fmt.Errorf("%s has the keys of an earlier server, and its settings are gone. To set this machine up from scratch%s", c.place.PKIDir, c.setAside())
 	}
 	if err := c.checkMachine(ctx); err != nil {
 		return err
@@ -72,7 +72,7 @@ func (c *initCommand) checkStore(ctx context.Context) (shares bool, err error) {
 		}
 	}
 	return shares, c.checkNoData(func(moved string) string {
-		return "To keep them in the new server, then add " + condition.Command("--from", moved) + " to this command"
+		return "To keep that data in the new server, then add " + condition.Command("--from", moved) + " to this command"
 	})
 }
 
@@ -112,13 +112,12 @@ func (c *initCommand) checkEmptyStart(ctx context.Context) error {
 func (c *initCommand) checkOldBackup(ctx context.Context) error {
 	p := c.backupPlace()
 	if c.founder.CA == nil {
-		return fmt.Errorf(`%s holds a backup already.
-  If its cluster still runs, add this machine with keelson member invite and keelson join.
-  If all its machines are lost, add --ca with their ca-and-key.pem. Without that file, add %s and issue new certificates.
-  For a new store, give another place as --backup-to`, p.name, condition.Command("--from", p.name))
+		return fmt.Errorf(`%s holds a backup already. If its cluster still runs, add this machine with keelson member invite and keelson join. If
+all its machines are lost, add --ca with their ca-and-key.pem. Without that file, add %s and issue new certificates. For a new
+store, give another destination as --backup-to`, p.name, condition.Command("--from", p.name))
 	}
 	if c.empty {
-		return fmt.Errorf("%s holds a backup, which the server would restore: leave --empty out, or give another place as --backup-to", p.name)
+		return fmt.Errorf("%s holds a backup, which the server would restore: leave --empty out, or give another destination as --backup-to", p.name)
 	}
 	if !c.opts.RestoreIfEmpty {
 		return fmt.Errorf("%s holds a backup, which the server cannot restore without its secret key: add --backup-identity-file", p.name)
@@ -135,6 +134,6 @@ func (c *initCommand) checkOldBackup(ctx context.Context) error {
 		return fmt.Errorf("the server could not restore %v by itself: %w\nChoose what to restore with --from", p, err)
 	}
 	c.restores = true
-	c.p.Note(fmt.Sprintf("The server will restore %v: %v. It first waits until the backup stands still. %s", p, content, staysOff))
+	c.p.Note(fmt.Sprintf("The server will restore %v: %v. It first waits until the backup stops changing. %s", p, content, staysOff))
 	return nil
 }

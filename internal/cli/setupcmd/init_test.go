@@ -171,7 +171,7 @@ func TestInitAfterLossOfAllMachines(t *testing.T) {
 	stop()
 
 	m := inDir(t, "new")
-	m.unchanged(func() output { return m.init("--backup-to", backups) }).want(t, 1, "keelson join", "--ca", "--from", "another place")
+	m.unchanged(func() output { return m.init("--backup-to", backups) }).want(t, 1, "keelson join", "--ca", "--from", "another destination")
 	ca := "--ca=" + old.state + "/pki/ca-and-key.pem"
 	m.unchanged(func() output { return m.init(ca, "--backup-to", backups+"-typo") }).want(t, 1, "holds no backup", "--empty")
 	m.unchanged(func() output { return m.init(ca) }).want(t, 1, "--backup-to is not given")

@@ -33,7 +33,7 @@ func (s *setup) lock() (unlock func(), _ error) {
 	unlock = func() { _ = dir.Close() } // it was only read
 	checked := s.earlier
 	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) { // some file systems have no locks
-		err = errors.New("another keelson init or keelson join is running here: wait for it to end")
+		err = errors.New("another keelson init or keelson join is running here: wait for it to finish")
 	} else if err = s.findEarlierRun(); err == nil && s.earlier != checked {
 		err = errors.New("another keelson init or keelson join has run during the checks: run this command again")
 	}

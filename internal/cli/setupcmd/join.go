@@ -20,23 +20,24 @@ import (
 func Join(tools Tools) *command.Command {
 	return &command.Command{
 		Name:    "join",
-		Brief:   "add this machine",
+		Brief:   "join a cluster",
 		Summary: "Set up this machine as a member of a cluster, and start its server.",
 		Examples: [2]string{
 			"keelson join TOKEN --dry-run",
 			"keelson join --token-file invitation --address 10.0.0.2",
 		},
 		Usage: []string{"TOKEN [flags]", "--token-file FILE [flags]"},
-		Details: `keelson member invite prints the token on a member. It works for one machine, and expires within an hour. The command gets
-the certificates and the shared settings from that member, starts the package's service, and waits until the server votes.
-Run it as root. With --dir it needs neither root nor systemd, and prints the line that starts the server.
+		Details: `To get a token, run 'keelson member invite' on a member. A token works for one machine, and expires within an hour.
+This command gets the certificates and the shared settings from that member, starts keelson.service, and waits until the server is
+a voting member. Run it as root. With --dir it needs neither root nor systemd, and prints the command that starts the server.
 
-A second machine makes a pair if the cluster has a witness. Otherwise a machine that would make the number even waits without a vote,
-until another one joins. A machine that joins under the name of a lost member replaces that member.
+If the cluster has a witness (see 'keelson init --help'), the second machine forms a pair with the first: either can take over
+when the other fails. Otherwise, a machine that would make the number of members even waits as a spare, without a vote, until one
+more machine joins. A machine that joins under the name of a lost member replaces that member.
 
-A directory for the backup or the witness must be mounted here first, at the same path. The command never overwrites data or
-settings. After an interruption, run it again with the same flags. A dry run does not use the token up, and so cannot see or check the
-shared settings.`,
+If the backup or the witness is a directory, first mount it on this machine, at the same path as on the members. The command never
+overwrites data or settings. If it is interrupted, run it again with the same flags. A dry run does not use up the token, so it
+cannot fetch or check the shared settings.`,
 		MaxArgs:   1,
 		NewRunner: func() command.Runner { return &joinCommand{tools: tools} },
 	}
@@ -51,8 +52,8 @@ type joinCommand struct {
 }
 
 func (c *joinCommand) Define(f *command.Flags) {
-	f.Own("--token-file FILE", "read the token from a file, or from standard input with -. That keeps it out of the list of processes", &c.tokenFile)
-	c.flags.define(f, "the local address that leads to the inviting member")
+	f.Own("--token-file FILE", "read the token from a file, or from standard input with -. This keeps the token out of the process list", &c.tokenFile)
+	c.flags.define(f, "the local address that is used to reach the inviting member")
 }
 
 func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string) error {
@@ -81,7 +82,7 @@ func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string
 		return err
 	}
 	if c.dryRun {
-		c.file.comment("They follow here. Only a run that uses the token gets them.")
+		c.file.comment("A dry run cannot show these settings, because fetching them uses up the token.")
 		return c.preview(c.resultWith(outlook), c.describe(outlook))
 	}
 	if outlook, err = c.write(ctx); err != nil {
@@ -147,7 +148,7 @@ func (c *joinCommand) plan(ctx context.Context, token trust.Token) error {
 	switch {
 	case c.earlier.enrolled && !strings.HasPrefix(c.earlier.text, c.file.text(c.place.SettingsDir)):
 		return fmt.Errorf("this machine belongs to a cluster already, with another token or other flags, and its files are never overwritten. "+
-			"To let it join anew%s", c.setAside())
+			"To let it join from scratch%s", c.setAside())
 	case c.earlier.exists && !strings.HasPrefix(c.earlier.text, own): // the token may be another, since the first may have expired
 		return c.refuseOther(c.file.text(c.place.SettingsDir))
 	}
@@ -269,14 +270,14 @@ func (c *joinCommand) resultWith(o pki.Outlook) result {
 // describe says what becomes of the machine.
 func (c *joinCommand) describe(o pki.Outlook) (text string) {
 	if o.Replaces {
-		text = "It replaces the lost member " + c.self.Name + ", whose old keys are then void.\n"
+		text = "It replaces the lost member " + c.self.Name + ", whose old keys are then no longer valid.\n"
 	}
 	switch {
 	case !o.Votes:
-		return text + fmt.Sprintf("It waits without a vote, data or a client port until another machine joins, because %d members survive no more "+
+		return text + fmt.Sprintf("It waits without a vote, data or a client port until another machine joins, because %d members tolerate no more "+
 			"failures than %d.\n", o.Machines, o.Machines-1)
 	case o.Machines == 2:
-		return text + "It votes, and makes a pair with the other machine. The witness lets either one take over.\n"
+		return text + "It is a voting member, and forms a pair with the other machine. The witness lets either one take over.\n"
 	}
-	return text + fmt.Sprintf("It votes in a cluster of %d machines.\n", o.Machines)
+	return text + fmt.Sprintf("It is a voting member in a cluster of %d machines.\n", o.Machines)
 }

@@ -61,7 +61,7 @@ func TestJoinMakesAPair(t *testing.T) {
 	b.join("--token-file", file).want(t, 1, "witness is empty")
 	must(t, errors.Join(os.RemoveAll(mount), os.Rename(mount+".away", mount)))
 
-	b.join("--token-file", file).want(t, 0, "makes a pair", "All is well")
+	b.join("--token-file", file).want(t, 0, "forms a pair", "All is well")
 	b.wantGreeting()
 	settings := read(t, b.settings+"/keelson.yaml")
 	if !strings.Contains(settings, "history-retention: 2d\n") || !strings.Contains(settings, "priv-key="+b.settings+"/jwt.key") ||

@@ -71,7 +71,7 @@ func (s *setup) checkPlace(ctx context.Context, p place) error {
 
 // checkShared proves that the service can use the same place as the other members. It implements rule 6.
 func (s *setup) checkShared(ctx context.Context, p place) error {
-	const mount = "Mount the members' share at the same path. A directory on each machine's own disk would split it"
+	const mount = "Mount the members' share at the same path. With a local directory, each machine would see different files"
 	if p.inBucket() {
 		return s.checkPlace(ctx, p)
 	}
@@ -146,7 +146,7 @@ func (s *setup) explainDenial(dir, verb string) error {
 	case s.service.uid:
 		return errors.New(text + "Check its permissions, and those of the directories above it")
 	case 0:
-		return errors.New(text + "Give that user access to it and a way through the directories above. keelson init creates a missing directory with the right owner")
+		return errors.New(text + "Give that user access to it, and execute permission on its parent directories. keelson init creates a missing directory with the right owner")
 	}
 	return errors.New(text + "Machines that share a directory need the same user ID for the service: change it on this machine, with usermod --uid")
 }
@@ -276,7 +276,7 @@ func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
 	wait.Sleep(ctx, quiet)
 	after, err := look()
 	if err = cmp.Or(ctx.Err(), err); err == nil && !slices.Equal(before, after) {
-		err = fmt.Errorf("a server still writes to %v. Stop it for good, or give another place as --backup-to. "+
+		err = fmt.Errorf("a server still writes to %v. Stop it permanently, or give another destination as --backup-to. "+
 			"To add this machine to that server's cluster, use keelson member invite and keelson join", p)
 	}
 	return reached, err

@@ -151,7 +151,7 @@ func (s *setup) load(dir string) (config.Options, []config.Warning, error) {
 func checkText(texts ...string) error {
 	for _, text := range texts {
 		if !utf8.ValidString(text) {
-			return command.UsageError("an argument or a path is not valid UTF-8, so a file of settings cannot hold it")
+			return command.UsageError("an argument or a path is not valid UTF-8, so it cannot be written to the settings file")
 		}
 	}
 	return nil

@@ -28,8 +28,8 @@ type machineFlags struct {
 }
 
 func (m *machineFlags) define(f *command.Flags, usualAddress string) {
-	f.Own("--address HOST[:PORT]", "where clients and members reach this machine; "+usualAddress+" if not given. "+
-		"Clients use PORT, which is 2379 if not given, and members the next port", &m.address)
+	f.Own("--address HOST[:PORT]", "the address for clients and other members; "+usualAddress+" if not given. "+
+		"Clients use PORT (2379 by default), and members use PORT+1", &m.address)
 	f.Own("--name NAME", "this machine's name in the cluster; its short host name if not given", &m.name)
 	installed.DefineDir(f, &m.dir)
 	f.DryRun("check everything, show the settings", &m.dryRun)
@@ -118,7 +118,7 @@ func chooseName(f *command.Flags, given string) (string, error) {
 	host, err := os.Hostname()
 	name, _, _ := strings.Cut(host, ".")
 	if err = errors.Join(err, trust.CheckName(name)); err != nil {
-		return "", fmt.Errorf("the host name does not do as a name, so give --name: %w", err)
+		return "", fmt.Errorf("the host name is not a valid member name, so give --name: %w", err)
 	}
 	return name, nil
 }
@@ -130,7 +130,7 @@ func (s *setup) describeMachine() {
 	s.file.comment("Restart the server after a change.")
 	s.file.set("name", s.self.Name)
 	s.file.set("data-dir", s.place.DataDir)
-	s.file.section("The keys and certificates. The server renews them, and demands a certificate of each client and member.")
+	s.file.section("The keys and certificates. The server renews them, and requires a certificate from each client and member.")
 	s.file.set("pki-dir", s.place.PKIDir)
 	s.file.section("Where the server listens, and where others reach it.")
 	s.file.set("listen-client-urls", s.at.listening().clientURL())

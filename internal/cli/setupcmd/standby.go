@@ -20,7 +20,7 @@ import (
 func (c *initCommand) defineStandby(f *command.Flags) {
 	o := &c.backup.Server
 	f.Under("Flags for a standby", func() {
-		f.Server("--standby-of URL[,URL…]", "copy and follow this running etcd or Keelson, until keelson cutover", &o.StandbyOf)
+		f.Server("--standby-of URL[,URL…]", "replicate from this running etcd or Keelson, until keelson cutover", &o.StandbyOf)
 		f.Server("--standby-cacert FILE", "the CA that signed the source's certificate", &o.StandbyCAFile)
 		f.Server("--standby-cert FILE, --standby-key FILE", "a client's certificate and key for the source", &o.StandbyCertFile, &o.StandbyKeyFile)
 	})
@@ -82,7 +82,7 @@ func (c *initCommand) checkStandby(ctx context.Context, shares bool) error {
 		if has, err := c.hasBackup(ctx); err != nil {
 			return err
 		} else if has {
-			return fmt.Errorf("%s holds a backup already, and a standby begins empty: give another place as --backup-to", p.name)
+			return fmt.Errorf("%s holds a backup already, and a standby begins empty: give another destination as --backup-to", p.name)
 		}
 	}
 	return nil
@@ -100,7 +100,7 @@ func (c *initCommand) explainSource(err error) error {
 	}
 	text := "--standby-of: " + strings.NewReplacer(names...).Replace(err.Error())
 	if given.StandbyCertFile == "" && strings.Contains(given.StandbyEndpoints(), "s://") {
-		text += "\nIf the source wants TLS files, give --standby-cacert, --standby-cert and --standby-key"
+		text += "\nIf the source requires TLS, give --standby-cacert, --standby-cert and --standby-key"
 	}
 	return errors.New(text)
 }

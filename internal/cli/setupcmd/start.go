@@ -101,7 +101,7 @@ func (s *setup) finish(ctx context.Context, e ending) error {
 		return err
 	}
 	if err != nil {
-		e.after += "\nThe server is set up, but the status is not well yet. To see it again, run: keelson status --local\n"
+		e.after += "\nThe server is set up, but it is not healthy yet. To see it again, run: keelson status --local\n"
 	}
 	e.Status = json.RawMessage(text)
 	if printed := s.p.Result(e.result, e.before+"\n"+text+e.after); printed != nil {
@@ -183,7 +183,7 @@ func (s *setup) await(ctx context.Context, began time.Time, voters int) error {
 		case voting:
 			return nil
 		default:
-			return fmt.Errorf("the server has neither served nor voted within %v. It keeps trying: see keelson status --local. %s", startTime, s.lastLog(ctx, began))
+			return fmt.Errorf("the server has neither begun to serve nor become a voting member within %v. It keeps trying: see keelson status --local. %s", startTime, s.lastLog(ctx, began))
 		}
 		wait.Sleep(ctx, pollInterval)
 	}
@@ -196,5 +196,5 @@ func (s *setup) lastLog(ctx context.Context, since time.Time) string {
 	if text := strings.TrimSpace(string(out)); err == nil && text != "" {
 		return "Its log ends with:\n  " + strings.ReplaceAll(printable.Escape(text), "\n", "\n  ")
 	}
-	return "Its log is not at hand. See: journalctl -u keelson"
+	return "Its log could not be read. See: journalctl -u keelson"
 }

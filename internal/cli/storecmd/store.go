@@ -13,13 +13,14 @@ import (
 // Store is "keelson store".
 var Store = &command.Command{
 	Name:    "store",
-	Brief:   "the stores of a host",
+	Brief:   "manage a host's stores",
 	Summary: "Create and manage the stores of 'keelson host'.",
 	Examples: [2]string{
 		"keelson store create red --client-ca red-ca.crt",
 		"keelson store list",
 	},
-	Details: `A change returns when all running hosts have carried it out.`,
+	Details: `A host is one process that serves many stores, each like a separate etcd cluster. A command that changes a store
+returns when all running hosts have applied the change.`,
 }
 
 // storeChange is a command that changes a store.
@@ -45,16 +46,17 @@ func (c *storeChange) apply(ctx context.Context, p *command.Program, change func
 // StoreCreate is "keelson store create".
 var StoreCreate = &command.Command{
 	Name:    "store create",
-	Summary: "Make an empty store, and say who its clients are.",
+	Summary: "Create an empty store, and specify which clients may use it.",
 	Examples: [2]string{
 		"keelson store create red --client-ca red-ca.crt",
 		"keelson store create blue --client-name blue-apiserver --quota 400MB",
 	},
 	Usage: []string{"NAME [--client-name CN]… [--client-ca FILE] [--quota SIZE] [flags]"},
-	Details: `NAME has up to 36 lower-case letters, digits and hyphens. A client's certificate chooses its store, so give --client-name,
---client-ca or both. The host refuses clients that another store or the administrators have.
+	Details: `NAME has up to 36 lower-case letters, digits and hyphens. A client's certificate determines which store the client
+reaches, so give --client-name, --client-ca or both. The host refuses settings that would match the clients of another store, or
+the administrators.
 
-The command succeeds again if the store exists with the same settings.`,
+If the store already exists with the same settings, the command succeeds.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeCreateCommand) },
@@ -68,7 +70,7 @@ type storeCreateCommand struct {
 
 func (c *storeCreateCommand) Define(f *command.Flags) {
 	c.settings.Define(f)
-	f.Own("--suspended", "admit no client until 'keelson store resume'. Use it for a store that is to get its data from a restore", &c.request.Suspended)
+	f.Own("--suspended", "admit no client until 'keelson store resume'. Use it for a store that you are about to restore into", &c.request.Suspended)
 	c.storeChange.Define(f)
 }
 
@@ -103,8 +105,9 @@ var StoreSet = &command.Command{
 		"keelson store set red --unset quota",
 	},
 	Usage: []string{"NAME [--client-name CN]… [--client-ca FILE] [--quota SIZE] [--unset SETTING]"},
-	Details: `The given names replace all former names. The hosts close the connections that the store no longer admits. To rotate an
-authority, first set a file with both the old and the new one. A new quota loads the store again, so its clients reconnect.`,
+	Details: `The names that you give replace the whole previous list. The hosts close the connections of clients that the store no
+longer admits. To rotate a CA, first set a file that contains both the old and the new CA. Changing the quota reloads the store,
+so its clients reconnect.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeSetCommand) },
@@ -150,7 +153,7 @@ var StoreSuspend = &command.Command{
 		"keelson store suspend red --data-dir /var/lib/keelson",
 	},
 	Usage:     []string{"NAME [flags]"},
-	Details:   `The data stay. 'keelson store resume' ends the suspension.`,
+	Details:   `The data is kept. 'keelson store resume' ends the suspension.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeSuspendCommand) },
@@ -179,7 +182,7 @@ var StoreResume = &command.Command{
 		"keelson store resume red --data-dir /var/lib/keelson",
 	},
 	Usage:     []string{"NAME [flags]"},
-	Details:   `If new data are being made for the store, that fails, and the store keeps its old data.`,
+	Details:   `If a restore or a migration into the store is in progress, that operation fails, and the store keeps its old data.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeResumeCommand) },
@@ -196,7 +199,7 @@ func (c *storeResumeCommand) Run(ctx context.Context, p *command.Program, args [
 		case !resp.Changed:
 			return fmt.Sprintf("the store %s is already active", name)
 		case resp.Previous.GetReplacing():
-			return fmt.Sprintf("resumed the store %s with its old data. The unfinished new data are not used", name)
+			return fmt.Sprintf("resumed the store %s with its old data. The unfinished new data is not used", name)
 		}
 		return "resumed the store " + name
 	})
@@ -210,8 +213,9 @@ var StoreDelete = &command.Command{
 		"keelson store delete red",
 		"keelson store delete red --purge --dry-run",
 	},
-	Usage:     []string{"NAME [--purge | --forget] [flags]"},
-	Details:   `Until then the store keeps its name and its clients, and 'keelson store resume' brings it back. Backups are never removed.`,
+	Usage: []string{"NAME [--purge | --forget] [flags]"},
+	Details: `During that day the store's name and clients stay reserved, and 'keelson store resume' brings the store back. Backups
+are never removed.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeDeleteCommand) },
@@ -225,7 +229,7 @@ type storeDeleteCommand struct {
 
 func (c *storeDeleteCommand) Define(f *command.Flags) {
 	f.Own("--purge", "drop the data now, and free the name and the clients. This cannot be undone", &c.request.Purge)
-	f.Own("--forget", "remove the entry of a damaged store, and keep its data", &c.request.Forget)
+	f.Own("--forget", "remove a store's damaged entry from the host's catalog, and keep the store's data", &c.request.Forget)
 	f.DryRun("say what would be dropped, and when", &c.dryRun)
 	c.storeChange.Define(f)
 }
@@ -243,7 +247,7 @@ func (c *storeDeleteCommand) Run(ctx context.Context, p *command.Program, args [
 			return fmt.Sprintf("the store %s is deleted. 'keelson store resume %[1]s' brings it back until %s", r.Name, storeTime(resp.Store.KeptUntil))
 		}
 		if r.Forget {
-			return fmt.Sprintf("forgot the store %s. Its data stay in a directory or schema whose name has %[1]s_ and a random suffix", r.Name)
+			return fmt.Sprintf("forgot the store %s. Its data stays in a directory or schema whose name has %[1]s_ and a random suffix", r.Name)
 		}
 		text := fmt.Sprintf("dropped the store %s and its data", r.Name)
 		if flags := resp.Previous.GetBackupFlags(); len(flags) > 0 {

@@ -15,21 +15,21 @@ import (
 // StoreAccept is "keelson store accept".
 var StoreAccept = &command.Command{
 	Name:    "store accept",
-	Summary: "Let a store go on with the settings and the data that it has now.",
+	Summary: "Accept that a store has lost settings or writes, and let it continue with what it has now.",
 	Examples: [2]string{
 		"keelson store accept red --dry-run",
 		"keelson store accept red",
 	},
 	Usage: []string{"NAME [flags]"},
-	Details: `This ends the conditions catalog_went_back and writes_lost on all hosts. Read 'keelson store show NAME' first: it lists what
-was lost. Make those changes again that you still want, because a client that a lost change had removed is admitted again
-afterwards.
+	Details: `The command clears the conditions catalog_went_back (changes to the store's settings were lost) and writes_lost on all
+hosts. Run 'keelson store show NAME' first: it lists what was lost. Repeat any lost change that you still want. For example, if a
+lost change had removed a client, that client is admitted again after this command.
 
-If writes were lost, the new revision is far above every one that clients have seen, and is compacted. So all clients list
-again. 'keelson store restore' may bring those writes back instead.
+If writes were lost, the command raises the revision far above every revision that clients have seen and compacts there, so that
+all clients relist. 'keelson store restore' may be able to recover those writes instead.
 
-The command also ends newer_catalog. The backup then takes this host's entry, or notes that the store is gone if the host
-has none.`,
+The command also clears newer_catalog (the backup has newer settings than the host). The host's settings for the store then
+replace those in the backup. If the host does not have the store, the backup records that the store is gone.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeAcceptCommand) },
@@ -41,7 +41,7 @@ type storeAcceptCommand struct {
 }
 
 func (c *storeAcceptCommand) Define(f *command.Flags) {
-	f.DryRun("say what would be given up", &c.dryRun)
+	f.DryRun("say what would be lost", &c.dryRun)
 	c.storeChange.Define(f)
 }
 
@@ -63,11 +63,11 @@ func (c *storeAcceptCommand) Run(ctx context.Context, p *command.Program, args [
 		case !resp.Changed:
 			return p.Result(result, fmt.Sprintf("the store %s has no loss to accept", name))
 		case resp.Store == nil:
-			return p.Result(result, fmt.Sprintf("gave up the store %s. Its folder stays in the backup", name))
+			return p.Result(result, fmt.Sprintf("accepted the loss of the store %s. Its folder stays in the backup", name))
 		}
-		lines := []string{fmt.Sprintf("the store %s goes on with what it has, and is %s", name, storeState(resp.Store))}
+		lines := []string{fmt.Sprintf("the store %s continues with what it has, and is %s", name, storeState(resp.Store))}
 		for _, change := range resp.LostChanges {
-			lines = append(lines, "not made again: "+printable.Escape(change))
+			lines = append(lines, "lost and not reapplied: "+printable.Escape(change))
 		}
 		if resp.Revision > 0 {
 			lines = append(lines, display.RaisedLine(resp.Revision))

@@ -36,7 +36,7 @@ func damagedError(s *adminpb.StoreInfo) error {
 func (c *storeDeleteCommand) preview(ctx context.Context, p *command.Program) error {
 	r := &c.request
 	if r.Forget && r.Purge {
-		return errors.New("--forget keeps the data, and --purge drops them: give only one")
+		return errors.New("--forget keeps the data, and --purge drops it: give only one")
 	}
 	return c.Call(ctx, func(ctx context.Context, host adminpb.StoresClient) error {
 		s, err := host.Show(ctx, &adminpb.StoreRequest{Name: r.Name})
@@ -44,7 +44,7 @@ func (c *storeDeleteCommand) preview(ctx context.Context, p *command.Program) er
 		case err != nil:
 			return err
 		case r.Forget && s.State != stateDamaged:
-			return fmt.Errorf("this host has a sound entry of the store %q, so there is nothing to forget", s.Name)
+			return fmt.Errorf("this host has an intact entry for the store %q, so there is nothing to forget", s.Name)
 		case r.Forget:
 			return printPreview(p, s, fmt.Sprintf("This would remove the entry of the store %s, and keep its data.", s.Name))
 		case s.State == stateDamaged:
@@ -58,12 +58,12 @@ func (c *storeDeleteCommand) preview(ctx context.Context, p *command.Program) er
 func (c *storeDeleteCommand) effect(s *adminpb.StoreInfo) (text string) {
 	switch {
 	case c.request.Purge || s.State == stateCreating:
-		text = fmt.Sprintf("This would drop the store %s and its data in %s at once, and for good.", s.Name, s.Location)
+		text = fmt.Sprintf("This would drop the store %s and its data in %s immediately and permanently.", s.Name, s.Location)
 		for _, old := range s.Retired {
 			text += fmt.Sprintf("\nIt would also drop the data in %s.", old.Location)
 		}
 	case s.State == stateDeleted:
-		text = fmt.Sprintf("The store %s is already deleted. Its data are kept until %s.", s.Name, storeTime(s.KeptUntil))
+		text = fmt.Sprintf("The store %s is already deleted. Its data is kept until %s.", s.Name, storeTime(s.KeptUntil))
 	default:
 		text = fmt.Sprintf("This would close the connections of the store %s, and drop its data in %s after a day.", s.Name, s.Location)
 	}
@@ -81,7 +81,7 @@ func (c *storeAcceptCommand) preview(ctx context.Context, p *command.Program, na
 		s, err := host.Show(ctx, &adminpb.StoreRequest{Name: name})
 		switch {
 		case status.Code(err) == codes.NotFound:
-			return fmt.Errorf("%s\nIf only the backup has this store, a real run gives it up. 'keelson store recover %s --dry-run' shows what it holds",
+			return fmt.Errorf("%s\nIf only the backup has this store, a real run accepts its loss. 'keelson store recover %s --dry-run' shows what it holds",
 				status.Convert(err).Message(), name)
 		case err != nil:
 			return err
@@ -100,6 +100,6 @@ func (c *storeAcceptCommand) preview(ctx context.Context, p *command.Program, na
 		if losses == "" {
 			return printPreview(p, s, fmt.Sprintf("The host reports no loss to accept for the store %s.", name))
 		}
-		return printPreview(p, s, fmt.Sprintf("The store %s would go on with what it has. This would accept:%s", name, losses))
+		return printPreview(p, s, fmt.Sprintf("The store %s would continue with what it has. This would accept:%s", name, losses))
 	})
 }

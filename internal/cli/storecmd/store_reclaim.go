@@ -17,14 +17,14 @@ import (
 // StoreReclaim is "keelson store reclaim".
 var StoreReclaim = &command.Command{
 	Name:    "store reclaim",
-	Summary: "Free the space of a store's old versions, and let it write again.",
+	Summary: "Free the space that a store's old versions use, so that it accepts writes again.",
 	Examples: [2]string{
 		"keelson store reclaim red --dry-run",
 		"keelson store reclaim red",
 	},
 	Usage: []string{"NAME [flags]"},
-	Details: `The host does what 'keelson reclaim' does, without a certificate or a password of the store. The store must be active.
-It loses history, but no live key. The exit code is 1 if a condition of space remains.`,
+	Details: `The host does what 'keelson reclaim' does, but you need no certificate or password for the store. The store must be
+active. It loses old versions, but no current key. The exit code is 1 if the store is still short of space afterwards.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeReclaimCommand) },

@@ -22,21 +22,21 @@ import (
 // StoreRecover is "keelson store recover".
 var StoreRecover = &command.Command{
 	Name:    "store recover",
-	Summary: "Bring back the stores of a lost host, or only the named ones.",
+	Summary: "Recover all stores of a lost host from its backup, or only the named stores.",
 	Examples: [2]string{
 		"keelson store recover --dry-run",
 		"keelson store recover red blue --backup-identity-file key.txt",
 	},
 	Usage: []string{"[NAME…] [flags]"},
-	Details: `Start a new host with the old one's flags first. Each store gets its ID, settings, state and newest data from the backup. It
-admits no client until its data are complete.
+	Details: `First start a new host with the same flags as the old host. Each store gets its ID, settings, state and newest data
+from the backup. A store admits no client until its data is complete.
 
-The old host must be gone, because the stores go on in their old folders. The command first watches the backup for about two
-of its intervals, at most 150 s, and refuses if it changes. An idle host goes unnoticed. For a drill, use --dry-run or a
-copy of the backup.
+The old host must be stopped permanently, because the recovered stores write to their old backup folders. To check this, the
+command first watches the backup for about two backup intervals, at most 150 s, and refuses if the backup changes. This check
+cannot detect an old host that is running but idle. For a recovery drill, use --dry-run or a copy of the backup.
 
-The command changes no store that the host has, so you can run it again. If a store fails, the others go on, and it exits
-with 1.`,
+The command skips stores that the host already has, so it is safe to run it again. If one store fails, the command still recovers
+the others, and exits with 1.`,
 	MaxArgs:   command.AnyNumber,
 	NewRunner: func() command.Runner { return new(storeRecoverCommand) },
 }
@@ -51,7 +51,7 @@ func (c *storeRecoverCommand) Define(f *command.Flags) {
 	c.CommandTimeout = 24 * time.Hour
 	c.Bulk = true
 	c.place.DefineIdentity(f)
-	f.Own("--accept-loss", "go on if that passes over newer data. A store without a continuous backup becomes empty and suspended", &c.request.AcceptLoss)
+	f.Own("--accept-loss", "recover a store even if that skips newer data in the backup. A store without a continuous backup becomes empty and suspended", &c.request.AcceptLoss)
 	f.DryRun("list and check the stores in the backup", &c.request.DryRun)
 	f.Output("one object with all stores")
 	c.Host.Define(f)

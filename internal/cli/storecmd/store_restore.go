@@ -22,7 +22,7 @@ import (
 // StoreRestore is "keelson store restore".
 var StoreRestore = &command.Command{
 	Name:    "store restore",
-	Summary: "Bring a store back to a moment of a backup, or to a snapshot.",
+	Summary: "Restore a store to a point in time in a backup, or from a snapshot.",
 	Examples: [2]string{
 		"keelson store restore red --to 14:02 --dry-run",
 		"keelson store restore red --from snapshot.db",
@@ -31,19 +31,19 @@ var StoreRestore = &command.Command{
 		"NAME [--to MOMENT] [--backup-folder FOLDER] [flags]",
 		"NAME --from SOURCE [--to MOMENT] [flags]",
 	},
-	Details: `Without --from the host reads the store's own continuous backup. A SOURCE is read on this machine, and sent to the host; a
-continuous backup then needs room in TMPDIR.
+	Details: `Without --from, the host reads the store's own continuous backup. With --from, this command reads the SOURCE and sends
+it to the host. If the SOURCE is a continuous backup, the command needs disk space in TMPDIR.
 
-The host suspends the store while it writes the new data and reads them back. The other stores go on. After a failure the
-store is as it was. The old data are kept for a day. They may be lost or damaged.
+The host suspends the store while it writes and verifies the new data. Other stores keep serving. If the restore fails, the store
+is unchanged. After a restore the old data is kept for a day. The restore also works if the old data is lost or damaged.
 
-Stop the store's kube-apiservers first. The new revision is far above every earlier one, and is compacted. So all clients
-list again.
+Stop the store's kube-apiservers first. The restore raises the revision far above every earlier one and compacts there, so that
+all clients relist.
 
-The command exits with 1 if the backup has newer data that it would pass over: writes in another timeline, or a snapshot.
---to or --timeline accepts that loss, also --to latest.
+The command exits with 1 if the restore would skip newer data in the backup: a newer snapshot, or writes in another timeline
+(another history of the same store). To accept that loss, give --timeline or --to. Even '--to latest' accepts it.
 
-If the host's catalog is lost too, use 'keelson store recover'.`,
+If the host's catalog of stores is lost too, use 'keelson store recover'.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeRestoreCommand) },
@@ -62,9 +62,9 @@ func (c *storeRestoreCommand) Define(f *command.Flags) {
 	c.CommandTimeout = time.Hour
 	c.Bulk = true
 	f.Own("--to MOMENT", flaggroup.MomentHelp, flaggroup.SetMomentOrLatest(f, &c.to))
-	f.Own("--backup-folder FOLDER", "the backup of another or an earlier store: its folder in the host's --backup-to", &c.folder)
-	f.Own("--new-revision N", "the new revision; 1000000000 above the highest that is known if not given", &c.newRevision)
-	f.DryRun("say what would come back and how old it is", &c.dryRun)
+	f.Own("--backup-folder FOLDER", "restore from the backup of another store, or of a purged one. FOLDER is its folder under the host's --backup-to", &c.folder)
+	f.Own("--new-revision N", "the revision after the restore; the highest known revision plus 1000000000 if not given", &c.newRevision)
+	f.DryRun("say what would be restored and how old it is", &c.dryRun)
 	f.Output("one object")
 	c.source.Define(f)
 	c.Host.Define(f)
@@ -174,7 +174,7 @@ func (c *storeRestoreCommand) report(p *command.Program, name string, r *adminpb
 			display.RaisedLine(r.Revision),
 		}
 		if r.OldRevision > 0 {
-			lines = append(lines, fmt.Sprintf("The old data had revision %d and %s. They are kept for a day: %s", r.OldRevision, units.Count(r.OldKeys, "key"), top.ShellLine(r.OldFlags)))
+			lines = append(lines, fmt.Sprintf("The old data had revision %d and %s. It is kept for a day: %s", r.OldRevision, units.Count(r.OldKeys, "key"), top.ShellLine(r.OldFlags)))
 		}
 		if r.Suspended {
 			lines = append(lines, fmt.Sprintf("The store is still suspended: run 'keelson store resume %s'.", name))

@@ -55,11 +55,11 @@ func (s *storeSettings) Define(f *command.Flags) {
 		}
 		return name(&s.clientNames)(value)
 	})
-	f.Own("--client-ca FILE", "the authorities of the store's clients. Without it: the host's --trusted-ca-file", file(&s.caFile))
-	f.Own("--quota SIZE", "the store's --quota-backend-bytes, such as 400MB. Without it: the host's", s.setQuota)
-	f.Own("--server-name NAME", "a DNS name for which the host shows the store's own certificate. It grants no access. May be repeated", name(&s.serverNames))
-	f.Own("--server-cert-file FILE", "that certificate, with its intermediates", file(&s.certFile))
-	f.Own("--server-key-file FILE", "its key. The hosts keep it in their catalog", file(&s.keyFile))
+	f.Own("--client-ca FILE", "the CAs that sign the store's client certificates; the host's --trusted-ca-file if not given", file(&s.caFile))
+	f.Own("--quota SIZE", "the store's --quota-backend-bytes, such as 400MB; the host's quota if not given", s.setQuota)
+	f.Own("--server-name NAME", "a DNS name for which the host presents the store's own server certificate (SNI). It grants no access. May be repeated", name(&s.serverNames))
+	f.Own("--server-cert-file FILE", "the server certificate for --server-name, with its intermediates", file(&s.certFile))
+	f.Own("--server-key-file FILE", "the key of that certificate. The hosts keep it in their catalog of stores", file(&s.keyFile))
 }
 
 // unset takes a value of --unset.

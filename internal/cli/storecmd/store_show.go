@@ -103,13 +103,13 @@ func writeStores(out io.Writer, stores []*adminpb.StoreInfo) error {
 // StoreShow is "keelson store show".
 var StoreShow = &command.Command{
 	Name:    "store show",
-	Summary: "Show a store's settings, where its data and its backup are, and its use on the host that answers.",
+	Summary: "Show a store's settings, the location of its data and backup, and its usage on this host.",
 	Examples: [2]string{
 		"keelson store show red",
 		"keelson store show red -w json",
 	},
 	Usage:     []string{"NAME [flags]"},
-	Details:   `The server's key is never shown.`,
+	Details:   `The key of the store's server certificate is never shown.`,
 	Needs:     "the store's NAME",
 	MaxArgs:   1,
 	NewRunner: func() command.Runner { return new(storeShowCommand) },

@@ -80,7 +80,7 @@ func (r *run) survey(ctx context.Context, inCharge *server) error {
 	}
 	result.refuse(seen.Obstacles...)
 	if lookup := milliseconds(seen.LookupMs); lookup > r.opts.MaxPause {
-		result.refuse(fmt.Sprintf("Taking over %s would hold writes for about %v. Allow that with --max-pause", units.Count(seen.Leases, "lease"), lookup))
+		result.refuse(fmt.Sprintf("Taking over %s would pause writes for about %v. Allow that with --max-pause", units.Count(seen.Leases, "lease"), lookup))
 	}
 	if seen.clients.found() || len(result.Absent) > 0 {
 		if result.ClientsIgnored = r.opts.IgnoreClients; !result.ClientsIgnored {

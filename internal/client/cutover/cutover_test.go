@@ -221,7 +221,7 @@ func TestDirectClients(t *testing.T) {
 		}, want: Owner, cuts: 1, says: []string{"etcd 3.6.1", "No client was seen", "!Not checked for direct clients", "revision 43", "25ms", "Stop the old source at http://old:2379"}},
 		"a write": {set: func(f *fake) {
 			f.writes, f.servers[2].passed.Revisions = []int64{1, 2}, []int64{2}
-		}, want: Refused, says: []string{"1 write went to the source directly", "/k1", "counts for 15 seconds", "--ignore-clients"}},
+		}, want: Refused, says: []string{"1 write went to the source directly", "/k1", "blocks the cutover for 15 seconds", "--ignore-clients"}},
 		"unknown outcomes explain writes": {set: func(f *fake) {
 			f.writes, f.servers[0].passed.Unknown, f.servers[2].passed.Unknown = []int64{1, 2}, 1, 1
 		}, want: Owner, cuts: 1, says: []string{"Not checked for direct clients", "2 writes that may be the standby's"}},
@@ -235,10 +235,10 @@ func TestDirectClients(t *testing.T) {
 		}, want: Owner, cuts: 1, says: []string{"Not checked for direct clients", "m2: no metrics"}},
 		"ignored": {set: func(f *fake) {
 			f.writes, f.streams, f.servers[2].down, f.opts.IgnoreClients = []int64{1}, []int64{2}, true, true
-		}, want: Owner, cuts: 1, says: []string{"in spite of this", "/k1", "2 watch streams", "s2 cannot be asked", "!No client was seen"}},
+		}, want: Owner, cuts: 1, says: []string{"despite this", "/k1", "2 watch streams", "s2 cannot be asked", "!No client was seen"}},
 		"an obstacle is never ignored": {set: func(f *fake) {
 			f.writes, f.obstacles, f.uncounted, f.opts.IgnoreClients = []int64{1}, []string{"The source has users"}, []string{"m2: no metrics"}, true
-		}, want: Refused, says: []string{"The source has users.", "/k1", "m2: no metrics", "once there is no obstacle", "!goes on anyway"}},
+		}, want: Refused, says: []string{"The source has users.", "/k1", "m2: no metrics", "once there is no obstacle", "!continues anyway"}},
 		"a server is down":  {set: func(f *fake) { f.servers[2].down = true }, want: Refused, says: []string{"s2 cannot be asked: it is down"}},
 		"a learner is down": {set: func(f *fake) { f.servers[2].down, f.servers[2].learner = true, true }, want: Owner, cuts: 1},
 		"a server has restarted": {set: func(f *fake) {
@@ -279,7 +279,7 @@ func TestStepsBeforeTheCutover(t *testing.T) {
 		"dry run":    {set: func(f *fake) { f.opts.DryRun = true }, want: Possible, says: []string{"at revision 41: 7 keys", "Nothing was changed"}},
 		"declined":   {set: func(f *fake) { f.opts.Confirm = func(*Result) (bool, error) { return true, errors.New("no") } }},
 		"owner":      {set: func(f *fake) { f.phase, f.servers[1].down = spb.Phase_PHASE_OWNER, true }, want: AlreadyOwner, says: []string{"owner already"}},
-		"no standby": {set: func(f *fake) { f.phase = spb.Phase_PHASE_NONE }, says: []string{"is no standby"}},
+		"no standby": {set: func(f *fake) { f.phase = spb.Phase_PHASE_NONE }, says: []string{"is not a standby"}},
 		"nobody in charge": {set: func(f *fake) {
 			f.servers[1].down, f.opts.IgnoreClients = true, true
 		}, says: []string{"is in charge", "s1 cannot be asked"}},

@@ -111,17 +111,17 @@ func (r *Result) Plan() []string {
 		l.add("The standby no longer follows its source: %s", sentence(r.SourceTrouble))
 		l.add("The copy has %s, at revision %d.", units.Count(r.Keys, "key"), r.CopyRevision)
 		if r.SourceRevision == 0 {
-			l.add("The server %s has heard of no revision of the source since it started.", r.Server)
+			l.add("The server %s has not received a revision from the source since it started.", r.Server)
 		} else {
-			l.add("The source was last heard of %s ago, at revision %d.", units.Roughly(duration(r.SourceAgeSeconds)), r.SourceRevision)
+			l.add("The source was last reached %s ago, at revision %d.", units.Roughly(duration(r.SourceAgeSeconds)), r.SourceRevision)
 		}
 		l.list("A server that is cut off from the others may still pass writes to the source:", r.Absent)
-		fence := "Stop the source for good. While it runs, it may take writes until the new owner reaches and fences it."
+		fence := "Stop the source permanently. While it runs, it may accept writes until the new owner reaches and fences it."
 		if r.Source == "" {
-			fence = "Without --standby-of the source was not checked, and will not be fenced. Stop it for good, or both stores take writes."
+			fence = "Without --standby-of the source was not checked, and will not be fenced. Stop it permanently, or both stores accept writes (split brain)."
 		}
 		l.list("If the standby takes the store over without its source:", []string{
-			fmt.Sprintf("Any write that the source took after revision %d is lost, also one that went through the standby.", r.CopyRevision),
+			fmt.Sprintf("Any write that the source took after revision %d is lost, even if it went through the standby.", r.CopyRevision),
 			"The revision is raised and compacted, so all clients list again.",
 			fence,
 		})
@@ -134,8 +134,8 @@ func (r *Result) Plan() []string {
 	l.add("The source is %s at %s, with %s and %s.", product, r.Source, units.Count(r.Members, "member"), units.Count(r.Leases, "lease"))
 	l.add("The copy equals the source at revision %d: %s compared.", r.Proof.Revision, units.Agree(r.Proof.Keys, "key was", "keys were"))
 	if r.ClientsIgnored {
-		l.list("Going on in spite of this, because of --ignore-clients:", r.clientSigns())
-		l.add("A client that stays at the source will fail to write, and will read old data.")
+		l.list("Continuing despite this, because of --ignore-clients:", r.clientSigns())
+		l.add("A client that stays at the source will fail to write, and will read stale data.")
 	} else {
 		l.add("No client was seen to use the source directly.")
 	}
@@ -167,12 +167,12 @@ func (r *Result) String() string {
 	case Refused:
 		r.describeRefusal(&l)
 	case Aborted:
-		l.add("The cutover was given up: %s", sentence(r.Error))
-		l.add("The source still owns the store, and the standby goes on as before. You can run the command again.")
+		l.add("The cutover was canceled: %s", sentence(r.Error))
+		l.add("The source still owns the store, and the standby continues as before. You can run the command again.")
 	case Unknown:
 		l.add("It is unknown who owns the store. The cutover ended with: %s", sentence(r.Error))
-		l.add("No server of the standby has told the outcome since. The servers finish or undo the cutover by themselves.")
-		l.add("Do not stop the source, and do not disarm its alarm. When the standby answers again, 'keelson cutover --dry-run' tells the outcome.")
+		l.add("No server of the standby has reported the outcome since. The servers finish or undo the cutover by themselves.")
+		l.add("Do not stop the source, and do not disarm its alarm. When the standby responds again, 'keelson cutover --dry-run' tells the outcome.")
 	case Owner, AlreadyOwner:
 		r.describeOwner(&l)
 	}
@@ -193,10 +193,10 @@ func (r *Result) describeRefusal(l *lines) {
 		l.add("The clients of a server that cannot be asked look like direct clients. Start that server, or add its address to --endpoints.")
 	}
 	if r.Clients != nil && r.Clients.found() {
-		l.add("Point every client at the standby, and only at the standby. A write counts for %s, so wait that long.", seconds(Window.Seconds()))
+		l.add("Point every client at the standby, and only at the standby. A direct write blocks the cutover for %s, so wait that long.", seconds(Window.Seconds()))
 	}
 	if len(r.Obstacles) == 0 {
-		l.add("--ignore-clients goes on anyway. A client that stays at the source then fails to write, and reads old data.")
+		l.add("--ignore-clients continues anyway. A client that stays at the source then fails to write, and reads stale data.")
 	}
 }
 
@@ -217,9 +217,9 @@ func (r *Result) describeOwner(l *lines) {
 	}
 	remove := "Then you may remove --standby-of and its certificate flags from the servers."
 	if r.AcceptLoss {
-		remove = "Keep --standby-of until it can never start again. With that flag the servers fence it if it returns."
+		remove = "Keep --standby-of until the old source can never start again. With that flag the servers block its writes if it returns."
 	}
-	stop := fmt.Sprintf("Stop the old source at %s. Do not disarm its alarm CORRUPT, which is the fence.", r.Source)
+	stop := fmt.Sprintf("Stop the old source at %s. Do not disarm its alarm CORRUPT, which blocks its writes.", r.Source)
 	if r.AcceptLoss || r.Outcome == AlreadyOwner {
 		stop = fmt.Sprintf("Make sure that the old source at %s is stopped, and stays so.", r.Source)
 	}

@@ -30,7 +30,7 @@ const (
 
 // Run refuses to begin with these errors.
 var (
-	ErrNoStandby = errors.New("the server is no standby: name a server that runs with --standby-of, and not the source, in --endpoints. " +
+	ErrNoStandby = errors.New("the server is not a standby: name a server that runs with --standby-of, and not the source, in --endpoints. " +
 		"On the standby's machine, --local does that")
 	ErrNotRoot  = errors.New("only a user with the role root may cut over")
 	ErrUnderWay = errors.New("another cutover is under way: run the command again in a moment")
@@ -95,7 +95,7 @@ func (ss *servers) find(ctx context.Context, awaitAttempt bool) (*server, error)
 		case time.Since(began) >= patience && cutting:
 			return nil, ErrUnderWay
 		case time.Since(began) >= patience:
-			return nil, errors.New(strings.Join(append([]string{"no server that answers is in charge of the standby: 'keelson status' says what to do"}, ss.absent()...), "\n"))
+			return nil, errors.New(strings.Join(append([]string{"no reachable server is in charge of the standby: 'keelson status' says what to do"}, ss.absent()...), "\n"))
 		case !wait.Sleep(ctx, pollInterval):
 			return nil, ctx.Err()
 		}

@@ -162,9 +162,9 @@ func (o *Options) Greet(ctx context.Context, endpoint string, calls func(context
 	switch code := status.Code(err); {
 	case err == nil, ctx.Err() != nil:
 	case bounded.Err() != nil, code == codes.DeadlineExceeded:
-		return fmt.Errorf("no answer within --dial-timeout (%v): %w", o.DialTimeout, PlainError(err))
+		return fmt.Errorf("no response within --dial-timeout (%v): %w", o.DialTimeout, PlainError(err))
 	case code == codes.Unavailable && o.wantsTLS(bounded, endpoint, err):
-		return errors.New("the port wants TLS: give an endpoint with https:// or unixs://, and --cacert. The server may need --cert and --key too. " +
+		return errors.New("the port requires TLS: give an endpoint with https:// or unixs://, and --cacert. The server may need --cert and --key too. " +
 			"On its own machine, most commands take --local instead")
 	}
 	return err

@@ -80,7 +80,7 @@ func Download(ctx context.Context, conn grpc.ClientConnInterface, w io.Writer, p
 		return s, hashError(fmt.Sprintf("sha256 checksum not found [bytes: %d]: the snapshot is incomplete", s.Size))
 	}
 	if string(sum.Sum(nil)) != string(tail) {
-		return s, hashError("the snapshot was altered on its way: its sha256 does not match")
+		return s, hashError("the snapshot was corrupted in transit: its sha256 does not match")
 	}
 	return s, nil
 }

@@ -50,7 +50,7 @@ func (l waitLimit) await(cancel context.CancelFunc, wait func() error) error {
 	timer := time.AfterFunc(time.Duration(l), cancel)
 	err := wait()
 	if !timer.Stop() {
-		return status.Errorf(codes.DeadlineExceeded, "no answer within --command-timeout (%v)", time.Duration(l))
+		return status.Errorf(codes.DeadlineExceeded, "no response within --command-timeout (%v)", time.Duration(l))
 	}
 	return err
 }

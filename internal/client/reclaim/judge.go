@@ -46,11 +46,11 @@ func (r *run) line(command string, args ...string) string {
 }
 
 func (r *run) fail(step string, err error) {
-	p := Problem{Text: "Could not " + step + ": " + rpctext.Plain(err.Error()), Remedy: "Mend the cause. " + again, Command: r.line("status")}
+	p := Problem{Text: "Could not " + step + ": " + rpctext.Plain(err.Error()), Remedy: "Fix the cause. " + again, Command: r.line("status")}
 	// No step counts for the quota, so etcd's error means the disk.
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) || reason.DiskFull(err) {
 		p.Text = "Could not " + step + ": the disk is full"
-		p.Remedy = "This step needs room on the disk: delete other files there, or enlarge it. " + again
+		p.Remedy = "This step needs free disk space: delete other files on that disk, or enlarge it. " + again
 	}
 	r.add(p)
 }
@@ -100,13 +100,13 @@ func (r *run) judge(ctx context.Context) {
 			case slices.ContainsFunc(r.result.Problems, func(p Problem) bool { return p.Condition == c.Name }):
 				continue
 			case failed:
-				p.Remedy = "Mend the failure above. " + again
+				p.Remedy = "Fix the failure above. " + again
 			case r.opts.UpTo > 0:
 				p.Remedy = "Reclaim again without --up-to"
 			case c.Name == condition.NoSpace && !r.result.Disarmed, c.Name == condition.NearlyFull:
 				p = r.full(ctx, m, c.Name)
 			case c.Name == condition.FreeSpace && m.SharedDatabase:
-				p.Remedy = "Postgres uses that space again. It gives it back only from 16 MB on, and only if no older transaction is open"
+				p.Remedy = "Postgres reuses that space. It returns the space to the disk only if it is at least 16 MB, and no older transaction is open"
 			default:
 				p.Remedy = "Find the writer that fills the store so fast, and slow it down. " + again
 				p.Command = r.line("top", "--once")
@@ -191,7 +191,7 @@ func (r *run) describe() {
 		r.add(Problem{Condition: condition.Corrupt, Text: "The alarm CORRUPT stays, and its member is left out", Remedy: "Replace that member", Command: r.line("status")})
 	}
 	for _, m := range r.now.learners {
-		r.note("The learner %s takes no defragmentation. It shrinks its file by itself.", printable.Name(m.name))
+		r.note("The learner %s cannot be defragmented. It shrinks its file by itself.", printable.Name(m.name))
 	}
 	if r.ageError != nil && r.result.Compaction == nil {
 		r.fail("tell which history is old enough to compact", r.ageError)

@@ -72,7 +72,7 @@ func (r *Result) String() string {
 	}
 	switch {
 	case r.Disarmed && r.DryRun:
-		lines = append(lines, "Would disarm the alarm NOSPACE, if there is room then.")
+		lines = append(lines, "Would disarm the alarm NOSPACE, if enough space is free by then.")
 	case r.Disarmed:
 		lines = append(lines, "Disarmed the alarm NOSPACE.")
 	}

@@ -20,7 +20,7 @@ import (
 // A database has room if a large request fits, or this part of a small quota is free. A server's own rule is the same.
 const largeRequest, roomPart = 1536 << 10, 8
 
-var errCorrupt = errors.New("no voter without the alarm CORRUPT has answered: 'keelson status' says what to do")
+var errCorrupt = errors.New("no voter without the alarm CORRUPT has responded: 'keelson status' says what to do")
 
 type member struct {
 	*usagepb.OverviewResponse
@@ -135,7 +135,7 @@ func newState(overviews []*usagepb.OverviewResponse, servers []top.Server) (*sta
 	s.databases = append(s.databases, leaders...)
 	switch {
 	case len(s.databases) == 0 && len(s.absent) > 0:
-		return nil, fmt.Errorf("%s has not told its size: %s", s.absent[0].Name, s.absent[0].Error)
+		return nil, fmt.Errorf("%s has not reported its size: %s", s.absent[0].Name, s.absent[0].Error)
 	case len(s.databases) == 0:
 		return nil, errCorrupt
 	case slices.ContainsFunc(overviews, (*usagepb.OverviewResponse).GetSharedDatabase):

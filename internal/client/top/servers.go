@@ -84,7 +84,7 @@ func (c *Collector) prove(ctx context.Context, found []*answer, servers []Server
 	return answers, nil
 }
 
-var errSeveralServers = errors.New("several servers answer at this address: give their own addresses")
+var errSeveralServers = errors.New("several servers respond at this address: give their own addresses")
 
 // survey asks the given endpoints, and then the servers that these do not lead to. It returns one answer for each server that
 // has answered. The first is the best source for what all servers have in common. It fails if none answers.
@@ -197,7 +197,7 @@ func (c *Collector) fill(ctx context.Context, a *answer, q Query) (err error) {
 	case status.Code(err) == codes.Unimplemented:
 		return ErrUnsupported
 	case status.Code(err) == codes.DeadlineExceeded, err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return status.Errorf(codes.DeadlineExceeded, "no answer within %v: --command-timeout allows more", c.opts.Timeout+q.proveFor)
+		return status.Errorf(codes.DeadlineExceeded, "no response within %v: --command-timeout allows more", c.opts.Timeout+q.proveFor)
 	case err == nil && !q.overviewOnly && a.activity.GetResponder().GetMemberId() != a.who().GetMemberId():
 		return errSeveralServers
 	}

@@ -52,7 +52,7 @@ func (v storesView) lines(height, limit int) []line {
 		lines = append(lines[:room:room], line{fmt.Sprintf("%d more problems: see --once", len(lines)-room), roleProblem})
 	}
 	if v.err != nil {
-		lines = append(lines, line{"These figures are old: " + Name(rpctext.Plain(v.err.Error())).String(), roleProblem})
+		lines = append(lines, line{"These figures are stale: " + Name(rpctext.Plain(v.err.Error())).String(), roleProblem})
 	}
 	lines = append(lines, line{text: "1 size   2 writes   3 connections   q quit"})
 	return append(lines, v.report.table(storeOrders[v.order], cmp.Or(limit, height))...)

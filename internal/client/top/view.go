@@ -106,7 +106,7 @@ func (v *view) lines(size Window) []line {
 	l, r, height := layout{width: size.Width}, v.report, size.Height-1
 	var top, body []line
 	if v.lost != nil {
-		top = l.wrap(fmt.Sprintf("! No answer since %s, trying again: %s", r.Time.Local().Format(time.TimeOnly), errorText(v.lost)), roleProblem)
+		top = l.wrap(fmt.Sprintf("! No response since %s, trying again: %s", r.Time.Local().Format(time.TimeOnly), errorText(v.lost)), roleProblem)
 		top = top[:min(len(top), 2)]
 	}
 	tables := func(ts ...table) {

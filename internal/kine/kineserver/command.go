@@ -180,14 +180,14 @@ func (p Program) drop(ctx context.Context, c *commandLine) error {
 		return err
 	}
 	if !c.yes && !c.dryRun {
-		return UsageError{errors.New("this removes kine's old rows for good, and keelson kine release no longer works afterwards. Add --yes to do that")}
+		return UsageError{errors.New("this removes kine's old rows permanently, and keelson kine release no longer works afterwards. Add --yes to do that")}
 	}
 	if err := takeover.Drop(ctx, table); err != nil {
 		return fmt.Errorf("drop kine's rows: %w", err)
 	}
 	text := "kine's rows are removed, and their space is free. The table stays blocked."
 	if c.dryRun {
-		text = "Keelson's store is intact. This would remove all of kine's rows for good, and keelson kine release would no longer work."
+		text = "Keelson's store is intact. This would remove all of kine's rows permanently, and keelson kine release would no longer work."
 	}
 	return p.result(c, map[string]any{"changed": !c.dryRun}, text)
 }

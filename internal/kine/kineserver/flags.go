@@ -48,8 +48,8 @@ func newCommandLine() *commandLine {
 	f.StringVar(&c.Listener, "listen-address", everyAddress, "where clients connect: host:port or unix://PATH")
 	f.StringVar(&c.ServerTLSConfig.CertFile, "server-cert-file", "", "the server's certificate")
 	f.StringVar(&c.ServerTLSConfig.KeyFile, "server-key-file", "", "the server's key")
-	f.StringVar(&c.ServerTLSConfig.TrustedCAFile, "trusted-ca-file", "", "require client certificates from these authorities")
-	f.StringVar(&c.BackendTLSConfig.CAFile, "ca-file", "", "the authorities for the certificate of Postgres")
+	f.StringVar(&c.ServerTLSConfig.TrustedCAFile, "trusted-ca-file", "", "require client certificates signed by these CAs")
+	f.StringVar(&c.BackendTLSConfig.CAFile, "ca-file", "", "the CAs that verify the certificate of Postgres")
 	f.StringVar(&c.BackendTLSConfig.CertFile, "cert-file", "", "the client certificate for Postgres")
 	f.StringVar(&c.BackendTLSConfig.KeyFile, "key-file", "", "the client key for Postgres")
 	f.IntVar(&pool.MaxIdle, "datastore-max-idle-connections", 20, "how many unused connections to Postgres stay open")
@@ -59,17 +59,17 @@ func newCommandLine() *commandLine {
 	duration(&c.PollInterval, "datastore-poll-interval", time.Second, "how often to look for changes that Postgres did not announce")
 	duration(&c.NotifyInterval, "watch-progress-notify-interval", defaultNotifyInterval, "the time between the progress notifications of a watch")
 	f.StringVar(&c.EmulatedETCDVersion, "emulated-etcd-version", "3.6.11", "the version that Status reports")
-	duration(&c.CompactInterval, "compact-interval", 0, "compact history of this age; with 0 only clients compact")
+	duration(&c.CompactInterval, "compact-interval", 0, "compact history that is older than this; 0 leaves compaction to the clients")
 	f.IntVar(&c.CompactIntervalJitter, "compact-interval-jitter", 0, "change --compact-interval at random, by up to this many percent")
 	f.Int64Var(&c.CompactMinRetain, "compact-min-retain", 1000, "how many revisions an automatic compaction keeps at least")
 	f.StringVar(&c.metricsAddress, "metrics-bind-address", ":8080", "where /metrics is served; 0 turns it off")
-	f.BoolVar(&c.profiling, "metrics-enable-profiling", false, "serve /debug/pprof/ beside /metrics")
+	f.BoolVar(&c.profiling, "metrics-enable-profiling", false, "serve /debug/pprof/ on the same address as /metrics")
 	f.BoolVar(&c.plainMetrics, "metrics-ignore-tls-config", false, "serve /metrics without TLS")
 	f.StringVar(&c.LogFormat, "log-format", "plain", "plain or json")
-	c.passOn("sync", "strict or relaxed, as for keelson: relaxed spares an SD card")
+	c.passOn("sync", "strict or relaxed, as for keelson: relaxed reduces the wear on an SD card")
 	c.passOn("sync-interval", "how long a relaxed write may stay in memory")
 	c.passOn("sync-relaxed-prefixes", "more prefixes of keys whose writes are relaxed")
-	f.BoolVar(&c.debug, "debug", false, "log more")
+	f.BoolVar(&c.debug, "debug", false, "enable debug logging")
 	f.BoolVar(&c.version, "version", false, "print the version")
 	f.BoolVar(&c.version, "v", false, "")
 
@@ -157,7 +157,7 @@ const usage = "Usage: kine [release | drop --yes | accept] [flags]\n\n"
 func commandLineOf(word string) *commandLine {
 	c := newCommandLine()
 	if word == "drop" {
-		c.set.BoolVar(&c.yes, "yes", false, "confirm that kine's rows are removed for good")
+		c.set.BoolVar(&c.yes, "yes", false, "confirm that kine's rows are deleted permanently")
 	}
 	if word != "" {
 		c.set.BoolVar(&c.dryRun, "dry-run", false, "make the checks, say what would be lost, and change nothing")
@@ -189,7 +189,7 @@ func WriteFlags(w io.Writer, word string) error {
 }
 
 func (c *commandLine) help() string {
-	text := "Each of kine's flags has a variable, such as KINE_ENDPOINT. The flag wins.\n\n"
+	text := "Each of kine's flags has an environment variable, such as KINE_ENDPOINT. The flag overrides it.\n\n"
 	ignored := ""
 	c.set.VisitAll(func(f *flag.Flag) {
 		switch f.Usage {

@@ -46,7 +46,7 @@ func TestTLS(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	checkRefused(t, "with --cacert", from.URL(), "dir:"+dir)
 	checkRefused(t, "requires a client certificate, --cert and --key", from.URL(), "dir:"+dir, source[:2]...)
-	checkRefused(t, "the port wants TLS", "http"+from.URL()[len("https"):], "dir:"+dir)
+	checkRefused(t, "the port requires TLS", "http"+from.URL()[len("https"):], "dir:"+dir)
 	migrate(t, from.URL(), "dir:"+dir, source...)
 	checkRefused(t, "unknown authority", from.URL(), to.URL(), append(source, "--yes")...)
 	migrate(t, from.URL(), to.URL(), append(source, target...)...)
