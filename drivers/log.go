@@ -189,7 +189,7 @@ var (
 	// ErrNotLeader: this server is not the leader, or the batch is from another term. Nothing was appended.
 	ErrNotLeader = errors.New("this server does not lead")
 	// ErrNoQuorum: too few servers answered in time. The request changed nothing: either it never started, or it was a read.
-	ErrNoQuorum = errors.New("no quorum of the members responds")
+	ErrNoQuorum = errors.New("too few members respond for a quorum")
 	// ErrNoLeader: this server is stalled (see Replica.Halted) and knows no leader. The request changed nothing: either it never
 	// started, or it was a read.
 	ErrNoLeader = errors.New("this server knows no leader")

@@ -30,8 +30,12 @@ const referenceHead = `# Commands
 
 <!-- "make docs" writes this page from the table in internal/cli. -->
 
-A command exits with 0 after success, 1 after a failure, and 2 after wrong usage. Flags may follow the arguments. A flag wins over
-its variable. The server's flags are in [flags.md](flags.md), and kine's in [kine.md](../advanced/kine.md).
+This page has the help of every command. The server's own flags are in [Flags](flags.md), and those of keelson kine are in
+[Replace kine](../advanced/kine.md). A *store* is the data of one cluster: its keys, history, leases and users. [Terms](terms.md) explains
+Keelson's other terms.
+
+A command exits with 0 on success, 1 on failure, and 2 on wrong usage. Flags may come before or after the arguments. If both a flag and its
+environment variable are set, the flag takes precedence.
 `
 
 // reference returns the page. Flags that several commands share under one title stand once, at the end.

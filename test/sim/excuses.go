@@ -25,20 +25,20 @@ func allow(name, page, sentence string) excuse {
 
 // These let a server exit.
 var (
-	exitAfterIOError = allow("an exit after an I/O error", "emergencies/damaged.md",
-		"The server exits if the disk fails during its start, or in a step of Raft that it cannot repeat.")
+	exitAfterIOError = allow("an exit after an I/O error", "reference/restore.md",
+		"The server exits if the disk fails during startup, or during a Raft operation that cannot be retried.")
 	exitAtFullStart = allow("a start on a full disk fails", "emergencies/does-not-start.md",
-		"A start that must write needs room.")
+		"The server cannot start on a full disk if it has to write during startup.")
 	exitWithoutUndo = allow("an exit on a disk that is too full to undo a write", "set-up/install.md",
-		"On a full btrfs or ZFS, the server may exit instead of waiting for room.")
-	exitUnnoted = allow("a superseded member cannot note that", "emergencies/damaged.md",
-		"A `superseded` member exits if it cannot record that condition on its disk.")
-	uncleanStop = allow("a stop reports the error of its disk", "emergencies/damaged.md",
-		"If a stop cannot write to the disk, the exit code is 1, and the next start is like one after a crash.")
-	exitWhenRemoved = allow("the exit of a removed member, without --peers", "every-day/members.md",
-		"The member stops, and cannot start on its data again.")
+		"When a btrfs or ZFS file system is full, the server may exit instead of waiting for free space.")
+	exitUnnoted = allow("a superseded member cannot note that", "reference/restore.md",
+		"A member also exits if it is `superseded` and cannot record that condition on its disk.")
+	uncleanStop = allow("a stop reports the error of its disk", "reference/restore.md",
+		"The server cannot write to the disk while it stops | The server exits with code 1, and its next start recovers as it would after a crash")
+	exitWhenRemoved = allow("the exit of a removed member, without --peers", "advanced/members-by-hand.md",
+		"The removed member exits, and cannot start with its old data again.")
 	exitWithoutPeers = allow("a new member reaches no peer that knows it, without --peers", "emergencies/does-not-start.md",
-		"A new member must reach a member that has heard of the `member add`")
+		"It must be able to reach at least one member that already knows about the `member add`.")
 )
 
 // exitsOnBadData let a server without --peers exit on damaged, old or missing files, with a message for which the manual has a remedy.
@@ -59,32 +59,32 @@ var (
 		"Without pre-vote, a member that can send but not receive messages forces every leader to step down.")
 	fullStore = allow("a full store takes no writes", "reference/conditions.md",
 		"the NOSPACE alarm blocks writes")
-	hungStop = allow("a stop waits for a disk that hangs", "emergencies/damaged.md",
-		"A stop waits for a disk that hangs.")
+	hungStop = allow("a stop waits for a disk that hangs", "reference/restore.md",
+		"The disk hangs while the server stops | The server does not finish stopping until the disk responds")
 	newLeader = allow("a change of the leader fails requests", "set-up/cluster.md",
-		"A request that is on its way when the leader changes may fail, as with etcd.")
-	lateForDisk = allow("a pair notices a bad disk only at a write", "set-up/two-machines.md",
-		"A disk that hangs or is full shows only at the next write.")
+		"A request that is in flight when the leader changes may fail, as with etcd.")
+	lateForDisk = allow("a pair notices a bad disk only at a write", "reference/pair.md",
+		"If a member's disk hangs or is full, the pair notices that only at the next write.")
 	damagedReads = allow("reads of damaged values fail", "reference/conditions.md",
 		"A stored value is corrupt, so reads that need this value fail")
 )
 
 // These concern backups and old copies.
 var (
-	gapForRoom = allow("a gap in the backup, for room", "every-day/backups.md",
-		"Near the quota, or on [a nearly full disk](space.md#when-the-disk-fills), it gives the log up, and leaves a *gap* that cannot be restored.")
-	twoFirstBases = allow("two leaders each upload a first base", "every-day/backups.md",
-		"If the leader changes during the first base, both leaders may begin one, and the unbroken history starts with the later base.")
-	earlyRemoval = allow("a wrong clock removes a backup early", "every-day/backups.md",
-		"A smaller jump across a restart or a change of the leader looks like a pause, and removal is early by that much.")
-	scheduleByClock = allow("a wrong clock delays snapshots", "every-day/backups.md",
+	gapForRoom = allow("a gap in the backup, for room", "reference/backups.md",
+		"If the store nears its quota or the disk is nearly full, the server discards these changes, which leaves a *gap* in the backup.")
+	twoFirstBases = allow("two leaders each upload a first base", "reference/backups.md",
+		"If the leader changes while the first base is being uploaded, the old and the new leader may each begin a timeline.")
+	earlyRemoval = allow("a wrong clock removes a backup early", "reference/backups.md",
+		"A shorter jump across a restart or a change of leader looks like downtime, so backups are deleted early by the length of the jump.")
+	scheduleByClock = allow("a wrong clock delays snapshots", "reference/backups.md",
 		"The schedule follows the server's clock.")
-	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "set-up/two-machines.md",
-		"An old copy of a disk or of the witness is put back | **Writes can be lost.**")
+	unclaimedPact = allow("a pair gets no old copy whose pact is unclaimed", "reference/pair.md",
+		"**Writes can be lost if an old copy of a member's disk, or of the witness, is put back.**")
 	disasterStrikes = allow("a member forgets, or raises an alarm, in a disaster", "every-day/members.md",
-		"**Never put a copy or a restored snapshot there:** the member would have forgotten its votes and writes.")
+		"**Never replace the data directory with a copy or a restored snapshot.**")
 	keptData = allow("a damaged member waits for the operator", "every-day/members.md",
-		"If they may be the only or the newest copy, it reports `damaged_member` instead.")
+		"If the corrupt data may be the only copy or the newest copy, the member keeps the data and reports `damaged_member` instead.")
 )
 
 // lingering conditions judge the last minutes or the clients' habits. So they may hold on a sound store.

@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// This file changes the members as docs/every-day/members.md says.
+// This file changes the members as docs/advanced/members-by-hand.md says.
 
 func (w *world) resize() { pick(w.dice, w.resizeTo, w.resizeWithPowerCut)(w.otherSize()) }
 

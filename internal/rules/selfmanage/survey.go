@@ -87,7 +87,7 @@ func (s Survey) Vacant(terms string) error {
 	}
 	if former := s.where(func(a Answer) bool { return a.State.Phase == peerspb.State_FORMER }); len(former) > 0 {
 		return fmt.Errorf("there was a cluster, and none of its members has data now: %v. "+
-			"To start from scratch, or to restore the backup with --restore-if-empty, empty that data directories too. Copy them first if there is no backup", former)
+			"To start from scratch, or to restore the backup with --restore-if-empty, empty their data directories too. Copy them first if there is no backup", former)
 	}
 	if busy := s.where(func(a Answer) bool { return a.State.Phase != peerspb.State_EMPTY || a.State.Joining }); len(busy) > 0 {
 		return fmt.Errorf("a cluster may exist: %v", busy)

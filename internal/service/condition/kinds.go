@@ -120,7 +120,7 @@ var Kinds = []Kind{
 	{
 		Name: MemberAway, Severity: Warning,
 		Meaning: "A member is down or unreachable, or the cluster has fewer members than it should have",
-		Cure:    "Start the member, or fix the network. If the member is lost, [replace it](../every-day/members.md). In a cluster set up by `keelson init`, [let a new machine join under its name](../set-up/cluster.md#replace-a-machine), or run `keelson member evict`",
+		Cure:    "Start the member, or fix the network. If the member is lost, [replace it](../every-day/members.md). In a cluster set up by `keelson init`, [let a new machine join under its name](../every-day/members.md#replace-a-machine), or run `keelson member evict`",
 	},
 	{
 		Name: OneDisk, Severity: Warning, OfStore: true,
@@ -190,7 +190,7 @@ var Kinds = []Kind{
 	{
 		Name: Evicted, Severity: Critical,
 		Meaning: "This machine was evicted from the cluster, or another machine has joined under its name. It no longer serves clients",
-		Cure:    "Stop the server, or [join the cluster again](../set-up/cluster.md#replace-a-machine)",
+		Cure:    "Stop the server, or [join the cluster again](../every-day/members.md#replace-a-machine)",
 	},
 	{
 		Name: URLUnusable, Severity: Warning,
@@ -255,12 +255,12 @@ var Kinds = []Kind{
 	{
 		Name: BackupLost, Severity: Critical, OfStore: true,
 		Meaning: "Backup files were deleted or corrupted, so some points in time can no longer be restored",
-		Cure:    "[Put the files back, or accept their loss with `keelson backup accept`](../every-day/backups.md#if-files-are-lost)",
+		Cure:    "[Put the files back, or accept their loss with `keelson backup accept`](backups.md#if-files-are-lost)",
 	},
 	{
 		Name: BackupRival, Severity: Critical,
 		Meaning: "Another server runs a diverged copy of this store, and writes its backup to the same destination",
-		Cure:    "[Stop the server that has the wrong data](../every-day/backups.md#timelines-gaps-and-rivals)",
+		Cure:    "[Stop the server that has the wrong data](backups.md#timelines-gaps-and-rivals)",
 	},
 	{
 		Name: BackupUnencrypted, Severity: Critical,
@@ -295,12 +295,12 @@ var Kinds = []Kind{
 	{
 		Name: DamagedEntry, Severity: Critical,
 		Meaning: "A host cannot read a store's entry in its catalog, the list of stores and their settings. No client can connect to that store",
-		Cure:    "[Restore a copy of the entry, or create the store again](../advanced/many-stores.md#a-damaged-entry)",
+		Cure:    "[Restore a copy of the entry, or create the store again](host.md#a-damaged-entry)",
 	},
 	{
 		Name: BackupBehind, Severity: Critical,
 		Meaning: "A host has unloaded a store, and the store's last writes may not have reached the continuous backup",
-		Cure:    "Fix the backup directory or bucket. [The host retries automatically](../advanced/many-stores.md#loading-and-unloading)",
+		Cure:    "Fix the backup directory or bucket. [The host retries automatically](host.md#loading-and-unloading)",
 	},
 	{
 		Name: CatalogUnsaved, Severity: Critical,
@@ -310,7 +310,7 @@ var Kinds = []Kind{
 	{
 		Name: NewerCatalog, Severity: Critical,
 		Meaning: "The backup contains a store, or a change to a store's settings, that is missing from the host's catalog (its list of stores)",
-		Cure:    "[Bring the store back with `keelson store recover`, or keep the host's state with `keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back)",
+		Cure:    "[Bring the store back with `keelson store recover`, or keep the host's state with `keelson store accept`](host.md#if-the-catalog-or-a-store-goes-back)",
 	},
 	{
 		Name: ServerKeyMissing, Severity: Critical,
@@ -330,12 +330,12 @@ var Kinds = []Kind{
 	{
 		Name: BackupInUse, Severity: Critical,
 		Meaning: "An empty server is waiting to restore a backup, because another server still writes to that backup",
-		Cure:    "[Stop the other server](../every-day/backups.md#come-back-unattended)",
+		Cure:    "[Stop the other server](../every-day/backups.md#restore-automatically)",
 	},
 	{
 		Name: SeveralStores, Severity: Critical,
 		Meaning: "The backup destination also contains another store's backup, so a restore would not choose this store by default. An empty server with `--restore-if-empty` waits",
-		Cure:    "Choose the store with `--backup-store`, or [retire the other stores' backups](../every-day/backups.md#timelines-gaps-and-rivals)",
+		Cure:    "Choose the store with `--backup-store`, or [retire the other stores' backups](backups.md#several-stores-in-one-destination)",
 	},
 	{
 		Name: Superseded, Severity: Critical,
@@ -345,7 +345,7 @@ var Kinds = []Kind{
 	{
 		Name: DamagedMember, Severity: Critical,
 		Meaning: "A member cannot run on its data, which is corrupt or was rolled back. It keeps the data, because that may be the only or the newest copy. This applies to clusters that use `--peers` or were set up by `keelson init`",
-		Cure:    "[Start the other members](../every-day/members.md#replace-a-member): this member rejoins once a leader has all its writes. Otherwise run `keelson repair`, or discard the data with `keelson member accept`",
+		Cure:    "[Start the other members](../every-day/members.md#if-a-member-reports-damaged_member): this member rejoins once a leader has all its writes. Otherwise run `keelson repair`, or discard the data with `keelson member accept`",
 	},
 	{
 		Name: WrongVolume, Severity: Critical,
@@ -355,11 +355,11 @@ var Kinds = []Kind{
 	{
 		Name: WritesLost, Severity: Critical,
 		Meaning: "Postgres or the Raft log has lost writes that clients had already seen",
-		Cure:    "Restore a backup that has the writes, or accept the loss. To accept it, run [`keelson member accept`](../emergencies/damaged.md#if-the-raft-log-has-lost-writes) for a Raft log, [`keelson datastore accept`](../set-up/postgres.md#if-a-failover-has-lost-writes) for Postgres, or [`keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back) on a host",
+		Cure:    "Restore a backup that has the writes, or accept the loss. To accept it, run [`keelson member accept`](../emergencies/damaged.md#if-the-raft-log-has-lost-writes) for a Raft log, [`keelson datastore accept`](../set-up/postgres.md#if-a-failover-has-lost-writes) for Postgres, or [`keelson store accept`](host.md#if-the-catalog-or-a-store-goes-back) on a host",
 	},
 	{
 		Name: CatalogWentBack, Severity: Critical,
 		Meaning: "A host's catalog, the list of stores and their settings, was rolled back and has lost changes to a store",
-		Cure:    "[Repeat the lost changes, and then run `keelson store accept`](../advanced/many-stores.md#if-the-catalog-or-a-store-goes-back)",
+		Cure:    "[Repeat the lost changes, and then run `keelson store accept`](host.md#if-the-catalog-or-a-store-goes-back)",
 	},
 }

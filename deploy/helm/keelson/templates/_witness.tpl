@@ -25,7 +25,7 @@ s3://{{ .s3.bucket }}/{{ .s3.prefix | default (print $.Release.Namespace "/" (in
 {{- $claim := ($v.witness).existingClaim -}}
 {{- $all := dict "witness.s3.bucket" $bucket "witness.s3.prefix" $prefix "witness.existingClaim" $claim -}}
 {{- if $v.postgres.existingSecret -}}
-{{- include "keelson.refuse" (list "has no effect on Postgres, where servers need no majority: remove it" $all) -}}
+{{- include "keelson.refuse" (list "has no effect on Postgres, where servers need no quorum: remove it" $all) -}}
 {{- else if ne (int $v.replicas) 2 -}}
 {{- include "keelson.refuse" (list "has no effect unless replicas is 2: remove it, or set it to \"\"" $all) -}}
 {{- else if not (or $bucket $claim) -}}
